@@ -164,9 +164,9 @@ def groups_by_http() -> None:
     last = take(5, node=2)["entries"]
     assert [entry["data"] for entry in last] == ["2"], last
     say(last[0], "nack", "?action=park")
-    assert take(5)["entries"] == []
     status, page = asked("/subscriptions/viewparkedmessages/by-http/readers/0/forward/9?embed=body")
     assert status == 200 and [entry["data"] for entry in json.loads(page)["entries"]] == ["2"], page
+    assert take(5)["entries"] == []
     assert asked(f"{group}/replayParked", method="POST")[0] == 200
     again = take(1, node=1)
     assert [entry["data"] for entry in again["entries"]] == ["2"], again

@@ -20,7 +20,7 @@ pub use observer::{Events, Observer, observer};
 pub use quorate_disk::{MemoryDisk, private_folder};
 pub use seldom::Seldom;
 pub use shell::{
-    FoundError, Founders, HttpConnection, PeerHttp, Running, StartError, Stopped, found_with, has_data,
-    start, with_callers_log,
+    FoundError, Founders, HttpConnection, LOCK_FILE, PeerHttp, Running, StartError, Stopped, found_with,
+    has_data, start, with_callers_log,
 };
 pub use socket::{Caller, Place, Socket, SocketFile, listen_on_unix};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_faces::etcd3::Jwt;
 use quorate_faces::listener::{BODIES_BYTES_MAX, BodyBudget};
-use quorate_member::PeerTls;
+use quorate_member::{LOCK_FILE, PeerTls};
 use quorate_models::tree::HISTORY_EVENTS_MAX;
 use quorate_tls::{Port, TlsError};
 
@@ -88,6 +88,10 @@ pub enum ConfigError {
     Token(String),
     #[error("snapshot-count: must be at least 1")]
     CheckpointEntries,
+    #[error(
+        "default-admin-password, default-ops-password: a password has from 1 to 72 bytes, and none of them is zero"
+    )]
+    FirstPasswords,
 }
 
 impl Config {
@@ -157,7 +161,8 @@ impl Config {
         let Some(data_dir) = &self.member.data_dir else { return false };
         // A start that failed leaves certificates that it made, and its lock.
         let is_data = |entry: std::io::Result<std::fs::DirEntry>| {
-            entry.map_or(true, |entry| entry.file_name() != tls::MADE_FOLDER && entry.file_name() != "lock")
+            entry
+                .map_or(true, |entry| entry.file_name() != tls::MADE_FOLDER && entry.file_name() != LOCK_FILE)
         };
         std::fs::read_dir(data_dir).is_ok_and(|mut entries| entries.any(is_data))
     }

@@ -38,6 +38,8 @@ pub use made::SelfSigned;
 pub use reload::LOOK_INTERVAL;
 pub use settings::{Identity, Port, Settings, Version, Versions};
 pub use stream::Stream;
+/// What [`Acceptor::accept`] makes.
+pub use tokio_rustls::server::TlsStream;
 
 /// The first byte of every TLS connection: a record of the handshake.
 pub const FIRST_BYTE: u8 = 0x16;

@@ -12,8 +12,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use ::http::header::AUTHORIZATION;
 use ::http::request::Parts;
-use quorate_models::streams::{Command, Reply, Streams, encode, encode_for, of_stream, stream};
-use quorate_models::{AuthRevision, Authority, accounts};
+use quorate_models::accounts::{self, Asked};
+use quorate_models::streams::{Command, Reply, Streams, encode, encode_for, stream};
+use quorate_models::{AuthRevision, Authority};
 use quorate_replica::RequestError;
 use quorate_store::Tables;
 use serde_json::Value;
@@ -210,19 +211,19 @@ impl Shared {
     pub(super) async fn caller(&self, claim: &Claim) -> Result<Caller, Refused> {
         for _ in 0..TRIES {
             let feed = self.handle.feed();
-            let at = feed.asks_at();
-            if at == AuthRevision(0) {
+            let Asked { revision, enabled } = feed.accounts();
+            if !enabled {
                 if self.config.asks {
                     return Err(NOT_READY.into());
                 }
-                return Ok(Caller { revision: feed.accounts_at(), ..Caller::default() });
+                return Ok(Caller { revision, ..Caller::default() });
             }
-            let refusal = match self.identify(claim, at).await {
+            let refusal = match self.identify(claim, revision).await {
                 Ok(caller) => return Ok(caller),
                 Err(refusal) => refusal,
             };
             // Others may know of a user that this node has not heard of yet.
-            if self.handle.read_index().await.is_err() || feed.asks_at() == at {
+            if self.handle.read_index().await.is_err() || feed.accounts().revision == revision {
                 return Err(refusal);
             }
         }
@@ -253,8 +254,7 @@ impl Shared {
 
     /// The same client by the accounts of now.
     pub(super) fn renewed(&self, caller: &Caller) -> Result<Caller, Refused> {
-        let feed = self.handle.feed();
-        let (revision, is_asked) = (feed.accounts_at(), feed.asks_at() != AuthRevision(0));
+        let Asked { revision, enabled: is_asked } = self.handle.feed().accounts();
         match (&caller.name, caller.judged) {
             (_, Judged::Node) => Ok(Caller::node(revision)),
             (Some(name), _) if is_asked => {
@@ -265,8 +265,10 @@ impl Shared {
                 Ok(Caller { shown: caller.shown.clone(), ..known })
             }
             _ => {
+                // Who he said he is counts again once clients are asked again.
                 let judged = if is_asked { Judged::ByAccounts } else { Judged::Nobody };
-                Ok(Caller { revision, judged, ..Caller::default() })
+                let (name, shown) = (caller.name.clone(), caller.shown.clone());
+                Ok(Caller { revision, judged, name, shown, ..Caller::default() })
             }
         }
     }
@@ -281,12 +283,8 @@ impl Shared {
         if let Some((_, said)) = known().get(name).filter(|(count, _)| *count == row.count) {
             return Ok(Arc::clone(said));
         }
-        let _pin = self.handle.store().pin();
-        let found = self.ask(|tables| of_stream(tables, &row, row.count - 1, 1, false)).await?;
-        let said = match found.first() {
-            Some(found) => Arc::new(Said::read(&self.content(found).await?.1.data)),
-            None => Arc::default(),
-        };
+        let said = self.last_content(&row).await?.map(|content| Said::read(&content.data));
+        let said = Arc::new(said.unwrap_or_default());
         let mut known = known();
         if known.len() >= SAID_MAX {
             known.clear();
@@ -372,12 +370,12 @@ impl Call {
         self.judge(&self.caller, &[Need::Stream(Right::Read, name.to_owned())]).await
     }
 
-    /// The same for a call that goes on for long: rights may have changed since it began.
-    pub(super) async fn still(&self, needs: &[Need]) -> Result<(), Refused> {
-        let is_as_before = self.handle.feed().accounts_at() == self.caller.revision;
-        let caller =
-            if is_as_before { Arc::clone(&self.caller) } else { Arc::new(self.renewed(&self.caller)?) };
-        if self.judge(&caller, needs).await? { Ok(()) } else { Err(Refused::access_denied()) }
+    /// The same for a call that goes on for long, as it goes on: rights may have changed since it began.
+    pub(super) async fn still(mut self, needs: &[Need]) -> Result<Self, Refused> {
+        if self.handle.feed().accounts().revision != self.caller.revision {
+            self.caller = Arc::new(self.renewed(&self.caller)?);
+        }
+        if self.judge(&self.caller, needs).await? { Ok(self) } else { Err(Refused::access_denied()) }
     }
 
     /// Has the log take a command that needs these rights.

@@ -59,6 +59,16 @@ pub(super) fn number_of(expected: Expected) -> i64 {
     }
 }
 
+/// What a stream is taken to be, by that number; `None`: it says nothing that an append can expect.
+pub(super) fn expected_of(number: i64) -> Option<Expected> {
+    Some(match number {
+        -1 => Expected::NoStream,
+        -2 => Expected::Any,
+        -4 => Expected::StreamExists,
+        number => Expected::Revision(u64::try_from(number).ok()?),
+    })
+}
+
 pub(super) fn number_of_revision(revision: Option<u64>) -> i64 {
     revision.map_or(-1, u64::cast_signed)
 }

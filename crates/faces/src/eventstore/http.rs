@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use ::http::header::{HeaderValue, WWW_AUTHENTICATE};
 use ::http::{Method, Request, Response, StatusCode};
-use quorate_models::AuthRevision;
+use percent_encoding::percent_decode_str;
 use quorate_wire::eventstore::gossip::member_info::VNodeState;
 use serde_json::{Value, json};
 
@@ -26,6 +26,12 @@ pub(super) fn json_page(value: &Value) -> Response<Body> {
 
 pub(super) fn of_query<'a>(query: &'a str, name: &str) -> Option<&'a str> {
     query.split('&').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
+}
+
+/// What a path names below its first part.
+pub(super) fn below(path: &str) -> Vec<String> {
+    let parts = path.split('/').filter(|part| !part.is_empty()).skip(1);
+    parts.map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned()).collect()
 }
 
 /// Asks for a name and a password.
@@ -74,19 +80,20 @@ impl Shared {
         let request = Request::from_parts(head, body);
         let call = Call { shared: self, caller };
         let first = request.uri().path().split('/').nth(1).unwrap_or_default().to_owned();
-        match (first.as_str(), request.method()) {
-            ("streams", _) => call.atom(request).await,
+        let answer = match (first.as_str(), request.method()) {
+            ("streams", _) => Ok(call.atom(request).await),
             ("users", _) => call.users_page(request).await,
             ("admin", _) => call.admin_page(&request).await,
             ("stats", &Method::GET) => call.stats_page().await,
-            ("subscriptions", _) => call.groups_page(request, stopping).await,
-            ("stats", _) => not_allowed("GET"),
-            _ => reply(
+            ("subscriptions", _) => call.groups_page(request, &stopping).await,
+            ("stats", _) => Ok(not_allowed("GET")),
+            _ => Ok(reply(
                 StatusCode::NOT_FOUND,
                 TEXT,
                 "Pages: /admin, /gossip, /health/live, /info, /ping, /stats, /streams/NAME, /subscriptions, /users\n",
-            ),
-        }
+            )),
+        };
+        answer.unwrap_or_else(|refused| refused_page(&refused))
     }
 
     /// What is shown to anybody. `None`: the page is not among it.
@@ -112,7 +119,7 @@ impl Shared {
 
     fn info(&self) -> Value {
         let state = if self.handle.status().is_leader { "leader" } else { "follower" };
-        let is_asked = self.config.asks || self.handle.feed().asks_at() != AuthRevision(0);
+        let is_asked = self.config.asks || self.handle.feed().accounts().enabled;
         json!({
             "dbVersion": VERSION,
             "esVersion": VERSION,

@@ -28,21 +28,29 @@ pub(super) fn limits(content: &Content) -> Limits {
 }
 
 impl Shared {
+    /// What the last event of a stream says; `None`: there is none.
+    pub(super) async fn last_content(&self, row: &StreamRow) -> Result<Option<Content>, Refused> {
+        let Some(last) = row.count.checked_sub(1) else { return Ok(None) };
+        let _pin = self.handle.store().pin();
+        let found = self.ask(|tables| of_stream(tables, row, last, 1, false)).await?;
+        match found.first() {
+            Some(found) => Ok(Some(self.content(found).await?.1)),
+            None => Ok(None),
+        }
+    }
+
     /// The write that cuts a stream off below a revision, and leaves all else as it is. It fails where something else was said
     /// meanwhile.
     pub(super) async fn cut_off(&self, name: &str, before: u64) -> Result<Write, Refused> {
         let meta_name = format!("$${name}");
         let known: Option<StreamRow> = stream(&self.handle.store().read(), meta_name.as_bytes());
         let last = known.as_ref().and_then(|known| known.count.checked_sub(1));
-        let mut said = Map::new();
-        if let (Some(known), Some(last)) = (&known, last) {
-            let _pin = self.handle.store().pin();
-            let found = self.ask(|tables| of_stream(tables, known, last, 1, false)).await?;
-            if let Some(found) = found.first() {
-                let content = self.content(found).await?.1;
-                said = serde_json::from_slice(&content.data).unwrap_or_default();
-            }
-        }
+        let content = match &known {
+            Some(known) => self.last_content(known).await?,
+            None => None,
+        };
+        let mut said: Map<String, Value> =
+            content.and_then(|content| serde_json::from_slice(&content.data).ok()).unwrap_or_default();
         said.insert(BEFORE.to_owned(), before.into());
         let data = Bytes::from(Value::Object(said).to_string());
         let content = Content { is_json: true, kind: TYPE.into(), custom: Bytes::new(), data };

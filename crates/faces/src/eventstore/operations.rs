@@ -17,7 +17,8 @@ use quorate_wire::eventstore::operations::{ScavengeResp, SetNodePriorityReq, Sto
 use serde_json::{Value, json};
 
 use super::access::{Need, OPERATORS};
-use super::http::{json_page, refused_page};
+use super::http::{below, json_page};
+use super::reading::QUEUED_BYTES_MAX;
 use super::record::id_text;
 use super::refused::{Refused, STOPPED, UNIMPLEMENTED};
 use super::{Call, Incoming, Shared, only};
@@ -169,6 +170,7 @@ impl Call {
                     });
                     let stats: HashMap<String, String> = figures.collect();
                     outgoing.push(grpc::framed(&StatsResp { stats }));
+                    outgoing.below(QUEUED_BYTES_MAX).await;
                     tokio::time::sleep(refresh).await;
                 }
             };
@@ -181,29 +183,20 @@ impl Call {
         grpc::response(body)
     }
 
-    pub(super) async fn stats_page(&self) -> Response<Body> {
-        if let Err(refused) = self.allow(&OPERATES).await {
-            return refused_page(&refused);
-        }
+    pub(super) async fn stats_page(&self) -> Result<Response<Body>, Refused> {
+        self.allow(&OPERATES).await?;
         let mut page = json!({});
         for (group, name, value) in self.figures() {
             page[group][name] = value;
         }
-        json_page(&page)
+        Ok(json_page(&page))
     }
 
     /// `/admin` and what is below it.
-    pub(super) async fn admin_page(&self, request: &Request<RequestBody>) -> Response<Body> {
-        match self.admin_answer(request).await {
-            Ok(response) => response,
-            Err(refused) => refused_page(&refused),
-        }
-    }
-
-    async fn admin_answer(&self, request: &Request<RequestBody>) -> Result<Response<Body>, Refused> {
+    pub(super) async fn admin_page(&self, request: &Request<RequestBody>) -> Result<Response<Body>, Refused> {
         self.allow(&OPERATES).await?;
-        let parts: Vec<&str> =
-            request.uri().path().split('/').filter(|part| !part.is_empty()).skip(1).collect();
+        let parts = below(request.uri().path());
+        let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         match (request.method(), &parts[..]) {
             (&Method::POST, ["scavenge"]) => {
                 let ScavengeResp { scavenge_id, .. } = self.start_scavenge();

@@ -112,6 +112,12 @@ pub(super) struct Proposed {
 }
 
 impl Proposed {
+    pub fn new(id: Uuid, kind: &str, is_json: bool, custom: Bytes, data: Bytes) -> Self {
+        let metadata = [("type", kind), ("content-type", if is_json { JSON } else { BINARY })];
+        let metadata = metadata.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        Self { id: Some(id), metadata, custom, data }
+    }
+
     /// The event for a stream, in all lists that it belongs to.
     pub fn event(self, stream: &str, bytes_max: usize) -> Result<(Event, Content), Refused> {
         let Self { id, mut metadata, custom, data } = self;

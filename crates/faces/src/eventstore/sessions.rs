@@ -1,6 +1,6 @@
 //! Appending to several streams at once, all of it or nothing: the calls of KurrentDB 25.1 and later.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -21,7 +21,7 @@ use quorate_wire::kurrentdb::{
 use serde_json::Value;
 
 use super::access::{Need, Right};
-use super::appending::{Batch, check_name, number_of, number_of_revision};
+use super::appending::{Batch, check_name, expected_of, number_of, number_of_revision};
 use super::record::{Proposed, id_text};
 use super::refused::Refused;
 use super::{Call, Incoming, Shared, only};
@@ -32,16 +32,6 @@ pub(super) const SERVICE: &str = "/kurrentdb.protocol.v2.streams.StreamsService/
 
 const DELETED: i64 = -5;
 const TOMBSTONED: i64 = -6;
-
-/// What a stream is taken to be; `None`: the number says nothing that an append can expect.
-fn expected(number: i64) -> Option<Expected> {
-    Some(match number {
-        -1 => Expected::NoStream,
-        -2 => Expected::Any,
-        -4 => Expected::StreamExists,
-        number => Expected::Revision(u64::try_from(number).ok()?),
-    })
-}
 
 /// A stream's state, as these calls number them.
 fn state_of(row: Option<&StreamRow>) -> i64 {
@@ -92,14 +82,8 @@ fn proposed(record: AppendRecord) -> Result<Proposed, Refused> {
     properties.extend(schema.id.map(|id| ("$schema.id".to_owned(), id.into())));
     let custom = serde_json::to_vec(&properties).unwrap_or_default().into();
     let id = record.record_id.unwrap_or_else(|| id_text(&quorate_tls::random().to_be_bytes()));
-    let content_type = if is_json { "application/json" } else { "application/octet-stream" };
-    let metadata = [("type", schema.name), ("content-type", content_type.to_owned())];
-    Ok(Proposed {
-        id: Some(Uuid { value: Some(uuid::Value::String(id)) }),
-        metadata: HashMap::from(metadata.map(|(name, value)| (name.to_owned(), value))),
-        custom,
-        data: record.data,
-    })
+    let id = Uuid { value: Some(uuid::Value::String(id)) };
+    Ok(Proposed::new(id, &schema.name, is_json, custom, record.data))
 }
 
 /// An error that says more than its code, where these clients look for it.
@@ -219,7 +203,7 @@ impl Call {
                 ));
             }
             let number = expected_revision.unwrap_or(-2);
-            let expected = expected(number)
+            let expected = expected_of(number)
                 .ok_or_else(|| Refused::invalid(format!("the expected revision {number} is none")))?;
             // Before it may send more.
             self.allow(&[Need::Stream(Right::Write, stream.clone())]).await?;
@@ -249,7 +233,7 @@ impl Call {
             let Some(consistency_check::Type::StreamState(state)) = &check.r#type else {
                 return Err(Refused::invalid("a check says nothing"));
             };
-            match expected(state.expected_state) {
+            match expected_of(state.expected_state) {
                 Some(expected) => {
                     checks.push(Check { stream: Bytes::copy_from_slice(state.stream.as_bytes()), expected });
                 }
@@ -333,6 +317,8 @@ impl Call {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashMap;
+
     use super::*;
 
     #[test]

@@ -50,9 +50,10 @@ impl Form {
     }
 }
 
-/// An event of a list has an id of its own there, always the same.
-fn id_in_list(found: &Found, list: &str) -> EventId {
+/// What clients call an event by that was read from `list`, or from its own stream. In a list it has another id, always the same.
+pub(super) fn id_in(found: &Found, list: Option<&str>) -> EventId {
     let mut id = found.row.id;
+    let Some(list) = list else { return id };
     let place =
         crc32c::crc32c_append(crc32c::crc32c(list.as_bytes()), &found.revision.to_be_bytes()).to_be_bytes();
     id[12..].iter_mut().zip(place).for_each(|(byte, other)| *byte ^= other);
@@ -101,7 +102,7 @@ impl Call {
         if let Some(list) = list {
             let stands_for = format!("{}@{}", found.row.revision(), String::from_utf8_lossy(&own));
             let as_link = Content { kind: LINK.into(), data: stands_for.into(), ..Content::default() };
-            let id = id_in_list(found, list);
+            let id = id_in(found, Some(list));
             let as_link =
                 form.event(found, Bytes::copy_from_slice(list.as_bytes()), found.revision, &id, as_link);
             if form.resolves {

@@ -65,10 +65,11 @@ impl Call {
             Begin::End => row().map_or(0, |row| row.count),
         };
         let mut is_caught_up = false;
+        let (mut call, needs) = (self.clone(), reading.needs());
         loop {
             // Seen before the look, so that nothing is missed in between.
             visible.borrow_and_update();
-            self.still(&reading.needs()).await?;
+            call = call.still(&needs).await?;
             let row = row().unwrap_or_default();
             if row.is_tombstoned {
                 return Err(Refused::deleted(name));
@@ -81,7 +82,7 @@ impl Call {
             next = next.max(row.count.min(next.saturating_add(PAGE as u64)));
             for found in &found {
                 if !is_too_old(&row, found.row.created) {
-                    let event = self.show(found, row.is_list.then_some(name), reading.form).await?;
+                    let event = call.show(found, row.is_list.then_some(name), reading.form).await?;
                     outgoing.push(message(read_resp::Content::Event(event)));
                     outgoing.below(QUEUED_BYTES_MAX).await;
                 }
@@ -110,9 +111,10 @@ impl Call {
         };
         let (mut is_caught_up, mut looked_at) = (false, 0_u64);
         let has_checkpoints = filter.checkpoint_every < u64::MAX;
+        let (mut call, needs) = (self.clone(), reading.needs());
         loop {
             visible.borrow_and_update();
-            self.still(&reading.needs()).await?;
+            call = call.still(&needs).await?;
             let pin = self.handle.store().pin();
             let page = self.page_of_all(next, PAGE, false).await?;
             let is_empty = page.events.is_empty();
@@ -120,7 +122,7 @@ impl Call {
             for found in page.events {
                 let (own, content) = self.content(&found).await?;
                 if filter.takes(&own, content.kind()) {
-                    let event = self.show_content(&found, own, content, None, reading.form).await?;
+                    let event = call.show_content(&found, own, content, None, reading.form).await?;
                     outgoing.push(message(read_resp::Content::Event(event)));
                     outgoing.below(QUEUED_BYTES_MAX).await;
                 }

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use super::access::{ADMINS, Caller, OPERATORS, groups_of, roles_of};
 use super::appending::Batch;
-use super::http::{json_page, refused_page};
+use super::http::{below, json_page};
 use super::record::{Proposed, shown_id};
 use super::refused::{Refused, TOO_BUSY};
 use super::{Call, Config, EventStore, Incoming, Shared, only};
@@ -98,9 +98,13 @@ async fn tell(handle: &Handle, at: AuthRevision, change: UsersChange) -> Result<
     }
 }
 
+fn has_a_length(password: &str) -> bool {
+    (1..=PASSWORD_BYTES_MAX).contains(&password.len())
+}
+
 impl Shared {
     async fn hashed(&self, password: &str) -> Result<String, Refused> {
-        if password.is_empty() || password.len() > PASSWORD_BYTES_MAX {
+        if !has_a_length(password) {
             return Err(Refused::invalid(format!("a password has from 1 to {PASSWORD_BYTES_MAX} bytes")));
         }
         let hash = self.passwords.hash(password.to_owned()).await.map_err(|_| TOO_BUSY)?;
@@ -159,13 +163,8 @@ impl Call {
     /// Programs look for users in the stream of that name.
     async fn list_user(&self, login: &str) -> Result<(), Refused> {
         let id = quorate_tls::random().to_be_bytes();
-        let metadata = [("type", "$User"), ("content-type", "application/octet-stream")];
-        let proposed = Proposed {
-            id: Some(shown_id(&id, true)),
-            metadata: metadata.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
-            custom: Bytes::new(),
-            data: Bytes::copy_from_slice(login.as_bytes()),
-        };
+        let data = Bytes::copy_from_slice(login.as_bytes());
+        let proposed = Proposed::new(shown_id(&id, true), "$User", false, Bytes::new(), data);
         let mut batch = Batch::default();
         batch.add(self, USERS, proposed)?;
         self.of_node().append_to(USERS, Expected::Any, batch).await.map(drop)
@@ -214,7 +213,7 @@ impl Call {
         self.require(self.caller.is_in(ADMINS) || is_own)?;
         if let Some(current) = current {
             let kept = find(&self.handle.store().read(), login)?.password.unwrap_or_default();
-            let at = self.handle.feed().accounts_at();
+            let at = self.handle.feed().accounts().revision;
             let is_right = self.passwords.check(at, login, current.as_bytes(), &kept).await;
             self.require(is_right.map_err(|_| TOO_BUSY)?)?;
         }
@@ -277,17 +276,10 @@ impl Call {
     }
 
     /// `/users` and what is below it.
-    pub(super) async fn users_page(&self, request: Request<RequestBody>) -> Response<Body> {
-        match self.users_answer(request).await {
-            Ok(response) => response,
-            Err(refused) => refused_page(&refused),
-        }
-    }
-
-    async fn users_answer(&self, request: Request<RequestBody>) -> Result<Response<Body>, Refused> {
+    pub(super) async fn users_page(&self, request: Request<RequestBody>) -> Result<Response<Body>, Refused> {
         let (head, body) = request.into_parts();
-        let path = percent_encoding::percent_decode_str(head.uri.path()).decode_utf8_lossy().into_owned();
-        let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).skip(1).collect();
+        let parts = below(head.uri.path());
+        let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         let asked = async || -> Result<Asked, Refused> {
             let body = whole(body, REQUEST_BYTES_MAX, &self.config.bodies.share()).await;
             let body = body.map_err(|fault| Refused::invalid(fault.to_string()))?;
@@ -308,8 +300,8 @@ impl Call {
                 return Ok(json_page(&json!({ "success": true, "error": "Success", "data": users })));
             }
             (&Method::GET, [login]) => {
-                let own = self.caller.name.clone().unwrap_or_default();
-                let login = if *login == "$current" { own.as_str() } else { login };
+                let own = self.caller.name.as_deref();
+                let login = if *login == "$current" { own.ok_or_else(|| not_found(login))? } else { login };
                 let user = self.users(login).await?.pop().ok_or_else(|| not_found(login))?;
                 return Ok(json_page(&json!({ "success": true, "error": "Success", "data": shown(&user) })));
             }
@@ -386,6 +378,16 @@ pub struct FirstAccounts {
     pub admin: String,
     /// Of `ops`.
     pub operator: String,
+}
+
+impl FirstAccounts {
+    /// Whether users may have these passwords.
+    #[must_use]
+    pub fn are_possible(&self) -> bool {
+        [&self.admin, &self.operator]
+            .iter()
+            .all(|password| has_a_length(password) && !password.contains('\0'))
+    }
 }
 
 /// Makes the accounts `admin` and `ops` where a cluster has no accounts in force yet, and has clients asked who they are. All nodes may

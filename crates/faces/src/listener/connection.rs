@@ -10,6 +10,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_member::Caller;
+use quorate_tls::{Acceptor, TlsStream};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream};
 use tokio::sync::watch;
 
@@ -61,20 +62,7 @@ impl Served {
             }
             return;
         }
-        let mut stopping = self.stopping.clone();
-        let shaken = tokio::select! {
-            shaken = tls.accept(Rewound::new(bytes, stream), self.config.handshake_timeout) => shaken,
-            _ = stopping.wait_for(|stopping| *stopping) => return,
-        };
-        let mut stream = match shaken {
-            Ok(stream) => stream,
-            Err(error) => {
-                if let Some(untold) = self.config.seldom.line(&error.to_string()) {
-                    tracing::warn!(%peer, %error, untold, "refused a client's connection");
-                }
-                return;
-            }
-        };
+        let Some(mut stream) = self.shake(&tls, Rewound::new(bytes, stream), peer).await else { return };
         let names = quorate_tls::common_names_of(&stream);
         let names = (!names.is_empty()).then(|| ClientNames(names.into()));
         let Some((speaks, bytes)) = self.first(&mut stream, peer).await else { return };
@@ -87,18 +75,31 @@ impl Served {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let Some(protocol) = spoken.get() else { return };
-        let stopping = Stopping::new(self.stopping);
+        let stopping = Stopping::new(self.stopping.clone());
         let Some(tls) = self.port.as_ref().and_then(|port| port.tls.clone()) else {
             return protocol.serve(Box::new(stream), stopping).await;
         };
-        match tls.accept(stream, self.config.handshake_timeout).await {
-            Ok(stream) => protocol.serve(Box::new(stream), stopping).await,
-            Err(error) => {
-                if let Some(untold) = self.config.seldom.line(&error.to_string()) {
-                    tracing::warn!(%peer, %error, untold, "refused a client's connection");
-                }
-            }
+        if let Some(stream) = self.shake(&tls, stream, peer).await {
+            protocol.serve(Box::new(stream), stopping).await;
         }
+    }
+
+    /// The stream within TLS. `None`: its client was refused, or there is a stop.
+    async fn shake<S>(&self, tls: &Acceptor, stream: S, peer: Caller) -> Option<TlsStream<S>>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let mut stopping = self.stopping.clone();
+        let shaken = tokio::select! {
+            shaken = tls.accept(stream, self.config.handshake_timeout) => shaken,
+            _ = stopping.wait_for(|stopping| *stopping) => return None,
+        };
+        if let Err(error) = &shaken
+            && let Some(untold) = self.config.seldom.line(&error.to_string())
+        {
+            tracing::warn!(%peer, %error, untold, "refused a client's connection");
+        }
+        shaken.ok()
     }
 
     /// Says that a connection was closed for what its client did; not each time, where many do it.

@@ -2,6 +2,9 @@
 
 use super::start::StartError;
 
+/// What the lock of a data folder is called. It says nothing of data.
+pub const LOCK_FILE: &str = "lock";
+
 /// Keeps a second process out of a data folder, for as long as it lives.
 pub struct FolderLock {
     _file: std::fs::File,
@@ -9,7 +12,7 @@ pub struct FolderLock {
 
 impl FolderLock {
     pub fn take(folder: &std::path::Path) -> Result<Self, StartError> {
-        let path = folder.join("lock");
+        let path = folder.join(LOCK_FILE);
         let file = std::fs::OpenOptions::new()
             .create(true)
             .truncate(false)

@@ -26,6 +26,7 @@ mod timed_disk;
 mod transport;
 mod urls;
 
+pub use folder_lock::LOCK_FILE;
 pub(crate) use inbox::{Full, Inbox};
 pub use log::with_callers_log;
 pub use peer_http::{HttpConnection, PeerHttp};

@@ -5,8 +5,8 @@ use quorate_store::Tables;
 use super::Keys;
 use super::command::Command;
 use super::reply::{KeysError, Reply};
+use crate::AUTH_RECORDS_MAX;
 use crate::accounts::{self, Asked, UsersChange, Warrant};
-use crate::{AUTH_RECORDS_MAX, AuthRevision};
 
 pub(super) fn warrant(command: &Command) -> Warrant {
     match command {
@@ -18,12 +18,6 @@ pub(super) fn warrant(command: &Command) -> Warrant {
 }
 
 impl Keys {
-    /// The auth revision while clients are asked who they are; 0 while they are not.
-    #[must_use]
-    pub fn asks_at(&self) -> AuthRevision {
-        if self.asked.enabled { self.asked.revision } else { AuthRevision(0) }
-    }
-
     /// What commands of all models are held against.
     pub(crate) fn asked(&self) -> Asked {
         self.asked

@@ -211,7 +211,7 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
         }
         (RECLAIM, VERSION) => {
             let term = Term(input.varint("a term")?);
-            Command::Reclaim { term, from: input.bounded(NAME_BYTES_MAX + 1, "a stream's name")? }
+            Command::Reclaim { term, from: input.bounded(NAME_BYTES_MAX, "a stream's name")? }
         }
         (AUTHORISED, VERSION) => {
             let authority = input.authority()?;

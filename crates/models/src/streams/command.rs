@@ -110,6 +110,13 @@ pub struct Limits {
     pub max_age_secs: u64,
 }
 
+impl Limits {
+    /// More goes by itself: with time, or as new events come.
+    pub(super) fn lapse(&self) -> bool {
+        self.max_count > 0 || self.max_age_secs > 0
+    }
+}
+
 /// Which part of a command something is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
@@ -138,7 +145,7 @@ pub enum Reply {
         next: Option<Bytes>,
         events: u64,
         /// Some streams give events up as time goes by.
-        ages: bool,
+        lapses: bool,
     },
     /// Nothing was changed: other accounts than those of the revision `current` allowed it.
     Outdated {

@@ -41,7 +41,7 @@ impl Leader<Streams> for StreamsLeader {
         {
             self.groups.ended(time, now);
         }
-        self.sweep.saw(command, reply, now);
+        self.sweep.saw(command, reply, term, now);
     }
 
     fn ask(&mut self, _: Origin, question: Nothing, _: Monotonic) -> Option<Nothing> {

@@ -86,7 +86,7 @@ impl Model for Streams {
                 Step::Done(Appending::new(tables, stamps).tombstone(stream, *expected, event))
             }
             Command::Reclaim { term, from } if *term == stamps.term => done(reclaim(tables, from, stamps)),
-            Command::Reclaim { .. } => Step::Done(Reply::Reclaimed { next: None, events: 0, ages: false }),
+            Command::Reclaim { .. } => Step::Done(Reply::Reclaimed { next: None, events: 0, lapses: false }),
             Command::Authorised { .. } => unreachable!("a command on somebody's behalf carries a bare one"),
         }
     }

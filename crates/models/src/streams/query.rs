@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use quorate_store::{Cold, Location, Tables};
 
-use super::append::meta;
+use super::append::{meta, read};
 use super::chain::{jump_of, nearest_root};
 use super::rows::{EventRow, StreamRow};
 use super::tables::EVENTS;
@@ -58,12 +58,9 @@ pub fn last_position(tables: &Tables) -> u64 {
 }
 
 /// The row of an event, and where what it says is, if it was not given up.
-pub(super) fn row_at(tables: &Tables, position: u64) -> Result<Option<(EventRow, Option<Location>)>, Cold> {
+fn row_at(tables: &Tables, position: u64) -> Result<Option<(EventRow, Option<Location>)>, Cold> {
     let found = tables.look(EVENTS, &position.to_be_bytes())?;
-    Ok(found.map(|found| {
-        let row = postcard::from_bytes(&found.row).expect("the model wrote it, and the store checked it");
-        (row, found.body)
-    }))
+    Ok(found.map(|found| (read(&found.row), found.body)))
 }
 
 /// The event at a position.
@@ -97,8 +94,9 @@ pub(super) fn numbered(
     }
 }
 
-/// The events of a stream or list with `max` revisions from `revision` on, or back from it, in that order. Those that were given up
-/// are not among them, but for the first event of each stream, which says nothing any more in a list. The caller keeps within [`StreamRow::visible`].
+/// The events of a stream or list with `max` revisions from `revision` on, or back from it, in that order. Those that were
+/// given up are not among them, but for the first event of each stream, which says nothing any more in a list. The caller
+/// keeps within [`StreamRow::visible`].
 pub fn of_stream(
     tables: &Tables,
     stream: &StreamRow,
@@ -156,8 +154,7 @@ pub fn all(tables: &Tables, position: u64, max: usize, backwards: bool) -> Resul
         let position = u64::from_be_bytes(key.try_into().expect("events lie by their positions"));
         rows += 1;
         if let Some(body) = entry.body {
-            let mut row: EventRow =
-                postcard::from_bytes(entry.row).expect("the model wrote it, and the store checked it");
+            let mut row: EventRow = read(entry.row);
             if !row.take_given_up() {
                 page.events.push(Found { position, revision: row.revision(), row, body });
             }

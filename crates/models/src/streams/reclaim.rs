@@ -1,21 +1,21 @@
 //! Space of events that nobody can read any more comes back: of deleted streams, and where there are more events, or older ones,
 //! than their stream is to have.
 //!
-//! What an event says goes. Its row stays: others lead through it, and it is found again where a client sends it again. A stream's
-//! first event keeps the stream's name, for the lists of streams. The leader
-//! has the log take a command for some streams and events at a time, with pauses, until it has been through all. Invariant: what was
-//! given up can't be read again, whatever is said of its stream later ([`freed`]).
+//! What an event says goes. Its row stays: others lead through it, and it is found again where a client sends it again. A
+//! stream's first event keeps the stream's name, for the lists of streams. The leader has the log take a command for some
+//! streams and events at a time, with pauses, until it has been through all. Invariant: what was given up can't be read again,
+//! whatever is said of its stream later ([`freed`]).
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_ids::{Monotonic, Term};
-use quorate_store::{Cold, Location, Owners, Tables};
+use quorate_store::{Cold, Owners, Tables};
 
 use super::append::{head, read, written};
 use super::command::{Command, Reply};
-use super::query::{numbered, row_at};
-use super::rows::{EventRow, StreamRow};
+use super::query::{Found, numbered, of_stream};
+use super::rows::StreamRow;
 use super::tables::{EVENTS, STREAMS, STREAMS_FREED};
 use crate::Stamps;
 use crate::mutants::planted;
@@ -37,33 +37,32 @@ struct Gone {
     stream: Bytes,
     row: StreamRow,
     until: u64,
-    events: Vec<(u64, EventRow, Location)>,
+    events: Vec<Found>,
 }
 
 /// Looks at streams from the name `from` on. Nothing is changed where a leaf has to be loaded first.
 pub(super) fn reclaim(tables: &mut Tables, from: &[u8], stamps: &Stamps) -> Result<Reply, Cold> {
-    let (mut seen, mut last, mut next) = (0, Vec::new(), None);
+    let (mut seen, mut next) = (0, None);
     let mut limited: Vec<(Bytes, StreamRow)> = Vec::new();
     tables.scan(STREAMS, from, None, &mut |key, entry| {
         if seen == STREAMS_PER_COMMAND {
-            next = Some(Bytes::from([&last, &[0][..]].concat()));
+            next = Some(Bytes::copy_from_slice(key));
             return ControlFlow::Break(());
         }
         seen += 1;
-        last = key.to_vec();
         let row: StreamRow = read(entry.row);
         if !row.is_list && row.count > 0 && row.hides() {
             limited.push((Bytes::copy_from_slice(key), row));
         }
         ControlFlow::Continue(())
     });
-    let (mut left, mut ages, mut all) = (EVENTS_PER_COMMAND, false, Vec::new());
+    let (mut left, mut lapses, mut all) = (EVENTS_PER_COMMAND, false, Vec::new());
     for (stream, row) in limited {
-        ages |= row.limits.max_age_secs > 0;
+        lapses |= row.limits.lapse();
         let from = freed(tables, &stream);
         let until = hidden_until(tables, &row, from, left, stamps)?;
         if until > from {
-            let events = events(tables, &row, from, until)?;
+            let events = of_stream(tables, &row, from, until - from, false)?;
             all.push(Gone { stream: stream.clone(), row, until, events });
             left -= until - from;
         }
@@ -74,7 +73,7 @@ pub(super) fn reclaim(tables: &mut Tables, from: &[u8], stamps: &Stamps) -> Resu
     }
     let events = EVENTS_PER_COMMAND - left;
     all.into_iter().for_each(|gone| give_up(tables, gone));
-    Ok(Reply::Reclaimed { next, events, ages })
+    Ok(Reply::Reclaimed { next, events, lapses })
 }
 
 /// The first event from `from` on that can be read, or that is too far away for this command.
@@ -99,27 +98,9 @@ fn hidden_until(
     Ok(until)
 }
 
-fn events(
-    tables: &Tables,
-    row: &StreamRow,
-    from: u64,
-    until: u64,
-) -> Result<Vec<(u64, EventRow, Location)>, Cold> {
-    let mut events = Vec::new();
-    let Some((mut position, _)) = numbered(tables, row, until - 1)? else { return Ok(events) };
-    for _ in from..until {
-        let Some((event, body)) = row_at(tables, position)? else { break };
-        let Some(stands) = event.in_stream(row.number) else { break };
-        let before = stands.before;
-        events.extend(body.map(|body| (position, event, body)));
-        position = before;
-    }
-    Ok(events)
-}
-
 fn give_up(tables: &mut Tables, gone: Gone) {
     let Gone { stream, mut row, until, events } = gone;
-    for (position, mut event, body) in events {
+    for Found { position, row: mut event, body, .. } in events {
         let key = position.to_be_bytes();
         let name = (event.revision() == 0 && event.stands.len() > 1).then(|| {
             event.give_up();
@@ -141,9 +122,13 @@ pub(super) struct Sweep {
     /// `None`: there is nothing to be had.
     at: Option<Monotonic>,
     from: Bytes,
-    /// Something was said of streams since it began.
+    /// It has begun.
+    runs: bool,
+    /// Something was said of streams since then.
     again: bool,
-    /// Events since it began.
+    /// Of streams that were looked at, more goes by itself.
+    lapses: bool,
+    /// Events since it was planned.
     events: usize,
 }
 
@@ -154,43 +139,51 @@ const STEP_PAUSE_NANOS: u64 = NANOS_PER_SECOND / 100;
 /// A command that was not heard of for so long got lost.
 const LOST_NANOS: u64 = 30 * NANOS_PER_SECOND;
 /// Events get old without anybody's doing.
-const AGES_PAUSE_NANOS: u64 = 600 * NANOS_PER_SECOND;
+const LAPSE_PAUSE_NANOS: u64 = 600 * NANOS_PER_SECOND;
 /// So many new events may have pushed out as many old ones.
 const EVENTS_BETWEEN: usize = 10_000;
 
 impl Sweep {
     /// What can be read has changed.
     pub fn wake(&mut self, now: Monotonic) {
-        match self.at {
-            None => self.begin(now.plus(BEGIN_PAUSE_NANOS)),
-            Some(_) => self.again = true,
+        if self.runs {
+            self.again = true;
+            return;
         }
+        let soon = now.plus(BEGIN_PAUSE_NANOS);
+        self.plan(self.at.map_or(soon, |planned| planned.min(soon)));
     }
 
-    fn begin(&mut self, at: Monotonic) {
+    fn plan(&mut self, at: Monotonic) {
         *self = Self { at: Some(at), ..Self::default() };
     }
 
-    pub fn saw(&mut self, command: &Command, reply: &Reply, now: Monotonic) {
+    /// A command was applied while this member leads, in this term.
+    pub fn saw(&mut self, command: &Command, reply: &Reply, leads_in: Term, now: Monotonic) {
         match (command, reply) {
             (Command::Append(append), Reply::Done { .. }) => {
-                self.events += append.writes.iter().map(|write| write.events.len()).sum::<usize>();
+                // Where no look is planned, no stream has limits that new events could push others over.
+                if self.at.is_some() && !self.runs {
+                    self.events += append.writes.iter().map(|write| write.events.len()).sum::<usize>();
+                }
                 let says_more = append.writes.iter().any(|write| write.governs.is_some());
                 if says_more || self.events >= EVENTS_BETWEEN {
-                    self.events = 0;
                     self.wake(now);
                 }
             }
             (Command::Tombstone { .. }, Reply::Done { .. }) => self.wake(now),
-            (Command::Reclaim { .. }, Reply::Reclaimed { next: Some(next), .. }) => {
-                self.from = next.clone();
-                self.at = Some(now.plus(STEP_PAUSE_NANOS));
+            (Command::Reclaim { term, .. }, Reply::Reclaimed { next, lapses, .. }) if *term == leads_in => {
+                self.lapses |= *lapses;
+                match next {
+                    Some(next) => {
+                        self.from = next.clone();
+                        self.at = Some(now.plus(STEP_PAUSE_NANOS));
+                    }
+                    None if self.again => self.plan(now.plus(BEGIN_PAUSE_NANOS)),
+                    None if self.lapses => self.plan(now.plus(LAPSE_PAUSE_NANOS)),
+                    None => *self = Self::default(),
+                }
             }
-            (Command::Reclaim { .. }, Reply::Reclaimed { ages, .. }) => match (self.again, ages) {
-                (true, _) => self.begin(now.plus(BEGIN_PAUSE_NANOS)),
-                (false, true) => self.begin(now.plus(AGES_PAUSE_NANOS)),
-                (false, false) => self.at = None,
-            },
             _ => {}
         }
     }
@@ -202,6 +195,55 @@ impl Sweep {
     pub fn due(&mut self, term: Term, now: Monotonic) -> Option<Command> {
         self.at.filter(|at| *at <= now)?;
         self.at = Some(now.plus(LOST_NANOS));
+        self.runs = true;
         Some(Command::Reclaim { term, from: self.from.clone() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reclaimed(next: Option<&'static str>, lapses: bool) -> Reply {
+        Reply::Reclaimed { next: next.map(|next| Bytes::from_static(next.as_bytes())), events: 0, lapses }
+    }
+
+    /// Begins the sweep that is due, and answers each of its commands.
+    fn run(sweep: &mut Sweep, replies: &[Reply]) -> Monotonic {
+        let mut now = sweep.next_deadline().expect("a sweep is planned");
+        for reply in replies {
+            now = sweep.next_deadline().expect("it goes on");
+            let command = sweep.due(Term(1), now).expect("it is due");
+            sweep.saw(&command, reply, Term(1), now);
+        }
+        now
+    }
+
+    #[test]
+    fn streams_whose_events_lapse_are_looked_at_again_wherever_they_lie() {
+        let mut sweep = Sweep::default();
+        sweep.wake(Monotonic(0));
+        let ended = run(&mut sweep, &[reclaimed(Some("b"), true), reclaimed(None, false)]);
+        assert_eq!(sweep.next_deadline(), Some(ended.plus(LAPSE_PAUSE_NANOS)));
+        // Whoever deletes meanwhile does not wait for that.
+        sweep.wake(ended);
+        assert_eq!(sweep.next_deadline(), Some(ended.plus(BEGIN_PAUSE_NANOS)));
+        run(&mut sweep, &[reclaimed(None, false)]);
+        assert_eq!(sweep.next_deadline(), None);
+    }
+
+    #[test]
+    fn what_is_said_during_a_sweep_has_another_one_follow() {
+        let mut sweep = Sweep::default();
+        sweep.wake(Monotonic(0));
+        let now = run(&mut sweep, &[reclaimed(Some("b"), false)]);
+        sweep.wake(now);
+        // One of the leader before comes late, and did nothing.
+        let late = Command::Reclaim { term: Term(0), from: Bytes::new() };
+        sweep.saw(&late, &reclaimed(None, false), Term(1), now);
+        let ended = run(&mut sweep, &[reclaimed(None, false)]);
+        assert_eq!(sweep.next_deadline(), Some(ended.plus(BEGIN_PAUSE_NANOS)));
+        run(&mut sweep, &[reclaimed(None, false)]);
+        assert_eq!(sweep.next_deadline(), None);
     }
 }

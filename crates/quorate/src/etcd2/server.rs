@@ -143,7 +143,7 @@ pub fn wipe(folder: &Path) -> Result<(), StartError> {
         let name = entry.file_name();
         // Whoever runs on this folder holds the lock: it stays, and so it is noticed.
         // The marker stays, too: where this is cut short, what is left is still known for what it is.
-        if name == "lock" || name == tls::MADE_FOLDER || name == marker::FILE {
+        if name == quorate_member::LOCK_FILE || name == tls::MADE_FOLDER || name == marker::FILE {
             continue;
         }
         let path = entry.path();

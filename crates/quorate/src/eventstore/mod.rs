@@ -25,7 +25,7 @@ use std::time::Duration;
 use quorate_faces::eventstore as face;
 use quorate_faces::eventstore::EventStore;
 use quorate_faces::listener::{Faces, ListenPort, Spoken};
-use quorate_member::{InitialState, JoinConfig, Place, Running};
+use quorate_member::{InitialState, JoinConfig, Running};
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::joining::Admits;
 use quorate_tls::TlsError;
@@ -36,7 +36,7 @@ use crate::plan::{ConfigError, Plan};
 use crate::ports::{FacePort, etcd_faces, listen_config};
 use crate::server::{self, Composition, Server, Shows};
 use crate::tls;
-use crate::url::UrlError;
+use crate::url::Url;
 
 pub use gossip::{GossipError, Seeds};
 pub use quorate_faces::eventstore::{FirstAccounts, Node, VERSION};
@@ -221,6 +221,9 @@ impl Settings {
     }
 
     fn config(&self) -> Result<Config, ConfigError> {
+        if self.accounts.as_ref().is_some_and(|accounts| !accounts.are_possible()) {
+            return Err(ConfigError::FirstPasswords);
+        }
         let config = Config::new(self.name());
         let config = match &self.data_dir {
             Some(folder) => config.data_dir(folder),
@@ -341,9 +344,8 @@ fn compose_now(
     let face = face::Config { bodies: plan.bodies.clone(), ..face };
     let spoken = Spoken::default();
     if let Some(addr) = tcp {
-        let bad =
-            |_| ConfigError::Url { setting: "ext-tcp-port", text: addr.clone(), reason: UrlError::NotAnIp };
-        let place = Place::Tcp(addr.parse().map_err(bad)?);
+        let bad = |reason| ConfigError::Url { setting: "ext-tcp-port", text: addr.clone(), reason };
+        let place = Url::parse(&format!("http://{addr}")).and_then(|url| url.place()).map_err(bad)?;
         let port = ListenPort::plain(place, Faces::default());
         listen.ports.push(ListenPort { spoken: Some(spoken.clone()), tls: client_tls.clone(), ..port });
     }

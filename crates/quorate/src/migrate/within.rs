@@ -85,7 +85,7 @@ pub(super) fn complete(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Mi
     let names: Result<Vec<_>, _> = listed.map(|entry| entry.map(|entry| entry.file_name())).collect();
     for name in names.map_err(MigrateError::io("reading", &whole))? {
         // Those of whoever made it: the folder has a lock of its own.
-        if name != "lock" && name != super::founding::UNDER_WAY {
+        if name != quorate_member::LOCK_FILE && name != super::founding::UNDER_WAY {
             put(&whole.join(&name), &data_dir.join(&name))?;
         }
     }

@@ -59,7 +59,7 @@ pub struct View<'a> {
     pub now: Now,
     /// The host's setting.
     pub admits: Admits,
-    /// See [`super::is_open`].
+    /// See [`Admits::is_open`].
     pub is_open: bool,
 }
 

@@ -1,7 +1,5 @@
 //! Events as requests of HTTP bring them.
 
-use std::collections::HashMap;
-
 use bytes::Bytes;
 use quorate_wire::eventstore::{Uuid, uuid};
 use serde::Deserialize;
@@ -27,11 +25,8 @@ struct Given<'a> {
     metadata: Option<&'a RawValue>,
 }
 
-fn proposed(id: String, kind: &str, content_type: &str, custom: Bytes, data: Bytes) -> Proposed {
-    let metadata = HashMap::from(
-        [("type", kind), ("content-type", content_type)].map(|(k, v)| (k.to_owned(), v.to_owned())),
-    );
-    Proposed { id: Some(Uuid { value: Some(uuid::Value::String(id)) }), metadata, custom, data }
+fn named(id: String) -> Uuid {
+    Uuid { value: Some(uuid::Value::String(id)) }
 }
 
 /// The events of a body. `kind` and `id` are those that stand beside it, for a body that is one event itself.
@@ -54,7 +49,8 @@ pub(super) fn events(
             };
             for one in given {
                 let Given { event_id, event_type, data, metadata } = one;
-                batch.add(shared, stream, proposed(event_id, &event_type, JSON, raw(metadata), raw(data)))?;
+                let proposed = Proposed::new(named(event_id), &event_type, true, raw(metadata), raw(data));
+                batch.add(shared, stream, proposed)?;
             }
         }
         JSON | BINARY => {
@@ -67,7 +63,8 @@ pub(super) fn events(
                 return Err(Refused::invalid(format!("the body is no JSON: {error}")).into());
             }
             let id = id_text(&id.unwrap_or_else(|| quorate_tls::random().to_be_bytes()));
-            batch.add(shared, stream, proposed(id, kind, &content_type, Bytes::new(), body))?;
+            let proposed = Proposed::new(named(id), kind, content_type == JSON, Bytes::new(), body);
+            batch.add(shared, stream, proposed)?;
         }
         _ => return Err(Fault::Type),
     }

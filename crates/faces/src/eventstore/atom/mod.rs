@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::Call;
 use super::access::{Need, Right};
-use super::appending::{Appended, number_of_revision};
+use super::appending::{Appended, expected_of, number_of_revision};
 use super::http::refused_page;
 use super::reading::{ALL, Begin, is_too_old};
 use super::refused::Refused;
@@ -103,13 +103,8 @@ fn says_yes(headers: &HeaderMap, name: &str) -> bool {
 
 fn expected(headers: &HeaderMap) -> Result<Expected, Refused> {
     let Some(text) = header(headers, "expectedversion") else { return Ok(Expected::Any) };
-    match text.trim().parse::<i64>() {
-        Ok(-2) => Ok(Expected::Any),
-        Ok(-1) => Ok(Expected::NoStream),
-        Ok(-4) => Ok(Expected::StreamExists),
-        Ok(revision) if revision >= 0 => Ok(Expected::Revision(revision.cast_unsigned())),
-        _ => Err(Refused::invalid(format!("the expected version {text:?} is none"))),
-    }
+    let expected = text.trim().parse().ok().and_then(expected_of);
+    expected.ok_or_else(|| Refused::invalid(format!("the expected version {text:?} is none")))
 }
 
 impl Fault {
@@ -171,6 +166,7 @@ impl Call {
             Place::Metadata => (format!("$${stream}"), Some("$metadata")),
             _ => (stream, header(&head.headers, "eventtype")),
         };
+        self.allow(&[Need::Stream(Right::Write, stream.clone())]).await?;
         let content_type = head.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let share = self.config.bodies.share();
         let body = whole(body, self.config.append_bytes_max, &share).await.map_err(Fault::Body)?;

@@ -14,24 +14,22 @@ use quorate_models::streams::EventId;
 use quorate_models::streams::groups::{
     self, Consumer, Group, GroupCommand, GroupName, GroupReply, Held, Outcome, ROOM_MAX, Settled,
 };
-use quorate_wire::eventstore::persistent_subscriptions::{
-    CreateReq, DeleteReq, ReplayParkedReq, UpdateReq, delete_req, read_resp, replay_parked_req,
-};
-use quorate_wire::eventstore::{Empty, StreamIdentifier, tcp};
+use quorate_wire::eventstore::persistent_subscriptions::read_resp;
+use quorate_wire::eventstore::tcp;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::consuming::RENEW_EVERY;
+use super::consuming::{RENEW_EVERY, list_of};
 use super::dealing::Dealer;
 use super::{MANAGES, missing, parked_stream, refused, settings, told};
 use crate::eventstore::Call;
 use crate::eventstore::access::{Need, Right};
 use crate::eventstore::atom::feed::{self, Embed, Shape};
 use crate::eventstore::atom::put;
-use crate::eventstore::http::{json_page, of_query, refused_page};
+use crate::eventstore::http::{below, json_page, of_query};
 use crate::eventstore::record::id_from_text;
 use crate::eventstore::refused::Refused;
-use crate::eventstore::shown::Form;
+use crate::eventstore::shown::{Form, id_in};
 use crate::listener::{Body, RequestBody, Stopping, TEXT, not_allowed, reply, whole};
 
 /// How what is told of such a consumer ends.
@@ -142,10 +140,6 @@ impl Settings {
     }
 }
 
-fn identifier(group: &GroupName) -> StreamIdentifier {
-    StreamIdentifier { stream_name: group.source.clone().into() }
-}
-
 fn ids(text: &str) -> Result<Vec<EventId>, Refused> {
     let text = percent_decode_str(text).decode_utf8_lossy();
     let id = |text: &str| {
@@ -174,25 +168,18 @@ impl Call {
     pub(in crate::eventstore) async fn groups_page(
         &self,
         request: Request<RequestBody>,
-        stopping: Stopping,
-    ) -> Response<Body> {
-        self.groups_answer(request, &stopping).await.unwrap_or_else(|refused| refused_page(&refused))
-    }
-
-    async fn groups_answer(
-        &self,
-        request: Request<RequestBody>,
         stopping: &Stopping,
     ) -> Result<Response<Body>, Refused> {
-        let parts = request.uri().path().split('/').skip(2).filter(|part| !part.is_empty());
-        let parts: Vec<String> =
-            parts.map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned()).collect();
+        let parts = below(request.uri().path());
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         let named = |source: &str, name: &str| GroupName { source: source.to_owned(), name: name.to_owned() };
         let query = request.uri().query().unwrap_or_default().to_owned();
         let done = || Ok(reply(StatusCode::OK, TEXT, ""));
         match (request.method(), &parts[..]) {
-            (&Method::GET, []) => self.groups_told(None).await,
+            (&Method::GET, []) => {
+                let pages: Vec<Value> = self.groups_info(None).await?.iter().map(told::page).collect();
+                Ok(json_page(&pages.into()))
+            }
             (&Method::POST, ["restart"]) => {
                 // There is nothing that could hang: groups are in the log.
                 self.allow(&MANAGES).await?;
@@ -203,24 +190,25 @@ impl Call {
                 let path = format!("/streams/{stream}/{from}/{way}/{count}?{query}");
                 Ok(self.atom(elsewhere(request, &path)?).await)
             }
-            (&Method::GET, [source]) => self.groups_told(Some(source)).await,
-            (&Method::GET, [source, name, "info"]) => self.group_told(&named(source, name)).await,
+            (&Method::GET, [source]) => {
+                let pages: Vec<Value> =
+                    self.groups_info(Some(source)).await?.iter().map(told::page).collect();
+                Ok(json_page(&pages.into()))
+            }
+            (&Method::GET, [source, name, "info"]) => {
+                Ok(json_page(&told::page(&self.group_info(&named(source, name)).await?)))
+            }
             (&Method::PUT | &Method::POST, [source, name]) => {
                 self.group_set(request, named(source, name)).await
             }
             (&Method::DELETE, [source, name]) => {
-                let group = named(source, name);
-                let options = delete_req::Options {
-                    stream_option: Some(delete_req::options::StreamOption::StreamIdentifier(identifier(
-                        &group,
-                    ))),
-                    group_name: group.name,
-                };
-                self.delete_group(DeleteReq { options: Some(options) }).await?;
+                self.delete_group(named(source, name)).await?;
                 done()
             }
             (&Method::POST, [source, name, "replayParked"]) => {
-                self.replay_by_http(named(source, name), of_query(&query, "stopAt")).await?;
+                let until = of_query(&query, "stopAt").map(str::parse).transpose();
+                let until = until.map_err(|_| Refused::invalid("stopAt is a number from 0 on"))?;
+                self.replay_parked(named(source, name), until).await?;
                 done()
             }
             (&Method::POST, [source, name, what @ ("ack" | "nack"), further @ ..]) if further.len() < 2 => {
@@ -248,30 +236,6 @@ impl Call {
         }
     }
 
-    async fn groups_told(&self, source: Option<&str>) -> Result<Response<Body>, Refused> {
-        self.fresh().await?;
-        self.allow(&MANAGES).await?;
-        let tables = self.handle.store().read();
-        let groups = groups::groups(&tables).into_iter();
-        let groups = groups.filter(|(_, group)| source.is_none_or(|source| group.name.source == source));
-        let pages = groups.map(|(number, group)| told::page(&told::info(&tables, number, &group)));
-        let pages: Vec<Value> = pages.collect();
-        match source {
-            Some(source) if pages.is_empty() => {
-                Err(missing(&GroupName { source: source.to_owned(), name: String::new() }))
-            }
-            _ => Ok(json_page(&pages.into())),
-        }
-    }
-
-    async fn group_told(&self, name: &GroupName) -> Result<Response<Body>, Refused> {
-        self.fresh().await?;
-        self.allow(&MANAGES).await?;
-        let tables = self.handle.store().read();
-        let (number, group) = groups::find(&tables, name).ok_or_else(|| missing(name))?;
-        Ok(json_page(&told::page(&told::info(&tables, number, &group))))
-    }
-
     /// Makes a group, or changes one.
     async fn group_set(
         &self,
@@ -282,12 +246,12 @@ impl Call {
         let (head, body) = request.into_parts();
         let body = whole(body, SETTINGS_BYTES_MAX, &self.config.bodies.share()).await;
         let body = body.map_err(|fault| Refused::invalid(fault.to_string()))?;
-        let options = Some(settings::of_change(Settings::read(&body)?.of(&group)));
+        let options = settings::of_change(Settings::read(&body)?.of(&group));
         let status = if head.method == Method::PUT {
-            self.create_group(CreateReq { options }).await?;
+            self.create_group(options).await?;
             StatusCode::CREATED
         } else {
-            self.update_group(UpdateReq { options }).await?;
+            self.update_group(options).await?;
             StatusCode::OK
         };
         let mut response = reply(status, TEXT, "");
@@ -295,21 +259,6 @@ impl Call {
         let at = format!("{}/subscriptions/{source}/{name}", self.base(&head.headers));
         put(response.headers_mut(), "location", &at);
         Ok(response)
-    }
-
-    async fn replay_by_http(&self, group: GroupName, stop_at: Option<&str>) -> Result<(), Refused> {
-        use replay_parked_req::options::{StopAtOption, StreamOption};
-        let wrong = || Refused::invalid("stopAt is a number from 0 on");
-        let stop = match stop_at {
-            Some(text) => StopAtOption::StopAt(text.parse().map_err(|_| wrong())?),
-            None => StopAtOption::NoLimit(Empty {}),
-        };
-        let options = replay_parked_req::Options {
-            stream_option: Some(StreamOption::StreamIdentifier(identifier(&group))),
-            group_name: group.name,
-            stop_at_option: Some(stop),
-        };
-        self.replay_parked(ReplayParkedReq { options: Some(options) }).await.map(drop)
     }
 
     /// Up to `count` events that nobody else has.
@@ -331,14 +280,14 @@ impl Call {
         while events.is_empty() {
             let before = row().ok_or_else(|| missing(name))?;
             let room = u32::try_from(before.held.len() + count).unwrap_or(u32::MAX).min(before.room);
-            let consumers = vec![(consumer, Consumer { room, ..before })];
-            let Some(given) = self.deal_to(&mut dealer, consumers).await? else { break };
+            let consumers = vec![(consumer, Consumer { room, ..before.clone() })];
+            if !self.deal_to(&mut dealer, consumers).await? {
+                break;
+            }
             // Others may have been quicker.
             let held = row().map(|row| row.held).unwrap_or_default().into_iter();
             let mut gone = Vec::new();
-            for Held { place, tries, .. } in
-                held.filter(|held| given.iter().any(|one| one.place == held.place))
-            {
+            for Held { place, tries, .. } in held.filter(|held| !before.held.contains(held)) {
                 match self.shown_to(form(&group), &group, place, tries).await? {
                     Some((_, event)) => events.push(event),
                     None => gone.push(Settled { place, outcome: Outcome::Done }),
@@ -424,8 +373,8 @@ impl Call {
         };
         for (consumer, row) in consumers.into_iter().filter(|(_, row)| is_by_http(row)) {
             let mut settled = Vec::new();
-            for Held { place, tries, .. } in row.held {
-                let id = self.shown_to(form(&group), &group, place, tries).await?.map(|(id, _)| id);
+            for Held { place, .. } in row.held {
+                let id = self.found(&group, place).await?.map(|found| id_in(&found, list_of(&group, place)));
                 if id.is_some_and(|id| ids.contains(&id)) {
                     settled.push(Settled { place, outcome: outcome.clone() });
                 }
@@ -433,6 +382,10 @@ impl Call {
             if !settled.is_empty() {
                 self.tell_group(GroupCommand::Settle { group: number, consumer, settled }).await?;
             }
+        }
+        if let Outcome::Park(_) = outcome {
+            // Nobody else may be there to put them where they can be looked at.
+            self.deal_to(&mut Dealer::new(number, &group), Vec::new()).await?;
         }
         Ok(())
     }

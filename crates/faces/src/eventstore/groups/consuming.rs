@@ -20,9 +20,9 @@ use quorate_wire::eventstore::streams::read_req::options::uuid_option;
 use super::dealing::Dealer;
 use super::{missing, name, refused};
 use crate::eventstore::access::{Need, Right};
-use crate::eventstore::record::event_id;
+use crate::eventstore::record::{event_id, is_list};
 use crate::eventstore::refused::{Refused, STOPPED};
-use crate::eventstore::shown::Form;
+use crate::eventstore::shown::{Form, id_in};
 use crate::eventstore::{Call, Incoming, MESSAGE_TIMEOUT};
 use crate::grpc::{self, Code};
 use crate::listener::{Body, Outgoing, Stopping, outgoing};
@@ -71,6 +71,12 @@ struct Consumer {
     sent: BTreeMap<Place, u32>,
     /// What clients call events by.
     places: HashMap<EventId, Place>,
+}
+
+/// The list that an event of a group was read from; `None`: it was read from its own stream.
+pub(super) fn list_of(group: &Group, place: Place) -> Option<&str> {
+    let source = group.name.source.as_str();
+    (place.lane == Lane::Source && is_list(source)).then_some(source)
 }
 
 fn message(content: read_resp::Content) -> bytes::Bytes {
@@ -153,12 +159,13 @@ impl Call {
         let mut visible = self.handle.visible();
         let mut tick = tokio::time::interval(RENEW_EVERY / 4);
         let needs = [Need::Stream(Right::Read, consumer.name.source.clone())];
+        let mut call = self.clone();
         loop {
             // Seen before the look, so that nothing is missed in between.
             visible.borrow_and_update();
-            self.still(&needs).await?;
-            self.deliver(consumer, outgoing).await?;
-            if self.deal(&mut consumer.dealer, consumer.number).await? {
+            call = call.still(&needs).await?;
+            call.deliver(consumer, outgoing).await?;
+            if call.deal(&mut consumer.dealer, consumer.number).await? {
                 continue;
             }
             tokio::select! {
@@ -231,24 +238,23 @@ impl Call {
     ) -> Result<Option<(EventId, read_resp::ReadEvent)>, Refused> {
         let _pin = self.handle.store().pin();
         let Some(found) = self.found(group, place).await? else { return Ok(None) };
-        let was_parked = place.lane == Lane::Parked;
-        let source = group.name.source.as_str();
-        let list = (!was_parked && crate::eventstore::record::is_list(source)).then_some(source);
-        let form = Form { resolves: form.resolves || was_parked, ..form };
+        let list = list_of(group, place);
+        let form = Form { resolves: form.resolves || place.lane == Lane::Parked, ..form };
         let mut shown = self.show(&found, list, form).await?;
         // What this consumer may not read is there all the same: it gets the link.
         if shown.event.is_none() && self.of_node().show(&found, list, form).await?.event.is_some() {
             shown.event = shown.link.take();
         }
-        let id = shown.link.as_ref().or(shown.event.as_ref()).and_then(|event| event_id(event.id.clone()));
-        let (Some(id), true) = (id, shown.event.is_some()) else { return Ok(None) };
+        if shown.event.is_none() {
+            return Ok(None);
+        }
         let event = read_resp::ReadEvent {
             event: shown.event,
             link: shown.link,
             position: Some(read_event::Position::CommitPosition(found.position)),
             count: Some(read_event::Count::RetryCount(i32::try_from(tries).unwrap_or(i32::MAX))),
         };
-        Ok(Some((id, event)))
+        Ok(Some((id_in(&found, list), event)))
     }
 
     async fn settle(&self, consumer: &Consumer, settled: Vec<Settled>) -> Result<(), Refused> {

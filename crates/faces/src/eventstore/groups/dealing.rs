@@ -136,26 +136,26 @@ impl Call {
             consumers.retain(|(_, row)| !is_by_http(row));
             consumers
         };
-        Ok(self.deal_to(dealer, consumers).await?.is_some())
+        self.deal_to(dealer, consumers).await
     }
 
-    /// Deals once to these consumers; what was proposed for them. `None`: there is nothing to do.
+    /// Deals once to these consumers. False: there is nothing to do.
     pub(super) async fn deal_to(
         &self,
         dealer: &mut Dealer,
         consumers: Vec<(u64, Consumer)>,
-    ) -> Result<Option<Vec<Given>>, Refused> {
+    ) -> Result<bool, Refused> {
         let number = dealer.group;
         let (group, waiting) = {
             let tables = self.handle.store().read();
-            let Some(group) = groups::group(&tables, number) else { return Ok(None) };
+            let Some(group) = groups::group(&tables, number) else { return Ok(false) };
             (group, groups::waiting(&tables, number, PAGE))
         };
         let (parking, again): (Vec<_>, Vec<_>) =
             waiting.into_iter().partition(|(_, waiting): &(Place, Waiting)| waiting.parks.is_some());
         if !parking.is_empty() {
             self.park(number, &group, parking).await?;
-            return Ok(Some(Vec::new()));
+            return Ok(true);
         }
         let mut table = Table { consumers, given: Vec::new() };
         let _pin = self.handle.store().pin();
@@ -181,12 +181,11 @@ impl Call {
             next[0] = self.deal_new(dealer, &group, &mut table).await?;
         }
         if table.given.is_empty() && next[0] < group.next[0] + PASSED_OVER {
-            return Ok(None);
+            return Ok(false);
         }
-        let given = table.given.clone();
         let deal = Deal { group: number, from: group.next, next, given: table.given };
         let reply = self.tell_group(GroupCommand::Deal(deal)).await?;
-        Ok((reply != GroupReply::Missing).then_some(given))
+        Ok(reply != GroupReply::Missing)
     }
 
     /// Gives events that nobody had yet; the first one that is left.
@@ -283,13 +282,7 @@ impl Call {
             // The same for a second attempt at this parking, another for a later one of the same event.
             let this = [number, place.at, since].map(u64::to_be_bytes);
             let id = hashed(&[this.as_flattened(), &[place.lane as u8]]);
-            let metadata = [("type", LINK), ("content-type", "application/octet-stream")];
-            let proposed = Proposed {
-                id: Some(shown_id(&id, true)),
-                metadata: metadata.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
-                custom: custom.to_string().into(),
-                data: link,
-            };
+            let proposed = Proposed::new(shown_id(&id, true), LINK, false, custom.to_string().into(), link);
             let mut batch = Batch::default();
             batch.add(self, &parked, proposed)?;
             self.of_node().append_to(&parked, Expected::Any, batch).await?;

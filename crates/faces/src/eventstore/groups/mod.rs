@@ -13,9 +13,9 @@ use bytes::Bytes;
 use quorate_models::streams::groups::{self, GroupCommand, GroupName, GroupReply};
 use quorate_models::streams::{Command, Reply, stream};
 use quorate_wire::eventstore::persistent_subscriptions::{
-    CreateReq, CreateResp, DeleteReq, DeleteResp, GetInfoReq, GetInfoResp, ListReq, ListResp,
-    ReplayParkedReq, ReplayParkedResp, UpdateReq, UpdateResp, delete_req, get_info_req, list_req,
-    replay_parked_req,
+    CreateReq, CreateResp, DeleteReq, DeleteResp, GetInfoReq, GetInfoResp, GroupOptions, ListReq, ListResp,
+    ReplayParkedReq, ReplayParkedResp, SubscriptionInfo, UpdateReq, UpdateResp, delete_req, get_info_req,
+    list_req, replay_parked_req,
 };
 use quorate_wire::eventstore::{Empty, StreamIdentifier};
 
@@ -67,16 +67,59 @@ fn missing(group: &GroupName) -> Refused {
     Refused::group("persistent-subscription-does-not-exist", Code::NotFound, "does not exist", group)
 }
 
+/// The group that the options of a request name.
+macro_rules! group_of {
+    ($options:expr, $request:ident) => {{
+        let options = $options.ok_or_else(lacks_options)?;
+        let stream = match options.stream_option {
+            Some($request::options::StreamOption::StreamIdentifier(stream)) => Some(stream),
+            Some($request::options::StreamOption::All(_)) => None,
+            None => return Err(lacks_options()),
+        };
+        name(stream, options.group_name)?
+    }};
+}
+
 impl Call {
     /// The calls that have one answer.
     pub(super) async fn group_call(&self, method: &str, messages: &mut Incoming) -> Result<Bytes, Refused> {
         match method {
-            "Create" => self.create_group(only(messages).await?).await,
-            "Update" => self.update_group(only(messages).await?).await,
-            "Delete" => self.delete_group(only(messages).await?).await,
-            "GetInfo" => self.group_info(only(messages).await?).await,
+            "Create" => {
+                let request: CreateReq = only(messages).await?;
+                self.create_group(request.options.ok_or_else(lacks_options)?).await?;
+                Ok(grpc::framed(&CreateResp {}))
+            }
+            "Update" => {
+                let request: UpdateReq = only(messages).await?;
+                self.update_group(request.options.ok_or_else(lacks_options)?).await?;
+                Ok(grpc::framed(&UpdateResp {}))
+            }
+            "Delete" => {
+                let request: DeleteReq = only(messages).await?;
+                self.delete_group(group_of!(request.options, delete_req)).await?;
+                Ok(grpc::framed(&DeleteResp {}))
+            }
+            "GetInfo" => {
+                let request: GetInfoReq = only(messages).await?;
+                let subscription_info =
+                    Some(self.group_info(&group_of!(request.options, get_info_req)).await?);
+                Ok(grpc::framed(&GetInfoResp { subscription_info }))
+            }
             "List" => self.list_groups(only(messages).await?).await,
-            "ReplayParked" => self.replay_parked(only(messages).await?).await,
+            "ReplayParked" => {
+                use replay_parked_req::options::StopAtOption;
+                let request: ReplayParkedReq = only(messages).await?;
+                let until = match request.options.as_ref().and_then(|options| options.stop_at_option.as_ref())
+                {
+                    Some(StopAtOption::StopAt(at)) => Some(
+                        u64::try_from(*at)
+                            .map_err(|_| Refused::invalid("where to stop is a number from 0 on"))?,
+                    ),
+                    Some(StopAtOption::NoLimit(_)) | None => None,
+                };
+                self.replay_parked(group_of!(request.options, replay_parked_req), until).await?;
+                Ok(grpc::framed(&ReplayParkedResp {}))
+            }
             "RestartSubsystem" => {
                 self.allow(&MANAGES).await?;
                 // There is nothing that could hang: groups are in the log.
@@ -98,82 +141,62 @@ impl Call {
         self.of_node().ask_group(&[], command).await
     }
 
-    pub(super) async fn create_group(&self, request: CreateReq) -> Result<Bytes, Refused> {
-        let Wanted { group, rules, begin } = Wanted::read(request.options.ok_or_else(lacks_options)?)?;
-        let create = GroupCommand::Create { group: group.clone(), rules, begin };
-        match self.ask_group(&MANAGES, create).await? {
-            GroupReply::Done => Ok(grpc::framed(&CreateResp {})),
-            reply => Err(refused(reply, &group)),
+    /// A command that makes, changes or deletes a group.
+    async fn manage_group(&self, group: &GroupName, command: GroupCommand) -> Result<(), Refused> {
+        match self.ask_group(&MANAGES, command).await? {
+            GroupReply::Done => Ok(()),
+            reply => Err(refused(reply, group)),
         }
     }
 
-    pub(super) async fn update_group(&self, request: UpdateReq) -> Result<Bytes, Refused> {
-        let mut options = request.options.ok_or_else(lacks_options)?;
+    pub(super) async fn create_group(&self, options: GroupOptions) -> Result<(), Refused> {
+        let Wanted { group, rules, begin } = Wanted::read(options)?;
+        self.manage_group(&group, GroupCommand::Create { group: group.clone(), rules, begin }).await
+    }
+
+    pub(super) async fn update_group(&self, mut options: GroupOptions) -> Result<(), Refused> {
         let wanted = Wanted::read(options.clone())?;
         // Its filter can't be changed, and is not said again.
         let before = groups::find(&self.handle.store().read(), &wanted.group);
         settings::keep_filter(&mut options, before.as_ref().map(|(_, group)| group));
         let Wanted { group, rules, begin } = Wanted::read(options)?;
-        match self.ask_group(&MANAGES, GroupCommand::Update { group: group.clone(), rules, begin }).await? {
-            GroupReply::Done => Ok(grpc::framed(&UpdateResp {})),
-            reply => Err(refused(reply, &group)),
-        }
+        self.manage_group(&group, GroupCommand::Update { group: group.clone(), rules, begin }).await
     }
 
-    pub(super) async fn delete_group(&self, request: DeleteReq) -> Result<Bytes, Refused> {
-        use delete_req::options::StreamOption;
-        let options = request.options.ok_or_else(lacks_options)?;
-        let stream = match options.stream_option {
-            Some(StreamOption::StreamIdentifier(stream)) => Some(stream),
-            Some(StreamOption::All(_)) => None,
-            None => return Err(lacks_options()),
-        };
-        let group = name(stream, options.group_name)?;
-        match self.ask_group(&MANAGES, GroupCommand::Delete { group: group.clone() }).await? {
-            GroupReply::Done => Ok(grpc::framed(&DeleteResp {})),
-            reply => Err(refused(reply, &group)),
-        }
+    pub(super) async fn delete_group(&self, group: GroupName) -> Result<(), Refused> {
+        self.manage_group(&group, GroupCommand::Delete { group: group.clone() }).await
     }
 
-    async fn replay_parked(&self, request: ReplayParkedReq) -> Result<Bytes, Refused> {
-        use replay_parked_req::options::{StopAtOption, StreamOption};
-        let options = request.options.ok_or_else(lacks_options)?;
-        let stream = match options.stream_option {
-            Some(StreamOption::StreamIdentifier(stream)) => Some(stream),
-            Some(StreamOption::All(_)) => None,
-            None => return Err(lacks_options()),
-        };
-        let group = name(stream, options.group_name)?;
+    /// Gives events again that were parked; all of them, or those before a revision of where they lie.
+    async fn replay_parked(&self, group: GroupName, until: Option<u64>) -> Result<(), Refused> {
         self.fresh().await?;
         let parked = stream_count(self, &parked_stream(&group));
-        let until = match options.stop_at_option {
-            Some(StopAtOption::StopAt(at)) if at < 0 => {
-                return Err(Refused::invalid("where to stop is a number from 0 on"));
-            }
-            Some(StopAtOption::StopAt(at)) => parked.min(at.cast_unsigned()),
-            Some(StopAtOption::NoLimit(_)) | None => parked,
-        };
-        match self.ask_group(&MANAGES, GroupCommand::Replay { group: group.clone(), until }).await? {
-            GroupReply::Done => Ok(grpc::framed(&ReplayParkedResp {})),
-            reply => Err(refused(reply, &group)),
-        }
+        let until = until.map_or(parked, |until| until.min(parked));
+        self.manage_group(&group, GroupCommand::Replay { group: group.clone(), until }).await
     }
 
-    async fn group_info(&self, request: GetInfoReq) -> Result<Bytes, Refused> {
-        use get_info_req::options::StreamOption;
-        let options = request.options.ok_or_else(lacks_options)?;
-        let stream = match options.stream_option {
-            Some(StreamOption::StreamIdentifier(stream)) => Some(stream),
-            Some(StreamOption::All(_)) => None,
-            None => return Err(lacks_options()),
-        };
-        let wanted = name(stream, options.group_name)?;
+    async fn group_info(&self, wanted: &GroupName) -> Result<SubscriptionInfo, Refused> {
         self.fresh().await?;
         self.allow(&MANAGES).await?;
         let tables = self.handle.store().read();
-        let (number, group) = groups::find(&tables, &wanted).ok_or_else(|| missing(&wanted))?;
-        let subscription_info = Some(told::info(&tables, number, &group));
-        Ok(grpc::framed(&GetInfoResp { subscription_info }))
+        let (number, group) = groups::find(&tables, wanted).ok_or_else(|| missing(wanted))?;
+        Ok(told::info(&tables, number, &group))
+    }
+
+    /// The groups of a stream, which has some, or all.
+    async fn groups_info(&self, source: Option<&str>) -> Result<Vec<SubscriptionInfo>, Refused> {
+        self.fresh().await?;
+        self.allow(&MANAGES).await?;
+        let tables = self.handle.store().read();
+        let groups = groups::groups(&tables).into_iter();
+        let groups = groups.filter(|(_, group)| source.is_none_or(|source| group.name.source == source));
+        let found: Vec<_> = groups.map(|(number, group)| told::info(&tables, number, &group)).collect();
+        match source {
+            Some(source) if found.is_empty() => {
+                Err(missing(&GroupName { source: source.to_owned(), name: String::new() }))
+            }
+            _ => Ok(found),
+        }
     }
 
     async fn list_groups(&self, request: ListReq) -> Result<Bytes, Refused> {
@@ -187,17 +210,7 @@ impl Call {
             },
             Some(ListOption::ListAllSubscriptions(_)) | None => None,
         };
-        self.fresh().await?;
-        self.allow(&MANAGES).await?;
-        let tables = self.handle.store().read();
-        let groups = groups::groups(&tables).into_iter();
-        let groups =
-            groups.filter(|(_, group)| source.as_ref().is_none_or(|source| group.name.source == *source));
-        let subscriptions: Vec<_> =
-            groups.map(|(number, group)| told::info(&tables, number, &group)).collect();
-        if let (Some(source), true) = (source, subscriptions.is_empty()) {
-            return Err(missing(&GroupName { source, name: String::new() }));
-        }
+        let subscriptions = self.groups_info(source.as_deref()).await?;
         Ok(grpc::framed(&ListResp { subscriptions }))
     }
 }

@@ -1,14 +1,14 @@
 //! Subscriptions and consumers of groups. What they do is the same as for today's clients: their messages are turned into those of
 //! gRPC's calls, and the answers back.
 
+use ::http::Response;
 use bytes::Bytes;
+use quorate_models::streams::groups::GroupName;
 use quorate_models::streams::{last_position, stream};
 use quorate_wire::eventstore::persistent_subscriptions::read_req::{
     self as group_req, options as group_options,
 };
-use quorate_wire::eventstore::persistent_subscriptions::{
-    self as groups, CreateReq, UpdateReq, read_resp as group_resp,
-};
+use quorate_wire::eventstore::persistent_subscriptions::{self as groups, read_resp as group_resp};
 use quorate_wire::eventstore::streams::{ReadReq, ReadResp, read_req, read_resp};
 use quorate_wire::eventstore::tcp::group_changed;
 use quorate_wire::eventstore::tcp::subscription_dropped::SubscriptionDropReason;
@@ -17,7 +17,7 @@ use quorate_wire::eventstore::tcp::{
     SubscriptionDropped,
 };
 use quorate_wire::eventstore::{Empty, StreamIdentifier};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::packages::{Id, event_id};
 use super::reading::{indexed, resolved};
@@ -39,8 +39,12 @@ const NAK_ACTIONS: [group_req::nack::Action; 5] = [
     group_req::nack::Action::Stop,
 ];
 
-/// What a client says to a subscription. Dropped, the subscription ends.
-pub(super) struct Follower(mpsc::Sender<Bytes>);
+/// A subscription under way. Dropped, it ends.
+pub(super) struct Follower {
+    /// What the client says to it.
+    said: mpsc::Sender<Bytes>,
+    _ends: oneshot::Sender<()>,
+}
 
 fn identifier(name: &str) -> StreamIdentifier {
     StreamIdentifier { stream_name: name.to_owned().into() }
@@ -57,14 +61,18 @@ impl Talk {
         self.following.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// The messages of a call that begins with this one, and goes on with what the client says.
-    async fn begin(&self, id: &Id, first: Bytes) -> Incoming {
+    /// The messages of a call that begins with this one, and goes on with what the client says; and what comes to an end where
+    /// the subscription is to.
+    fn begin(&self, id: &Id, first: Bytes) -> (Incoming, oneshot::Receiver<()>) {
         let (said, hears) = mpsc::channel(SAID_MAX);
         // There is room for the first.
         let _ = said.try_send(first);
-        self.following().insert(*id, Follower(said));
+        let (ends, ended) = oneshot::channel();
+        self.following().insert(*id, Follower { said, _ends: ends });
         let config = &self.shared.config;
-        Messages::new(RequestBody::Handed(hears), config.append_bytes_max, config.bodies.share())
+        let messages =
+            Messages::new(RequestBody::Handed(hears), config.append_bytes_max, config.bodies.share());
+        (messages, ended)
     }
 
     async fn dropped(&self, id: &Id, reason: SubscriptionDropReason) {
@@ -72,9 +80,17 @@ impl Talk {
         self.tell(command::SUBSCRIPTION_DROPPED, id, &SubscriptionDropped { reason: reason as i32 }).await;
     }
 
-    fn answers(&self, body: Body) -> Messages<Body> {
+    /// What a call answers. The client asks again where the node was not ready for it.
+    fn answers(&self, id: &Id, answer: Response<Body>) -> Result<Messages<Body>, Refused> {
+        if let Some(Err(status)) = grpc::status_of(answer.headers())
+            && status.code == Code::Unavailable
+        {
+            self.following().remove(id);
+            return Err(status.into());
+        }
         let config = &self.shared.config;
-        Messages::new(body, config.append_bytes_max.saturating_mul(2), config.bodies.share())
+        let bytes_max = config.append_bytes_max.saturating_mul(2);
+        Ok(Messages::new(answer.into_body(), bytes_max, config.bodies.share()))
     }
 
     pub(super) async fn unsubscribe(&self, id: &Id) {
@@ -105,37 +121,47 @@ impl Talk {
             uuid_option: Some(UuidOption { content: Some(uuid_option::Content::Structured(Empty {})) }),
             ..read_req::Options::default()
         };
-        let messages = self.begin(id, grpc::framed(&ReadReq { options: Some(options) })).await;
+        let (messages, ended) = self.begin(id, grpc::framed(&ReadReq { options: Some(options) }));
         let store = call.handle.store().clone();
         let answer = call.read(messages, self.stopping.clone()).await;
-        let mut answers = self.answers(answer.into_body());
-        while self.following().contains_key(id) {
-            let Ok(Some(answer)) = answers.next().await else { break };
-            match grpc::decode::<ReadResp>(answer)?.content {
-                Some(read_resp::Content::Confirmation(_)) => {
-                    let confirmation = {
-                        let tables = store.read();
-                        let row = stream(&tables, name.as_bytes());
-                        SubscriptionConfirmation {
-                            last_commit_position: last_position(&tables).cast_signed(),
-                            last_event_number: Some(row.map_or(-1, |row| row.count.cast_signed() - 1)),
-                        }
-                    };
-                    self.tell(command::SUBSCRIBE + 1, id, &confirmation).await;
-                }
-                Some(read_resp::Content::Event(event)) => {
-                    self.tell(command::EVENT_APPEARED, id, &StreamEventAppeared { event: resolved(event) })
+        let mut answers = self.answers(id, answer)?;
+        let telling = async {
+            while let Ok(Some(answer)) = answers.next().await {
+                match grpc::decode::<ReadResp>(answer)?.content {
+                    Some(read_resp::Content::Confirmation(_)) => {
+                        let confirmation = {
+                            let tables = store.read();
+                            let row = stream(&tables, name.as_bytes());
+                            SubscriptionConfirmation {
+                                last_commit_position: last_position(&tables).cast_signed(),
+                                last_event_number: Some(row.map_or(-1, |row| row.count.cast_signed() - 1)),
+                            }
+                        };
+                        self.tell(command::SUBSCRIBE + 1, id, &confirmation).await;
+                    }
+                    Some(read_resp::Content::Event(event)) => {
+                        self.tell(
+                            command::EVENT_APPEARED,
+                            id,
+                            &StreamEventAppeared { event: resolved(event) },
+                        )
                         .await;
+                    }
+                    _ => {}
                 }
-                _ => {}
             }
+            Ok::<(), Refused>(())
+        };
+        tokio::select! {
+            biased;
+            // The client left, and was told so.
+            _ = ended => return Ok(()),
+            done = telling => done?,
         }
-        if self.following().contains_key(id) {
-            let is_gone = !name.is_empty() && self.shared.is_tombstoned(&name);
-            let reason =
-                if is_gone { SubscriptionDropReason::NotFound } else { SubscriptionDropReason::AccessDenied };
-            self.dropped(id, reason).await;
-        }
+        let is_gone = !name.is_empty() && self.shared.is_tombstoned(&name);
+        let reason =
+            if is_gone { SubscriptionDropReason::NotFound } else { SubscriptionDropReason::AccessDenied };
+        self.dropped(id, reason).await;
         Ok(())
     }
 
@@ -150,43 +176,49 @@ impl Talk {
             ..group_req::Options::default()
         };
         let first = groups::ReadReq { content: Some(group_req::Content::Options(options)) };
-        let messages = self.begin(id, grpc::framed(&first)).await;
+        let (messages, ended) = self.begin(id, grpc::framed(&first));
         let answer = call.consume(messages, self.stopping.clone()).await;
         let refusal =
             answer.headers().get("exception").and_then(|name| name.to_str().ok()).map(str::to_owned);
-        let mut answers = self.answers(answer.into_body());
-        while self.following().contains_key(id) {
-            let Ok(Some(answer)) = answers.next().await else { break };
-            match grpc::decode::<groups::ReadResp>(answer)?.content {
-                Some(group_resp::Content::SubscriptionConfirmation(confirmation)) => {
-                    let confirmation = GroupConfirmation {
-                        last_commit_position: 0,
-                        subscription_id: confirmation.subscription_id,
-                        last_event_number: None,
-                    };
-                    self.tell(command::CONNECT_TO_GROUP + 1, id, &confirmation).await;
+        let mut answers = self.answers(id, answer)?;
+        let telling = async {
+            while let Ok(Some(answer)) = answers.next().await {
+                match grpc::decode::<groups::ReadResp>(answer)?.content {
+                    Some(group_resp::Content::SubscriptionConfirmation(confirmation)) => {
+                        let confirmation = GroupConfirmation {
+                            last_commit_position: 0,
+                            subscription_id: confirmation.subscription_id,
+                            last_event_number: None,
+                        };
+                        self.tell(command::CONNECT_TO_GROUP + 1, id, &confirmation).await;
+                    }
+                    Some(group_resp::Content::Event(event)) => {
+                        let retry_count = match event.count {
+                            Some(group_resp::read_event::Count::RetryCount(count)) => Some(count),
+                            _ => None,
+                        };
+                        let appeared =
+                            GroupEventAppeared { event: indexed(event.event, event.link), retry_count };
+                        self.tell(command::GROUP_EVENT_APPEARED, id, &appeared).await;
+                    }
+                    None => {}
                 }
-                Some(group_resp::Content::Event(event)) => {
-                    let retry_count = match event.count {
-                        Some(group_resp::read_event::Count::RetryCount(count)) => Some(count),
-                        _ => None,
-                    };
-                    let appeared =
-                        GroupEventAppeared { event: indexed(event.event, event.link), retry_count };
-                    self.tell(command::GROUP_EVENT_APPEARED, id, &appeared).await;
-                }
-                None => {}
             }
+            Ok::<(), Refused>(())
+        };
+        tokio::select! {
+            biased;
+            // The client left, and was told so.
+            _ = ended => return Ok(()),
+            done = telling => done?,
         }
-        if self.following().contains_key(id) {
-            let reason = match refusal.as_deref() {
-                Some("access-denied") => SubscriptionDropReason::AccessDenied,
-                Some("persistent-subscription-does-not-exist") => SubscriptionDropReason::NotFound,
-                Some("maximum-subscribers-reached") => SubscriptionDropReason::SubscriberMaxCountReached,
-                _ => SubscriptionDropReason::PersistentSubscriptionDeleted,
-            };
-            self.dropped(id, reason).await;
-        }
+        let reason = match refusal.as_deref() {
+            Some("access-denied") => SubscriptionDropReason::AccessDenied,
+            Some("persistent-subscription-does-not-exist") => SubscriptionDropReason::NotFound,
+            Some("maximum-subscribers-reached") => SubscriptionDropReason::SubscriberMaxCountReached,
+            _ => SubscriptionDropReason::PersistentSubscriptionDeleted,
+        };
+        self.dropped(id, reason).await;
         Ok(())
     }
 
@@ -212,7 +244,7 @@ impl Talk {
                 })
             }),
         };
-        let follower = self.following().get(id).map(|follower| follower.0.clone());
+        let follower = self.following().get(id).map(|follower| follower.said.clone());
         match (content, follower) {
             (Ok(content), Some(follower)) => {
                 let message = grpc::framed(&groups::ReadReq { content: Some(content) });
@@ -232,23 +264,17 @@ impl Talk {
         body: Bytes,
     ) -> Result<(), Refused> {
         let changed = if command == command::DELETE_GROUP {
-            let request: tcp::DeleteGroup = read(body)?;
-            let options = groups::delete_req::Options {
-                stream_option: Some(groups::delete_req::options::StreamOption::StreamIdentifier(identifier(
-                    &request.event_stream_id,
-                ))),
-                group_name: request.subscription_group_name,
-            };
-            call.delete_group(groups::DeleteReq { options: Some(options) }).await
+            let tcp::DeleteGroup { event_stream_id: source, subscription_group_name: name } = read(body)?;
+            call.delete_group(GroupName { source, name }).await
         } else {
-            let options = Some(settings::of_change(read(body)?));
+            let options = settings::of_change(read(body)?);
             match command {
-                command::CREATE_GROUP => call.create_group(CreateReq { options }).await,
-                _ => call.update_group(UpdateReq { options }).await,
+                command::CREATE_GROUP => call.create_group(options).await,
+                _ => call.update_group(options).await,
             }
         };
         let done = match changed {
-            Ok(_) => GroupChanged { result: group_changed::Result::Success as i32, reason: None },
+            Ok(()) => GroupChanged { result: group_changed::Result::Success as i32, reason: None },
             Err(refused) if refused.status.code == Code::Unavailable => return Err(refused),
             Err(refused) => {
                 let result = match refused.status.code {

@@ -28,13 +28,13 @@ use quorate_wire::eventstore::tcp::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
-use super::access::Claim;
-use super::appending::{Appended, Batch, check_name, number_of_revision};
+use super::access::{ADMINS, Claim};
+use super::appending::{Appended, Batch, check_name, expected_of, number_of_revision};
 use super::record::{Proposed, shown_id};
 use super::refused::Refused;
 use super::{Call, Shared};
-use crate::grpc::Code;
-use crate::listener::{Connection, Protocol, ServingConnection, Stopping};
+use crate::grpc::{Code, Status};
+use crate::listener::{Connection, Protocol, ServingConnection, Share, Stopping};
 use following::Follower;
 use packages::{Id, Package, event_id, package, take};
 
@@ -103,6 +103,8 @@ struct Transaction {
     stream: String,
     expected: Expected,
     batch: Batch,
+    /// The memory for its events, of what all clients share.
+    shares: Vec<Share>,
 }
 
 /// One connection.
@@ -117,15 +119,7 @@ struct Talk {
 
 /// What a stream is taken to be.
 fn expected(number: i64) -> Result<Expected, Refused> {
-    Ok(match number {
-        -2 => Expected::Any,
-        -1 => Expected::NoStream,
-        -4 => Expected::StreamExists,
-        number => Expected::Revision(
-            u64::try_from(number)
-                .map_err(|_| Refused::invalid(format!("the expected version {number} is none")))?,
-        ),
-    })
+    expected_of(number).ok_or_else(|| Refused::invalid(format!("the expected version {number} is none")))
 }
 
 fn read<M: Message + Default>(body: Bytes) -> Result<M, Refused> {
@@ -181,7 +175,9 @@ impl Talk {
                         if heard.elapsed() > SILENCE_MAX {
                             return Err("it was silent for too long".into());
                         }
-                        self.tell(command::HEARTBEAT_REQUEST, &quorate_tls::random().to_be_bytes(), &()).await;
+                        // Where answers wait for the client, it is not asked for more.
+                        let id = quorate_tls::random().to_be_bytes();
+                        let _ = self.out.try_send(package(command::HEARTBEAT_REQUEST, &id, &()));
                     }
                 }
             }
@@ -216,7 +212,8 @@ impl Talk {
         };
         let call = Call { shared: Arc::clone(&self.shared), caller: Arc::new(caller) };
         let done = match command {
-            command::AUTHENTICATE if call.caller.name.is_none() => {
+            // Where nobody is asked, anybody is let in.
+            command::AUTHENTICATE if call.caller.name.is_none() && !call.caller.is_in(ADMINS) => {
                 return self.tell(command::NOT_AUTHENTICATED, &id, &()).await;
             }
             command::AUTHENTICATE => {
@@ -267,15 +264,9 @@ impl Talk {
         for event in events {
             let id = event_id(&event.event_id)
                 .ok_or_else(|| Refused::invalid("an event has no id that is a UUID"))?;
+            let custom = event.metadata.unwrap_or_default();
             let is_json = event.data_content_type == 1;
-            let content_type = if is_json { "application/json" } else { "application/octet-stream" };
-            let metadata = [("type", event.event_type), ("content-type", content_type.to_owned())];
-            let proposed = Proposed {
-                id: Some(shown_id(&id, true)),
-                metadata: metadata.map(|(name, value)| (name.to_owned(), value)).into(),
-                custom: event.metadata.unwrap_or_default(),
-                data: event.data,
-            };
+            let proposed = Proposed::new(shown_id(&id, true), &event.event_type, is_json, custom, event.data);
             batch.add(&self.shared, stream, proposed)?;
         }
         Ok(())
@@ -332,6 +323,7 @@ impl Talk {
         check_name(&stream)?;
         let mut batch = Batch::default();
         self.add(&mut batch, &stream, request.events)?;
+        batch.find_room(&self.shared).await?;
         let done = self.append(call, &stream, expected(request.expected_version)?, batch).await?;
         self.tell(command::WRITE_EVENTS + 1, id, &done).await;
         Ok(())
@@ -376,8 +368,9 @@ impl Talk {
                 let request: tcp::TransactionStart = read(body)?;
                 check_name(&request.event_stream_id)?;
                 let expected = expected(request.expected_version)?;
+                let stream = request.event_stream_id;
                 let transaction =
-                    Transaction { stream: request.event_stream_id, expected, batch: Batch::default() };
+                    Transaction { stream, expected, batch: Batch::default(), shares: Vec::new() };
                 let transaction_id = self.shared.operations.transactions.fetch_add(1, Ordering::Relaxed);
                 {
                     let mut transactions = self.transactions();
@@ -390,6 +383,8 @@ impl Talk {
                 self.tell(command + 1, id, &done).await;
             }
             command::TRANSACTION_WRITE => {
+                let share = self.shared.config.bodies.share();
+                share.grow_to(body.len()).await.map_err(Status::from)?;
                 let request: tcp::TransactionWrite = read(body)?;
                 let transaction_id = request.transaction_id;
                 {
@@ -399,8 +394,9 @@ impl Talk {
                         return Err(Refused::append_too_large(self.shared.config.append_bytes_max));
                     }
                     let transaction = transactions.get_mut(&transaction_id).ok_or_else(missing)?;
-                    let Transaction { stream, batch, .. } = transaction;
+                    let Transaction { stream, batch, shares, .. } = transaction;
                     self.add(batch, stream, request.events)?;
+                    shares.push(share);
                 }
                 let done = TransactionWriteCompleted { transaction_id, result, message: None };
                 self.tell(command + 1, id, &done).await;
@@ -408,7 +404,8 @@ impl Talk {
             _ => {
                 let request: tcp::TransactionCommit = read(body)?;
                 let transaction = self.transactions().remove(&request.transaction_id).ok_or_else(missing)?;
-                let Transaction { stream, expected, batch } = transaction;
+                // The shares are held until it is done.
+                let Transaction { stream, expected, batch, shares: _shares } = transaction;
                 let done = self.append(call, &stream, expected, batch).await?;
                 let done = TransactionCommitCompleted {
                     transaction_id: request.transaction_id,

@@ -73,8 +73,8 @@ pub(in crate::keys) fn event_bytes(event: &Event) -> usize {
 /// The recent revisions, and since which revision of the accounts clients are asked who they are.
 pub struct Feed {
     recent: feed::Feed<RevisionEvents>,
-    asks_at: AtomicU64,
-    accounts_at: AtomicU64,
+    /// The auth revision, and in the lowest bit whether clients are asked: nobody sees half of a change.
+    accounts: AtomicU64,
 }
 
 impl Feed {
@@ -82,24 +82,24 @@ impl Feed {
     #[must_use]
     pub fn new(current: Revision, bytes_max: usize) -> Self {
         let recent = feed::Feed::new(current.next(), usize::MAX, bytes_max);
-        Self { recent, asks_at: AtomicU64::new(0), accounts_at: AtomicU64::new(0) }
+        Self { recent, accounts: AtomicU64::new(0) }
     }
 
     /// The auth revision while clients are asked who they are; 0 while they are not. It is never behind the events: who
     /// took an event and then looks here, sees every change of users and roles that came before it.
     pub fn asks_at(&self) -> AuthRevision {
-        AuthRevision(self.asks_at.load(Ordering::Acquire))
+        let accounts = self.accounts();
+        if accounts.enabled { accounts.revision } else { AuthRevision(0) }
     }
 
-    /// The auth revision, whether clients are asked or not.
-    pub fn accounts_at(&self) -> AuthRevision {
-        AuthRevision(self.accounts_at.load(Ordering::Acquire))
+    /// The auth revision, and whether clients are asked who they are, as up to date as [`Self::asks_at`].
+    pub fn accounts(&self) -> Asked {
+        let accounts = self.accounts.load(Ordering::Acquire);
+        Asked { revision: AuthRevision(accounts >> 1), enabled: accounts & 1 != 0 }
     }
 
     pub(in crate::keys) fn set_accounts(&self, asked: Asked) {
-        let asks_at = if asked.enabled { asked.revision.0 } else { 0 };
-        self.accounts_at.store(asked.revision.0, Ordering::Release);
-        self.asks_at.store(asks_at, Ordering::Release);
+        self.accounts.store(asked.revision.0 << 1 | u64::from(asked.enabled), Ordering::Release);
     }
 
     /// Adds the next revision. One whose events are too many for memory is passed over, with all before it.

@@ -8,8 +8,8 @@ use super::command::{
 use super::due::{Due, Owner};
 use super::query::{consumer as consumer_of, consumers, find, group, waiting};
 use super::rows::{
-    CONSUMER_KEY_BYTES, Consumer, GROUP_BYTES_MAX, Group, Held, Waiting, consumer_key, get, put, read_key,
-    remove, waiting_key,
+    self, Consumer, GROUP_BYTES_MAX, Group, Held, Waiting, consumer_key, get, put, read_key, remove,
+    waiting_key,
 };
 use super::{ROOM_MAX, SESSION_NANOS};
 use crate::Stamps;
@@ -330,12 +330,9 @@ impl Turn<'_> {
     fn end_session(&mut self, session: Session) {
         let until: Option<u64> = get(self.tables, GROUPS_SESSIONS, &session);
         let mut its = Vec::new();
-        self.tables.scan(GROUPS_CONSUMERS, b"", None, &mut |key, _| {
-            its.extend((key.len() == CONSUMER_KEY_BYTES).then(|| read_key(key)));
+        rows::scan(self.tables, GROUPS_CONSUMERS, (b"", None), &mut |key, consumer: Consumer| {
+            its.extend((consumer.session == session).then(|| read_key(key)));
             std::ops::ControlFlow::Continue(())
-        });
-        its.retain(|(group, consumer)| {
-            consumer_of(self.tables, *group, *consumer).is_some_and(|consumer| consumer.session == session)
         });
         for (group, consumer) in its {
             self.leave(group, consumer);

@@ -8,7 +8,7 @@ use quorate_ids::ClusterTime;
 use quorate_store::Tables;
 
 use super::command::Session;
-use super::rows::{CONSUMER_KEY_BYTES, Consumer, get, read, read_key};
+use super::rows::{self, Consumer, read_key};
 use crate::streams::tables::{GROUPS_CONSUMERS, GROUPS_SESSIONS};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,17 +24,13 @@ pub struct Due(BTreeSet<(u64, Owner)>);
 impl Due {
     pub fn open(tables: &Tables) -> Self {
         let mut due = BTreeSet::new();
-        tables.scan(GROUPS_CONSUMERS, b"", None, &mut |key, _| {
-            if key.len() == CONSUMER_KEY_BYTES {
-                let (group, number) = read_key(key);
-                let until = get::<Consumer>(tables, GROUPS_CONSUMERS, key).and_then(|row| row.due());
-                due.extend(until.map(|until| (until, Owner::Consumer(group, number))));
-            }
+        rows::scan(tables, GROUPS_CONSUMERS, (b"", None), &mut |key, consumer: Consumer| {
+            let (group, number) = read_key(key);
+            due.extend(consumer.due().map(|until| (until, Owner::Consumer(group, number))));
             ControlFlow::Continue(())
         });
-        tables.scan(GROUPS_SESSIONS, b"", None, &mut |key, entry| {
-            let session = key.try_into().expect("sessions lie by their ids");
-            due.insert((read(entry.row), Owner::Session(session)));
+        rows::scan(tables, GROUPS_SESSIONS, (b"", None), &mut |session, until| {
+            due.insert((until, Owner::Session(session)));
             ControlFlow::Continue(())
         });
         Self(due)

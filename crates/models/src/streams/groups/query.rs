@@ -6,20 +6,15 @@ use quorate_store::{TableId, Tables};
 use serde::de::DeserializeOwned;
 
 use super::command::{GroupName, Lane, Place};
-use super::rows::{
-    CONSUMER_KEY_BYTES, Consumer, GROUP_KEY_BYTES, Group, WAITING_KEY_BYTES, Waiting, consumer_key, get,
-    read_key, read_place,
-};
+use super::rows::{self, Consumer, Group, Waiting, consumer_key, get, read_key, read_place};
 use crate::streams::tables::{GROUPS, GROUPS_CONSUMERS, GROUPS_WAITING};
 
 /// All groups, by their numbers.
 #[must_use]
 pub fn groups(tables: &Tables) -> Vec<(u64, Group)> {
     let mut found = Vec::new();
-    tables.scan(GROUPS, b"", None, &mut |key, _| {
-        // Longer keys are those of further rows.
-        let number = <[u8; GROUP_KEY_BYTES]>::try_from(key).ok().map(u64::from_be_bytes);
-        found.extend(number.and_then(|number| Some((number, get(tables, GROUPS, key)?))));
+    rows::scan(tables, GROUPS, (b"", None), &mut |key, group| {
+        found.push((u64::from_be_bytes(key), group));
         ControlFlow::Continue(())
     });
     found
@@ -27,7 +22,15 @@ pub fn groups(tables: &Tables) -> Vec<(u64, Group)> {
 
 #[must_use]
 pub fn find(tables: &Tables, name: &GroupName) -> Option<(u64, Group)> {
-    groups(tables).into_iter().find(|(_, group)| group.name == *name)
+    let mut found = None;
+    rows::scan(tables, GROUPS, (b"", None), &mut |key, group: Group| {
+        if group.name != *name {
+            return ControlFlow::Continue(());
+        }
+        found = Some((u64::from_be_bytes(key), group));
+        ControlFlow::Break(())
+    });
+    found
 }
 
 #[must_use]
@@ -35,25 +38,18 @@ pub fn group(tables: &Tables, number: u64) -> Option<Group> {
     get(tables, GROUPS, &number.to_be_bytes())
 }
 
-/// Up to `max` rows of a group, by their keys.
-fn below<T: DeserializeOwned, K>(
+/// Up to `max` values of a group, each with its key.
+fn below<const N: usize, T: DeserializeOwned>(
     tables: &Tables,
     table: TableId,
     group: u64,
     max: usize,
-    read_key: impl Fn(&[u8]) -> K,
-) -> Vec<(K, T)> {
+) -> Vec<([u8; N], T)> {
     let (from, to) = (group.to_be_bytes(), (group + 1).to_be_bytes());
     let mut found = Vec::new();
-    let key_bytes = if table == GROUPS_WAITING { WAITING_KEY_BYTES } else { CONSUMER_KEY_BYTES };
-    tables.scan(table, &from, Some(&to), &mut |key, _| {
-        if found.len() == max {
-            return ControlFlow::Break(());
-        }
-        if key.len() == key_bytes {
-            found.extend(get(tables, table, key).map(|value| (read_key(key), value)));
-        }
-        ControlFlow::Continue(())
+    rows::scan(tables, table, (&from, Some(&to)), &mut |key, value| {
+        found.push((key, value));
+        if found.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     found
 }
@@ -61,7 +57,8 @@ fn below<T: DeserializeOwned, K>(
 /// The consumers of a group, in the order in which they came.
 #[must_use]
 pub fn consumers(tables: &Tables, group: u64) -> Vec<(u64, Consumer)> {
-    below(tables, GROUPS_CONSUMERS, group, usize::MAX, |key| read_key(key).1)
+    let found = below(tables, GROUPS_CONSUMERS, group, usize::MAX).into_iter();
+    found.map(|(key, consumer)| (read_key(key).1, consumer)).collect()
 }
 
 #[must_use]
@@ -72,15 +69,20 @@ pub fn consumer(tables: &Tables, group: u64, consumer: u64) -> Option<Consumer> 
 /// The one that was there first of those that are.
 #[must_use]
 pub fn first_consumer(tables: &Tables, group: u64) -> Option<u64> {
-    below::<Consumer, _>(tables, GROUPS_CONSUMERS, group, 1, |key| read_key(key).1)
-        .first()
-        .map(|(number, _)| *number)
+    let (from, to) = (group.to_be_bytes(), (group + 1).to_be_bytes());
+    let mut first = None;
+    tables.scan(GROUPS_CONSUMERS, &from, Some(&to), &mut |key, _| {
+        first = key.try_into().ok().map(|key| read_key(key).1);
+        ControlFlow::Break(())
+    });
+    first
 }
 
 /// Up to `max` events that nobody holds any more.
 #[must_use]
 pub fn waiting(tables: &Tables, group: u64, max: usize) -> Vec<(Place, Waiting)> {
-    below(tables, GROUPS_WAITING, group, max, read_place)
+    let found = below(tables, GROUPS_WAITING, group, max).into_iter();
+    found.map(|(key, waiting)| (read_place(key), waiting)).collect()
 }
 
 /// The first event that is not settled.

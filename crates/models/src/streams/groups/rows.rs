@@ -1,11 +1,14 @@
 //! Rows of the groups' tables, written by postcard, and their keys.
 
+use std::ops::ControlFlow;
+
 use quorate_store::{ROW_BYTES_MAX, TableId, Tables};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::ROOM_MAX;
 use super::command::{Begin, GroupName, Lane, Place, Rules, Session};
+use crate::streams::append::{read, written};
 
 /// A value of these tables is at most this long, in all of its rows.
 const VALUE_BYTES_MAX: usize = 200 * ROW_BYTES_MAX;
@@ -14,10 +17,6 @@ pub const GROUP_BYTES_MAX: usize = 64 * 1024;
 
 // Each event that a consumer holds takes less than 32 bytes.
 const _: () = assert!(ROOM_MAX as usize * 32 + ROW_BYTES_MAX <= VALUE_BYTES_MAX);
-
-pub const GROUP_KEY_BYTES: usize = 8;
-pub const CONSUMER_KEY_BYTES: usize = 16;
-pub const WAITING_KEY_BYTES: usize = 17;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
@@ -83,7 +82,7 @@ pub(super) fn consumer_key(group: u64, consumer: u64) -> [u8; 16] {
 }
 
 /// The group and the consumer of a key.
-pub(super) fn read_key(key: &[u8]) -> (u64, u64) {
+pub(super) fn read_key(key: [u8; 16]) -> (u64, u64) {
     let number = |at: usize| u64::from_be_bytes(key[at..at + 8].try_into().expect("keys have their length"));
     (number(0), number(8))
 }
@@ -96,13 +95,9 @@ pub(super) fn waiting_key(group: u64, Place { lane, at }: Place) -> [u8; 17] {
     key
 }
 
-pub(super) fn read_place(key: &[u8]) -> Place {
+pub(super) fn read_place(key: [u8; 17]) -> Place {
     let at = u64::from_be_bytes(key[9..17].try_into().expect("keys have their length"));
     Place { lane: if key[8] == Lane::Source as u8 { Lane::Source } else { Lane::Parked }, at }
-}
-
-pub(super) fn read<T: DeserializeOwned>(row: &[u8]) -> T {
-    postcard::from_bytes(row).expect("the model wrote it, and the store checked it")
 }
 
 /// The key of the part `number` of a value that has more than one row: they lie behind its first one.
@@ -110,11 +105,29 @@ fn part_key(key: &[u8], number: usize) -> Vec<u8> {
     [key, &[u8::try_from(number).expect("a value has few parts")]].concat()
 }
 
-/// A value by the key of its first row. Where a row is as long as rows may be, another one follows.
+/// A value by its key, that of its first row.
 pub(super) fn get<T: DeserializeOwned>(tables: &Tables, table: TableId, key: &[u8]) -> Option<T> {
-    let first = tables.get(table, key)?.row;
+    Some(whole(tables, table, key, tables.get(table, key)?.row))
+}
+
+/// Visits the values of a table whose keys have `N` bytes.
+pub(super) fn scan<const N: usize, T: DeserializeOwned>(
+    tables: &Tables,
+    table: TableId,
+    (from, to): (&[u8], Option<&[u8]>),
+    visit: &mut dyn FnMut([u8; N], T) -> ControlFlow<()>,
+) {
+    tables.scan(table, from, to, &mut |key, first| match <[u8; N]>::try_from(key) {
+        Ok(key) => visit(key, whole(tables, table, &key, first.row)),
+        // A further row of the value before.
+        Err(_) => ControlFlow::Continue(()),
+    });
+}
+
+/// A value by its first row. Where a row is as long as rows may be, another one follows.
+fn whole<T: DeserializeOwned>(tables: &Tables, table: TableId, key: &[u8], first: &[u8]) -> T {
     if first.len() < ROW_BYTES_MAX {
-        return Some(read(first));
+        return read(first);
     }
     let mut whole = first.to_vec();
     for number in 0.. {
@@ -124,11 +137,11 @@ pub(super) fn get<T: DeserializeOwned>(tables: &Tables, table: TableId, key: &[u
             break;
         }
     }
-    Some(read(&whole))
+    read(&whole)
 }
 
 pub(super) fn put<T: Serialize>(tables: &mut Tables, table: TableId, key: &[u8], value: &T) {
-    let whole = postcard::to_allocvec(value).expect("the model's rows can be written");
+    let whole = written(value);
     assert!(whole.len() <= VALUE_BYTES_MAX, "values are bounded before they are written");
     let (first, rest) = whole.split_at(whole.len().min(ROW_BYTES_MAX));
     let before = parts(tables, table, key);

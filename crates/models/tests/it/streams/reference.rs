@@ -86,7 +86,7 @@ impl Streams {
                 Reply::Done { position: self.position, revisions: vec![Some(TOMBSTONE)] }
             }
             Command::Reclaim { term, from } if *term == stamps.term => self.reclaim(from),
-            Command::Reclaim { .. } => Reply::Reclaimed { next: None, events: 0, ages: false },
+            Command::Reclaim { .. } => Reply::Reclaimed { next: None, events: 0, lapses: false },
             Command::Group(_) => unreachable!("groups have a reference of their own"),
             Command::Authorised { .. } => unreachable!("it is taken bare"),
         }
@@ -95,15 +95,14 @@ impl Streams {
     fn reclaim(&mut self, from: &Bytes) -> Reply {
         let names = self.streams.keys().chain(self.lists.keys()).filter(|name| *name >= from);
         let names: std::collections::BTreeSet<Bytes> = names.cloned().collect();
-        let last = names.iter().nth(STREAMS_PER_COMMAND - 1).filter(|_| names.len() > STREAMS_PER_COMMAND);
-        let mut next = last.map(|last| Bytes::from([last, &[0][..]].concat()));
-        let (mut left, mut ages) = (EVENTS_PER_COMMAND, false);
+        let mut next = names.iter().nth(STREAMS_PER_COMMAND).cloned();
+        let (mut left, mut lapses) = (EVENTS_PER_COMMAND, false);
         for name in names.into_iter().take(STREAMS_PER_COMMAND) {
             let Some(stream) = self.streams.get_mut(&name).filter(|stream| !stream.events.is_empty()) else {
                 continue;
             };
             let (count, limits) = (stream.events.len() as u64, stream.limits);
-            ages |= limits.max_age_secs > 0;
+            lapses |= limits.max_age_secs > 0 || limits.max_count > 0;
             let is_gone = |at: u64| {
                 let is_old = stream.created[at as usize] + limits.max_age_secs * 1_000_000_000 < self.now;
                 stream.tombstoned
@@ -123,7 +122,7 @@ impl Streams {
                 break;
             }
         }
-        Reply::Reclaimed { next, events: EVENTS_PER_COMMAND - left, ages }
+        Reply::Reclaimed { next, events: EVENTS_PER_COMMAND - left, lapses }
     }
 
     /// Behind the last event of a stream, a list, or all.
