@@ -264,9 +264,9 @@ pub fn store_of(checkpoints: u64) -> Vec<u8> {
             tables.put(TableId(0x12), key.as_bytes(), b"a row alone", None);
         }
         tables.remove(TableId(0x12), b"key/1/3");
-        let extra = Bytes::from_static(b"extra");
+        let metadata = Bytes::from_static(b"extra");
         let meta =
-            quorate_store::CheckpointMeta { applied_index: LogIndex(round), applied_term: Term(1), extra };
+            quorate_store::CheckpointMeta { applied_index: LogIndex(round), applied_term: Term(1), metadata };
         let frozen = tables.freeze(meta).expect("nothing else is frozen");
         drop(tables);
         store.checkpoint(&frozen, &mut Unpaced).expect("written");

@@ -12,7 +12,7 @@ pub const KEY_BYTES_MAX: usize = 64 * 1024;
 /// A body is at most this long: a quarter of what an offset can address, so that no sum of lengths overflows.
 pub const BODY_BYTES_MAX: usize = 1 << 30;
 /// What a checkpoint carries for the member besides index and term is at most this long.
-pub const EXTRA_BYTES_MAX: usize = 4 << 20;
+pub const METADATA_BYTES_MAX: usize = 4 << 20;
 /// Background writes go out in pieces of this size, each followed by a sync.
 pub const PIECE_BYTES: usize = 256 * 1024;
 /// A run's block is closed once its entries reach this size.

@@ -51,8 +51,8 @@ use quorate_ids::LogIndex;
 use checkpoint::Keeper;
 pub use checkpoint::{Durable, Frozen};
 pub use config::{
-    BODY_BYTES_MAX, EXTRA_BYTES_MAX, Identity, KEY_BYTES_MAX, PIECE_BYTES, Pace, ROW_BYTES_MAX, StoreConfig,
-    Unpaced, generation_folder,
+    BODY_BYTES_MAX, Identity, KEY_BYTES_MAX, METADATA_BYTES_MAX, PIECE_BYTES, Pace, ROW_BYTES_MAX,
+    StoreConfig, Unpaced, generation_folder,
 };
 pub use error::{BodyError, OpenError, RecordName, StoreError};
 use manifest::Manifest;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_disk::{Disk, Mode};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
 
-use crate::config::{EXTRA_BYTES_MAX, SEGMENT_BLOCK_BYTES};
+use crate::config::{METADATA_BYTES_MAX, SEGMENT_BLOCK_BYTES};
 use crate::fields::{Fields, put_bytes};
 use crate::paged::DIRECTORY;
 use crate::run::RunInfo;
@@ -94,7 +94,7 @@ impl Manifest {
             out.extend_from_slice(&number.to_le_bytes());
         }
         out.extend_from_slice(&self.segment_next.to_le_bytes());
-        put_bytes(&mut out, &self.meta.extra);
+        put_bytes(&mut out, &self.meta.metadata);
         out.extend_from_slice(&(self.tables.len() as u32).to_le_bytes());
         for (table, info) in &self.tables {
             out.push(table.0);
@@ -171,7 +171,7 @@ impl Manifest {
         let (generation, counter) = (fields.u64()?, fields.u64()?);
         let (applied_index, applied_term) = (LogIndex(fields.u64()?), Term(fields.u64()?));
         let (run_next, segment_next) = (fields.u64()?, fields.u32()?);
-        let extra = Bytes::copy_from_slice(fields.bytes()?);
+        let metadata = Bytes::copy_from_slice(fields.bytes()?);
         let mut tables = BTreeMap::new();
         for _ in 0..fields.u32()? {
             tables.insert(TableId(fields.u8()?), TableInfo { hash: fields.u128()?, rows: fields.u64()? });
@@ -205,7 +205,7 @@ impl Manifest {
                 paged.insert(TableId(fields.u8()?));
             }
         }
-        let meta = CheckpointMeta { applied_index, applied_term, extra };
+        let meta = CheckpointMeta { applied_index, applied_term, metadata };
         fields.rest().is_empty().then_some(Self {
             identity,
             generation,
@@ -223,7 +223,7 @@ impl Manifest {
     fn is_sound(&self) -> bool {
         let run_numbers: std::collections::BTreeSet<u64> = self.runs.iter().map(|run| run.number).collect();
         let segment_len = |len: u32| len >= SEGMENT_BLOCK_BYTES && len.is_multiple_of(SEGMENT_BLOCK_BYTES);
-        self.meta.extra.len() <= EXTRA_BYTES_MAX
+        self.meta.metadata.len() <= METADATA_BYTES_MAX
             && run_numbers.len() == self.runs.len()
             && self.runs.iter().all(|run| run.number < self.run_next)
             && self.paged.iter().all(|table| table.0 & DIRECTORY == 0 && self.tables.contains_key(table))

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_ids::{LogIndex, Term};
 
 use crate::checkpoint::{Frozen, FrozenFront};
-use crate::config::{EXTRA_BYTES_MAX, SEGMENT_BLOCK_BYTES};
+use crate::config::{METADATA_BYTES_MAX, SEGMENT_BLOCK_BYTES};
 use crate::front::{Chunk, Extent, Front};
 use crate::hash::row_hash;
 use crate::paged::cache::LeafCache;
@@ -50,12 +50,12 @@ pub struct TablesMemory {
 /// What a checkpoint says besides the tables.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct CheckpointMeta {
-    /// The tables hold every command up to this one (and, where `extra` says so, a part of the next).
+    /// The tables hold every command up to this one (and, where `metadata` says so, a part of the next).
     pub applied_index: LogIndex,
     pub applied_term: Term,
     /// The member's own: membership, cluster version, the cursor of a command that is half done. At most
-    /// [`EXTRA_BYTES_MAX`].
-    pub extra: Bytes,
+    /// [`METADATA_BYTES_MAX`].
+    pub metadata: Bytes,
 }
 
 /// All tables of one member.
@@ -430,9 +430,9 @@ impl Tables {
     }
 
     /// Freezes the front for [`crate::Store::checkpoint`]; a new one starts. Call it between commands (or slices, if
-    /// `meta.extra` holds the cursor). `None` while the front before is not durable yet. Takes microseconds.
+    /// `meta.metadata` holds the cursor). `None` while the front before is not durable yet. Takes microseconds.
     pub fn freeze(&mut self, meta: CheckpointMeta) -> Option<Frozen> {
-        assert!(meta.extra.len() <= EXTRA_BYTES_MAX, "the extra part of a checkpoint is too long");
+        assert!(meta.metadata.len() <= METADATA_BYTES_MAX, "the metadata of a checkpoint is too long");
         if self.frozen.is_some() {
             return None;
         }

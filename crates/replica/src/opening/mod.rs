@@ -210,24 +210,24 @@ pub fn open(
     if moved.is_some() {
         absorption::complete(disk.as_ref()).map_err(OpenError::Joining)?;
     }
-    let extra = SnapshotMeta::decode(&meta.extra)?;
+    let snapshot_meta = SnapshotMeta::decode(&meta.metadata)?;
     let point = SnapshotPoint { index: meta.applied_index, term: meta.applied_term };
     config.consensus.id = identity.member;
     let is_begun = survivor::is_begun(disk.as_ref(), recovered.identity).map_err(OpenError::Survivor)?;
     if config.force_new_cluster || is_begun {
         // Nothing is written to a log that does not fit its store.
-        Consensus::new(config.consensus.clone(), restored(&recovered, &extra, point)?)?;
-        let applied = (&extra, point.index);
+        Consensus::new(config.consensus.clone(), restored(&recovered, &snapshot_meta, point)?)?;
+        let applied = (&snapshot_meta, point.index);
         survivor::remove_all_others(disk.as_ref(), &mut wal, &mut recovered, applied, identity.member)?;
     }
-    let restored = restored(&recovered, &extra, point)?;
+    let restored = restored(&recovered, &snapshot_meta, point)?;
     // What the log holds beyond may still lose its place there.
-    let stamps = (extra.cluster_time, extra.wall_time);
+    let stamps = (snapshot_meta.cluster_time, snapshot_meta.wall_time);
     config.log_loop.identity = identity;
     let start = config.log_loop.start;
     let mut consensus = Consensus::new(config.consensus, restored)?;
-    offer_checkpoint(&mut consensus, point, &extra.membership);
-    let members = extra.members.clone();
+    offer_checkpoint(&mut consensus, point, &snapshot_meta.membership);
+    let members = snapshot_meta.members.clone();
     let shown = config.log_loop.kinds.shown_by(&filled_tables(&store.read())).map_err(OpenError::Table)?;
     let levels = Levels::new(crate::roster::levels::noted(disk.as_ref()), shown);
     let generation = recovered.store_generation;
@@ -244,7 +244,7 @@ pub fn open(
         config.log_loop,
         consensus,
         members.clone(),
-        extra.membership.clone(),
+        snapshot_meta.membership.clone(),
         levels,
         stamps,
         now,
@@ -253,7 +253,7 @@ pub fn open(
         identity,
         log_loop,
         log_writer: LogWriter::new(wal, log_reserve.clone()),
-        apply: ApplyStage::new(of_apply, store.clone(), feeds, extra, point),
+        apply: ApplyStage::new(of_apply, store.clone(), feeds, snapshot_meta, point),
         checkpoint: CheckpointStage::new(store.clone(), reserve.clone(), log_reserve),
         transfer: TransferStage::new(
             disk.clone(),
@@ -376,7 +376,7 @@ pub(crate) fn open_store(
             if let Some(damaged) = &opened.repaired {
                 tracing::warn!("{damaged}; its copy was sound, and it was written anew");
             }
-            if !opened.meta.extra.is_empty() {
+            if !opened.meta.metadata.is_empty() {
                 return Ok((store, opened.meta));
             }
             store
@@ -388,7 +388,7 @@ pub(crate) fn open_store(
     };
     // The founding was cut short, or has just begun. It may go on only while the log holds nothing else.
     let founding = founding.ok_or(OpenError::StoreMissing)?;
-    let (extra, point) = founding.start();
+    let (snapshot_meta, point) = founding.start();
     let complete = recovered.restart.index == point.index
         && recovered.entries.first().is_none_or(|(first, _, _)| *first == point.index.next());
     if founding.identity().cluster != identity.cluster
@@ -397,7 +397,11 @@ pub(crate) fn open_store(
     {
         return Err(OpenError::StoreMissing);
     }
-    let meta = CheckpointMeta { applied_index: point.index, applied_term: point.term, extra: extra.encode() };
+    let meta = CheckpointMeta {
+        applied_index: point.index,
+        applied_term: point.term,
+        metadata: snapshot_meta.encode(),
+    };
     let frozen =
         store.write().freeze(meta.clone()).expect("an empty store has no other checkpoint under way");
     store.checkpoint(&frozen, &mut Unpaced)?;
@@ -407,7 +411,7 @@ pub(crate) fn open_store(
 /// What consensus starts from: the log's entries as far as they go on from what the store holds.
 fn restored(
     recovered: &Recovered,
-    extra: &SnapshotMeta,
+    snapshot_meta: &SnapshotMeta,
     applied: SnapshotPoint,
 ) -> Result<Restored, OpenError> {
     let mut entries = Vec::with_capacity(recovered.entries.len());
@@ -441,7 +445,7 @@ fn restored(
     }
     Ok(Restored {
         hard_state,
-        membership: extra.membership.clone(),
+        membership: snapshot_meta.membership.clone(),
         compacted,
         entries,
         applied: applied.index,

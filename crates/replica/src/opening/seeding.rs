@@ -80,7 +80,7 @@ impl Seeding {
             incarnation: recovered.identity.incarnation,
         };
         let (store, meta) = open_store(disk, config, identity, &recovered, founding.as_ref())?;
-        let extra = SnapshotMeta::decode(&meta.extra).map_err(OpenError::from)?;
+        let snapshot_meta = SnapshotMeta::decode(&meta.metadata).map_err(OpenError::from)?;
         let point = SnapshotPoint { index: meta.applied_index, term: meta.applied_term };
         // What is asked in nobody's name is answered to this stage.
         let nobody = Identity { member: MemberId::ZERO, incarnation: Incarnation::ZERO, ..identity };
@@ -91,7 +91,7 @@ impl Seeding {
             checkpoint: config.checkpoint,
             kinds: Kinds::default(),
         };
-        let apply = ApplyStage::new(of_apply, store.clone(), feeds, extra, point);
+        let apply = ApplyStage::new(of_apply, store.clone(), feeds, snapshot_meta, point);
         let none = Reserve::open(disk.clone(), 0, config.wal.segment_size_bytes);
         Ok(Self { wal, apply, checkpoint: CheckpointStage::new(store, none.clone(), none) })
     }

@@ -55,15 +55,15 @@ fn begin(disk: &dyn Disk, log: Identity) -> Result<(), OpenError> {
     }
 }
 
-/// Makes `me` the only member that the log ends with. `applied` is what the store holds, with `extra`.
+/// Makes `me` the only member that the log ends with. `applied` is what the store holds, with `snapshot_meta`.
 pub(crate) fn remove_all_others(
     disk: &dyn Disk,
     wal: &mut Wal,
     recovered: &mut Recovered,
-    (extra, applied): (&SnapshotMeta, LogIndex),
+    (snapshot_meta, applied): (&SnapshotMeta, LogIndex),
     me: MemberId,
 ) -> Result<(), OpenError> {
-    let (members, stamps) = at_the_end(recovered, extra, applied)?;
+    let (members, stamps) = at_the_end(recovered, snapshot_meta, applied)?;
     if members.get(me).is_none() {
         return Err(OpenError::Removed);
     }
@@ -115,10 +115,11 @@ fn commit_all(
 /// The members after everything in the log, and the greatest stamps there.
 fn at_the_end(
     recovered: &Recovered,
-    extra: &SnapshotMeta,
+    snapshot_meta: &SnapshotMeta,
     applied: LogIndex,
 ) -> Result<(MemberList, (ClusterTime, WallTime)), OpenError> {
-    let (mut members, mut stamps) = (extra.members.clone(), (extra.cluster_time, extra.wall_time));
+    let (mut members, mut stamps) =
+        (snapshot_meta.members.clone(), (snapshot_meta.cluster_time, snapshot_meta.wall_time));
     for (index, term, payload) in recovered.entries.iter().filter(|(index, _, _)| *index > applied) {
         let entry = entry_of(*index, *term, payload.clone()).ok_or(OpenError::Entry(*index))?;
         let Some(envelope) = envelope_of(&entry) else { continue };

@@ -87,7 +87,7 @@ pub struct ApplyStage {
     config: ApplyConfig,
     store: Store,
     models: Models,
-    extra: SnapshotMeta,
+    snapshot_meta: SnapshotMeta,
     applied: LogIndex,
     term: Term,
     queue: VecDeque<ApplyInput>,
@@ -116,7 +116,7 @@ impl ApplyStage {
         config: ApplyConfig,
         store: Store,
         feeds: Feeds,
-        extra: SnapshotMeta,
+        snapshot_meta: SnapshotMeta,
         point: SnapshotPoint,
     ) -> Self {
         let models = Models::open(&store.read(), feeds);
@@ -124,7 +124,7 @@ impl ApplyStage {
             config,
             store,
             models,
-            extra,
+            snapshot_meta,
             applied: point.index,
             term: point.term,
             queue: VecDeque::new(),
@@ -307,7 +307,7 @@ impl ApplyStage {
             && leading.term == self.term
         {
             leading.has_begun = true;
-            leading.of_models.applied(&self.store, self.extra.cluster_time, self.now);
+            leading.of_models.applied(&self.store, self.snapshot_meta.cluster_time, self.now);
         }
     }
 
@@ -377,7 +377,7 @@ impl ApplyStage {
                     Step::Done(reply) => {
                         self.finish(reply, &pin, &mut answers);
                         if self.applied.0.is_multiple_of(COMPARE_EVERY) {
-                            let hash = hash_of(self.config.kinds, &tables, self.extra.chain);
+                            let hash = hash_of(self.config.kinds, &tables, self.snapshot_meta.chain);
                             out.push(Output::Hand(Input::Log(LogInput::Hashed {
                                 index: self.applied,
                                 hash,
@@ -417,8 +417,8 @@ impl ApplyStage {
         let Some(envelope) = &running.envelope else { return Ok(Step::Done(None)) };
         let Some(command) = &running.command else {
             let verdict = running.committed.verdict.as_ref().expect("a membership request was judged");
-            self.extra.members = verdict.members.clone();
-            self.extra.membership = verdict.membership.clone();
+            self.snapshot_meta.members = verdict.members.clone();
+            self.snapshot_meta.membership = verdict.membership.clone();
             return Ok(Step::Done(Some(Reply::Members(verdict.members.to_vec()))));
         };
         let stamps = Stamps {
@@ -449,10 +449,10 @@ impl ApplyStage {
         self.applied = entry.index;
         self.term = entry.term;
         self.uncut_bytes += entry.data.len() as u64;
-        self.extra.chain = chained(self.extra.chain, &entry.data);
+        self.snapshot_meta.chain = chained(self.snapshot_meta.chain, &entry.data);
         let Some(envelope) = envelope else { return };
-        self.extra.cluster_time = self.extra.cluster_time.max(envelope.cluster_time);
-        self.extra.wall_time = self.extra.wall_time.max(envelope.wall_time);
+        self.snapshot_meta.cluster_time = self.snapshot_meta.cluster_time.max(envelope.cluster_time);
+        self.snapshot_meta.wall_time = self.snapshot_meta.wall_time.max(envelope.wall_time);
         if let (Some(command), Some(Reply::Model(reply))) = (&command, &reply) {
             self.tally.count(command, reply);
             if let Some(Leading { term, of_models, .. }) = &mut self.leading {
@@ -559,7 +559,7 @@ impl ApplyStage {
         let meta = CheckpointMeta {
             applied_index: point.index,
             applied_term: point.term,
-            extra: self.extra.encode(),
+            metadata: self.snapshot_meta.encode(),
         };
         let Some(frozen) = self.store.write().freeze(meta) else { return };
         self.checkpoint_wanted = false;
@@ -568,24 +568,25 @@ impl ApplyStage {
         out.push(Output::Hand(Input::Checkpoint(CheckpointInput {
             frozen,
             point,
-            membership: self.extra.membership.clone(),
+            membership: self.snapshot_meta.membership.clone(),
         })));
     }
 
     fn install(&mut self, point: SnapshotPoint, generation: u64, out: &mut Vec<Output>) {
         let switched = self.store.replace_with(generation).map_err(|error| error.to_string());
         let switched = switched.and_then(|opened| {
-            let extra = SnapshotMeta::decode(&opened.meta.extra).map_err(|error| error.to_string())?;
+            let snapshot_meta =
+                SnapshotMeta::decode(&opened.meta.metadata).map_err(|error| error.to_string())?;
             if opened.meta.applied_index != point.index || opened.meta.applied_term != point.term {
                 return Err(format!(
                     "the snapshot stands for index {}, not {}",
                     opened.meta.applied_index, point.index
                 ));
             }
-            Ok(extra)
+            Ok(snapshot_meta)
         });
         match switched {
-            Ok(extra) => self.extra = extra,
+            Ok(snapshot_meta) => self.snapshot_meta = snapshot_meta,
             Err(reason) => {
                 self.failed = true;
                 out.push(Output::Hand(Input::Log(LogInput::Failed {
@@ -601,11 +602,11 @@ impl ApplyStage {
         self.uncut_bytes = 0;
         self.checkpoint_in_flight = false;
         out.push(Output::Out(Effect::Visible(self.visible())));
-        let stamps = (self.extra.cluster_time, self.extra.wall_time);
+        let stamps = (self.snapshot_meta.cluster_time, self.snapshot_meta.wall_time);
         let filled = filled_tables(&self.store.read());
         out.push(Output::Hand(Input::Log(LogInput::Installed {
             point,
-            members: self.extra.members.clone(),
+            members: self.snapshot_meta.members.clone(),
             stamps,
             filled,
         })));
@@ -649,18 +650,18 @@ impl ApplyStage {
     /// The members as of the applied index.
     #[must_use]
     pub fn membership(&self) -> &Membership {
-        &self.extra.membership
+        &self.snapshot_meta.membership
     }
 
     /// The member list as of the applied index.
     #[must_use]
     pub fn members(&self) -> &MemberList {
-        &self.extra.members
+        &self.snapshot_meta.members
     }
 
     /// A hash over all commands ever applied.
     #[must_use]
     pub fn chain(&self) -> u64 {
-        self.extra.chain
+        self.snapshot_meta.chain
     }
 }

@@ -36,7 +36,7 @@ impl<T> Reads<T> {
     }
 
     /// Takes a read in; false where too many wait. A round and those that wait for the next are at most twice `count_max`: rounds
-    /// may lapse again and again.
+    /// may time out again and again.
     #[must_use]
     pub fn accept(&mut self, read: T) -> bool {
         let fits = self.waiting.len() < self.count_max && self.count() < 2 * self.count_max;
@@ -71,8 +71,8 @@ impl<T> Reads<T> {
 
     /// Ends a round that started before `limit`, or any with `limit` of `None`: its reads share the next.
     pub fn give_up_round(&mut self, limit: Option<Monotonic>) {
-        let lapsed = |round: &mut Round<T>| limit.is_none_or(|limit| round.since < limit);
-        if let Some(round) = self.round.take_if(lapsed) {
+        let is_late = |round: &mut Round<T>| limit.is_none_or(|limit| round.since < limit);
+        if let Some(round) = self.round.take_if(is_late) {
             let later = std::mem::replace(&mut self.waiting, round.reads);
             self.waiting.extend(later);
         }

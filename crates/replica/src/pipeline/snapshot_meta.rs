@@ -71,15 +71,15 @@ mod tests {
 
     #[test]
     fn it_reads_back_as_written_and_a_cut_one_is_refused() {
-        let extra = SnapshotMeta {
+        let meta = SnapshotMeta {
             cluster_time: ClusterTime(1),
             wall_time: WallTime(2),
             chain: 3,
             membership: Membership::new([MemberId(4), MemberId(5)], [MemberId(6)]).expect("disjoint"),
             members: MemberList::default(),
         };
-        let bytes = extra.encode();
-        assert_eq!(SnapshotMeta::decode(&bytes), Ok(extra));
+        let bytes = meta.encode();
+        assert_eq!(SnapshotMeta::decode(&bytes), Ok(meta));
         for keep in 0..bytes.len() {
             assert_eq!(SnapshotMeta::decode(&bytes[..keep]), Err(SnapshotMetaError));
         }

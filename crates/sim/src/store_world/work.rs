@@ -41,7 +41,7 @@ impl StoreWorld {
         let meta = CheckpointMeta {
             applied_index: LogIndex(machine.applied),
             applied_term: Term(1),
-            extra: Bytes::new(),
+            metadata: Bytes::new(),
         };
         machine.frozen = store.write().freeze(meta);
     }

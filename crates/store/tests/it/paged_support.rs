@@ -92,7 +92,7 @@ impl Events {
         let meta = CheckpointMeta {
             applied_index: LogIndex(self.index),
             applied_term: Term(3),
-            extra: Bytes::new(),
+            metadata: Bytes::new(),
         };
         let frozen = self.store.write().freeze(meta).expect("no front is frozen yet");
         self.store.checkpoint(&frozen, &mut Unpaced)

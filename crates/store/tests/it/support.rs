@@ -99,7 +99,7 @@ impl Subject {
         CheckpointMeta {
             applied_index: LogIndex(self.index),
             applied_term: Term(3),
-            extra: Bytes::from(format!("extra of {}", self.index)),
+            metadata: Bytes::from(format!("metadata of {}", self.index)),
         }
     }
 
