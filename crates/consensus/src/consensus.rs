@@ -496,10 +496,20 @@ impl Consensus {
         let raft = &mut self.node.raft;
         let now = (raft.state, raft.term, raft.leader_id);
         if now != self.timeout_for {
+            assert!(raft.term >= self.timeout_for.1, "terms do not go back");
             self.timeout_for = now;
             self.election_timeout_ticks = self.timeouts.draw();
         }
         raft.set_randomized_election_timeout(self.election_timeout_ticks);
+        let log = &raft.raft_log;
+        assert!(log.applied <= log.committed, "only what is committed is applied");
+        assert!(log.committed <= log.last_index(), "what is committed is in the log");
+        assert!(log.persisted <= log.last_index(), "what is durable is in the log");
+        assert!(self.outstanding.durable().0 <= raft.term, "no term is durable before it began");
+        if raft.state == StateRole::Leader {
+            assert_eq!(raft.leader_id, raft.id, "a leader follows nobody");
+            assert_eq!(raft.vote, raft.id, "a leader has voted for itself");
+        }
     }
 
     #[cfg(feature = "mutants")]

@@ -74,10 +74,16 @@ impl MemoryLog {
         }
         self.bytes += entries.iter().map(entry_bytes).sum::<usize>();
         self.entries.extend(entries.iter().cloned());
+        assert_eq!(
+            entries.last().map(|last| last.index),
+            Some(self.last()),
+            "entries stand at their indexes"
+        );
     }
 
     /// Forgets all entries: a snapshot takes their place.
     pub(crate) fn restore(&mut self, point: &SnapshotPoint) {
+        assert!(point.index.0 >= self.compacted.0, "a snapshot takes nothing back");
         self.compacted = (point.index.0, point.term.0);
         self.entries.clear();
         self.bytes = 0;
@@ -92,8 +98,10 @@ impl MemoryLog {
         while self.compacted.0 < through {
             let dropped = self.entries.pop_front().expect("last() counts it");
             self.bytes -= entry_bytes(&dropped);
+            assert_eq!(dropped.index, self.compacted.0 + 1, "entries stand at their indexes");
             self.compacted = (dropped.index, dropped.term);
         }
+        assert_eq!(self.entries.is_empty(), self.bytes == 0, "the bytes are those of the entries");
     }
 
     /// The greatest index after which at least `bytes` of entries remain; the compacted one where there are fewer.

@@ -34,6 +34,7 @@ impl Outstanding {
 
     pub(crate) fn push(&mut self, ready: Unpersisted) {
         assert!(ready.number > self.last_number, "ready numbers ascend");
+        assert!(ready.must_sync || !ready.changes_log, "what changes the log is synced");
         self.last_number = ready.number;
         self.readies.push_back(ready);
     }
@@ -48,7 +49,11 @@ impl Outstanding {
         let mut snapshot = None;
         while self.readies.front().is_some_and(|ready| ready.number <= number) {
             let ready = self.readies.pop_front().expect("just seen");
-            self.durable = ready.term_and_vote.unwrap_or(self.durable);
+            if let Some((term, vote)) = ready.term_and_vote {
+                let (term_before, vote_before) = std::mem::replace(&mut self.durable, (term, vote));
+                assert!(term >= term_before, "terms do not go back");
+                assert!(term > term_before || vote_before == 0 || vote == vote_before, "a term has one vote");
+            }
             snapshot = ready.snapshot.or(snapshot);
         }
         snapshot

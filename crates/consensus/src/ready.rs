@@ -83,6 +83,11 @@ impl Consensus {
         let (messages, persisted_messages) = self.sort_out(messages);
         let committed: Vec<Entry> =
             raft_ready.take_committed_entries().iter().map(Entry::from_raft).collect();
+        if let Some(last) = committed.last() {
+            let log = &self.node.raft.raft_log;
+            assert!(last.index.0 <= log.committed, "only what is committed is handed out");
+            assert!(last.index.0 <= log.persisted, "only what is durable here is handed out");
+        }
         self.unjudged.extend(
             committed
                 .iter()

@@ -120,6 +120,7 @@ impl<E: Held> Feed<E> {
         {
             ring.bytes -= oldest.bytes();
         }
+        assert!(ring.bytes == 0 || !ring.events.is_empty(), "no events have no bytes");
     }
 
     /// Starts over where the next event will have the place `next`: the tables were replaced, or there is something in between

@@ -181,11 +181,16 @@ impl Store {
             let mut tables = self.write();
             for (number, info) in &next.segments {
                 let segment = tables.segments.get_mut(number).expect("a durable segment is known");
+                assert!(info.len >= segment.durable_bytes, "segments only grow");
                 (segment.durable_bytes, segment.durable_records) = (info.len, info.records);
             }
             tables.cache.add(cached);
             tables.frozen.take()
         };
+        assert!(
+            done.as_deref().is_some_and(|done| std::ptr::eq(done, frozen)),
+            "the front that was written is let go"
+        );
         drop(done);
         let meta = next.meta.clone();
         self.publish(next, gone, keeper);
@@ -230,6 +235,16 @@ impl Store {
     /// Makes a committed manifest the one that exports take, and notes what it does not name any more.
     pub(crate) fn publish(&self, next: Manifest, gone: Vec<Obsolete>, keeper: &mut Keeper) {
         let mut durable = self.durable_mut();
+        assert_eq!(next.generation, keeper.generation, "a keeper writes into its own generation");
+        assert!(next.counter > durable.counter, "each manifest is newer than the one before");
+        assert!(next.segment_next >= durable.segment_next, "no segment's number is used again");
+        for file in &gone {
+            let is_named = match file {
+                Obsolete::Segment(number) => next.segments.contains_key(number),
+                Obsolete::Run(number) => next.runs.iter().any(|run| run.number == *number),
+            };
+            assert!(!is_named, "no file goes that the manifest names");
+        }
         *durable = Arc::new(next);
         if !gone.is_empty() {
             // An export pins under the same lock: it is older than this epoch, or its manifest is the new one.
@@ -335,6 +350,10 @@ fn write_extent(
         }
     };
     for chunk in &extent.chunks {
+        assert!(
+            (extent.start..end).contains(&chunk.start),
+            "a checkpoint overwrites nothing that is durable"
+        );
         assert!(chunk.blocks().len() <= PIECE_BYTES);
         write_piece(writer.as_ref(), &file.path, chunk.blocks(), chunk.start.into(), pace)?;
         crc = crc32c::crc32c_append(crc, chunk.blocks());

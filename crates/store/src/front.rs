@@ -115,6 +115,7 @@ pub(crate) struct Changes {
 
 impl Changes {
     pub(crate) fn push(&mut self, table: TableId, key: &[u8], value: Option<&[u8]>) {
+        assert!(value.is_none_or(|value| value.len() < TOMBSTONE.into()), "no value looks like a removal");
         let len = CHANGE_HEADER_BYTES + key.len() + value.map_or(0, <[u8]>::len);
         if self.chunks.last().is_none_or(|chunk| chunk.len() + len > PIECE_BYTES) {
             self.chunks.push(Vec::with_capacity(PIECE_BYTES));
@@ -143,6 +144,7 @@ impl Changes {
                 all.push(next_change(&mut fields).expect("written by `push`"));
             }
         }
+        assert_eq!(all.len(), self.count, "no change is lost");
         // Stable, so that the last change of a key is the last of its group.
         all.sort_by(|a, b| (a.0, a.1).cmp(&(b.0, b.1)));
         let mut kept: Vec<Change<'_>> = Vec::with_capacity(all.len());

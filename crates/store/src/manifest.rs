@@ -237,6 +237,7 @@ impl Manifest {
     /// Makes this the store's manifest. Once it returned, it is what an open finds; before, the one before is or this
     /// one. All files that it names must be durable, and their names synced.
     pub(crate) fn commit(&self, disk: &dyn Disk) -> Result<(), StoreError> {
+        assert!(self.is_sound(), "a manifest that an open would refuse");
         let folder = generation_folder(self.generation);
         let bytes = self.encode();
         assert!(bytes.len() as u64 <= MANIFEST_BYTES_MAX, "a manifest that could not be read again");

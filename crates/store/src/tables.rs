@@ -198,6 +198,7 @@ impl Tables {
         let (number, offset) = self.room_for(record_bytes(&owners, body_len));
         let at = Location { segment: number, offset, len: body_len as u32 };
         let segment = self.segments.get_mut(&number).expect("an open segment is known");
+        assert!(offset >= segment.durable_bytes, "records are appended behind what is durable");
         segment.weight_total += weight(at);
         segment.weight_live += weight(at);
 
@@ -214,6 +215,11 @@ impl Tables {
         extent.extend(&head);
         parts.iter().for_each(|part| extent.extend(part));
         extent.records += 1;
+        assert_eq!(
+            (extent.end - offset) as usize,
+            record_bytes(&owners, body_len),
+            "a record takes the room that was made"
+        );
         self.tail = Some((number, extent.end));
         self.head = head;
         at
@@ -228,7 +234,8 @@ impl Tables {
         }
         let number = self.segment_next;
         self.segment_next = number.checked_add(1).expect("four billion segments");
-        self.segments.insert(number, Segment::new(self.source.segment(number)));
+        let known = self.segments.insert(number, Segment::new(self.source.segment(number)));
+        assert!(known.is_none(), "no segment's number is used again");
         self.tail = Some((number, SEGMENT_BLOCK_BYTES));
         (number, SEGMENT_BLOCK_BYTES)
     }

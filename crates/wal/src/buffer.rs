@@ -76,6 +76,7 @@ impl TailBuffer {
 
     /// The bytes of the next record, `len` of them, for the caller to fill whole.
     pub fn extend(&mut self, len: usize) -> &mut [u8] {
+        assert!(len.is_multiple_of(RECORD_ALIGN_BYTES), "records are aligned");
         self.reserve(len);
         let start = self.filled;
         self.records.push(start);
@@ -97,6 +98,11 @@ impl TailBuffer {
         let in_segment = |at: usize| self.block_start + at as u64;
         self.echoed = copy.as_ref().map(|(records, _)| in_segment(records.start)..in_segment(records.end));
         if let Some((records, at)) = copy {
+            assert!(at >= filled, "an echo overwrites no record");
+            assert!(
+                !(at - records.start).is_multiple_of(BLOCK_BYTES),
+                "an echo looks like no misdirected write"
+            );
             self.bytes.copy_within(records, at);
         }
         (self.block_start, &self.bytes[..end])

@@ -233,6 +233,7 @@ impl Wal {
         self.proven = false;
         self.flush(Echo::Near)?;
         self.refill();
+        self.assert_durable();
         Ok(self.position())
     }
 
@@ -257,7 +258,21 @@ impl Wal {
             self.move_on()?;
             self.refill();
         }
+        self.assert_durable();
+        assert!(self.proven, "a mark proves the last batch");
+        assert!(self.released.is_empty(), "a mark frees what was released");
         Ok(self.position())
+    }
+
+    /// What holds whenever a write is reported as done.
+    fn assert_durable(&self) {
+        assert!(self.started, "records carry a generation that is durable");
+        assert_eq!(self.synced, self.end(), "all that was written is durable");
+        assert_eq!(self.released_said, 0, "what the log says it does not need is free");
+        assert!(self.state.restart.index <= self.state.released_through, "a restart releases all before it");
+        assert!(self.state.released_through <= self.state.last_index, "only what the log had is released");
+        let sequences = self.active().sequence - self.kept[0].sequence + 1;
+        assert_eq!(sequences, self.kept.len() as u64, "segments follow each other");
     }
 
     /// Entries up to `through` are no longer needed, a durable checkpoint contains them. Segments that hold nothing
@@ -514,6 +529,7 @@ impl Wal {
             position: active.base + self.tail.offset(),
             synced: self.synced,
         };
+        assert!(frame.synced <= frame.position, "a record vouches only for what lies before it");
         self.chain_crc = format::encode_record(self.tail.extend(framed), self.seed, frame, content);
         self.state.take(content).expect("records are checked before they are pushed");
         note(&mut self.kept, content);
@@ -534,6 +550,9 @@ impl Wal {
     fn write_tail(&mut self, echo: Echo) -> Result<(), WalError> {
         let active = self.kept.back().expect("a log has an active segment");
         let (offset, blocks) = self.tail.blocks(echo, active.file.len);
+        assert!(self.failed.is_none(), "nothing is written after a write failed");
+        assert!(offset >= SEGMENT_HEADER_BYTES as u64, "records leave the header as it is");
+        assert!(offset + blocks.len() as u64 <= active.file.len, "a write stays inside its segment");
         let written = active.file.write(blocks, offset);
         self.fail_on(written)
     }

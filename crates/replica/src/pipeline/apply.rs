@@ -276,7 +276,24 @@ impl ApplyStage {
         self.expire(&mut out);
         self.cut_checkpoint(&mut out);
         self.say_room(&mut out);
+        self.assert_invariants();
         out
+    }
+
+    /// What holds between turns, for as long as the stage works.
+    fn assert_invariants(&self) {
+        if self.failed {
+            return;
+        }
+        assert!(self.checkpointed <= self.applied, "a checkpoint holds only what is applied");
+        assert!(self.mending.is_none() || self.running.is_some(), "only a command waits for mending");
+        if let Some(next) = self.running.as_ref().map(|running| &running.committed).or(self.entries.front()) {
+            assert_eq!(next.entry.index, self.applied.next(), "entries are applied without a gap");
+        }
+        if let Some(index) = self.reads.keys().next() {
+            assert!(*index > self.applied, "no read waits for what is applied");
+        }
+        assert!(self.asked.is_empty() || self.leading.is_some(), "only a leader holds questions");
     }
 
     /// Admission stops while the fronts still have room for what is in flight.
@@ -386,6 +403,7 @@ impl ApplyStage {
                     }
                     Step::More => break,
                     Step::Need(locations) => {
+                        assert!(!locations.is_empty(), "a command that waits says for what");
                         needed = locations;
                         break;
                     }
@@ -573,6 +591,8 @@ impl ApplyStage {
     }
 
     fn install(&mut self, point: SnapshotPoint, generation: u64, out: &mut Vec<Output>) {
+        assert!(self.running.is_none() && self.entries.is_empty(), "a snapshot comes between commands");
+        assert!(point.index > self.applied, "a snapshot takes nothing back");
         let switched = self.store.replace_with(generation).map_err(|error| error.to_string());
         let switched = switched.and_then(|opened| {
             let snapshot_meta =

@@ -100,6 +100,16 @@ impl CheckpointStage {
     /// Writes a checkpoint; blocks for the disk and the pace. One that finds no space is kept: [`Self::is_stuck`].
     pub fn step(&mut self, input: CheckpointInput, pace: &mut dyn Pace, out: &mut Vec<Output>) {
         assert!(self.stuck.is_none(), "one checkpoint is under way at a time");
+        assert_eq!(
+            input.frozen.meta().applied_index,
+            input.point.index,
+            "the log is freed as far as the front goes"
+        );
+        assert_eq!(
+            input.frozen.meta().applied_term,
+            input.point.term,
+            "followers are offered what the front is"
+        );
         self.rests = false;
         let store = self.store.clone();
         let is_no_space = |error: &StoreError| matches!(error, StoreError::NoSpace { .. });

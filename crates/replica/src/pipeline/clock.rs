@@ -37,6 +37,7 @@ impl Stamper {
         if self.lead_from.is_some_and(|(led, _, _)| led == term) {
             return;
         }
+        assert!(self.lead_from.is_none_or(|(led, _, _)| led < term), "terms do not go back");
         let (cluster_time, wall_time) = last().unwrap_or_default();
         self.wall_time = self.settled.1.max(wall_time);
         self.lead_from = Some((term, self.settled.0.max(cluster_time), now.monotonic));

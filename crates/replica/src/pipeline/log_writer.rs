@@ -109,6 +109,7 @@ impl LogWriter {
     }
 
     fn mark(&mut self) -> Option<LogInput> {
+        assert!(self.stuck.is_none(), "nothing enters the log before a batch that waits for space");
         self.marked = true;
         match self.wal.mark() {
             Ok(_) | Err(WalError::NoSpace { .. }) => None,

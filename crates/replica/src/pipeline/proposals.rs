@@ -68,7 +68,8 @@ impl Proposals {
         if fits {
             self.forget_settled();
             self.bytes += bytes;
-            self.pending.insert(seq, Pending { request, since: now, sent_under: None });
+            let known = self.pending.insert(seq, Pending { request, since: now, sent_under: None });
+            assert!(known.is_none(), "each request has a number of its own");
             self.waiting.push_back(seq);
         }
         fits
@@ -113,6 +114,8 @@ impl Proposals {
     pub fn settle(&mut self, seq: u64) -> bool {
         let Some(settled) = self.pending.remove(&seq) else { return false };
         self.bytes -= settled.request.bytes();
+        assert!(self.bytes <= self.bytes_max, "only bytes that were counted are given back");
+        assert!(self.bytes == 0 || !self.pending.is_empty(), "no requests have no bytes");
         true
     }
 

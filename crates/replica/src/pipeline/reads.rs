@@ -75,6 +75,7 @@ impl<T> Reads<T> {
         if let Some(round) = self.round.take_if(is_late) {
             let later = std::mem::replace(&mut self.waiting, round.reads);
             self.waiting.extend(later);
+            assert!(self.count() <= 2 * self.count_max, "rounds that time out pile nothing up");
         }
     }
 

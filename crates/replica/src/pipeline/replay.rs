@@ -48,6 +48,7 @@ impl Replay {
 
     /// The log is another from `first` on.
     pub(crate) fn replaced_from(&mut self, first: LogIndex) {
+        assert!(first > LogIndex::ZERO, "entries count from 1");
         self.shown_max = self.shown_max.min(LogIndex(first.0 - 1));
     }
 

@@ -346,7 +346,40 @@ impl LogLoop {
         }
         self.tell_observations();
         self.say_status(now);
+        self.assert_invariants();
         std::mem::take(&mut self.out)
+    }
+
+    /// What holds between turns.
+    fn assert_invariants(&self) {
+        assert!(self.applied <= self.committed, "only what is committed is applied");
+        assert!(self.committed <= self.last_index, "what is committed is in the log");
+        match (self.applying.front(), self.applying.back()) {
+            (Some((first, _)), Some((last, _))) => {
+                assert!(self.applied < *first, "what is applied is waited for no more");
+                assert!(*last <= self.committed, "the apply stage gets only what is committed");
+            }
+            _ => assert_eq!(self.applying_bytes, 0, "no entries have no bytes"),
+        }
+        if self.installing.is_none() {
+            let unapplied = self.committed.0 - self.applied.0;
+            assert_eq!(self.applying.len() as u64, unapplied, "all that is committed is on its way");
+            assert!(self.unjudged.is_empty(), "committed entries wait for nothing but a snapshot");
+            assert!(self.after.install.is_none(), "a snapshot is being installed until it is visible");
+        }
+        if let Some(write) = &self.in_flight {
+            assert_eq!(write.number, self.batches, "the batch in flight is the newest");
+        }
+        if let (Some(first), Some(last)) = (self.batch.entries.first(), self.batch.entries.last()) {
+            assert!(self.batch_needs_write, "entries are written");
+            assert_eq!(last.index, self.last_index, "the next batch ends where the log does");
+            assert_eq!(
+                last.index.0 - first.index.0 + 1,
+                self.batch.entries.len() as u64,
+                "a batch has no gap"
+            );
+        }
+        assert_eq!(self.batch.restart, self.after.install, "a snapshot is installed once the log names it");
     }
 
     fn say_status(&mut self, now: Now) {
@@ -374,6 +407,10 @@ impl LogLoop {
                      was committed last"
                 );
             }
+            assert!(said.term >= self.said.term, "terms do not go back");
+            assert!(said.committed >= self.said.committed, "what is committed stays so");
+            assert!(said.applied >= self.said.applied, "what is applied stays so");
+            assert!(said.replayed || !self.said.replayed, "the log is replayed once");
             self.said = said.clone();
             self.out.push(Output::Out(Effect::Status(said)));
         }

@@ -18,6 +18,8 @@ impl LogLoop {
             }
             self.batch_needs_write |= ready.must_sync || !ready.entries.is_empty();
             if let (Some(first), Some(last)) = (ready.entries.first(), ready.entries.last()) {
+                assert!(first.index > self.committed, "no committed entry is replaced");
+                assert!(first.index <= self.last_index.next(), "the log has no gap");
                 self.replay.replaced_from(first.index);
                 self.last_index = last.index;
             }
@@ -73,6 +75,9 @@ impl LogLoop {
 
     /// A commit index alone may ride with the next batch: losing it in a crash loses nothing.
     pub(super) fn settle_unwritten(&mut self, now: Now) {
+        assert!(self.in_flight.is_none(), "no promise overtakes an earlier write");
+        assert!(self.batch.entries.is_empty(), "entries are promised only once they are written");
+        assert!(self.after.members.is_none(), "a member list is kept only once its commit is written");
         let after = std::mem::take(&mut self.after);
         self.settle(after, now);
     }
@@ -200,6 +205,7 @@ impl LogLoop {
     }
 
     pub(super) fn applied(&mut self, index: LogIndex) {
+        assert!(index <= self.committed, "only what is committed is applied");
         while let Some((first, bytes)) = self.applying.front().copied().filter(|(first, _)| *first <= index) {
             self.applying.pop_front();
             self.applying_bytes -= bytes;

@@ -107,6 +107,7 @@ impl LogLoop {
     }
 
     pub(super) fn propose_waiting(&mut self, now: Now) {
+        assert!(self.leads(), "only a leader proposes");
         let me = self.config.identity.member;
         while let Some((mut term, model, mut command)) = self.expiries.pop_front() {
             if planted!(RevokeInALaterTerm)
@@ -247,6 +248,7 @@ impl LogLoop {
     pub(super) fn forward_waiting(&mut self, leader: MemberId, term: Term) {
         const FRAME_REQUESTS_MAX: usize = 1024;
         const FRAME_REQUEST_BYTES: usize = 1024 * 1024;
+        assert!(!self.leads(), "a leader forwards nothing");
         loop {
             let (mut requests, mut bytes) = (Vec::new(), 0);
             while requests.len() < FRAME_REQUESTS_MAX && bytes < FRAME_REQUEST_BYTES {

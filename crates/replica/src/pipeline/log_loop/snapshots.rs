@@ -69,6 +69,8 @@ impl LogLoop {
         let (fetched, generation) =
             self.fetched.take().expect("a snapshot is stepped only once its files are here");
         assert_eq!(fetched, point);
+        assert!(point.index > self.committed, "a snapshot takes nothing back");
+        assert!(self.installing.is_none(), "one snapshot is installed at a time");
         self.roster.membership = membership;
         self.batch.entries.clear();
         self.batch.restart = Some((point, generation));
@@ -84,6 +86,8 @@ impl LogLoop {
     }
 
     pub(super) fn installed(&mut self, point: SnapshotPoint, members: MemberList) {
+        assert!(self.applied < point.index, "a snapshot takes nothing back");
+        assert!(point.index <= self.committed, "a snapshot holds only what is committed");
         if let Some(generation) = self.installing.take() {
             self.out.push(Output::Hand(Input::Transfer(TransferInput::Installed { generation })));
         }
