@@ -57,6 +57,8 @@ struct State {
 #[derive(Default)]
 pub(super) struct Watchers {
     state: Mutex<State>,
+    /// Somebody waits where nobody did: until then the thread is not woken by writes.
+    first: Notify,
 }
 
 impl Watchers {
@@ -79,7 +81,9 @@ impl Watchers {
             while self.hand_out(&handle) {
                 tokio::task::yield_now().await;
             }
-            if visible.changed().await.is_err() {
+            if self.len() == 0 {
+                self.first.notified().await;
+            } else if visible.changed().await.is_err() {
                 return;
             }
         }
@@ -123,6 +127,7 @@ impl Watchers {
         let mut state = self.lock();
         if state.set.is_empty() {
             state.next = handle.tree_feed().next();
+            self.first.notify_one();
         }
         let arrived = Arc::new(Notify::new());
         let events_max = if stream { STREAM_EVENTS_MAX } else { 1 };

@@ -1,6 +1,6 @@
 //! One gRPC call: from its headers to its status.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -110,20 +110,23 @@ pub async fn answer(thread: Arc<Thread>, request: Request<CallBody>) -> Response
     match method.entry().kind {
         Kind::Unary => {
             let call = Call { thread: &thread, head: &head };
-            let answering = async {
-                let answering = unary(&call, method, messages, &mut started);
-                if !matches!(method, Method::Lock | Method::Campaign) {
-                    return answering.await;
+            // Pinned, for a future that is moved into another takes its room twice.
+            let answer = {
+                let answering = pin!(async {
+                    let answering = pin!(unary(&call, method, messages, &mut started));
+                    if !matches!(method, Method::Lock | Method::Campaign) {
+                        return answering.await;
+                    }
+                    // Others may hold it for as long as they like.
+                    tokio::select! {
+                        answer = answering => answer,
+                        () = thread.stopping.begun() => Err(STOPPED),
+                    }
+                });
+                match time {
+                    None => answering.await,
+                    Some(time) => tokio::time::timeout(time, answering).await.unwrap_or(Err(late(method))),
                 }
-                // Others may hold it for as long as they like.
-                tokio::select! {
-                    answer = answering => answer,
-                    () = thread.stopping.begun() => Err(STOPPED),
-                }
-            };
-            let answer = match time {
-                None => answering.await,
-                Some(time) => tokio::time::timeout(time, answering).await.unwrap_or(Err(late(method))),
             };
             respond(&thread, answer, started)
         }
@@ -323,6 +326,13 @@ impl Call<'_> {
         match method {
             Method::Range => self.range(grpc::decode(message)?).await,
             Method::Put => self.put(grpc::decode(message)?).await,
+            // On the heap, so that gets and puts do not carry room for the largest of all calls.
+            _ => Box::pin(self.other_unary(method, message)).await,
+        }
+    }
+
+    async fn other_unary(&self, method: Method, message: Bytes) -> Result<Answer, Status> {
+        match method {
             Method::DeleteRange => self.delete_range(grpc::decode(message)?).await,
             Method::Txn => self.txn(grpc::decode(message)?).await,
             Method::Compact => self.compact(&grpc::decode(message)?).await,

@@ -22,6 +22,8 @@ pub const SEPARATOR: u8 = b'/';
 #[derive(Default)]
 pub struct Waits {
     waiting: Mutex<HashMap<Bytes, Weak<Notify>>>,
+    /// Somebody waits where nobody did: until then the thread is not woken by writes.
+    first: Notify,
 }
 
 /// A place to wait for changes of a key or of a prefix; forgotten when it is dropped.
@@ -32,7 +34,7 @@ pub struct Waiting<'a> {
 }
 
 impl Waits {
-    /// Starts the task of this thread, in its runtime. It ends with the member.
+    /// Starts the task of this thread, in its runtime. It ends with that.
     pub fn start(handle: &Handle) -> Arc<Self> {
         let waits = Arc::new(Self::default());
         let feed = Arc::clone(handle.feed());
@@ -47,6 +49,9 @@ impl Waits {
     /// Waits for a key, or for all keys that begin with `name` where that ends in [`SEPARATOR`].
     pub fn on(&self, name: Bytes) -> Waiting<'_> {
         let mut waiting = self.lock();
+        if waiting.is_empty() {
+            self.first.notify_one();
+        }
         let known = waiting.get(&name).and_then(Weak::upgrade);
         let notify = known.unwrap_or_else(|| {
             let notify = Arc::new(Notify::new());
@@ -79,9 +84,13 @@ impl Waits {
     async fn run(self: Arc<Self>, feed: Arc<Feed>, mut visible: tokio::sync::watch::Receiver<Visible>) {
         let mut next = feed.next_revision();
         loop {
+            let was_idle = self.lock().is_empty();
+            if was_idle {
+                self.first.notified().await;
+            }
             let newest = feed.next_revision();
-            if self.lock().is_empty() || newest < next {
-                // Nobody waits, or the tables are a snapshot's, in which anything may have changed.
+            if was_idle || newest < next {
+                // Nobody followed the feed, or the tables are a snapshot's, in which anything may have changed.
                 next = newest;
                 self.wake_all();
             }

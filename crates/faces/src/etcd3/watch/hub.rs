@@ -246,6 +246,10 @@ impl Hub {
             progress_notify: create.progress_notify,
             was_sent: false,
         };
+        if state.set.is_empty() {
+            // Nobody followed the feed meanwhile.
+            state.set.skip_to(newest.next().max(state.set.next_revision()));
+        }
         let watch = state.set.add(watcher);
         state.targets.insert(watch, target);
         stream.watchers.insert(watch_id, Place::Watching(watch));
@@ -336,8 +340,13 @@ impl Hub {
                 tokio::task::yield_now().await;
                 continue;
             }
+            // A thread without watchers is not woken by writes.
+            let is_watched = {
+                let state = self.lock();
+                !state.set.is_empty() || state.streams.values().any(|stream| !stream.watchers.is_empty())
+            };
             tokio::select! {
-                changed = visible.changed() => {
+                changed = visible.changed(), if is_watched => {
                     if changed.is_err() {
                         return;
                     }
