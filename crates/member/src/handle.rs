@@ -28,7 +28,7 @@ use tokio::sync::{broadcast, oneshot, watch};
 use crate::large::Turns;
 use crate::last_requests::LastRequests;
 use crate::metrics::Metrics;
-use crate::shell::{Full, Inbox, Pool};
+use crate::shell::{Full, Inbox, LogQueue, Pool};
 
 /// A read of a damaged record waits for so long until a peer's copy is here.
 pub const MENDING_PATIENCE: Duration = Duration::from_secs(5);
@@ -54,7 +54,7 @@ pub(crate) struct Shared {
     pub store: Store,
     pub feeds: Feeds,
     pub metrics: Arc<Metrics>,
-    pub inbox: Arc<Inbox<LogInput>>,
+    pub log: Arc<LogQueue>,
     pub pool: Pool,
     pub transfer: Arc<Inbox<TransferInput>>,
     pub sequence: AtomicU64,
@@ -251,7 +251,7 @@ impl Handle {
         let waiting = || self.shared.waiting.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         queue(&mut waiting()).insert(seq, answer);
         let forget = Forget { shared: &self.shared, seq, queue };
-        self.shared.inbox.push(input(seq)).map_err(|Full| RequestError::Overloaded)?;
+        self.shared.log.feed(input(seq)).map_err(|_| RequestError::Overloaded)?;
         let outcome = tokio::time::timeout(patience, outcome).await;
         drop(forget);
         match outcome {
@@ -333,7 +333,7 @@ impl Handle {
                 // A leader gives a transfer up after an election timeout; asking again then is harmless.
                 None if leader.is_some() && now >= ask_at => {
                     let wanted = LogInput::TransferLeadership { to };
-                    self.shared.inbox.push(wanted).map_err(|Full| RequestError::Overloaded)?;
+                    self.shared.log.inbox.push(wanted).map_err(|Full| RequestError::Overloaded)?;
                     ask_at = now + 2 * self.shared.election_timeout;
                 }
                 None => {}
@@ -366,7 +366,7 @@ impl Handle {
                 return Err(RequestError::TimedOut);
             }
             // Asked again: a checkpoint that was under way already may hold less.
-            self.shared.inbox.push(LogInput::Checkpoint).map_err(|Full| RequestError::Overloaded)?;
+            self.shared.log.inbox.push(LogInput::Checkpoint).map_err(|Full| RequestError::Overloaded)?;
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         Ok(self.shared.store.durable_index())

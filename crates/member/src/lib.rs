@@ -21,6 +21,6 @@ pub use quorate_disk::{MemoryDisk, private_folder};
 pub use seldom::Seldom;
 pub use shell::{
     FoundError, Founders, HttpConnection, LOCK_FILE, PeerHttp, Running, StartError, Stopped, found_with,
-    has_data, start, with_callers_log,
+    has_data, lend_thread, start, with_callers_log,
 };
 pub use socket::{Caller, Place, Socket, SocketFile, listen_on_unix};

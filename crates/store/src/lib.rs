@@ -132,6 +132,12 @@ impl Store {
         self.shared.tables.write().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether nobody holds the tables' lock at this moment.
+    #[must_use]
+    pub fn is_unlocked(&self) -> bool {
+        self.shared.tables.try_write().is_ok()
+    }
+
     /// Keeps every file that a location read from now on can name. Take it before reading rows.
     #[must_use]
     pub fn pin(&self) -> Pin {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate_member::{Caller, Place, Seldom, with_callers_log};
+use quorate_member::{Caller, Place, Seldom, lend_thread, with_callers_log};
 use tokio::io::DuplexStream;
 use tokio::sync::{mpsc, watch};
 
@@ -196,6 +196,7 @@ impl Drop for Counted {
 
 impl NetThread {
     fn run(self, runtime: &tokio::runtime::Runtime, mut accepted: mpsc::Receiver<(Accepted, Counted)>) {
+        lend_thread();
         runtime.block_on(async {
             let mut shown = Shown::new(Stopping::new(self.stopping.clone()));
             // What faces do beside all requests begins before the first one.

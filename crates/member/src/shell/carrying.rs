@@ -37,11 +37,17 @@ impl Links {
         match input {
             Input::Log(input) => self.hand_to_log(input),
             Input::Writer(batch) => self.writer.report(batch),
+            // These come from the log loop, and whoever ran that sees to them.
+            Input::Apply(
+                input @ (ApplyInput::Entries(_) | ApplyInput::Reads { .. } | ApplyInput::Questions { .. }),
+            ) => self.apply.report_quietly(input),
             Input::Apply(input) => {
                 if matches!(input, ApplyInput::Install { .. }) {
                     self.shared.metrics.snapshots_installing.set(1);
                 }
-                self.apply.report(input);
+                // A turn in place may take it in, and leaves what follows from it to the thread.
+                self.apply.report_quietly(input);
+                self.apply.wake();
             }
             Input::Checkpoint(input) => self.checkpoint.report(input),
             Input::Transfer(input @ TransferInput::Frame { .. }) => {
@@ -59,7 +65,7 @@ impl Links {
             // While entries of before the start are applied somebody may wait for the last of them. Afterwards nobody waits
             // for the log loop to hear how far that is: whatever depends on it comes into its queue later than this.
             LogInput::Applied { .. } if *self.shared.replayed.borrow() => {
-                return self.shared.inbox.report_at_leisure(input);
+                return self.shared.log.inbox.report_at_leisure(input);
             }
             LogInput::Installed { members, .. } => {
                 self.shared.metrics.snapshots_installing.set(0);
@@ -68,7 +74,7 @@ impl Links {
             }
             _ => {}
         }
-        self.shared.inbox.report(input);
+        self.shared.log.inbox.report(input);
     }
 
     fn effect(&self, effect: Effect, answers: &mut Answers) {

@@ -17,8 +17,12 @@ pub struct Inbox<T> {
 
 struct Queue<T> {
     items: VecDeque<T>,
-    /// Something arrived since the last take that the thread is to be woken for.
+    /// Something arrived since the last take that somebody has to take soon.
     pressing: bool,
+    /// The stage's thread is to end its wait, or not to begin the next.
+    woken: bool,
+    /// It waits: only then is a wake-up worth a system call.
+    asleep: bool,
     /// Nothing will come any more.
     closed: bool,
 }
@@ -36,7 +40,8 @@ impl<T> Drop for Closes<'_, T> {
 impl<T> Inbox<T> {
     #[must_use]
     pub fn new(bound: usize) -> Self {
-        let queue = Queue { items: VecDeque::new(), pressing: false, closed: false };
+        let queue =
+            Queue { items: VecDeque::new(), pressing: false, woken: false, asleep: false, closed: false };
         Self { queue: Mutex::new(queue), arrived: Condvar::new(), bound }
     }
 
@@ -46,22 +51,33 @@ impl<T> Inbox<T> {
 
     /// Puts `item` in, unless the queue is full.
     pub fn push(&self, item: T) -> Result<(), Full> {
-        self.offer(item).map_err(|_| Full)
+        self.offer_quietly(item).map_err(|_| Full)?;
+        self.wake_if_pressing();
+        Ok(())
     }
 
-    /// As [`Self::push`], giving the item back where the queue is full.
-    pub fn offer(&self, item: T) -> Result<(), T> {
-        let queue = self.lock();
+    /// Puts `item` in, or gives it back where the queue is full. It wakes nobody: the caller runs the stage, or wakes its thread.
+    pub fn offer_quietly(&self, item: T) -> Result<(), T> {
+        let mut queue = self.lock();
         if queue.items.len() >= self.bound {
             return Err(item);
         }
-        self.put(queue, item);
+        queue.items.push_back(item);
+        queue.pressing = true;
         Ok(())
     }
 
     /// Puts `item` in whatever the length: for reports whose number is bounded by what they report on.
     pub fn report(&self, item: T) {
-        self.put(self.lock(), item);
+        self.report_quietly(item);
+        self.wake_if_pressing();
+    }
+
+    /// As [`Self::report`], but the caller runs the stage, or wakes its thread.
+    pub fn report_quietly(&self, item: T) {
+        let mut queue = self.lock();
+        queue.items.push_back(item);
+        queue.pressing = true;
     }
 
     /// As [`Self::report`], for what can wait until the thread wakes up for something else, or by itself: a wake-up
@@ -70,19 +86,45 @@ impl<T> Inbox<T> {
         self.lock().items.push_back(item);
     }
 
-    fn put(&self, mut queue: MutexGuard<'_, Queue<T>>, item: T) {
-        queue.items.push_back(item);
-        let wakes = !std::mem::replace(&mut queue.pressing, true);
+    /// Whether something waits that was not reported at leisure.
+    pub fn presses(&self) -> bool {
+        self.lock().pressing
+    }
+
+    /// Ends the wait of the thread, whether or not something came.
+    pub fn wake(&self) {
+        let mut queue = self.lock();
+        queue.woken = true;
+        self.notify(queue);
+    }
+
+    pub fn wake_if_pressing(&self) {
+        let queue = self.lock();
+        if queue.pressing {
+            self.notify(queue);
+        }
+    }
+
+    fn notify(&self, mut queue: MutexGuard<'_, Queue<T>>) {
+        let was_asleep = std::mem::take(&mut queue.asleep);
         drop(queue);
-        if wakes {
+        if was_asleep {
             self.arrived.notify_one();
         }
     }
 
-    /// Ends the wait of the thread, though nothing came.
-    pub fn wake(&self) {
-        self.lock().pressing = true;
-        self.arrived.notify_one();
+    /// For the stage's own thread: waits at most `patience` until something presses, or it is woken.
+    pub fn wait(&self, patience: Duration) {
+        if patience.is_zero() {
+            return;
+        }
+        let idle = |queue: &mut Queue<T>| {
+            queue.asleep = !queue.pressing && !queue.woken && !queue.closed;
+            queue.asleep
+        };
+        let waited = self.arrived.wait_timeout_while(self.lock(), patience, idle);
+        let mut queue = waited.unwrap_or_else(PoisonError::into_inner).0;
+        (queue.woken, queue.asleep) = (false, false);
     }
 
     /// To be held by the one thread that fills this queue.
@@ -93,12 +135,8 @@ impl<T> Inbox<T> {
     /// Moves everything into `into`; waits at most `patience` for something pressing. False once the queue is closed and
     /// nothing is left in it.
     pub fn take(&self, into: &mut Vec<T>, patience: Duration) -> bool {
+        self.wait(patience);
         let mut queue = self.lock();
-        if !queue.pressing && !patience.is_zero() {
-            let idle = |queue: &mut Queue<T>| !queue.pressing && !queue.closed;
-            let waited = self.arrived.wait_timeout_while(queue, patience, idle);
-            queue = waited.unwrap_or_else(PoisonError::into_inner).0;
-        }
         queue.pressing = false;
         let open = !queue.closed || !queue.items.is_empty();
         into.extend(queue.items.drain(..));
@@ -171,8 +209,8 @@ mod tests {
     #[test]
     fn a_queue_that_is_full_takes_reports_alone() {
         let inbox = Inbox::new(2);
-        assert_eq!((inbox.push(1), inbox.offer(2)), (Ok(()), Ok(())));
-        assert_eq!((inbox.push(3), inbox.offer(4)), (Err(Full), Err(4)));
+        assert_eq!((inbox.push(1), inbox.offer_quietly(2)), (Ok(()), Ok(())));
+        assert_eq!((inbox.push(3), inbox.offer_quietly(4)), (Err(Full), Err(4)));
         inbox.report(5);
         assert_eq!(taken(&inbox, LONG), [1, 2, 5]);
     }

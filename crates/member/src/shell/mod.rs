@@ -4,11 +4,14 @@
 //! `quorate-store` (checkpoints), `quorate-urgent` (checkpoints, while the other one would be too slow), `quorate-xfer`
 //! (snapshots to and from peers), `quorate-peers` (TCP), and a few `quorate-read` for cold bodies. A panic in one of them
 //! fails this member and nothing else.
+//! The log loop and the apply stage also run on the thread that feeds them (`in_place`).
 //! They log to where the thread that started the member does.
 
+mod applying;
 mod background;
 mod carrying;
 mod folder_lock;
+mod in_place;
 mod inbox;
 mod joiner;
 mod log;
@@ -27,6 +30,8 @@ mod transport;
 mod urls;
 
 pub use folder_lock::LOCK_FILE;
+pub(crate) use in_place::LogQueue;
+pub use in_place::lend_thread;
 pub(crate) use inbox::{Full, Inbox};
 pub use log::with_callers_log;
 pub use peer_http::{HttpConnection, PeerHttp};

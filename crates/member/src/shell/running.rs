@@ -85,7 +85,7 @@ impl Running {
     /// Takes a bounded time, with or without a majority.
     pub fn stop(mut self) {
         if let Some(links) = &self.links {
-            links.shared.inbox.report(LogInput::Stop);
+            links.shared.log.inbox.report(LogInput::Stop);
             let deadline = Instant::now() + self.stop_patience;
             while !links.may_stop.load(Ordering::Acquire) && Instant::now() < deadline && !self.has_ended() {
                 std::thread::sleep(Duration::from_millis(5));
@@ -101,7 +101,8 @@ impl Running {
     fn end(&mut self) {
         let Some(links) = self.links.take() else { return };
         links.stopping.store(true, Ordering::Release);
-        links.shared.inbox.report(LogInput::Stop);
+        links.shared.log.link(None);
+        links.shared.log.inbox.wake();
         links.apply.wake();
         links.transfer.wake();
         for thread in self.threads.drain(..) {

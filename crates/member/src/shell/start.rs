@@ -23,6 +23,7 @@ use quorate_wal::Wal;
 use tokio::sync::watch;
 
 use super::folder_lock::FolderLock;
+use super::in_place::{LogQueue, Seat};
 use super::inbox::Inbox;
 use super::pool::Pool;
 use super::pressure::Pressure;
@@ -30,7 +31,7 @@ use super::running::Running;
 use super::threads::{self, Clock, Links};
 use super::timed_disk::TimedDisk;
 use super::transport::{self, Transport};
-use super::{background, joiner};
+use super::{applying, background, joiner};
 use crate::config::{Config, InitialState, JoinConfig};
 use crate::handle::{Handle, Shared, Waiting};
 use crate::large::Turns;
@@ -431,7 +432,7 @@ fn run(
         .collect::<Result<_, _>>()
         .map_err(io("the peer port"))?;
     let peer_places = listeners.iter().map(|bound| bound.place.clone()).collect();
-    let inbox = Arc::new(Inbox::new(INBOX_MAX));
+    let log = Arc::new(LogQueue::default());
     let tls = config.peer_tls.connector.clone();
     let http = config.peer_http.clone();
     let met = book.all();
@@ -441,12 +442,12 @@ fn run(
         listeners,
         tls,
         http,
-        inbox.clone(),
+        log.clone(),
         metrics.clone(),
     )
     .map_err(io("starting the peer thread"))?;
     for (member, incarnation) in met {
-        inbox.report(LogInput::Met { member, incarnation });
+        log.inbox.report(LogInput::Met { member, incarnation });
     }
     transport.set_members(&stages.members);
     let visible = watch::Sender::new(Visible::default());
@@ -455,7 +456,7 @@ fn run(
         store: stages.store.clone(),
         feeds,
         metrics,
-        inbox,
+        log,
         pool: Pool::start("quorate-read", READ_THREADS).map_err(io("starting the read threads"))?,
         transfer: Arc::new(Inbox::new(INBOX_MAX)),
         sequence: AtomicU64::new(1),
@@ -485,6 +486,8 @@ fn run(
         apply: Inbox::new(usize::MAX),
         checkpoint: Inbox::new(usize::MAX),
         transfer: shared.transfer.clone(),
+        logging: Seat::default(),
+        applying: Seat::default(),
         transport,
         stopping: AtomicBool::new(false),
         may_stop: AtomicBool::new(false),
@@ -513,9 +516,10 @@ fn run(
             .map_err(failed())?,
         threads::spawn("quorate-xfer", &links, move |l| threads::run_transfers(l, transfer))
             .map_err(failed())?,
-        threads::spawn("quorate-apply", &links, move |l| threads::run_apply(l, apply)).map_err(failed())?,
+        threads::spawn("quorate-apply", &links, move |l| applying::run_apply(l, apply)).map_err(failed())?,
         threads::spawn("quorate-log", &links, move |l| threads::run_log(l, log_loop)).map_err(failed())?,
     ]);
+    links.shared.log.link(Some(links.clone()));
     // Asked for once: where this member goes on in another cluster, others are members of that.
     base.config.force_new_cluster = false;
     running.again = Some(base);

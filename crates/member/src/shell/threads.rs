@@ -9,15 +9,15 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use quorate_disk::Disk;
 use quorate_ids::{Monotonic, WallTime};
 use quorate_replica::pipeline::{
-    ApplyInput, ApplyStage, CheckpointInput, Input, LogBatch, LogInput, LogLoop, LogWriter, Now,
-    TransferInput, TransferStage,
+    ApplyInput, CheckpointInput, LogBatch, LogInput, LogLoop, LogWriter, Now, TransferInput, TransferStage,
 };
 
+use super::applying::Applying;
 use super::background::{SteadyPace, step_back};
+use super::in_place::Seat;
 use super::inbox::Inbox;
 use super::log::with_callers_log;
 use super::pressure::Pressure;
-use super::slow_apply::SlowApply;
 use super::snapshot_watch::SnapshotWatch;
 use super::transport::Transport;
 use crate::handle::{Shared, Waiting};
@@ -44,6 +44,9 @@ pub struct Links {
     pub apply: Inbox<ApplyInput>,
     pub checkpoint: Inbox<CheckpointInput>,
     pub transfer: Arc<Inbox<TransferInput>>,
+    /// The stages that any thread of the member may run.
+    pub logging: Seat<Logging>,
+    pub applying: Seat<Applying>,
     pub transport: Transport,
     pub stopping: AtomicBool,
     pub may_stop: AtomicBool,
@@ -78,13 +81,13 @@ impl Clock {
     }
 
     /// How long until `at`.
-    fn until(&self, at: Monotonic) -> Duration {
+    pub fn until(&self, at: Monotonic) -> Duration {
         Duration::from_nanos(at.since(self.now().monotonic))
     }
 }
 
 impl Links {
-    fn is_stopping(&self) -> bool {
+    pub fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire)
     }
 
@@ -93,7 +96,26 @@ impl Links {
     }
 
     pub fn fail(&self, reason: String) {
-        self.shared.inbox.report(LogInput::Failed { reason });
+        self.shared.log.inbox.report(LogInput::Failed { reason });
+    }
+
+    /// Does `work`; a panic in it fails this member and nothing else.
+    pub fn guarded(&self, what: &str, work: impl FnOnce()) {
+        if catch_unwind(AssertUnwindSafe(work)).is_err() {
+            let reason = format!("{what} hit a defect; see the panic message above");
+            self.fail(reason.clone());
+            self.shared.status.write().unwrap_or_else(PoisonError::into_inner).failed = Some(reason.clone());
+            self.shared.give_up_waiting(&reason);
+            let _ = self.stopped.send(Some(super::Stopped::Failed { reason }));
+        }
+    }
+
+    /// Runs the log loop if it is idle. The caller then applies in place, or wakes the apply stage's thread.
+    pub fn log_in_place(&self) {
+        self.logging.run_in_place(&self.shared.log.inbox, |logging| {
+            logging.turn(self);
+            true
+        });
     }
 }
 
@@ -104,39 +126,46 @@ pub fn spawn(
     body: impl FnOnce(&Arc<Links>) + Send + 'static,
 ) -> std::io::Result<JoinHandle<()>> {
     let links = links.clone();
-    let stage = name.to_owned();
-    let run = with_callers_log(move || {
-        if catch_unwind(AssertUnwindSafe(|| body(&links))).is_err() {
-            let reason = format!("the thread {stage} hit a defect; see the panic message above");
-            links.fail(reason.clone());
-            let mut status = links.shared.status.write().unwrap_or_else(PoisonError::into_inner);
-            status.failed = Some(reason.clone());
-            drop(status);
-            links.shared.give_up_waiting(&reason);
-            let _ = links.stopped.send(Some(super::Stopped::Failed { reason }));
-        }
-    });
+    let thread = format!("the thread {name}");
+    let run = with_callers_log(move || links.guarded(&thread, || body(&links)));
     std::thread::Builder::new().name(name.to_owned()).spawn(run)
 }
 
 // ---- the log loop ----
 
-/// Runs the log loop until the member stops.
-pub fn run_log(links: &Arc<Links>, mut log: LogLoop) {
-    let _closes = links.writer.closes();
-    let mut inputs = Vec::new();
-    while !links.is_stopping() {
+/// The log loop, and room for the inputs of a turn.
+pub struct Logging {
+    stage: LogLoop,
+    inputs: Vec<LogInput>,
+}
+
+impl Logging {
+    /// Returns when the next turn is due, which is never sooner than the last one said. What it hands to the apply stage is
+    /// the caller's to apply, or to wake that stage's thread for.
+    fn turn(&mut self, links: &Links) -> Monotonic {
+        links.shared.log.inbox.take(&mut self.inputs, Duration::ZERO);
         let now = links.clock.now();
-        if log.missed_heartbeat(now) {
+        self.inputs.drain(..).for_each(|input| self.stage.step(input, now));
+        if self.stage.missed_heartbeat(now) {
             links.shared.metrics.heartbeats_late.inc();
         }
-        links.carry(log.turn(now));
-        links.shared.inbox.take(&mut inputs, links.clock.until(log.next_turn()));
-        let now = links.clock.now();
-        for input in inputs.drain(..) {
-            log.step(input, now);
-        }
+        links.carry(self.stage.turn(now));
+        self.stage.next_turn()
     }
+}
+
+/// Takes the turns of the log loop that nobody takes in place, until the member stops.
+pub fn run_log(links: &Arc<Links>, stage: LogLoop) {
+    let _closes = links.writer.closes();
+    let seated = links.logging.fill(Logging { stage, inputs: Vec::new() });
+    while !links.is_stopping()
+        && let Some(next) = seated.turn(|logging| logging.turn(links))
+    {
+        // Never in place: this is the thread that sees to heartbeats.
+        links.apply.wake_if_pressing();
+        links.shared.log.inbox.wait(links.clock.until(next));
+    }
+    drop(seated);
     links.shared.give_up_waiting("the member stopped");
 }
 
@@ -168,52 +197,15 @@ pub fn run_writer(links: &Arc<Links>, mut writer: LogWriter) {
             links.shared.metrics.log_written(started.elapsed(), writer.end_bytes() - began_at);
         }
         for report in reports.into_iter().chain(writer.space_news()) {
-            links.hand(Input::Log(report));
+            links.shared.log.inbox.report_quietly(report);
         }
-    }
-}
-
-// ---- the apply stage ----
-
-/// Applies until the member stops.
-pub fn run_apply(links: &Arc<Links>, mut stage: ApplyStage) {
-    let _closes = links.checkpoint.closes();
-    let mut inputs = Vec::new();
-    let mut slow = SlowApply::new(links.slow_apply);
-    // Since a command was last finished: what a long one takes in all its turns counts for it.
-    let mut spent = Duration::ZERO;
-    let mut compaction = Duration::ZERO;
-    while !links.is_stopping() {
-        let patience = if stage.has_work() {
-            Duration::ZERO
-        } else if stage.has_background_work() {
-            let started = Instant::now();
-            let forgotten = stage.background();
-            compaction += started.elapsed();
-            let total = (!stage.has_background_work()).then(|| std::mem::take(&mut compaction));
-            links.shared.metrics.compacted(forgotten, started.elapsed(), total);
-            BACKGROUND_STEP_PAUSE
+        links.log_in_place();
+        // The disk does not wait for commands.
+        if links.writer.presses() {
+            links.apply.wake_if_pressing();
         } else {
-            let next = stage.next_work().map_or(BACKGROUND_PAUSE, |at| links.clock.until(at));
-            next.clamp(BACKGROUND_STEP_PAUSE, BACKGROUND_PAUSE)
-        };
-        links.apply.take(&mut inputs, patience);
-        inputs.drain(..).for_each(|input| stage.step(input));
-        let (begun, before) = (Instant::now(), stage.applied_index());
-        let was_idle = !stage.has_work();
-        let outputs = stage.work(links.clock.now());
-        let indexes = (before, stage.applied_index());
-        if slow.turn((begun, Instant::now()), indexes, stage.is_applying()).is_some() {
-            links.shared.metrics.applies_slow.inc();
+            links.apply_in_place();
         }
-        if !was_idle {
-            spent += begun.elapsed();
-        }
-        links.shared.metrics.applied(stage.tally(), spent);
-        if was_idle || !stage.tally().commands.is_empty() {
-            spent = Duration::ZERO;
-        }
-        links.carry(outputs);
     }
 }
 

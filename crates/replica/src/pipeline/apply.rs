@@ -31,6 +31,9 @@ use crate::request::{Applied, Identity, Reply, RequestError, Visible};
 
 /// Commands that run under one hold of the tables' lock.
 const COMMANDS_PER_HOLD_MAX: usize = 64;
+/// Entries, and their bytes together, that are brief work: for more, waking a thread is worth what it costs.
+const BRIEF_ENTRIES_MAX: usize = 32;
+const BRIEF_BYTES_MAX: usize = 32 * 1024;
 /// Records that one slice of the models' background work touches.
 const BACKGROUND_RECORDS_PER_SLICE: usize = 1024;
 
@@ -63,6 +66,13 @@ pub(crate) struct ApplyConfig {
     pub checkpoint: CheckpointRule,
     /// What this program knows.
     pub kinds: Kinds,
+}
+
+/// What a turn may take.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effort {
+    Brief,
+    Any,
 }
 
 /// What a command waits for whose records are damaged.
@@ -172,6 +182,26 @@ impl ApplyStage {
             && (!self.queue.is_empty() || !self.entries.is_empty() || self.running.is_some())
     }
 
+    /// True where what comes next is little, and nobody holds the tables: work for a thread that has other things to do.
+    #[must_use]
+    pub fn has_brief_work(&self) -> bool {
+        // A leader begins by reading all deadlines.
+        let begins_to_lead = self.leading.as_ref().is_some_and(|leading| !leading.has_begun);
+        if self.failed || begins_to_lead || self.running.is_some() || !self.entries.is_empty() {
+            return false;
+        }
+        match self.queue.front() {
+            Some(ApplyInput::Reads { .. } | ApplyInput::Questions { .. }) => true,
+            Some(ApplyInput::Entries(entries)) => {
+                entries.len() <= BRIEF_ENTRIES_MAX
+                    && entries.iter().map(|committed| committed.entry.data.len()).sum::<usize>()
+                        <= BRIEF_BYTES_MAX
+                    && self.store.is_unlocked()
+            }
+            _ => false,
+        }
+    }
+
     /// True while there is background work for when nothing else is to be done.
     #[must_use]
     pub fn has_background_work(&self) -> bool {
@@ -236,6 +266,16 @@ impl ApplyStage {
 
     /// Does a bounded amount of work.
     pub fn work(&mut self, now: Now) -> Vec<Output> {
+        self.turn(now, Effort::Any)
+    }
+
+    /// The same where there is [brief work](Self::has_brief_work). It waits for no disk: a command that would, or that turns out
+    /// to be long, is left to [`Self::work`].
+    pub fn work_briefly(&mut self, now: Now) -> Vec<Output> {
+        self.turn(now, Effort::Brief)
+    }
+
+    fn turn(&mut self, now: Now, effort: Effort) -> Vec<Output> {
         let mut out = Vec::new();
         self.tally.clear();
         self.now = self.now.max(now.monotonic);
@@ -269,7 +309,11 @@ impl ApplyStage {
                 None => {}
             }
         }
-        if let Err(reason) = self.apply_some(&mut out) {
+        let applies = self.running.is_some() || !self.entries.is_empty();
+        if !applies && effort == Effort::Brief {
+            return out;
+        }
+        if applies && let Err(reason) = self.apply_some(effort, &mut out) {
             self.failed = true;
             out.push(Output::Hand(Input::Log(LogInput::Failed { reason })));
         }
@@ -370,7 +414,7 @@ impl ApplyStage {
 
     // ---- applying ----
 
-    fn apply_some(&mut self, out: &mut Vec<Output>) -> Result<(), String> {
+    fn apply_some(&mut self, effort: Effort, out: &mut Vec<Output>) -> Result<(), String> {
         let before = self.applied;
         let pin = Arc::new(self.store.pin());
         let mut answers = Vec::new();
@@ -383,6 +427,9 @@ impl ApplyStage {
                     let Some(committed) = self.entries.pop_front() else { break };
                     self.running = Some(Running::start(committed)?);
                     tables.begin(self.applied.next());
+                }
+                if effort == Effort::Brief && self.running.as_ref().is_some_and(Running::is_staged) {
+                    break;
                 }
                 match self.advance(&mut tables)? {
                     Step::Done(Some(Reply::Model(quorate_models::Reply::Staged(staged::Reply::Whole(
@@ -410,7 +457,10 @@ impl ApplyStage {
                 }
             }
         }
-        self.load(&needed, out)?;
+        // Else the command asks again, having changed nothing.
+        if effort == Effort::Any {
+            self.load(&needed, out)?;
+        }
         if let Some(whole) = whole {
             // Without the lock: it may be long.
             self.running.as_mut().expect("a running command").goes_on_as(whole)?;

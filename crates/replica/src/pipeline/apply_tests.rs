@@ -138,6 +138,28 @@ fn failed(outputs: &[Output]) -> bool {
 }
 
 #[test]
+fn brief_work_waits_neither_for_readers_nor_for_the_disk() {
+    let mut subject = Subject::new();
+    let Stages { apply, store, .. } = &mut subject.stages;
+    apply.step(ApplyInput::Entries(vec![
+        entry(4, &put("c")),
+        entry(5, &compare_both()),
+        entry(6, &put("d")),
+    ]));
+    let reader = store.read();
+    assert!(!apply.has_brief_work());
+    drop(reader);
+    assert!(apply.has_brief_work());
+    // A read of the disk would find this.
+    let damaged = subject.damage("a");
+    let apply = &mut subject.stages.apply;
+    assert_eq!(to_mend(&apply.work_briefly(at(0))), []);
+    assert_eq!(apply.applied_index(), LogIndex(4));
+    assert!(apply.has_work() && !apply.has_brief_work());
+    assert_eq!(to_mend(&subject.work(0)), [damaged]);
+}
+
+#[test]
 fn a_command_waits_until_all_of_its_damaged_records_are_mended() {
     let (mut subject, peer) = (Subject::new(), Subject::new());
     let (a, b) = (subject.damage("a"), subject.damage("b"));

@@ -38,6 +38,11 @@ impl Running {
         Ok(Self { committed, envelope, command, cursor: Cursor::default(), mended: 0 })
     }
 
+    /// Whether it is about a command in pieces, which may be far longer than its entry.
+    pub fn is_staged(&self) -> bool {
+        matches!(self.command, Some(Command::Staged(_)))
+    }
+
     /// The entry was the commit of a staged command: from here on it is that command. Each piece is given free once it is
     /// copied, so that the command is in memory once and not twice.
     pub fn goes_on_as(&mut self, whole: Whole) -> Result<(), String> {

@@ -47,12 +47,18 @@ impl World {
         Ok(())
     }
 
+    /// Whether a stage is run by the thread that feeds it this time: mostly so in every third seed.
+    fn runs_in_place(&mut self) -> bool {
+        self.options.seed.is_multiple_of(3) && !self.rng.one_in(4)
+    }
+
     /// Hands something to a stage of the same member, `at` or a little later.
     pub(super) fn hand(&mut self, member: usize, at: u64, input: Input) {
         let epoch = self.machines[member].epoch;
-        let at = at + self.rng.below(HAND_OVER_NANOS_MAX);
-        // Hand-overs to one stage keep their order, as a queue does.
         let stage = input.stage();
+        let in_place = matches!(stage, Stage::Log | Stage::Apply) && self.runs_in_place();
+        let at = if in_place { at } else { at + self.rng.below(HAND_OVER_NANOS_MAX) };
+        // Hand-overs to one stage keep their order, as a queue does.
         let Some(running) = &mut self.machines[member].running else { return };
         let last = &mut running.handed[stage as usize];
         *last = at.max(*last + 1);
@@ -413,6 +419,7 @@ impl World {
     fn step_apply(&mut self, member: usize) -> Checked {
         let now = self.events.now();
         let take = self.rng.between(1, 4);
+        let in_place = self.runs_in_place();
         let judged = self.is_judged(member);
         let machine = &mut self.machines[member];
         let time = machine.now(now);
@@ -429,8 +436,18 @@ impl World {
         if !stage.has_work() && stage.has_background_work() {
             stage.background();
         }
-        let outputs = stage.work(time);
+        let is_brief = in_place && stage.has_brief_work();
+        let outputs = if is_brief { stage.work_briefly(time) } else { stage.work(time) };
         drop(work);
+        if is_brief {
+            ensure!(
+                machine.disk.busy_until() <= now + STEP_NANOS,
+                "member {member} waited for its disk in place"
+            );
+            let what =
+                if stage.is_applying() { "apply: begun in place, and left" } else { "apply: in place" };
+            *self.counts.entry(what).or_default() += 1;
+        }
         let due = stage.next_work().map(|at| at.since(time.monotonic));
         let more = stage.has_work() || !running.queues[Stage::Apply as usize].waiting.is_empty();
         let background = stage.has_background_work();

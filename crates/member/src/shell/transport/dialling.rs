@@ -39,7 +39,7 @@ pub(super) async fn keep_connected(
                 if lane == Lane::Control {
                     state.metrics.peer_connected(state.identity.member, peer.id);
                 }
-                state.inbox.report(LogInput::Reachable { peer: peer.id });
+                state.log.inbox.report(LogInput::Reachable { peer: peer.id });
                 pause = REDIAL_PAUSE_MIN;
                 let ended = frames.pump(stream).await;
                 if lane == Lane::Control {
@@ -52,7 +52,7 @@ pub(super) async fn keep_connected(
             }
             Err(error) => {
                 if lane == Lane::Control && matches!(error, LinkError::Refused(_)) {
-                    state.inbox.report(LogInput::ShutOut { by: peer.id });
+                    state.log.inbox.report(LogInput::ShutOut { by: peer.id });
                 }
                 let absent = matches!(error, LinkError::Io(_) | LinkError::Closed | LinkError::Timeout(_));
                 news.failed(&error.to_string(), absent);
@@ -60,7 +60,7 @@ pub(super) async fn keep_connected(
         }
         // What waited for the lost connection is stale: consensus sends again what still matters.
         frames.clear();
-        state.inbox.report(LogInput::Unreachable { to: peer.id });
+        state.log.inbox.report(LogInput::Unreachable { to: peer.id });
         tokio::select! {
             () = tokio::time::sleep(pause) => pause = (pause * 2).min(REDIAL_PAUSE_MAX),
             // A peer that reaches us can be reached, most likely: one that comes back is not made to wait.

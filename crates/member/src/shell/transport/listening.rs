@@ -32,7 +32,7 @@ pub(super) async fn accept(state: Arc<State>, bound: Bound) {
     let accepting = match Accepting::new(listener) {
         Ok(accepting) => accepting,
         Err(error) => {
-            state.inbox.report(LogInput::Failed { reason: format!("the peer listener failed: {error}") });
+            state.log.inbox.report(LogInput::Failed { reason: format!("the peer listener failed: {error}") });
             return;
         }
     };
@@ -152,7 +152,7 @@ async fn incoming(
         state.metrics.peer_received(from, frame.len());
         is_shut(state, &hello)?;
         let mut input = LogInput::Frame { from, frame };
-        while let Err(back) = state.inbox.offer(input) {
+        while let Err(back) = state.log.feed(input) {
             input = back;
             tokio::time::sleep(FULL_PAUSE).await;
         }
@@ -272,7 +272,7 @@ async fn admit(
         }
         Err(shut) => {
             if matches!(shut, Shut::Unknown { .. }) {
-                state.inbox.report(LogInput::Knocked { member, incarnation });
+                state.log.inbox.report(LogInput::Knocked { member, incarnation });
             }
             Err(shut.into())
         }
@@ -298,7 +298,7 @@ async fn refuse_address(mut stream: Stream<Socket>, error: &AddressError) -> Lin
 /// The refusal, of which the log loop hears where the peer lost its disk.
 pub(super) fn refusing(state: &State, shut: Shut) -> LinkError {
     if let Shut::Wiped { member } = shut {
-        state.inbox.report(LogInput::CameBackEmpty { member });
+        state.log.inbox.report(LogInput::CameBackEmpty { member });
     }
     shut.into()
 }
@@ -309,7 +309,7 @@ pub(super) fn meet(state: &State, hello: &Hello) -> Result<(), LinkError> {
     if !state.book.admit(member, incarnation)? {
         return Err(refusing(state, Shut::Wiped { member }));
     }
-    state.inbox.report(LogInput::Met { member, incarnation });
+    state.log.inbox.report(LogInput::Met { member, incarnation });
     Ok(())
 }
 

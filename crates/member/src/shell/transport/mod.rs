@@ -37,7 +37,7 @@ use tokio::sync::{oneshot, watch};
 use self::dialling::{keep_connected, keep_probing};
 use self::outgoing::{Outgoing, outgoing};
 use self::unproven::Unproven;
-use super::inbox::Inbox;
+use super::in_place::{LogQueue, lend_thread};
 use super::log::with_callers_log;
 use super::peer_http::PeerHttp;
 use super::reachability::Reachability;
@@ -63,7 +63,7 @@ struct State {
     tls: Option<Arc<Connector>>,
     /// Serves connections that speak HTTP/1; without it they are refused.
     http: Option<PeerHttp>,
-    inbox: Arc<Inbox<LogInput>>,
+    log: Arc<LogQueue>,
     metrics: Arc<Metrics>,
     members: Mutex<MemberList>,
     passes: Mutex<Passes>,
@@ -119,7 +119,7 @@ impl Transport {
         listeners: Vec<Bound>,
         tls: Option<Arc<Connector>>,
         http: Option<PeerHttp>,
-        inbox: Arc<Inbox<LogInput>>,
+        log: Arc<LogQueue>,
         metrics: Arc<Metrics>,
     ) -> std::io::Result<Self> {
         let state = Arc::new(State {
@@ -127,7 +127,7 @@ impl Transport {
             book: known.1,
             tls,
             http,
-            inbox,
+            log,
             metrics,
             members: Mutex::new(known.0.clone()),
             passes: Mutex::default(),
@@ -144,6 +144,7 @@ impl Transport {
         let (stop, stopped) = oneshot::channel();
         let serving = state.clone();
         let run = with_callers_log(move || {
+            lend_thread();
             runtime.block_on(async move {
                 for listener in listeners {
                     tokio::spawn(listening::accept(serving.clone(), listener));
@@ -180,7 +181,7 @@ impl Transport {
                 match ask(&url, state.tls.as_deref(), &question).await {
                     Ok(Reply::Refused(refusal)) => {
                         tracing::warn!(%member, url, %refusal, "a newcomer refuses to join");
-                        state.inbox.report(LogInput::InvitationRefused { member });
+                        state.log.inbox.report(LogInput::InvitationRefused { member });
                     }
                     Ok(_) => {}
                     Err(error) => {
@@ -265,7 +266,7 @@ impl Transport {
         } else {
             drop(queues);
             self.state.metrics.peer_send_failed(to);
-            self.state.inbox.report(LogInput::Unreachable { to });
+            self.state.log.inbox.report(LogInput::Unreachable { to });
         }
     }
 }

@@ -92,7 +92,7 @@ async fn ask_log_loop(state: &State, question: Question) -> Result<Reply, LinkEr
     let (answer, answered) = oneshot::channel();
     let asks = || state.asks.lock().unwrap_or_else(PoisonError::into_inner);
     asks().insert(ask, answer);
-    state.inbox.report(LogInput::JoinQuestion { ask, question, hosts });
+    state.log.inbox.report(LogInput::JoinQuestion { ask, question, hosts });
     let outcome = tokio::time::timeout(ANSWER_TIMEOUT, answered).await;
     asks().remove(&ask);
     match outcome {
@@ -108,7 +108,7 @@ pub(super) async fn ask_of_members(state: &State, of: Member) {
         let asking = ask(url, state.tls.as_deref(), &Question::Members);
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, asking).await {
             Ok(Ok(Reply::Members(told))) if told.cluster == state.identity.cluster && told.by == of.id => {
-                state.inbox.report(LogInput::MembersTold { by: told.by, members: told.members });
+                state.log.inbox.report(LogInput::MembersTold { by: told.by, members: told.members });
                 return;
             }
             Ok(Ok(_)) => tracing::debug!(member = %of.id, url, "another member answers there"),
