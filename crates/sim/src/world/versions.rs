@@ -7,6 +7,8 @@
 //! - Where such an entry reaches such a member all the same, the member stops, and says why; a newer program goes on there.
 //! - Nothing is refused for the sake of older members where there are none, whoever is away or new.
 
+use std::sync::LazyLock;
+
 use quorate_consensus::Entry;
 use quorate_ids::MemberId;
 use quorate_models::{Kind, Level, ModelId};
@@ -23,39 +25,39 @@ const NEW: Level = Level(2);
 /// So long after the last older program has ended, everybody has heard of it.
 const KNOWN_NANOS: u64 = 30 * SECOND;
 
-const fn row(model: ModelId, first: u8, last: u8, since: Level) -> Kind {
-    Kind { model, first, last, version: 1, since }
-}
-
-/// Transactions of the keys, updates of the tree and all of the jobs and streams are new; so are users and what comes in pieces, with the
-/// tables that they have.
-static TABLE: &[&[Kind]] = &[&[
-    row(ModelId::KEYS, 1, 2, OLD),
-    row(ModelId::KEYS, 3, 3, NEW),
-    row(ModelId::KEYS, 4, 10, OLD),
-    row(ModelId::KEYS, 11, 12, NEW),
-    row(ModelId::KEYS, 30, 31, OLD),
-    row(ModelId::TREE, 1, 3, OLD),
-    row(ModelId::TREE, 4, 4, NEW),
-    row(ModelId::TREE, 5, 12, OLD),
-    row(ModelId::TREE, 20, 21, OLD),
-    row(ModelId::JOBS, 1, 1, NEW),
-    row(ModelId::STREAMS, 1, 3, NEW),
-    row(ModelId::STAGED, 1, 4, NEW),
-]];
+/// The kinds that there are, in two levels. New is what did come later, and so that any load meets some, transactions of the keys
+/// and updates of the tree.
+static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
+    let since = |row: &Kind, kind| match (row.model, kind) {
+        (ModelId::KEYS, 3) | (ModelId::TREE, 4) => NEW,
+        // Those of an import.
+        (ModelId::KEYS, 30 | 31) => OLD,
+        _ => row.since.min(NEW),
+    };
+    let each = |row: &'static Kind| {
+        (row.first..=row.last).map(move |kind| Kind {
+            first: kind,
+            last: kind,
+            since: since(row, kind),
+            ..*row
+        })
+    };
+    quorate_models::KINDS.iter().copied().flatten().flat_map(each).collect()
+});
+static TABLE: LazyLock<[&[Kind]; 1]> = LazyLock::new(|| [&KINDS]);
 
 impl World {
     /// What the program knows that a machine runs at its next start.
     pub(super) fn kinds(&self, member: usize) -> Kinds {
         // Whoever restores is alone, and waits for nobody to say that it knows an import. Here they are many.
         if self.is_importing() {
-            return Kinds { of_models: TABLE, ..Kinds::default() };
+            return Kinds { of_models: &*TABLE, ..Kinds::default() };
         }
         if !self.plan.rolls() {
             return Kinds::default();
         }
         let starts_first = self.machines[member].epoch == 0;
-        Kinds { of_models: TABLE, own: if starts_first && member.is_multiple_of(2) { OLD } else { NEW } }
+        Kinds { of_models: &*TABLE, own: if starts_first && member.is_multiple_of(2) { OLD } else { NEW } }
     }
 
     pub(super) fn runs_older(&self, member: usize) -> bool {
