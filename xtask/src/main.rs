@@ -8,6 +8,7 @@
 mod bench;
 mod clients;
 mod command;
+mod example;
 mod fuzz;
 mod steps;
 
@@ -27,7 +28,10 @@ Tasks:
                         --network auto|namespaces|proxies, --other-binary PATH (members swap between the two)
   fuzz TARGET [OPTIONS] one target of fuzz/ under libFuzzer, whose options those are: -max_total_time=SECONDS
   bench compare [OPTIONS]
-                        measure Quorate beside Debian's etcd; --quick (default) or --full
+                        measure Quorate beside Debian's etcd; --quick (default) or --full; --etcd PATH adds others
+  bench against BASE [OPTIONS]
+                        measure this tree beside the commit BASE
+  example               add the model and the face of examples/counter to a copy of the workspace, and try them on three members
   kubernetes            have Kubernetes' API server, built from its modules (needs Go, takes minutes), work on three members
                         that are killed meanwhile
   versions              have clients of etcd 3.4 to 3.7, jetcd and Python's etcd3 hold locks, leases and watches while members that
@@ -69,6 +73,7 @@ fn run(words: &[&str]) -> anyhow::Result<bool> {
         ["chaos", options @ ..] => steps::chaos(options),
         ["fuzz", words @ ..] => fuzz::fuzz(words),
         ["bench", words @ ..] => bench::bench(words),
+        ["example"] => test(&[example::EXAMPLE]),
         ["deny"] => test(&[steps::DENY]),
         ["kubernetes"] => test(&[steps::KUBERNETES]),
         ["patroni"] => test(&[steps::PATRONI]),

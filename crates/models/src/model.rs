@@ -172,6 +172,36 @@ pub trait Leader<M: Model>: Default {
     fn due(&mut self, model: &M, term: Term, now: Monotonic, wall: WallTime) -> Option<Bytes>;
 }
 
+/// For models of which a leader keeps nothing.
+impl<M: Model> Leader<M> for () {
+    type Question = Nothing;
+    type Answer = Nothing;
+
+    fn applied(&mut self, _: &Store, _: ClusterTime, _: Monotonic) {}
+
+    fn saw(
+        &mut self,
+        _: &M::Command,
+        _: &M::Reply,
+        _: (Term, ClusterTime),
+        _: Monotonic,
+        _: &mut Vec<(Origin, Nothing)>,
+    ) {
+    }
+
+    fn ask(&mut self, _: Origin, question: Nothing, _: Monotonic) -> Option<Nothing> {
+        match question {}
+    }
+
+    fn next_deadline(&self, _: &M) -> Option<Monotonic> {
+        None
+    }
+
+    fn due(&mut self, _: &M, _: Term, _: Monotonic, _: WallTime) -> Option<Bytes> {
+        None
+    }
+}
+
 /// What nobody can ask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Nothing {}

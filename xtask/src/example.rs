@@ -1,0 +1,51 @@
+//! `cargo xtask example`: does to a copy of the workspace what `docs/extending.md` says, and tries what comes of it.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Context as _;
+
+use crate::command::{Job, cargo, root, target};
+use crate::steps::{Outcome, Step};
+
+pub const EXAMPLE: Step =
+    Step { name: "example", what: "a model and a face are a folder and a line each", run: add_counters };
+
+/// What of `examples/counter` goes where.
+const COPIED: [(&str, &str); 3] = [
+    ("model", "crates/models/src/counter"),
+    ("face", "crates/faces/src/counter"),
+    ("main.rs", "crates/quorate/examples/counter.rs"),
+];
+
+/// All that changes in files that are there: the file, a line of it, and the line that is added behind that.
+const ADDED: [(&str, &str, &str); 3] = [
+    ("crates/models/src/lib.rs", "pub mod keys;", "pub mod counter;"),
+    ("crates/models/src/list.rs", "models! {", "COUNTER = 9, Counter in counter: crate::counter::Counter;"),
+    ("crates/faces/src/lib.rs", "pub mod balsa;", "pub mod counter;"),
+];
+
+fn add_counters(job: &mut Job) -> anyhow::Result<Outcome> {
+    let folder = target().join("example");
+    let copy = folder.join("workspace");
+    if copy.exists() {
+        std::fs::remove_dir_all(&copy)?;
+    }
+    std::fs::create_dir_all(copy.join("interop"))?;
+    let mut cp = |from: &Path, to: &str| job.run(Command::new("cp").arg("-Rp").arg(from).arg(copy.join(to)));
+    for part in ["Cargo.toml", "Cargo.lock", "crates", "bench", "interop/harness", "xtask"] {
+        cp(&root().join(part), part)?;
+    }
+    for (from, to) in COPIED {
+        cp(&root().join("examples/counter").join(from), to)?;
+    }
+    for (file, behind, line) in ADDED {
+        let text = std::fs::read_to_string(copy.join(file))?;
+        let (head, tail) =
+            text.split_once(behind).with_context(|| format!("{file} has no line {behind:?}"))?;
+        std::fs::write(copy.join(file), format!("{head}{behind}\n{line}{tail}"))?;
+    }
+    let mut run = cargo(&["run", "-pquorate", "--example=counter"]);
+    job.run(run.current_dir(&copy).env("CARGO_TARGET_DIR", &folder))?;
+    Ok(Outcome::Passed(job.tail(1)))
+}
