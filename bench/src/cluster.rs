@@ -203,6 +203,10 @@ impl Cluster {
         self.pids().map(usage::cpu_time).sum()
     }
 
+    pub fn counts(&self) -> anyhow::Result<usage::Counts> {
+        self.pids().try_fold(usage::Counts::default(), usage::Counts::and)
+    }
+
     pub fn footprint(&self) -> anyhow::Result<Footprint> {
         let resident_bytes = self.pids().map(usage::resident_bytes).sum::<anyhow::Result<u64>>()?;
         let folders = self.members.iter().map(|member| self.folder.join(&member.name));

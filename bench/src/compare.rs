@@ -1,9 +1,10 @@
-//! Quorate beside etcd: the same load on three members of each, in turn, several rounds, durable, on one file system.
+//! Quorate beside others, etcds or earlier builds of itself: the same load on three members of each, in turn, several rounds,
+//! durable, on one file system.
 //!
-//! Invariants: both get the same flags, endpoints order, keys, values and durations; the order of the two changes from
-//! round to round; a ratio is taken inside a round, whose halves lie closest in time. A run with an error is no result.
+//! Invariants: all get the same flags, endpoints order, keys, values and durations; who begins changes from round to round; a
+//! ratio is taken inside a round, whose parts lie closest in time, against the other whose median is best in that line. A run
+//! with an error is no result.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,9 +12,9 @@ use anyhow::Context as _;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, End, System};
-use crate::fanout;
 use crate::load::{self, Load, Outcome, Pace, Until};
 use crate::workload::{FILL_BATCH, Kind, Operation, Order, Workload};
+use crate::{fanout, usage};
 
 const VALUE_SIZE_BYTES: usize = 256;
 const CLIENTS: [usize; 3] = [1, 64, 640];
@@ -27,7 +28,7 @@ const OPEN_CLIENTS: usize = 256;
 const OPEN_PUTS_PER_SECOND: [f64; 2] = [500.0, 2000.0];
 const OPEN_GETS_PER_SECOND: f64 = 2000.0;
 /// Watchers on each member, beside one writer.
-const WATCHERS: [usize; 2] = [10, 100];
+const WATCHERS: [usize; 2] = [10, 333];
 /// Etcd refuses writes at 2 GiB by default, which overwritten values of a million keys reach; this is the most that it
 /// does not warn of.
 const QUOTA_BYTES: u64 = 8 << 30;
@@ -68,8 +69,8 @@ pub struct Line {
     pub unit: &'static str,
     pub better: Better,
     pub quorate: f64,
-    pub etcd: f64,
-    /// How many times better Quorate is: the median over the rounds, the worst, the best.
+    pub others: Vec<f64>,
+    /// How many times better Quorate is than the best other: the median over the rounds, the worst, the best.
     pub ratio: f64,
     pub ratio_min: f64,
     pub ratio_max: f64,
@@ -78,7 +79,8 @@ pub struct Line {
 #[derive(Debug, Serialize)]
 pub struct Report {
     pub extent: Extent,
-    pub versions: BTreeMap<&'static str, String>,
+    /// Of the others, in the order of their figures.
+    pub names: Vec<String>,
     pub lines: Vec<Line>,
 }
 
@@ -86,51 +88,61 @@ pub struct Report {
 #[derive(Debug, Default)]
 struct Figures(Vec<(String, &'static str, Better, f64)>);
 
-/// Runs all rounds. `folder` is created, and removed at the end.
-pub fn compare(quorate: PathBuf, etcd: PathBuf, folder: &Path, extent: Extent) -> anyhow::Result<Report> {
-    let quota = format!("--quota-backend-bytes={QUOTA_BYTES}");
-    let leading = vec!["server".to_owned(), quota.clone()];
-    let quorate = System { name: "quorate", program: quorate, leading };
-    let etcd = System { name: "etcd", program: etcd, leading: vec![quota] };
-    let versions = [&quorate, &etcd]
-        .into_iter()
-        .map(|system| Ok((system.name, version(system)?)))
-        .collect::<anyhow::Result<BTreeMap<_, _>>>()?;
-    let mut rounds = Vec::new();
-    for round in 0..extent.rounds {
-        let measure = |system: &System| {
-            eprintln!("round {} of {}: {}", round + 1, extent.rounds, system.name);
-            let place = folder.join(format!("{}-{round}", system.name));
-            let figures = measure(system, &place, extent, round)
-                .with_context(|| format!("{} in round {}", system.name, round + 1))?;
-            std::fs::remove_dir_all(&place)?;
-            Ok::<_, anyhow::Error>(figures)
-        };
-        rounds.push(if round % 2 == 0 {
-            let ours = measure(&quorate)?;
-            (ours, measure(&etcd)?)
-        } else {
-            let theirs = measure(&etcd)?;
-            (measure(&quorate)?, theirs)
-        });
-    }
-    Ok(Report { extent, versions, lines: lines(&rounds) })
+/// The programs that are compared.
+#[derive(Debug)]
+pub struct Programs {
+    pub quorate: PathBuf,
+    pub etcds: Vec<PathBuf>,
+    /// Other builds of Quorate.
+    pub bases: Vec<PathBuf>,
 }
 
-fn version(system: &System) -> anyhow::Result<String> {
+/// Runs all rounds, with data below `folder`.
+pub fn compare(programs: Programs, folder: &Path, extent: Extent) -> anyhow::Result<Report> {
+    let quota = format!("--quota-backend-bytes={QUOTA_BYTES}");
+    let ours =
+        |program| System { name: "quorate", program, leading: vec!["server".to_owned(), quota.clone()] };
+    let etcd = |program| System { name: "etcd", program, leading: vec![quota.clone()] };
+    let others = programs.etcds.into_iter().map(etcd).chain(programs.bases.into_iter().map(ours));
+    let systems: Vec<System> = std::iter::once(ours(programs.quorate)).chain(others).collect();
+    let mut names = systems.iter().map(name).collect::<anyhow::Result<Vec<_>>>()?;
+    let mut rounds = Vec::new();
+    for round in 0..extent.rounds {
+        let mut figures: Vec<Figures> = systems.iter().map(|_| Figures::default()).collect();
+        for number in (0..systems.len()).cycle().skip(rounds.len()).take(systems.len()) {
+            let told = format!("round {} of {}: {}", round + 1, extent.rounds, names[number]);
+            eprintln!("{told}");
+            let place = folder.join(format!("{round}-{number}"));
+            figures[number] = measure(&systems[number], &place, extent, round).context(told)?;
+            std::fs::remove_dir_all(&place)?;
+        }
+        rounds.push(figures);
+    }
+    Ok(Report { extent, names: names.split_off(1), lines: lines(&rounds) })
+}
+
+/// An etcd goes by its version, a build of Quorate by the name of its file.
+fn name(system: &System) -> anyhow::Result<String> {
+    if system.name != "etcd" {
+        return Ok(system.program.file_name().unwrap_or_default().to_string_lossy().into_owned());
+    }
     let output = std::process::Command::new(&system.program)
         .arg("--version")
         .output()
         .with_context(|| format!("cannot run {}", system.program.display()))?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    // Quorate first names the etcd version that clients are told.
-    let own = text.lines().find(|line| line.to_lowercase().starts_with(&format!("{} version", system.name)));
-    Ok(own.unwrap_or("unknown version").to_owned())
+    let text = String::from_utf8_lossy(&output.stdout);
+    let version = text.lines().find_map(|line| line.strip_prefix("etcd Version: "));
+    Ok(format!("etcd {}", version.unwrap_or("of an unknown version")))
 }
 
 fn measure(system: &System, folder: &Path, extent: Extent, round: u64) -> anyhow::Result<Figures> {
     let mut figures = Figures::default();
     let mut cluster = Cluster::start(system, folder)?;
+    std::thread::sleep(SETTLE);
+    let before = cluster.counts()?.running;
+    std::thread::sleep(extent.point);
+    let idle = cluster.counts()?.running.saturating_sub(before).div_duration_f64(extent.point);
+    figures.add("idle: server CPU".to_owned(), "ms/s", Better::Less, idle * 1e3);
     fill(&cluster, extent.keys, VALUE_SIZE_BYTES, round)?;
     std::thread::sleep(SETTLE);
     let footprint = cluster.footprint()?;
@@ -157,8 +169,14 @@ fn measure(system: &System, folder: &Path, extent: Extent, round: u64) -> anyhow
     }
     let range = Operation::PrefixRange { limit: RANGE_LIMIT, serializable: false };
     let mixed = Operation::Mixed { read_percent: 80, serializable: false };
-    for (name, operation) in [("range of 100 keys", range), ("80 % get, 20 % put", mixed)] {
-        let of = Point { name, operation, clients: 64, pace: Pace::Closed };
+    let count = ("limit 1 with the count of all", Operation::Count);
+    for (name, operation) in [("range of 100 keys", range), ("80 % get, 20 % put", mixed), count] {
+        let of = Point {
+            name,
+            operation,
+            clients: if operation == Operation::Count { 4 } else { 64 },
+            pace: Pace::Closed,
+        };
         point(&cluster, extent, round, &of, &mut figures)?;
     }
     let puts = OPEN_PUTS_PER_SECOND.map(|rate| ("put", Operation::Put, rate));
@@ -241,7 +259,8 @@ fn point(
         warm_up: extent.warm_up,
         until: Until::Elapsed(extent.point),
     };
-    let (outcome, before, after) = load::run(&load, &cluster.endpoints()?, &workload, || cluster.cpu_time())?;
+    let probe = || anyhow::Ok((cluster.cpu_time()?, cluster.counts()?, usage::cpu_time(std::process::id())?));
+    let (outcome, before, after) = load::run(&load, &cluster.endpoints()?, &workload, probe)?;
     check(&outcome).with_context(|| of.told())?;
     let what = |figure: &str| format!("{}: {figure}", of.told());
     // At a rate, what is answered is what is asked.
@@ -254,8 +273,22 @@ fn point(
         figures.add(what(&format!("{prefix}p50")), "us", Better::Less, quantiles.p50_us);
         figures.add(what(&format!("{prefix}p99")), "us", Better::Less, quantiles.p99_us);
     }
-    let cpu = after?.saturating_sub(before?);
-    figures.add(what("server CPU per operation"), "us", Better::Less, micros_each(cpu, outcome.answers));
+    let ((cpu_before, before, client_before), (cpu, after, client)) = (before?, after?);
+    for (whose, cpu) in [("server", cpu - cpu_before), ("client", client - client_before)] {
+        let each = micros_each(cpu, outcome.answers);
+        figures.add(what(&format!("{whose} CPU per operation")), "us", Better::Less, each);
+    }
+    let each = |after: u64, before: u64| after.saturating_sub(before) as f64 / outcome.answers as f64;
+    figures.add(
+        what("context switches per operation"),
+        "",
+        Better::Less,
+        each(after.switches, before.switches),
+    );
+    if of.operation == Operation::Put {
+        let written = each(after.written_bytes, before.written_bytes);
+        figures.add(what("written to disks per operation"), "B", Better::Less, written);
+    }
     Ok(())
 }
 
@@ -296,33 +329,31 @@ fn megabytes(bytes: u64) -> f64 {
     bytes as f64 / 1e6
 }
 
-fn lines(rounds: &[(Figures, Figures)]) -> Vec<Line> {
-    let Some((first, _)) = rounds.first() else { return Vec::new() };
-    let places = first.0.iter().enumerate();
-    places
-        .map(|(place, (what, unit, better, _))| {
-            let ours: Vec<f64> = rounds.iter().map(|(ours, _)| ours.0[place].3).collect();
-            let theirs: Vec<f64> = rounds.iter().map(|(_, theirs)| theirs.0[place].3).collect();
-            let ratios: Vec<f64> = ours
-                .iter()
-                .zip(&theirs)
-                .map(|(ours, theirs)| match better {
-                    Better::More => ours / theirs,
-                    Better::Less => theirs / ours,
-                })
-                .collect();
-            Line {
-                what: what.clone(),
-                unit,
-                better: *better,
-                quorate: median(ours),
-                etcd: median(theirs),
-                ratio_min: ratios.iter().copied().fold(f64::INFINITY, f64::min),
-                ratio_max: ratios.iter().copied().fold(0.0, f64::max),
-                ratio: median(ratios),
-            }
-        })
-        .collect()
+/// Each round has Quorate's figures first.
+fn lines(rounds: &[Vec<Figures>]) -> Vec<Line> {
+    let Some(first) = rounds.first() else { return Vec::new() };
+    let line = |(place, &(ref what, unit, better, _)): (usize, &(String, _, _, f64))| {
+        let of = |system: usize| rounds.iter().map(move |round| round[system].0[place].3);
+        let times_better = |ours: f64, theirs: f64| match better {
+            Better::More => ours / theirs,
+            Better::Less => theirs / ours,
+        };
+        let medians: Vec<f64> = (0..first.len()).map(|system| median(of(system).collect())).collect();
+        let behind = |other: &usize| times_better(1.0, medians[*other]);
+        let best = (1..first.len()).min_by(|a, b| behind(a).total_cmp(&behind(b))).expect("there is another");
+        let ratios: Vec<f64> = of(0).zip(of(best)).map(|(ours, theirs)| times_better(ours, theirs)).collect();
+        Line {
+            what: what.clone(),
+            unit,
+            better,
+            quorate: medians[0],
+            others: medians[1..].to_vec(),
+            ratio_min: ratios.iter().copied().fold(f64::INFINITY, f64::min),
+            ratio_max: ratios.iter().copied().fold(0.0, f64::max),
+            ratio: median(ratios),
+        }
+    };
+    first[0].0.iter().enumerate().map(line).collect()
 }
 
 /// The middle value; of an even number the mean of the two in the middle.
@@ -336,42 +367,31 @@ impl Report {
     /// The table, in Markdown.
     #[must_use]
     pub fn table(&self) -> String {
-        use std::fmt::Write as _;
-        let mut text = String::new();
-        for (name, version) in &self.versions {
-            writeln!(text, "{name}: {version}").expect("a string takes all");
-        }
-        writeln!(
-            text,
-            "{} keys, values of {VALUE_SIZE_BYTES} B, {} rounds, {:?} a point; medians. A ratio above 1: Quorate is ahead.\n",
-            self.extent.keys, self.extent.rounds, self.extent.point
-        )
-        .expect("a string takes all");
-        text.push_str(
-            "| | unit | Quorate | etcd | ratio | lowest to highest |\n|---|---|---:|---:|---:|---:|\n",
+        let Extent { keys, rounds, point, .. } = self.extent;
+        let mut text = format!(
+            "{keys} keys, values of {VALUE_SIZE_BYTES} B, {rounds} rounds, {point:?} a point; medians. A ratio above 1: Quorate is \
+             ahead of the best other.\n\n| | unit | Quorate | {} | ratio | lowest to highest |\n|---|---|{}\n",
+            self.names.join(" | "),
+            "---:|".repeat(self.names.len() + 3),
         );
-        for line in &self.lines {
-            writeln!(
-                text,
-                "| {} | {} | {:.*} | {:.*} | {:.2} | {:.2} to {:.2} |",
-                line.what,
-                line.unit,
-                digits(line.quorate),
-                line.quorate,
-                digits(line.etcd),
-                line.etcd,
-                line.ratio,
-                line.ratio_min,
-                line.ratio_max
-            )
-            .expect("a string takes all");
+        for Line { what, unit, quorate, others, ratio, ratio_min, ratio_max, .. } in &self.lines {
+            let figures = std::iter::once(quorate).chain(others);
+            let figures: String = figures.map(|figure| format!(" {figure:.0$} |", digits(*figure))).collect();
+            text +=
+                &format!("| {what} | {unit} |{figures} {ratio:.2} | {ratio_min:.2} to {ratio_max:.2} |\n");
         }
         text
     }
 }
 
 fn digits(value: f64) -> usize {
-    if value < 100.0 { 1 } else { 0 }
+    if value < 10.0 {
+        2
+    } else if value < 100.0 {
+        1
+    } else {
+        0
+    }
 }
 
 #[cfg(test)]
@@ -386,14 +406,14 @@ mod tests {
     }
 
     #[test]
-    fn a_ratio_is_taken_inside_a_round_and_says_how_many_times_better() {
+    fn a_ratio_is_taken_inside_a_round_against_the_best_other_of_its_line() {
         let rounds = [
-            (figures(200.0, 10.0), figures(100.0, 30.0)),
-            (figures(20.0, 100.0), figures(10.0, 300.0)),
-            (figures(90.0, 10.0), figures(30.0, 5.0)),
+            vec![figures(200.0, 10.0), figures(100.0, 90.0), figures(1.0, 30.0)],
+            vec![figures(20.0, 100.0), figures(10.0, 90.0), figures(99.0, 300.0)],
+            vec![figures(90.0, 10.0), figures(30.0, 90.0), figures(1.0, 5.0)],
         ];
         let lines = lines(&rounds);
-        assert_eq!((lines[0].quorate, lines[0].etcd, lines[0].ratio), (90.0, 30.0, 2.0));
+        assert_eq!((lines[0].quorate, lines[0].others[0], lines[0].ratio), (90.0, 30.0, 2.0));
         assert_eq!((lines[1].ratio, lines[1].ratio_min, lines[1].ratio_max), (3.0, 0.5, 3.0));
     }
 }

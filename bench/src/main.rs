@@ -108,9 +108,12 @@ struct CompareOptions {
     /// The `quorate` binary.
     #[arg(long)]
     quorate: PathBuf,
-    /// The `etcd` binary.
+    /// An `etcd` binary; several may be given.
+    #[arg(long, required_unless_present = "base")]
+    etcd: Vec<PathBuf>,
+    /// Another `quorate` binary; several may be given.
     #[arg(long)]
-    etcd: PathBuf,
+    base: Vec<PathBuf>,
     /// 1,000,000 keys, 10 s a point, 5 rounds; without it 20,000 keys, 1.5 s, 3 rounds.
     #[arg(long, conflicts_with = "quick")]
     full: bool,
@@ -303,7 +306,8 @@ fn compare(options: CompareOptions) -> anyhow::Result<()> {
         extent.warm_up = extent.point / 5;
     }
     let folder = std::path::absolute(options.folder.join(format!("compare-{}", std::process::id())))?;
-    let result = compare::compare(options.quorate, options.etcd, &folder, extent);
+    let programs = compare::Programs { quorate: options.quorate, etcds: options.etcd, bases: options.base };
+    let result = compare::compare(programs, &folder, extent);
     if result.is_ok() {
         std::fs::remove_dir_all(&folder)?;
     } else {

@@ -25,6 +25,36 @@ fn cpu_time_in(stat: &str) -> Option<Duration> {
     Some(Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND))
 }
 
+/// What the kernel has counted of processes. These move less than times do on a machine that others use.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Counts {
+    /// How often a thread that still lives got a processor, and for how long, to the nanosecond.
+    pub switches: u64,
+    pub running: Duration,
+    /// Sent to block devices.
+    pub written_bytes: u64,
+}
+
+impl Counts {
+    /// These and those of one more process.
+    pub fn and(mut self, pid: u32) -> anyhow::Result<Self> {
+        for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+            // It may have ended since it was listed.
+            let Ok(text) = std::fs::read_to_string(thread?.path().join("schedstat")) else { continue };
+            let numbers: Vec<u64> = text.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
+            let [running_nanos, _, switches] = numbers[..] else { anyhow::bail!("schedstat says {text:?}") };
+            self.running += Duration::from_nanos(running_nanos);
+            self.switches += switches;
+        }
+        let io =
+            std::fs::read_to_string(format!("/proc/{pid}/io")).context("the kernel does not count I/O")?;
+        let written =
+            io.lines().find_map(|line| line.strip_prefix("write_bytes: ")).context("no write_bytes")?;
+        self.written_bytes += written.parse::<u64>()?;
+        Ok(self)
+    }
+}
+
 /// Resident memory of a process, in bytes.
 pub fn resident_bytes(pid: u32) -> anyhow::Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))

@@ -40,6 +40,8 @@ pub enum Operation {
         limit: u32,
         serializable: bool,
     },
+    /// The first of all keys, and how many there are.
+    Count,
     /// Gets with this share, else puts.
     Mixed {
         read_percent: u8,
@@ -135,6 +137,15 @@ impl Requests {
                 } else {
                     self.put()
                 }
+            }
+            Operation::Count => {
+                let request = RangeRequest {
+                    key: key(0),
+                    range_end: Bytes::from_static(b"\0"),
+                    limit: 1,
+                    ..RangeRequest::default()
+                };
+                Prepared { rpc: Rpc::Range, kind: Kind::Read, message: framed(&request), keys_expected: 1 }
             }
             Operation::Fill => self.fill(),
         }

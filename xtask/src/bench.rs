@@ -9,10 +9,12 @@ use anyhow::Context as _;
 
 use crate::command::{cargo, is_there, output, root, target};
 
-/// `cargo xtask bench compare [--profile PROFILE] [options of quorate-bench compare]`; whether it succeeded.
+/// `cargo xtask bench compare|against BASE [--profile PROFILE] [options of quorate-bench compare]`; whether it succeeded.
 pub fn bench(words: &[&str]) -> anyhow::Result<bool> {
-    let ["compare", options @ ..] = words else {
-        anyhow::bail!("bench: the one thing to do is 'compare', not {:?}", words.first().unwrap_or(&""));
+    let (base, options) = match words {
+        ["compare", options @ ..] => (None, options),
+        ["against", base, options @ ..] => (Some(base), options),
+        _ => anyhow::bail!("bench: say 'compare', or 'against' and a commit"),
     };
     let (profile, options) = match options {
         ["--profile", profile, rest @ ..] => (*profile, rest),
@@ -20,16 +22,19 @@ pub fn bench(words: &[&str]) -> anyhow::Result<bool> {
     };
     let mut build = cargo(&["build", "--profile", profile, "-pquorate-cli", "-pquorate-bench"]);
     anyhow::ensure!(build.stdin(Stdio::null()).status()?.success(), "the build failed");
-    let binaries = target().join(if profile == "dev" { "debug" } else { profile });
+    let binaries = target().join(folder_of(profile));
     let folder = target().join("bench");
-    let etcd = debian_etcd(&folder)?;
+    let (flag, other) = match base {
+        Some(base) => ("--base", build_of(base, profile, &folder)?),
+        None => ("--etcd", debian_etcd(&folder)?),
+    };
     let status = Command::new(binaries.join("quorate-bench"))
         .current_dir(root())
         .arg("compare")
         .arg("--quorate")
         .arg(binaries.join("quorate"))
-        .arg("--etcd")
-        .arg(etcd)
+        .arg(flag)
+        .arg(other)
         .arg("--folder")
         .arg(&folder)
         .args(options)
@@ -37,6 +42,30 @@ pub fn bench(words: &[&str]) -> anyhow::Result<bool> {
         .status()
         .context("cannot run quorate-bench")?;
     Ok(status.success())
+}
+
+fn folder_of(profile: &str) -> &str {
+    if profile == "dev" { "debug" } else { profile }
+}
+
+/// The binary of a commit. It is kept, so that the next change is compared without that build.
+fn build_of(base: &str, profile: &str, folder: &Path) -> anyhow::Result<PathBuf> {
+    let git = |words: &[&str]| output(Command::new("git").current_dir(root()).args(words));
+    let commit = git(&["rev-parse", "--verify", "--short", &format!("{base}^{{commit}}")])?;
+    let program = folder.join(format!("{commit}-{profile}"));
+    if program.is_file() {
+        return Ok(program);
+    }
+    let tree = folder.join(&commit);
+    std::fs::create_dir_all(&tree)?;
+    git(&["archive", "--output", &tree.join("tree.tar").to_string_lossy(), &commit])?;
+    output(Command::new("tar").current_dir(&tree).args(["-xf", "tree.tar"]))?;
+    let mut build =
+        cargo(&["build", "--locked", "--profile", profile, "-pquorate-cli", "--target-dir=target"]);
+    anyhow::ensure!(build.current_dir(&tree).status()?.success(), "the build of {commit} failed");
+    std::fs::rename(tree.join("target").join(folder_of(profile)).join("quorate"), &program)?;
+    std::fs::remove_dir_all(&tree)?;
+    Ok(program)
 }
 
 fn debian_etcd(folder: &Path) -> anyhow::Result<PathBuf> {
