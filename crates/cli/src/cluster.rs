@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use clap::{Parser, Subcommand};
 use quorate::client::{Client, Member, StatusResponse};
 use serde_json::{Value, json};
@@ -50,7 +50,8 @@ fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let ask = |member: Member| {
             let (client, patience) = (client.clone(), settings.dial_timeout);
             async move {
-                let status = tokio::time::timeout(patience, status(&client, &member)).await.ok().flatten();
+                let status =
+                    tokio::time::timeout(patience, status(&client, &member)).await.ok().and_then(Result::ok);
                 Row { member, status }
             }
         };
@@ -67,16 +68,19 @@ struct Row {
     status: Option<StatusResponse>,
 }
 
-async fn status(client: &Client, member: &Member) -> Option<StatusResponse> {
+/// What a member says of itself at the first of its URLs where it answers; else why it did not at the last.
+pub async fn status(client: &Client, member: &Member) -> anyhow::Result<StatusResponse> {
+    let mut failed = anyhow!("it has not started yet");
     for url in &member.client_ur_ls {
-        match client.status(url).await {
+        failed = match client.status(url).await {
             Ok(status) if status.header.is_some_and(|header| header.member_id == member.id) => {
-                return Some(status);
+                return Ok(status);
             }
-            _ => {}
-        }
+            Ok(_) => anyhow!("another member answers at {url}"),
+            Err(error) => error.into(),
+        };
     }
-    None
+    Err(failed)
 }
 
 impl Row {
@@ -102,7 +106,7 @@ fn leader(rows: &[Row]) -> Option<u64> {
 }
 
 /// Host and port of a URL; the port is empty where it has none.
-fn place(url: &str) -> (String, String) {
+pub fn place(url: &str) -> (String, String) {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let rest = rest.split('/').next().unwrap_or_default();
     match rest.rsplit_once(':') {

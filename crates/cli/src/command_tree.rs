@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use clap::{Arg, ArgAction, Command, CommandFactory, Parser, ValueEnum};
 use clap_complete::Shell;
 
-use crate::{balsa, cluster, colonies, ctl, dev, gateway, migrate, restore};
+use crate::{balsa, cluster, colonies, ctl, dev, doctor, gateway, migrate, restore};
 use quorate_settings::etcd2;
 use quorate_settings::server::{self as flags, Kind};
 
@@ -123,6 +123,7 @@ fn tree() -> Command {
                 .after_help(dev::USAGE),
             named(ctl::Ctl::command(), "ctl"),
             named(gateway::Gateway::command(), "gateway"),
+            named(doctor::Doctor::command(), "doctor"),
             named(cluster::Cluster::command(), "cluster"),
             named(migrate::Migrate::command(), "migrate"),
             named(restore::Restore::command(), "restore"),

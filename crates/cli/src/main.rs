@@ -10,9 +10,11 @@ mod colonies;
 mod command_tree;
 mod ctl;
 mod dev;
+mod doctor;
 mod etcd2;
 mod eventstore;
 mod gateway;
+mod http;
 mod invoked_as;
 mod logging;
 #[allow(unsafe_code, reason = "the C library's allocator is told to give memory back")]
@@ -44,6 +46,7 @@ Commands:
   eventstore   run one node for clients of Event Store and KurrentDB; takes the options of their servers
   dev          run a cluster of three in this process, to try things out
   ctl          read and write keys, hold leases and locks, look after members
+  doctor       look at a machine or at a running cluster, and say what to do
   gateway      pass connections on to the members of a cluster; takes etcd's flags
   cluster      look at a cluster as a whole: quorate cluster info
   migrate      turn the data folder of a stopped etcd 0.4, 2.x or 3.x (v2 API) into one of Quorate's
@@ -96,6 +99,7 @@ fn main() -> ExitCode {
         "eventstore" => eventstore::main(rest),
         "dev" => dev::main(rest),
         "ctl" => ctl::main(rest),
+        "doctor" => doctor::main(rest),
         "gateway" => gateway::main(rest),
         "grpc-proxy" => no_grpc_proxy(),
         "cluster" => cluster::main(rest),
@@ -135,6 +139,7 @@ fn help(topics: &[String]) -> ExitCode {
         Some("dev") => print::text(dev::USAGE),
         Some("colonies") => colonies::main(&asking_for_help(topics)),
         Some("ctl") => ctl::main(&asking_for_help(topics)),
+        Some("doctor") => doctor::main(&asking_for_help(topics)),
         Some("gateway") => gateway::main(&asking_for_help(topics)),
         Some("cluster") => cluster::main(&asking_for_help(topics)),
         Some("migrate") => migrate::main(&asking_for_help(topics)),

@@ -35,6 +35,7 @@ pub use address::AddressError;
 pub use connect::{Connector, taking_own};
 pub use error::{HandshakeError, TlsError};
 pub use made::SelfSigned;
+pub use pem::{expiry_in, expiry_of};
 pub use reload::LOOK_INTERVAL;
 pub use settings::{Identity, Port, Settings, Version, Versions};
 pub use stream::Stream;

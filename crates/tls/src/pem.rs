@@ -147,6 +147,22 @@ pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Validity {
     }
 }
 
+/// When the first of these certificates expires. `None`: there is none, or one can't be read.
+#[must_use]
+pub fn expiry_of(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
+    let expiry = |certificate: &CertificateDer<'_>| {
+        let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+        Some(SystemTime::from(parsed.validity().not_after.to_datetime()))
+    };
+    chain.iter().map(expiry).min()?
+}
+
+/// The same of the certificates in a file, which `setting` names.
+pub fn expiry_in(setting: &str, path: &Path) -> Result<SystemTime, TlsError> {
+    expiry_of(&certificates(setting, path)?)
+        .ok_or_else(|| TlsError::NoCertificate { setting: setting.to_owned(), path: path.to_owned() })
+}
+
 /// The common names of a certificate's subject.
 pub(crate) fn common_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return Vec::new() };

@@ -77,11 +77,11 @@ pub fn variable(
 #[derive(Debug, PartialEq, Eq)]
 pub struct Settings {
     endpoints: Vec<String>,
-    tls: Option<ClientTls>,
+    pub tls: Option<ClientTls>,
     /// Name and password.
     user: Option<(String, String)>,
     pub dial_timeout: Duration,
-    command_timeout: Duration,
+    pub command_timeout: Duration,
 }
 
 impl Connection {

@@ -5,6 +5,7 @@ mod balsa;
 mod command_line;
 mod ctl;
 mod damaged_disk;
+mod doctor;
 mod etcd2;
 mod full_disk;
 mod lifecycle;

@@ -107,6 +107,7 @@ impl Metrics {
             "The cluster's version.",
             &ETCD_CLUSTER_VERSION[..3],
         );
+        version("quorate_build_info", "version", "The version of Quorate.", env!("CARGO_PKG_VERSION"));
         let id = format!("{:x}", handle.identity().member.0);
         version("etcd_server_id", "server_id", "This member's id.", &id);
         gauge("etcd_server_quota_backend_bytes", "Live bytes at which puts are refused; 0: no limit.")

@@ -1,0 +1,246 @@
+//! Whether a running cluster is well: all members are asked at once, then what they said is judged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate::client::{Client, ClientTls, Member, StatusResponse};
+
+use super::Findings;
+use super::Severity::{self, Problem, Warning};
+use super::metrics::Metrics;
+use crate::cluster::{place, status};
+use crate::ctl::{self, Settings};
+use crate::print::causes;
+
+/// A member that has so many entries to apply takes no further ones.
+const LAG_ENTRIES_MAX: u64 = 5000;
+const USED_SHARE_MAX: f64 = 0.8;
+const CLOCK_OFF_MAX: Duration = Duration::from_secs(2);
+
+/// A member, and what it said or why it did not.
+struct Seen {
+    member: Member,
+    status: anyhow::Result<StatusResponse>,
+    metrics: anyhow::Result<Metrics>,
+}
+
+pub(super) async fn examine(settings: &Settings) -> anyhow::Result<Findings> {
+    let client = settings.client()?;
+    let mut findings = Findings::default();
+    let members = match client.member_list_local().await {
+        Ok(list) => list.members,
+        Err(error) => {
+            let advice =
+                "check that a member runs at --endpoints, and whether it wants --cacert, --cert or --user";
+            findings.add(Problem, "members", error.to_string(), advice);
+            return Ok(findings);
+        }
+    };
+    let tls = settings.tls.clone().unwrap_or_default();
+    let mut seen =
+        ctl::each(members, |member| ask(client.clone(), tls.clone(), settings.command_timeout, member)).await;
+    seen.sort_by_key(Seen::name);
+    let refusal = client.member_list().await.err();
+    let said = refusal.as_ref().map_or("a majority follows a leader".to_owned(), ToString::to_string);
+    let advice = "start the members that are down; if they are lost, see 'When a majority is lost' in docs/operations.md";
+    findings.add(Problem.when(refusal.is_some()), "quorum", said, advice);
+    judge(&seen, &mut findings);
+    Ok(findings)
+}
+
+async fn ask(client: Client, tls: ClientTls, patience: Duration, member: Member) -> Seen {
+    let url = member.client_ur_ls.first().map_or("", String::as_str);
+    let (status, metrics) =
+        tokio::join!(status(&client, &member), tokio::time::timeout(patience, Metrics::fetch(url, tls)));
+    let metrics = metrics.unwrap_or_else(|_| anyhow::bail!("no answer within {patience:?}"));
+    Seen { member, status, metrics }
+}
+
+fn judge(all: &[Seen], findings: &mut Findings) {
+    placement(all, findings);
+    let versions: BTreeSet<&str> = all.iter().filter_map(Seen::version).collect();
+    if !versions.is_empty() {
+        let advice = "finish the upgrade: what only the newer version knows is refused until then";
+        findings.add(
+            Warning.when(versions.len() > 1),
+            "versions",
+            Vec::from_iter(versions).join(", "),
+            advice,
+        );
+    }
+    let newest = all.iter().flat_map(|seen| &seen.status).map(|status| status.raft_index).max();
+    for seen in all {
+        let name = seen.name();
+        match &seen.status {
+            Ok(status) => judge_status(&name, status, newest.unwrap_or_default(), findings),
+            Err(error) => {
+                let advice =
+                    "start it and read its log; if it is gone for good, 'quorate ctl member remove' it";
+                findings.add(Problem, "member", format!("{name}: {}", causes(error)), advice);
+                continue;
+            }
+        }
+        match &seen.metrics {
+            Ok(metrics) => {
+                judge_peers(seen, metrics, all, findings);
+                judge_metrics(&name, metrics, findings);
+            }
+            Err(error) => {
+                let advice = "its syncs, clock, peers and certificate were not looked at: run 'quorate doctor machine' there";
+                findings.add(Warning, "metrics", format!("{name}: {}", causes(error)), advice);
+            }
+        }
+    }
+}
+
+impl Seen {
+    fn name(&self) -> String {
+        if self.member.name.is_empty() { format!("{:x}", self.member.id) } else { self.member.name.clone() }
+    }
+
+    fn version(&self) -> Option<&str> {
+        let told = self.metrics.as_ref().ok()?.by("quorate_build_info", "version");
+        Some(told.first().map_or("one that does not tell", |(version, _)| version))
+    }
+}
+
+/// How many vote, and where they are.
+fn placement(all: &[Seen], findings: &mut Findings) {
+    let mut hosts: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for seen in all.iter().filter(|seen| !seen.member.is_learner) {
+        let host = seen.member.peer_ur_ls.first().map(|url| place(url).0).unwrap_or_default();
+        let is_local = host.starts_with("127.") || ["", "[::1]"].contains(&host.as_str());
+        hosts.entry(if is_local { "localhost".to_owned() } else { host }).or_default().push(seen.name());
+    }
+    let voters: usize = hosts.values().map(Vec::len).sum();
+    let seen = format!("{voters}, of which {} may fail", voters.saturating_sub(1) / 2);
+    let advice = "run three or five: an even number outlasts no more failures than one fewer";
+    findings.add(Warning.when(voters < 3 || voters.is_multiple_of(2)), "voters", seen, advice);
+    for (host, names) in hosts.iter().filter(|(_, names)| names.len() > 1) {
+        let seen = format!("{} share {host}", names.join(", "));
+        findings.add(Warning, "hosts", seen, "they fail together: give each voter a machine of its own");
+    }
+}
+
+fn judge_status(name: &str, status: &StatusResponse, newest: u64, findings: &mut Findings) {
+    let lag = newest.saturating_sub(status.raft_applied_index);
+    let advice = "if that does not get less, look at its disk and its network";
+    findings.add(
+        Warning.when(lag > LAG_ENTRIES_MAX),
+        "member",
+        format!("{name} is {lag} entries behind"),
+        advice,
+    );
+    for error in &status.errors {
+        let advice = "its log says why; once the cause of an alarm is gone, run 'quorate ctl alarm disarm'";
+        findings.add(Problem, "alarm", format!("{name}: {error}"), advice);
+    }
+    if status.db_size_quota > 0 {
+        let used = status.db_size as f64 / status.db_size_quota as f64;
+        let seen = format!("{name} uses {:.0} % of {} MiB", used * 100.0, status.db_size_quota >> 20);
+        let advice = "compact the history (--auto-compaction-retention), or raise --quota-backend-bytes";
+        findings.add(Warning.when(used > USED_SHARE_MAX), "quota", seen, advice);
+    }
+}
+
+/// Members that both run, and of which one does not reach the other.
+fn judge_peers(seen: &Seen, metrics: &Metrics, all: &[Seen], findings: &mut Findings) {
+    let active = metrics.by("etcd_network_active_peers", "Remote");
+    let reaches = |peer| active.iter().any(|(id, up)| *up > 0.0 && u64::from_str_radix(id, 16) == Ok(peer));
+    for peer in all.iter().filter(|peer| peer.status.is_ok() && peer.member.id != seen.member.id) {
+        if !reaches(peer.member.id) {
+            let urls = peer.member.peer_ur_ls.join(", ");
+            let seen = format!("{} does not reach {} at {urls}", seen.name(), peer.name());
+            findings.add(
+                Problem,
+                "port",
+                seen,
+                "open that port between the two, and check their certificates for peers",
+            );
+        }
+    }
+}
+
+fn judge_metrics(name: &str, metrics: &Metrics, findings: &mut Findings) {
+    match metrics.p99("etcd_disk_wal_fsync_duration_seconds") {
+        Some(p99) => findings.syncs(name, p99),
+        None => findings.add(Severity::Ok, "syncs", format!("{name}: too few since its start to tell"), ""),
+    }
+    if let Some(off) = metrics.clock_off {
+        let seen = format!("{name} differs from this machine by {} s", off.as_secs());
+        let advice = "crons, tokens and certificates go by it: run NTP on both";
+        findings.add(Warning.when(off > CLOCK_OFF_MAX), "clock", seen, advice);
+    }
+    if let Some(ends) = metrics.certificate_ends {
+        findings.certificate(&format!("that of {name} for clients"), ends);
+    }
+    if let Some((open, most)) = metrics.value("process_open_fds").zip(metrics.value("process_max_fds"))
+        && open > most * USED_SHARE_MAX
+    {
+        let seen = format!("{name} has {open} of {most}");
+        findings.add(Warning, "open files", seen, "raise its limit (ulimit -n, LimitNOFILE)");
+    }
+    for (severity, what) in [(Warning, "mended"), (Problem, "lost")] {
+        let count = metrics.value(&format!("quorate_store_records_{what}_total")).unwrap_or_default();
+        if count > 0.0 {
+            let seen = format!("{name}: {count} damaged records were {what}");
+            findings.add(
+                severity,
+                "disk",
+                seen,
+                "replace its disk: see 'Damaged disks' in docs/operations.md",
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn well(id: u64) -> Seen {
+        let peers =
+            (1..=3).map(|peer| format!("etcd_network_active_peers{{Local=\"{id}\",Remote=\"{peer}\"}} 1\n"));
+        let text = peers.collect::<String>()
+            + "quorate_build_info{version=\"1\"} 1\nquorate_store_records_lost_total 0\n\
+               process_open_fds 10\nprocess_max_fds 100\n\
+               etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.004\"} 995\n\
+               etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.064\"} 1000\n";
+        Seen {
+            member: Member { id, peer_ur_ls: vec![format!("http://host{id}:2380")], ..Member::default() },
+            status: Ok(StatusResponse { db_size_quota: 100, ..StatusResponse::default() }),
+            metrics: Ok(Metrics { text, ..Metrics::default() }),
+        }
+    }
+
+    fn ails(change: impl FnOnce(&mut Seen)) -> Vec<&'static str> {
+        let (mut all, mut findings) = ([1, 2, 3].map(well), Findings::default());
+        change(&mut all[0]);
+        judge(&all, &mut findings);
+        findings.0.iter().filter(|finding| finding.advice.is_some()).map(|finding| finding.topic).collect()
+    }
+
+    #[test]
+    fn each_ailment_is_found_and_nothing_else() {
+        assert_eq!(ails(|_| ()), [""; 0]);
+        assert_eq!(ails(|seen| seen.member.is_learner = true), ["voters"]);
+        assert_eq!(ails(|seen| seen.member.peer_ur_ls[0] = "http://host2:1".to_owned()), ["hosts"]);
+        assert_eq!(ails(|seen| seen.status.as_mut().expect("well").db_size = 90), ["quota"]);
+        assert_eq!(
+            ails(|seen| seen.metrics.as_mut().expect("well").clock_off = Some(2 * CLOCK_OFF_MAX)),
+            ["clock"]
+        );
+        assert_eq!(ails(|seen| seen.metrics = Err(anyhow::anyhow!("404"))), ["metrics"]);
+        for (well, ill, topic) in [
+            ("} 995", "} 980", "syncs"),
+            ("version=\"1\"", "version=\"2\"", "versions"),
+            ("Remote=\"2\"} 1", "Remote=\"2\"} 0", "port"),
+            ("lost_total 0", "lost_total 1", "disk"),
+            ("open_fds 10", "open_fds 90", "open files"),
+        ] {
+            let found =
+                ails(|seen| seen.metrics.iter_mut().for_each(|of| of.text = of.text.replace(well, ill)));
+            assert_eq!(found, [topic]);
+        }
+    }
+}

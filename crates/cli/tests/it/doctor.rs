@@ -1,0 +1,69 @@
+//! `quorate doctor`, on this machine and against real members.
+
+use std::time::{Duration, SystemTime};
+
+use quorate_interop::{Ca, Cluster};
+use serde_json::Value;
+
+use super::{binary, quorate, scratch};
+
+/// The exit status, and each finding as "severity topic".
+fn doctor(arguments: &[&str]) -> (Option<i32>, Vec<String>) {
+    let output = quorate(&[&["doctor", "--json"], arguments].concat(), &[]);
+    let findings: Vec<Value> =
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    let told = |finding: &Value| format!("{} {}", finding["severity"], finding["topic"]).replace('"', "");
+    (output.status.code(), findings.iter().map(told).collect())
+}
+
+fn count(findings: &[String], wanted: &str) -> usize {
+    findings.iter().filter(|finding| *finding == wanted).count()
+}
+
+#[test]
+fn a_busy_port_an_expired_certificate_and_an_old_backup_are_found() {
+    let ((_guard, folder), (_other, backups)) = (scratch(), scratch());
+    let ca = Ca::new(&folder, "ca");
+    let (expired, _) = ca.sign_expired(&folder, "old");
+    let busy = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let backup = std::fs::File::create(backups.join("old.db")).expect("a file");
+    backup
+        .set_len(1)
+        .and_then(|()| backup.set_modified(SystemTime::now() - Duration::from_secs(200_000)))
+        .expect("old");
+    std::fs::write(backups.join("new.db.part"), "half").expect("a file");
+    let data_dir = format!("--data-dir={}", backups.display());
+    assert_eq!(doctor(&["machine", &data_dir]).0, Some(0));
+    let (status, findings) = doctor(&[
+        "machine",
+        &data_dir,
+        &format!("--listen={}", busy.local_addr().expect("an address")),
+        &format!("--certificates={},{}", ca.file.display(), expired.display()),
+        &format!("--backups={}", backups.display()),
+    ]);
+    assert_eq!(status, Some(1));
+    assert_eq!(
+        findings[findings.len() - 4..],
+        ["problem port", "ok certificate", "problem certificate", "warning backup"]
+    );
+    assert_eq!(std::fs::read_dir(&backups).expect("a folder").count(), 2, "nothing is left behind");
+}
+
+#[test]
+fn members_that_die_are_found_and_then_the_lost_majority() {
+    let (_guard, folder) = scratch();
+    let mut cluster = Cluster::start(binary(), &folder, 3).expect("members");
+    let leader = cluster.leader().expect("a leader");
+    let endpoint = format!("--endpoints={}", cluster.members[leader].client);
+    for (dead, quorum) in [(1, "ok quorum"), (2, "problem quorum")] {
+        cluster.members[(leader + dead) % 3].kill();
+        let (status, findings) = doctor(&["cluster", &endpoint]);
+        let counts = [quorum, "warning hosts", "ok versions", "problem member", "ok clock", "problem port"];
+        assert_eq!(
+            counts.map(|wanted| count(&findings, wanted)),
+            [1, 1, 1, dead, 3 - dead, 0],
+            "{findings:?}"
+        );
+        assert_eq!(status, Some(1));
+    }
+}
