@@ -25,6 +25,8 @@ pub(crate) mod divergence;
 #[cfg(test)]
 mod full_fronts_tests;
 #[cfg(test)]
+mod installing_tests;
+#[cfg(test)]
 mod kinds_tests;
 #[cfg(test)]
 pub(crate) mod leaving_tests;

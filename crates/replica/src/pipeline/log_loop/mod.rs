@@ -319,6 +319,9 @@ impl LogLoop {
                     Err(table) => self.fail(format!("a snapshot has {table}")),
                 }
                 self.installed(point, members);
+                if let (Role::Leader, _, term) = self.consensus.leadership() {
+                    self.lead_time(term, now);
+                }
             }
             LogInput::JoinQuestion { ask, question, hosts } => self.join_question(ask, question, hosts, now),
             LogInput::Met { member, incarnation } => {

@@ -121,6 +121,10 @@ impl LogLoop {
     /// Time goes on from the log's last entry that has stamps, which never go back along the log. Before the first stamp
     /// of a term at the latest: a proposal may come before the change of the role is told.
     pub(super) fn lead_time(&mut self, term: Term, now: Now) {
+        if self.installing.is_some() {
+            // The greatest stamps may be the snapshot's.
+            return;
+        }
         let consensus = &self.consensus;
         self.stamper.lead(term, now, || {
             let (_, entries) = consensus.log();
@@ -133,7 +137,6 @@ impl LogLoop {
         for entry in &entries {
             assert_eq!(entry.index, self.committed.next(), "committed entries come without a gap");
             self.committed = entry.index;
-            self.proposals.committed_under(entry.term);
             self.applying.push_back((entry.index, entry.data.len()));
             self.applying_bytes += entry.data.len();
         }
@@ -149,6 +152,8 @@ impl LogLoop {
         }
         let mut committed = Vec::with_capacity(self.unjudged.len());
         for entry in std::mem::take(&mut self.unjudged) {
+            // Not before the requests of all earlier entries are settled: they would be taken for lost, and sent again.
+            self.proposals.committed_under(entry.term);
             match self.judge(&entry) {
                 Ok(verdict) => committed.push(Committed { entry, verdict }),
                 Err(reason) => {

@@ -159,7 +159,8 @@ impl LogLoop {
         if self.is_out_of_space() || self.refuses_for_space(&request) {
             return Err(ForwardRefusal::NoSpace);
         }
-        if self.is_lagging() {
+        // Stamps, members and levels are those of a snapshot only once it is installed.
+        if self.is_lagging() || self.installing.is_some() {
             return Err(ForwardRefusal::Overloaded);
         }
         let mut proposed_change = None;

@@ -86,7 +86,7 @@ impl LogLoop {
     }
 
     pub(super) fn installed(&mut self, point: SnapshotPoint, members: MemberList) {
-        assert!(self.applied < point.index, "a snapshot takes nothing back");
+        assert!(self.applied <= point.index, "a snapshot takes nothing back");
         assert!(point.index <= self.committed, "a snapshot holds only what is committed");
         if let Some(generation) = self.installing.take() {
             self.out.push(Output::Hand(Input::Transfer(TransferInput::Installed { generation })));
