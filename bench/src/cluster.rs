@@ -245,7 +245,7 @@ fn call(endpoint: &str, rpc: Rpc, request: &bytes::Bytes) -> anyhow::Result<byte
 }
 
 /// Addresses whose ports are free now, all different.
-fn free_addresses(count: usize) -> anyhow::Result<Vec<String>> {
+pub fn free_addresses(count: usize) -> anyhow::Result<Vec<String>> {
     let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
     listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
 }

@@ -4,6 +4,7 @@
 
 mod client;
 mod cluster;
+mod colonies;
 mod compare;
 mod fanout;
 mod latency;
@@ -38,6 +39,8 @@ enum Command {
     Run(RunOptions),
     /// Start three members of Quorate and of etcd in turn, and print a table of ratios.
     Compare(CompareOptions),
+    /// Start three servers of Colonies, and have executors submit, take and close processes.
+    Colonies(colonies::Options),
     /// Keep three members under steady load for a long time, and draw latencies, memory and disk.
     Soak(SoakOptions),
     /// Grant many leases, keep them alive under load, and let them run out.
@@ -189,6 +192,7 @@ fn main() -> anyhow::Result<()> {
     match Arguments::parse().command {
         Command::Run(options) => run(&options),
         Command::Compare(options) => compare(options),
+        Command::Colonies(options) => colonies::run(&options),
         Command::Soak(options) => soak(options),
         Command::Leases(options) => leases(options),
     }

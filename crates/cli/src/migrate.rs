@@ -1,10 +1,10 @@
 //! `quorate migrate`: a stopped etcd's data folder becomes one that a member starts from.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use clap::{Parser, ValueEnum};
+use clap::{Parser, Subcommand, ValueEnum};
 use quorate::migrate::{Command, Form, Kind, Place, Source, Target, Written, migrate, read};
 
 use crate::ctl;
@@ -23,6 +23,8 @@ use crate::ctl;
 #[command(
     name = "quorate-migrate",
     bin_name = "quorate migrate",
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true,
     after_help = "Example: one machine of etcd 0.4\n  \
     quorate migrate --from machines/machine1 --data-dir moved/machine1 --name machine1\n  \
     quorate etcd2 -data-dir moved/machine1 -name machine1\n\n\
@@ -32,9 +34,11 @@ use crate::ctl;
     --listen-peer-urls http://10.0.0.1:2380"
 )]
 pub struct Migrate {
+    #[command(subcommand)]
+    system: Option<System>,
     /// The data folder of the stopped etcd
-    #[arg(long, value_name = "FOLDER")]
-    from: PathBuf,
+    #[arg(long, value_name = "FOLDER", required = true)]
+    from: Option<PathBuf>,
     /// Where that etcd kept its log, if it had a folder of its own
     #[arg(long, value_name = "FOLDER")]
     wal_dir: Option<PathBuf>,
@@ -61,6 +65,12 @@ pub struct Migrate {
     dry_run: bool,
 }
 
+/// Other systems than etcd.
+#[derive(Debug, Subcommand)]
+enum System {
+    Colonies(crate::colonies::Migrate),
+}
+
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum CommandName {
     Etcd2,
@@ -80,7 +90,10 @@ pub fn main(arguments: &[String]) -> ExitCode {
         Ok(migrate) => migrate,
         Err(status) => return status,
     };
-    ctl::finish(run(&migrate))
+    ctl::finish(match &migrate.system {
+        Some(System::Colonies(colonies)) => colonies.run(),
+        None => run(&migrate),
+    })
 }
 
 fn run(asked: &Migrate) -> anyhow::Result<ExitCode> {
@@ -90,8 +103,9 @@ fn run(asked: &Migrate) -> anyhow::Result<ExitCode> {
         target.place.check()?;
         Ok(Some(target))
     };
-    let source = read(&asked.from, asked.wal_dir.as_deref())?;
-    ctl::write(told(&source, asked).as_bytes())?;
+    let from = asked.from.as_deref().context("--from is needed")?;
+    let source = read(from, asked.wal_dir.as_deref())?;
+    ctl::write(told(&source, from).as_bytes())?;
     if let Some(target) = target(source.kind)? {
         let written = migrate(&source, &target)?;
         ctl::write(done(&source, &target, written).as_bytes())?;
@@ -128,12 +142,12 @@ impl Migrate {
     }
 }
 
-fn told(source: &Source, asked: &Migrate) -> String {
+fn told(source: &Source, from: &Path) -> String {
     let log = source.log;
     let mut text = format!(
         "read     {} ({}): {} nodes, the last change took index {}\n         the log ends at entry {} of term {}; a \
          snapshot stands for {}, {} were noted as committed\n",
-        asked.from.display(),
+        from.display(),
         source.kind,
         source.nodes.len(),
         source.index,

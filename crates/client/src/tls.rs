@@ -75,8 +75,16 @@ impl ClientTls {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
+        self.secure_for("http/1.1", host, stream).await
+    }
+
+    /// The same for another protocol, by its name in ALPN.
+    pub async fn secure_for<S>(&self, protocol: &str, host: &str, stream: S) -> Result<TlsStream<S>, Error>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
         let mut config = self.load()?;
-        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        config.alpn_protocols = vec![protocol.into()];
         let connector = TlsConnector::from(Arc::new(config));
         let connected = connector.connect(self.expected_name(host)?, stream).await;
         connected.map_err(|error| Error::new(ErrorKind::Unreachable, format!("TLS: {error}")))

@@ -5,7 +5,8 @@
 use serde_json::{Map, Value};
 
 /// Fields whose content is the user's own.
-const FREE: [&str; 9] = ["args", "kwargs", "env", "in", "out", "status", "labels", "annotations", "schema"];
+const FREE: [&str; 10] =
+    ["projects", "args", "kwargs", "env", "in", "out", "status", "labels", "annotations", "schema"];
 
 /// A message in which each field has its name in small letters, and no field is `null`. `free` names further fields with
 /// content that is the user's own.

@@ -3,6 +3,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod import;
 mod keys;
 mod lenient;
 pub mod objects;

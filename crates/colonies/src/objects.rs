@@ -159,6 +159,7 @@ objects! {
         nodes: i64,
         cpu: String,
         processes: i64,
+        #[serde(alias = "processes-per-node")]
         processespernode: i64,
         mem: String,
         storage: String,

@@ -41,6 +41,12 @@ mod planting {
         FireCronTwice,
         /// A process that runs too long is left where it is.
         RunForEver,
+        /// A try to get work that is proposed again takes another process.
+        AssignTwice,
+        /// A process of a workflow does not wait for those that it depends on.
+        RunBeforeParents,
+        /// A process that failed never comes to the history.
+        LeaveOutOfHistory,
         /// A staged command takes effect whatever pieces of it are there.
         OverlookLostPieces,
         /// What is staged is forgotten when a member starts.

@@ -20,7 +20,7 @@ use quorate_faces::colonies::{self as face, Colonies, FoundingError, found};
 use quorate_member::Handle;
 use quorate_tls::Settings as TlsSettings;
 
-pub use quorate_faces::colonies::{ServerPorts, Terms};
+pub use quorate_faces::colonies::{Census, History, HistoryError, Page, ServerPorts, Terms};
 
 use crate::config::Config;
 use crate::plan::ConfigError;
@@ -52,6 +52,8 @@ pub struct Settings {
     pub tls: TlsSettings,
     /// Where crons have their times, by its name in the time zone database; empty: UTC.
     pub timezone: String,
+    /// What a call may bring, in bytes.
+    pub request_bytes_max: usize,
     pub terms: Terms,
 }
 
@@ -79,6 +81,7 @@ impl Settings {
             servers: Vec::new(),
             tls: TlsSettings::default(),
             timezone: String::new(),
+            request_bytes_max: face::Config::default().request_bytes_max,
             terms: Terms::default(),
         }
     }
@@ -89,6 +92,7 @@ impl Settings {
         let scheme = if self.tls.has_certificate() { "https" } else { "http" };
         let urls = [format!("{scheme}://{}:{}", self.api_host, self.api_port)];
         let config = face::Config {
+            request_bytes_max: self.request_bytes_max,
             timezone: self.timezone.clone(),
             servers: self.servers.clone(),
             advertised: face::Advertised {
@@ -110,6 +114,7 @@ impl Settings {
             .listen_client_urls([url(&self.host, self.client_port)])
             .listen_peer_urls([url(&self.host, self.peer_port)])
             .initial_cluster_token("colonies")
+            .request_bytes_max(self.request_bytes_max)
             .client_tls(self.tls.clone())
             .face_port(self.port());
         let own = self.servers.iter().find(|server| server.name == self.name);
@@ -160,6 +165,12 @@ impl Server {
     #[must_use]
     pub fn api_addrs(&self) -> &[SocketAddr] {
         self.member.face_addrs(PORT)
+    }
+
+    /// What waits to be written to a history, where [`Terms::backlog_max`] asks for one.
+    #[must_use]
+    pub fn history(&self) -> History {
+        History::new(self.member.handle())
     }
 
     /// The member that the server is.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate::TlsSettings;
-use quorate::colonies::{ServerPorts, Settings};
+use quorate::colonies::{ServerPorts, Settings, Terms};
 
 /// The flags as they were given.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,10 +19,22 @@ pub struct Flags {
     pub insecure: bool,
     pub tls_cert: Option<PathBuf>,
     pub tls_key: Option<PathBuf>,
+    /// `None`: where the cluster has it already.
+    pub store: Option<Store>,
+}
+
+/// Where what has ended is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Store {
+    Cluster,
+    Postgres,
 }
 
 const DATA_DIR_DEFAULT: &str = "/tmp/colonies/prod/etcd";
 const PORT_DEFAULT: u16 = 50080;
+const BACKLOG_DEFAULT: u32 = 5_000_000;
+/// All that is known of a process has to fit into one record, with what others hand on to it.
+const REQUEST_BYTES: std::ops::RangeInclusive<usize> = 64 << 10..=32 << 20;
 
 /// What is said at the start, and why it may matter.
 #[derive(Clone, Debug)]
@@ -63,27 +75,46 @@ pub fn read(flags: &Flags, variable: &dyn Fn(&str) -> Option<String>) -> Result<
     }
     settings.tls = tls(flags, &given)?;
     settings.timezone = given("TZ").unwrap_or_default();
-    let terms = &mut settings.terms;
-    terms.server_id = given("COLONIES_SERVER_ID");
-    terms.may_reregister = flag(&given, "COLONIES_ALLOW_EXECUTOR_REREGISTER")?;
-    if let Some(secs) = number(&given, "COLONIES_STALE_EXECUTOR_DURATION")? {
-        terms.stale_after_secs = secs;
+    settings.terms = terms(flags, &given)?;
+    if let Some(bytes) = number(&given, "COLONIES_REQUEST_BYTES")? {
+        if !REQUEST_BYTES.contains(&bytes) {
+            return Err(format!(
+                "COLONIES_REQUEST_BYTES: from {} to {}",
+                REQUEST_BYTES.start(),
+                REQUEST_BYTES.end()
+            ));
+        }
+        settings.request_bytes_max = bytes;
     }
-    if flag(&given, "COLONIES_RETENTION")? {
-        terms.retention_secs = number(&given, "COLONIES_RETENTION_POLICY")?.unwrap_or(0);
-    }
-    if let Some(kept) = number(&given, "COLONIES_RETENTION_PROCESSES")? {
-        terms.closed_max = kept;
-    }
-    if let Some(open) = number(&given, "COLONIES_OPEN_PROCESSES")? {
-        terms.open_max = open;
-    }
-    if given("COLONIES_DB_HOST").is_some() {
+    if given("COLONIES_DB_HOST").is_some() && flags.store != Some(Store::Postgres) {
         notes.push(
-            "COLONIES_DB_...: no database is needed; processes are kept by the servers themselves".to_owned(),
+            "COLONIES_DB_...: no database is needed, and none is used without --store postgres".to_owned(),
         );
     }
     Ok(Start { settings, notes })
+}
+
+fn terms(flags: &Flags, given: Given<'_>) -> Result<Terms, String> {
+    let mut terms = Terms { server_id: given("COLONIES_SERVER_ID"), ..Terms::default() };
+    terms.may_reregister = flag(given, "COLONIES_ALLOW_EXECUTOR_REREGISTER")?;
+    if let Some(secs) = number(given, "COLONIES_STALE_EXECUTOR_DURATION")? {
+        terms.stale_after_secs = secs;
+    }
+    if flag(given, "COLONIES_RETENTION")? {
+        terms.retention_secs = number(given, "COLONIES_RETENTION_POLICY")?.unwrap_or(0);
+    }
+    if let Some(kept) = number(given, "COLONIES_RETENTION_PROCESSES")? {
+        terms.closed_max = kept;
+    }
+    if let Some(open) = number(given, "COLONIES_OPEN_PROCESSES")? {
+        terms.open_max = open;
+    }
+    terms.logs_max = number(given, "COLONIES_RETENTION_LOGS")?.unwrap_or(terms.logs_max);
+    terms.lease_secs = number(given, "COLONIES_EXECUTOR_LEASE")?.unwrap_or(terms.lease_secs);
+    let backlog =
+        number(given, "COLONIES_HISTORY_BACKLOG")?.map_or(BACKLOG_DEFAULT, std::num::NonZeroU32::get);
+    terms.backlog_max = flags.store.map(|store| if store == Store::Postgres { backlog } else { 0 });
+    Ok(terms)
 }
 
 type Given<'a> = &'a dyn Fn(&str) -> Option<String>;

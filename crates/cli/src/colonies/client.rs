@@ -7,14 +7,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1::handshake;
-use hyper::{Method, Request, header};
-use hyper_util::rt::TokioIo;
+use hyper::body::Incoming;
+use hyper::{Method, Request, Response, header};
 use quorate::client::ClientTls;
 use quorate_colonies::Key;
 use serde_json::{Value, json};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+
+use crate::http::send;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: usize = 256 << 20;
@@ -71,27 +71,58 @@ impl Client {
         if status == 200 && answer["error"] != true {
             return Ok(payload);
         }
-        bail!("{}", payload["message"].as_str().unwrap_or("the server gives no reason"))
+        bail!(Refused {
+            status,
+            message: payload["message"].as_str().unwrap_or("the server gives no reason").to_owned()
+        })
     }
 
     async fn post(&self, server: &Address, body: String) -> anyhow::Result<(u16, Bytes)> {
-        let unreachable =
-            |why: String| anyhow!(Unreachable { server: format!("{}:{}", server.host, server.port), why });
-        let connecting = TcpStream::connect((server.host.as_str(), server.port));
-        let stream = match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => return Err(unreachable(error.to_string())),
-            Err(_) => return Err(unreachable(format!("no connection within {CONNECT_TIMEOUT:?}"))),
-        };
-        match &self.tls {
-            None => send(stream, server, body).await,
-            Some(tls) => {
-                let stream =
-                    tls.secure(&server.host, stream).await.map_err(|error| unreachable(error.to_string()))?;
-                send(stream, server, body).await
-            }
+        let asked = Request::builder()
+            .method(Method::POST)
+            .uri("/api")
+            .header(header::HOST, format!("{}:{}", server.host, server.port))
+            .header(header::CONTENT_TYPE, "application/json")
+            .body(Full::new(Bytes::from(body)))?;
+        let response = request(server, self.tls.as_ref(), asked).await?;
+        let status = response.status().as_u16();
+        let answer = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
+        let answer = answer.map_err(|error| anyhow!("the answer broke off: {error}"))?;
+        Ok((status, answer.to_bytes()))
+    }
+}
+
+/// Sends one request, on a connection of its own.
+pub async fn request(
+    server: &Address,
+    tls: Option<&ClientTls>,
+    asked: Request<Full<Bytes>>,
+) -> anyhow::Result<Response<Incoming>> {
+    let unreachable =
+        |why: String| anyhow!(Unreachable { server: format!("{}:{}", server.host, server.port), why });
+    let connecting = TcpStream::connect((server.host.as_str(), server.port));
+    let stream = match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => return Err(unreachable(error.to_string())),
+        Err(_) => return Err(unreachable(format!("no connection within {CONNECT_TIMEOUT:?}"))),
+    };
+    stream.set_nodelay(true)?;
+    match tls {
+        None => send(stream, asked).await,
+        Some(tls) => {
+            let stream =
+                tls.secure(&server.host, stream).await.map_err(|error| unreachable(error.to_string()))?;
+            send(stream, asked).await
         }
     }
+}
+
+/// What a server said in place of an answer.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct Refused {
+    pub status: u16,
+    pub message: String,
 }
 
 /// Nothing was sent.
@@ -100,24 +131,4 @@ impl Client {
 struct Unreachable {
     server: String,
     why: String,
-}
-
-async fn send<S>(stream: S, server: &Address, body: String) -> anyhow::Result<(u16, Bytes)>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    let (mut sender, connection) = handshake(TokioIo::new(stream)).await?;
-    // Its error is the request's as well.
-    tokio::spawn(async move { drop(connection.await) });
-    let request = Request::builder()
-        .method(Method::POST)
-        .uri("/api")
-        .header(header::HOST, format!("{}:{}", server.host, server.port))
-        .header(header::CONTENT_TYPE, "application/json")
-        .body(Full::new(Bytes::from(body)))?;
-    let response = sender.send_request(request).await.context("the connection was lost")?;
-    let status = response.status().as_u16();
-    let answer = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-    let answer = answer.map_err(|error| anyhow!("the answer broke off: {error}"))?;
-    Ok((status, answer.to_bytes()))
 }

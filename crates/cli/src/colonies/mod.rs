@@ -12,6 +12,7 @@ mod executor;
 mod files;
 mod generator;
 mod monitor;
+mod postgres;
 mod process;
 mod security;
 mod server;
@@ -30,6 +31,7 @@ use crate::logging::{self, Format};
 use crate::print;
 use crate::process as own;
 use crate::version;
+pub use postgres::Migrate;
 use session::Ways;
 pub use trial::Trial;
 

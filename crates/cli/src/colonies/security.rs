@@ -21,7 +21,7 @@ pub enum Security {
 
 /// The id that clients and servers know somebody by.
 pub fn id_of(key: &Key) -> String {
-    key.identity().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(key.identity())
 }
 
 impl Security {

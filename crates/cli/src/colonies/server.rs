@@ -3,14 +3,15 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use quorate::colonies as facade;
 use quorate_colonies::objects::{ServerInfo, Statistics};
 use quorate_settings::colonies as settings;
 use serde_json::json;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
-use super::session::{At, Session, Signer, Ways};
+use super::postgres::{Database, history};
+use super::session::{At, Session, Signer, Ways, variable};
 use crate::memory;
 use crate::process::{self, StopSignals};
 
@@ -74,32 +75,40 @@ pub struct Start {
     /// Accepted and not needed: the first start gives the cluster its owner.
     #[arg(long)]
     initdb: bool,
-    /// Accepted and not needed, as all --db... and --datadir: there is no database.
+    /// Where what has ended is kept. Not given: a cluster that has a history keeps it for the servers that write it.
+    #[arg(long, env = "COLONIES_STORE")]
+    store: Option<Store>,
+    /// Accepted and not needed, as --datadir: see --store and --etcddatadir.
     #[arg(long)]
     dbtype: Option<String>,
     #[arg(long, hide = true)]
-    dbhost: Option<String>,
-    #[arg(long, hide = true)]
-    dbport: Option<String>,
-    #[arg(long, hide = true)]
-    dbuser: Option<String>,
-    #[arg(long, hide = true)]
-    dbpassword: Option<String>,
-    #[arg(long, hide = true)]
     datadir: Option<PathBuf>,
+    #[command(flatten)]
+    database: Database,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Store {
+    /// In the servers alone, bounded by COLONIES_RETENTION...; what waits for a database is given up
+    Cluster,
+    /// For good in PostgreSQL, too: closed processes, workflows, logs and statistics
+    Postgres,
 }
 
 impl Start {
-    fn names_a_database(&self) -> bool {
-        self.initdb
-            || self.datadir.is_some()
-            || [&self.dbtype, &self.dbhost, &self.dbport, &self.dbuser, &self.dbpassword]
-                .into_iter()
-                .any(Option::is_some)
-    }
-
     pub fn run(self, ways: &Ways) -> anyhow::Result<ExitCode> {
-        let names_a_database = self.names_a_database();
+        let has_history = self.store == Some(Store::Postgres);
+        if has_history {
+            self.database.check()?;
+            if variable("COLONIES_DB_TIMESCALEDB").as_deref() == Some("true") {
+                warn!("COLONIES_DB_TIMESCALEDB: a hypertable that is there is used, but none is made");
+            }
+        } else if self.database.is_named() && variable("COLONIES_DB_HOST").is_none() {
+            info!("--db...: no database is used without --store postgres");
+        }
+        if self.initdb || self.datadir.is_some() || self.dbtype.is_some() {
+            info!("--dbtype, --datadir and --initdb are not needed, and change nothing");
+        }
         let flags = settings::Flags {
             port: self.port,
             relay_port: self.relayport,
@@ -112,19 +121,20 @@ impl Start {
             insecure: ways.insecure,
             tls_cert: self.tlscert,
             tls_key: self.tlskey,
+            store: self.store.map(|store| match store {
+                Store::Cluster => settings::Store::Cluster,
+                Store::Postgres => settings::Store::Postgres,
+            }),
         };
         let start = settings::read(&flags, &|name| std::env::var(name).ok()).map_err(anyhow::Error::msg)?;
         start.notes.iter().for_each(|note| info!("{note}"));
-        if names_a_database {
-            info!("--db..., --datadir and --initdb mean nothing here: there is no database");
-        }
         process::raise_open_files();
         memory::give_back();
-        process::runtime()?.block_on(serve(&start.settings))
+        process::runtime()?.block_on(serve(&start.settings, has_history.then_some(self.database)))
     }
 }
 
-async fn serve(settings: &facade::Settings) -> anyhow::Result<ExitCode> {
+async fn serve(settings: &facade::Settings, database: Option<Database>) -> anyhow::Result<ExitCode> {
     let mut signals = StopSignals::install()?;
     let server = facade::Server::start(settings)?;
     info!(Name = settings.name, Port = settings.api_port, "Starting a Colonies server");
@@ -141,6 +151,9 @@ async fn serve(settings: &facade::Settings) -> anyhow::Result<ExitCode> {
             }
         },
         _ = signals.next() => return Ok(signals.stop_with(server.shutdown()).await),
+    }
+    if let Some(database) = database {
+        tokio::spawn(history::write(server.history(), database));
     }
     if server.member().handle().status().is_leader {
         info!("Colonies server came leader");

@@ -48,6 +48,15 @@ pub fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|text| !text.is_empty())
 }
 
+/// TLS that trusts anyone, or else the CAs of `SSL_CERT_FILE` or of the system.
+pub fn trusting(anyone: bool) -> anyhow::Result<ClientTls> {
+    Ok(match variable("SSL_CERT_FILE") {
+        _ if anyone => ClientTls::new().insecure_trust_anyone(),
+        Some(file) => ClientTls::new().ca_file(file),
+        None => ClientTls::new().ca_file(quorate::discovery::system_cas().context("set SSL_CERT_FILE")?),
+    })
+}
+
 fn first_of(names: &[&str]) -> Option<String> {
     names.iter().find_map(|name| variable(name))
 }
@@ -91,9 +100,8 @@ impl Session {
         let servers = host.split(',').map(|one| address(one, port.unwrap_or(PORT_DEFAULT))).collect();
         let tls = first_of(&["COLONIES_TLS", "COLONIES_SERVER_TLS"]).map(|text| text == "true");
         let has_tls = !ways.insecure && tls.unwrap_or(false);
-        let trust = |tls: ClientTls| if ways.skip_tls_verify { tls.insecure_trust_anyone() } else { tls };
         Ok(Self {
-            client: Client { servers, tls: has_tls.then(|| trust(ClientTls::new())) },
+            client: Client { servers, tls: has_tls.then(|| trusting(ways.skip_tls_verify)).transpose()? },
             json: ways.json,
         })
     }

@@ -45,7 +45,7 @@ impl Shared {
         Ok(Reply::json(&ServerInfo { buildversion, buildtime, backends: vec![backend] }))
     }
 
-    async fn for_server_owner(&self, call: &Call) -> Result<(), Refused> {
+    pub(super) async fn for_server_owner(&self, call: &Call) -> Result<(), Refused> {
         self.fresh().await?;
         Ok(jobs::server_owner(&self.handle.store().read(), call.by)?)
     }
@@ -188,7 +188,7 @@ impl Shared {
 }
 
 /// Adds what a colony has.
-fn count(tables: &Tables, colony: Number, all: &mut Statistics) {
+pub(super) fn count(tables: &Tables, colony: Number, all: &mut Statistics) {
     all.executors += jobs::number_of_objects(tables, What::Executor, colony);
     jobs::list::<jobs::Executor>(tables, colony, b"", |executor| {
         match executor.is.state {

@@ -5,8 +5,7 @@ use quorate_colonies::objects::{
 };
 use quorate_colonies::{folded, time};
 use quorate_models::jobs::{
-    self, Action, Change, Definition, Found, Job, Kept, Name, NewBlueprint, NewCron, Number, Refusal,
-    reconciling,
+    self, Action, Change, Definition, Found, Job, Name, NewBlueprint, NewCron, Number, Refusal, reconciling,
 };
 use quorate_store::Location;
 use serde::de::DeserializeOwned;
@@ -16,6 +15,7 @@ use super::Shared;
 use super::call::{Answer, Call};
 use super::envelope::Reply;
 use super::message::name;
+use super::parties::kept;
 use super::refused::Refused;
 use super::schema;
 use super::specs;
@@ -24,10 +24,6 @@ use super::specs;
 const RECONCILED_EVERY_SECS: i64 = 60;
 /// Entries of a history, if not asked for fewer.
 const HISTORY_MAX: usize = 100;
-
-fn kept(document: &impl serde::Serialize) -> Kept {
-    Kept(serde_json::to_string(document).expect("an object can be written"))
-}
 
 /// A function that looks after blueprints of a kind.
 fn caring(colony: &Name, location: &str, executor_type: &str, function: &str, kwargs: Value) -> FunctionSpec {
@@ -68,7 +64,7 @@ impl Shared {
         let mut shown: BlueprintDefinition = self.kept_object(found.body, &[]).await?;
         shown.blueprintdefinitionid = self.id(found.number);
         shown.metadata.colonyname = colony.to_string();
-        Ok(shown)
+        Ok(dated(shown))
     }
 
     pub(super) async fn add_definition(&self, call: &Call) -> Answer {
@@ -92,7 +88,7 @@ impl Shared {
                 _ => None,
             })
         })?;
-        Ok(Reply::json(&BlueprintDefinition { blueprintdefinitionid: self.id(number), ..definition }))
+        Ok(Reply::json(&dated(BlueprintDefinition { blueprintdefinitionid: self.id(number), ..definition })))
     }
 
     pub(super) async fn definition(&self, call: &Call) -> Answer {
@@ -241,7 +237,7 @@ impl Shared {
         }))
     }
 
-    fn row(blueprint: &objects::Blueprint, generation: u64) -> Result<jobs::Blueprint, Refused> {
+    pub(super) fn row(blueprint: &objects::Blueprint, generation: u64) -> Result<jobs::Blueprint, Refused> {
         Ok(jobs::Blueprint {
             name: name("name", &blueprint.metadata.name)?,
             kind: name("kind", &blueprint.kind)?,
@@ -449,4 +445,12 @@ fn changed(blueprint: &objects::Blueprint, how: &str) -> BlueprintHistory {
         changetype: how.to_owned(),
         ..BlueprintHistory::default()
     }
+}
+
+/// Clients in Go read no object in which a time is an empty text.
+fn dated(mut definition: BlueprintDefinition) -> BlueprintDefinition {
+    for text in [&mut definition.metadata.created_at, &mut definition.metadata.updated_at] {
+        *text = time(quorate_colonies::nanos(text));
+    }
+    definition
 }

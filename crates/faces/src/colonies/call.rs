@@ -29,6 +29,8 @@ impl Shared {
             "getclustermsg" => self.cluster(call).await,
             "getstatisticsmsg" => self.statistics(call).await,
             "changeserveridmsg" => self.change_server(call).await,
+            "importmsg" => self.import(call).await,
+            "getimportmsg" => self.import_progress(call).await,
             "addcolonymsg" => self.add_colony(call).await,
             "removecolonymsg" => self.remove_colony(call).await,
             "getcoloniesmsg" => self.colonies(call).await,
@@ -59,7 +61,7 @@ impl Shared {
             "getlocationmsg" => self.location(call).await,
             "addfunctionmsg" => self.add_function(call).await,
             "removefunctionmsg" => self.remove_function(call).await,
-            "getfunctionsmsg" => self.functions(call).await,
+            "getfunctionsmsg" | "getfunctionsbyexecutormsg" => self.functions(call).await,
             "submitfuncspecmsg" => self.submit(call).await,
             "assignprocessmsg" => self.assign(call).await,
             "closesuccessfulmsg" | "closefailedmsg" => self.close(call).await,
@@ -129,6 +131,12 @@ impl Shared {
 
     /// Has an action carried out in the log.
     pub(super) async fn act(&self, by: Identity, action: Action) -> Result<jobs::Reply, Failure> {
+        if matches!(
+            action,
+            Action::RemoveProcesses(_) | Action::RemoveGraphs(_) | Action::RemoveColony { .. }
+        ) {
+            Box::pin(self.let_history_follow()).await;
+        }
         let command = jobs::encode(&Command { by, action });
         match self.handle.propose::<Jobs>(command).await {
             Ok(applied) => match applied.reply {
@@ -166,12 +174,16 @@ impl Shared {
     }
 
     pub(super) fn id(&self, number: Number) -> String {
-        Id::new(self.salt(), number).to_string()
+        let salt = self.salt();
+        jobs::id_of(&self.handle.store().read(), salt, number).to_string()
     }
 
     /// The number that an id stands for; 0, which nothing has, for what is no id of this cluster.
     pub(super) fn numbered(&self, id: &str) -> Number {
-        id.parse::<Id>().ok().and_then(|id| id.number(self.salt())).unwrap_or_default()
+        let Ok(id) = id.parse::<Id>() else { return Number(0) };
+        id.number(self.salt())
+            .or_else(|| jobs::imported_as(&self.handle.store().read(), id))
+            .unwrap_or_default()
     }
 
     /// The colony in which the caller is a member.

@@ -93,7 +93,11 @@ pub(super) fn open(body: &[u8]) -> Result<Call, Refused> {
         .map_err(|error| Refused::bad_request(format!("the payload is no base64: {error}")))?;
     let message: Value = serde_json::from_slice(&payload)
         .map_err(|error| Refused::bad_request(format!("the payload is no JSON: {error}")))?;
-    let free: &[&str] = if OWN_SPEC.contains(&kind.as_str()) { &["spec"] } else { &[] };
+    let free: &[&str] = match kind.as_str() {
+        "importmsg" => &["records"],
+        kind if OWN_SPEC.contains(&kind) => &["spec"],
+        _ => &[],
+    };
     let message = Message::new(folded(message, free));
     if message.text("msgtype") != kind {
         return Err(Refused::bad_request(format!(

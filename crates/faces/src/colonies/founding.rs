@@ -19,6 +19,12 @@ pub struct Terms {
     pub closed_max: u32,
     /// Processes of a colony that may wait or run; 0: any number.
     pub open_max: u32,
+    /// Logs that are kept of each colony; 0: they go with their process alone.
+    pub logs_max: u32,
+    /// An executor that was not heard of for so long loses what it runs; 0: never.
+    pub lease_secs: u32,
+    /// Entries that may wait for a writer of the [`History`](super::History); 0: there is none. `None`: as it is.
+    pub backlog_max: Option<u32>,
 }
 
 impl Default for Terms {
@@ -30,6 +36,9 @@ impl Default for Terms {
             retention_secs: 0,
             closed_max: 1_000_000,
             open_max: 1_000_000,
+            logs_max: 1_000_000,
+            lease_secs: 0,
+            backlog_max: None,
         }
     }
 }
@@ -67,10 +76,31 @@ pub async fn found(handle: &Handle, terms: &Terms) -> Result<(), FoundingError> 
     };
     handle.read_index().await?;
     let known = jobs::meta(&handle.store().read()).ok_or(FoundingError::NoOwner)?.settings;
-    if known == settings {
-        Ok(())
-    } else {
-        act(handle, Identity::default(), Action::Configure(settings)).await
+    if known != settings {
+        act(handle, Identity::default(), Action::Configure(settings)).await?;
+    }
+    set_policy(handle, terms).await
+}
+
+async fn set_policy(handle: &Handle, terms: &Terms) -> Result<(), FoundingError> {
+    let known = jobs::policy(&handle.store().read());
+    if known.backlog_max > 0 && terms.backlog_max.is_none() {
+        tracing::warn!(
+            "this cluster has a history, which waits while this server leads: start it with --store postgres, \
+             or end the history with --store cluster"
+        );
+    }
+    let backlog_max = terms.backlog_max.unwrap_or(known.backlog_max);
+    let policy = jobs::Policy { backlog_max, lease_secs: terms.lease_secs, logs_max: terms.logs_max };
+    if policy == known {
+        return Ok(());
+    }
+    match act(handle, Identity::default(), Action::SetPolicy(policy)).await {
+        // An upgrade is under way, and nothing was asked for that can't wait for a later start.
+        Err(FoundingError::Request(RequestError::TooNew)) if backlog_max == 0 && terms.lease_secs == 0 => {
+            Ok(())
+        }
+        outcome => outcome,
     }
 }
 

@@ -1,14 +1,14 @@
 //! Who waits: executors for work, subscribers for processes and channels.
 //!
 //! Each member keeps those whose connections it has. When a process can be taken, one executor that could take it is woken, and
-//! asks the log; where another was first, it goes on waiting.
+//! asks the log; where another was first, it goes on waiting. One that leaves without it wakes the next.
 //!
 //! Invariant: who waits has entered before it looked at the tables, so nothing happens in between that it does not hear of.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use quorate_models::jobs::{Event, Happened, Name, Number};
+use quorate_models::jobs::{self, Event, Executor, Happened, Name, Needs, Number, Process};
 use quorate_replica::Visible;
 use tokio::sync::{Notify, broadcast, watch};
 
@@ -20,9 +20,22 @@ const EVENTS_WAITING_MAX: usize = 1024;
 /// Executors that can take the same processes.
 type Bench = (Number, Name);
 
+/// An executor that waits.
+struct Waiter {
+    name: Name,
+    /// In small letters.
+    location: Name,
+    offer: Needs,
+    notify: Arc<Notify>,
+    /// It is not woken for another until it has looked.
+    woken_for: Option<Number>,
+}
+
 #[derive(Default)]
 struct State {
-    benches: HashMap<Bench, Arc<Notify>>,
+    /// In the order in which they came.
+    benches: HashMap<Bench, BTreeMap<u64, Waiter>>,
+    tickets: u64,
     subscribers: Option<broadcast::Sender<Arc<Event>>>,
     /// The next event to hand out.
     next: u64,
@@ -41,24 +54,34 @@ pub(super) struct Lobby {
 
 /// A place on a bench; the bench goes with the last who leaves.
 pub(super) struct Place<'a> {
-    lobby: &'a Lobby,
+    shared: &'a Shared,
     bench: Bench,
+    ticket: u64,
     notify: Arc<Notify>,
+    /// What it was woken for last, and may be asking for.
+    looks_for: Option<Number>,
 }
 
 impl Place<'_> {
-    /// Woken when there may be something to take, or when the colony gives out work again.
-    pub fn notified(&self) -> tokio::sync::futures::Notified<'_> {
-        self.notify.notified()
+    /// Returns when there may be something to take, or when the colony gives out work again.
+    pub async fn woken(&mut self) {
+        self.notify.notified().await;
+        let mut state = self.shared.lobby.lock();
+        let waiter = state.benches.get_mut(&self.bench).and_then(|bench| bench.get_mut(&self.ticket));
+        self.looks_for = waiter.and_then(|waiter| waiter.woken_for.take());
     }
 }
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        let mut state = self.lobby.lock();
-        // One count is here, one in the map.
-        if Arc::strong_count(&self.notify) <= 2 {
+        let mut state = self.shared.lobby.lock();
+        let Some(bench) = state.benches.get_mut(&self.bench) else { return };
+        let woken_for = bench.remove(&self.ticket).and_then(|waiter| waiter.woken_for);
+        if bench.is_empty() {
             state.benches.remove(&self.bench);
+        }
+        for process in [self.looks_for, woken_for].into_iter().flatten() {
+            state.wake_one(self.shared, &self.bench, process);
         }
     }
 }
@@ -76,11 +99,16 @@ impl Lobby {
         state
     }
 
-    /// Waits for work of a colony, as an executor of this type.
-    pub fn sit(&self, shared: &Shared, colony: Number, executor_type: &Name) -> Place<'_> {
-        let bench = (colony, executor_type.clone());
-        let notify = Arc::clone(self.enter(shared).benches.entry(bench.clone()).or_default());
-        Place { lobby: self, bench, notify }
+    /// Waits for work that an executor can take with what it has left.
+    pub fn sit<'a>(&self, shared: &'a Shared, executor: &Executor, offer: Needs) -> Place<'a> {
+        let (bench, notify) = ((executor.colony, executor.kind.clone()), Arc::<Notify>::default());
+        let (name, location) = (executor.name.clone(), executor.location.folded());
+        let waiter = Waiter { name, location, offer, notify: Arc::clone(&notify), woken_for: None };
+        let mut state = self.enter(shared);
+        state.tickets += 1;
+        let ticket = state.tickets;
+        state.benches.entry(bench.clone()).or_default().insert(ticket, waiter);
+        Place { shared, bench, ticket, notify, looks_for: None }
     }
 
     /// All that happens from now on.
@@ -100,13 +128,13 @@ impl Lobby {
         let Ok(events) = feed.since(state.next, usize::MAX) else {
             // Nobody knows what was missed: all look for themselves.
             state.next = feed.next();
-            state.benches.values().for_each(|bench| bench.notify_waiters());
+            state.benches.values().for_each(wake_all);
             state.subscribers = None;
             return;
         };
         state.next += events.len() as u64;
         for event in events {
-            state.wake(&event);
+            state.wake(shared, &event);
             if state.subscribers.as_ref().is_some_and(|sender| sender.send(event).is_err()) {
                 state.subscribers = None;
             }
@@ -114,17 +142,42 @@ impl Lobby {
     }
 }
 
+fn wake_all(bench: &BTreeMap<u64, Waiter>) {
+    bench.values().for_each(|waiter| waiter.notify.notify_one());
+}
+
 impl State {
-    fn wake(&self, event: &Event) {
+    /// Wakes who has waited longest of those that can take a process, if it is still to be had.
+    fn wake_one(&mut self, shared: &Shared, bench: &Bench, number: Number) {
+        let Some(bench) = self.benches.get_mut(bench) else { return };
+        let (process, names) = {
+            let tables = shared.handle.store().read();
+            (jobs::process_of(&tables, number), jobs::targets(&tables, number))
+        };
+        let Some(placement) = process.filter(Process::is_ready).and_then(|process| process.placement) else {
+            return;
+        };
+        let location = placement.location.folded();
+        let fits = |waiter: &&mut Waiter| {
+            waiter.woken_for.is_none()
+                && placement.needs.fit(waiter.offer)
+                && (location.is_empty() || location == waiter.location)
+                && (names.is_empty() || names.contains(&waiter.name))
+        };
+        if let Some(waiter) = bench.values_mut().find(fits) {
+            waiter.woken_for = Some(number);
+            waiter.notify.notify_one();
+        }
+    }
+
+    fn wake(&mut self, shared: &Shared, event: &Event) {
         match &event.happened {
-            Happened::Moved { executor_type, is_ready: true, is_for_all, .. } => {
-                let Some(bench) = self.benches.get(&(event.colony, executor_type.clone())) else { return };
-                // One is enough where any will do.
-                if *is_for_all { bench.notify_one() } else { bench.notify_waiters() }
+            Happened::Moved { process, executor_type, is_ready: true, .. } => {
+                self.wake_one(shared, &(event.colony, executor_type.clone()), *process);
             }
             Happened::Resumed => {
                 let benches = self.benches.iter().filter(|((colony, _), _)| *colony == event.colony);
-                benches.for_each(|(_, bench)| bench.notify_waiters());
+                benches.for_each(|(_, bench)| wake_all(bench));
             }
             Happened::Moved { .. } | Happened::Said { .. } => {}
         }

@@ -87,7 +87,7 @@ impl Shared {
         Ok(Reply::json(&shown))
     }
 
-    fn show_log(&self, log: &jobs::Log, message: String) -> objects::Log {
+    pub(super) fn show_log(&self, log: &jobs::Log, message: String) -> objects::Log {
         let executor = jobs::get::<Executor>(&self.handle.store().read(), log.executor);
         let (name, colony) =
             executor.map(|executor| (executor.is.name, executor.is.colony)).unwrap_or_default();

@@ -14,6 +14,8 @@ mod envelope;
 mod files;
 mod founding;
 mod graphs;
+mod history;
+mod import;
 mod lobby;
 mod logs;
 mod message;
@@ -38,6 +40,7 @@ use crate::listener::websocket::{self, Sockets};
 use crate::listener::{Answering, Body, BodyBudget, Face, RequestBody, Stopping, ThreadFace, whole};
 
 pub use founding::{FoundingError, Terms, found};
+pub use history::{Census, History, HistoryError, Page};
 
 use envelope::Reply;
 use lobby::Lobby;
@@ -197,6 +200,7 @@ impl Shared {
     async fn open(self: &Arc<Self>, body: &[u8]) -> Result<Reply, Refused> {
         let call = envelope::open(body)?;
         self.check_founded()?;
+        self.heard_of(&call).await;
         let kind = call.kind.clone();
         self.carry_out(call).await.map(|reply| reply.of_kind(kind))
     }

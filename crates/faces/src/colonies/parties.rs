@@ -15,7 +15,7 @@ use super::envelope::Reply;
 use super::message::{identity, name};
 use super::refused::Refused;
 
-fn kept(document: &impl serde::Serialize) -> Kept {
+pub(super) fn kept(document: &impl serde::Serialize) -> Kept {
     Kept(serde_json::to_string(document).expect("an object can be written"))
 }
 
@@ -52,7 +52,7 @@ impl Shared {
 
     // ---- executors ----
 
-    async fn show_executor(
+    pub(super) async fn show_executor(
         &self,
         colony: &Name,
         found: &Found<jobs::Executor>,
@@ -81,13 +81,7 @@ impl Shared {
         if executor.executorname.is_empty() {
             return Err(Refused::bad_request("Failed to add executor, it has no name"));
         }
-        let row = jobs::Executor {
-            name: name("executorname", &executor.executorname)?,
-            id: identity(&executor.executorid, "Failed to add executor, invalid executor Id length")?,
-            kind: name("executortype", &executor.executortype)?,
-            location: name("locationname", &executor.locationname)?,
-            ..jobs::Executor::default()
-        };
+        let row = executor_row(&executor)?;
         let document = kept(&executor);
         let added =
             self.make(call.by, Action::AddExecutor { colony: colony.clone(), executor: row, document }).await;
@@ -462,4 +456,14 @@ impl Shared {
 fn no_executor(refusal: &Refusal, verb: &str) -> Option<Refused> {
     matches!(refusal, Refusal::Missing(_))
         .then(|| Refused::new(500, format!("Failed to {verb} executor, executor is nil")))
+}
+
+pub(super) fn executor_row(executor: &objects::Executor) -> Result<jobs::Executor, Refused> {
+    Ok(jobs::Executor {
+        name: name("executorname", &executor.executorname)?,
+        id: identity(&executor.executorid, "Failed to add executor, invalid executor Id length")?,
+        kind: name("executortype", &executor.executortype)?,
+        location: name("locationname", &executor.locationname)?,
+        ..jobs::Executor::default()
+    })
 }

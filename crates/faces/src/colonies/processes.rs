@@ -23,6 +23,9 @@ use super::specs;
 pub(super) const COUNT_MAX: i64 = 100;
 /// An executor that waits is written down as alive this often, in nanoseconds.
 const HEARD_EVERY_NANOS: u64 = 30_000_000_000;
+/// For so long a command that may be said twice is said again, while leaders change; and the pause in between.
+const INSIST_FOR: Duration = Duration::from_secs(15);
+const INSIST_PAUSE: Duration = Duration::from_millis(100);
 /// The longest that an executor may ask to wait.
 const WAIT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -88,13 +91,16 @@ impl Shared {
         let patience = u64::try_from(timeout).map(Duration::from_secs).unwrap_or_default().min(WAIT_MAX);
         let deadline = Instant::now() + patience;
         let executor = self.executor_of(call.by, &colony).await?;
-        let place = self.lobby.sit(self, executor.is.colony, &executor.is.kind);
+        // From here on nothing is missed.
+        let mut place = self.lobby.sit(self, &executor.is, offer);
         loop {
-            let woken = place.notified();
-            tokio::pin!(woken);
-            // From here on nothing is missed.
-            woken.as_mut().enable();
-            let paused = match self.try_to_assign(call.by, &colony, offer).await? {
+            let is_last = Instant::now() >= deadline;
+            if is_last {
+                // That there is nothing holds for all servers.
+                self.fresh().await?;
+            }
+            let heard_every = self.heard_every_nanos();
+            let paused = match self.try_to_assign(call.by, &colony, offer, heard_every).await? {
                 Some(Done::Assigned(process)) => {
                     let missing = Refused::not_found("No process available for assignment");
                     return self.shown_process(process, missing).await;
@@ -102,7 +108,7 @@ impl Shared {
                 Some(Done::Paused) => true,
                 _ => false,
             };
-            if tokio::time::timeout_at(deadline, woken).await.is_err() {
+            if is_last {
                 return Err(match (paused, patience.is_zero()) {
                     (false, _) => Refused::not_found("No process available for assignment"),
                     (true, false) => Refused::new(408, "Assignment timeout: colony assignments are paused"),
@@ -111,6 +117,34 @@ impl Shared {
                     }
                 });
             }
+            let until = deadline.min(Instant::now() + Duration::from_nanos(heard_every));
+            drop(tokio::time::timeout_at(until, place.woken()).await);
+        }
+    }
+
+    /// Often enough that an executor which waits neither loses its lease nor becomes stale.
+    fn heard_every_nanos(&self) -> u64 {
+        let tables = self.handle.store().read();
+        let stale_after =
+            u64::from(jobs::meta(&tables).unwrap_or_default().settings.stale_after_secs) * 1_000_000_000;
+        [stale_after / 4, jobs::policy(&tables).renewal_nanos()]
+            .into_iter()
+            .filter(|nanos| *nanos > 0)
+            .fold(HEARD_EVERY_NANOS, u64::min)
+    }
+
+    /// Any call of an executor renews its lease.
+    pub(super) async fn heard_of(&self, call: &Call) {
+        let is_due = {
+            let tables = self.handle.store().read();
+            let every = jobs::policy(&tables).renewal_nanos();
+            let is_due =
+                |executor: &Found<Executor>| super::recurring::now().abs_diff(executor.is.heard) >= every;
+            every > 0 && jobs::busy_executors(&tables, call.by).iter().any(is_due)
+        };
+        if is_due {
+            // What keeps it from the log, the call itself meets and tells.
+            drop(self.act(call.by, Action::Renew).await);
         }
     }
 
@@ -136,13 +170,14 @@ impl Shared {
         by: Identity,
         colony: &Name,
         offer: Needs,
+        heard_every_nanos: u64,
     ) -> Result<Option<Done>, Refused> {
         {
             let tables = self.handle.store().read();
             let (found, member) = jobs::member(&tables, colony, by, true)?;
             let Member::Executor(executor) = member else { return Ok(None) };
             let now = super::recurring::now();
-            let is_known = now.saturating_sub(executor.is.heard) < HEARD_EVERY_NANOS;
+            let is_known = now.abs_diff(executor.is.heard) < heard_every_nanos;
             if is_known && found.is.paused {
                 return Ok(Some(Done::Paused));
             }
@@ -157,26 +192,29 @@ impl Shared {
         let shared = Arc::clone(self);
         // On its own: where the client goes away meanwhile, its process has to go back.
         tokio::spawn(async move {
-            let outcome = shared.assigned(by, action).await;
+            let outcome = shared.insist(by, action).await;
             if let Err(Ok(Done::Assigned(process))) = answer.send(outcome) {
                 // At worst it runs out of time there.
-                let _ = shared.act(by, Action::GiveBack { process, attempt }).await;
+                let _ = shared.insist(by, Action::GiveBack { process, attempt }).await;
             }
         });
         let outcome = outcome.await.map_err(|_| Refused::new(503, "the server is stopping"))?;
         Ok(Some(outcome?))
     }
 
-    /// Asked again under the same number, where it is not known what became of it.
-    async fn assigned(&self, by: Identity, action: Action) -> Result<Done, Refused> {
-        const TRIES_MAX: usize = 3;
-        for _ in 1..TRIES_MAX {
+    /// For actions that do no more when they are carried out twice: a change of leader is sat out.
+    async fn insist(&self, by: Identity, action: Action) -> Result<Done, Failure> {
+        let deadline = Instant::now() + INSIST_FOR;
+        loop {
             match self.act(by, action.clone()).await {
-                Err(Failure::Other(refused)) if refused.status == 504 => {}
-                outcome => return Ok(outcome?),
+                Err(Failure::Other(Refused { status: 503 | 504, .. }))
+                    if Instant::now() < deadline && self.handle.status().failed.is_none() =>
+                {
+                    tokio::time::sleep(INSIST_PAUSE).await
+                }
+                outcome => return outcome,
             }
         }
-        Ok(self.act(by, action).await?)
     }
 
     pub(super) async fn close(&self, call: &Call) -> Answer {
@@ -187,7 +225,10 @@ impl Shared {
         } else {
             Outcome::Failure { errors: texts(call, "errors")? }
         };
-        let closed = self.act(call.by, Action::Close { process, outcome }).await;
+        let close = Action::Close { process, outcome };
+        // A failure that is said again is refused.
+        let closed =
+            if succeeds { self.insist(call.by, close).await } else { self.act(call.by, close).await };
         closed.map_err(|failure| failure.say(|refusal| not_closed(refusal, succeeds)))?;
         Ok(Reply::done())
     }

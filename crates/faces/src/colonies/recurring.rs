@@ -165,19 +165,8 @@ impl Shared {
             .message
             .object("generator")?
             .ok_or_else(|| Refused::bad_request("Failed to add generator, msg.Generator is nil"))?;
-        let colony = name("colonyname", &generator.colonyname)?;
-        if !(1..=TRIGGER_MAX).contains(&generator.trigger) {
-            return Err(Refused::bad_request(format!(
-                "Failed to add generator, trigger must be from 1 to {TRIGGER_MAX}"
-            )));
-        }
-        let new = NewGenerator {
-            colony: colony.clone(),
-            name: name("name", &generator.name)?,
-            trigger: generator.trigger as u32,
-            timeout_secs: u32::try_from(generator.timeout.max(0)).unwrap_or(u32::MAX),
-            starts: specs::recurring(&generator.workflowspec, &colony)?,
-        };
+        let new = new_generator(&generator)?;
+        let colony = new.colony.clone();
         let number = self.make(call.by, Action::AddGenerator(new)).await?;
         let found = jobs::get(&self.handle.store().read(), number);
         let found =
@@ -269,4 +258,20 @@ impl Shared {
 
 fn gone(refusal: &Refusal, why: &str) -> Option<Refused> {
     matches!(refusal, Refusal::Missing(_)).then(|| Refused::new(500, why))
+}
+
+pub(super) fn new_generator(generator: &objects::Generator) -> Result<NewGenerator, Refused> {
+    let colony = name("colonyname", &generator.colonyname)?;
+    if !(1..=TRIGGER_MAX).contains(&generator.trigger) {
+        return Err(Refused::bad_request(format!(
+            "Failed to add generator, trigger must be from 1 to {TRIGGER_MAX}"
+        )));
+    }
+    Ok(NewGenerator {
+        colony: colony.clone(),
+        name: name("name", &generator.name)?,
+        trigger: generator.trigger as u32,
+        timeout_secs: u32::try_from(generator.timeout.max(0)).unwrap_or(u32::MAX),
+        starts: specs::recurring(&generator.workflowspec, &colony)?,
+    })
 }

@@ -91,7 +91,7 @@ fn after(time: u64, secs: i32) -> u64 {
     u64::try_from(secs)
         .ok()
         .filter(|secs| time > 0 && *secs > 0)
-        .map_or(0, |secs| time + secs * 1_000_000_000)
+        .map_or(0, |secs| time.saturating_add(secs * 1_000_000_000))
 }
 
 fn raw(text: &str) -> &RawValue {
@@ -125,10 +125,9 @@ impl Shared {
         let attributes = self.show_attributes(salt, number, &gathered, &submitted).await?;
         let spec = spec_of(&submitted);
         let process = &gathered.process;
-        let ids =
-            |numbers: &[Number]| numbers.iter().map(|number| Id::new(salt, *number).to_string()).collect();
+        let ids = |numbers: &[Number]| numbers.iter().map(|number| self.id(*number)).collect();
         let shown = Shown {
-            processid: Id::new(salt, number).to_string(),
+            processid: self.id(number),
             initiatorid: submitted.initiator.to_string(),
             initiatorname: submitted.initiator_name.as_str(),
             assignedexecutorid: gathered.executor.map(|executor| executor.to_string()).unwrap_or_default(),
@@ -146,7 +145,7 @@ impl Shared {
             waitforparents: process.waits_for_parents,
             parents: ids(&gathered.parents),
             children: ids(&gathered.children),
-            processgraphid: process.graph.map(|graph| Id::new(salt, graph).to_string()).unwrap_or_default(),
+            processgraphid: process.graph.map(|graph| self.id(graph)).unwrap_or_default(),
             input: raw(&input),
             out: raw(&out),
             errors: raw(&errors),
@@ -163,15 +162,16 @@ impl Shared {
         gathered: &Gathered,
         submitted: &Submitted,
     ) -> Result<Vec<Attribute>, Refused> {
-        let graph = gathered.process.graph.map(|graph| Id::new(salt, graph).to_string()).unwrap_or_default();
+        let graph = gathered.process.graph.map(|graph| self.id(graph)).unwrap_or_default();
         let attribute = |kind: i64, key: &str, value: String| Attribute {
             attributeid: Id::tagged(salt, number, format!("{kind}{key}").as_bytes()).to_string(),
-            targetid: Id::new(salt, number).to_string(),
+            targetid: self.id(number),
             targetprocessgraphid: graph.clone(),
             attributetype: kind,
             key: key.to_owned(),
             value,
-            ..Attribute::default()
+            targetcolonyname: self.name_of(gathered.process.colony).into(),
+            state: gathered.process.state as i64,
         };
         let mut attributes: Vec<Attribute> = env_of(&submitted.spec)
             .into_iter()
@@ -208,11 +208,10 @@ impl Shared {
         number: Number,
     ) -> Result<Option<ProcessGraph>, Refused> {
         let _pin = self.handle.store().pin();
-        let (graph, body, members, salt) = {
+        let (graph, body, members) = {
             let tables = self.handle.store().read();
             let Some((graph, body)) = jobs::graph_and_body(&tables, number) else { return Ok(None) };
-            let salt = jobs::meta(&tables).unwrap_or_default().salt;
-            (graph, body, Node::all(&tables, number), salt)
+            (graph, body, Node::all(&tables, number))
         };
         let by = GraphBody::read(&self.load(body).await?);
         let mut nodes = HashMap::new();
@@ -221,7 +220,7 @@ impl Shared {
             member.label = named(&submitted.spec);
             nodes.insert(member.number, member);
         }
-        Ok(Some(drawn(salt, colony, number, &graph, &by, &members, &nodes)))
+        Ok(Some(drawn(self, colony, number, &graph, &by, &members, &nodes)))
     }
 }
 
@@ -293,7 +292,7 @@ fn colour(state: State) -> &'static str {
 
 /// Rows by how far a process is from where the workflow begins, each in the middle.
 fn drawn(
-    salt: Salt,
+    shared: &Shared,
     colony: &str,
     number: Number,
     graph: &Graph,
@@ -301,7 +300,7 @@ fn drawn(
     members: &[Node],
     nodes: &HashMap<Number, Node>,
 ) -> ProcessGraph {
-    let id = |number: &Number| Id::new(salt, *number).to_string();
+    let id = |number: &Number| shared.id(*number);
     let roots: Vec<Number> =
         members.iter().filter(|node| node.parents.is_empty()).map(|node| node.number).collect();
     let mut rows: Vec<Vec<&Node>> = Vec::new();

@@ -3,9 +3,12 @@
 use bytes::Bytes;
 
 use super::command::{Action, Command, GRAPH_PROCESSES_MAX, Job};
+use super::import::Thing;
 
-/// The one kind of this model; what comes later gets a version of its own.
+/// The kind of most commands.
 pub(super) const KIND: u8 = 1;
+/// The kind of those for history, leases and imports.
+pub(super) const UPKEEP: u8 = 2;
 const VERSION: u8 = 1;
 
 /// Why bytes are no command of this model.
@@ -23,21 +26,28 @@ pub enum DecodeError {
     Graph,
 }
 
+fn kind_of(action: &Action) -> u8 {
+    match action {
+        Action::SetPolicy(_) | Action::Written { .. } | Action::Renew | Action::Import(_) => UPKEEP,
+        _ => KIND,
+    }
+}
+
 #[must_use]
 pub fn encode(command: &Command) -> Bytes {
-    let written = postcard::to_extend(command, vec![KIND, VERSION]);
+    let written = postcard::to_extend(command, vec![kind_of(&command.action), VERSION]);
     written.expect("the model's types can be written").into()
 }
 
 pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
     match bytes.get(..2) {
-        Some(&[KIND, VERSION]) => {}
+        Some(&[KIND | UPKEEP, VERSION]) => {}
         Some(&[kind, version]) => return Err(DecodeError::Unknown { kind, version }),
         _ => return Err(DecodeError::Unreadable),
     }
     let (command, rest): (Command, _) =
         postcard::take_from_bytes(&bytes[2..]).map_err(|_| DecodeError::Unreadable)?;
-    if !rest.is_empty() {
+    if !rest.is_empty() || bytes[0] != kind_of(&command.action) {
         return Err(DecodeError::Unreadable);
     }
     let jobs = match &command.action {
@@ -47,9 +57,24 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
         Action::AddBlueprint(new) | Action::UpdateBlueprint(new) => {
             new.cron.as_ref().map_or(&[][..], |cron| &cron.starts.jobs)
         }
+        Action::Import(batch) if !batch.items.iter().flatten().all(|item| is_sound(&item.thing)) => {
+            return Err(DecodeError::Graph);
+        }
         _ => &[],
     };
     if is_graph(jobs) { Ok(command) } else { Err(DecodeError::Graph) }
+}
+
+fn is_sound(thing: &Thing) -> bool {
+    match thing {
+        Thing::Cron { starts, .. } | Thing::Generator(_, starts) => is_graph(&starts.jobs),
+        // Children that were added while it ran may have made it larger than a new one can be.
+        Thing::Graph { members, .. } => members
+            .iter()
+            .flat_map(|(_, run)| &run.job.parents)
+            .all(|parent| (*parent as usize) < members.len()),
+        _ => true,
+    }
 }
 
 fn is_graph(jobs: &[Job]) -> bool {
@@ -74,7 +99,7 @@ mod tests {
             assert!(decode(&bytes.slice(..len)).is_err(), "{len}");
         }
         assert_eq!(decode(&[&bytes[..], b"x"].concat().into()), Err(DecodeError::Unreadable));
-        assert_eq!(decode(&vec![2, 1, 0].into()), Err(DecodeError::Unknown { kind: 2, version: 1 }));
+        assert_eq!(decode(&vec![3, 1, 0].into()), Err(DecodeError::Unknown { kind: 3, version: 1 }));
     }
 
     #[test]

@@ -4,8 +4,10 @@ use quorate_ids::{Term, WallTime};
 use serde::{Deserialize, Serialize};
 
 use super::ids::{Identity, Number, Salt};
+use super::import::Batch;
 use super::lanes::{Needs, Placement};
 use super::parties::{Blueprint, Definition, Executor, File, Function, Location, User};
+use super::policy::Policy;
 use super::process::{Limits, State};
 use super::rows::{self, Name};
 use super::schedule::Schedule;
@@ -372,6 +374,16 @@ pub enum Action {
         generator: Number,
         term: u64,
     },
+
+    // ---- history, leases and imports ----
+    SetPolicy(Policy),
+    /// The history has the backlog up to this position.
+    Written {
+        through: u64,
+    },
+    /// The caller, an executor, was heard of.
+    Renew,
+    Import(Batch),
 }
 
 impl Action {
@@ -403,6 +415,9 @@ impl Action {
                 | Self::Expire { .. }
                 | Self::Fire { .. }
                 | Self::Flush { .. }
+                | Self::SetPolicy(_)
+                | Self::Written { .. }
+                | Self::Renew
         )
     }
 

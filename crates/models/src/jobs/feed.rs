@@ -14,15 +14,7 @@ pub struct Event {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Happened {
     /// A process came to a state, or may be taken now.
-    Moved {
-        process: Number,
-        executor_type: Name,
-        location: Name,
-        state: State,
-        is_ready: bool,
-        /// Any executor of the type may take it.
-        is_for_all: bool,
-    },
+    Moved { process: Number, executor_type: Name, location: Name, state: State, is_ready: bool },
     /// The colony gives out work again.
     Resumed,
     /// Something was said on a channel of a process.

@@ -54,11 +54,21 @@ impl Turn<'_> {
         self.check_room(generator.is.colony, 1)?;
         let is_enough = generator.is.packed + 1 >= generator.is.trigger;
         let starts = if is_enough { Some(self.packed(&generator)?) } else { None };
+        let after = self.add_argument(&generator, argument);
+        if let Some((starts, mut arguments)) = starts {
+            arguments.push(argument.to_owned());
+            self.start_generator(&Found { is: after, ..generator }, &starts, &arguments);
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Returns what the generator is then.
+    pub(super) fn add_argument(&mut self, generator: &Found<Generator>, argument: &str) -> Generator {
         let packed = self.next_number();
         rows::put_with_body(
             self.tables,
             JOBS_PACKED,
-            &argument_key(number, packed),
+            &argument_key(generator.number, packed),
             &[],
             argument.as_bytes(),
         );
@@ -68,12 +78,8 @@ impl Turn<'_> {
             let secs = i32::try_from(after.timeout_secs).unwrap_or(i32::MAX);
             after.deadline = deadline(self.stamps.cluster_time.0, secs);
         }
-        self.set_generator(&generator, after.clone());
-        if let Some((starts, mut arguments)) = starts {
-            arguments.push(argument.to_owned());
-            self.start_generator(&Found { is: after, ..generator }, &starts, &arguments);
-        }
-        Ok(Reply::Done)
+        self.set_generator(generator, after.clone());
+        after
     }
 
     /// What a generator starts, and the arguments that it has.

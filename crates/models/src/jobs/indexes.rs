@@ -3,7 +3,7 @@
 //!
 //! Invariant: nobody else writes to these tables, so they are never at odds with the rows.
 
-use super::crons;
+use super::backlog::Ended;
 use super::feed::{Event, Happened};
 use super::graph::Graph;
 use super::ids::Number;
@@ -14,6 +14,7 @@ use super::process::{Process, State};
 use super::rows;
 use super::tables::{JOBS_DEADLINES, JOBS_GRAPHS, JOBS_LISTS, JOBS_PROCESSES};
 use super::turn::Turn;
+use super::{aliases, crons};
 
 /// What a list is of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,11 +58,13 @@ pub(super) enum Due {
     Channels = 3,
     /// Executors that nobody heard of, and what was closed long ago.
     Sweep = 4,
+    /// The lease of an executor.
+    Lease = 5,
 }
 
 impl Due {
     fn of(byte: u8) -> Option<Self> {
-        [Self::Process, Self::Generator, Self::Cron, Self::Channels, Self::Sweep]
+        [Self::Process, Self::Generator, Self::Cron, Self::Channels, Self::Sweep, Self::Lease]
             .into_iter()
             .find(|due| *due as u8 == byte)
     }
@@ -127,7 +130,10 @@ impl Turn<'_> {
                 let body = self.tables.get(JOBS_PROCESSES, &number.key()).and_then(|entry| entry.body);
                 self.tables.put(JOBS_PROCESSES, &number.key(), &rows::write(after), body);
             }
-            None => rows::remove(self.tables, JOBS_PROCESSES, &number.key()),
+            None => {
+                rows::remove(self.tables, JOBS_PROCESSES, &number.key());
+                aliases::remove(self.tables, number);
+            }
         }
         let state = |process: Option<&Process>| process.map(|process| process.state);
         if state(before) != state(after) {
@@ -172,9 +178,6 @@ impl Turn<'_> {
             location: placement.location.clone(),
             state: after.state,
             is_ready,
-            is_for_all: is_ready
-                && lanes::targets(self.tables, process).is_empty()
-                && placement.location.is_empty(),
         };
         self.events.push(Event { colony: after.colony, happened });
     }
@@ -197,6 +200,9 @@ impl Turn<'_> {
         }
         if new.is_over() && !old.is_over() {
             new.ended = self.stamps.wall_time.0;
+            if after.is_some() {
+                self.note_for_history(Ended::Graph(number));
+            }
         }
         self.change_graph(number, Some(&old), Some(&new));
         if let Some(cron) = new.cron.filter(|_| new.is_over() && !old.is_over()) {
@@ -222,7 +228,10 @@ impl Turn<'_> {
                 let body = self.tables.get(JOBS_GRAPHS, &number.key()).and_then(|entry| entry.body);
                 self.tables.put(JOBS_GRAPHS, &number.key(), &rows::write(after), body);
             }
-            None => rows::remove(self.tables, JOBS_GRAPHS, &number.key()),
+            None => {
+                rows::remove(self.tables, JOBS_GRAPHS, &number.key());
+                aliases::remove(self.tables, number);
+            }
         }
     }
 }

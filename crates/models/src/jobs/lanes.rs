@@ -24,7 +24,9 @@ pub struct Needs {
 }
 
 impl Needs {
-    fn fit(self, offer: Self) -> bool {
+    /// Whether an executor with so much left has enough.
+    #[must_use]
+    pub fn fit(self, offer: Self) -> bool {
         let fits = |need, offer| offer == 0 || need <= offer;
         fits(self.cpu_millis, offer.cpu_millis)
             && fits(self.memory_bytes, offer.memory_bytes)
@@ -70,7 +72,8 @@ fn places(tables: &Tables, number: Number, process: &Process) -> Vec<Vec<u8>> {
 }
 
 /// The executors that a process is for; none: any of its type.
-pub(super) fn targets(tables: &Tables, number: Number) -> Vec<Name> {
+#[must_use]
+pub fn targets(tables: &Tables, number: Number) -> Vec<Name> {
     let mut names = Vec::new();
     let prefix = number.key();
     tables.scan(JOBS_TARGETS, &prefix, rows::end_of(&prefix).as_deref(), &mut |_, entry| {

@@ -8,8 +8,10 @@ use quorate_store::{Location, Owners, Tables};
 use serde::{Deserialize, Serialize};
 
 use super::access::{self, Member};
+use super::backlog::Ended;
 use super::ids::Number;
 use super::parties::Executor;
+use super::policy::policy;
 use super::reply::{Refusal, Reply};
 use super::rows::{self, Name};
 use super::tables::JOBS_LOGS;
@@ -95,17 +97,45 @@ pub fn logs(tables: &Tables, query: &LogQuery) -> Vec<Log> {
     found
 }
 
+/// The log that an entry of the backlog names.
+#[must_use]
+pub fn log(tables: &Tables, colony: Number, at: u64, place: u64) -> Option<Log> {
+    let entry = tables.get(JOBS_LOGS, &key(BY_COLONY, colony, at, place))?;
+    let Row { process, executor } = rows::read(entry.row);
+    Some(Log { process: (process.0 != 0).then_some(process), executor, at, message: entry.body? })
+}
+
 impl Turn<'_> {
     pub(super) fn add_log(&mut self, number: Number, message: &str) -> Done {
         let process = self.running_process(number)?;
         let executor = process.executor.expect("a process that runs has an executor");
-        let (at, place) = (self.now(), self.stamps.index.0);
-        let keys = [key(BY_PROCESS, number, at, place), key(BY_COLONY, process.colony, at, place)];
+        self.log_now(process.colony, Some(number), executor, message)
+    }
+
+    fn log_now(&mut self, colony: Number, process: Option<Number>, executor: Number, message: &str) -> Done {
+        let place = self.stamps.index.0;
+        self.put_log(colony, process, executor, (self.now(), place), message);
+        self.note_for_history(Ended::Log { colony, place });
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn put_log(
+        &mut self,
+        colony: Number,
+        process: Option<Number>,
+        executor: Number,
+        (at, place): (u64, u64),
+        message: &str,
+    ) {
+        let row = rows::write(&Row { process: process.unwrap_or_default(), executor });
+        let by_colony = key(BY_COLONY, colony, at, place);
+        let Some(process) = process else {
+            return rows::put_with_body(self.tables, JOBS_LOGS, &by_colony, &row, message.as_bytes());
+        };
+        let keys = [key(BY_PROCESS, process, at, place), by_colony];
         let owners = Owners { first: (JOBS_LOGS, &keys[0]), second: Some((JOBS_LOGS, &keys[1])) };
         let body = self.tables.append(owners, &[message.as_bytes()]);
-        let row = rows::write(&Row { process: number, executor });
         keys.iter().for_each(|key| self.tables.put(JOBS_LOGS, key, &row, Some(body)));
-        Ok(Reply::Done)
     }
 
     pub(super) fn add_executor_log(&mut self, colony: &Name, executor: &Name, message: &str) -> Done {
@@ -115,10 +145,32 @@ impl Turn<'_> {
         if named.number != member.number {
             return Err(Refusal::NotYours.into());
         }
-        let key = key(BY_COLONY, colony.number, self.now(), self.stamps.index.0);
-        let row = rows::write(&Row { process: Number(0), executor: member.number });
-        rows::put_with_body(self.tables, JOBS_LOGS, &key, &row, message.as_bytes());
-        Ok(Reply::Done)
+        self.log_now(colony.number, None, member.number, message)
+    }
+
+    /// Forgets the oldest logs of a colony: those from before `limit`, and those that are more than it keeps.
+    pub(super) fn sweep_logs(&mut self, colony: Number, limit: u64) -> Result<(), Stop> {
+        let logs_max = u64::from(policy(self.tables).logs_max);
+        if logs_max == 0 {
+            return Ok(());
+        }
+        let (of_colony, unwritten) = (prefix(BY_COLONY, colony), self.unwritten_since());
+        let mut count = self.tables.count(JOBS_LOGS, &of_colony, rows::end_of(&of_colony).as_deref());
+        while let Some(oldest) = rows::keys_below(self.tables, JOBS_LOGS, &of_colony, 1).pop() {
+            let time_and_place = &oldest[of_colony.len()..];
+            let at = Number::of_key(time_and_place).0;
+            if at >= unwritten || (at >= limit && count <= logs_max) {
+                break;
+            }
+            self.spend()?;
+            let row: Row = rows::read(self.tables.get(JOBS_LOGS, &oldest).expect("it was found").row);
+            if row.process.0 != 0 {
+                self.tables.remove(JOBS_LOGS, &[&prefix(BY_PROCESS, row.process), time_and_place].concat());
+            }
+            rows::remove(self.tables, JOBS_LOGS, &oldest);
+            count -= 1;
+        }
+        Ok(())
     }
 
     pub(super) fn forget_logs_of(&mut self, process: Number, colony: Number) -> Result<(), Stop> {

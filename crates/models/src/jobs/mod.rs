@@ -14,7 +14,9 @@
 //! `docs/formats/jobs.md` specifies the bytes.
 
 mod access;
+mod aliases;
 mod attributes;
+mod backlog;
 mod blueprints;
 mod channels;
 mod codec;
@@ -27,12 +29,15 @@ mod files;
 mod generators;
 mod graph;
 mod ids;
+pub mod import;
 mod indexes;
 mod lanes;
+mod leases;
 mod logs;
 mod model;
 mod objects;
 mod parties;
+mod policy;
 mod process;
 mod query;
 mod removal;
@@ -46,6 +51,8 @@ mod work;
 mod workflows;
 
 pub use access::{Denied, Member, colony_owner, member, server_owner};
+pub use aliases::{id_of, imported_as};
+pub use backlog::{Ended, Unwritten, backlog, last_position, written_position};
 pub use blueprints::reconciling;
 pub use channels::{CHANNEL_ENTRIES_MAX, CHANNEL_PAYLOAD_BYTES_MAX, Entry, entries};
 pub use codec::{DecodeError, decode, encode};
@@ -58,14 +65,16 @@ pub use feed::{Event, Feed, Happened};
 pub use files::{files, labels};
 pub use graph::{Graph, GraphBody};
 pub use ids::{Id, Identity, Number, Salt};
-pub use lanes::{Needs, Placement, has_work};
-pub use logs::{Log, LogQuery, LogsOf, logs};
+pub use lanes::{Needs, Placement, has_work, targets};
+pub use leases::busy_executors;
+pub use logs::{Log, LogQuery, LogsOf, log, logs};
 pub use model::Jobs;
 pub use objects::{Found, Object, What, find, get, list, number_of_objects};
 pub use parties::{
     Blueprint, Change, Colony, Cron, Definition, Executor, ExecutorState, File, Function, Generator,
     Location, Snapshot, Spread, User,
 };
+pub use policy::{Policy, policy};
 pub use process::{Limits, Process, State, Submitted, Tags};
 pub use query::{
     Counts, ListOf, Meta, attributes, counts, graph_and_body, graph_of, graphs_of, members_of_graph, meta,

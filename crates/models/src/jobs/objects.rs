@@ -151,6 +151,7 @@ pub(super) fn change<O: Object>(tables: &mut Tables, number: Number, object: &O)
 
 pub(super) fn remove<O: Object>(tables: &mut Tables, found: &Found<O>) {
     rows::remove(tables, JOBS_OBJECTS, &found.number.key());
+    super::aliases::remove(tables, found.number);
     tables.remove(JOBS_NAMES, &name_key(&found.is, found.number));
 }
 

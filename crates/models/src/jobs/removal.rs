@@ -230,7 +230,7 @@ impl Turn<'_> {
 
     /// Unregisters executors that nobody heard of, and forgets what was closed long ago.
     pub(super) fn sweep(&mut self) {
-        if !self.meta.sweeps() {
+        if !self.sweeps() {
             return;
         }
         let swept = self.sweep_colonies();
@@ -267,6 +267,8 @@ impl Turn<'_> {
         let Settings { retention_secs, closed_max, .. } = self.meta.settings;
         let retention = u64::from(retention_secs) * NANOS_PER_SECOND;
         let limit = if retention == 0 { 0 } else { self.now().saturating_sub(retention) };
+        self.sweep_logs(colony, limit)?;
+        let unwritten = self.unwritten_since();
         for state in State::ALL.into_iter().filter(|state| state.is_closed()) {
             self.each_listed((Listed::Process, colony, state), |turn, number| {
                 // Its workflow may have taken it along.
@@ -274,12 +276,12 @@ impl Turn<'_> {
                     return Ok(ControlFlow::Continue(()));
                 };
                 let surplus = closed_max > 0 && number_in(turn.tables, colony, state) > u64::from(closed_max);
-                if process.ended >= limit && !surplus {
+                if process.ended >= unwritten || (process.ended >= limit && !surplus) {
                     return Ok(ControlFlow::Break(()));
                 }
                 let over = |graph: &Number| {
                     let graph = graph_of(turn.tables, *graph).expect("a process knows its workflow");
-                    graph.is_over() && (surplus || graph.ended < limit)
+                    graph.is_over() && graph.ended < unwritten && (surplus || graph.ended < limit)
                 };
                 match process.graph {
                     None => turn.forget_process(number, &process)?,

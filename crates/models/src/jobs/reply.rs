@@ -60,4 +60,6 @@ pub enum Refusal {
     ChannelFull,
     #[error("{0} blueprints of this kind are left")]
     InUse(u64),
+    #[error("the import is elsewhere than this batch begins: does another one run?")]
+    OutOfTurn,
 }

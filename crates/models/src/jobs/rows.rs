@@ -56,7 +56,8 @@ impl Name {
     }
 
     /// As a location is compared: whatever the case of its letters.
-    pub(super) fn folded(&self) -> Self {
+    #[must_use]
+    pub fn folded(&self) -> Self {
         let folded = self.0.to_lowercase();
         // Few letters grow when they are made small; a name that is too long then is compared as it is.
         if folded.len() > NAME_BYTES_MAX { self.clone() } else { Self(folded) }
@@ -98,6 +99,11 @@ pub(super) fn write<T: Serialize>(value: &T) -> Vec<u8> {
 /// What the model wrote. Tables are checked where they are read from disk.
 pub(super) fn read<T: DeserializeOwned>(bytes: &[u8]) -> T {
     postcard::from_bytes(bytes).expect("the model wrote it, and the store checked it")
+}
+
+/// One of the few rows that the whole cluster has; the default where it was never set.
+pub(super) fn mark<T: DeserializeOwned + Default>(tables: &Tables, key: &[u8]) -> T {
+    tables.get(super::tables::JOBS_MARKS, key).map(|entry| read(entry.row)).unwrap_or_default()
 }
 
 /// A body, if it is in memory or was loaded for this command.

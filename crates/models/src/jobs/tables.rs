@@ -3,7 +3,7 @@
 use quorate_store::TableId;
 
 use super::Jobs;
-use super::codec::KIND;
+use super::codec::{KIND, UPKEEP};
 use crate::{Model, Table};
 
 /// Who owns the cluster, its salt and settings, and the next number.
@@ -38,6 +38,14 @@ pub const JOBS_LOGS: TableId = TableId(0x3d);
 pub const JOBS_CHANNELS: TableId = TableId(0x3e);
 /// Arguments that wait in generators.
 pub const JOBS_PACKED: TableId = TableId(0x3f);
+/// The policy, the last position of the backlog, and how far an import is.
+pub const JOBS_MARKS: TableId = TableId(0x60);
+/// What waits to be written to the history, by position.
+pub const JOBS_BACKLOG: TableId = TableId(0x61);
+/// The ids of what was imported, both ways.
+pub const JOBS_ALIASES: TableId = TableId(0x62);
+/// When the leases of executors end.
+pub const JOBS_LEASES: TableId = TableId(0x63);
 
 const fn table(id: TableId) -> Table {
     Table::compared(id, Jobs::ID).filled_by(KIND)
@@ -60,4 +68,8 @@ pub(super) const TABLES: &[Table] = &[
     table(JOBS_LOGS),
     table(JOBS_CHANNELS),
     table(JOBS_PACKED),
+    table(JOBS_MARKS).filled_by(UPKEEP),
+    table(JOBS_BACKLOG).filled_by(UPKEEP),
+    table(JOBS_ALIASES).filled_by(UPKEEP),
+    table(JOBS_LEASES).filled_by(UPKEEP),
 ];

@@ -153,6 +153,10 @@ impl<'a> Turn<'a> {
             Action::Expire { .. } => self.expire(),
             Action::Fire { cron, planned, next } => self.fire(*cron, *planned, *next),
             Action::Flush { generator, .. } => self.flush(*generator),
+            Action::SetPolicy(policy) => self.set_policy(*policy),
+            Action::Written { through } => self.written(*through),
+            Action::Renew => self.renew(),
+            Action::Import(batch) => self.import(batch),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Processes from their submission to their end.
 
 use super::access::{self, Member};
+use super::backlog::Ended;
 use super::command::{Attempt, Job, Outcome, Settings};
 use super::feed::{Event, Happened};
 use super::ids::{Identity, Number};
@@ -63,6 +64,18 @@ impl Turn<'_> {
         by: &Initiator,
         origin: &Origin<'_>,
     ) -> Number {
+        self.create_as(colony, job, by, origin, |new| new)
+    }
+
+    /// `stands` makes of a new process what this one is.
+    pub(super) fn create_as(
+        &mut self,
+        colony: Number,
+        job: &Job,
+        by: &Initiator,
+        origin: &Origin<'_>,
+        stands: impl FnOnce(Process) -> Process,
+    ) -> Number {
         let (number, now) = (self.next_number(), self.now());
         let process = Process {
             colony,
@@ -81,6 +94,7 @@ impl Turn<'_> {
             placement: Some(job.placement.clone()),
             ..Process::default()
         };
+        let process = stands(process);
         let body = Submitted {
             initiator: by.id,
             initiator_name: by.name.clone(),
@@ -101,6 +115,7 @@ impl Turn<'_> {
         let Member::Executor(executor) = member else { return Err(Refusal::NotAnExecutor.into()) };
         if let Some((last, process)) = executor.is.last
             && last == attempt
+            && !planted!(AssignTwice)
             && self.runs(process, executor.number)
         {
             return Ok(Reply::Assigned(process));
@@ -114,6 +129,7 @@ impl Turn<'_> {
             objects::get(self.tables, executor.number).expect("it was there a moment ago");
         let last = first.map(|process| (attempt, process)).or(executor.is.last);
         objects::change(self.tables, executor.number, &Executor { heard: self.now(), last, ..executor.is });
+        self.extend_lease(executor.number);
         Ok(match first {
             Some(process) => Reply::Assigned(process),
             None if colony.is.paused => Reply::Paused,
@@ -218,6 +234,9 @@ impl Turn<'_> {
     /// Closes a process in this state.
     pub(super) fn end(&mut self, number: Number, before: &Process, state: State) {
         let ended = Process { state, ended: self.now(), deadline: 0, placement: None, ..before.clone() };
+        if !(planted!(LeaveOutOfHistory) && state == State::Failed) {
+            self.note_for_history(Ended::Process(number));
+        }
         self.change(number, Some(before), Some(&ended));
         if super::channels::are_used(self.tables, number) {
             let at = deadline(self.stamps.cluster_time.0, CHANNELS_AFTER_END_SECS);
@@ -252,9 +271,9 @@ impl Turn<'_> {
     }
 
     pub(super) fn configure(&mut self, settings: Settings) -> Done {
-        let was_swept = self.meta.sweeps();
+        let was_swept = self.sweeps();
         self.meta.settings = settings;
-        if self.meta.sweeps() && !was_swept {
+        if self.sweeps() && !was_swept {
             self.plan_sweep();
         }
         Ok(Reply::Done)
@@ -268,7 +287,8 @@ impl Turn<'_> {
                 break;
             }
             match due {
-                Due::Process => self.run_out(number),
+                Due::Process => self.run_out(number, "Maximum execution time limit exceeded"),
+                Due::Lease => self.end_lease(number),
                 Due::Channels => {
                     self.set_deadline(Clock::Cluster, due, number, time, 0);
                     self.forget_channels(number);
@@ -289,14 +309,14 @@ impl Turn<'_> {
         keys.first().and_then(|key| parse_deadline(key))
     }
 
-    /// A process waited or ran for too long.
-    fn run_out(&mut self, number: Number) {
+    /// A process waited or ran for too long; `why` is the error of one that ran.
+    pub(super) fn run_out(&mut self, number: Number, why: &str) {
         let before = process_of(self.tables, number).expect("a deadline is of a process that is there");
         let failure = |what: &str| Outcome::Failure { errors: format!("[\"{what}\"]") };
         let may_retry = u32::try_from(before.limits.retries).map_or(true, |retries| before.retries < retries);
         match before.state {
-            State::Running if may_retry => self.requeue(number, &before, before.retries + 1),
-            State::Running => self.finish(number, &before, &failure("Maximum execution time limit exceeded")),
+            State::Running if may_retry => self.requeue(number, &before, before.retries.saturating_add(1)),
+            State::Running => self.finish(number, &before, &failure(why)),
             _ => self.finish(number, &before, &failure("Maximum waiting time limit exceeded")),
         }
     }

@@ -11,6 +11,7 @@ use super::rows::{self, Name};
 use super::tables::{JOBS_EDGES, JOBS_GRAPHS};
 use super::turn::{Done, Turn};
 use super::work::{Initiator, Origin};
+use crate::mutants::planted;
 
 /// What an edge leads to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,29 +56,45 @@ impl Turn<'_> {
         by: &Initiator,
         begins: &Begins<'_>,
     ) -> Number {
-        let graph = self.next_number();
         let row = Graph { colony, submitted: self.now(), cron: begins.cron, ..Graph::default() };
         let body = GraphBody { initiator: by.id, initiator_name: by.name.clone() };
-        rows::put_with_body(self.tables, JOBS_GRAPHS, &graph.key(), &rows::write(&row), &rows::write(&body));
-        self.change_graph(graph, None, Some(&row));
+        let graph = self.add_graph(&row, &body);
         let mut numbers = Vec::with_capacity(jobs.len());
         for job in jobs {
             let is_root = job.parents.is_empty();
             let origin = Origin {
                 graph: Some(graph),
-                waits_for_parents: !is_root,
+                waits_for_parents: !is_root && !planted!(RunBeforeParents),
                 input: if is_root { begins.input } else { "" },
                 arguments: if is_root { begins.arguments } else { "" },
             };
             numbers.push(self.create(colony, job, by, &origin));
         }
-        for (place, (job, number)) in jobs.iter().zip(&numbers).enumerate() {
+        self.connect_all(graph, jobs.iter(), &numbers);
+        graph
+    }
+
+    /// A workflow that has no processes yet.
+    pub(super) fn add_graph(&mut self, row: &Graph, body: &GraphBody) -> Number {
+        let graph = self.next_number();
+        rows::put_with_body(self.tables, JOBS_GRAPHS, &graph.key(), &rows::write(row), &rows::write(body));
+        self.change_graph(graph, None, Some(row));
+        graph
+    }
+
+    /// `numbers` are those of the processes that were made of `jobs`.
+    pub(super) fn connect_all<'a>(
+        &mut self,
+        graph: Number,
+        jobs: impl Iterator<Item = &'a Job>,
+        numbers: &[Number],
+    ) {
+        for (place, (job, number)) in jobs.zip(numbers).enumerate() {
             self.put_edge(graph, Role::Member, place as u32, *number);
             for parent in &job.parents {
                 self.connect(numbers[*parent as usize], *number);
             }
         }
-        graph
     }
 
     fn put_edge(&mut self, from: Number, role: Role, place: u32, to: Number) {

@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 
 use quorate_models::Stamps;
+use quorate_models::jobs::import::{Batch, Thing};
 use quorate_models::jobs::{
-    Action, Attempt, Command, Denied, Identity, Job, Limits, Name, NewCron, Number, Outcome, Refusal, Reply,
-    State, What, Which,
+    Action, Attempt, Command, Denied, Ended, Identity, Job, Limits, Name, NewCron, Number, Outcome, Policy,
+    Refusal, Reply, State, What, Which,
 };
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
@@ -23,6 +24,8 @@ struct Executor {
     kind: Name,
     approved: bool,
     last: Option<(Attempt, Number)>,
+    /// Cluster time at which its lease ends.
+    lease: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -36,6 +39,8 @@ pub struct Process {
     priority_time: i64,
     kind: Name,
     only_for: Vec<Name>,
+    /// Wall time.
+    started: u64,
     limits: Limits,
     /// Cluster time; 0: none.
     deadline: u64,
@@ -66,6 +71,12 @@ pub struct JobsOracle {
     executors: BTreeMap<Name, Executor>,
     processes: BTreeMap<Number, Process>,
     crons: BTreeMap<Number, Cron>,
+    policy: Policy,
+    /// All that ever was for the history, and how much of it waits no more.
+    history: Vec<Ended>,
+    written: usize,
+    /// Records of the import that are done with.
+    imported: u64,
     pub counts: JobsCounts,
 }
 
@@ -74,6 +85,12 @@ impl JobsOracle {
     #[must_use]
     pub fn processes(&self) -> &BTreeMap<Number, Process> {
         &self.processes
+    }
+
+    /// What waits to be written to the history, and the position before it.
+    #[must_use]
+    pub fn backlog(&self) -> (u64, &[Ended]) {
+        (self.written as u64, &self.history[self.written..])
     }
 
     fn next(&mut self) -> Number {
@@ -108,8 +125,10 @@ impl JobsOracle {
                 }
                 let number = self.next();
                 let (id, kind) = (executor.id, executor.kind.clone());
-                let executor =
-                    (executor.name.clone(), Executor { number, id, kind, approved: false, last: None });
+                let executor = (
+                    executor.name.clone(),
+                    Executor { number, id, kind, approved: false, last: None, lease: None },
+                );
                 self.executors.extend([executor]);
                 Ok(Reply::Made(number))
             }
@@ -132,16 +151,16 @@ impl JobsOracle {
                 Ok(self.assign(&executor, *attempt, stamps))
             }
             Action::Close { process, outcome } => self.close(*by, *process, outcome, stamps),
-            Action::Cancel { process } => {
-                self.member_if_there(*process, *by)?;
-                let process = self.processes.get_mut(process).expect("it is there");
+            Action::Cancel { process: number } => {
+                self.member_if_there(*number, *by)?;
+                let process = &self.processes[number];
                 if process.graph.is_some() {
                     return Err(Refusal::InGraph);
                 }
                 if process.state.is_closed() {
                     return Err(Refusal::Closed(process.state));
                 }
-                (process.state, process.deadline) = (State::Cancelled, 0);
+                self.end(*number, State::Cancelled);
                 Ok(Reply::Done)
             }
             Action::RemoveProcesses(Which::One(number)) => {
@@ -170,8 +189,86 @@ impl JobsOracle {
                 self.expire(stamps);
                 Ok(Reply::Done)
             }
+            other => self.keep_up(*by, other, stamps),
+        }
+    }
+
+    fn keep_up(&mut self, by: Identity, action: &Action, stamps: &Stamps) -> Result<Reply, Refusal> {
+        match action {
+            Action::SetPolicy(policy) => {
+                self.policy = *policy;
+                if policy.backlog_max == 0 {
+                    self.written = self.history.len();
+                }
+            }
+            Action::Written { through } => {
+                self.written = (*through as usize).clamp(self.written, self.history.len())
+            }
+            Action::Renew => {
+                let is_busy =
+                    |executor: &Executor| executor.id == by && !self.run_by(executor.number).is_empty();
+                if let Some((name, _)) = self.executors.iter().find(|(_, executor)| is_busy(executor)) {
+                    self.renew(&name.clone(), stamps);
+                }
+            }
+            Action::Import(batch) => self.import(batch, stamps)?,
             other => unreachable!("no client of the simulator asks for {other:?}"),
         }
+        Ok(Reply::Done)
+    }
+
+    fn import(&mut self, batch: &Batch, stamps: &Stamps) -> Result<(), Refusal> {
+        if batch.after != 0 && batch.after != self.imported {
+            return Err(Refusal::OutOfTurn);
+        }
+        self.imported = batch.after + batch.items.len() as u64;
+        let has_colony = self.colony.is_some();
+        for item in batch.items.iter().flatten().filter(|_| has_colony) {
+            let Thing::Process(run) = &item.thing else { unreachable!("clients bring processes alone") };
+            let number = self.add(&run.job, None, Vec::new(), stamps);
+            let executor = self.executors.get(&run.executor).map(|executor| executor.number);
+            let process = self.processes.get_mut(&number).expect("it was added");
+            process.priority_time += run.times.submitted as i64 - stamps.wall_time.0 as i64;
+            process.deadline = match (run.state, executor) {
+                (State::Waiting, _) | (State::Running, None) => continue,
+                (State::Running, _) => after(stamps, process.limits.run_secs),
+                _ => 0,
+            };
+            (process.state, process.executor, process.started) = (run.state, executor, run.times.started);
+        }
+        Ok(())
+    }
+
+    fn renew(&mut self, name: &Name, stamps: &Stamps) {
+        let nanos = u64::from(self.policy.lease_secs) * NANOS_PER_SECOND * 5 / 4;
+        self.executors.get_mut(name).expect("it is there").lease =
+            (nanos > 0).then_some(stamps.cluster_time.0 + nanos);
+    }
+
+    /// In the order in which they were started.
+    fn run_by(&self, executor: Number) -> Vec<Number> {
+        let mut numbers =
+            self.such(|process| process.state == State::Running && process.executor == Some(executor));
+        numbers.sort_by_key(|number| self.processes[number].started);
+        numbers
+    }
+
+    fn such(&self, is: impl Fn(&Process) -> bool) -> Vec<Number> {
+        self.processes.iter().filter(|(_, process)| is(process)).map(|(number, _)| *number).collect()
+    }
+
+    fn note(&mut self, what: Ended) {
+        if self.policy.backlog_max > 0 {
+            self.written +=
+                usize::from(self.history.len() - self.written >= self.policy.backlog_max as usize);
+            self.history.push(what);
+        }
+    }
+
+    fn end(&mut self, number: Number, state: State) {
+        let process = self.processes.get_mut(&number).expect("it is there");
+        (process.state, process.deadline) = (state, 0);
+        self.note(Ended::Process(number));
     }
 
     fn owned(&self, by: Identity) -> Result<(), Refusal> {
@@ -210,6 +307,7 @@ impl JobsOracle {
             priority_time: stamps.wall_time.0 as i64 - i64::from(job.priority) * day,
             kind: job.placement.executor_type.clone(),
             only_for: job.executors.clone(),
+            started: 0,
             limits: job.limits,
             deadline: after(stamps, job.limits.wait_secs),
         };
@@ -244,6 +342,7 @@ impl JobsOracle {
         {
             return Reply::Assigned(process);
         }
+        self.renew(name, stamps);
         let fits = |process: &Process| {
             self.is_ready(process)
                 && process.kind == executor.kind
@@ -254,6 +353,7 @@ impl JobsOracle {
         let Some(number) = first.map(|(number, _)| *number) else { return Reply::NothingWaits };
         let process = self.processes.get_mut(&number).expect("it was found");
         process.state = State::Running;
+        process.started = stamps.wall_time.0;
         process.executor = Some(executor.number);
         process.deadline = after(stamps, process.limits.run_secs);
         self.executors.get_mut(name).expect("it is there").last = Some((attempt, number));
@@ -286,17 +386,16 @@ impl JobsOracle {
     }
 
     fn finish(&mut self, number: Number, state: State, stamps: &Stamps) {
-        let process = self.processes.get_mut(&number).expect("it is there");
-        (process.state, process.deadline) = (state, 0);
-        let graph = process.graph;
+        self.end(number, state);
+        let graph = self.processes[&number].graph;
         let has_children = self.processes.values().any(|process| process.parents.contains(&number));
         if state == State::Failed && has_children {
-            let members = self.processes.values_mut().filter(|process| process.graph == graph);
-            for member in members.filter(|process| process.state == State::Waiting) {
-                (member.state, member.deadline) = (State::Failed, 0);
+            for member in self.such(|process| process.graph == graph && process.state == State::Waiting) {
+                self.end(member, State::Failed);
             }
         }
         if let Some(graph) = graph.filter(|graph| self.is_over(*graph)) {
+            self.note(Ended::Graph(graph));
             // A cron that waited for it is due at once.
             let waiting = |cron: &&mut Cron| cron.previous == Some(graph) && cron.next == 0;
             self.crons.values_mut().filter(waiting).for_each(|cron| cron.next = stamps.wall_time.0);
@@ -323,23 +422,36 @@ impl JobsOracle {
     fn expire(&mut self, stamps: &Stamps) {
         for _ in 0..EXPIRED_MAX {
             let timed = self.processes.iter().filter(|(_, process)| process.deadline != 0);
-            let first = timed.min_by_key(|(number, process)| (process.deadline, **number));
-            let Some((number, _)) = first.filter(|(_, process)| process.deadline <= stamps.cluster_time.0)
-            else {
-                return;
-            };
-            let number = *number;
-            self.counts.ran_out += 1;
-            let process = self.processes.get_mut(&number).expect("it was found");
-            let may_retry = process.limits.retries < 0 || process.retries < process.limits.retries as u32;
-            if process.state == State::Running && may_retry {
-                process.state = State::Waiting;
-                process.executor = None;
-                process.retries += 1;
-                process.deadline = after(stamps, process.limits.wait_secs);
-            } else {
-                self.finish(number, State::Failed, stamps);
+            let processes = timed.map(|(number, process)| (process.deadline, false, *number));
+            let leases =
+                self.executors.values().filter_map(|executor| Some((executor.lease?, true, executor.number)));
+            match processes.chain(leases).min().filter(|(time, ..)| *time <= stamps.cluster_time.0) {
+                None => return,
+                Some((_, false, process)) => self.run_out(process, stamps),
+                Some((_, true, number)) => {
+                    self.executors
+                        .values_mut()
+                        .filter(|executor| executor.number == number)
+                        .for_each(|executor| executor.lease = None);
+                    if self.policy.lease_secs > 0 {
+                        self.run_by(number).into_iter().for_each(|process| self.run_out(process, stamps));
+                    }
+                }
             }
+        }
+    }
+
+    fn run_out(&mut self, number: Number, stamps: &Stamps) {
+        self.counts.ran_out += 1;
+        let process = self.processes.get_mut(&number).expect("it was found");
+        let may_retry = process.limits.retries < 0 || process.retries < process.limits.retries as u32;
+        if process.state == State::Running && may_retry {
+            process.state = State::Waiting;
+            process.executor = None;
+            process.retries += 1;
+            process.deadline = after(stamps, process.limits.wait_secs);
+        } else {
+            self.finish(number, State::Failed, stamps);
         }
     }
 }

@@ -1,8 +1,9 @@
 //! What executors and users ask of the jobs: few processes for few executors, so that they get in each other's way.
 
+use quorate_models::jobs::import::{Batch, Item, Run, Thing};
 use quorate_models::jobs::{
-    Action, Attempt, Command, Executor, Identity, Job, Limits, Name, Needs, NewCron, Number, Outcome,
-    Placement, Recurring, Reply, Salt, Schedule, Which,
+    Action, Attempt, Command, Executor, Id, Identity, Job, Limits, Name, Needs, NewCron, Number, Outcome,
+    Placement, Policy, Recurring, Reply, Salt, Schedule, State, Which,
 };
 
 use crate::rng::Rng;
@@ -22,13 +23,15 @@ pub struct JobsMix {
     /// Of a thousand submissions: those that run only so long.
     hurried_per_mille: u64,
     crons: bool,
+    /// History, leases and imports.
+    upkeep: bool,
 }
 
 impl JobsMix {
     /// For a client that asks nothing of the jobs.
     #[must_use]
     pub fn none() -> Self {
-        Self { per_mille: 0, hurried_per_mille: 0, crons: false }
+        Self { per_mille: 0, hurried_per_mille: 0, crons: false, upkeep: false }
     }
 
     /// Drawn from the seed itself, apart from all else: a seed without jobs is what it was before there were any.
@@ -39,6 +42,7 @@ impl JobsMix {
             per_mille: *rng.pick(&[0, 0, 300, 700]),
             hurried_per_mille: *rng.pick(&[0, 200, 700]),
             crons: rng.one_in(3),
+            upkeep: rng.one_in(3),
         }
     }
 }
@@ -106,11 +110,40 @@ impl JobsWishes {
             3 => {
                 by(OWNER, Action::JudgeExecutor { colony: colony(), name: self.name.clone(), approved: true })
             }
+            _ if self.mix.upkeep && self.rng.one_in(5) => Some(self.upkeep()),
             _ => {
                 let action = self.action();
                 by(self.own, action)
             }
         }
+    }
+
+    fn upkeep(&mut self) -> Command {
+        let action = match self.rng.below(4) {
+            0 => Action::SetPolicy(Policy {
+                backlog_max: *self.rng.pick(&[0, 5, 1000, 1000, 1000]),
+                lease_secs: self.rng.below(4) as u32,
+                logs_max: 0,
+            }),
+            1 => Action::Written { through: self.rng.below(40) },
+            2 => return Command { by: self.own, action: Action::Renew },
+            _ => {
+                let run = Run {
+                    job: self.job(),
+                    state: *self.rng.pick(&State::ALL),
+                    executor: self.name.clone(),
+                    ..Run::default()
+                };
+                let id = Some(Id([self.rng.below(256) as u8; 32]));
+                let item = Item { colony: colony(), id, thing: Thing::Process(Box::new(run)) };
+                Action::Import(Batch {
+                    source: Name::default(),
+                    after: self.rng.below(3),
+                    items: vec![Some(item)],
+                })
+            }
+        };
+        Command { by: SERVER, action }
     }
 
     fn job(&mut self) -> Job {

@@ -45,6 +45,10 @@ impl World {
                     "process {number:?} is {found:?} at member {member}, but the log says {expected:?}"
                 );
             }
+            let backlog: Vec<_> =
+                jobs::backlog(&tables, 0, usize::MAX).iter().map(|entry| entry.what).collect();
+            let (found, due) = ((jobs::written_position(&tables), &backlog[..]), self.oracle.jobs.backlog());
+            ensure!(found == due, "member {member} has {found:?} for the history, but the log says {due:?}");
             let running = expected.values().filter(|process| process.state == State::Running).count() as u64;
             let listed = jobs::find::<jobs::Colony>(&tables, jobs::Number(0), b"\x06colony")
                 .map_or(0, |colony| jobs::counts(&tables, colony.number).processes[State::Running as usize]);

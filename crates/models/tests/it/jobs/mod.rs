@@ -4,4 +4,5 @@ mod machine;
 mod processes;
 mod random;
 mod recurring;
+mod upkeep;
 mod workflows;

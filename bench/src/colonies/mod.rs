@@ -1,0 +1,236 @@
+//! Processes of Colonies on three servers: how many are submitted, assigned and closed a second and at what cost, how soon an
+//! executor that waits has one, and all that again in a colony that holds very many.
+
+mod servers;
+
+use std::path::PathBuf;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use quorate_colonies::import::RECORDS_MAX;
+use quorate_colonies::objects::{Statistics, state};
+use quorate_colonies::{Key, time};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use crate::latency::Latencies;
+use crate::workload::Kind;
+use servers::{Caller, Servers};
+
+const COLONY: &str = "bench";
+/// The type of the executors that are measured for their rates, and of the processes that the colony is filled with.
+const WORKER: &str = "worker";
+
+#[derive(Debug, Args)]
+pub struct Options {
+    /// The `quorate` binary.
+    #[arg(long)]
+    quorate: PathBuf,
+    /// Executors that work at the same time: a run for each number.
+    #[arg(long, value_delimiter = ',', default_value = "1,8,16,64", value_parser = clap::value_parser!(u16).range(1..))]
+    executors: Vec<u16>,
+    /// Processes of a run, at most 1,000 for each executor.
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+    processes: u32,
+    /// Executors that wait while single processes come: a run for each number.
+    #[arg(long, value_delimiter = ',', default_value = "1,1000", value_parser = clap::value_parser!(u16).range(1..))]
+    waiting: Vec<u16>,
+    /// Processes that the colony is then filled with by an import, nine in ten of them closed; 0: no second round.
+    #[arg(long, default_value_t = 1_000_000)]
+    fill: usize,
+    /// Where data folders go.
+    #[arg(long, default_value = "target/bench")]
+    folder: PathBuf,
+}
+
+#[derive(Deserialize)]
+struct Process {
+    processid: String,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Call {
+    Submit,
+    Assign,
+    Close,
+}
+
+struct Executor {
+    caller: Caller,
+    /// The type of the processes that it submits.
+    kind: String,
+    runs: Vec<Process>,
+}
+
+fn spec(kind: &str) -> Value {
+    let conditions = json!({ "colonyname": COLONY, "executortype": kind });
+    json!({ "funcname": "echo", "args": ["hello"], "maxexectime": 600, "maxretries": 3, "conditions": conditions })
+}
+
+impl Executor {
+    async fn call(mut self, call: Call, times: u32) -> anyhow::Result<Self> {
+        for _ in 0..times {
+            match call {
+                Call::Submit => {
+                    self.caller.tell("submitfuncspecmsg", json!({ "spec": spec(&self.kind) })).await?
+                }
+                Call::Assign => {
+                    let message = json!({ "colonyname": COLONY, "timeout": 600 });
+                    self.runs.push(self.caller.ask("assignprocessmsg", message).await?);
+                }
+                Call::Close => {
+                    let id = self.runs.pop().context("it runs nothing")?.processid;
+                    self.caller
+                        .tell("closesuccessfulmsg", json!({ "processid": id, "out": ["hello"] }))
+                        .await?;
+                }
+            }
+        }
+        Ok(self)
+    }
+}
+
+struct Bench {
+    servers: Servers,
+    /// Owns the servers and the colony.
+    owner: Key,
+    executors: usize,
+    /// Processes that have to be closed by now.
+    closed: u64,
+}
+
+pub fn run(options: &Options) -> anyhow::Result<()> {
+    let folder = options.folder.join(format!("colonies-{}", std::process::id()));
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let owner = Key::generate()?;
+        let colony = json!({ "colony": { "name": COLONY, "colonyid": hex::encode(owner.identity()) } });
+        let servers = Servers::start(&options.quorate, &folder, &owner).await?;
+        let mut bench = Bench { servers, owner, executors: 0, closed: 0 };
+        bench.owner().await?.tell("addcolonymsg", colony).await?;
+        bench.round(options).await?;
+        if options.fill > 0 {
+            bench.fill(options.fill).await?;
+            bench.round(options).await?;
+        }
+        anyhow::Ok(())
+    })?;
+    Ok(std::fs::remove_dir_all(&folder)?)
+}
+
+impl Bench {
+    async fn owner(&self) -> anyhow::Result<Caller> {
+        self.servers.caller(0, self.owner.clone()).await
+    }
+
+    async fn executor(&mut self, kind: &str) -> anyhow::Result<Executor> {
+        let (key, name, mut owner) = (Key::generate()?, format!("e{}", self.executors), self.owner().await?);
+        self.executors += 1;
+        let id = hex::encode(key.identity());
+        let told =
+            json!({ "colonyname": COLONY, "executorname": name, "executorid": id, "executortype": kind });
+        owner.tell("addexecutormsg", json!({ "executor": told })).await?;
+        owner.tell("approveexecutormsg", told).await?;
+        Ok(Executor {
+            caller: self.servers.caller(self.executors, key).await?,
+            kind: kind.to_owned(),
+            runs: Vec::new(),
+        })
+    }
+
+    async fn round(&mut self, options: &Options) -> anyhow::Result<()> {
+        const EACH_MAX: u32 = 1000;
+        println!(
+            "| executors | submits/s | CPU us | assigns/s | CPU us | closes/s | CPU us |\n{}|",
+            "|---".repeat(7)
+        );
+        for &count in &options.executors {
+            self.rates(count.into(), options.processes.div_ceil(count.into()).min(EACH_MAX)).await?;
+        }
+        for &count in &options.waiting {
+            self.wakes(count, options.processes.min(EACH_MAX)).await?;
+        }
+        let all: Statistics = self.owner().await?.ask("getstatisticsmsg", json!({})).await?;
+        let (closed, waiting) = (all.successfulprocesses, all.waitingprocesses);
+        // A colony keeps no more than a million.
+        ensure!(
+            (self.closed.min(1_000_000)..=self.closed).contains(&closed),
+            "{closed} are closed, not {}",
+            self.closed
+        );
+        let [memory, disk] = self.servers.footprint_mib()?;
+        println!(
+            "{closed} closed, {waiting} waiting: a server has {memory} MiB of memory, {disk} MiB of disk\n"
+        );
+        Ok(())
+    }
+
+    /// All submit, then all take, then all close. CPU is that of all servers together, for one call.
+    async fn rates(&mut self, count: u32, each: u32) -> anyhow::Result<()> {
+        let mut executors = Vec::new();
+        for _ in 0..count {
+            executors.push(self.executor(WORKER).await?);
+        }
+        let (calls, mut row) = (count * each, format!("| {count} |"));
+        for call in [Call::Submit, Call::Assign, Call::Close] {
+            let (cpu, start) = (self.servers.cpu_time()?, Instant::now());
+            let tasks: JoinSet<_> = executors.into_iter().map(|executor| executor.call(call, each)).collect();
+            executors = tasks.join_all().await.into_iter().collect::<Result<_, _>>()?;
+            let rate = f64::from(calls) / start.elapsed().as_secs_f64();
+            row += &format!(" {rate:.0} | {} |", ((self.servers.cpu_time()? - cpu) / calls).as_micros());
+        }
+        self.closed += u64::from(calls);
+        println!("{row}");
+        Ok(())
+    }
+
+    /// From before a submit is signed until one of those who wait has read its process.
+    async fn wakes(&mut self, count: u16, processes: u32) -> anyhow::Result<()> {
+        let (kind, mut waiting) = (format!("sleeper{}", self.executors), JoinSet::new());
+        let wait =
+            async |executor: Executor| anyhow::Ok((executor.call(Call::Assign, 1).await?, Instant::now()));
+        for _ in 0..count {
+            waiting.spawn(wait(self.executor(&kind).await?));
+        }
+        let (mut submitter, mut latencies) = (self.executor(&kind).await?, Latencies::default());
+        for _ in 0..processes {
+            // So that the one who was woken last waits again.
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            let start = Instant::now();
+            submitter = submitter.call(Call::Submit, 1).await?;
+            let (woken, at) = waiting.join_next().await.context("nobody waits")???;
+            latencies.record(Kind::Write, at - start);
+            waiting.spawn(wait(woken.call(Call::Close, 1).await?));
+        }
+        self.closed += u64::from(processes);
+        let took = latencies.of(Kind::Write).context("nobody was woken")?;
+        println!(
+            "from a submit to one of {count} that wait: p50 {:.0} us, p99 {:.0} us",
+            took.p50_us, took.p99_us
+        );
+        Ok(())
+    }
+
+    /// Without ids of their own, they lie in the tables as those that were submitted here.
+    async fn fill(&mut self, processes: usize) -> anyhow::Result<()> {
+        let (mut owner, start) = (self.owner().await?, Instant::now());
+        for after in (0..processes).step_by(RECORDS_MAX) {
+            let now = time(SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos().try_into()?);
+            let waiting = json!({ "spec": spec(WORKER), "initiatorname": "e0", "submissiontime": now });
+            let mut closed = waiting.clone();
+            (closed["state"], closed["out"]) = (json!(state::SUCCESS), json!(["hello"]));
+            (closed["starttime"], closed["endtime"]) = (json!(now), json!(now));
+            let record = |number: usize| {
+                let process = if number % 10 == 9 { &waiting } else { &closed };
+                json!({ "process": { "process": process, "executorname": "e0" } })
+            };
+            let mut message = json!({ "source": "bench", "after": after });
+            message["records"] = (after..processes.min(after + RECORDS_MAX)).map(record).collect();
+            owner.tell("importmsg", message).await?;
+        }
+        self.closed += (processes - processes / 10) as u64;
+        println!("{processes} processes imported in {:.0?}\n", start.elapsed());
+        Ok(())
+    }
+}

@@ -1,0 +1,189 @@
+//! Writes the history, while this server leads.
+//!
+//! Invariant: rows and the position that they lead to are one transaction, which begins by locking that position. So each entry
+//! is written once, whoever believes to lead, and whenever a server or the database dies.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::Context as _;
+use quorate::colonies::{History, Page};
+use quorate_colonies::time;
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio_postgres::{Client, Transaction};
+use tracing::{info, warn};
+
+use super::tables::{ATTRIBUTES, COLONIES, EXECUTORS, GRAPHS, LOGS, PROCESSES, STATISTICS, Table};
+use super::{Connection, Database, has_table};
+
+/// Between two looks at the backlog, unless it has so many entries.
+const PAUSE: Duration = Duration::from_millis(100);
+const HURRY_ENTRIES: u64 = 500;
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(1);
+/// A database that takes longer for one page is connected to anew.
+const TURN_TIMEOUT: Duration = Duration::from_secs(60);
+/// A leader that hangs lets go of the position; a commit is on the database's disk before the cluster hears of it.
+const TRANSACTION: &str = "SET LOCAL idle_in_transaction_session_timeout = '20s'; SET LOCAL lock_timeout = '30s'; \
+    SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'";
+
+/// The tables of the history, and the indexes of those that are made here.
+const WRITTEN: [(Table, &[&str]); 7] = [
+    (PROCESSES, &["target_colony_name, state, submission_time", "end_time"]),
+    (ATTRIBUTES, &["target_id"]),
+    (GRAPHS, &["target_colony_name, state, submission_time"]),
+    (LOGS, &["process_id", "colony_name, added"]),
+    (COLONIES, &[]),
+    (EXECUTORS, &[]),
+    (STATISTICS, &[]),
+];
+
+struct Writer {
+    history: History,
+    database: Database,
+    connection: Option<Connection>,
+    /// The minute since 1970 whose statistics were written last.
+    counted: u64,
+}
+
+/// Never returns. What fails is said once, and tried again.
+pub async fn write(history: History, database: Database) {
+    let mut writer = Writer { history, database, connection: None, counted: 0 };
+    let mut said = None;
+    loop {
+        let mut pause = if writer.history.measure() < HURRY_ENTRIES { PAUSE } else { Duration::ZERO };
+        if writer.history.is_writer() {
+            let turn = tokio::time::timeout(TURN_TIMEOUT, writer.turn()).await;
+            let outcome =
+                turn.context("PostgreSQL does not answer").flatten().map_err(|error| format!("{error:#}"));
+            match &outcome {
+                _ if said.as_ref() == Some(&outcome) => {}
+                Ok(()) => info!("The history is written to {:?}", writer.database),
+                Err(why) => warn!("The history waits in the cluster: {why}"),
+            }
+            if said.insert(outcome).is_err() {
+                (writer.connection, pause) = (None, PAUSE_AFTER_FAILURE);
+            }
+        } else {
+            (writer.connection, said, pause) = (None, None, PAUSE);
+        }
+        tokio::time::sleep(pause).await;
+    }
+}
+
+impl Writer {
+    async fn turn(&mut self) -> anyhow::Result<()> {
+        let client = match &mut self.connection {
+            Some(connection) => &mut connection.client,
+            none => {
+                let client = &mut none.insert(self.database.connect().await?).client;
+                prepare(client, &self.history.cluster()).await.context("cannot make its tables")?;
+                client
+            }
+        };
+        if self.history.measure() > 0 {
+            write_page(client, &self.history).await?;
+        }
+        let minute = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() / 60;
+        if minute != self.counted {
+            write_census(client, &self.history, &time(minute * 60_000_000_000)).await?;
+            self.counted = minute;
+        }
+        Ok(())
+    }
+}
+
+async fn begin(client: &mut Client) -> anyhow::Result<Transaction<'_>> {
+    let transaction = client.transaction().await?;
+    transaction.batch_execute(TRANSACTION).await?;
+    Ok(transaction)
+}
+
+/// Tables that are there stay as they are.
+async fn prepare(client: &mut Client, cluster: &str) -> anyhow::Result<()> {
+    let transaction = begin(client).await?;
+    for (table, indexes) in &WRITTEN {
+        if !has_table(&transaction, table.name).await? {
+            transaction.batch_execute(&table.create()).await?;
+            for columns in *indexes {
+                transaction.batch_execute(&format!("CREATE INDEX ON {} ({columns})", table.name)).await?;
+            }
+        }
+    }
+    if !has_table(&transaction, "quorate_history").await? {
+        let create = "CREATE TABLE quorate_history (cluster text PRIMARY KEY, position bigint NOT NULL)";
+        transaction.batch_execute(create).await?;
+    }
+    transaction
+        .execute("INSERT INTO quorate_history VALUES ($1, 0) ON CONFLICT DO NOTHING", &[&cluster])
+        .await?;
+    Ok(transaction.commit().await?)
+}
+
+async fn write_page(client: &mut Client, history: &History) -> anyhow::Result<()> {
+    let (transaction, cluster) = (begin(client).await?, history.cluster());
+    let lock = "SELECT position FROM quorate_history WHERE cluster = $1 FOR UPDATE";
+    let position: i64 = transaction.query_one(lock, &[&cluster]).await?.try_get(0)?;
+    let Page { through, missed, processes, graphs, logs } = history.page(position.try_into()?).await?;
+    if !processes.is_empty() {
+        // A process that was imported while it was open has left some here, under other ids.
+        let ids: Vec<&String> = processes
+            .iter()
+            .filter(|process| !process.attributes.is_empty())
+            .map(|process| &process.processid)
+            .collect();
+        transaction.execute("DELETE FROM prod_attributes WHERE target_id = ANY($1)", &[&ids]).await?;
+    }
+    let attributes = processes
+        .iter()
+        .flat_map(|process| process.attributes.iter().map(|one| added(one, &process.endtime)))
+        .collect();
+    insert(&transaction, &PROCESSES, processes.iter().map(|process| json!(process)).collect()).await?;
+    insert(&transaction, &ATTRIBUTES, attributes).await?;
+    insert(&transaction, &GRAPHS, graphs.iter().map(|graph| json!(graph)).collect()).await?;
+    insert(&transaction, &LOGS, logs.iter().map(|log| added(log, &time(log.timestamp))).collect()).await?;
+    let advance = "UPDATE quorate_history SET position = $2 WHERE cluster = $1";
+    transaction.execute(advance, &[&cluster, &i64::try_from(through)?]).await?;
+    transaction.commit().await?;
+    if missed > 0 {
+        warn!(
+            "The history lacks {missed} entries: more than COLONIES_HISTORY_BACKLOG had waited, \
+             or this database is another or an older one than was written to"
+        );
+    }
+    Ok(history.written(through).await?)
+}
+
+async fn write_census(client: &mut Client, history: &History, minute: &str) -> anyhow::Result<()> {
+    let (all, transaction) = (history.census().await?, begin(client).await?);
+    for census in all {
+        let mut statistics = added(&census.statistics, minute);
+        statistics["colonyname"] = json!(census.colony.name);
+        insert(&transaction, &STATISTICS, vec![statistics]).await?;
+        insert(&transaction, &COLONIES, vec![json!(census.colony)]).await?;
+        insert(&transaction, &EXECUTORS, census.executors.iter().map(|executor| json!(executor)).collect())
+            .await?;
+    }
+    Ok(transaction.commit().await?)
+}
+
+/// An object with the time that its table wants to know.
+fn added(object: &impl Serialize, time: &str) -> Value {
+    let mut object = json!(object);
+    object["added"] = time.into();
+    object
+}
+
+async fn insert(transaction: &Transaction<'_>, table: &Table, objects: Vec<Value>) -> anyhow::Result<()> {
+    /// A statement ends with the row that makes it longer.
+    const STATEMENT_BYTES: usize = 8 << 20;
+    let (mut rows, mut objects) = (String::new(), objects.into_iter().peekable());
+    while let Some(object) = objects.next() {
+        rows.push(if rows.is_empty() { '[' } else { ',' });
+        rows += &table.row(&object).to_string();
+        if rows.len() > STATEMENT_BYTES || objects.peek().is_none() {
+            let inserted = transaction.execute(&table.insert(), &[&(std::mem::take(&mut rows) + "]")]).await;
+            inserted.with_context(|| format!("cannot write to {}", table.name))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,46 @@
+//! What holds for the whole cluster beyond its settings: history, leases of executors, how many logs are kept.
+
+use quorate_store::Tables;
+use serde::{Deserialize, Serialize};
+
+use super::reply::Reply;
+use super::rows;
+use super::tables::{JOBS_BACKLOG, JOBS_MARKS};
+use super::turn::{Done, Turn};
+
+const KEY: &[u8] = b"policy";
+
+/// A cluster that was never told has none of it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Policy {
+    /// Entries that may wait to be written to the history; 0: there is no history.
+    pub backlog_max: u32,
+    /// An executor that was not heard of for so long loses what it runs; 0: never.
+    pub lease_secs: u32,
+    /// Logs that are kept of each colony, and no longer than closed processes; 0: they go with their process alone.
+    pub logs_max: u32,
+}
+
+#[must_use]
+pub fn policy(tables: &Tables) -> Policy {
+    rows::mark(tables, KEY)
+}
+
+impl Turn<'_> {
+    pub(super) fn set_policy(&mut self, policy: Policy) -> Done {
+        if policy.backlog_max == 0 {
+            self.forget_below(JOBS_BACKLOG, b"")?;
+        }
+        let was_swept = self.sweeps();
+        self.tables.put(JOBS_MARKS, KEY, &rows::write(&policy), None);
+        if self.sweeps() && !was_swept {
+            self.plan_sweep();
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Whether anything goes by itself.
+    pub(super) fn sweeps(&self) -> bool {
+        self.meta.sweeps() || policy(self.tables).logs_max > 0
+    }
+}
