@@ -66,6 +66,7 @@ mod planted {
         ("skip-users-revision", Mutant::Models(Models::SkipUsersRevision)),
         ("append-twice", Mutant::Models(Models::AppendTwice)),
         ("give-settled-again", Mutant::Models(Models::GiveSettledAgain)),
+        ("import-out-of-turn", Mutant::Models(Models::ImportOutOfTurn)),
         ("reclaim-too-much", Mutant::Models(Models::ReclaimTooMuch)),
         ("close-twice", Mutant::Models(Models::CloseTwice)),
         ("fire-cron-twice", Mutant::Models(Models::FireCronTwice)),

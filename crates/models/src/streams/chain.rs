@@ -35,6 +35,11 @@ pub(super) fn push(count: u64, roots: &mut Vec<u64>, position: u64) -> u64 {
     jump
 }
 
+/// The roots of `count` events of which none is there: each leads nowhere.
+pub(super) fn absent_roots(count: u64) -> Vec<u64> {
+    vec![0; sizes(count).len()]
+}
+
 /// The root nearest to the event at `index`, at it or behind it: its index and position. There are `count` events.
 pub(super) fn nearest_root(count: u64, roots: &[u64], index: u64) -> Option<(u64, u64)> {
     let mut at = count.checked_sub(1)?;

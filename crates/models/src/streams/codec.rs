@@ -4,7 +4,8 @@ use bytes::Bytes;
 use quorate_ids::Term;
 
 use super::command::{
-    Append, Check, Command, EVENTS_PER_APPEND_MAX, Event, Expected, Limits, NAME_BYTES_MAX, Write,
+    Append, BOOKMARK_BYTES_MAX, Check, Command, EVENTS_PER_APPEND_MAX, Event, Expected, Import, Imported,
+    Limits, NAME_BYTES_MAX, Write,
 };
 use crate::Authority;
 use crate::parts::{self, Unreadable, put_bytes, put_optional};
@@ -16,9 +17,13 @@ pub(super) const TOMBSTONE: u8 = 2;
 pub(super) const GROUP: u8 = 3;
 pub(super) const RECLAIM: u8 = 4;
 pub(super) const AUTHORISED: u8 = 5;
+pub(super) const IMPORT: u8 = 6;
 const VERSION: u8 = 1;
 /// Streams that one command writes to or checks, and lists that one event is in.
 const MANY_MAX: usize = EVENTS_PER_APPEND_MAX;
+
+/// An imported stream has room for as many events again.
+const IMPORTED_REVISION_MAX: u64 = 1 << 62;
 
 /// Why bytes are no command of this model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -79,7 +84,20 @@ fn put_write(out: &mut Vec<u8>, write: &Write) {
     put_expected(out, write.expected);
     put_all(out, &write.events, put_event);
     put_all(out, &write.lists_when_new, put_name);
-    put_optional(out, write.governs.as_ref(), |out, (stream, limits)| {
+    put_governs(out, write.governs.as_ref());
+}
+
+fn put_imported(out: &mut Vec<u8>, imported: &Imported) {
+    put_name(out, &imported.stream);
+    put_varint(out, imported.revision);
+    put_varint(out, imported.created);
+    put_event(out, &imported.event);
+    put_all(out, &imported.lists_when_new, put_name);
+    put_governs(out, imported.governs.as_ref());
+}
+
+fn put_governs(out: &mut Vec<u8>, governs: Option<&(Bytes, Limits)>) {
+    put_optional(out, governs, |out, (stream, limits)| {
         put_name(out, stream);
         put_varint(out, limits.before);
         put_varint(out, limits.max_count);
@@ -115,6 +133,13 @@ pub fn encode(command: &Command) -> Bytes {
             out = vec![RECLAIM, VERSION];
             put_varint(&mut out, term.0);
             put_name(&mut out, from);
+        }
+        Command::Import(import) => {
+            out = vec![IMPORT, VERSION];
+            put_varint(&mut out, import.number);
+            put_bytes(&mut out, &import.bookmark);
+            out.push(import.is_last.into());
+            put_all(&mut out, &import.events, put_imported);
         }
         Command::Authorised { authority, command } => return encode_for(authority, command),
     }
@@ -176,12 +201,27 @@ fn write(input: &mut Input<'_>) -> Result<Write, DecodeError> {
     let expected = expected(input)?;
     let events = all(input, "events", event)?;
     let lists_when_new = all(input, "the lists of a stream", name)?;
-    let governs = input.optional("what governs a stream", |input| {
+    Ok(Write { stream, expected, events, lists_when_new, governs: governs(input)? })
+}
+
+fn imported(input: &mut Input<'_>) -> Result<Imported, DecodeError> {
+    let (stream, revision, created) = (name(input)?, input.varint("a revision")?, input.varint("a time")?);
+    if revision > IMPORTED_REVISION_MAX && revision != super::TOMBSTONE {
+        return Err(DecodeError::Meaningless { what: "a revision", value: revision });
+    }
+    if i64::try_from(created).is_err() {
+        return Err(DecodeError::Meaningless { what: "a time", value: created });
+    }
+    let (event, lists_when_new) = (event(input)?, all(input, "the lists of a stream", name)?);
+    Ok(Imported { stream, revision, created, event, lists_when_new, governs: governs(input)? })
+}
+
+fn governs(input: &mut Input<'_>) -> Result<Option<(Bytes, Limits)>, DecodeError> {
+    input.optional("what governs a stream", |input| {
         let stream = name(input)?;
         let (before, max_count) = (input.varint("a revision")?, input.varint("a count")?);
         Ok((stream, Limits { before, max_count, max_age_secs: input.varint("an age")? }))
-    })?;
-    Ok(Write { stream, expected, events, lists_when_new, governs })
+    })
 }
 
 /// Decodes a command; what is long is a slice of `bytes`.
@@ -213,6 +253,12 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
             let term = Term(input.varint("a term")?);
             Command::Reclaim { term, from: input.bounded(NAME_BYTES_MAX, "a stream's name")? }
         }
+        (IMPORT, VERSION) => Command::Import(Import {
+            number: input.varint("the number of an import")?,
+            bookmark: input.bounded(BOOKMARK_BYTES_MAX, "a bookmark")?,
+            is_last: input.optional("the end of an import", |_| Ok(()))?.is_some(),
+            events: all(&mut input, "events", imported)?,
+        }),
         (AUTHORISED, VERSION) => {
             let authority = input.authority()?;
             let rest = input.rest();

@@ -12,6 +12,9 @@ pub const NAME_BYTES_MAX: usize = 1024;
 /// Events that one command appends, in all of its streams.
 pub const EVENTS_PER_APPEND_MAX: usize = 10_000;
 
+/// Bytes of the bookmark of an [`Import`].
+pub const BOOKMARK_BYTES_MAX: usize = 512;
+
 /// A UUID that the client chose.
 pub type EventId = [u8; 16];
 
@@ -32,6 +35,7 @@ pub enum Command {
         term: Term,
         from: Bytes,
     },
+    Import(Import),
     /// A command on somebody's behalf.
     Authorised {
         authority: Authority,
@@ -56,6 +60,33 @@ pub struct Append {
     pub writes: Vec<Write>,
     /// What else has to hold. Judged as if nothing was written.
     pub checks: Vec<Check>,
+}
+
+/// The next events of another server, as they are there; all of them or none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Import {
+    /// So many such commands were carried out before this one: one that comes again, or beside another, changes nothing.
+    pub number: u64,
+    /// Says to whoever imports how far it has come; [`BOOKMARK_BYTES_MAX`] at most.
+    pub bookmark: Bytes,
+    /// Nothing follows for now.
+    pub is_last: bool,
+    pub events: Vec<Imported>,
+}
+
+/// An event with the revision and the time that it has elsewhere.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Imported {
+    pub stream: Bytes,
+    /// Beyond the next one of its stream: what is before it is gone. [`super::TOMBSTONE`]: it ends the stream.
+    pub revision: u64,
+    /// Nanoseconds of wall time since 1970.
+    pub created: u64,
+    pub event: Event,
+    /// As in a [`Write`].
+    pub lists_when_new: Vec<Bytes>,
+    /// As in a [`Write`].
+    pub governs: Option<(Bytes, Limits)>,
 }
 
 /// What one stream gets.

@@ -13,7 +13,7 @@
 //! bytes. Invariants:
 //!
 //! - a command is judged whole before it changes anything: all of its streams are written to, or none;
-//! - positions and revisions have no gaps, and are never given out again, whatever is deleted;
+//! - positions and revisions have no gaps but those that were imported, and are never given out again, whatever is deleted;
 //! - what was appended once is found again by the ids of its events, so that a client may send it again.
 
 mod append;
@@ -28,10 +28,12 @@ mod reclaim;
 mod rows;
 pub mod tables;
 
+pub use append::import::{IMPORT_PATIENCE_NANOS, ImportProgress, import_progress};
+pub use append::unmet;
 pub use codec::{DecodeError, decode, encode, encode_for};
 pub use command::{
-    Append, Check, Command, EVENTS_PER_APPEND_MAX, Event, EventId, Expected, Limits, NAME_BYTES_MAX, Place,
-    Refusal, Reply, Write,
+    Append, BOOKMARK_BYTES_MAX, Check, Command, EVENTS_PER_APPEND_MAX, Event, EventId, Expected, Import,
+    Imported, Limits, NAME_BYTES_MAX, Place, Refusal, Reply, Write,
 };
 pub use model::Streams;
 pub use query::{Found, Page, Record, all, event, last_position, of_stream, stream};

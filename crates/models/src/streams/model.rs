@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_store::{Cold, Tables};
 
 use super::append::Appending;
-use super::codec::{APPEND, AUTHORISED, DecodeError, GROUP, RECLAIM, decode};
+use super::codec::{APPEND, AUTHORISED, DecodeError, GROUP, IMPORT, RECLAIM, decode};
 use super::command::{Command, Reply};
 use super::groups::{Due, Turn};
 use super::leader::StreamsLeader;
@@ -24,7 +24,7 @@ impl Model for Streams {
     const TABLES: &'static [Table] = tables::TABLES;
     const KINDS: &'static [Kind] = &[
         Kind { model: Self::ID, first: APPEND, last: GROUP, version: 1, since: Level(5) },
-        Kind { model: Self::ID, first: RECLAIM, last: AUTHORISED, version: 1, since: Level(6) },
+        Kind { model: Self::ID, first: RECLAIM, last: IMPORT, version: 1, since: Level(6) },
     ];
     type Command = Command;
     type Reply = Reply;
@@ -85,6 +85,7 @@ impl Model for Streams {
             Command::Tombstone { stream, expected, event } => {
                 Step::Done(Appending::new(tables, stamps).tombstone(stream, *expected, event))
             }
+            Command::Import(import) => Step::Done(Appending::new(tables, stamps).import(import)),
             Command::Reclaim { term, from } if *term == stamps.term => done(reclaim(tables, from, stamps)),
             Command::Reclaim { .. } => Step::Done(Reply::Reclaimed { next: None, events: 0, lapses: false }),
             Command::Authorised { .. } => unreachable!("a command on somebody's behalf carries a bare one"),

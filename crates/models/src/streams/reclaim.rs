@@ -42,6 +42,9 @@ struct Gone {
 
 /// Looks at streams from the name `from` on. Nothing is changed where a leaf has to be loaded first.
 pub(super) fn reclaim(tables: &mut Tables, from: &[u8], stamps: &Stamps) -> Result<Reply, Cold> {
+    if stamps.wall_time.0 < super::import_progress(tables).awaited_until {
+        return Ok(Reply::Reclaimed { next: None, events: 0, lapses: true });
+    }
     let (mut seen, mut next) = (0, None);
     let mut limited: Vec<(Bytes, StreamRow)> = Vec::new();
     tables.scan(STREAMS, from, None, &mut |key, entry| {
@@ -171,7 +174,7 @@ impl Sweep {
                     self.wake(now);
                 }
             }
-            (Command::Tombstone { .. }, Reply::Done { .. }) => self.wake(now),
+            (Command::Tombstone { .. } | Command::Import(_), Reply::Done { .. }) => self.wake(now),
             (Command::Reclaim { term, .. }, Reply::Reclaimed { next, lapses, .. }) if *term == leads_in => {
                 self.lapses |= *lapses;
                 match next {

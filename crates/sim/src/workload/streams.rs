@@ -5,7 +5,9 @@ use bytes::Bytes;
 use quorate_models::streams::groups::{
     self, Begin, Deal, Given, GroupCommand, GroupName, GroupReply, Lane, Outcome, Place, Rules, Settled,
 };
-use quorate_models::streams::{Append, Check, Command, DELETED, Event, Expected, Limits, Reply, Write};
+use quorate_models::streams::{
+    Append, Check, Command, DELETED, Event, Expected, Import, Imported, Limits, Reply, Write, import_progress,
+};
 use quorate_store::Tables;
 
 use crate::rng::Rng;
@@ -26,6 +28,8 @@ pub struct StreamsWishes {
     unanswered: Option<Command>,
     /// The revision that it heard of last.
     heard: u64,
+    /// Imports that it knows to be done.
+    imports: u64,
     consumer: Option<Consumer>,
 }
 
@@ -50,6 +54,7 @@ impl StreamsWishes {
             events: 0,
             unanswered: None,
             heard: 0,
+            imports: 0,
             consumer: None,
         }
     }
@@ -134,8 +139,26 @@ impl StreamsWishes {
         }
     }
 
+    /// Events of another server, of streams that lack some there. Several clients bring them at once.
+    fn import(&mut self) -> Import {
+        let (number, stream) = (self.imports, Bytes::from(format!("i-{}", self.rng.below(2))));
+        let first = 2 * number + self.rng.below(2);
+        let limits = Limits { max_count: self.rng.below(3), ..Limits::default() };
+        let events = (first..first + 2).map(|revision| Imported {
+            stream: stream.clone(),
+            revision,
+            created: revision,
+            event: self.event(),
+            lists_when_new: vec![Bytes::from_static(b"$streams")],
+            governs: Some((stream.clone(), limits)),
+        });
+        let events = events.collect();
+        Import { number, bookmark: Bytes::new(), is_last: !self.rng.one_in(4), events }
+    }
+
     /// As the call of a consumer does, before it asks for anything.
     pub fn look(&mut self, tables: &Tables) {
+        self.imports = import_progress(tables).number;
         let Some(consumer) = &mut self.consumer else { return };
         let (Some(group), Some(row)) = (
             groups::group(tables, consumer.group),
@@ -205,6 +228,7 @@ impl StreamsWishes {
                 let check = Check { stream: self.name(), expected: self.expected() };
                 append(vec![self.write()], vec![check])
             }
+            10..13 => Command::Import(self.import()),
             _ => append(vec![self.write()], Vec::new()),
         }
     }

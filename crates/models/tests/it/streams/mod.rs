@@ -1,6 +1,7 @@
 //! Streams of events: what is expected of them, what is found again, and that a table larger than memory gives back what it got.
 
 mod group_reference;
+mod importing;
 mod reference;
 
 use std::collections::BTreeSet;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_models::Stamps;
 use quorate_models::streams::{
-    Append, Command, DELETED, EVENTS_PER_COMMAND, EventId, Expected, Limits, Place, Refusal, Reply,
-    STREAMS_PER_COMMAND, TOMBSTONE, Write,
+    Append, Command, DELETED, EVENTS_PER_COMMAND, EventId, Expected, IMPORT_PATIENCE_NANOS, Import, Limits,
+    Place, Refusal, Reply, STREAMS_PER_COMMAND, TOMBSTONE, Write,
 };
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -29,6 +29,10 @@ pub struct Streams {
     pub position: u64,
     /// The wall time of the command that is applied.
     now: u64,
+    /// Imports that were carried out.
+    pub imports: u64,
+    /// Until when more of them are waited for.
+    awaited_until: u64,
 }
 
 fn last(stream: Option<&Stream>) -> Option<u64> {
@@ -85,6 +89,7 @@ impl Streams {
                 self.streams.entry(stream.clone()).or_default().tombstoned = true;
                 Reply::Done { position: self.position, revisions: vec![Some(TOMBSTONE)] }
             }
+            Command::Import(import) => self.import(import),
             Command::Reclaim { term, from } if *term == stamps.term => self.reclaim(from),
             Command::Reclaim { .. } => Reply::Reclaimed { next: None, events: 0, lapses: false },
             Command::Group(_) => unreachable!("groups have a reference of their own"),
@@ -92,7 +97,54 @@ impl Streams {
         }
     }
 
+    fn import(&mut self, import: &Import) -> Reply {
+        if import.number != self.imports {
+            return Reply::Refused {
+                place: Place::Check(0),
+                refusal: Refusal::Unexpected(Some(self.imports)),
+            };
+        }
+        let mut tried = self.clone();
+        for (at, one) in import.events.iter().enumerate() {
+            let stream = tried.streams.entry(one.stream.clone()).or_default();
+            let count = stream.events.len() as u64;
+            if stream.tombstoned || one.revision < count {
+                let refusal = if stream.tombstoned {
+                    Refusal::Tombstoned
+                } else {
+                    Refusal::Unexpected(Some(count - 1))
+                };
+                return Reply::Refused { place: Place::Write(at), refusal };
+            }
+            tried.position += 1;
+            if one.revision == TOMBSTONE {
+                stream.tombstoned = true;
+                continue;
+            }
+            if one.revision > count {
+                // Nothing leads to what is before a gap.
+                stream.events = vec![([0xff; 16], 0); one.revision as usize];
+                stream.created = vec![0; one.revision as usize];
+                stream.freed = one.revision;
+            }
+            let before = stream.limits.before;
+            stream.limits.before = if before == DELETED { one.revision } else { before.max(stream.freed) };
+            stream.events.push((one.event.id, tried.position));
+            stream.created.push(one.created);
+            for list in one.event.lists.iter().chain(one.lists_when_new.iter().filter(|_| count == 0)) {
+                tried.lists.entry(list.clone()).or_default().push(tried.position);
+            }
+            tried.govern(one.governs.as_ref());
+        }
+        let awaited_until = if import.is_last { 0 } else { self.now + IMPORT_PATIENCE_NANOS };
+        *self = Self { imports: self.imports + 1, awaited_until, ..tried };
+        Reply::Done { position: self.position, revisions: Vec::new() }
+    }
+
     fn reclaim(&mut self, from: &Bytes) -> Reply {
+        if self.now < self.awaited_until {
+            return Reply::Reclaimed { next: None, events: 0, lapses: true };
+        }
         let names = self.streams.keys().chain(self.lists.keys()).filter(|name| *name >= from);
         let names: std::collections::BTreeSet<Bytes> = names.cloned().collect();
         let mut next = names.iter().nth(STREAMS_PER_COMMAND).cloned();
@@ -200,10 +252,14 @@ impl Streams {
                 self.lists.entry(list.clone()).or_default().push(position);
             }
         }
-        if let Some((governed, limits)) = &write.governs {
+        self.govern(write.governs.as_ref());
+        Ok(None)
+    }
+
+    fn govern(&mut self, governs: Option<&(Bytes, Limits)>) {
+        if let Some((governed, limits)) = governs {
             let stream = self.streams.entry(governed.clone()).or_default();
             stream.limits = Limits { before: limits.before.max(stream.freed), ..*limits };
         }
-        Ok(None)
     }
 }

@@ -1,5 +1,7 @@
 //! Appending: what is expected of the streams is judged first, for all of them; then everything is written.
 
+pub(super) mod import;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -67,15 +69,16 @@ pub(super) fn stream(tables: &Tables, name: &[u8]) -> Option<StreamRow> {
 /// One command on its way: the rows as they will be.
 pub(super) struct Appending<'a> {
     tables: &'a mut Tables,
-    stamps: &'a Stamps,
+    /// The time of the events that are written.
+    created: u64,
     meta: Meta,
     streams: BTreeMap<Bytes, StreamRow>,
 }
 
 impl<'a> Appending<'a> {
-    pub fn new(tables: &'a mut Tables, stamps: &'a Stamps) -> Self {
+    pub fn new(tables: &'a mut Tables, stamps: &Stamps) -> Self {
         let meta = meta(tables);
-        Self { tables, stamps, meta, streams: BTreeMap::new() }
+        Self { tables, created: stamps.wall_time.0, meta, streams: BTreeMap::new() }
     }
 
     /// Nothing is changed where a leaf has to be loaded first.
@@ -129,11 +132,11 @@ impl<'a> Appending<'a> {
         let mut row = self.row(&write.stream).unwrap_or_default();
         row.count += write.events.len() as u64;
         self.streams.insert(write.stream.clone(), row);
-        self.govern(write);
+        self.govern(write.governs.as_ref());
     }
 
-    fn govern(&mut self, write: &Write) {
-        let Some((governed, limits)) = &write.governs else { return };
+    fn govern(&mut self, governs: Option<&(Bytes, Limits)>) {
+        let Some((governed, limits)) = governs else { return };
         // What was given up does not come back.
         let before = limits.before.max(freed(self.tables, governed));
         self.entry(governed).limits = Limits { before, ..*limits };
@@ -206,21 +209,33 @@ impl<'a> Appending<'a> {
 
     fn write(&mut self, write: &Write) -> Option<u64> {
         for event in &write.events {
-            self.meta.position += 1;
-            let position = self.meta.position;
-            let own = self.entry(&write.stream);
-            let is_first = own.count == 0;
-            let mut stands = vec![own.push(position)];
-            let when_new = write.lists_when_new.iter().filter(|_| is_first);
-            for list in event.lists.iter().chain(when_new) {
-                let list = self.entry(list);
-                list.is_list = true;
-                stands.push(list.push(position));
-            }
-            self.put(&write.stream, event, stands);
+            let is_first = self.entry(&write.stream).count == 0;
+            self.push(&write.stream, event, if is_first { &write.lists_when_new } else { &[] });
         }
-        self.govern(write);
+        self.govern(write.governs.as_ref());
         self.last_revision(&write.stream)
+    }
+
+    /// Puts an event at the end of its stream, of its own lists, and of `further` ones.
+    fn push(&mut self, stream: &Bytes, event: &Event, further: &[Bytes]) {
+        self.meta.position += 1;
+        let position = self.meta.position;
+        let mut stands = vec![self.entry(stream).push(position)];
+        for list in event.lists.iter().chain(further) {
+            let list = self.entry(list);
+            list.is_list = true;
+            stands.push(list.push(position));
+        }
+        self.put(stream, event, stands);
+    }
+
+    /// Ends a stream for good.
+    fn end(&mut self, name: &Bytes, event: &Event) {
+        self.meta.position += 1;
+        let own = self.entry(name);
+        own.is_tombstoned = true;
+        let stands = Stands { stream: own.number, revision: TOMBSTONE, ..Stands::default() };
+        self.put(name, event, vec![stands]);
     }
 
     fn put(&mut self, stream: &Bytes, event: &Event, stands: Vec<Stands>) {
@@ -229,7 +244,7 @@ impl<'a> Appending<'a> {
         let owners = Owners { first: (EVENTS, &key), second: None };
         let body = self.tables.append(owners, &[&head(stream), &event.record]);
         let Stands { stream: number, revision, .. } = stands[0];
-        let row = EventRow { id: event.id, created: self.stamps.wall_time.0, stands };
+        let row = EventRow { id: event.id, created: self.created, stands };
         self.tables.put(EVENTS, &key, &written(&row), Some(body));
         let recent = recent_key(number, &event.id);
         self.tables.put(EVENTS_RECENT, &recent, &written(&Recent { revision, position }), None);
@@ -266,19 +281,16 @@ impl<'a> Appending<'a> {
         if let Some(refusal) = unmet(row.as_ref(), expected) {
             return refused(refusal);
         }
-        self.meta.position += 1;
+        self.end(name, event);
         let position = self.meta.position;
-        let own = self.entry(name);
-        own.is_tombstoned = true;
-        let stands = Stands { stream: own.number, revision: TOMBSTONE, ..Stands::default() };
-        self.put(name, event, vec![stands]);
         self.keep();
         Reply::Done { position, revisions: vec![Some(TOMBSTONE)] }
     }
 }
 
 /// Why a stream is not what it is taken to be.
-fn unmet(row: Option<&StreamRow>, expected: Expected) -> Option<Refusal> {
+#[must_use]
+pub fn unmet(row: Option<&StreamRow>, expected: Expected) -> Option<Refusal> {
     if row.is_some_and(|row| row.is_tombstoned) {
         return Some(Refusal::Tombstoned);
     }
