@@ -17,6 +17,7 @@
 
 #![forbid(unsafe_code)]
 
+mod backup;
 mod checkpoint;
 mod config;
 mod error;
@@ -48,6 +49,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 use quorate_disk::Disk;
 use quorate_ids::LogIndex;
 
+pub use backup::{BACKUP_MAGIC, Backup, BackupError};
 use checkpoint::Keeper;
 pub use checkpoint::{Durable, Frozen};
 pub use config::{

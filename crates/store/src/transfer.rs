@@ -62,6 +62,10 @@ fn kinds(manifest: &Manifest) -> impl Iterator<Item = Kind> + '_ {
     runs.chain(manifest.segments.iter().map(|(&number, &info)| Kind::Segment(number, info)))
 }
 
+pub(crate) fn files_of(manifest: &Manifest) -> Vec<ExportFile> {
+    kinds(manifest).map(|kind| kind.file()).collect()
+}
+
 /// A durable checkpoint that is being sent or backed up. Dropping it lets its files go.
 pub struct Export {
     disk: Arc<dyn Disk>,
@@ -104,7 +108,7 @@ impl Export {
 
     #[must_use]
     pub fn files(&self) -> Vec<ExportFile> {
-        kinds(&self.manifest).map(|kind| kind.file()).collect()
+        files_of(&self.manifest)
     }
 
     /// At most `len_max` bytes of a file from `offset` on; fewer at its end.

@@ -37,6 +37,6 @@ pub use log::with_callers_log;
 pub use peer_http::{HttpConnection, PeerHttp};
 pub(crate) use pool::Pool;
 pub use running::{Running, Stopped};
-pub use seeding::{FoundError, Founders, found_with};
+pub use seeding::{FoundError, Founders, found_from, found_with};
 pub use start::{StartError, has_data, start};
 pub(crate) use transport::ask;

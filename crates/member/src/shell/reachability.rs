@@ -41,9 +41,14 @@ impl Reachability {
         }
     }
 
+    /// Nothing went wrong with it since it was last spoken to.
+    pub fn was_there(&self) -> bool {
+        matches!(*self.said(), Said::Connected | Said::Lost)
+    }
+
     /// A try failed. A peer that is just not there (`absent`) is news only if it never was.
     pub fn failed(&self, error: &str, absent: bool) {
-        if absent && matches!(*self.said(), Said::Connected | Said::Lost) {
+        if absent && self.was_there() {
             return;
         }
         if !self.changes_to(Said::Failed(error.to_owned())) {

@@ -5,7 +5,8 @@ use quorate_ids::{ClusterId, Incarnation, MemberId};
 use quorate_models::ModelId;
 use quorate_replica::Identity;
 use quorate_replica::membership::{Member, MemberList};
-use quorate_replica::opening::{Founding, SeedError, seed};
+use quorate_replica::opening::{Founding, SeedError, seed, seed_from};
+use quorate_store::Backup;
 
 use super::start::{StartError, disks, holds_data, open_config, random_u64};
 use crate::config::Config;
@@ -17,6 +18,19 @@ pub struct Founders {
     /// The one whose folder is made.
     pub me: MemberId,
     pub members: Vec<Member>,
+}
+
+impl Founders {
+    fn founding(self) -> Founding {
+        let Self { cluster, me, mut members } = self;
+        let incarnation = Incarnation(random_u64());
+        if let [alone] = &mut members[..] {
+            // Several founders do not know each other's, and all must begin with the same list.
+            alone.incarnation = incarnation;
+        }
+        let identity = Identity { cluster, member: me, incarnation };
+        Founding::Found { identity, members: MemberList::founded_by(members) }
+    }
 }
 
 /// Why a folder was not made. What is in it then is of no use.
@@ -42,14 +56,7 @@ pub fn found_with<E: From<FoundError>>(
     if holds_data(&wal_disk, &disk, &open_config.wal).map_err(FoundError::from)? {
         return Err(FoundError::Taken.into());
     }
-    let Founders { cluster, me, mut members } = founders;
-    let incarnation = Incarnation(random_u64());
-    if let [alone] = &mut members[..] {
-        // Several founders do not know each other's, and all must begin with the same list.
-        alone.incarnation = incarnation;
-    }
-    let identity = Identity { cluster, member: me, incarnation };
-    let founding = Founding::Found { identity, members: MemberList::founded_by(members) };
+    let founding = founders.founding();
     let mut refused = None;
     // What ends the commands is told as it is.
     let mut commands = commands.map_while(|command| command.map_err(|error| refused = Some(error)).ok());
@@ -58,6 +65,16 @@ pub fn found_with<E: From<FoundError>>(
         Some(error) => Err(error),
         None => seeded.map_err(|error| FoundError::from(error).into()),
     }
+}
+
+/// As [`found_with`], for a founder that begins with all that a backup has.
+pub fn found_from(config: &Config, founders: Founders, backup: Backup) -> Result<(), FoundError> {
+    let (wal_disk, disk, _lock) = disks(config)?;
+    let open_config = open_config(config);
+    if holds_data(&wal_disk, &disk, &open_config.wal)? {
+        return Err(FoundError::Taken);
+    }
+    Ok(seed_from(&wal_disk, &disk, &open_config, &founders.founding(), backup)?)
 }
 
 #[cfg(test)]

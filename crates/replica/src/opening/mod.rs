@@ -33,7 +33,7 @@ use crate::request::Identity;
 use crate::roster::levels::Levels;
 
 pub use absorption::{complete as complete_move, move_to, pending as pending_move, reply_to_offer};
-pub use seeding::{SeedError, seed};
+pub use seeding::{SeedError, seed, seed_from};
 
 /// The generation of a store that was founded, not installed.
 pub(crate) const FIRST_GENERATION: u64 = 1;

@@ -14,9 +14,12 @@ use quorate_consensus::{Entry, EntryKind};
 use quorate_disk::Disk;
 use quorate_ids::{ClusterTime, Incarnation, LogIndex, MemberId, Origin, WallTime};
 use quorate_models::{Feeds, ModelId, keys, tree};
-use quorate_store::Unpaced;
+use quorate_store::{Backup, BackupError, CheckpointMeta, Unpaced};
 
-use super::{FOUNDING_TERM, Founding, OpenConfig, OpenError, note_founding, open_log, open_store};
+use super::{
+    FIRST_GENERATION, FOUNDING_TERM, Founding, OpenConfig, OpenError, note_founding, open_log, open_store,
+    store_identity, wal_identity,
+};
 use crate::envelope::Envelope;
 use crate::frame::SnapshotPoint;
 use crate::kinds::Kinds;
@@ -36,6 +39,8 @@ const FEED_BYTES: usize = 1 << 20;
 pub enum SeedError {
     #[error(transparent)]
     Open(#[from] OpenError),
+    #[error(transparent)]
+    Backup(#[from] BackupError),
     #[error("the disk is full")]
     NoSpace,
     /// A model refused a command.
@@ -58,6 +63,30 @@ pub fn seed(
         seeding.take(model, command)?;
     }
     seeding.complete()
+}
+
+/// The same with the tables of a backup. Indexes, terms and times go on from where they were, for the tables name them; the members
+/// are those of `founding`.
+pub fn seed_from(
+    wal_disk: &Arc<dyn Disk>,
+    disk: &Arc<dyn Disk>,
+    config: &OpenConfig,
+    founding: &Founding,
+    backup: Backup,
+) -> Result<(), SeedError> {
+    let (meta, identity) = (backup.meta().clone(), founding.identity());
+    let point = SnapshotPoint { index: meta.applied_index, term: meta.applied_term };
+    let SnapshotMeta { members, membership, .. } = founding.start().0;
+    let before = SnapshotMeta::decode(&meta.metadata).map_err(OpenError::from)?;
+    let meta = CheckpointMeta { metadata: SnapshotMeta { members, membership, ..before }.encode(), ..meta };
+    backup.install(disk.clone(), store_identity(identity), FIRST_GENERATION, meta)?;
+    let wal = quorate_wal::Wal::create(
+        wal_disk.clone(),
+        config.wal.clone(),
+        wal_identity(identity),
+        FIRST_GENERATION,
+    );
+    Ok(note_founding(&mut wal.map_err(OpenError::from)?, point)?)
 }
 
 struct Seeding {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::ClusterId;
 use quorate_store::{
-    BodyError, Export, Identity, Incoming, IncomingError, OpenError, RewriteStep, Store, Unpaced,
+    Backup, BodyError, Export, Identity, Incoming, IncomingError, OpenError, RewriteStep, Store, Unpaced,
     generation_folder,
 };
 
@@ -33,6 +33,30 @@ fn filled(disk: Arc<dyn Disk>) -> Subject {
     }
     subject.checkpoint();
     subject
+}
+
+#[test]
+fn a_backup_becomes_the_store_of_another_cluster_and_any_damage_is_found() {
+    let sender = filled(Arc::new(MemoryDisk::new()));
+    let export = sender.store.export();
+    let mut file = export.backup_head().to_vec();
+    let head = file.len();
+    for one in export.files() {
+        file.extend(export.read_chunk(&one.name, 0, usize::MAX).expect("it is pinned").bytes);
+    }
+    let open = |bytes: &[u8]| Backup::open(std::io::Cursor::new(bytes.to_vec()));
+    let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
+    let other = Identity { cluster: ClusterId(99), ..identity(2) };
+    open(&file)
+        .and_then(|backup| backup.install(disk.clone(), other, 1, sender.meta()))
+        .expect("it is whole");
+    check(&Store::open(disk, small(), other, 1).expect("it is a store").0, &sender.expected);
+    for at in (0..head).step_by(3).chain((head..file.len()).step_by(9973)) {
+        assert!(open(&file[..at]).and_then(Backup::check).is_err(), "cut at {at}");
+        file[at] ^= 1;
+        assert!(open(&file).and_then(Backup::check).is_err(), "changed at {at}");
+        file[at] ^= 1;
+    }
 }
 
 #[test]

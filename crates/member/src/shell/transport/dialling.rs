@@ -55,7 +55,9 @@ pub(super) async fn keep_connected(
                     state.log.inbox.report(LogInput::ShutOut { by: peer.id });
                 }
                 let absent = matches!(error, LinkError::Io(_) | LinkError::Closed | LinkError::Timeout(_));
-                news.failed(&error.to_string(), absent);
+                // A peer that stops hangs up in the middle of a handshake, too.
+                let hung_up = matches!(error, LinkError::Tls(quorate_tls::HandshakeError::Closed));
+                news.failed(&error.to_string(), absent || (hung_up && news.was_there()));
             }
         }
         // What waited for the lost connection is stale: consensus sends again what still matters.

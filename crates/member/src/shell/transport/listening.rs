@@ -60,7 +60,8 @@ pub(super) async fn accept(state: Arc<State>, bound: Bound) {
 }
 
 fn tell_end(state: &State, from: Caller, error: &LinkError) {
-    if matches!(error, LinkError::Closed) {
+    // Who speaks plain text is found out before the handshake.
+    if matches!(error, LinkError::Closed | LinkError::Tls(quorate_tls::HandshakeError::Closed)) {
         tracing::debug!(%from, "a peer closed its connection");
     } else if let Some(untold) = state.seldom.line(&error.cause()) {
         tracing::warn!(%from, %error, untold, "a peer connection ended");
