@@ -45,10 +45,12 @@ pub enum Rpc {
     Watch,
     LeaseGrant,
     LeaseKeepAlive,
+    Append,
+    Read,
 }
 
 impl Rpc {
-    const COUNT: usize = 7;
+    const COUNT: usize = 9;
     const ALL: [Self; Self::COUNT] = [
         Self::Put,
         Self::Range,
@@ -57,6 +59,8 @@ impl Rpc {
         Self::Watch,
         Self::LeaseGrant,
         Self::LeaseKeepAlive,
+        Self::Append,
+        Self::Read,
     ];
 
     fn path(self) -> &'static str {
@@ -68,6 +72,8 @@ impl Rpc {
             Self::Watch => "/etcdserverpb.Watch/Watch",
             Self::LeaseGrant => "/etcdserverpb.Lease/LeaseGrant",
             Self::LeaseKeepAlive => "/etcdserverpb.Lease/LeaseKeepAlive",
+            Self::Append => "/event_store.client.streams.Streams/Append",
+            Self::Read => "/event_store.client.streams.Streams/Read",
         }
     }
 }

@@ -11,6 +11,7 @@ mod latency;
 mod leases;
 mod load;
 mod soak;
+mod streams;
 mod usage;
 mod workload;
 
@@ -45,6 +46,8 @@ enum Command {
     Soak(SoakOptions),
     /// Grant many leases, keep them alive under load, and let them run out.
     Leases(LeasesOptions),
+    /// Start three nodes for Event Store's clients: append, read, subscribe, start again.
+    Streams(streams::Options),
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -195,6 +198,7 @@ fn main() -> anyhow::Result<()> {
         Command::Colonies(options) => colonies::run(&options),
         Command::Soak(options) => soak(options),
         Command::Leases(options) => leases(options),
+        Command::Streams(options) => streams::run(&options),
     }
 }
 

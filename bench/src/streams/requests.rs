@@ -1,0 +1,74 @@
+//! What Event Store's clients send, as the bytes of whole calls.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use quorate_wire::eventstore::streams::append_req::options::ExpectedStreamRevision;
+use quorate_wire::eventstore::streams::read_req::options::{
+    AllOptions, CountOption, StreamOption, StreamOptions, SubscriptionOptions, UuidOption, all_options,
+    stream_options, uuid_option,
+};
+use quorate_wire::eventstore::streams::{AppendReq, ReadReq, append_req, read_req};
+use quorate_wire::eventstore::{Empty, StreamIdentifier, Uuid, uuid};
+use rand::Rng as _;
+use rand::rngs::SmallRng;
+
+use crate::client::framed;
+
+/// What each event says.
+static DATA: [u8; 256] = [b'x'; 256];
+
+fn named(stream: &str) -> Option<StreamIdentifier> {
+    Some(StreamIdentifier { stream_name: stream.to_owned().into() })
+}
+
+/// Appends the events of these revisions, and expects the one before them.
+pub fn append(stream: &str, revisions: Range<u64>, random: &mut SmallRng) -> Bytes {
+    let before = revisions.start.checked_sub(1);
+    let expected =
+        before.map_or(ExpectedStreamRevision::NoStream(Empty {}), ExpectedStreamRevision::Revision);
+    let options =
+        append_req::Options { stream_identifier: named(stream), expected_stream_revision: Some(expected) };
+    let events = revisions.map(|_| {
+        let id = uuid::Structured {
+            most_significant_bits: random.random(),
+            least_significant_bits: random.random(),
+        };
+        let metadata = [("type", "Measured"), ("content-type", "application/octet-stream")];
+        append_req::Content::ProposedMessage(append_req::ProposedMessage {
+            id: Some(Uuid { value: Some(uuid::Value::Structured(id)) }),
+            metadata: metadata.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+            custom_metadata: Bytes::new(),
+            data: Bytes::from_static(&DATA),
+        })
+    });
+    let all = std::iter::once(append_req::Content::Options(options)).chain(events);
+    all.map(|content| framed(&AppendReq { content: Some(content) })).collect::<Vec<_>>().concat().into()
+}
+
+fn reading(source: StreamOption, count: CountOption) -> Bytes {
+    let options = read_req::Options {
+        stream_option: Some(source),
+        count_option: Some(count),
+        uuid_option: Some(UuidOption { content: Some(uuid_option::Content::Structured(Empty {})) }),
+        ..read_req::Options::default()
+    };
+    framed(&ReadReq { options: Some(options) })
+}
+
+/// Reads one event.
+pub fn read(stream: &str, revision: u64) -> Bytes {
+    let revision_option = Some(stream_options::RevisionOption::Revision(revision));
+    reading(
+        StreamOption::Stream(StreamOptions { stream_identifier: named(stream), revision_option }),
+        CountOption::Count(1),
+    )
+}
+
+/// Subscribes to all events.
+pub fn subscribe(from: all_options::AllOption) -> Bytes {
+    reading(
+        StreamOption::All(AllOptions { all_option: Some(from) }),
+        CountOption::Subscription(SubscriptionOptions {}),
+    )
+}
