@@ -15,11 +15,14 @@ import urllib.error
 import urllib.request
 from collections import Counter
 from uuid import uuid4
+from xml.etree import ElementTree
 
-from kurrentdbclient import CaughtUp, KurrentDBClient, NewEvent, StreamState
+from kurrentdbclient import CaughtUp, FellBehind, KurrentDBClient, NewEvent, NewRecord, StreamState, StreamStateCheck
 from kurrentdbclient.exceptions import (
     AlreadyExistsError,
+    ConsistencyChecksFailedError,
     KurrentDBClientError,
+    MaximumAppendSizeExceededError,
     NotFoundError,
     StreamIsDeletedError,
     WrongCurrentVersionError,
@@ -50,11 +53,11 @@ def event(kind="Counted", data=b"{}", **more) -> NewEvent:
     return NewEvent(type=kind, data=data, **more)
 
 
-def refused(call, error) -> None:
+def refused(call, error) -> Exception:
     try:
         call()
-    except error:
-        return
+    except error as raised:
+        return raised
     raise AssertionError(f"{error.__name__} was expected")
 
 
@@ -118,12 +121,58 @@ def features() -> None:
     print("features work", flush=True)
 
 
-def asked(path, user="admin:changeit", body=None, method=None, node=0):
+def checks_and_bounds() -> None:
+    client, at_any = connect(2), {"current_version": StreamState.ANY}
+    records = [NewRecord(stream_name=name, type="T", data=b"{}") for name in ["seat", "guest", "seat"]]
+    for _ in range(2):
+        client.append_records(records, [StreamStateCheck("seat", StreamState.NO_STREAM)])
+    checks = [StreamStateCheck("seat", 0), StreamStateCheck("guest", 0), StreamStateCheck("nobody", 3)]
+    new = NewRecord(stream_name="seat", type="T", data=b"{}")
+    failures = refused(lambda: client.append_records(new, checks), ConsistencyChecksFailedError).failures
+    assert [(one.check_index, one.stream_state_failure.actual_state) for one in failures] == [(0, 1), (2, -1)], failures
+
+    for events in [[event() for _ in range(10_001)], [event(data=bytes(2**24 + 1)), event()]]:
+        refused(lambda: client.append_events("large", events=events, **at_any), MaximumAppendSizeExceededError)
+    # The names of its lists, and of its metadata, would be too long.
+    client.append_to_stream("n" * 1022 + "-1", events=[event()], **at_any)
+    refused(lambda: client.delete_stream("n" * 1022 + "-1", **at_any), KurrentDBClientError)
+
+    # More than is sent ahead to a client at once.
+    with client.subscribe_to_stream("flood", include_caught_up=True, include_fell_behind=True) as subscription:
+        assert isinstance(next(subscription), CaughtUp)
+        flood = [event(data=bytes(200_000 if at < 9 else 1)) for at in range(1100)]
+        client.append_events("flood", events=flood, **at_any)
+        first, *seen, last = itertools.islice(subscription, len(flood) + 2)
+        assert isinstance(first, FellBehind) and isinstance(last, CaughtUp)
+    ids = [one.id for one in flood]
+    assert [one.id for one in seen] == ids
+    for read in [client.read_stream("flood", backwards=True), client.read_all(backwards=True, limit=len(ids))]:
+        assert [one.id for one in read] == ids[::-1]
+    client.create_subscription_to_stream("slow", "flood")
+    with client.read_subscription_to_stream("slow", "flood") as consumer:
+        assert [next(consumer).id for _ in range(12)] == ids[:12]
+    assert b'quorate_group_events_parked{group="slow",stream="flood"} 0' in asked("/metrics", node=2)[1]
+
+
+def atom() -> None:
+    """Events come and go in XML, too."""
+    one = f"<EventId>{uuid4()}</EventId><EventType>Marked</EventType><Data><Sum>7</Sum></Data>"
+    body = f"<Events><Event>{one}</Event></Events>".encode()
+    assert asked("/streams/marked", body=body, kind="application/vnd.eventstore.events+xml")[0] == 201
+    assert asked("/streams/marked", body=body[:-2], kind="application/vnd.eventstore.events+xml")[0] == 400
+    assert json.loads(asked("/streams/marked/0", kind="application/json")[1]) == {"Sum": "7"}
+    for kind in ["application/xml", "application/vnd.eventstore.event+xml", "application/atom+xml"]:
+        assert ElementTree.fromstring(asked("/streams/marked/0", kind=kind)[1]).findtext(".//{*}Sum") == "7", kind
+    page = json.loads(asked("/streams/$all/filtered?context=eventtype&type=prefix&data=Mark")[1])
+    assert [entry["title"] for entry in page["entries"]] == ["0@marked"], page
+
+
+def asked(path, user="admin:changeit", body=None, method=None, node=0, kind=None):
     """The status and the answer of a request that the client's library has no call for."""
     address = path if "://" in path else f"{'https' if CA else 'http'}://{NODES[node % len(NODES)]}{path}"
-    request = urllib.request.Request(address, data=body and json.dumps(body).encode(), method=method)
-    request.add_header("Content-Type", "application/json")
-    request.add_header("Accept", "application/vnd.eventstore.competingatom+json, application/json")
+    request = urllib.request.Request(address, data=body if kind else body and json.dumps(body).encode(), method=method)
+    request.add_header("Content-Type", kind or "application/json")
+    request.add_header("Accept", kind or "application/vnd.eventstore.competingatom+json, application/json")
     request.add_header("Authorization", "Basic " + base64.b64encode(user.encode()).decode())
     context = ssl.create_default_context(cafile=sys.argv[3]) if CA else None
     try:
@@ -170,7 +219,10 @@ def groups_by_http() -> None:
     assert asked(f"{group}/replayParked", method="POST")[0] == 200
     again = take(1, node=1)
     assert [entry["data"] for entry in again["entries"]] == ["2"], again
-    say(again, "ackAll", node=0)
+    say(again, "nackAll", "&action=park", node=0)
+    assert json.loads(asked(f"{group}/info")[1])["parkedMessageCount"] == 1
+    assert asked(f"{group}/truncateParked", method="POST")[0] == 200
+    assert json.loads(asked(f"{group}/info")[1])["parkedMessageCount"] == 0
     assert json.loads(asked(f"{group}/info")[1])["totalInFlightMessages"] == 0
     assert asked(group, method="DELETE")[0] == 200
     assert asked(group)[0] == 404
@@ -302,7 +354,10 @@ def under_kills() -> None:
 
 features()
 groups_by_http()
-if CA is not None:
+if CA is None:
+    checks_and_bounds()
+    atom()
+else:
     users()
 if EVENTS:
     under_kills()

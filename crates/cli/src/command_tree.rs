@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use clap::{Arg, ArgAction, Command, CommandFactory, Parser, ValueEnum};
 use clap_complete::Shell;
 
-use crate::{balsa, cluster, colonies, ctl, dev, doctor, gateway, migrate, restore};
+use crate::{backup, balsa, cluster, colonies, ctl, dev, doctor, gateway, migrate, restore};
 use quorate_settings::etcd2;
 use quorate_settings::server::{self as flags, Kind};
 
@@ -126,6 +126,7 @@ fn tree() -> Command {
             named(doctor::Doctor::command(), "doctor"),
             named(cluster::Cluster::command(), "cluster"),
             named(migrate::Migrate::command(), "migrate"),
+            named(backup::Backup::command(), "backup"),
             named(restore::Restore::command(), "restore"),
             named(Completions::command(), "completions"),
             named(Man::command(), "man"),

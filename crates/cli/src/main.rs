@@ -4,6 +4,7 @@
 
 #![deny(unsafe_code)]
 
+mod backup;
 mod balsa;
 mod cluster;
 mod colonies;
@@ -22,6 +23,7 @@ mod memory;
 mod migrate;
 mod print;
 mod process;
+mod remote;
 mod restore;
 mod server;
 mod snet;
@@ -50,7 +52,8 @@ Commands:
   gateway      pass connections on to the members of a cluster; takes etcd's flags
   cluster      look at a cluster as a whole: quorate cluster info
   migrate      turn the data folder of a stopped etcd 0.4, 2.x or 3.x (v2 API) into one of Quorate's
-  restore      make a data folder from a snapshot, or from that of a stopped etcd 3
+  backup       write all that a running cluster has into a file: keys, tree, jobs, streams, users
+  restore      make a data folder from a backup, a snapshot, or from that of a stopped etcd 3
   completions  print what makes bash, zsh or fish complete commands and flags
   man          print a manual page, or write all of them: quorate man --dir FOLDER
   version      print the version
@@ -104,6 +107,7 @@ fn main() -> ExitCode {
         "grpc-proxy" => no_grpc_proxy(),
         "cluster" => cluster::main(rest),
         "migrate" => migrate::main(rest),
+        "backup" => backup::main(rest),
         "restore" => restore::main(rest),
         "completions" => command_tree::completions(rest),
         "man" => command_tree::man(rest),
@@ -143,6 +147,7 @@ fn help(topics: &[String]) -> ExitCode {
         Some("gateway") => gateway::main(&asking_for_help(topics)),
         Some("cluster") => cluster::main(&asking_for_help(topics)),
         Some("migrate") => migrate::main(&asking_for_help(topics)),
+        Some("backup") => backup::main(&asking_for_help(topics)),
         Some("restore") => restore::main(&asking_for_help(topics)),
         Some("completions") => command_tree::completions(&asking_for_help(topics)),
         Some("man") => command_tree::man(&asking_for_help(topics)),

@@ -69,6 +69,7 @@ pub struct Migrate {
 #[derive(Debug, Subcommand)]
 enum System {
     Colonies(crate::colonies::Migrate),
+    Eventstore(crate::eventstore::Migrate),
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -92,6 +93,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
     };
     ctl::finish(match &migrate.system {
         Some(System::Colonies(colonies)) => colonies.run(),
+        Some(System::Eventstore(eventstore)) => eventstore.run(),
         None => run(&migrate),
     })
 }

@@ -1,15 +1,21 @@
 //! `quorate restore`: a snapshot, or the data folder of a stopped etcd 3, becomes a folder that a member starts from.
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use clap::Parser;
-use quorate::migrate::{Place, Restored, Revisions, etcd3, restore, restore_within};
+use quorate::migrate::{
+    BACKUP_MAGIC, Backup, Place, Restored, Revisions, etcd3, restore, restore_backup, restore_within,
+};
 
 use crate::ctl;
 
-/// Make a data folder from a snapshot, or from that of a stopped etcd 3.
+/// Make a data folder from a backup, a snapshot, or that of a stopped etcd 3.
+///
+/// Of what 'quorate backup' wrote it takes everything: keys, tree, jobs, streams, subscription groups, users.
 ///
 /// It takes what 'etcdctl snapshot save' wrote, of an etcd or of Quorate, and the data folder of an etcd 3 that was stopped:
 /// keys with their revisions, versions, leases and history, users and roles. Members and alarms stay behind.
@@ -34,7 +40,7 @@ use crate::ctl;
     --initial-cluster m1=http://10.0.0.1:2380,m2=http://10.0.0.2:2380,m3=http://10.0.0.3:2380"
 )]
 pub struct Restore {
-    /// The snapshot, or the data folder of the stopped etcd
+    /// The backup, the snapshot, or the data folder of the stopped etcd
     from: PathBuf,
     /// The folder to make; NAME.etcd if not given
     #[arg(long, value_name = "FOLDER")]
@@ -89,6 +95,9 @@ pub fn run(asked: &Restore) -> anyhow::Result<ExitCode> {
     if !is_within {
         place.check()?;
     }
+    if is_backup(from) {
+        return of_backup(asked, &place);
+    }
     let keys = if is_folder {
         etcd3::folder(from, asked.wal_dir.as_deref())?
     } else {
@@ -103,6 +112,29 @@ pub fn run(asked: &Restore) -> anyhow::Result<ExitCode> {
         restore(keys, &place, revisions)?
     };
     ctl::write(told(&place, restored, &notes).as_bytes())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn is_backup(path: &Path) -> bool {
+    let mut magic = [0; BACKUP_MAGIC.len()];
+    File::open(path).and_then(|mut file| file.read_exact(&mut magic)).is_ok() && magic == *BACKUP_MAGIC
+}
+
+fn of_backup(asked: &Restore, place: &Place) -> anyhow::Result<ExitCode> {
+    let Restore { from, wal_dir, skip_hash_check, mark_compacted, .. } = asked;
+    ensure!(
+        wal_dir.is_none() && !skip_hash_check && !mark_compacted,
+        "--wal-dir, --skip-hash-check, --bump-revision and --mark-compacted are for files of etcd; a backup is restored as it is"
+    );
+    let backup = Backup::open(File::open(from)?).with_context(|| from.display().to_string())?;
+    let index = backup.meta().applied_index;
+    restore_backup(backup, place)?;
+    let (folder, peer_url) = (place.data_dir.display(), &place.peer_url);
+    let text = format!(
+        "wrote    all that the cluster had at entry {index} of its log into {folder}\n\
+         start it as its members were, with this folder, so that its peers reach it at {peer_url}\n"
+    );
+    ctl::write(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
 

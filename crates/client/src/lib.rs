@@ -43,6 +43,7 @@ macro_rules! unary {
 
 mod builder;
 mod call;
+mod channel;
 mod cluster;
 mod connection;
 mod credentials;
@@ -70,6 +71,7 @@ use tokio::io::DuplexStream;
 use tonic::{Response, Status};
 
 pub use builder::ClientBuilder;
+pub use channel::Channel;
 pub use cluster::{MemberAddResponse, MemberListResponse, MemberUpdated};
 pub use election::{Leadership, Observation};
 pub use error::{Error, ErrorKind, Outcome};

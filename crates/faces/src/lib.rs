@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod backup;
 pub mod balsa;
 pub mod colonies;
 pub mod etcd2;

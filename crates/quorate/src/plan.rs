@@ -159,10 +159,10 @@ impl Config {
     /// Whether this member has a data folder with something in it.
     pub(crate) fn has_data(&self) -> bool {
         let Some(data_dir) = &self.member.data_dir else { return false };
-        // A start that failed leaves certificates that it made, and its lock.
+        // A start that failed leaves certificates that it made, its lock, and whom it was to found with.
         let is_data = |entry: std::io::Result<std::fs::DirEntry>| {
-            entry
-                .map_or(true, |entry| entry.file_name() != tls::MADE_FOLDER && entry.file_name() != LOCK_FILE)
+            let mut left = [tls::MADE_FOLDER, LOCK_FILE].into_iter().chain(crate::eventstore::pledge::FILES);
+            entry.map_or(true, |entry| left.all(|name| entry.file_name() != name))
         };
         std::fs::read_dir(data_dir).is_ok_and(|mut entries| entries.any(is_data))
     }

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_faces::backup::{self, Backups};
 use quorate_faces::balsa::{self, Balsa};
 use quorate_faces::etcd2::{self, Dialect, Etcd2};
 use quorate_faces::etcd3::traces::Traces;
@@ -191,7 +192,8 @@ pub(crate) fn etcd_faces(
     };
     let etcd3 = Etcd3::new(handle.clone(), config);
     let observation: Arc<dyn Face> = Arc::new(etcd3.observation());
-    let mut faces: Vec<Arc<dyn Face>> = Vec::new();
+    let of_backups = backup::Config { asks: false, takes_certificates: client_cert_auth };
+    let mut faces: Vec<Arc<dyn Face>> = vec![Arc::new(Backups::new(handle.clone(), of_backups))];
     // These take their own paths alone; etcd3 takes the rest.
     if plan.config.enable_v2 {
         let config = etcd2::Config {

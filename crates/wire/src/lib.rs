@@ -77,6 +77,11 @@ pub mod eventstore {
         include!("generated/event_store.client.tcp.rs");
     }
 
+    /// What Quorate has besides: importing.
+    pub mod quorate {
+        include!("generated/event_store.client.quorate.rs");
+    }
+
     /// Figures of a node.
     pub mod monitoring {
         include!("generated/event_store.client.monitoring.rs");

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 
-const FILES: [&str; 24] = [
+const FILES: [&str; 25] = [
     "etcdserverpb/header.proto",
     "etcdserverpb/kv.proto",
     "etcdserverpb/watch.proto",
@@ -32,6 +32,7 @@ const FILES: [&str; 24] = [
     "eventstore/operations.proto",
     "eventstore/monitoring.proto",
     "eventstore/tcp.proto",
+    "eventstore/import.proto",
     "kurrentdb/streams.proto",
     "kurrentdb/errors.proto",
 ];

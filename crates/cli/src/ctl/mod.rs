@@ -27,6 +27,7 @@ use clap::{Parser, Subcommand};
 pub use connection::{Connection, Settings, environment};
 pub use endpoint::each;
 pub use printer::{Form, Output, Printer, write};
+pub use snapshot::private_file;
 pub use table::Table;
 
 use crate::process;

@@ -60,7 +60,7 @@ impl Snapshot {
 }
 
 /// A new file that its owner alone may read: a snapshot has all values, and what is kept of passwords.
-fn private_file(path: &Path) -> std::io::Result<File> {
+pub fn private_file(path: &Path) -> std::io::Result<File> {
     // What an earlier try left may be open to others.
     if let Err(error) = std::fs::remove_file(path)
         && error.kind() != std::io::ErrorKind::NotFound

@@ -1,5 +1,6 @@
 //! The binary from outside: real processes, started, stopped, misused.
 
+mod backup;
 mod bad_input;
 mod balsa;
 mod command_line;

@@ -255,7 +255,7 @@ impl Metrics {
     }
 }
 
-pub(super) fn add<M: prometheus::core::Collector + Clone + 'static>(
+pub(crate) fn add<M: prometheus::core::Collector + Clone + 'static>(
     registry: &Registry,
     metric: prometheus::Result<M>,
 ) -> M {

@@ -10,7 +10,7 @@ use crate::process::{number_after, read};
 /// Linux tells times of processes in this unit on all platforms.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-pub(super) struct Process {
+pub(crate) struct Process {
     cpu_seconds: Counter,
     open_fds: Gauge,
     max_fds: Gauge,
@@ -25,7 +25,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn new(registry: &Registry) -> Self {
+    pub(crate) fn new(registry: &Registry) -> Self {
         let gauge = |name: &str, help: &str| add(registry, Gauge::new(name, help));
         let counter = |name: &str, help: &str| add(registry, Counter::new(name, help));
         Self {
@@ -50,7 +50,7 @@ impl Process {
     }
 
     /// Looks anew. What can't be read stays as it was.
-    pub(super) fn look(&self) {
+    pub(crate) fn look(&self) {
         if let Some(stat) = read("/proc/self/stat").as_deref().and_then(Stat::parse) {
             let since = stat.cpu_ticks / TICKS_PER_SECOND - self.cpu_seconds.get();
             self.cpu_seconds.inc_by(since.max(0.0));

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use ::http::header::AUTHORIZATION;
 use ::http::request::Parts;
 use quorate_models::accounts::{self, Asked};
-use quorate_models::streams::{Command, Reply, Streams, encode, encode_for, stream};
+use quorate_models::streams::{Command, Reply, Streams, decode, encode, encode_for, stream};
 use quorate_models::{AuthRevision, Authority};
 use quorate_replica::RequestError;
 use quorate_store::Tables;
@@ -236,9 +236,9 @@ impl Shared {
         match claim {
             Claim::Nothing => Ok(nobody),
             Claim::Unreadable => Err(UNAUTHENTICATED.into()),
-            // A certificate is one of a user where its name is a user's.
+            // Who shows one says who he is, as by a password.
             Claim::Certificate(names) => {
-                Ok(names.0.iter().find_map(|name| find(name)).map_or(nobody, |(caller, _)| caller))
+                Ok(names.0.iter().find_map(|name| find(name)).ok_or(UNAUTHENTICATED)?.0)
             }
             Claim::Password(name, password) => {
                 let (caller, hash) = find(name).ok_or(UNAUTHENTICATED)?;
@@ -330,7 +330,10 @@ impl Shared {
 
     /// Puts a command into the log, on somebody's behalf.
     async fn send(&self, authority: &Authority, command: &Command) -> Result<Reply, Refused> {
-        let sent = self.handle.propose::<Streams>(encode_for(authority, command)).await;
+        let encoded = encode_for(authority, command);
+        // Names and lists have bounds there that nothing may get past, whichever way it came.
+        decode(&encoded).map_err(|error| Refused::invalid(format!("the request is too large: {error}")))?;
+        let sent = self.handle.propose::<Streams>(encoded).await;
         let sent = match sent {
             // Members of an older version have no accounts for streams: it was judged here.
             Err(RequestError::TooNew) => self.handle.propose::<Streams>(encode(command)).await,

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_models::streams::{Append, Check, Command, Event, Expected, Place, Refusal, Write};
+use quorate_models::streams::{
+    Append, Check, Command, Event, Expected, Place, Refusal, StreamRow, Write, stream,
+};
 use quorate_wire::eventstore::streams::{
     AppendReq, AppendResp, append_req, append_req::options::ExpectedStreamRevision, append_resp,
 };
@@ -92,7 +94,7 @@ impl Batch {
             return Err(Refused::append_too_large(shared.config.append_bytes_max));
         }
         if self.events.len() == quorate_models::streams::EVENTS_PER_APPEND_MAX {
-            return Err(Refused::invalid("an append has more than 10000 events: send them in several"));
+            return Err(Refused::too_many_events(shared.config.append_bytes_max));
         }
         self.events.push(event);
         self.last = content;
@@ -134,7 +136,7 @@ impl Call {
     /// Appends to streams, and brings back those that were deleted. Places in the answer count these writes alone.
     pub(super) async fn append_all(
         &self,
-        writes: Vec<Write>,
+        mut writes: Vec<Write>,
         checks: Vec<Check>,
     ) -> Result<Written, Refused> {
         let needs = |right, streams: &mut dyn Iterator<Item = &Bytes>| -> Vec<Need> {
@@ -142,6 +144,13 @@ impl Call {
         };
         let mut needed = needs(Right::Write, &mut writes.iter().map(|write| &write.stream));
         needed.extend(needs(Right::Read, &mut checks.iter().map(|check| &check.stream)));
+        for (governed, limits) in writes.iter_mut().filter_map(|write| write.governs.as_mut()) {
+            // New metadata bring a deleted stream back, but not the events that it had.
+            self.fresh().await?;
+            if let Some(row) = stream(&self.handle.store().read(), governed).filter(StreamRow::is_deleted) {
+                limits.before = limits.before.max(row.count);
+            }
+        }
         // What has to be said of deleted streams first, and which revision that is about.
         let mut back: BTreeMap<usize, (Write, Option<u64>)> = BTreeMap::new();
         for _ in 0..TRIES {
@@ -184,8 +193,10 @@ impl Call {
         &self,
         stream: &str,
         expected: Expected,
-        batch: Batch,
+        mut batch: Batch,
     ) -> Result<Appended, Refused> {
+        // Its memory is in use until it is in the log.
+        let _share = batch.share.take();
         let write = batch.write(stream, expected)?;
         match self.append_all(vec![write], Vec::new()).await? {
             Ok((position, revisions)) => Ok(Appended::Done { revision: revisions[0], position }),

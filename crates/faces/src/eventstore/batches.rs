@@ -1,8 +1,9 @@
 //! Many appends in one call, each answered by its own id.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use ::http::Response;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quorate_models::streams::Expected;
 use quorate_wire::eventstore::streams::{
     BatchAppendReq, BatchAppendResp, batch_append_req, batch_append_req::options, batch_append_resp,
@@ -11,9 +12,11 @@ use quorate_wire::eventstore::{
     AllStreamPosition, Any, Empty, Status as Told, StreamIdentifier, Uuid, WrongExpectedVersion,
     wrong_expected_version as wrong,
 };
+use tokio::sync::mpsc;
 
 use super::access::{Need, Right};
 use super::appending::{Appended, Batch, name_of};
+use super::metadata::governed;
 use super::record::{Proposed, event_id};
 use super::refused::Refused;
 use super::{Call, Incoming};
@@ -22,6 +25,8 @@ use crate::listener::{Body, Outgoing, outgoing};
 
 /// Appends of one call that have begun and not ended.
 const OPEN_MAX: usize = 64;
+/// Appends of one call that are on their way through the log.
+const RUNNING_MAX: usize = 256;
 /// Answers that wait for a slow client.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
 
@@ -33,6 +38,13 @@ struct Open {
     batch: Batch,
     /// What was wrong with a part of it; told once it is whole.
     refused: Option<Refused>,
+}
+
+impl Open {
+    /// The stream that it changes, by events or by metadata.
+    fn subject(&self) -> &str {
+        governed(&self.stream).unwrap_or(&self.stream)
+    }
 }
 
 impl Call {
@@ -53,45 +65,75 @@ impl Call {
         grpc::response(body)
     }
 
+    /// Appends to different streams are in the log together; those to one stream are carried out in their order.
     async fn each_batch(&self, messages: &mut Incoming, outgoing: &Outgoing) -> Result<(), Refused> {
-        let mut open: HashMap<[u8; 16], Open> = HashMap::new();
-        while let Some(message) = messages.next().await? {
-            let request: BatchAppendReq = grpc::decode(message)?;
-            let correlation = request.correlation_id.clone();
-            let id = event_id(correlation.clone())
-                .ok_or_else(|| Refused::invalid("an append has no id that is a UUID"))?;
-            if let Some(options) = request.options {
-                if open.len() == OPEN_MAX {
-                    return Err(Refused::invalid("too many appends have begun and not ended"));
+        let (whole, mut waiting) = mpsc::channel(1);
+        let reading = async move {
+            let mut open = HashMap::new();
+            while let Some(message) = messages.next().await? {
+                if let Some(append) = self.take_part(grpc::decode(message)?, &mut open).await? {
+                    drop(whole.send(append).await);
                 }
-                let mut begun = begin(options)?;
-                // Before it may send more.
-                let needs = [Need::Stream(Right::Write, begun.stream.clone())];
-                begun.refused = begun.refused.or(self.allow(&needs).await.err());
-                open.insert(id, begun);
-            }
-            let one =
-                open.get_mut(&id).ok_or_else(|| Refused::invalid("an append begins with its options"))?;
-            for event in request.proposed_messages {
-                let batch_append_req::ProposedMessage { id, metadata, custom_metadata, data } = event;
-                let proposed = Proposed { id, metadata, custom: custom_metadata, data };
-                if one.refused.is_none() {
-                    one.refused = one.batch.add(self, &one.stream, proposed).err();
-                }
-            }
-            if one.refused.is_none() {
-                one.refused = one.batch.find_room(self).await.err();
-            }
-            if one.refused.is_some() {
-                one.batch = Batch::default();
-            }
-            if request.is_final {
-                let whole = open.remove(&id).expect("it was found a moment ago");
-                outgoing.push(grpc::framed(&self.finish_batch(correlation, whole).await));
                 outgoing.below(QUEUED_BYTES_MAX).await;
             }
+            Ok(())
+        };
+        let appending = async {
+            let (mut running, mut streams) = (FuturesUnordered::new(), HashSet::new());
+            let mut next: Option<(Option<Uuid>, Open)> = None;
+            loop {
+                if let Some((id, append)) = next.take_if(|(_, append)| !streams.contains(append.subject())) {
+                    let stream = append.subject().to_owned();
+                    streams.insert(stream.clone());
+                    running.push(async move { (self.finish_batch(id, append).await, stream) });
+                }
+                tokio::select! {
+                    Some(append) = waiting.recv(), if next.is_none() && running.len() < RUNNING_MAX => next = Some(append),
+                    Some((answer, stream)) = running.next() => {
+                        streams.remove(&stream);
+                        outgoing.push(grpc::framed(&answer));
+                    }
+                    else => return,
+                }
+            }
+        };
+        tokio::join!(reading, appending).0
+    }
+
+    /// Takes one message in; the append and its id, if it is whole with it.
+    async fn take_part(
+        &self,
+        request: BatchAppendReq,
+        open: &mut HashMap<[u8; 16], Open>,
+    ) -> Result<Option<(Option<Uuid>, Open)>, Refused> {
+        let correlation = request.correlation_id.clone();
+        let id = event_id(correlation.clone())
+            .ok_or_else(|| Refused::invalid("an append has no id that is a UUID"))?;
+        if let Some(options) = request.options {
+            if open.len() == OPEN_MAX {
+                return Err(Refused::invalid("too many appends have begun and not ended"));
+            }
+            let mut begun = begin(options)?;
+            // Before it may send more.
+            let needs = [Need::Stream(Right::Write, begun.stream.clone())];
+            begun.refused = begun.refused.or(self.allow(&needs).await.err());
+            open.insert(id, begun);
         }
-        Ok(())
+        let one = open.get_mut(&id).ok_or_else(|| Refused::invalid("an append begins with its options"))?;
+        for event in request.proposed_messages {
+            let batch_append_req::ProposedMessage { id, metadata, custom_metadata, data } = event;
+            let proposed = Proposed { id, metadata, custom: custom_metadata, data };
+            if one.refused.is_none() {
+                one.refused = one.batch.add(self, &one.stream, proposed).err();
+            }
+        }
+        if one.refused.is_none() {
+            one.refused = one.batch.find_room(self).await.err();
+        }
+        if one.refused.is_some() {
+            one.batch = Batch::default();
+        }
+        Ok(if request.is_final { open.remove(&id).map(|whole| (correlation, whole)) } else { None })
     }
 
     async fn finish_batch(&self, correlation: Option<Uuid>, open: Open) -> BatchAppendResp {
@@ -193,8 +235,9 @@ fn told(refused: &Refused, stream: Option<StreamIdentifier>) -> Told {
             (Code::NotFound, details("StreamDeleted", &StreamDeleted { stream_identifier: stream }))
         }
         Some("access-denied") => (Code::PermissionDenied, details("AccessDenied", &AccessDenied {})),
-        Some("maximum-append-size-exceeded") => {
-            let bytes_max = refused.text("maximum-append-size").and_then(|text| text.parse().ok());
+        Some("maximum-append-size-exceeded" | "maximum-append-event-size-exceeded") => {
+            let bytes_max = refused.text("maximum-append-size").or(refused.text("maximum-append-event-size"));
+            let bytes_max = bytes_max.and_then(|text| text.parse().ok());
             let exceeded = MaximumAppendSizeExceeded { max_append_size: bytes_max.unwrap_or(0) };
             (Code::InvalidArgument, details("MaximumAppendSizeExceeded", &exceeded))
         }
@@ -223,6 +266,7 @@ mod tests {
         let url = |refused: &Refused| told(refused, None).details.expect("there are some").type_url;
         assert!(url(&Refused::deleted("a")).ends_with(".StreamDeleted"));
         assert!(url(&Refused::invalid("x")).ends_with(".BadRequest"));
+        assert!(url(&Refused::event_too_large("", 2, 1)).ends_with(".MaximumAppendSizeExceeded"));
         let told = told(&Refused::append_too_large(77), None);
         let exceeded: Bytes = told.details.expect("there are some").value;
         let exceeded =

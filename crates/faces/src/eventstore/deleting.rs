@@ -15,7 +15,7 @@ use crate::grpc;
 /// How often it is tried where others say something of the stream at the same time.
 const TRIES: usize = 8;
 /// The type of the event at the end of a stream that is gone for good.
-const ENDED: &str = "$streamDeleted";
+pub(super) const ENDED: &str = "$streamDeleted";
 
 fn refused(what: &str, stream: &str, expected: Expected, refusal: Refusal) -> Refused {
     match refusal {

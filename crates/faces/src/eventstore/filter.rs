@@ -1,11 +1,13 @@
 //! Which events of all a client wants.
 
+use percent_encoding::percent_decode_str;
 use quorate_wire::eventstore::streams::read_req::options::{
     FilterOptions,
     filter_options::{Expression, Filter as By, Window},
 };
 use regex::{Regex, RegexBuilder};
 
+use super::http::of_query;
 use super::refused::Refused;
 
 /// Events that are looked at between two checkpoints, where a client does not say.
@@ -57,6 +59,28 @@ impl Filter {
             text: Text::read(expression)?,
             checkpoint_every: u64::from(window) * u64::from(multiplier),
         })
+    }
+
+    /// As the query of `/streams/$all/filtered` says it.
+    pub fn of_query(query: &str) -> Result<Self, Refused> {
+        let said = |name| percent_decode_str(of_query(query, name).unwrap_or_default()).decode_utf8_lossy();
+        let is = |name, value| said(name).eq_ignore_ascii_case(value);
+        let regex = |regex: &str| Expression { regex: regex.to_owned(), prefix: Vec::new() };
+        let (by_type, data) = (is("context", "eventtype"), said("data"));
+        let is_whole = (by_type || is("context", "streamid")) && !data.is_empty();
+        let (by_type, expression) = match () {
+            () if is("exclude-system-events", "true") => (true, regex("^[^$]")),
+            () if is_whole && is("type", "regex") => (by_type, regex(&data)),
+            () if is_whole && is("type", "prefix") => {
+                (by_type, Expression { prefix: data.split(',').map(str::to_owned).collect(), ..regex("") })
+            }
+            () => {
+                return Err(Refused::invalid(
+                    "a filter has context=streamid|eventtype, type=regex|prefix and data",
+                ));
+            }
+        };
+        Ok(Self { by_type, text: Text::read(expression)?, ..Self::none() })
     }
 
     pub fn takes(&self, stream: &[u8], kind: &str) -> bool {

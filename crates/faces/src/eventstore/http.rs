@@ -1,7 +1,6 @@
 //! What clients and people ask of a node by HTTP: whether it lives, what it is, and who else there is.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use ::http::header::{HeaderValue, WWW_AUTHENTICATE};
 use ::http::{Method, Request, Response, StatusCode};
@@ -13,7 +12,7 @@ use super::access::Claim;
 use super::founding;
 use super::nodes::Seen;
 use super::record::id_text;
-use super::refused::Refused;
+use super::refused::{NO_PROJECTIONS, Refused};
 use super::{Call, Shared, VERSION};
 use crate::grpc::Code;
 use crate::listener::{Body, RequestBody, Stopping, TEXT, head_of, not_allowed, reply};
@@ -51,6 +50,7 @@ pub(super) fn refused_page(refused: &Refused) -> Response<Body> {
         (_, Code::PermissionDenied | Code::Unauthenticated) => return unauthorised(),
         (_, Code::NotFound) => StatusCode::NOT_FOUND,
         (_, Code::InvalidArgument | Code::FailedPrecondition) => StatusCode::BAD_REQUEST,
+        (_, Code::Unimplemented) => StatusCode::NOT_IMPLEMENTED,
         (_, Code::Unavailable) => StatusCode::SERVICE_UNAVAILABLE,
         (_, Code::Aborted | Code::DeadlineExceeded) => StatusCode::REQUEST_TIMEOUT,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
@@ -84,13 +84,15 @@ impl Shared {
             ("streams", _) => Ok(call.atom(request).await),
             ("users", _) => call.users_page(request).await,
             ("admin", _) => call.admin_page(&request).await,
-            ("stats", &Method::GET) => call.stats_page().await,
+            ("stats", &Method::GET) => call.stats_page(request.uri().path()).await,
+            ("metrics", &Method::GET) => call.metrics_page().await,
+            ("projections" | "projection", _) => Err(NO_PROJECTIONS.into()),
             ("subscriptions", _) => call.groups_page(request, &stopping).await,
-            ("stats", _) => Ok(not_allowed("GET")),
+            ("stats" | "metrics", _) => Ok(not_allowed("GET")),
             _ => Ok(reply(
                 StatusCode::NOT_FOUND,
                 TEXT,
-                "Pages: /admin, /gossip, /health/live, /info, /ping, /stats, /streams/NAME, /subscriptions, /users\n",
+                "Pages: /admin, /gossip, /health/live, /info, /metrics, /ping, /stats, /streams/NAME, /subscriptions, /users\n",
             )),
         };
         answer.unwrap_or_else(|refused| refused_page(&refused))
@@ -118,7 +120,8 @@ impl Shared {
     }
 
     fn info(&self) -> Value {
-        let state = if self.handle.status().is_leader { "leader" } else { "follower" };
+        let own = self.nodes().into_iter().find(|node| node.id == self.handle.identity().member);
+        let state = state_name(own.map_or(VNodeState::Unknown, |own| own.state), false).to_ascii_lowercase();
         let is_asked = self.config.asks || self.handle.feed().accounts().enabled;
         json!({
             "dbVersion": VERSION,
@@ -134,8 +137,7 @@ impl Shared {
         let (nodes, status) = (self.nodes(), self.handle.status());
         let time = jiff::Timestamp::now().to_string();
         let position = quorate_models::streams::last_position(&self.handle.store().read());
-        let own = Some(self.handle.identity().member);
-        let priority = self.operations.priority.load(Ordering::Relaxed);
+
         let member = |node: &Seen| {
             let Seen { clients, inner, peers, .. } = node;
             let tcp = node.tcp.as_ref().map_or(0, |place| place.port);
@@ -151,7 +153,7 @@ impl Shared {
                 "httpEndPointIp": clients.host, "httpEndPointPort": clients.port,
                 "lastCommitPosition": position, "writerCheckpoint": position, "chaserCheckpoint": position,
                 "epochPosition": 0, "epochNumber": status.term.0, "epochId": id_text(&[0; 16]),
-                "nodePriority": if Some(node.id) == own { priority } else { 0 }, "isReadOnlyReplica": node.state == VNodeState::ReadOnlyReplica,
+                "nodePriority": node.priority, "isReadOnlyReplica": node.state == VNodeState::ReadOnlyReplica,
             });
             if for_older {
                 for (name, place) in [("internalHttp", inner), ("externalHttp", clients)] {

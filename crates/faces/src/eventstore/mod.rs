@@ -15,7 +15,10 @@ mod filter;
 pub mod founding;
 mod groups;
 mod http;
+mod importing;
+mod leading;
 mod metadata;
+mod metrics;
 mod nodes;
 mod operations;
 mod reading;
@@ -31,6 +34,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::http::request::Parts;
 use ::http::{Request, Response};
 use bytes::Bytes;
 use quorate_member::Handle;
@@ -49,6 +53,8 @@ use crate::listener::{
 };
 use crate::passwords::{COST_DEFAULT, Passwords};
 
+pub use self::importing::is_imported;
+pub use self::leading::priority_url;
 pub use self::nodes::TCP_URL;
 pub use self::users::{FirstAccounts, found_accounts};
 
@@ -57,6 +63,9 @@ pub const VERSION: &str = "26.1.0";
 
 /// What a command has besides its events: ids and lists of as many as there may be.
 const BESIDE_EVENTS_BYTES: usize = 512 << 10;
+
+/// A message may have so much, however small appends have to be: a client learns what was too large, and imports have many.
+const MESSAGE_BYTES_MIN: usize = 4 << 20;
 
 /// What may be set.
 #[derive(Clone, Debug)]
@@ -115,6 +124,7 @@ struct Shared {
     passwords: Passwords,
     acls: KnownAcls,
     operations: Operations,
+    leading: leading::Leading,
 }
 
 /// One request, and who made it.
@@ -146,6 +156,7 @@ impl EventStore {
             passwords: Passwords::new(COST_DEFAULT),
             acls: KnownAcls::default(),
             operations: Operations::default(),
+            leading: leading::Leading::default(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -161,6 +172,9 @@ impl EventStore {
 
 impl Face for EventStore {
     fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
+        self.shared.leading.begun.call_once(|| {
+            tokio::spawn(Arc::clone(&self.shared).lead_by_priority(stopping.clone()));
+        });
         Arc::new(OnThread { shared: Arc::clone(&self.shared), stopping: stopping.clone() })
     }
 }
@@ -196,6 +210,9 @@ type Incoming = Messages<RequestBody>;
 /// How long the only message of a call may take.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long the rest of a call is waited for that is refused.
+const DISCARD_TIME_MAX: Duration = Duration::from_secs(5);
+
 impl Shared {
     /// What is answered to anybody: who looks for a node has not found one yet that knows him.
     fn open_call(&self, path: &str) -> Option<Bytes> {
@@ -220,9 +237,9 @@ impl Shared {
             Ok(caller) => Arc::new(caller),
             Err(refused) => return refused.response(),
         };
-        let bytes_max = self.config.append_bytes_max.saturating_mul(2);
+        let bytes_max = self.config.append_bytes_max.saturating_mul(2).max(MESSAGE_BYTES_MIN);
         let messages = Messages::new(body, bytes_max, self.config.bodies.share());
-        Call { shared: self, caller }.answer(head.uri.path(), messages, stopping).await
+        Call { shared: self, caller }.answer(&head, messages, stopping).await
     }
 
     /// From here on everything can be seen that was acknowledged anywhere before.
@@ -261,7 +278,8 @@ impl Call {
         Self { shared: Arc::clone(&self.shared), caller }
     }
 
-    async fn answer(self, path: &str, mut messages: Incoming, stopping: Stopping) -> Response<Body> {
+    async fn answer(self, head: &Parts, mut messages: Incoming, stopping: Stopping) -> Response<Body> {
+        let path = head.uri.path();
         let of = |service: &str| path.strip_prefix(service);
         let unary = match path {
             "/event_store.client.streams.Streams/Read" => return self.read(messages, stopping).await,
@@ -272,13 +290,18 @@ impl Call {
             "/event_store.client.streams.Streams/Delete" => self.delete(&mut messages).await,
             "/event_store.client.streams.Streams/Tombstone" => self.tombstone(&mut messages).await,
             "/event_store.client.monitoring.Monitoring/Stats" => return self.stats(messages, stopping).await,
+            "/event_store.client.quorate.Imports/GetProgress" => self.import_progress().await,
+            "/event_store.client.quorate.Imports/Import" => self.import(&mut messages).await,
             _ => match (
                 of(groups::SERVICE),
                 of(sessions::SERVICE),
                 of(users::SERVICE),
                 of(operations::SERVICE),
             ) {
-                (Some("Read"), ..) => return self.consume(messages, stopping).await,
+                (Some("Read"), ..) => {
+                    let name = head.headers.get("connection-name").and_then(|name| name.to_str().ok());
+                    return self.consume(messages, name.unwrap_or_default(), stopping).await;
+                }
                 (Some(method), ..) => self.group_call(method, &mut messages).await,
                 (_, Some(method), ..) => self.session_call(method, &mut messages).await,
                 (_, _, Some(method), _) => self.users_call(method, &mut messages).await,
@@ -289,7 +312,11 @@ impl Call {
         };
         match unary {
             Ok(framed) => grpc::response_whole(framed),
-            Err(refused) => refused.response(),
+            Err(refused) => {
+                // A client that is cut off while it sends tells its user no more than that.
+                messages.discard(DISCARD_TIME_MAX).await;
+                refused.response()
+            }
         }
     }
 

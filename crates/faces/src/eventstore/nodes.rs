@@ -6,11 +6,12 @@ use quorate_wire::eventstore::gossip::{ClusterInfo, EndPoint, MemberInfo, member
 use quorate_wire::eventstore::server_features::{SupportedMethod, SupportedMethods};
 
 use super::founding::Known;
+use super::leading::priority_of;
 use super::reading::now;
 use super::record::shown_id;
+use super::shown::NANOS_PER_TICK;
 use super::{Shared, VERSION};
 
-const NANOS_PER_TICK: u64 = 100;
 /// The entry that every cluster begins with.
 const FOUNDING: LogIndex = LogIndex(1);
 
@@ -35,6 +36,7 @@ pub(super) struct Seen {
     /// Where clients of the first generations do.
     pub tcp: Option<Place>,
     pub has_tls: bool,
+    pub priority: i32,
 }
 
 /// How a node that serves the older protocol says where, among the URLs for its clients: others leave such a URL alone.
@@ -80,7 +82,17 @@ impl Shared {
                 () => VNodeState::Unknown,
             };
             let is_alive = self.handle.is_connected(member.id);
-            Some(Seen { id: member.id, state, is_alive, clients, inner, peers, tcp, has_tls })
+            Some(Seen {
+                id: member.id,
+                state,
+                is_alive,
+                clients,
+                inner,
+                peers,
+                tcp,
+                has_tls,
+                priority: priority_of(member),
+            })
         };
         self.handle.members().iter().filter_map(seen).collect()
     }
@@ -109,6 +121,7 @@ impl Shared {
             peers: members.iter().filter_map(url).collect(),
             cluster: Some(identity.cluster.to_string()),
             serves: status.leader.is_some() || status.committed > FOUNDING,
+            ..Known::default()
         }
     }
 }
@@ -131,8 +144,17 @@ pub(super) fn supported_methods() -> SupportedMethods {
         service_name: service.to_owned(),
         features: features.iter().map(|&feature| feature.to_owned()).collect(),
     };
-    let of_groups: [&str; 8] =
-        ["create", "update", "delete", "read", "getinfo", "replayparked", "list", "restartsubsystem"];
+    let of_groups: [&str; 9] = [
+        "create",
+        "update",
+        "delete",
+        "read",
+        "getinfo",
+        "replayparked",
+        "truncateparked",
+        "list",
+        "restartsubsystem",
+    ];
     let of_groups = of_groups.map(|name| (name, GROUPS, &["stream", "all"][..]));
     const SESSIONS: &str = "kurrentdb.protocol.v2.streams.streamsservice";
     let of_sessions = ["appendsession", "appendrecords"].map(|name| (name, SESSIONS, &[][..]));

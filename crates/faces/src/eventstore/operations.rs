@@ -3,21 +3,23 @@
 //! Space comes back by itself, indexes need no merging and groups no restart: such calls succeed, since what they ask for is so.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicI32, AtomicI64, Ordering};
+use std::sync::atomic::AtomicI64;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use ::http::{Method, Request, Response, StatusCode};
 use bytes::Bytes;
 use quorate_models::streams::last_position;
+use quorate_replica::membership::MembershipRequest;
 use quorate_wire::eventstore::Empty;
 use quorate_wire::eventstore::monitoring::{StatsReq, StatsResp};
 use quorate_wire::eventstore::operations::scavenge_resp::ScavengeResult;
 use quorate_wire::eventstore::operations::{ScavengeResp, SetNodePriorityReq, StopScavengeReq};
 use serde_json::{Value, json};
 
-use super::access::{Need, OPERATORS};
+use super::access::{ADMINS, Need, OPERATORS};
 use super::http::{below, json_page};
+use super::nodes::Seen;
 use super::reading::QUEUED_BYTES_MAX;
 use super::record::id_text;
 use super::refused::{Refused, STOPPED, UNIMPLEMENTED};
@@ -31,14 +33,14 @@ pub(super) const SERVICE: &str = "/event_store.client.operations.Operations/";
 const REFRESH_MIN: Duration = Duration::from_millis(100);
 const REFRESH_DEFAULT: Duration = Duration::from_secs(30);
 /// What is asked of operators.
-const OPERATES: [Need; 1] = [Need::Group(OPERATORS)];
+pub(super) const OPERATES: [Need; 1] = [Need::Group(OPERATORS)];
 
 /// What was asked of this node.
 #[derive(Default)]
 pub(super) struct Operations {
     /// The scavenge that was asked for last, by the id that it was told.
     scavenge: Mutex<Option<String>>,
-    pub priority: AtomicI32,
+
     /// The number that a transaction of the older protocol gets next.
     pub transactions: AtomicI64,
 }
@@ -70,33 +72,19 @@ impl Shared {
         }
     }
 
-    /// Another node leads from now on, if there is one that can.
-    async fn resign(&self) -> Result<(), Refused> {
-        let status = self.handle.status();
-        let own = self.handle.identity().member;
-        if status.leader != Some(own) {
-            return Ok(());
-        }
-        let members = self.handle.members();
-        for member in members.iter().filter(|member| member.id != own && !member.is_learner) {
-            if self.handle.transfer_leadership(member.id).await.is_ok() {
-                return Ok(());
-            }
-        }
-        // Alone it can resign to nobody; where others are there and none can lead, that is worth knowing.
-        if members.iter().filter(|member| !member.is_learner).count() == 1 {
-            return Ok(());
-        }
-        let message = "no other node can lead now: this one goes on";
-        Err(grpc::Status::new(Code::FailedPrecondition, message).into())
-    }
-
-    fn set_priority(&self, priority: i32) {
-        tracing::info!(
-            priority,
-            "the node's priority is told to clients; the node that is furthest leads, whatever it is"
-        );
-        self.operations.priority.store(priority, Ordering::Relaxed);
+    /// Takes a node out of the cluster for good. It is named by its `instanceId`, or by where clients reach it.
+    async fn remove_node(&self, named: &str) -> Result<(), Refused> {
+        self.fresh().await?;
+        let is_named = |node: &Seen| {
+            named == id_text(&node.instance())
+                || named == format!("{}:{}", node.clients.host, node.clients.port)
+        };
+        let Some(Seen { id, .. }) = self.nodes().into_iter().find(is_named) else {
+            let message = format!("there is no node {named:?}: /gossip has the instanceId of each");
+            return Err(grpc::Status::with(Code::NotFound, message).into());
+        };
+        self.handle.change_membership(MembershipRequest::Remove { id }).await?;
+        Ok(())
     }
 
     fn shut_down(&self) {
@@ -139,7 +127,9 @@ impl Call {
                 return Ok(grpc::framed(&self.stop_scavenge(&wanted.scavenge_id)?));
             }
             "ResignNode" => self.resign().await?,
-            "SetNodePriority" => self.set_priority(only::<SetNodePriorityReq>(messages).await?.priority),
+            "SetNodePriority" => {
+                self.set_priority(only::<SetNodePriorityReq>(messages).await?.priority).await?
+            }
             "Shutdown" => self.shut_down(),
             "MergeIndexes" | "RestartPersistentSubscriptions" => {}
             _ => return Err(UNIMPLEMENTED.into()),
@@ -183,13 +173,15 @@ impl Call {
         grpc::response(body)
     }
 
-    pub(super) async fn stats_page(&self) -> Result<Response<Body>, Refused> {
+    /// `/stats`, or a part of it by the names that lead there.
+    pub(super) async fn stats_page(&self, path: &str) -> Result<Response<Body>, Refused> {
         self.allow(&OPERATES).await?;
         let mut page = json!({});
         for (group, name, value) in self.figures() {
             page[group][name] = value;
         }
-        Ok(json_page(&page))
+        let part = below(path).iter().try_fold(&page, |page, name| page.get(name));
+        Ok(part.map_or_else(|| reply(StatusCode::NOT_FOUND, TEXT, "/stats has no such part\n"), json_page))
     }
 
     /// `/admin` and what is below it.
@@ -207,10 +199,14 @@ impl Call {
                 return Ok(json_page(&json!({ "scavengeId": scavenge_id })));
             }
             (&Method::POST, ["node", "priority", priority]) => match priority.parse() {
-                Ok(priority) => self.set_priority(priority),
+                Ok(priority) => self.set_priority(priority).await?,
                 Err(_) => return Err(Refused::invalid(format!("the priority {priority:?} is no number"))),
             },
             (&Method::POST, ["node", "resign"]) => self.resign().await?,
+            (&Method::DELETE, ["node", named]) => {
+                self.allow(&[Need::Group(ADMINS)]).await?;
+                self.remove_node(named).await?;
+            }
             (&Method::POST, ["shutdown"]) => self.shut_down(),
             // Certificates are read again as they change.
             (&Method::POST, ["mergeindexes" | "reloadconfig"]) => {}

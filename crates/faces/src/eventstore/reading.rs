@@ -124,6 +124,17 @@ pub(super) fn message(content: read_resp::Content) -> bytes::Bytes {
     grpc::framed(&ReadResp { content: Some(content) })
 }
 
+/// Whether a page ends here: a slow client is not waited for with a pin, which would keep space from coming back.
+pub(super) fn is_full(outgoing: &Outgoing) -> bool {
+    outgoing.queued_bytes() > 2 * QUEUED_BYTES_MAX
+}
+
+/// Before each page: waits for a slow client, and lets other calls of the thread have their turn.
+pub(super) async fn next_turn(outgoing: &Outgoing) {
+    outgoing.below(QUEUED_BYTES_MAX).await;
+    tokio::task::consume_budget().await;
+}
+
 impl Call {
     pub(super) async fn read(self, mut messages: Incoming, stopping: Stopping) -> Response<Body> {
         let reading = match only(&mut messages).await.map_err(Refused::from).and_then(Reading::new) {
@@ -201,6 +212,7 @@ impl Call {
             let there = if reading.backwards { at - visible.start + 1 } else { visible.end - at };
             let page = left.min(PAGE as u64).min(there);
             next = if reading.backwards { at.checked_sub(page) } else { Some(at + page) };
+            next_turn(outgoing).await;
             let _pin = self.handle.store().pin();
             let found = self.ask(|tables| of_stream(tables, &row, at, page, reading.backwards)).await?;
             for found in &found {
@@ -210,7 +222,14 @@ impl Call {
                 let event = self.show(found, list, reading.form).await?;
                 outgoing.push(message(read_resp::Content::Event(event)));
                 (left, sent) = (left - 1, sent + 1);
-                outgoing.below(QUEUED_BYTES_MAX).await;
+                if is_full(outgoing) {
+                    next = if reading.backwards {
+                        found.revision.checked_sub(1)
+                    } else {
+                        Some(found.revision + 1)
+                    };
+                    break;
+                }
             }
         }
         if reading.tells_ends {
@@ -259,6 +278,7 @@ impl Call {
         };
         let mut left = count;
         while left > 0 {
+            next_turn(outgoing).await;
             let _pin = self.handle.store().pin();
             let page = self.page_of_all(next, PAGE, reading.backwards).await?;
             if page.events.is_empty() {
@@ -267,13 +287,16 @@ impl Call {
             next = page.next;
             for found in page.events {
                 let (own, content) = self.content(&found).await?;
-                if left == 0 || !filter.takes(&own, content.kind()) {
+                if !filter.takes(&own, content.kind()) {
                     continue;
                 }
                 let event = self.show_content(&found, own, content, None, reading.form).await?;
                 outgoing.push(message(read_resp::Content::Event(event)));
                 left -= 1;
-                outgoing.below(QUEUED_BYTES_MAX).await;
+                if left == 0 || is_full(outgoing) {
+                    next = found.position + u64::from(!reading.backwards);
+                    break;
+                }
             }
         }
         Ok(())

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use quorate_models::streams::{Event, EventId};
+use quorate_models::streams::{Event, EventId, NAME_BYTES_MAX};
 use quorate_wire::eventstore::{Uuid, uuid};
 
 use super::reading::ALL;
@@ -126,10 +126,13 @@ impl Proposed {
         let (kind, content_type) = (taken("type")?, taken("content-type")?);
         let is_json = content_type == JSON;
         let content = Content { is_json, kind: kind.into(), custom, data };
-        let record = content.written();
-        if record.len() > bytes_max {
-            return Err(Refused::event_too_large(&id_text(&id), record.len(), bytes_max));
+        // What a type of an ordinary length takes does not count.
+        let bytes =
+            content.data.len() + content.custom.len() + content.kind.len().saturating_sub(NAME_BYTES_MAX);
+        if bytes > bytes_max {
+            return Err(Refused::event_too_large(&id_text(&id), bytes, bytes_max));
         }
+        let record = content.written();
         Ok((Event { id, lists: lists_of(stream, &content), record }, content))
     }
 }
@@ -154,7 +157,7 @@ fn lists_of(stream: &str, content: &Content) -> Vec<Bytes> {
     {
         lists.push(format!("$bc-{correlation}"));
     }
-    lists.retain(|list| list.len() <= quorate_models::streams::NAME_BYTES_MAX);
+    lists.retain(|list| list.len() <= NAME_BYTES_MAX);
     lists.into_iter().map(Bytes::from).collect()
 }
 
@@ -164,6 +167,7 @@ pub(super) fn lists_when_new(stream: &str) -> Vec<Bytes> {
         return Vec::new();
     }
     let of_category = category(stream).map(|category| format!("$category-{category}"));
+    let of_category = of_category.filter(|list| list.len() <= NAME_BYTES_MAX);
     std::iter::once("$streams".to_owned()).chain(of_category).map(Bytes::from).collect()
 }
 

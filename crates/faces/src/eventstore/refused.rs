@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use http::header::{HeaderName, HeaderValue};
 use http::{HeaderMap, Response};
+use quorate_models::streams::EVENTS_PER_APPEND_MAX;
 use quorate_replica::RequestError;
 use quorate_store::BodyError;
 
@@ -108,6 +109,15 @@ impl Refused {
         let message = format!("Maximum Append Size of {bytes_max} Exceeded.");
         Self::told("maximum-append-size-exceeded", Code::InvalidArgument, message)
             .and("maximum-append-size", bytes_max)
+    }
+
+    /// Told as too many bytes are: clients know what to do about that.
+    pub fn too_many_events(bytes_max: usize) -> Self {
+        let mut refused = Self::append_too_large(bytes_max);
+        let message =
+            format!("Maximum Append Size of {EVENTS_PER_APPEND_MAX} events Exceeded: send them in several.");
+        refused.status.message = message.into();
+        refused
     }
 
     pub fn event_too_large(id: &str, bytes: usize, bytes_max: usize) -> Self {

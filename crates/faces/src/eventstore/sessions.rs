@@ -1,12 +1,14 @@
 //! Appending to several streams at once, all of it or nothing: the calls of KurrentDB 25.1 and later.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_models::streams::{Check, Expected, Place, Refusal, StreamRow, Write, stream};
+use quorate_models::streams::{
+    Check, EVENTS_PER_APPEND_MAX, Expected, Place, Refusal, StreamRow, Write, stream, unmet,
+};
 use quorate_wire::eventstore::{Any, Status as Rich, Uuid, uuid};
 use quorate_wire::kurrentdb::errors::{
     AppendConsistencyViolationErrorDetails, AppendRecordSizeExceededErrorDetails,
@@ -16,7 +18,8 @@ use quorate_wire::kurrentdb::errors::{
 };
 use quorate_wire::kurrentdb::{
     AppendRecord, AppendRecordsRequest, AppendRecordsResponse, AppendRequest, AppendResponse,
-    AppendSessionResponse, SchemaFormat, StreamRevision, Value as Property, consistency_check, value::Kind,
+    AppendSessionResponse, ConsistencyCheck, SchemaFormat, StreamRevision, Value as Property,
+    consistency_check, value::Kind,
 };
 use serde_json::Value;
 
@@ -32,6 +35,31 @@ pub(super) const SERVICE: &str = "/kurrentdb.protocol.v2.streams.StreamsService/
 
 const DELETED: i64 = -5;
 const TOMBSTONED: i64 = -6;
+
+/// How often an append is tried whose checks did not hold, and do a moment later.
+const TRIES: usize = 8;
+/// Clients take 8 KiB of trailers.
+const VIOLATIONS_BYTES_MAX: usize = 3500;
+
+/// What a check takes a stream to be.
+struct Wanted {
+    stream: String,
+    state: i64,
+}
+
+impl Wanted {
+    fn read(check: ConsistencyCheck) -> Result<Self, Refused> {
+        let Some(consistency_check::Type::StreamState(check)) = check.r#type else {
+            return Err(Refused::invalid("a check says nothing"));
+        };
+        check_name(&check.stream)?;
+        let state = check.expected_state;
+        if expected_of(state).is_none() && !matches!(state, DELETED | TOMBSTONED) {
+            return Err(Refused::invalid(format!("a check expects the state {state}, which is none")));
+        }
+        Ok(Self { stream: check.stream, state })
+    }
+}
 
 /// A stream's state, as these calls number them.
 fn state_of(row: Option<&StreamRow>) -> i64 {
@@ -171,8 +199,8 @@ impl Session {
         if self.bytes > shared.config.append_bytes_max {
             return Err(about_sizes(Refused::append_too_large(shared.config.append_bytes_max), stream));
         }
-        if self.events > quorate_models::streams::EVENTS_PER_APPEND_MAX {
-            return Err(Refused::invalid("an append has more than 10000 events: send them in several"));
+        if self.events > EVENTS_PER_APPEND_MAX || self.writes.len() == EVENTS_PER_APPEND_MAX {
+            return Err(about_sizes(Refused::too_many_events(shared.config.append_bytes_max), stream));
         }
         self.writes.push(batch.write(stream, expected)?);
         Ok(())
@@ -190,9 +218,10 @@ impl Call {
 
     async fn append_session(&self, messages: &mut Incoming) -> Result<Bytes, Refused> {
         let (mut session, mut names) = (Session::default(), Vec::<String>::new());
+        let mut seen = HashSet::new();
         while let Some(message) = messages.next().await? {
             let AppendRequest { stream, records, expected_revision } = grpc::decode(message)?;
-            if names.iter().any(|name| name.eq_ignore_ascii_case(&stream)) {
+            if !seen.insert(stream.to_ascii_lowercase()) {
                 let details = StreamAlreadyInAppendSessionErrorDetails { stream: stream.clone() };
                 let message = format!("Stream '{stream}' is in this append session already.");
                 return Err(detailed(
@@ -215,7 +244,7 @@ impl Call {
         if session.writes.is_empty() {
             return Err(Refused::invalid("the append session has no requests"));
         }
-        let (position, revisions) = self.append_session_of(session, Vec::new()).await?;
+        let (position, revisions) = self.append_session_of(session).await?;
         let output = names.into_iter().zip(revisions).map(|(stream, revision)| AppendResponse {
             stream,
             stream_revision: number_of_revision(revision),
@@ -228,23 +257,12 @@ impl Call {
     }
 
     async fn append_records(&self, request: AppendRecordsRequest) -> Result<Bytes, Refused> {
-        let mut checks = Vec::new();
-        for (at, check) in request.checks.iter().enumerate() {
-            let Some(consistency_check::Type::StreamState(state)) = &check.r#type else {
-                return Err(Refused::invalid("a check says nothing"));
-            };
-            match expected_of(state.expected_state) {
-                Some(expected) => {
-                    checks.push(Check { stream: Bytes::copy_from_slice(state.stream.as_bytes()), expected });
-                }
-                None => {
-                    return Err(Refused::invalid(format!(
-                        "check {at}: the state {} can't be expected; a revision, -1, -2 and -4 can",
-                        state.expected_state
-                    )));
-                }
-            }
+        if request.checks.len() > EVENTS_PER_APPEND_MAX {
+            return Err(Refused::invalid(format!(
+                "the request has more than {EVENTS_PER_APPEND_MAX} checks"
+            )));
         }
+        let checks = request.checks.into_iter().map(Wanted::read).collect::<Result<Vec<_>, _>>()?;
         // In their order; records of one stream that follow each other go together.
         let mut runs: Vec<(String, Vec<AppendRecord>)> = Vec::new();
         for record in request.records {
@@ -261,7 +279,7 @@ impl Call {
         for (stream, records) in runs {
             session.add(self, &stream, Expected::Any, records)?;
         }
-        let (position, revisions) = self.append_session_of(session, checks).await?;
+        let (position, revisions) = self.append_checked(session.writes, &checks).await?;
         // The last one of each stream.
         let mut told: Vec<StreamRevision> = Vec::new();
         for (stream, revision) in names.into_iter().zip(revisions) {
@@ -274,44 +292,118 @@ impl Call {
         Ok(grpc::framed(&AppendRecordsResponse { revisions: told, position: position.cast_signed() }))
     }
 
-    async fn append_session_of(
-        &self,
-        session: Session,
-        checks: Vec<Check>,
-    ) -> Result<(u64, Vec<Option<u64>>), Refused> {
+    async fn append_session_of(&self, session: Session) -> Result<(u64, Vec<Option<u64>>), Refused> {
         let wanted: Vec<(Bytes, Expected)> =
             session.writes.iter().map(|write| (write.stream.clone(), write.expected)).collect();
-        let state = |name: &Bytes| state_of(stream(&self.handle.store().read(), name).as_ref());
-        let refused = match self.append_all(session.writes, checks.clone()).await? {
-            Ok(written) => return Ok(written),
-            Err(refused) => refused,
-        };
-        let text = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
-        match refused {
-            (Place::Write(at), Refusal::Tombstoned) => Err(tombstoned(&text(&wanted[at].0))),
-            (Place::Write(at), _) => {
-                let (name, expected) = &wanted[at];
-                Err(conflict(&text(name), *expected, state(name)))
+        let written = self.append_all(session.writes, Vec::new()).await?;
+        written.map_err(|(Place::Write(at) | Place::Check(at), refusal)| {
+            let name = String::from_utf8_lossy(&wanted[at].0);
+            match refusal {
+                Refusal::Tombstoned => tombstoned(&name),
+                _ => conflict(&name, wanted[at].1, state_of(self.row(&name).as_ref())),
             }
-            (Place::Check(at), _) => {
-                let Check { stream, expected } = &checks[at];
-                let violation = consistency_violation::StreamStateViolation {
-                    stream: text(stream),
-                    expected_state: number_of(*expected),
-                    actual_state: state(stream),
-                };
-                let details = AppendConsistencyViolationErrorDetails {
-                    violations: vec![ConsistencyViolation {
-                        check_index: i32::try_from(at).unwrap_or(i32::MAX),
-                        r#type: Some(consistency_violation::Type::StreamState(violation)),
-                    }],
-                };
-                let message =
-                    format!("Append failed: check {at}, of stream '{}', does not hold.", text(stream));
-                let name = "AppendConsistencyViolationErrorDetails";
-                Err(detailed(Code::FailedPrecondition, message, name, &details))
+        })
+    }
+
+    fn row(&self, name: &str) -> Option<StreamRow> {
+        stream(&self.handle.store().read(), name.as_bytes())
+    }
+
+    /// Appends where all checks hold; else tells all that do not.
+    async fn append_checked(
+        &self,
+        mut writes: Vec<Write>,
+        wanted: &[Wanted],
+    ) -> Result<(u64, Vec<Option<u64>>), Refused> {
+        let mut firsts = BTreeMap::new();
+        for (at, write) in writes.iter().enumerate().rev() {
+            firsts.insert(write.stream.clone(), at);
+        }
+        let mut apart = Vec::new();
+        for one in wanted {
+            // Judged with its write, events that are sent again are found again.
+            match expected_of(one.state).zip(firsts.remove(one.stream.as_bytes())) {
+                Some((expected, at)) => writes[at].expected = expected,
+                None => apart.push(one),
             }
         }
+        let needs: Vec<Need> =
+            wanted.iter().map(|one| Need::Stream(Right::Read, one.stream.clone())).collect();
+        self.allow(&needs).await?;
+        if apart.iter().any(|one| expected_of(one.state).is_none()) {
+            self.fresh().await?;
+        }
+        for _ in 0..TRIES {
+            let mut refused = None;
+            if let Some(checks) = self.checks_of(&apart) {
+                match self.append_all(writes.clone(), checks).await? {
+                    Ok(written) => return Ok(written),
+                    Err(why) => refused = Some(why),
+                }
+            }
+            self.hold(wanted)?;
+            if let Some((Place::Write(at), refusal)) = refused {
+                let name = String::from_utf8_lossy(&writes[at].stream);
+                return Err(match refusal {
+                    Refusal::Tombstoned => tombstoned(&name),
+                    _ => conflict(&name, writes[at].expected, state_of(self.row(&name).as_ref())),
+                });
+            }
+        }
+        Err(super::refused::TOO_BUSY.into())
+    }
+
+    /// What the log has to check; `None`: a stream is not deleted as it is taken to be.
+    fn checks_of(&self, wanted: &[&Wanted]) -> Option<Vec<Check>> {
+        let mut checks = Vec::new();
+        for Wanted { stream, state } in wanted {
+            if let Some(expected) = expected_of(*state) {
+                checks.push(Check { stream: stream.clone().into(), expected });
+                continue;
+            }
+            // Tombstoned is for ever; deleted, until a tombstone or the next metadata.
+            let metadata = format!("$${stream}");
+            let last = self.row(&metadata).and_then(|row| row.count.checked_sub(1));
+            if state_of(self.row(stream).as_ref()) != *state {
+                return None;
+            }
+            if *state == DELETED {
+                checks.push(Check { stream: stream.clone().into(), expected: Expected::NoStream });
+                checks.push(Check { stream: metadata.into(), expected: Expected::Revision(last?) });
+            }
+        }
+        Some(checks)
+    }
+
+    /// Refuses with all checks that do not hold now.
+    fn hold(&self, wanted: &[Wanted]) -> Result<(), Refused> {
+        let (mut violations, mut bytes) = (Vec::new(), 0);
+        for (check_index, Wanted { stream, state }) in (0..).zip(wanted) {
+            let row = self.row(stream);
+            let actual_state = state_of(row.as_ref());
+            let holds = expected_of(*state)
+                .map_or(actual_state == *state, |expected| unmet(row.as_ref(), expected).is_none());
+            if !holds && bytes < VIOLATIONS_BYTES_MAX {
+                let violation = consistency_violation::StreamStateViolation {
+                    stream: stream.clone(),
+                    expected_state: *state,
+                    actual_state,
+                };
+                let violation = ConsistencyViolation {
+                    check_index,
+                    r#type: Some(consistency_violation::Type::StreamState(violation)),
+                };
+                bytes += violation.encoded_len();
+                violations.push(violation);
+            }
+        }
+        let Some(first) = violations.first().map(|violation| violation.check_index) else { return Ok(()) };
+        let message = format!(
+            "Append failed due to consistency violations: {}, the first is check {first}.",
+            violations.len()
+        );
+        let details = AppendConsistencyViolationErrorDetails { violations };
+        Err(detailed(Code::FailedPrecondition, message, "AppendConsistencyViolationErrorDetails", &details))
     }
 }
 

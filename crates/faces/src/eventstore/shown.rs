@@ -13,7 +13,7 @@ use super::refused::Refused;
 use super::{Call, Shared};
 use crate::grpc::{Code, Status};
 
-const NANOS_PER_TICK: u64 = 100;
+pub(super) const NANOS_PER_TICK: u64 = 100;
 
 /// How a client wants to see events.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +49,9 @@ impl Form {
         }
     }
 }
+
+/// An answer that is put together in memory takes no further event once it has so much.
+pub(super) const ANSWER_BYTES_MAX: usize = 32 << 20;
 
 /// What clients call an event by that was read from `list`, or from its own stream. In a list it has another id, always the same.
 pub(super) fn id_in(found: &Found, list: Option<&str>) -> EventId {
@@ -146,7 +149,7 @@ impl Call {
             return Ok(None);
         };
         let found = self.ask(|tables| of_stream(tables, &row, revision, 1, false)).await?.pop();
-        let Some(found) = found else { return Ok(None) };
+        let Some(found) = found.filter(|found| !is_too_old(&row, found.row.created)) else { return Ok(None) };
         if !self.may_read(name).await? {
             return Ok(None);
         }

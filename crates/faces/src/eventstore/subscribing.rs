@@ -6,10 +6,13 @@ use quorate_wire::eventstore::streams::read_resp;
 
 use super::Call;
 use super::filter::Filter;
-use super::reading::{Begin, PAGE, QUEUED_BYTES_MAX, Reading, Source, is_too_old, message, now};
+use super::reading::{Begin, PAGE, Reading, Source, is_full, is_too_old, message, next_turn, now};
 use super::record::id_text;
 use super::refused::{Refused, STOPPED};
 use crate::listener::Outgoing;
+
+/// A subscription that had caught up has fallen behind once so many events wait for it.
+const BEHIND_EVENTS: u64 = 1024;
 
 /// How far a subscription has come.
 enum Place {
@@ -23,8 +26,7 @@ fn timestamp() -> Timestamp {
     Timestamp { seconds: (now / NANOS_PER_SECOND).cast_signed(), nanos: (now % NANOS_PER_SECOND) as i32 }
 }
 
-/// It has seen everything that there is.
-fn caught_up(place: &Place) -> bytes::Bytes {
+fn mark(place: &Place) -> read_resp::CaughtUp {
     let mut told = read_resp::CaughtUp { timestamp: Some(timestamp()), ..read_resp::CaughtUp::default() };
     match place {
         Place::Revision(revision) => told.stream_revision = revision.map(u64::cast_signed),
@@ -32,7 +34,18 @@ fn caught_up(place: &Place) -> bytes::Bytes {
             told.position = Some(read_resp::Position { commit_position: *at, prepare_position: *at });
         }
     }
-    message(read_resp::Content::CaughtUp(told))
+    told
+}
+
+/// It has seen everything that there is.
+fn caught_up(place: &Place) -> bytes::Bytes {
+    message(read_resp::Content::CaughtUp(mark(place)))
+}
+
+/// What it sees from here on is no longer the newest.
+fn fell_behind(place: &Place) -> bytes::Bytes {
+    let read_resp::CaughtUp { timestamp, stream_revision, position } = mark(place);
+    message(read_resp::Content::FellBehind(read_resp::FellBehind { timestamp, stream_revision, position }))
 }
 
 /// Everything up to there was looked at.
@@ -67,6 +80,7 @@ impl Call {
         let mut is_caught_up = false;
         let (mut call, needs) = (self.clone(), reading.needs());
         loop {
+            next_turn(outgoing).await;
             // Seen before the look, so that nothing is missed in between.
             visible.borrow_and_update();
             call = call.still(&needs).await?;
@@ -75,6 +89,9 @@ impl Call {
                 return Err(Refused::deleted(name));
             }
             next = next.max(row.visible().start.min(row.count));
+            if row.count.saturating_sub(next) > BEHIND_EVENTS && std::mem::take(&mut is_caught_up) {
+                outgoing.push(fell_behind(&Place::Revision(next.checked_sub(1))));
+            }
             let pin = self.handle.store().pin();
             let found = self.ask(|tables| of_stream(tables, &row, next, PAGE as u64, false)).await?;
             let is_at_end = next >= row.count;
@@ -84,7 +101,10 @@ impl Call {
                 if !is_too_old(&row, found.row.created) {
                     let event = call.show(found, row.is_list.then_some(name), reading.form).await?;
                     outgoing.push(message(read_resp::Content::Event(event)));
-                    outgoing.below(QUEUED_BYTES_MAX).await;
+                }
+                if is_full(outgoing) {
+                    next = found.revision + 1;
+                    break;
                 }
             }
             if is_at_end {
@@ -113,8 +133,13 @@ impl Call {
         let has_checkpoints = filter.checkpoint_every < u64::MAX;
         let (mut call, needs) = (self.clone(), reading.needs());
         loop {
+            next_turn(outgoing).await;
             visible.borrow_and_update();
             call = call.still(&needs).await?;
+            let waiting = last_position(&self.handle.store().read()).saturating_sub(next);
+            if waiting > BEHIND_EVENTS && std::mem::take(&mut is_caught_up) {
+                outgoing.push(fell_behind(&Place::Position(next.saturating_sub(1))));
+            }
             let pin = self.handle.store().pin();
             let page = self.page_of_all(next, PAGE, false).await?;
             let is_empty = page.events.is_empty();
@@ -124,11 +149,14 @@ impl Call {
                 if filter.takes(&own, content.kind()) {
                     let event = call.show_content(&found, own, content, None, reading.form).await?;
                     outgoing.push(message(read_resp::Content::Event(event)));
-                    outgoing.below(QUEUED_BYTES_MAX).await;
                 }
                 looked_at += 1;
                 if has_checkpoints && looked_at.is_multiple_of(filter.checkpoint_every) {
                     outgoing.push(checkpoint(found.position));
+                }
+                if is_full(outgoing) {
+                    next = found.position + 1;
+                    break;
                 }
             }
             drop(pin);

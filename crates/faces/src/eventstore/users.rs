@@ -20,7 +20,7 @@ use quorate_wire::eventstore::users::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::access::{ADMINS, Caller, OPERATORS, groups_of, roles_of};
+use super::access::{ADMINS, Caller, Claim, OPERATORS, groups_of, roles_of};
 use super::appending::Batch;
 use super::http::{below, json_page};
 use super::record::{Proposed, shown_id};
@@ -398,7 +398,7 @@ pub async fn found_accounts(handle: Handle, passwords: FirstAccounts) {
     let call = Call { caller: Caller::default().into(), shared }.of_node();
     while call.handle.status().failed.is_none() {
         match call.found_next(&passwords).await {
-            Ok(true) => return,
+            Ok(true) => return call.warn_of_known_passwords().await,
             Ok(false) => {}
             Err(refused) => {
                 tracing::debug!(why = %refused.status.message, "the first accounts can't be made yet");
@@ -409,6 +409,17 @@ pub async fn found_accounts(handle: Handle, passwords: FirstAccounts) {
 }
 
 impl Call {
+    /// Says so for as long as it is true, whatever the node was started with.
+    async fn warn_of_known_passwords(&self) {
+        for name in ["admin", "ops"] {
+            if self.caller(&Claim::Password(name.to_owned(), b"changeit".to_vec())).await.is_ok() {
+                tracing::warn!(
+                    "{name} has the password that everybody knows: POST /users/{name}/command/reset-password changes it"
+                );
+            }
+        }
+    }
+
     /// True: clients are asked who they are.
     async fn found_next(&self, passwords: &FirstAccounts) -> Result<bool, Refused> {
         self.fresh().await?;

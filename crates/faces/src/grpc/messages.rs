@@ -97,6 +97,13 @@ where
         }
     }
 
+    /// Throws away what the client still sends, until its end or for `time`.
+    pub async fn discard(mut self, time: Duration) {
+        drop((self.piece, self.parts, self.share));
+        let rest = async { while let Some(Ok(_)) = self.body.frame().await {} };
+        let _ = tokio::time::timeout(time, rest).await;
+    }
+
     fn add(&mut self, data: Bytes) {
         if self.piece.is_empty() && self.parts.is_empty() {
             self.piece = data;

@@ -10,6 +10,7 @@ use quorate_faces::eventstore::founding::{Known, Next, NotFound, PATH, Waiting};
 use quorate_faces::listener::{self, Faces, ListenError};
 use quorate_tls::{Connector, TlsError};
 
+use super::{Settings, pledge};
 use crate::discovery::{Record, Resolver};
 use crate::plan::Plan;
 use crate::ports::listen_config;
@@ -54,6 +55,8 @@ pub enum GossipError {
     Tls(#[from] TlsError),
     #[error(transparent)]
     NotFound(#[from] NotFound),
+    #[error("{path}, which says whom this node founds a cluster with: {source}", path = .path.display())]
+    Pledge { path: std::path::PathBuf, source: std::io::Error },
 }
 
 /// What the others came to.
@@ -104,15 +107,15 @@ async fn ask(seed: Seed, tls: Option<&Connector>) -> Option<Known> {
 }
 
 /// Asks the others again and again, and answers them on the client ports of `plan` meanwhile. These are free again when it returns.
-pub(crate) async fn find(
-    own: &str,
-    seeds: &Seeds,
-    size: usize,
-    interval: Duration,
-    plan: &Plan,
-) -> Result<Found, GossipError> {
-    let own = own.to_owned();
-    let mut known = Known { own: own.clone(), peers: BTreeSet::from([own]), ..Known::default() };
+pub(crate) async fn find(settings: &Settings, seeds: &Seeds, plan: &Plan) -> Result<Found, GossipError> {
+    let (own, size, folder) = (settings.peer_url(), settings.cluster_size, settings.data_dir.as_deref());
+    let mut known = Known {
+        own: own.clone(),
+        peers: BTreeSet::from([own]),
+        pledge: pledge::read(folder)?,
+        is_read_only: settings.read_only,
+        ..Known::default()
+    };
     let waiting = Waiting::default();
     waiting.tell(known.clone());
     let (shown, asks) = (tls::client(plan)?, tls::peers(plan)?.connector);
@@ -135,21 +138,23 @@ pub(crate) async fn find(
         for one in asking {
             told.extend(one.await.ok().flatten());
         }
-        match known.hear(&told, size) {
+        match known.hear(&told, size, quorate_tls::random() as u64) {
             Ok(Next::Ask) => {}
             Ok(Next::Found(peers)) => break Ok(Found::Founders(peers)),
             Ok(Next::Join(peers)) => break Ok(Found::Members(peers)),
-            Err(error @ NotFound::TwoClusters(..)) => break Err(error.into()),
-            // Somebody may be stopped, and the others be started again.
-            Err(error) => tracing::warn!("{error}"),
+            Err(error) => break Err(error.into()),
+        }
+        if let Err(error) = pledge::keep(folder, known.pledge.as_ref()) {
+            break Err(error);
         }
         waiting.tell(known.clone());
         if told_at.is_none_or(|at: tokio::time::Instant| at.elapsed() >= TOLD_EVERY) {
             told_at = Some(tokio::time::Instant::now());
             let nodes: Vec<&str> = known.peers.iter().map(String::as_str).collect();
-            tracing::info!(found = nodes.len(), size, ?nodes, "waiting for the other nodes of the cluster");
+            let pledged_to = known.pledge.as_ref().map(|pledge| &pledge.proposer);
+            tracing::info!(size, ?nodes, pledged_to, "waiting for a cluster, or a majority to found one");
         }
-        tokio::time::sleep(interval).await;
+        tokio::time::sleep(settings.gossip_interval).await;
     };
     // It waits for its threads.
     let _ = tokio::task::spawn_blocking(move || serving.stop()).await;

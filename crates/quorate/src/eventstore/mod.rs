@@ -14,14 +14,16 @@
 //! ```
 //!
 //! Nodes have no names of their own: a node is called by the address at which the others find it. Where there are to be several, a
-//! node without data waits until all of them found each other, or joins the cluster that is there ([`gossip`]).
+//! node without data waits until a majority found each other, or joins the cluster that is there ([`gossip`]).
 
 pub mod gossip;
+pub(crate) mod pledge;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_faces::backup::{self, Backups};
 use quorate_faces::eventstore as face;
 use quorate_faces::eventstore::EventStore;
 use quorate_faces::listener::{Faces, ListenPort, Spoken};
@@ -39,7 +41,7 @@ use crate::tls;
 use crate::url::Url;
 
 pub use gossip::{GossipError, Seeds};
-pub use quorate_faces::eventstore::{FirstAccounts, Node, VERSION};
+pub use quorate_faces::eventstore::{FirstAccounts, Node, VERSION, is_imported};
 
 /// Learners that a cluster may have: nodes that join at the same time are learners all.
 const LEARNERS_MAX: usize = 16;
@@ -63,7 +65,7 @@ pub struct Settings {
     pub internal_http_port: Option<u16>,
     /// Serves clients of the first generations over TCP, on the network for clients; `None`: nothing does.
     pub tcp_port: Option<u16>,
-    /// Nodes that found a cluster together.
+    /// Nodes that a new cluster is to have: a majority of them founds it.
     pub cluster_size: usize,
     /// `None`: there are no others.
     pub seeds: Option<Seeds>,
@@ -71,6 +73,10 @@ pub struct Settings {
     pub gossip_interval: Duration,
     /// Never votes nor leads.
     pub read_only: bool,
+    /// The node of the greatest one leads, while it can.
+    pub priority: i32,
+    /// The others are lost for good: the node goes on alone with what it has, and new ones join it.
+    pub force_new_cluster: bool,
     pub event_bytes_max: usize,
     /// All events of one append. From 4 MiB on, twice as much is held in reserve on the disk.
     pub append_bytes_max: usize,
@@ -193,8 +199,10 @@ impl Settings {
             seeds: None,
             gossip_interval: Duration::from_millis(500),
             read_only: false,
+            priority: 0,
+            force_new_cluster: false,
             event_bytes_max: 16 << 20,
-            append_bytes_max: 64 << 20,
+            append_bytes_max: COMMAND_BYTES_MAX,
             certificates: None,
             accounts: None,
             anonymous_streams: false,
@@ -250,13 +258,17 @@ impl Settings {
             .listen_peer_urls([self.url(&self.internal.listened(self.peer_port))])
             .initial_cluster_token("eventstore")
             .learners_max(LEARNERS_MAX)
+            .force_new_cluster(self.force_new_cluster)
             .request_bytes_max(
                 self.append_bytes_max.saturating_add(BESIDE_EVENTS_BYTES).min(COMMAND_BYTES_MAX),
             )
             .admits(if self.certificates.is_some() { Admits::Proven } else { Admits::Anyone });
         // Ports that the system chooses are told once they are known.
-        let config =
-            if self.http_port == 0 { config } else { config.advertise_client_urls(urls(told).chain(of_tcp)) };
+        let config = if self.http_port == 0 {
+            config
+        } else {
+            config.advertise_client_urls(urls(told).chain(of_tcp).chain(face::priority_url(self.priority)))
+        };
         Ok(if self.peer_port == 0 { config } else { config.advertise_peer_urls([self.peer_url()]) })
     }
 
@@ -282,6 +294,7 @@ impl Settings {
 /// does not want to wait for the other nodes any more drops the future.
 pub async fn start(settings: &Settings) -> Result<Server, StartError> {
     let server = start_member(settings).await?;
+    pledge::keep(settings.data_dir.as_deref(), None)?;
     if let Some(accounts) = settings.accounts.clone() {
         tokio::spawn(face::found_accounts(server.handle(), accounts));
     }
@@ -291,13 +304,17 @@ pub async fn start(settings: &Settings) -> Result<Server, StartError> {
 async fn start_member(settings: &Settings) -> Result<Server, StartError> {
     let config = settings.config().map_err(server::StartError::from)?;
     let plan = config.check().map_err(server::StartError::from)?;
-    let Some(seeds) = settings.seeds.as_ref().filter(|_| !config.has_data()) else {
+    let Some(seeds) = settings.seeds.as_ref().filter(|_| !config.has_data() && !settings.force_new_cluster)
+    else {
+        // A founding that was cut short goes on with the same ones.
+        let config = match pledge::read(settings.data_dir.as_deref())? {
+            Some(pledge) if config.has_data() => config.founding_peer_urls(pledge.founders),
+            _ => config,
+        };
         return settings.compose(config).await;
     };
     let own = settings.peer_url();
-    // Who does not vote founds nothing: it waits for the others, however many they are.
-    let size = if settings.read_only { usize::MAX } else { settings.cluster_size };
-    let found = gossip::find(&own, seeds, size, settings.gossip_interval, &plan).await?;
+    let found = gossip::find(settings, seeds, &plan).await?;
     let members = match found {
         gossip::Found::Founders(peers) => {
             tracing::info!(?peers, "the nodes of the cluster found each other");
@@ -306,6 +323,7 @@ async fn start_member(settings: &Settings) -> Result<Server, StartError> {
         gossip::Found::Members(members) => members,
     };
     tracing::info!(?members, "found a cluster that serves");
+    pledge::keep(settings.data_dir.as_deref(), None)?;
     // One that founded it and comes late is a member already.
     if members.contains(&own) && !settings.read_only {
         let late = config.clone().founding_peer_urls(&members).initial_state(InitialState::Existing);
@@ -369,9 +387,11 @@ impl Shows for NodePorts {
     fn show(&self, member: &Running) -> Result<(), server::StartError> {
         let handle = member.handle();
         self.local.replace(etcd_faces(&handle, &self.plan, None).0);
+        let backups =
+            Backups::new(handle.clone(), backup::Config { asks: self.face.asks, takes_certificates: true });
         let face = Arc::new(EventStore::new(handle, self.face.clone()));
         self.spoken.replace(face.tcp());
-        self.faces.replace(vec![face]);
+        self.faces.replace(vec![Arc::new(backups), face]);
         Ok(())
     }
 }

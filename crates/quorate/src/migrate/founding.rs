@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use quorate_ids::{ClusterId, MemberId};
-use quorate_member::{Founders, found_with, private_folder};
+use quorate_member::{Backup, Founders, found_from, found_with, private_folder};
 use quorate_models::ModelId;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::Member;
 use quorate_replica::membership::{cluster_id, cluster_id_with_data, member_id};
+use sha2::{Digest as _, Sha256};
 
 use super::MigrateError;
 use crate::cluster;
@@ -153,10 +154,25 @@ pub(super) fn found(
     commands: &mut Commands<'_>,
     finish: &dyn Fn(&Path) -> Result<(), MigrateError>,
 ) -> Result<(), MigrateError> {
+    make(place, |folder| {
+        fill(folder, None, place, ids, commands)?;
+        finish(folder)
+    })
+}
+
+/// Makes the folder of a founder that has all that a backup has. Founders that are given the same one make one cluster. Blocks until
+/// it is durable.
+pub fn restore_backup(backup: Backup, place: &Place) -> Result<(), MigrateError> {
+    place.check()?;
+    let founders = place.founders(Ids::WithData { digest: Sha256::digest(backup.manifest()).into() })?;
+    make(place, |folder| Ok(found_from(&config(folder, None, place), founders, backup)?))
+}
+
+/// Has a folder filled, and gives it its place.
+fn make(place: &Place, fill: impl FnOnce(&Path) -> Result<(), MigrateError>) -> Result<(), MigrateError> {
     let beside = beside(&place.data_dir)?;
     let under_way = clear(&beside)?;
-    fill(&beside, None, place, ids, commands)?;
-    finish(&beside)?;
+    fill(&beside)?;
     std::fs::remove_file(beside.join(UNDER_WAY)).map_err(MigrateError::io("finishing", &beside))?;
     sync(&beside)?;
     std::fs::rename(&beside, &place.data_dir).map_err(MigrateError::io("naming", &place.data_dir))?;
@@ -216,10 +232,14 @@ pub(super) fn fill(
     ids: Ids,
     commands: &mut Commands<'_>,
 ) -> Result<(), MigrateError> {
+    found_with(&config(folder, wal_dir, place), place.founders(ids)?, commands)
+}
+
+fn config(folder: &Path, wal_dir: Option<&Path>, place: &Place) -> quorate_member::Config {
     let mut config = quorate_member::Config::new(place.name.clone());
     config.data_dir = Some(folder.to_owned());
     config.wal_dir = wal_dir.map(Path::to_owned);
     // The member takes it once it runs.
     config.reserve_bytes = 0;
-    found_with(&config, place.founders(ids)?, commands)
+    config
 }

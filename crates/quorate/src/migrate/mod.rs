@@ -17,11 +17,12 @@ use std::time::SystemTime;
 
 use quorate_member::FoundError;
 
+pub use quorate_member::{BACKUP_MAGIC, Backup, BackupError};
 pub use quorate_migrate::{Error as ReadError, Kind, Log, Node, Source, etcd3, read};
 
 use self::commands::Prepared;
-pub use self::founding::Place;
 use self::founding::{Ids, found};
+pub use self::founding::{Place, restore_backup};
 pub use self::restore::{Restored, Revisions, restore, restore_within};
 pub use self::takeover::TakeoverError;
 pub(crate) use self::takeover::{refuse, take_over};

@@ -758,6 +758,36 @@ pub mod persistent_subscriptions_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Its messages have the same fields.
+        pub async fn truncate_parked(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReplayParkedReq>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReplayParkedResp>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/event_store.client.persistent_subscriptions.PersistentSubscriptions/TruncateParked",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "event_store.client.persistent_subscriptions.PersistentSubscriptions",
+                        "TruncateParked",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListReq>,

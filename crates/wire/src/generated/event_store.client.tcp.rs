@@ -670,6 +670,13 @@ pub mod not_handled {
         }
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IdentifyClient {
+    #[prost(int32, required, tag = "1")]
+    pub version: i32,
+    #[prost(string, optional, tag = "2")]
+    pub connection_name: ::core::option::Option<::prost::alloc::string::String>,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum OperationResult {

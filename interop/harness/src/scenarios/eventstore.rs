@@ -1,6 +1,8 @@
 //! Nodes for Event Store's clients, started by the command lines of its first generation: `kurrentdbclient` tries each feature, then,
 //! with certificates, writes and reads while their leader is killed. One of them keeps nothing on disk.
 
+mod moving;
+
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,6 +12,7 @@ use anyhow::{Context as _, ensure};
 use quorate_interop::{Ca, Process, free_ports, wait_until};
 use serde_json::Value;
 
+pub use self::moving::moving;
 use super::SIZE;
 use crate::tools::Tools;
 
@@ -20,6 +23,7 @@ const EVENTS: &str = "500";
 const PORTS: u16 = 4;
 
 /// What nodes show each other and their clients.
+#[derive(Clone)]
 struct Certificates {
     /// Of the CA, in a folder of its own.
     ca: PathBuf,
@@ -57,25 +61,31 @@ struct Nodes {
 
 impl Nodes {
     fn start(tools: &Tools, folder: &Path, certificates: Option<Certificates>) -> anyhow::Result<Self> {
+        let mut nodes = Self::new(tools, folder, certificates)?;
+        (0..SIZE).try_for_each(|number| nodes.start_one(number, &[]))?;
+        wait_until("a cluster", || nodes.leader().is_some())?;
+        Ok(nodes)
+    }
+
+    /// None of them runs yet.
+    fn new(tools: &Tools, folder: &Path, certificates: Option<Certificates>) -> anyhow::Result<Self> {
+        std::fs::create_dir_all(folder)?;
         let program = folder.join("EventStore.ClusterNode.exe");
         symlink(std::fs::canonicalize(&tools.binary)?, &program)?;
-        let mut nodes = Self {
+        Ok(Self {
             program,
             folder: folder.to_owned(),
             first_port: free_ports(PORTS * SIZE as u16),
             certificates,
             processes: (0..SIZE).map(|_| None).collect(),
-        };
-        (0..SIZE).try_for_each(|number| nodes.start_one(number))?;
-        wait_until("a cluster", || nodes.leader().is_some())?;
-        Ok(nodes)
+        })
     }
 
     fn port(&self, number: usize, which: u16) -> u16 {
         self.first_port + PORTS * number as u16 + which
     }
 
-    fn start_one(&mut self, number: usize) -> anyhow::Result<()> {
+    fn start_one(&mut self, number: usize, more: &[&str]) -> anyhow::Result<()> {
         let mut command = Command::new(&self.program);
         let of_node = |what: &str| self.folder.join(format!("{what}{number}"));
         match number {
@@ -88,7 +98,9 @@ impl Nodes {
         }
         let others = (0..SIZE).filter(|other| *other != number);
         let seeds = others.map(|other| format!("127.0.0.1:{}", self.port(other, 2))).collect::<Vec<_>>();
-        command.args(["--cluster-size=3", "--discover-via-dns=false"]);
+        command
+            .args(["--cluster-size=3", "--discover-via-dns=false", "--max-append-size=33554432"])
+            .args(more);
         command.arg(format!("--gossip-seed={}", seeds.join(",")));
         for (flag, path) in self.certificates.iter().flat_map(Certificates::options) {
             command.arg(flag).arg(path);
@@ -108,14 +120,22 @@ impl Nodes {
         leaders.all(|leader| leader == Some(first)).then_some(first)
     }
 
-    fn leader_of(&self, number: usize) -> Option<usize> {
+    /// What a node answers its administrator; an error unless that is a success.
+    fn ask(&self, number: usize, method: &str, path: &str) -> anyhow::Result<String> {
         let mut curl = Command::new("curl");
         let scheme = if self.certificates.is_some() { "https" } else { "http" };
-        curl.args(["-s", "-m", "5", &format!("{scheme}://127.0.0.1:{}/gossip", self.port(number, 3))]);
+        curl.args(["-sSf", "-m", "10", "-u", "admin:changeit", "-X", method]);
+        curl.arg(format!("{scheme}://127.0.0.1:{}{path}", self.port(number, 3)));
         if let Some(own) = &self.certificates {
             curl.arg("--cacert").arg(&own.ca);
         }
-        let page: Value = serde_json::from_str(&crate::tools::output(&mut curl).ok()?).ok()?;
+        crate::tools::output(&mut curl)
+    }
+
+    fn leader_of(&self, number: usize) -> Option<usize> {
+        // It has its accounts.
+        self.ask(number, "GET", "/stats").ok()?;
+        let page: Value = serde_json::from_str(&self.ask(number, "GET", "/gossip").ok()?).ok()?;
         let members = page["members"].as_array()?;
         let in_state =
             |state: &str| members.iter().filter(|member| member["state"] == state).collect::<Vec<_>>();
@@ -162,7 +182,7 @@ pub fn secured_under_kills(tools: &Tools, scratch: &Path) -> anyhow::Result<()> 
         std::thread::sleep(BETWEEN_KILLS);
         let leader = nodes.leader().context("no leader")?;
         nodes.processes[leader] = None;
-        nodes.start_one(leader)?;
+        nodes.start_one(leader, &[])?;
         wait_until("all nodes again", || nodes.leader().is_some())?;
     }
     finished(client)

@@ -111,6 +111,11 @@ pub const SCENARIOS: &[Scenario] = &[
         needs: |tools| tools.eventstore.is_some() && etcd2::has_curl(tools),
         run: eventstore::secured_under_kills,
     },
+    Scenario {
+        name: "event store is migrated, backed up and restored",
+        needs: |tools| tools.eventstore.is_some() && etcd2::has_curl(tools),
+        run: eventstore::moving,
+    },
     Scenario { name: "alerts", needs: |tools| tools.promtool.is_some(), run: alerts::on_members },
     Scenario { name: "refusals", needs: |tools| tools.go.is_some(), run: refusals },
     Scenario { name: "killed under load", needs: |tools| tools.go.is_some(), run: killed_under_load },

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use ::http::header::ACCEPT;
 use ::http::{Request, Response, StatusCode};
+use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate_wire::eventstore::persistent_subscriptions::read_resp::{ReadEvent as GivenEvent, read_event};
 use quorate_wire::eventstore::streams::read_resp::{ReadEvent, read_event::RecordedEvent};
@@ -11,6 +12,7 @@ use quorate_wire::eventstore::uuid;
 use serde_json::{Value, json};
 
 use super::json_or_text;
+use super::markup::{self, XML, escaped};
 use crate::eventstore::record::LINK;
 use crate::listener::{Body, RequestBody, reply};
 
@@ -27,6 +29,11 @@ pub(in crate::eventstore) enum Shape {
     EventJson,
     /// What the event says, and nothing else.
     Data,
+    /// The same in XML.
+    DataXml,
+    EventXml,
+    /// Where a stream's feed is, and in which types.
+    Description,
 }
 
 impl Shape {
@@ -34,7 +41,8 @@ impl Shape {
     pub fn asked(request: &Request<RequestBody>) -> Self {
         let format = request.uri().query().unwrap_or_default().split('&');
         match format.filter_map(|part| part.strip_prefix("format=")).next() {
-            Some("xml" | "atomxml") => return Self::AtomXml,
+            Some("atomxml") => return Self::AtomXml,
+            Some("xml") => return Self::DataXml,
             Some("atom") => return Self::AtomJson,
             Some("json") => return Self::Data,
             _ => {}
@@ -46,12 +54,16 @@ impl Shape {
             "application/vnd.eventstore.atom+json" | "application/vnd.eventstore.competingatom+json" => {
                 Some(Self::AtomJson)
             }
-            "application/atom+xml"
-            | "application/vnd.eventstore.competingatom+xml"
-            | "application/xml"
-            | "text/xml" => Some(Self::AtomXml),
-            "application/vnd.eventstore.event+json" => Some(Self::EventJson),
-            "application/json" | "text/json" => Some(Self::Data),
+            "application/atom+xml" | "application/vnd.eventstore.competingatom+xml" => Some(Self::AtomXml),
+            "application/xml" | "text/xml" => Some(Self::DataXml),
+            "application/vnd.eventstore.event+xml" | "application/vnd.eventstore.events+xml" => {
+                Some(Self::EventXml)
+            }
+            "application/vnd.eventstore.streamdesc+json" => Some(Self::Description),
+            "application/vnd.eventstore.event+json" | "application/vnd.eventstore.events+json" => {
+                Some(Self::EventJson)
+            }
+            "application/json" | "text/json" | "application/octet-stream" => Some(Self::Data),
             _ => None,
         };
         types.filter_map(known).next().unwrap_or(Self::Data)
@@ -94,6 +106,8 @@ pub(super) struct Feed {
     pub newer: String,
     /// Where that of what is older does.
     pub older: Option<String>,
+    /// The query of a page of `$all/filtered`: its neighbours have the same.
+    pub filtered: Option<String>,
 }
 
 pub(in crate::eventstore) fn encoded(stream: &str) -> String {
@@ -123,6 +137,17 @@ fn is_json(event: &RecordedEvent) -> bool {
 
 fn kind(event: &RecordedEvent) -> &str {
     event.metadata.get("type").map_or("", String::as_str)
+}
+
+/// Lets go of the memory of an event that is only listed: its parts share it.
+pub(super) fn drop_data(event: &mut RecordedEvent) {
+    if kind(event) != LINK {
+        event.data = Bytes::new();
+        event.custom_metadata = Bytes::copy_from_slice(&event.custom_metadata);
+        if let Some(stream) = &mut event.stream_identifier {
+            stream.stream_name = Bytes::copy_from_slice(&stream.stream_name);
+        }
+    }
 }
 
 /// An event as its own document.
@@ -224,13 +249,15 @@ impl Feed {
     pub fn response(&self, base: &str, name: &str, count: u64, shape: Shape, embed: Embed) -> Response<Body> {
         let page = self.json(base, name, count, shape, embed);
         match shape {
-            Shape::AtomXml => reply(StatusCode::OK, "application/atom+xml; charset=utf-8", xml_feed(&page)),
+            Shape::AtomXml | Shape::DataXml | Shape::EventXml => {
+                reply(StatusCode::OK, "application/atom+xml; charset=utf-8", xml_feed(&page))
+            }
             Shape::AtomJson => reply(
                 StatusCode::OK,
                 "application/vnd.eventstore.atom+json; charset=utf-8",
                 format!("{page:#}\n"),
             ),
-            Shape::EventJson | Shape::Data => {
+            Shape::EventJson | Shape::Data | Shape::Description => {
                 reply(StatusCode::OK, "application/json; charset=utf-8", format!("{page:#}\n"))
             }
         }
@@ -238,8 +265,13 @@ impl Feed {
 
     fn json(&self, base: &str, name: &str, count: u64, shape: Shape, embed: Embed) -> Value {
         let own = format!("{base}/streams/{}", encoded(name));
-        let link =
-            |relation: &str, rest: &str| json!({ "uri": format!("{own}{rest}"), "relation": relation });
+        let link = |relation: &str, rest: &str| {
+            let uri = match self.filtered.as_ref().filter(|_| relation != "metadata") {
+                Some(query) => format!("{own}/filtered{rest}?{query}"),
+                None => format!("{own}{rest}"),
+            };
+            json!({ "uri": uri, "relation": relation })
+        };
         let mut links = vec![link("self", ""), link("first", &format!("/head/backward/{count}"))];
         if let Some(older) = &self.older {
             links.push(link("last", &format!("/0/forward/{count}")));
@@ -263,6 +295,26 @@ impl Feed {
             "entries": entries,
         })
     }
+}
+
+/// Where a stream is read: as a feed, and by these groups.
+pub(super) fn description(name: &str, groups: &[String]) -> Response<Body> {
+    let link = |href: String, types: &[&str]| json!({ "href": href, "supportedContentTypes": types });
+    let of_groups =
+        ["application/vnd.eventstore.competingatom+xml", "application/vnd.eventstore.competingatom+json"];
+    let groups = groups
+        .iter()
+        .map(|group| link(format!("/subscriptions/{}/{}", encoded(name), encoded(group)), &of_groups));
+    let (own, kind) = (format!("/streams/{}", encoded(name)), "application/vnd.eventstore.streamdesc+json");
+    let page = json!({
+        "title": format!("Description document for '{name}'"),
+        "_links": {
+            "self": link(own.clone(), &[kind]),
+            "stream": link(own, &["application/atom+xml", "application/vnd.eventstore.atom+json"]),
+            "streamSubscription": groups.collect::<Vec<_>>(),
+        },
+    });
+    reply(StatusCode::OK, kind, format!("{page:#}\n"))
 }
 
 /// What a group gives to who asks by HTTP, the newest event first, and where to say what became of each. `own`: the group's address.
@@ -306,7 +358,7 @@ pub(in crate::eventstore) fn given(
         "entries": entries,
     });
     match shape {
-        Shape::AtomXml => reply(
+        Shape::AtomXml | Shape::DataXml => reply(
             StatusCode::OK,
             "application/vnd.eventstore.competingatom+xml; charset=utf-8",
             xml_feed(&page),
@@ -331,7 +383,16 @@ pub(super) fn event(base: &str, read: &ReadEvent, shape: Shape) -> Option<Respon
             "application/vnd.eventstore.event+json; charset=utf-8",
             text(&content(event)),
         ),
-        Shape::AtomJson => {
+        Shape::DataXml if is_json(event) => {
+            reply(StatusCode::OK, "application/xml", markup::document("data", &json_or_text(&event.data)))
+        }
+        Shape::DataXml => reply(StatusCode::OK, "application/xml", event.data.clone()),
+        Shape::EventXml => reply(
+            StatusCode::OK,
+            "application/vnd.eventstore.event+xml; charset=utf-8",
+            markup::document("event", &content(event)),
+        ),
+        Shape::AtomJson | Shape::Description => {
             let mut page = entry(base, event);
             page["content"] = content(event);
             reply(StatusCode::OK, "application/vnd.eventstore.atom+json; charset=utf-8", text(&page))
@@ -347,26 +408,6 @@ pub(super) fn event(base: &str, read: &ReadEvent, shape: Shape) -> Option<Respon
             reply(StatusCode::OK, "application/atom+xml; charset=utf-8", out)
         }
     })
-}
-
-const XML: &str = "<?xml version=\"1.0\" encoding=\"utf-8\"?>\n";
-
-fn escaped(value: &Value) -> String {
-    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let mut out = String::with_capacity(text.len());
-    for char in text.chars() {
-        match char {
-            '&' => out.push_str("&amp;"),
-            '<' => out.push_str("&lt;"),
-            '>' => out.push_str("&gt;"),
-            '"' => out.push_str("&quot;"),
-            // XML has no way to write others.
-            '\t' | '\n' | '\r' => out.push(char),
-            char if char.is_control() => out.push('\u{fffd}'),
-            char => out.push(char),
-        }
-    }
-    out
 }
 
 fn xml_links(out: &mut String, of: &Value) {
@@ -391,7 +432,7 @@ fn xml_entry(out: &mut String, entry: &Value, content: Option<&Value>, attribute
     if let Some(content) = content {
         out.push_str("<content type=\"application/xml\">");
         for name in ["eventStreamId", "eventNumber", "eventType", "eventId", "data", "metadata"] {
-            let _ = write!(out, "<{name}>{}</{name}>", escaped(&content[name]));
+            markup::element(out, name, &content[name]);
         }
         out.push_str("</content>");
     }
@@ -438,6 +479,7 @@ mod tests {
             is_head: true,
             newer: "4".to_owned(),
             older: Some("2".to_owned()),
+            filtered: None,
         };
         let page = feed.json("http://h:1", "a&b", 1, Shape::AtomJson, Embed::Body);
         let links: Vec<&str> = page["links"]

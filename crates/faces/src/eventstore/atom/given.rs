@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use quorate_wire::eventstore::{Uuid, uuid};
 use serde::Deserialize;
+use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::Fault;
+use super::{Fault, markup};
 use crate::eventstore::Shared;
 use crate::eventstore::appending::Batch;
 use crate::eventstore::record::{Proposed, id_text};
@@ -17,16 +18,36 @@ const BINARY: &str = "application/octet-stream";
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Given<'a> {
+    #[serde(alias = "EventId")]
     event_id: String,
+    #[serde(alias = "EventType")]
     event_type: String,
-    #[serde(borrow)]
+    #[serde(borrow, alias = "Data")]
     data: Option<&'a RawValue>,
-    #[serde(borrow)]
+    #[serde(borrow, alias = "Metadata", alias = "metaData")]
     metadata: Option<&'a RawValue>,
 }
 
 fn named(id: String) -> Uuid {
     Uuid { value: Some(uuid::Value::String(id)) }
+}
+
+/// An event of a list in XML; what it says is kept as JSON.
+fn of_element(element: &Value) -> Result<Proposed, Refused> {
+    let text = |name: &str| {
+        element[name]
+            .as_str()
+            .map(str::trim)
+            .ok_or_else(|| Refused::invalid(format!("an event has no {name}")))
+    };
+    let json = |name: &str| element.get(name).map(Value::to_string).unwrap_or_default().into();
+    Ok(Proposed::new(
+        named(text("EventId")?.to_owned()),
+        text("EventType")?,
+        true,
+        json("Metadata"),
+        json("Data"),
+    ))
 }
 
 /// The events of a body. `kind` and `id` are those that stand beside it, for a body that is one event itself.
@@ -53,7 +74,20 @@ pub(super) fn events(
                 batch.add(shared, stream, proposed)?;
             }
         }
-        JSON | BINARY => {
+        "application/vnd.eventstore.events+xml" => {
+            let given = match markup::read(&body)?.get_mut("Event").map(Value::take) {
+                Some(Value::Array(all)) => all,
+                Some(one) => vec![one],
+                None => return Err(Refused::invalid("the body has no element Event within its root").into()),
+            };
+            for one in &given {
+                batch.add(shared, stream, of_element(one)?)?;
+            }
+        }
+        JSON | BINARY | "application/xml" | "text/xml" => {
+            if content_type.ends_with("xml") {
+                markup::read(&body)?;
+            }
             let kind = kind.ok_or_else(|| {
                 Refused::invalid("the header ES-EventType is missing, which says of what type the event is")
             })?;

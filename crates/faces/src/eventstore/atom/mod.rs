@@ -5,24 +5,26 @@
 
 pub(super) mod feed;
 mod given;
+mod markup;
 
 use std::time::Duration;
 
-use ::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, HeaderValue, IF_NONE_MATCH, LOCATION};
+use ::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, ETAG, HeaderValue, IF_NONE_MATCH, LOCATION};
 use ::http::{HeaderMap, Method, Request, Response, StatusCode};
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
-use quorate_models::streams::{Expected, Found, last_position, of_stream};
+use quorate_models::streams::{Expected, Found, groups, last_position, of_stream};
 use quorate_wire::eventstore::streams::read_resp::ReadEvent;
 use serde_json::Value;
 
 use super::Call;
 use super::access::{Need, Right};
 use super::appending::{Appended, expected_of, number_of_revision};
+use super::filter::Filter;
 use super::http::refused_page;
 use super::reading::{ALL, Begin, is_too_old};
 use super::refused::Refused;
-use super::shown::Form;
+use super::shown::{ANSWER_BYTES_MAX, Form};
 use crate::grpc::Status;
 use crate::listener::{Body, BodyFault, RequestBody, TEXT, head_of, not_allowed, reply, whole};
 use feed::{Embed, Feed, Shape};
@@ -33,10 +35,13 @@ const PAGE: u64 = 20;
 const PAGE_MAX: u64 = 4096;
 /// How long a request may wait for an event.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// How links are seen: with what they stand for.
-const FORM: Form = Form { structured_ids: false, resolves: true };
+
+/// Below `$all`: those of its events that the query names.
+const FILTERED: &str = "filtered";
 /// What never changes may be kept for a year.
 const FOR_EVER: HeaderValue = HeaderValue::from_static("max-age=31536000, public");
+/// The same where not everybody may read it.
+const FOR_EVER_PRIVATE: HeaderValue = HeaderValue::from_static("max-age=31536000, private");
 const FOR_NOW: HeaderValue = HeaderValue::from_static("max-age=0, no-cache, must-revalidate");
 
 /// What a path names.
@@ -69,6 +74,12 @@ fn place(path: &str) -> Option<(String, Place)> {
     let mut parts = path.strip_prefix("/streams/")?.trim_end_matches('/').split('/');
     let name = percent_decode_str(parts.next()?).decode_utf8().ok()?.into_owned();
     let rest: Vec<&str> = parts.collect();
+    let (name, rest) = match &rest[..] {
+        ["metadata", rest @ ..] if !rest.is_empty() => (format!("$${name}"), rest),
+        [FILTERED, rest @ ..] if name == ALL => (name, rest),
+        rest => (name, rest),
+    };
+    let count = |text: &str| text.parse().ok().filter(|count| (1..=PAGE_MAX).contains(count));
     let from = |text: &str| match text {
         "head" => Some(Begin::End),
         // Positions among all events are written twice, in hexadecimal digits.
@@ -82,10 +93,10 @@ fn place(path: &str) -> Option<(String, Place)> {
         ["metadata"] => Place::Metadata,
         ["incoming", id] => Place::Incoming(super::record::id_from_text(id)?),
         [at] => Place::Event(from(at)?),
-        [at, way @ ("forward" | "backward"), count] => {
-            let count = count.parse().ok().filter(|count| (1..=PAGE_MAX).contains(count))?;
-            Place::Page { from: from(at)?, forward: way == "forward", count }
+        [at, many] | [at, "backward", many] => {
+            Place::Page { from: from(at)?, forward: false, count: count(many)? }
         }
+        [at, "forward", many] => Place::Page { from: from(at)?, forward: true, count: count(many)? },
         _ => return None,
     };
     (!name.is_empty()).then_some((name, place))
@@ -95,6 +106,29 @@ fn place(path: &str) -> Option<(String, Place)> {
 fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let value = ["es-", "kurrent-"].iter().find_map(|before| headers.get(format!("{before}{name}")));
     value.and_then(|value| value.to_str().ok())
+}
+
+/// Links are seen with what they stand for, unless the request says no.
+fn form(request: &Request<RequestBody>) -> Form {
+    let says_no =
+        header(request.headers(), "resolvelinktos").is_some_and(|value| value.eq_ignore_ascii_case("false"));
+    Form { structured_ids: false, resolves: !says_no }
+}
+
+/// An answer has the later name of its type where the request has.
+fn rename_type(headers: &mut HeaderMap) {
+    let kind =
+        headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).filter(|kind| kind.contains("+json"));
+    if let Some(kind) = kind.map(|kind| kind.replace("vnd.eventstore.", "vnd.kurrent.")) {
+        put(headers, CONTENT_TYPE.as_str(), &kind);
+    }
+}
+
+/// Puts a header under both of its names.
+fn tell(headers: &mut HeaderMap, name: &str, value: impl ToString) {
+    for before in ["es-", "kurrent-"] {
+        put(headers, &format!("{before}{name}"), &value.to_string());
+    }
 }
 
 fn says_yes(headers: &HeaderMap, name: &str) -> bool {
@@ -117,8 +151,8 @@ impl Fault {
             }
             Self::Body(fault) => reply(StatusCode::BAD_REQUEST, TEXT, format!("{fault}\n")),
             Self::Type => {
-                let types = "events come as application/vnd.eventstore.events+json, application/json or \
-                             application/octet-stream\n";
+                let types = "events come as application/vnd.eventstore.events+json or +xml, application/json, \
+                             application/xml or application/octet-stream\n";
                 reply(StatusCode::UNSUPPORTED_MEDIA_TYPE, TEXT, types)
             }
             Self::Missing => reply(StatusCode::NOT_FOUND, TEXT, "Not Found\n"),
@@ -136,6 +170,8 @@ impl Call {
 
     pub(in crate::eventstore) async fn atom(&self, request: Request<RequestBody>) -> Response<Body> {
         let Some((stream, place)) = place(request.uri().path()) else { return Fault::Missing.response() };
+        let accept = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok());
+        let is_later = accept.is_some_and(|accept| accept.contains("vnd.kurrent."));
         let is_head = request.method() == Method::HEAD;
         let answer = match (request.method(), place) {
             (&Method::GET | &Method::HEAD, place) => self.atom_get(&request, stream, place).await,
@@ -145,7 +181,17 @@ impl Call {
             (&Method::DELETE, Place::Stream) => self.atom_delete(&request, &stream).await,
             _ => return not_allowed("GET, HEAD, POST, DELETE"),
         };
-        let answer = answer.unwrap_or_else(Fault::response);
+        let mut answer = answer.unwrap_or_else(Fault::response);
+        let headers = answer.headers_mut();
+        if is_later {
+            rename_type(headers);
+        }
+        if self.caller.name.is_some() && headers.get(CACHE_CONTROL) == Some(&FOR_EVER) {
+            headers.insert(CACHE_CONTROL, FOR_EVER_PRIVATE);
+        }
+        put(headers, "vary", "Accept");
+        // Browsers ask for XML, and would run the scripts that an event has in it.
+        put(headers, "content-security-policy", "sandbox");
         if is_head { head_of(answer) } else { answer }
     }
 
@@ -160,7 +206,11 @@ impl Call {
         let expected = expected(&head.headers)?;
         let id = match place {
             Place::Incoming(id) => Some(id),
-            _ => header(&head.headers, "eventid").and_then(super::record::id_from_text),
+            _ => {
+                let id = header(&head.headers, "eventid").map(super::record::id_from_text);
+                id.map(|id| id.ok_or_else(|| Refused::invalid("the header ES-EventId is no UUID")))
+                    .transpose()?
+            }
         };
         let (stream, kind) = match place {
             Place::Metadata => (format!("$${stream}"), Some("$metadata")),
@@ -171,14 +221,16 @@ impl Call {
         let share = self.config.bodies.share();
         let body = whole(body, self.config.append_bytes_max, &share).await.map_err(Fault::Body)?;
         let batch = given::events(self, &stream, content_type.unwrap_or_default(), body, kind, id)?;
+        let events = batch.len() as u64;
         match self.append_to(&stream, expected, batch).await? {
             Appended::Done { revision, position } => {
                 let revision = revision.unwrap_or(0);
                 let mut response = reply(StatusCode::CREATED, TEXT, "");
-                let location = format!("{base}/streams/{}/{revision}", feed::encoded(&stream));
+                let first = (revision + 1).saturating_sub(events.max(1));
+                let location = format!("{base}/streams/{}/{first}", feed::encoded(&stream));
                 put(response.headers_mut(), LOCATION.as_str(), &location);
-                put(response.headers_mut(), "es-position", &position.to_string());
-                put(response.headers_mut(), "es-currentversion", &revision.to_string());
+                tell(response.headers_mut(), "position", position);
+                tell(response.headers_mut(), "currentversion", revision);
                 Ok(response)
             }
             Appended::Unexpected(actual) => Ok(unexpected(number_of_revision(actual))),
@@ -218,7 +270,12 @@ impl Call {
         let shape = Shape::asked(request);
         match place {
             Place::Metadata => {
-                let found = self.one_event(&format!("$${stream}"), Begin::End).await;
+                let found = self.one_event(&format!("$${stream}"), Begin::End, form(request)).await;
+                if let Ok(event) = &found
+                    && shape != Shape::Data
+                {
+                    return feed::event(&self.base(request.headers()), event, shape).ok_or(Fault::Missing);
+                }
                 let data = match found {
                     Ok(event) => event.event.map(|event| event.data).unwrap_or_default(),
                     Err(Fault::Missing) => Bytes::from_static(b"{}"),
@@ -227,12 +284,19 @@ impl Call {
                 Ok(reply(StatusCode::OK, "application/json", data))
             }
             Place::Event(from) => {
-                let event = self.one_event(&stream, from).await?;
+                let event = self.one_event(&stream, from, form(request)).await?;
                 let mut response =
                     feed::event(&self.base(request.headers()), &event, shape).ok_or(Fault::Missing)?;
                 let kept = if from == Begin::End { FOR_NOW } else { FOR_EVER };
                 response.headers_mut().insert(CACHE_CONTROL, kept);
                 Ok(response)
+            }
+            Place::Stream if shape == Shape::Description => {
+                let all =
+                    groups::groups(&self.handle.store().read()).into_iter().map(|(_, group)| group.name);
+                let own: Vec<String> =
+                    all.filter(|group| group.source == stream).map(|group| group.name).collect();
+                Ok(feed::description(&stream, &own))
             }
             Place::Stream => self.page_of(request, stream, Begin::End, false, PAGE, shape).await,
             Place::Page { from, forward, count } => {
@@ -242,7 +306,7 @@ impl Call {
         }
     }
 
-    async fn one_event(&self, stream: &str, from: Begin) -> Result<ReadEvent, Fault> {
+    async fn one_event(&self, stream: &str, from: Begin, form: Form) -> Result<ReadEvent, Fault> {
         let row = self.readable(stream)?.ok_or(Fault::Missing)?;
         let at = if let Begin::At(revision) = from { revision } else { row.count - 1 };
         if !row.visible().contains(&at) {
@@ -252,7 +316,7 @@ impl Call {
         let found = self.ask(|tables| of_stream(tables, &row, at, 1, false)).await?;
         let found = found.first().filter(|found| !is_too_old(&row, found.row.created));
         let found = found.ok_or(Fault::Missing)?;
-        Ok(self.show(found, row.is_list.then_some(stream), FORM).await?)
+        Ok(self.show(found, row.is_list.then_some(stream), form).await?)
     }
 
     async fn page_of(
@@ -271,10 +335,10 @@ impl Call {
         let feed = loop {
             visible.borrow_and_update();
             let feed = match stream.as_str() {
-                ALL => self.all_events(from, forward, count).await?,
-                _ => self.stream_events(&stream, from, forward, count).await?,
+                ALL => self.all_events(request, from, forward, count).await?,
+                _ => self.stream_events(request, &stream, from, forward, count).await?,
             };
-            if !feed.entries.is_empty() || !forward || wait.is_zero() {
+            if !feed.entries.is_empty() || !feed.is_head || !forward || wait.is_zero() {
                 break feed;
             }
             match tokio::time::timeout_at(until, visible.changed()).await {
@@ -300,6 +364,7 @@ impl Call {
 
     async fn stream_events(
         &self,
+        request: &Request<RequestBody>,
         stream: &str,
         from: Begin,
         forward: bool,
@@ -324,44 +389,84 @@ impl Call {
             false => (at, at.saturating_add(count).min(last + 1).max(at)),
         };
         found.retain(|found| !is_too_old(&row, found.row.created));
-        let entries = self.shown(&found, row.is_list.then_some(stream)).await?;
+        let entries = self.shown(request, &found, row.is_list.then_some(stream)).await?;
         Ok(Feed {
             entries,
             last,
             is_head: newest > last,
             newer: newest.to_string(),
             older: (oldest > visible.start).then(|| (oldest - 1).to_string()),
+            filtered: None,
         })
     }
 
-    async fn all_events(&self, from: Begin, forward: bool, count: u64) -> Result<Feed, Fault> {
+    async fn all_events(
+        &self,
+        request: &Request<RequestBody>,
+        from: Begin,
+        forward: bool,
+        count: u64,
+    ) -> Result<Feed, Fault> {
         let last = last_position(&self.handle.store().read());
         let (at, backwards) = match from {
             Begin::End | Begin::Start => (last + 1, true),
-            Begin::At(at) => (at, !forward),
+            Begin::At(at) => (at.min(last + 1), !forward),
         };
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         let _pin = self.handle.store().pin();
-        let mut found = self.page_of_all(at, count, backwards).await?.events;
+        let is_filtered = request.uri().path().split('/').nth(3) == Some(FILTERED);
+        let filtered = is_filtered.then(|| request.uri().query().unwrap_or_default().to_owned());
+        let filter = filtered.as_deref().map(Filter::of_query).transpose()?;
+        let window = if is_filtered { PAGE_MAX as usize } else { count };
+        // Pages beside this one begin beyond what was looked at.
+        let (mut found, mut oldest, mut newest) = (Vec::new(), at, at);
+        for one in self.page_of_all(at, window, backwards).await?.events {
+            if found.len() == count {
+                break;
+            }
+            (oldest, newest) = (oldest.min(one.position), newest.max(one.position + 1));
+            if let Some(filter) = &filter {
+                let (own, content) = self.content(&one).await?;
+                if !filter.takes(&own, content.kind()) {
+                    continue;
+                }
+            }
+            found.push(one);
+        }
         if !backwards {
             found.reverse();
         }
-        let newest = found.first().map_or(at, |found| found.position + 1);
-        let oldest = found.last().map_or(at, |found| found.position);
         let at = |position: u64| format!("{position:016X}{position:016X}");
         Ok(Feed {
-            entries: self.shown(&found, None).await?,
+            entries: self.shown(request, &found, None).await?,
             last,
             is_head: newest > last,
             newer: at(newest),
             older: (oldest > 1).then(|| at(oldest)),
+            filtered,
         })
     }
 
-    async fn shown(&self, found: &[Found], list: Option<&str>) -> Result<Vec<ReadEvent>, Refused> {
+    async fn shown(
+        &self,
+        request: &Request<RequestBody>,
+        found: &[Found],
+        list: Option<&str>,
+    ) -> Result<Vec<ReadEvent>, Refused> {
         let mut shown = Vec::with_capacity(found.len());
+        let (embed, mut bytes) = (Embed::asked(request), 0);
         for found in found {
-            shown.push(self.show(found, list, FORM).await?);
+            if bytes > ANSWER_BYTES_MAX {
+                return Err(Refused::invalid(
+                    "the page is too large: ask for fewer events, or without embed",
+                ));
+            }
+            let mut read = self.show(found, list, form(request)).await?;
+            if matches!(embed, Embed::Nothing | Embed::Rich) {
+                read.event.iter_mut().for_each(feed::drop_data);
+            }
+            bytes += prost::Message::encoded_len(&read);
+            shown.push(read);
         }
         Ok(shown)
     }
@@ -380,7 +485,7 @@ fn unexpected(actual: i64) -> Response<Body> {
     let mut response = reply(StatusCode::BAD_REQUEST, TEXT, "Wrong expected EventNumber\n");
     let reason = hyper::ext::ReasonPhrase::from_static(b"Wrong expected EventNumber");
     response.extensions_mut().insert(reason);
-    put(response.headers_mut(), "es-currentversion", &actual.to_string());
+    tell(response.headers_mut(), "currentversion", actual);
     response
 }
 

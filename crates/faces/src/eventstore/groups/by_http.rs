@@ -46,7 +46,8 @@ const SETTINGS_BYTES_MAX: usize = 64 * 1024;
 pub(in crate::eventstore) struct ByHttp(tokio::sync::Mutex<()>);
 
 pub(super) fn is_by_http(consumer: &Consumer) -> bool {
-    consumer.about.ends_with(BY_HTTP)
+    // Others have a second line, which their clients chose.
+    consumer.about.ends_with(BY_HTTP) && !consumer.about.contains('\n')
 }
 
 /// What a group is made with, and what holds where the request does not say.
@@ -205,10 +206,13 @@ impl Call {
                 self.delete_group(named(source, name)).await?;
                 done()
             }
-            (&Method::POST, [source, name, "replayParked"]) => {
+            (&Method::POST, [source, name, what @ ("replayParked" | "truncateParked")]) => {
                 let until = of_query(&query, "stopAt").map(str::parse).transpose();
                 let until = until.map_err(|_| Refused::invalid("stopAt is a number from 0 on"))?;
-                self.replay_parked(named(source, name), until).await?;
+                match *what {
+                    "replayParked" => self.replay_parked(named(source, name), until).await?,
+                    _ => self.truncate_parked(named(source, name), until).await?,
+                }
                 done()
             }
             (&Method::POST, [source, name, what @ ("ack" | "nack"), further @ ..]) if further.len() < 2 => {

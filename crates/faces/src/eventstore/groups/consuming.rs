@@ -18,8 +18,9 @@ use quorate_wire::eventstore::persistent_subscriptions::{ReadReq, ReadResp};
 use quorate_wire::eventstore::streams::read_req::options::uuid_option;
 
 use super::dealing::Dealer;
-use super::{missing, name, refused};
+use super::{missing, name, refused, told};
 use crate::eventstore::access::{Need, Right};
+use crate::eventstore::reading::{QUEUED_BYTES_MAX, is_full};
 use crate::eventstore::record::{event_id, is_list};
 use crate::eventstore::refused::{Refused, STOPPED};
 use crate::eventstore::shown::{Form, id_in};
@@ -87,9 +88,10 @@ impl Call {
     pub(in crate::eventstore) async fn consume(
         self,
         mut messages: Incoming,
+        connection: &str,
         stopping: Stopping,
     ) -> Response<Body> {
-        let mut consumer = match self.connect(&mut messages).await {
+        let mut consumer = match self.connect(&mut messages, connection).await {
             Ok(consumer) => consumer,
             Err(refused) => return refused.response(),
         };
@@ -108,7 +110,7 @@ impl Call {
         grpc::response(body)
     }
 
-    async fn connect(&self, messages: &mut Incoming) -> Result<Consumer, Refused> {
+    async fn connect(&self, messages: &mut Incoming, connection: &str) -> Result<Consumer, Refused> {
         let first = tokio::time::timeout(MESSAGE_TIMEOUT, messages.next()).await;
         let first = first.map_err(|_| Refused::invalid("the call says nothing"))??;
         let options =
@@ -129,11 +131,7 @@ impl Call {
             group: name.clone(),
             session: self.renewal.session,
             room,
-            about: format!(
-                "{}@{}",
-                self.caller.name.as_deref().unwrap_or_default(),
-                self.handle.identity().member
-            ),
+            about: told::about(self.caller.name.as_deref(), self.handle.identity().member, connection),
         };
         let needs = [Need::Stream(Right::Read, name.source.clone())];
         let reply = self.ask_group(&needs, connect).await?;
@@ -164,7 +162,10 @@ impl Call {
             // Seen before the look, so that nothing is missed in between.
             visible.borrow_and_update();
             call = call.still(&needs).await?;
-            call.deliver(consumer, outgoing).await?;
+            let has_more = call.deliver(consumer, outgoing).await?;
+            if self.renewal.is_due() {
+                self.tell_group(GroupCommand::Renew { session: self.renewal.session }).await?;
+            }
             if call.deal(&mut consumer.dealer, consumer.number).await? {
                 continue;
             }
@@ -184,17 +185,14 @@ impl Call {
                     }
                 }
                 changed = visible.changed() => changed.map_err(|_| STOPPED)?,
-                _ = tick.tick() => {
-                    if self.renewal.is_due() {
-                        self.tell_group(GroupCommand::Renew { session: self.renewal.session }).await?;
-                    }
-                }
+                true = outgoing.below(QUEUED_BYTES_MAX), if has_more => {}
+                _ = tick.tick() => {}
             }
         }
     }
 
-    /// Sends what the consumer was given and has not seen.
-    async fn deliver(&self, consumer: &mut Consumer, outgoing: &Outgoing) -> Result<(), Refused> {
+    /// Sends what the consumer was given and has not seen. True: more of it waits until the client has read this.
+    async fn deliver(&self, consumer: &mut Consumer, outgoing: &Outgoing) -> Result<bool, Refused> {
         let (group, held) = {
             let tables = self.handle.store().read();
             let group = groups::group(&tables, consumer.group).ok_or_else(|| missing(&consumer.name))?;
@@ -206,10 +204,14 @@ impl Call {
             (group, row.held)
         };
         let before = std::mem::take(&mut consumer.sent);
-        let mut gone = Vec::new();
+        let (mut gone, mut has_more) = (Vec::new(), false);
         for Held { place, tries, .. } in held {
             if before.get(&place) == Some(&tries) {
                 consumer.sent.insert(place, tries);
+                continue;
+            }
+            has_more |= is_full(outgoing);
+            if has_more {
                 continue;
             }
             match self.shown_to(consumer.form, &group, place, tries).await? {
@@ -225,7 +227,7 @@ impl Call {
             let sent = &consumer.sent;
             consumer.places.retain(|_, place| sent.contains_key(place));
         }
-        self.settle(consumer, gone).await
+        self.settle(consumer, gone).await.map(|()| has_more)
     }
 
     /// The event, and the id that the client will call it by; `None`: it can't be read any more.

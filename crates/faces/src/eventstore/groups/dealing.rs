@@ -53,7 +53,7 @@ impl Table {
     }
 }
 
-fn hashed(parts: &[&[u8]]) -> [u8; 16] {
+pub(super) fn hashed(parts: &[&[u8]]) -> [u8; 16] {
     let mut hasher = Sha256::new();
     parts.iter().for_each(|part| {
         hasher.update((part.len() as u64).to_be_bytes());

@@ -11,7 +11,7 @@ mod told;
 
 use bytes::Bytes;
 use quorate_models::streams::groups::{self, GroupCommand, GroupName, GroupReply};
-use quorate_models::streams::{Command, Reply, stream};
+use quorate_models::streams::{Append, Command, NAME_BYTES_MAX, Reply, stream};
 use quorate_wire::eventstore::persistent_subscriptions::{
     CreateReq, CreateResp, DeleteReq, DeleteResp, GetInfoReq, GetInfoResp, GroupOptions, ListReq, ListResp,
     ReplayParkedReq, ReplayParkedResp, SubscriptionInfo, UpdateReq, UpdateResp, delete_req, get_info_req,
@@ -29,6 +29,7 @@ use settings::Wanted;
 
 pub(super) use by_http::ByHttp;
 pub(super) use consuming::Renewal;
+pub(super) use told::figures;
 
 /// Who makes, changes and deletes groups.
 const MANAGES: [Need; 1] = [Need::Group(OPERATORS)];
@@ -36,7 +37,12 @@ pub(super) const SERVICE: &str = "/event_store.client.persistent_subscriptions.P
 
 /// Where a group's parked events lie.
 fn parked_stream(group: &GroupName) -> String {
-    format!("$persistentsubscription-{}::{}-parked", group.source, group.name)
+    let name = format!("$persistentsubscription-{}::{}-parked", group.source, group.name);
+    // Its metadata need a name, too.
+    if "$$".len() + name.len() <= NAME_BYTES_MAX {
+        return name;
+    }
+    format!("$persistentsubscription-{}-parked", super::record::id_text(&dealing::hashed(&[name.as_bytes()])))
 }
 
 /// `stream`: `None` stands for all events.
@@ -106,7 +112,7 @@ impl Call {
                 Ok(grpc::framed(&GetInfoResp { subscription_info }))
             }
             "List" => self.list_groups(only(messages).await?).await,
-            "ReplayParked" => {
+            "ReplayParked" | "TruncateParked" => {
                 use replay_parked_req::options::StopAtOption;
                 let request: ReplayParkedReq = only(messages).await?;
                 let until = match request.options.as_ref().and_then(|options| options.stop_at_option.as_ref())
@@ -117,7 +123,11 @@ impl Call {
                     ),
                     Some(StopAtOption::NoLimit(_)) | None => None,
                 };
-                self.replay_parked(group_of!(request.options, replay_parked_req), until).await?;
+                let group = group_of!(request.options, replay_parked_req);
+                match method {
+                    "ReplayParked" => self.replay_parked(group, until).await?,
+                    _ => self.truncate_parked(group, until).await?,
+                }
                 Ok(grpc::framed(&ReplayParkedResp {}))
             }
             "RestartSubsystem" => {
@@ -173,6 +183,20 @@ impl Call {
         let parked = stream_count(self, &parked_stream(&group));
         let until = until.map_or(parked, |until| until.min(parked));
         self.manage_group(&group, GroupCommand::Replay { group: group.clone(), until }).await
+    }
+
+    /// Gives up events that were parked, as [`Self::replay_parked`] chooses them.
+    async fn truncate_parked(&self, group: GroupName, until: Option<u64>) -> Result<(), Refused> {
+        self.group_info(&group).await?;
+        let name = parked_stream(&group);
+        let parked = stream(&self.handle.store().read(), name.as_bytes()).unwrap_or_default().visible();
+        let until = until.unwrap_or(u64::MAX).min(parked.end);
+        if until <= parked.start {
+            return Ok(());
+        }
+        let append = Append { writes: vec![self.cut_off(&name, until).await?], checks: Vec::new() };
+        let written = self.write(&MANAGES, &Command::Append(append)).await?;
+        written.map(drop).map_err(|_| super::refused::TOO_BUSY.into())
     }
 
     async fn group_info(&self, wanted: &GroupName) -> Result<SubscriptionInfo, Refused> {

@@ -1,6 +1,7 @@
 //! What people are told of a group.
 
-use quorate_models::streams::groups::{self, Begin, Consumer, Group};
+use quorate_ids::MemberId;
+use quorate_models::streams::groups::{self, Begin, Consumer, Group, GroupName};
 use quorate_models::streams::{last_position, stream};
 use quorate_store::Tables;
 use quorate_wire::eventstore::persistent_subscriptions::SubscriptionInfo;
@@ -19,16 +20,48 @@ fn place(group: &Group, at: i128) -> String {
     if group.name.source == ALL { format!("C:{at}/P:{at}") } else { at.to_string() }
 }
 
+/// What is kept of a consumer to tell it by: its user and node, and in a second line what it calls its connection.
+pub(super) fn about(user: Option<&str>, node: MemberId, connection: &str) -> String {
+    format!("{}@{node}\n{connection}", user.unwrap_or_default())
+}
+
+/// Behind the last event of what a group reads.
+fn end(tables: &Tables, group: &Group) -> u64 {
+    match group.name.source.as_str() {
+        ALL => last_position(tables) + 1,
+        source => stream(tables, source.as_bytes()).map_or(0, |row| row.count),
+    }
+}
+
+/// Events that were parked, and neither given again nor up.
+fn parked(tables: &Tables, group: &Group) -> u64 {
+    let there = stream(tables, parked_stream(&group.name).as_bytes()).unwrap_or_default().visible();
+    there.end.saturating_sub(there.start.max(group.next[1]))
+}
+
+/// Of each group: its consumers, the events that they hold, those that it has not come to, and those that are parked.
+pub(in crate::eventstore) fn figures(tables: &Tables) -> Vec<(GroupName, [u64; 4])> {
+    let of = |(number, group): (u64, Group)| {
+        let consumers = groups::consumers(tables, number);
+        let held = consumers.iter().map(|(_, consumer)| consumer.held.len() as u64).sum();
+        let behind = end(tables, &group).saturating_sub(group.next[0]);
+        let figures = [consumers.len() as u64, held, behind, parked(tables, &group)];
+        (group.name, figures)
+    };
+    groups::groups(tables).into_iter().map(of).collect()
+}
+
 fn connection(consumer: &Consumer) -> ConnectionInfo {
     let held = consumer.held.len();
-    let (user, node) = consumer.about.rsplit_once('@').unwrap_or(("", &consumer.about));
+    let (who, name) = consumer.about.rsplit_once('\n').unwrap_or((&consumer.about, ""));
+    let (user, node) = who.rsplit_once('@').unwrap_or(("", who));
     ConnectionInfo {
         from: node.to_owned(),
         username: if user.is_empty() { "anonymous" } else { user }.to_owned(),
         total_items: i64::try_from(consumer.settled).unwrap_or(i64::MAX),
         available_slots: clamped(consumer.room as usize - held.min(consumer.room as usize)),
         in_flight_messages: clamped(held),
-        connection_name: node.to_owned(),
+        connection_name: if name.is_empty() { node } else { name }.to_owned(),
         ..ConnectionInfo::default()
     }
 }
@@ -39,9 +72,7 @@ pub(super) fn info(tables: &Tables, number: u64, group: &Group) -> SubscriptionI
     let in_flight: usize = consumers.iter().map(|(_, consumer)| consumer.held.len()).sum();
     let waiting = groups::waiting(tables, number, usize::MAX);
     let checkpoint = groups::checkpoint(tables, number, group);
-    let count = |name: &str| stream(tables, name.as_bytes()).map_or(0, |row| row.count);
-    let known = if group.name.source == ALL { last_position(tables) + 1 } else { count(&group.name.source) };
-    let parked = count(&parked_stream(&group.name)).saturating_sub(group.next[1]);
+    let (known, parked) = (end(tables, group), parked(tables, group));
     SubscriptionInfo {
         event_source: group.name.source.clone(),
         group_name: group.name.name.clone(),

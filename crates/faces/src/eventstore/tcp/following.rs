@@ -177,7 +177,8 @@ impl Talk {
         };
         let first = groups::ReadReq { content: Some(group_req::Content::Options(options)) };
         let (messages, ended) = self.begin(id, grpc::framed(&first));
-        let answer = call.consume(messages, self.stopping.clone()).await;
+        let answer =
+            call.consume(messages, self.name.get().map_or("", String::as_str), self.stopping.clone()).await;
         let refusal =
             answer.headers().get("exception").and_then(|name| name.to_str().ok()).map(str::to_owned);
         let mut answers = self.answers(id, answer)?;

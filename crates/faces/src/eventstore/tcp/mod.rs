@@ -12,7 +12,7 @@ mod reading;
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -89,14 +89,23 @@ impl Protocol for Tcp {
         let shared = Arc::clone(&self.0);
         Box::pin(async move {
             let (out, waiting) = mpsc::channel(ANSWERS_MAX);
-            let talk =
-                Talk { shared, stopping, out, following: Mutex::default(), transactions: Mutex::default() };
+            let talk = Talk {
+                shared,
+                stopping,
+                out,
+                following: Mutex::default(),
+                transactions: Mutex::default(),
+                name: OnceLock::new(),
+            };
             if let Err(error) = talk.run(connection, waiting).await {
                 tracing::debug!(%error, "a connection of the older protocol ended");
             }
         })
     }
 }
+
+/// Of a connection's name.
+const NAME_CHARS_MAX: usize = 200;
 
 /// Events that a client gathers before it has them appended.
 struct Transaction {
@@ -115,6 +124,8 @@ struct Talk {
     /// Subscriptions, by the ids of the packages that began them.
     following: Mutex<HashMap<Id, Follower>>,
     transactions: Mutex<HashMap<i64, Transaction>>,
+    /// What the client calls this connection.
+    name: OnceLock<String>,
 }
 
 /// What a stream is taken to be.
@@ -197,7 +208,16 @@ impl Talk {
     async fn answer(&self, package: Package) {
         let Package { command, id, login, body } = package;
         match command {
-            command::HEARTBEAT_REQUEST | command::PING | command::IDENTIFY => {
+            command::HEARTBEAT_REQUEST | command::PING => return self.tell(command + 1, &id, &()).await,
+            command::IDENTIFY => {
+                let name = read::<quorate_wire::eventstore::tcp::IdentifyClient>(body).unwrap_or_default();
+                self.name.get_or_init(|| {
+                    name.connection_name()
+                        .chars()
+                        .filter(|char| !char.is_control())
+                        .take(NAME_CHARS_MAX)
+                        .collect()
+                });
                 return self.tell(command + 1, &id, &()).await;
             }
             command::HEARTBEAT_RESPONSE => return,

@@ -1,7 +1,7 @@
 //! Single events, and slices of a stream or of all events.
 
 use bytes::Bytes;
-use quorate_models::streams::{Found, last_position, of_stream};
+use quorate_models::streams::{last_position, of_stream};
 use quorate_wire::eventstore::streams::read_resp::ReadEvent;
 use quorate_wire::eventstore::streams::read_resp::read_event::RecordedEvent;
 use quorate_wire::eventstore::tcp::read_all_events_completed::ReadAllResult;
@@ -19,8 +19,9 @@ use crate::eventstore::access::{Need, Right};
 use crate::eventstore::reading::{ALL, is_too_old};
 use crate::eventstore::record::event_id as id_of;
 use crate::eventstore::refused::Refused;
-use crate::eventstore::shown::Form;
+use crate::eventstore::shown::{ANSWER_BYTES_MAX, Form};
 use crate::grpc::Code;
+use prost::Message as _;
 
 /// Events of one slice.
 const SLICE_MAX: u64 = 4096;
@@ -112,13 +113,19 @@ impl Talk {
             true => (from.min(last), (from.min(last) + 1).saturating_sub(visible.start)),
             false => (from.max(visible.start), visible.end.saturating_sub(from.max(visible.start))),
         };
-        let count = count.clamp(1, SLICE_MAX).min(there);
+        let mut count = count.clamp(1, SLICE_MAX).min(there);
         let _pin = call.handle.store().pin();
         let found = call.ask(|tables| of_stream(tables, &row, from, count, backwards)).await?;
         let kept = found.iter().filter(|found| !is_too_old(&row, found.row.created));
         let mut events = Vec::with_capacity(found.len());
+        let mut bytes = 0;
         for found in kept {
+            if bytes > ANSWER_BYTES_MAX {
+                count = found.revision.abs_diff(from);
+                break;
+            }
             let shown = call.show(found, row.is_list.then_some(name), form(resolves)).await?;
+            bytes += shown.encoded_len();
             events.push(indexed(shown.event, shown.link));
         }
         let is_end = count == there;
@@ -235,11 +242,16 @@ impl Talk {
         let _pin = call.handle.store().pin();
         let page = call.page_of_all(from, count, backwards).await?;
         let mut events = Vec::with_capacity(page.events.len());
+        let (mut next, mut bytes) = (if page.next == u64::MAX { 0 } else { page.next }, 0);
         for found in &page.events {
-            let found: &Found = found;
-            events.push(resolved(call.show(found, None, form(request.resolve_link_tos)).await?));
+            if bytes > ANSWER_BYTES_MAX {
+                next = found.position + u64::from(backwards);
+                break;
+            }
+            let shown = call.show(found, None, form(request.resolve_link_tos)).await?;
+            bytes += shown.encoded_len();
+            events.push(resolved(shown));
         }
-        let next = if page.next == u64::MAX { 0 } else { page.next };
         Ok(done(events, next.cast_signed(), ReadAllResult::Success, None))
     }
 }

@@ -1,5 +1,8 @@
 //! `quorate eventstore`: one node for clients of Event Store and KurrentDB, with the options of their servers.
 
+mod groups;
+mod migrate;
+
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -11,6 +14,7 @@ use quorate_settings::{Notice, Severity};
 use tracing::level_filters::LevelFilter;
 use tracing::{error, info, warn};
 
+pub use self::migrate::Migrate;
 use crate::logging::{self, Format};
 use crate::memory;
 use crate::print;

@@ -4,6 +4,8 @@
 //! Invariant: a name means the same however it is written (`--int-ip`, `-IntIp`, `EVENTSTORE_INT_IP`, `IntIp:`). A later source wins:
 //! the file, the environment, the flags.
 
+mod table;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,317 +13,12 @@ use std::time::Duration;
 
 use quorate::eventstore::{Certificates, FirstAccounts, Network, Seeds, Settings};
 
+use self::table::{Effect, Kind, ROWS, Row};
 use crate::{Notice, Severity};
 
 /// Files that are read where they are there, and none is named.
 pub const SYSTEM_FILES: [&str; 2] = ["/etc/eventstore/eventstore.conf", "/etc/kurrentdb/kurrentdb.conf"];
 const PREFIXES: [&str; 2] = ["EVENTSTORE_", "KURRENTDB_"];
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Bool,
-    Number,
-    Text,
-}
-
-/// What an option does here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Effect {
-    Used,
-    /// Accepted, and said to mean nothing.
-    Nothing(&'static str),
-    /// Where it is given, the node does not start.
-    Refused(&'static str),
-}
-
-struct Row {
-    /// The name that it has in errors and on the page, then all others.
-    names: &'static [&'static str],
-    kind: Kind,
-    default: &'static str,
-    effect: Effect,
-    help: &'static str,
-}
-
-const fn used(names: &'static [&'static str], kind: Kind, default: &'static str, help: &'static str) -> Row {
-    Row { names, kind, default, effect: Effect::Used, help }
-}
-
-const fn nothing(names: &'static [&'static str], kind: Kind, why: &'static str) -> Row {
-    Row { names, kind, default: "", effect: Effect::Nothing(why), help: "" }
-}
-
-const fn refused(names: &'static [&'static str], why: &'static str) -> Row {
-    Row { names, kind: Kind::Text, default: "", effect: Effect::Refused(why), help: "" }
-}
-
-const OWN_KEYS: &str = "certificate and key are PEM files without a password: --certificate-file and --certificate-private-key-file";
-const BY_ITSELF: &str = "memory and threads follow what there is to do";
-const ELECTIONS: &str = "the nodes elect and replicate by Raft, with times of their own";
-const SPACE: &str = "nothing has to be scavenged";
-
-static ROWS: &[Row] = &[
-    used(&["Config"], Kind::Text, "", "A file of YAML with more options"),
-    used(&["Db"], Kind::Text, "data", "Folder for data"),
-    used(
-        &["MemDb"],
-        Kind::Bool,
-        "false",
-        "Keep everything in memory. Started again, the node gets its data from the others",
-    ),
-    used(&["Log"], Kind::Text, "", "Folder for the log, which goes to standard output besides"),
-    used(&["LogLevel"], Kind::Text, "Information", "Verbose, Debug, Information, Warning, Error or Fatal"),
-    used(&["IntIp", "ReplicationIp"], Kind::Text, "127.0.0.1", "Address on the network of the nodes"),
-    used(&["ExtIp", "NodeIp"], Kind::Text, "127.0.0.1", "Address for clients"),
-    used(
-        &["IntTcpPort", "ReplicationPort", "ReplicationTcpPort"],
-        Kind::Number,
-        "1112",
-        "Port for the other nodes",
-    ),
-    used(
-        &["IntHttpPort"],
-        Kind::Number,
-        "",
-        "A port on the network of the nodes that serves what the one for clients does",
-    ),
-    used(
-        &["ExtTcpPort", "NodeTcpPort"],
-        Kind::Number,
-        "",
-        "Port for clients of the first generations, which speak TCP without HTTP",
-    ),
-    used(
-        &["ExtHttpPort", "HttpPort", "NodePort"],
-        Kind::Number,
-        "2113",
-        "Port for clients, by HTTP and gRPC",
-    ),
-    used(
-        &["IntHostAdvertiseAs", "IntIpAdvertiseAs", "ReplicationHostAdvertiseAs"],
-        Kind::Text,
-        "",
-        "Where the other nodes reach this one, if not at its own address",
-    ),
-    used(
-        &["ExtHostAdvertiseAs", "ExtIpAdvertiseAs", "NodeHostAdvertiseAs", "AdvertiseHostToClientAs"],
-        Kind::Text,
-        "",
-        "Where clients reach this node, if not at its own address",
-    ),
-    used(
-        &["IntTcpPortAdvertiseAs", "ReplicationTcpPortAdvertiseAs"],
-        Kind::Number,
-        "",
-        "The same of the port for nodes",
-    ),
-    used(
-        &[
-            "ExtHttpPortAdvertiseAs",
-            "HttpPortAdvertiseAs",
-            "NodePortAdvertiseAs",
-            "AdvertiseHttpPortToClientAs",
-            "AdvertiseNodePortToClientAs",
-        ],
-        Kind::Number,
-        "",
-        "The same of the port for clients",
-    ),
-    used(&["ClusterSize"], Kind::Number, "1", "How many nodes found the cluster"),
-    used(&["GossipSeed"], Kind::Text, "", "HTTP addresses of all other nodes, HOST:PORT separated by commas"),
-    used(
-        &["DiscoverViaDns"],
-        Kind::Bool,
-        "true",
-        "Find the nodes by --cluster-dns, where there is no --gossip-seed",
-    ),
-    used(
-        &["ClusterDns"],
-        Kind::Text,
-        "",
-        "A name that leads to the addresses of all nodes, or, where it begins with _, to SRV records",
-    ),
-    used(&["ClusterGossipPort"], Kind::Number, "2113", "HTTP port of the nodes behind that name"),
-    used(
-        &["GossipIntervalMs"],
-        Kind::Number,
-        "500",
-        "Between two questions to the other nodes, until there is a cluster",
-    ),
-    used(&["ReadOnlyReplica"], Kind::Bool, "false", "Join as a copy that never votes nor leads"),
-    used(&["MaxAppendEventSize"], Kind::Number, "16777216", "Bytes that one event may have"),
-    used(&["MaxAppendSize"], Kind::Number, "67108864", "Bytes that the events of one append may have"),
-    used(
-        &["CertificateFile"],
-        Kind::Text,
-        "",
-        "PEM file with the node's certificate: its ports have TLS then, and nodes know each other by certificates",
-    ),
-    used(&["CertificatePrivateKeyFile"], Kind::Text, "", "PEM file with the key of that certificate"),
-    used(
-        &["TrustedRootCertificatesPath"],
-        Kind::Text,
-        "",
-        "Folder with the certificates of the CA that signs those of the nodes",
-    ),
-    used(
-        &["CertificateReservedNodeCommonName"],
-        Kind::Text,
-        "",
-        "Common name of the nodes' certificates, if not that of the node's own",
-    ),
-    used(
-        &["Insecure"],
-        Kind::Bool,
-        "false",
-        "No certificates, and clients are not asked who they are; without it a warning says so",
-    ),
-    used(
-        &["DisableTls"],
-        Kind::Bool,
-        "false",
-        "Ask clients who they are on ports without certificates: passwords can be read on their way",
-    ),
-    used(
-        &["DefaultAdminPassword"],
-        Kind::Text,
-        "changeit",
-        "Password that the user admin gets when the cluster is founded; best as a variable",
-    ),
-    used(&["DefaultOpsPassword"], Kind::Text, "changeit", "The same of the user ops"),
-    used(
-        &["AllowAnonymousStreamAccess"],
-        Kind::Bool,
-        "false",
-        "Who does not say who he is may do with streams what everybody may",
-    ),
-    used(&["AllowUnknownOptions"], Kind::Bool, "false", "Go on where an option is not known"),
-    used(&["WhatIf"], Kind::Bool, "false", "Print what the node would be started with, and end"),
-    nothing(
-        &["EnableExternalTcp", "DisableExternalTcpTls", "DisableInternalTcpTls"],
-        Kind::Bool,
-        "--ext-tcp-port serves the older protocol, with TLS where there are certificates",
-    ),
-    nothing(
-        &["ExtTcpPortAdvertiseAs", "ExtTcpHeartbeatTimeout", "ExtTcpHeartbeatInterval"],
-        Kind::Number,
-        "the port is told as it is, and heartbeats have times of their own",
-    ),
-    nothing(
-        &["RunProjections"],
-        Kind::Text,
-        "the streams by category, type and correlation ($ce-, $et-, $bc-) are always there; others are not computed",
-    ),
-    nothing(&["StartStandardProjections"], Kind::Bool, "they are always there"),
-    nothing(&["ProjectionThreads"], Kind::Number, BY_ITSELF),
-    nothing(
-        &[
-            "EnableAtomPubOverHttp",
-            "DisableHttpCaching",
-            "GossipOnSingleNode",
-            "GossipOnExt",
-            "AdminOnExt",
-            "StatsOnExt",
-            "OverrideAnonymousEndpointAccessForGossip",
-        ],
-        Kind::Bool,
-        "it is always so",
-    ),
-    nothing(
-        &["IntHttpPrefixes", "ExtHttpPrefixes", "AddInterfacePrefixes"],
-        Kind::Text,
-        "addresses are given by IP and port",
-    ),
-    nothing(&["NodePriority"], Kind::Number, "any node may lead"),
-    nothing(&["PrepareAckCount", "CommitAckCount", "PrepareCount", "CommitCount"], Kind::Number, ELECTIONS),
-    nothing(
-        &[
-            "PrepareTimeoutMs",
-            "CommitTimeoutMs",
-            "WriteTimeoutMs",
-            "LeaderElectionTimeoutMs",
-            "GossipTimeoutMs",
-            "GossipAllowedDifferenceMs",
-            "IntTcpHeartbeatTimeout",
-            "IntTcpHeartbeatInterval",
-            "ReplicationHeartbeatTimeout",
-            "ReplicationHeartbeatInterval",
-            "DeadMemberRemovalPeriodSec",
-            "ConnectionPendingSendBytesThreshold",
-            "ConnectionQueueSizeThreshold",
-        ],
-        Kind::Number,
-        ELECTIONS,
-    ),
-    nothing(
-        &[
-            "CachedChunks",
-            "ChunksCacheSize",
-            "ReaderThreadsCount",
-            "WorkerThreads",
-            "MaxMemTableSize",
-            "IndexCacheDepth",
-            "IndexCacheSize",
-            "HashCollisionReadLimit",
-            "InitializationThreads",
-            "StatsPeriodSec",
-            "StreamInfoCacheCapacity",
-            "ChunkInitialReaderCount",
-        ],
-        Kind::Number,
-        BY_ITSELF,
-    ),
-    nothing(&["StatsStorage"], Kind::Text, "figures are at /info and /gossip; none are written into streams"),
-    nothing(
-        &[
-            "SkipDbVerify",
-            "SkipIndexVerify",
-            "OptimizeIndexMerge",
-            "UseIndexBloomFilters",
-            "LogHttpRequests",
-            "LogFailedAuthenticationAttempts",
-            "DisableLogFile",
-            "UnsafeIgnoreHardDelete",
-            "WriteStatsToDb",
-        ],
-        Kind::Bool,
-        "it makes no difference here",
-    ),
-    nothing(&["DisableScavengeMerging", "AlwaysKeepScavenged"], Kind::Bool, SPACE),
-    nothing(
-        &["ScavengeHistoryMaxAge", "ScavengeBackendPageSize", "ScavengeBackendCacheSize"],
-        Kind::Number,
-        SPACE,
-    ),
-    nothing(&["Index"], Kind::Text, "the index lies with the data"),
-    refused(
-        &[
-            "CertificatePassword",
-            "CertificatePrivateKeyPassword",
-            "CertificateStoreLocation",
-            "CertificateStoreName",
-            "CertificateSubjectName",
-            "CertificateThumbprint",
-            "TrustedRootCertificateStoreLocation",
-            "TrustedRootCertificateStoreName",
-            "TrustedRootCertificateSubjectName",
-            "TrustedRootCertificateThumbprint",
-        ],
-        OWN_KEYS,
-    ),
-    refused(
-        &["IntSecureTcpPort", "ExtSecureTcpPort", "SslTargetHost"],
-        "all ports have TLS where there are certificates: --int-tcp-port and --ext-tcp-port, too",
-    ),
-    refused(
-        &["Dev"],
-        "'quorate dev' starts a cluster to try things out with; a node alone needs --mem-db and nothing else",
-    ),
-    refused(
-        &["AuthenticationType", "AuthenticationConfig", "AuthorizationType", "AuthorizationConfig"],
-        "users are those of the cluster itself, and may show a password or a certificate",
-    ),
-];
 
 /// How names are compared: `--int-ip` is `IntIp` is `INT_IP`.
 fn folded(name: &str) -> String {
@@ -398,6 +95,8 @@ pub fn read(
             None if row.kind == Kind::Bool => {
                 rest.next_if(|next| truth(next).is_some()).cloned().unwrap_or_else(|| "true".to_owned())
             }
+            // Some of these are switches.
+            None if matches!(row.effect, Effect::Refused(_)) => rest.next().cloned().unwrap_or_default(),
             None => rest.next().cloned().ok_or_else(|| format!("{argument} needs a value"))?,
         };
         flags.push((row, value));
@@ -469,7 +168,7 @@ impl Values {
     fn set(&mut self, row: &'static Row, value: String, by: &str) -> Result<(), String> {
         let fits = match row.kind {
             Kind::Bool => truth(&value).is_some(),
-            Kind::Number => value.trim().parse::<u64>().is_ok(),
+            Kind::Number => value.trim().parse::<i128>().is_ok(),
             Kind::Text => true,
         };
         if !fits {
@@ -493,7 +192,7 @@ impl Values {
         #[serde(untagged)]
         enum Value {
             Bool(bool),
-            Number(u64),
+            Number(i64),
             Text(String),
             List(Vec<String>),
             Other(serde::de::IgnoredAny),
@@ -542,10 +241,11 @@ impl Values {
         truth(self.text(name)).unwrap_or(false)
     }
 
-    fn number<T: TryFrom<u64>>(&self, name: &str) -> Result<Option<T>, String> {
+    fn number<T: TryFrom<i128>>(&self, name: &str) -> Result<Option<T>, String> {
         let Some(text) = self.given(name) else { return Ok(None) };
-        let number = text.parse::<u64>().ok().and_then(|number| T::try_from(number).ok());
-        number.map(Some).ok_or_else(|| format!("{}: {text} is too large", flag(name)))
+        let number = text.parse::<i128>().ok().and_then(|number| T::try_from(number).ok());
+        let how = if text.starts_with('-') { "small" } else { "large" };
+        number.map(Some).ok_or_else(|| format!("{}: {text} is too {how}", flag(name)))
     }
 
     /// What is used, each with its value.
@@ -600,9 +300,8 @@ impl Values {
         Ok(Some(Certificates { cert_file, key_file, trusted_ca, node_common_name }))
     }
 
-    fn start(mut self) -> Result<Start, String> {
-        let port = |given: Option<u16>| given.unwrap_or_default();
-        let cluster_size: usize = self.number("ClusterSize")?.unwrap_or(1);
+    /// Where the other nodes are found; `None`: there are none.
+    fn seeds(&mut self, cluster_size: usize) -> Result<Option<Seeds>, String> {
         let is_read_only = self.bool("ReadOnlyReplica");
         if cluster_size == 0 {
             return Err("--cluster-size: a cluster has at least one node".to_owned());
@@ -622,7 +321,9 @@ impl Values {
         let seeds = match domain {
             _ if cluster_size == 1 && !is_read_only => None,
             _ if !listed.is_empty() => Some(Seeds::Listed(listed)),
-            Some(name) => Some(Seeds::Domain { name, port: port(self.number("ClusterGossipPort")?) }),
+            Some(name) => {
+                Some(Seeds::Domain { name, port: self.number("ClusterGossipPort")?.unwrap_or_default() })
+            }
             None => {
                 return Err(format!(
                     "a cluster of {cluster_size} nodes needs --gossip-seed with the HTTP addresses of the others, or --cluster-dns with a \
@@ -631,28 +332,26 @@ impl Values {
             }
         };
         if let Some(Seeds::Listed(listed)) = &seeds
-            && listed.len() + 1 < cluster_size
+            && listed.len() < cluster_size / 2
         {
             let text = format!(
-                "--gossip-seed names {} nodes: a cluster of {cluster_size} is founded once each node knows all others",
+                "--gossip-seed names {} nodes: a cluster of {cluster_size} is founded by a majority that name each other",
                 listed.len()
             );
             self.warn(text);
         }
+        Ok(seeds)
+    }
+
+    fn start(mut self) -> Result<Start, String> {
+        let port = |given: Option<u16>| given.unwrap_or_default();
+        let cluster_size: usize = self.number("ClusterSize")?.unwrap_or(1);
+        let seeds = self.seeds(cluster_size)?;
         let certificates = self.certificates()?;
         let asks = certificates.is_some() || self.bool("DisableTls");
         if !asks && !self.bool("Insecure") {
             self.warn(
                 "without certificates nobody is asked who he is: whoever reaches the ports for clients reads and writes everything"
-                    .to_owned(),
-            );
-        }
-        if asks
-            && ["DefaultAdminPassword", "DefaultOpsPassword"].iter().any(|name| self.text(name) == "changeit")
-        {
-            self.warn(
-                "a new cluster lets admin and ops in with the password that everybody knows: give \
-                 EVENTSTORE_DEFAULT_ADMIN_PASSWORD and EVENTSTORE_DEFAULT_OPS_PASSWORD at the first start, or change them"
                     .to_owned(),
             );
         }
@@ -671,7 +370,9 @@ impl Values {
             cluster_size,
             seeds,
             gossip_interval: Duration::from_millis(self.number("GossipIntervalMs")?.unwrap_or(500)),
-            read_only: is_read_only,
+            read_only: self.bool("ReadOnlyReplica"),
+            priority: self.number("NodePriority")?.unwrap_or(0),
+            force_new_cluster: self.bool("ForceNewCluster"),
             event_bytes_max: self.number("MaxAppendEventSize")?.unwrap_or(usize::MAX),
             append_bytes_max: self.number("MaxAppendSize")?.unwrap_or(usize::MAX),
             certificates,
@@ -757,12 +458,13 @@ mod tests {
 
     #[test]
     fn later_names_variables_and_files_mean_the_same() {
-        let file = "---\nNodePort: 7\nClusterSize: 3\nGossipSeed: ['a:1', 'b:2']\nReplicationIp: 10.0.0.1\n";
+        let file = "---\nNodePort: 7\nNodePriority: -2\nClusterSize: 3\nGossipSeed: ['a:1', 'b:2']\nReplicationIp: 10.0.0.1\n";
         let variables =
             [("KURRENTDB_NODE_PORT", "8"), ("EVENTSTORE_INSECURE", "true"), ("EVENTSTORE_X__Y", "z")];
         let start = started("--config f --replication-port 5 --mem-db true", &variables, Some(file));
         let settings = &start.settings;
         assert_eq!((settings.http_port, settings.peer_port), (8, 5));
+        assert_eq!(settings.priority, -2);
         assert_eq!(settings.internal.ip, "10.0.0.1");
         assert_eq!(settings.seeds, Some(Seeds::Listed(vec!["a:1".to_owned(), "b:2".to_owned()])));
         let texts: Vec<&str> = start.notices.iter().map(|notice| notice.text.as_str()).collect();

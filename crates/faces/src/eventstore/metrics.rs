@@ -1,0 +1,53 @@
+//! `/metrics`: those of the member and its process, and how far streams and groups are.
+
+use ::http::{Response, StatusCode};
+use prometheus::{IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
+use quorate_models::streams::last_position;
+use quorate_models::streams::tables::STREAMS;
+
+use super::Call;
+use super::groups::figures;
+use super::operations::OPERATES;
+use super::refused::Refused;
+use crate::etcd3::metrics::add;
+use crate::etcd3::process_metrics::Process;
+use crate::listener::{Body, reply};
+
+/// In the order of [`figures`].
+const OF_GROUPS: [(&str, &str); 4] = [
+    ("quorate_group_consumers", "Consumers of a subscription group."),
+    ("quorate_group_events_in_flight", "Events that its consumers hold."),
+    ("quorate_group_events_behind", "Events of its stream that it has not come to."),
+    ("quorate_group_events_parked", "Events that it has parked."),
+];
+
+impl Call {
+    /// Answered without the other nodes: it is needed most where they are gone.
+    pub(super) async fn metrics_page(&self) -> Result<Response<Body>, Refused> {
+        self.allow(&OPERATES).await?;
+        let registry = Registry::new();
+        Process::new(&registry).look();
+        let (position, streams, groups) = {
+            let tables = self.handle.store().read();
+            (last_position(&tables), tables.len(STREAMS), figures(&tables))
+        };
+        for (name, help, value) in [
+            ("quorate_events_last_position", "Events that were ever appended.", position),
+            ("quorate_streams", "Streams and lists.", streams),
+        ] {
+            add(&registry, IntGauge::new(name, help)).set(value.cast_signed());
+        }
+        for (at, (name, help)) in OF_GROUPS.into_iter().enumerate() {
+            let gauges = add(&registry, IntGaugeVec::new(Opts::new(name, help), &["stream", "group"]));
+            for (group, values) in &groups {
+                gauges.with_label_values(&[&group.source, &group.name]).set(values[at].cast_signed());
+            }
+        }
+        let own = TextEncoder::new().encode_to_string(&registry.gather()).unwrap_or_default();
+        Ok(reply(
+            StatusCode::OK,
+            "text/plain; version=0.0.4; charset=utf-8",
+            self.handle.metrics().text() + &own,
+        ))
+    }
+}

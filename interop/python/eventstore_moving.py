@@ -1,0 +1,83 @@
+"""Fills a cluster with all kinds of streams, and shows what clients see of it: the same after a migration or a restore.
+
+usage: eventstore_moving.py URL fill|more|show|go_on
+"""
+
+import faulthandler
+import hashlib
+import os
+import sys
+import time
+
+from kurrentdbclient import KurrentDBClient, NewEvent, StreamState
+from kurrentdbclient.exceptions import NotFoundError, StreamIsDeletedError
+
+CLIENT = KurrentDBClient(sys.argv[1])
+ANY = StreamState.ANY
+SHORT = ["cut", "deleted", "revived", "ended", "counted"]
+
+
+def append(stream, count, expected=ANY, **more):
+    events = [NewEvent(**{"type": "Noted", "data": b"%d" % at, "metadata": b"{}", **more}) for at in range(count)]
+    CLIENT.append_to_stream(stream, current_version=expected, events=events)
+
+
+def wait_until(holds):
+    until = time.monotonic() + 60
+    while not holds():
+        assert time.monotonic() < until
+        time.sleep(0.1)
+
+
+def fill():
+    for stream in SHORT:
+        append(stream, 9)
+    CLIENT.set_stream_metadata("cut", metadata={"$tb": 5, "own": 1})
+    CLIENT.set_stream_metadata("counted", metadata={"$maxCount": 3})
+    CLIENT.delete_stream("revived", current_version=ANY)
+    # A stream whose first events are not in $all any more.
+    wait_until(lambda: sum(one.stream_name == "cut" for one in CLIENT.read_all()) == 4)
+    for _ in range(2):
+        append("order-1", 600)
+        append("order-2", 3, content_type="application/octet-stream")
+    append("links", 1, type="$>", data=b"6@cut")
+
+
+def more():
+    CLIENT.delete_stream("deleted", current_version=ANY)
+    CLIENT.tombstone_stream("ended", current_version=ANY)
+    for stream in ["revived", "counted", "order-1"]:
+        append(stream, 2)
+    CLIENT.create_subscription_to_stream("workers", "order-2", max_retry_count=7, consumer_strategy="Pinned")
+    with CLIENT.read_subscription_to_stream("workers", "order-2") as consumer:
+        for _ in range(4):
+            consumer.ack(next(consumer))
+        wait_until(lambda: CLIENT.get_subscription_info("workers", "order-2").last_checkpointed_event_position == "3")
+
+
+def show():
+    for stream in [*SHORT, "$$cut", "links", "order-1", "order-2", "$ce-order"]:
+        try:
+            seen = [
+                (one.stream_name, one.stream_position, one.id, one.type, one.content_type, one.data, one.metadata, one.recorded_at)
+                for one in CLIENT.get_stream(stream, resolve_links=True)
+            ]
+            print(stream, len(seen), seen[0][:2], hashlib.sha256(repr(seen).encode()).hexdigest())
+        except (NotFoundError, StreamIsDeletedError) as error:
+            print(stream, type(error).__name__)
+    for group in CLIENT.list_subscriptions():
+        print(group.group_name, group.last_checkpointed_event_position, group.max_retry_count, group.consumer_strategy)
+
+
+def go_on():
+    append("cut", 1, expected=8)
+    assert [one.stream_position for one in CLIENT.get_stream("cut")] == [5, 6, 7, 8, 9]
+    with CLIENT.read_subscription_to_stream("workers", "order-2") as consumer:
+        assert next(consumer).stream_position == 4
+
+
+faulthandler.dump_traceback_later(100, exit=True)
+globals()[sys.argv[2]]()
+sys.stdout.flush()
+# The library's threads may keep the interpreter from ending.
+os._exit(0)
