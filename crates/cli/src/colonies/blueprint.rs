@@ -80,6 +80,9 @@ enum Command {
         one: Named,
         #[arg(short, long, default_value_t = 20)]
         limit: i64,
+        /// All of this generation.
+        #[arg(short, long)]
+        generation: Option<i64>,
     },
     /// What the executors wrote down that look after it.
     Log {
@@ -182,11 +185,16 @@ impl Blueprint {
                 info!(ProcessId = process.processid, "Reconciliation submitted");
                 Ok(())
             }
-            Command::History { one, limit } => {
+            Command::History { one, limit, generation } => {
                 let blueprint = get(&session, &key, named(&one.name)).await?;
                 let message = json!({ "blueprintid": blueprint["blueprintid"], "limit": limit });
                 let all: Vec<objects::BlueprintHistory> =
                     session.ask("getblueprinthistorymsg", &key, message).await?;
+                if let Some(generation) = generation {
+                    let found = all.iter().find(|change| change.generation == generation);
+                    return session
+                        .one(found.ok_or_else(|| anyhow::anyhow!("no such generation within --limit"))?);
+                }
                 session.rows(&all, &["GENERATION", "CHANGE", "TIME", "BY"], |one| {
                     vec![
                         one.generation.to_string(),

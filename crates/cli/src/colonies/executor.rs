@@ -255,6 +255,9 @@ struct Then {
     /// Print its logs until it ends.
     #[arg(long)]
     follow: bool,
+    /// Make the snapshots that the specification mounts, of their labels as they are now.
+    #[arg(long)]
+    snapshot: bool,
     #[arg(long)]
     label: Option<String>,
     #[arg(long)]
@@ -408,10 +411,16 @@ async fn submit(session: &Session, mut spec: FunctionSpec, then: Then) -> anyhow
     if let Some(label) = then.label {
         spec.label = label;
     }
+    for mount in spec.fs.snapshots.iter_mut().filter(|_| then.snapshot) {
+        let name = id_of(&Key::generate()?);
+        let message = json!({ "colonyname": spec.conditions.colonyname, "label": mount.label, "name": name });
+        mount.snapshotid =
+            session.ask::<objects::Snapshot>("createsnapshotmsg", &key, message).await?.snapshotid;
+    }
     let process: objects::Process = session.ask("submitfuncspecmsg", &key, json!({ "spec": spec })).await?;
     info!(ProcessId = process.processid, "Process submitted");
     if then.follow {
-        follow(session, &key, &process.processid).await?;
+        follow(session, &key, &process.processid, 0).await?;
     }
     if then.wait || then.out || then.follow {
         finished(session, &key, &process.processid, then.out).await?;

@@ -15,6 +15,8 @@ use super::workflow::read_workflow;
 pub struct Generator {
     #[command(flatten)]
     at: At,
+    #[arg(long, global = true)]
+    prvkey: Option<String>,
     #[command(subcommand)]
     command: Command,
 }
@@ -62,7 +64,7 @@ struct One {
 impl Generator {
     pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
         let session = Session::new(&self.at, ways)?;
-        let key = session.key(None, Signer::Member)?;
+        let key = session.key(self.prvkey.as_deref(), Signer::Member)?;
         match self.command {
             Command::Add { name, spec, trigger, timeout } => {
                 let new = objects::Generator {

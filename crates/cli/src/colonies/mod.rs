@@ -11,6 +11,7 @@ mod cron;
 mod executor;
 mod files;
 mod generator;
+mod log;
 mod monitor;
 mod postgres;
 mod process;
@@ -61,7 +62,7 @@ enum Command {
     Function(Box<executor::Function>),
     Process(process::Process),
     Attribute(process::Attribute),
-    Log(process::Log),
+    Log(log::Log),
     Workflow(workflow::Workflow),
     Cron(cron::Cron),
     Generator(generator::Generator),

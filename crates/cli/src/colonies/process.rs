@@ -1,4 +1,4 @@
-//! Processes, their attributes and logs.
+//! Processes and their attributes.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use super::session::{At, Session, Signer, Ways, colony, state_text};
 use crate::ctl;
 
 /// Between two looks at a process that is waited for.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(250);
 /// Processes that are looked through for one's own.
 const RUNNING_MAX: i64 = 100;
 /// Logs in one answer.
-const LOGS_MAX: usize = 500;
+pub(super) const LOGS_MAX: usize = 500;
 
 /// What runs, waits, and has ended.
 #[derive(Debug, Args)]
@@ -57,7 +57,7 @@ struct Own {
 }
 
 #[derive(Debug, Args)]
-struct One {
+pub(super) struct One {
     #[arg(short, long)]
     processid: String,
     #[arg(long)]
@@ -236,7 +236,13 @@ impl One {
         session.key(self.prvkey.as_deref(), Signer::Member)
     }
 
-    async fn tell(self, session: &Session, kind: &str, mut message: Value, done: &str) -> anyhow::Result<()> {
+    pub(super) async fn tell(
+        self,
+        session: &Session,
+        kind: &str,
+        mut message: Value,
+        done: &str,
+    ) -> anyhow::Result<()> {
         let key = self.key(session)?;
         message["processid"] = self.processid.clone().into();
         session.tell(kind, &key, message).await?;
@@ -312,8 +318,7 @@ pub async fn finished(session: &Session, key: &Key, id: &str, output: bool) -> a
 }
 
 /// Prints the logs of a process until it ends.
-pub async fn follow(session: &Session, key: &Key, id: &str) -> anyhow::Result<()> {
-    let mut since = 0;
+pub async fn follow(session: &Session, key: &Key, id: &str, mut since: u64) -> anyhow::Result<()> {
     loop {
         let is_over = get(session, key, id).await?.state >= state::SUCCESS;
         let message = json!({ "processid": id, "count": LOGS_MAX, "since": since });
@@ -382,92 +387,4 @@ impl Attribute {
             }
         }
     }
-}
-
-/// What executors write down.
-#[derive(Debug, Args)]
-pub struct Log {
-    #[command(flatten)]
-    at: At,
-    #[command(subcommand)]
-    command: LogCommand,
-}
-
-#[derive(Debug, Subcommand)]
-enum LogCommand {
-    /// Write a line to the logs of a process that this key's executor runs.
-    Add {
-        #[command(flatten)]
-        one: One,
-        #[arg(short, long)]
-        msg: String,
-    },
-    /// The logs of a process, or of an executor.
-    Get {
-        #[arg(short, long, default_value = "")]
-        processid: String,
-        #[arg(short, long, default_value = "")]
-        executorname: String,
-        /// Only what came after, in nanoseconds since 1970.
-        #[arg(long, default_value_t = 0)]
-        since: u64,
-        #[arg(long, default_value_t = 100)]
-        count: usize,
-        /// Go on until the process ends.
-        #[arg(short, long)]
-        follow: bool,
-        /// The newest ones.
-        #[arg(short, long)]
-        latest: bool,
-    },
-    /// Logs of the whole colony that hold a text.
-    Search {
-        #[arg(short, long)]
-        text: String,
-        #[arg(short, long, default_value_t = 1)]
-        days: u32,
-        #[arg(long, default_value_t = 20)]
-        count: usize,
-    },
-}
-
-impl Log {
-    pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
-        let session = Session::new(&self.at, ways)?;
-        match self.command {
-            LogCommand::Add { one, msg } => {
-                one.tell(&session, "addlogmsg", json!({ "message": msg }), "has another log").await
-            }
-            LogCommand::Get { processid, executorname, since, count, follow: true, .. }
-                if !processid.is_empty() =>
-            {
-                let _ = (executorname, since, count);
-                follow(&session, &session.key(None, Signer::Member)?, &processid).await
-            }
-            LogCommand::Get { processid, executorname, since, count, latest, .. } => {
-                let message = json!({
-                    "colonyname": colony(None)?,
-                    "processid": processid,
-                    "executorname": executorname,
-                    "since": since,
-                    "count": count,
-                    "latest": latest,
-                });
-                show_logs(&session, "getlogsmsg", message).await
-            }
-            LogCommand::Search { text, days, count } => {
-                let message =
-                    json!({ "colonyname": colony(None)?, "text": text, "days": days, "count": count });
-                show_logs(&session, "searchlogsmsg", message).await
-            }
-        }
-    }
-}
-
-async fn show_logs(session: &Session, kind: &str, message: Value) -> anyhow::Result<()> {
-    let key = session.key(None, Signer::Member)?;
-    let logs: Vec<objects::Log> = session.ask(kind, &key, message).await?;
-    session.rows(&logs, &["TIME", "EXECUTOR", "MESSAGE"], |log| {
-        vec![quorate_colonies::time(log.timestamp), log.executorname.clone(), log.message.clone()]
-    })
 }

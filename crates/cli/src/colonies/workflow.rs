@@ -67,6 +67,9 @@ enum Command {
     Remove(One),
     /// Remove all workflows, or those in a state.
     Removeall {
+        /// That of the colony's owner.
+        #[arg(long)]
+        prvkey: Option<String>,
         #[arg(long)]
         waiting: bool,
         #[arg(long)]
@@ -148,9 +151,9 @@ impl Workflow {
             }
             Command::Cancel(one) => tell(&session, one, "cancelprocessgraphmsg", "cancelled").await,
             Command::Remove(one) => tell(&session, one, "removeprocessgraphmsg", "removed").await,
-            Command::Removeall { waiting, successful, failed, cancelled } => {
+            Command::Removeall { prvkey, waiting, successful, failed, cancelled } => {
                 let state = chosen(waiting, successful, failed, cancelled)?;
-                let key = session.key(None, Signer::Colony)?;
+                let key = session.key(prvkey.as_deref(), Signer::Colony)?;
                 let message = json!({ "colonyname": colony(None)?, "state": state });
                 session.tell("removeallprocessgraphsmsg", &key, message).await?;
                 info!("Workflows removed");

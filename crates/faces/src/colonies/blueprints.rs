@@ -113,6 +113,8 @@ impl Shared {
         let (colony, name) = (call.message.name("namespace")?, call.message.name("name")?);
         let removed =
             self.act(call.by, Action::RemoveDefinition { colony: colony.clone(), name: name.clone() }).await;
+        let kind =
+            || Some(self.found::<Definition>(self.member_or_owner(call.by, &colony).ok()?, &name)?.is.kind);
         removed.map_err(|failure| {
             failure.say(|refusal| match refusal {
                 Refusal::Missing(_) => Some(Refused::not_found(format!(
@@ -120,7 +122,7 @@ impl Shared {
                 ))),
                 Refusal::InUse(count) => Some(Refused::new(
                     409,
-                    format!("cannot remove BlueprintDefinition '{name}': {count} blueprint(s) of its kind still exist"),
+                    format!("cannot remove BlueprintDefinition '{name}': {count} blueprint(s) of kind '{}' still exist", kind().unwrap_or_default()),
                 )),
                 _ => None,
             })

@@ -298,7 +298,10 @@ impl Shared {
         colony: &Name,
         found: &Found<jobs::Location>,
     ) -> Result<objects::Location, Refused> {
-        let document: objects::Location = self.document(found.body).await?;
+        let mut document: objects::Location = self.document(found.body).await?;
+        if document == objects::Location::default() {
+            "Auto-created from blueprint".clone_into(&mut document.description);
+        }
         let (locationid, name) = (self.id(found.number), found.is.name.to_string());
         Ok(objects::Location { locationid, name, colonyname: colony.to_string(), ..document })
     }

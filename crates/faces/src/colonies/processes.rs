@@ -434,7 +434,9 @@ impl Shared {
         let missing = || Refused::not_found("Failed to get attribute, attribute not found");
         self.fresh().await?;
         let id = call.message.text("attributeid");
-        let number = id.parse::<jobs::Id>().map_err(|_| missing())?.claimed(self.salt());
+        let (parsed, salt) = (id.parse::<jobs::Id>().map_err(|_| missing())?, self.salt());
+        let number =
+            jobs::process_with(&self.handle.store().read(), parsed).unwrap_or_else(|| parsed.claimed(salt));
         let process = jobs::process_of(&self.handle.store().read(), number).ok_or_else(missing)?;
         self.member(call.by, &self.name_of(process.colony), true)?;
         let all = self.attributes_of(number).await?;

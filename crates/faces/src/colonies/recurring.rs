@@ -188,7 +188,7 @@ impl Shared {
             name: generator.name.to_string(),
             workflowspec: self.started_by(found).await?,
             trigger: i64::from(generator.trigger),
-            timeout: i64::from(generator.timeout_secs),
+            timeout: if generator.timeout_secs == 0 { -1 } else { generator.timeout_secs.into() },
             firstpack: time(generator.first_pack),
             lastrun: time(generator.last_run),
             queuesize: i64::from(generator.packed),

@@ -163,8 +163,14 @@ impl Shared {
         submitted: &Submitted,
     ) -> Result<Vec<Attribute>, Refused> {
         let graph = gathered.process.graph.map(|graph| self.id(graph)).unwrap_or_default();
+        // Variables are in no table: their ids have to lead to the process by themselves.
+        let id = |kind: i64, key: &str| {
+            let id = jobs::attribute_id(self.id(number), key, kind);
+            let is_known = jobs::process_with(&self.handle.store().read(), id).is_some();
+            if is_known { id } else { Id::tagged(salt, number, format!("{kind}{key}").as_bytes()) }
+        };
         let attribute = |kind: i64, key: &str, value: String| Attribute {
-            attributeid: Id::tagged(salt, number, format!("{kind}{key}").as_bytes()).to_string(),
+            attributeid: id(kind, key).to_string(),
             targetid: self.id(number),
             targetprocessgraphid: graph.clone(),
             attributetype: kind,

@@ -196,7 +196,7 @@ impl Turn<'_> {
                 self.add_argument(&generator, &argument);
                 return Some(());
             }
-            Thing::Process(run) => self.take_process(colony?, &run, &Origin::default()),
+            Thing::Process(run) => self.take_process(colony?, *id, &run, &Origin::default()),
             Thing::Graph { by, times, members } => self.take_graph(colony?, &by, times, &members)?,
             Thing::Log { process, executor, at, message } => {
                 let colony = colony?;
@@ -238,7 +238,7 @@ impl Turn<'_> {
     }
 
     /// Its time to wait or to run begins anew. One whose executor is gone waits again.
-    fn take_process(&mut self, colony: Number, run: &Run, origin: &Origin<'_>) -> Number {
+    fn take_process(&mut self, colony: Number, id: Option<Id>, run: &Run, origin: &Origin<'_>) -> Number {
         let executor = self.named::<Executor>(colony, &run.executor).ok();
         let is_there = executor.as_ref().is_some_and(|found| found.is.state != ExecutorState::Unregistered);
         let state = if run.state == State::Running && !is_there { State::Waiting } else { run.state };
@@ -257,6 +257,8 @@ impl Turn<'_> {
                 _ => Process { ended, deadline: 0, placement: None, ..begun },
             }
         });
+        // The ids of its attributes follow from this one.
+        aliases::add(self.tables, number, id);
         if let Some(outcome) = &run.outcome {
             self.put_outcome(number, outcome);
         }
@@ -283,10 +285,10 @@ impl Turn<'_> {
             let waits_for_parents = run.job.parents.iter().any(is_open);
             let number = self.take_process(
                 colony,
+                *id,
                 run,
                 &Origin { graph: Some(graph), waits_for_parents, ..Origin::default() },
             );
-            aliases::add(self.tables, number, *id);
             numbers.push(number);
         }
         self.connect_all(graph, members.iter().map(|(_, run)| &run.job), &numbers);

@@ -52,6 +52,7 @@ mod workflows;
 
 pub use access::{Denied, Member, colony_owner, member, server_owner};
 pub use aliases::{id_of, imported_as};
+pub use attributes::{attribute_id, process_with};
 pub use backlog::{Ended, Unwritten, backlog, last_position, written_position};
 pub use blueprints::reconciling;
 pub use channels::{CHANNEL_ENTRIES_MAX, CHANNEL_PAYLOAD_BYTES_MAX, Entry, entries};

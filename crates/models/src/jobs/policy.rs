@@ -26,6 +26,10 @@ pub fn policy(tables: &Tables) -> Policy {
     rows::mark(tables, KEY)
 }
 
+pub(super) fn is_set(tables: &Tables) -> bool {
+    tables.get(JOBS_MARKS, KEY).is_some()
+}
+
 impl Turn<'_> {
     pub(super) fn set_policy(&mut self, policy: Policy) -> Done {
         if policy.backlog_max == 0 {

@@ -19,7 +19,7 @@ use super::process::{NANOS_PER_SECOND, Process, State};
 use super::query::{edges, graph_of, number_in, process_of};
 use super::reply::{Refusal, Reply};
 use super::rows::{self, Name};
-use super::tables::{JOBS_ATTRIBUTES, JOBS_EDGES, JOBS_IDENTITIES, JOBS_LISTS, JOBS_OUTCOMES, JOBS_TARGETS};
+use super::tables::{JOBS_EDGES, JOBS_IDENTITIES, JOBS_LISTS, JOBS_OUTCOMES, JOBS_TARGETS};
 use super::turn::{Done, Stop, Turn};
 use super::workflows::Role;
 
@@ -46,7 +46,7 @@ impl Turn<'_> {
     fn forget_process(&mut self, number: Number, process: &Process) -> Result<(), Stop> {
         self.spend()?;
         self.forget_logs_of(number, process.colony)?;
-        self.forget_below(JOBS_ATTRIBUTES, &number.key())?;
+        self.forget_attributes(number)?;
         self.forget_below(super::tables::JOBS_CHANNELS, &number.key())?;
         self.forget_below(JOBS_EDGES, &number.key())?;
         // The lanes are left by what stands in the targets.

@@ -28,11 +28,11 @@ pub struct Schedule {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScheduleError {
-    #[error("the cron expression {expression:?} is not valid: {reason}")]
+    #[error("the cron expression '{expression}' is not valid: {reason}")]
     Expression { expression: Name, reason: String },
-    #[error("there is no time zone {0:?}")]
+    #[error("there is no time zone '{0}'")]
     Timezone(Name),
-    #[error("the cron expression {0:?} names no time that will ever come")]
+    #[error("the cron expression '{0}' names no time that will ever come")]
     Never(Name),
 }
 
@@ -45,6 +45,11 @@ impl Schedule {
             return Ok(WallTime(time.0.saturating_add(secs * NANOS_PER_SECOND)));
         }
         let (timezone, expression) = self.zone_and_expression();
+        if let Some(period) = expression.strip_prefix("@every ") {
+            let period: jiff::SignedDuration = period.parse().map_err(|error| self.invalid(&error))?;
+            let second = (time.0 / NANOS_PER_SECOND).saturating_add(period.as_secs().max(1).unsigned_abs());
+            return Ok(WallTime(second.saturating_mul(NANOS_PER_SECOND)));
+        }
         let timezone = match timezone {
             "" => TimeZone::UTC,
             name => TimeZone::get(name).map_err(|_| ScheduleError::Timezone(self.timezone.clone()))?,
@@ -64,11 +69,18 @@ impl Schedule {
     }
 
     fn parsed(&self, expression: &str) -> Result<Cron, ScheduleError> {
-        let parser = CronParser::builder().seconds(Seconds::Required).year(Year::Disallowed).build();
-        parser.parse(expression).map_err(|error| ScheduleError::Expression {
-            expression: self.expression.clone(),
-            reason: error.to_string(),
-        })
+        let parser = CronParser::builder()
+            .seconds(Seconds::Required)
+            .year(Year::Disallowed)
+            .sloppy_ranges(true)
+            .build();
+        parser
+            .parse(if expression == "@midnight" { "@daily" } else { expression })
+            .map_err(|error| self.invalid(&error))
+    }
+
+    fn invalid(&self, error: &dyn std::error::Error) -> ScheduleError {
+        ScheduleError::Expression { expression: self.expression.clone(), reason: error.to_string() }
     }
 }
 
@@ -107,6 +119,10 @@ mod tests {
             // Days of the month and of the week: either of them.
             ("0 0 12 1 * 1", "", "2026-12-21T12:00:00Z"),
             ("0 0 12 * * 0", "", "2026-12-27T12:00:00Z"),
+            ("0/1 * * * * *", "", "2026-12-21T11:59:31Z"),
+            ("5/20 * * * * *", "", "2026-12-21T11:59:45Z"),
+            ("@every 1h30m", "", "2026-12-21T13:29:30Z"),
+            ("@midnight", "", "2026-12-22T00:00:00Z"),
             ("@daily", "", "2026-12-22T00:00:00Z"),
         ] {
             assert_eq!(next(expression, timezone, after).as_deref(), Ok(expected), "{expression}");

@@ -46,6 +46,8 @@ pub const JOBS_BACKLOG: TableId = TableId(0x61);
 pub const JOBS_ALIASES: TableId = TableId(0x62);
 /// When the leases of executors end.
 pub const JOBS_LEASES: TableId = TableId(0x63);
+/// Processes by the ids of their attributes.
+pub const JOBS_ATTRIBUTE_IDS: TableId = TableId(0x64);
 
 const fn table(id: TableId) -> Table {
     Table::compared(id, Jobs::ID).filled_by(KIND)
@@ -72,4 +74,5 @@ pub(super) const TABLES: &[Table] = &[
     table(JOBS_BACKLOG).filled_by(UPKEEP),
     table(JOBS_ALIASES).filled_by(UPKEEP),
     table(JOBS_LEASES).filled_by(UPKEEP),
+    table(JOBS_ATTRIBUTE_IDS).filled_by(UPKEEP),
 ];

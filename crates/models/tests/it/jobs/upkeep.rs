@@ -70,10 +70,19 @@ fn an_executor_keeps_its_process_for_as_long_as_it_is_heard_of() {
 
 #[test]
 fn an_imported_workflow_goes_on_under_its_ids_and_comes_once() {
-    let mut machine = Machine::new(2);
+    let mut machine = with(Policy::default());
     let member = |id, state, parents: &[u32]| {
         let job = Job { parents: parents.to_vec(), ..job("worker") };
-        (Some(Id([id; 32])), Run { job, state, executor: name("e0"), ..Run::default() })
+        (
+            Some(Id([id; 32])),
+            Run {
+                job,
+                state,
+                executor: name("e0"),
+                attributes: vec![(1, name("k"), "v".into())],
+                ..Run::default()
+            },
+        )
     };
     let members = vec![
         member(1, State::Waiting, &[1]),
@@ -95,6 +104,9 @@ fn an_imported_workflow_goes_on_under_its_ids_and_comes_once() {
     assert_eq!(machine.assign(1), None);
     machine.succeed(0, running, "[]");
     assert_eq!(machine.assign(1), Some(last));
+    let attribute = jobs::attribute_id(Id([1; 32]), "k", 1);
+    assert_eq!(jobs::process_with(&machine.store.read(), attribute), Some(last));
     machine.done(SERVER, Action::RemoveColony { name: name(COLONY) });
+    assert_eq!(jobs::process_with(&machine.store.read(), attribute), None);
     assert_eq!(machine.store.read().len(JOBS_ALIASES), 0);
 }
