@@ -4,6 +4,7 @@ usage: colonies.py HOST:PORT,HOST:PORT,... SERVER_KEY [PROCESSES]
 """
 
 import json
+import queue
 import sys
 import threading
 import time
@@ -101,6 +102,21 @@ def features() -> None:
     first.fail(assigned.processid, ["broken"], worker.key)
     failed = other.get_process(assigned.processid, USER.key)
     assert failed.state == Colonies.FAILED and failed.errors == ["broken"], failed
+
+    # Of those that wait, one is woken that has room for the process.
+    def wait_with(party: Party, cpu: str) -> None:
+        message = {"msgtype": "assignprocessmsg", "colonyname": COLONY, "timeout": 10 * PATIENCE, "availablecpu": cpu}
+        taken.put((cpu, first._Colonies__rpc(message, party.key)["spec"]["funcname"]))
+
+    taken = queue.Queue()
+    for cpu in ["100m", "900m"]:
+        threading.Thread(target=wait_with, args=(executor(cpu, "sized"), cpu), daemon=True).start()
+        time.sleep(0.2)
+    for cpu in ["900m", "100m"]:
+        sized = spec(cpu, "sized")
+        sized.conditions.cpu = cpu
+        first.submit_func_spec(sized, USER.key)
+        assert taken.get(timeout=20) == (cpu, cpu)
 
     # A workflow, to which a process is added while it runs.
     graph = first.submit_workflow(workflow(spec("a", "python"), spec("b", "python", ["a"]), spec("c", "python", ["b"])), USER.key)

@@ -84,6 +84,14 @@ pub const OTHER_GO: [Source; 3] = [
     },
 ];
 
+/// For the slow scenarios of Colonies, none of which runs without the first.
+pub const COLONIES: [Source; 4] = [
+    Source { flag: "--colonies-go", name: "go colonies", lacks: no_go, fetch: colonies_go },
+    Source { flag: "--colonies-rust", name: "rust colonyos", lacks: nothing, fetch: colonies_rust },
+    Source { flag: "--s3", name: "seaweedfs", lacks: no_micromamba, fetch: seaweedfs },
+    POSTGRESQL,
+];
+
 /// What Patroni looks after.
 pub const POSTGRESQL: Source =
     Source { flag: "--postgresql", name: "postgresql", lacks: no_postgresql, fetch: postgresql };
@@ -368,6 +376,45 @@ fn newest_etcd(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
 /// PyPI's `aetcd`, in an environment of its own: it wants another protobuf than `etcd3`.
 fn aetcd(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
     virtual_environment(job, scratch, "aetcd", "interop/python/asyncio.txt", "import aetcd")
+}
+
+/// A folder with the program of `interop/colonies/go`, and with that of Colonies itself.
+fn colonies_go(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
+    let folder = scratch.join("colonies-go");
+    let go = go_command(&folder, "interop/colonies/go")?;
+    for (name, package) in [("client", "."), ("colonies", "github.com/colonyos/colonies/cmd")] {
+        job.run(go(&["build", "-o"]).arg(folder.join(name)).arg(package))?;
+    }
+    Ok(folder.clone())
+}
+
+/// The program of `interop/colonies/rust`.
+fn colonies_rust(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
+    let target = scratch.join("colonies-rust");
+    job.run(
+        cargo(&["build", "--locked"])
+            .current_dir(root().join("interop/colonies/rust"))
+            .env("CARGO_TARGET_DIR", &target),
+    )?;
+    Ok(target.join("debug/interop-colonies"))
+}
+
+fn no_micromamba() -> Option<String> {
+    (!is_there("micromamba")).then(|| "no micromamba".to_owned())
+}
+
+/// A server that speaks S3, from conda-forge.
+fn seaweedfs(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
+    let folder = scratch.join("seaweedfs");
+    let program = folder.join("bin/weed");
+    if !program.exists() {
+        let mut command = Command::new("micromamba");
+        command.env("MAMBA_ROOT_PREFIX", scratch.join("mamba"));
+        job.run(
+            command.args(["create", "-y", "-q", "-c", "conda-forge", "seaweedfs=4.18", "-p"]).arg(&folder),
+        )?;
+    }
+    Ok(program)
 }
 
 /// PyPI's `pycolonies`.

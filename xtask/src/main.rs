@@ -36,6 +36,8 @@ Tasks:
                         that are killed meanwhile
   versions              have clients of etcd 3.4 to 3.7, jetcd and Python's etcd3 hold locks, leases and watches while members that
                         want TLS and users are killed
+  colonies              drive servers of Colonies by its Go and Rust clients, with files on S3, a history in PostgreSQL, and an
+                        import of what that system's own server left there (takes minutes)
   patroni               have Patroni look after two PostgreSQL servers (which the machine needs), with all that they agree on in
                         three members; one of those is dead as the primary dies
   etcd                  send the same calls to an etcd, built from its module (needs Go, takes minutes), and to a member, and
@@ -76,6 +78,7 @@ fn run(words: &[&str]) -> anyhow::Result<bool> {
         ["example"] => test(&[example::EXAMPLE]),
         ["deny"] => test(&[steps::DENY]),
         ["kubernetes"] => test(&[steps::KUBERNETES]),
+        ["colonies"] => test(&[steps::COLONIES]),
         ["patroni"] => test(&[steps::PATRONI]),
         ["versions"] => test(&[steps::VERSIONS]),
         ["etcd"] => test(&[steps::ETCD]),

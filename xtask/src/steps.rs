@@ -27,6 +27,9 @@ pub const DENY: Step =
 pub const KUBERNETES: Step =
     Step { name: "kubernetes", what: "Kubernetes on three members that are killed", run: kubernetes };
 
+pub const COLONIES: Step =
+    Step { name: "colonies", what: "Colonies with more clients, S3 and PostgreSQL", run: colonies };
+
 pub const PATRONI: Step =
     Step { name: "patroni", what: "Patroni and PostgreSQL on three members that are killed", run: patroni };
 
@@ -180,6 +183,14 @@ fn clients(job: &mut Job) -> anyhow::Result<Outcome> {
 
 fn kubernetes(job: &mut Job) -> anyhow::Result<Outcome> {
     let fetched = fetch_clients(job, [&clients::KUBERNETES])?;
+    run_scenarios(job, &fetched, &[])
+}
+
+fn colonies(job: &mut Job) -> anyhow::Result<Outcome> {
+    let fetched = fetch_clients(job, &clients::COLONIES)?;
+    if !fetched.flags.iter().any(|flag| flag == clients::COLONIES[0].flag) {
+        return Ok(Outcome::Skipped(fetched.missing.join("; ")));
+    }
     run_scenarios(job, &fetched, &[])
 }
 

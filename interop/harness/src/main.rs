@@ -3,7 +3,8 @@
 //! Usage: `quorate-interop --binary quorate --folder scratch [--etcdctl PATH] [--etcd PATH] [--python PATH] [--go PATH]
 //! [--other-go PATH]... [--jetcd FOLDER] [--etcdctl-distro PATH] [--aetcd PATH] [--gateway PATH] [--colonies PATH] [--eventstore PATH] [--node FOLDER] [--rust PATH] [--h2spec PATH] [--only NAME]
 //! [--bulk N] [--contention-minutes N] [--sizes 1,2,3]`. A scenario whose client is not given is listed as skipped. The last line counts.
-//! With `--kubernetes FOLDER` Kubernetes is all that runs, with `--postgresql FOLDER` Patroni.
+//! With `--kubernetes FOLDER` Kubernetes is all that runs, with `--postgresql FOLDER` Patroni,
+//! with `--colonies-go FOLDER [--colonies-rust PATH] [--s3 PATH] [--postgresql FOLDER]` the slow scenarios of Colonies.
 //! `quorate-interop chaos` is told in `chaos/mod.rs`.
 
 #![forbid(unsafe_code)]
@@ -66,6 +67,9 @@ fn options(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Option
             "--folder" => folder = Some(PathBuf::from(value)),
             "--etcdctl" => tools.etcdctl = Some(value.into()),
             "--etcd" => tools.etcd = Some(value.into()),
+            "--colonies-go" => tools.colonies_go = Some(value.into()),
+            "--colonies-rust" => tools.colonies_rust = Some(value.into()),
+            "--s3" => tools.s3 = Some(value.into()),
             "--colonies" => tools.colonies = Some(value.into()),
             "--eventstore" => tools.eventstore = Some(value.into()),
             "--python" => tools.python = Some(value.into()),
@@ -118,6 +122,8 @@ fn run(options: Options) -> anyhow::Result<bool> {
     let (mut passed, mut failed, mut skipped) = (0, 0, 0);
     let scenarios = if tools.kubernetes.is_some() {
         &[KUBERNETES]
+    } else if tools.colonies_go.is_some() {
+        scenarios::colonies::SLOW
     } else if tools.postgresql.is_some() {
         &[PATRONI]
     } else {

@@ -46,6 +46,12 @@ pub struct Tools {
     pub etcdctl: Option<PathBuf>,
     /// Debian's etcd, to compare with.
     pub etcd: Option<PathBuf>,
+    /// A folder with `client`, the program of `interop/colonies/go`, and `colonies`, that system's own.
+    pub colonies_go: Option<PathBuf>,
+    /// The program of `interop/colonies/rust`.
+    pub colonies_rust: Option<PathBuf>,
+    /// SeaweedFS.
+    pub s3: Option<PathBuf>,
     /// A Python interpreter that has `pycolonies`.
     pub colonies: Option<PathBuf>,
     /// A Python interpreter that has `kurrentdbclient`.
@@ -101,6 +107,9 @@ impl Default for Tools {
             binary: PathBuf::new(),
             etcdctl: None,
             etcd: None,
+            colonies_go: None,
+            colonies_rust: None,
+            s3: None,
             colonies: None,
             eventstore: None,
             python: None,

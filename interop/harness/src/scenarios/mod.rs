@@ -2,7 +2,7 @@
 
 mod alerts;
 mod backups;
-mod colonies;
+pub mod colonies;
 mod contention;
 mod etcd2;
 mod eventstore;

@@ -14,7 +14,7 @@ use crate::tools::{Tools, output};
 const SERVERS: usize = 2;
 /// PostgreSQL refuses to run as root. A namespace makes somebody else of us who still reaches our files; whoever kills it kills all
 /// that runs in it, as a machine that dies does.
-const ON_A_MACHINE: &str =
+pub const ON_A_MACHINE: &str =
     "--user --map-user=65534 --map-group=65534 --pid --mount-proc --fork --kill-child=KILL";
 
 /// Sets up a user that may write where Patroni does.

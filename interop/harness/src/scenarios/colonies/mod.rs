@@ -1,6 +1,9 @@
 //! Servers of Colonies, started by the command lines that people have, while `pycolonies` has executors work and their leader is
 //! killed.
 
+mod files;
+mod postgres;
+
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +13,7 @@ use anyhow::{Context as _, ensure};
 use quorate_interop::{Process, free_ports, http_get, wait_until};
 use serde_json::Value;
 
-use super::SIZE;
+use super::{SIZE, Scenario};
 use crate::tools::{Tools, output};
 
 /// Any key will do.
@@ -19,6 +22,23 @@ const SERVER_KEY: &str = "ddf7f7791208083b6a9ed975a72684f6406a269cfa36f1b1c32045
 const BETWEEN_KILLS: Duration = Duration::from_secs(3);
 const PROCESSES: &str = "400";
 const KILLS: usize = 4;
+
+/// Not among the others: their programs take minutes to build.
+pub const SLOW: &[Scenario] = &[
+    Scenario { name: "colonies through go", needs: |_| true, run: go },
+    Scenario { name: "colonies through rust", needs: |tools| tools.colonies_rust.is_some(), run: rust },
+    Scenario { name: "colonies with files", needs: |tools| tools.s3.is_some(), run: files::there_and_back },
+    Scenario {
+        name: "colonies imported",
+        needs: |tools| tools.postgresql.is_some(),
+        run: postgres::migration,
+    },
+    Scenario {
+        name: "colonies with history",
+        needs: |tools| tools.postgresql.is_some(),
+        run: postgres::history,
+    },
+];
 
 struct Server {
     number: usize,
@@ -31,11 +51,12 @@ struct Servers {
     folder: PathBuf,
     first_port: u16,
     owner: String,
+    variables: Vec<(&'static str, String)>,
     all: Vec<Server>,
 }
 
 impl Servers {
-    fn start(tools: &Tools, folder: &Path) -> anyhow::Result<Self> {
+    fn start(tools: &Tools, folder: &Path, variables: Vec<(&'static str, String)>) -> anyhow::Result<Self> {
         let colonies = folder.join("colonies");
         symlink(std::fs::canonicalize(&tools.binary)?, &colonies)?;
         let owner = output(Command::new(&colonies).args(["security", "id", "--prvkey", SERVER_KEY]))?;
@@ -43,6 +64,7 @@ impl Servers {
             colonies,
             folder: folder.to_owned(),
             first_port: free_ports(4 * SIZE as u16),
+            variables,
             owner: owner.trim().to_owned(),
             all: (0..SIZE).map(|number| Server { number, process: None }).collect(),
         };
@@ -75,7 +97,10 @@ impl Servers {
         }
         command.args(["--etcdname", &format!("server{}", number + 1), "--initial-cluster", &cluster]);
         command.arg("--etcddatadir").arg(self.folder.join("etcd"));
-        command.env("COLONIES_SERVER_ID", &self.owner).env("TZ", "Europe/Stockholm");
+        command
+            .env("COLONIES_SERVER_ID", &self.owner)
+            .env("TZ", "Europe/Stockholm")
+            .envs(self.variables.clone());
         let log = self.folder.join(format!("server{}.log", number + 1));
         self.all[number].process = Some(Process::start(&mut command, &log)?);
         Ok(())
@@ -92,6 +117,15 @@ impl Servers {
         output(command.env("COLONIES_SERVER_PRVKEY", SERVER_KEY))
     }
 
+    /// It is started again once another one leads.
+    fn kill_leader(&mut self) -> anyhow::Result<()> {
+        let mut leader = 0;
+        wait_until("a leader", || self.leader().inspect(|found| leader = *found).is_some())?;
+        self.all[leader].process = None;
+        wait_until("another leader", || self.leader().is_some_and(|now| now != leader))?;
+        self.start_one(leader)
+    }
+
     fn leader(&self) -> Option<usize> {
         let told: Value = serde_json::from_str(&self.info(&["--json"]).ok()?).ok()?;
         let leader = told.as_array()?.iter().find(|server| server["leader"] == true)?;
@@ -101,7 +135,7 @@ impl Servers {
 }
 
 pub fn pycolonies(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
-    let mut servers = Servers::start(tools, scratch)?;
+    let mut servers = Servers::start(tools, scratch, Vec::new())?;
     let table = servers.info(&[])?;
     ensure!(table.matches("| True ").count() == 1 && table.contains("| server3 | localhost |"), "{table}");
     let mut command = Command::new(tools.colonies.as_ref().context("no pycolonies")?);
@@ -114,10 +148,7 @@ pub fn pycolonies(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         if !client.is_running() {
             break;
         }
-        let leader = servers.leader().context("no leader")?;
-        servers.all[leader].process = None;
-        wait_until("another leader", || servers.leader().is_some_and(|now| now != leader))?;
-        servers.start_one(leader)?;
+        servers.kill_leader()?;
     }
     let status = client.wait(quorate_interop::WAIT_MAX)?;
     ensure!(status.success(), "pycolonies: {}", client.output());
@@ -127,4 +158,38 @@ pub fn pycolonies(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     };
     ensure!(servers.all.iter().any(said), "no server says that it came leader");
     Ok(())
+}
+
+fn of_go(tools: &Tools, name: &str) -> anyhow::Result<Command> {
+    Ok(Command::new(std::path::absolute(tools.colonies_go.as_ref().context("no Go")?.join(name))?))
+}
+
+fn go_client(tools: &Tools, apis: &str) -> anyhow::Result<Command> {
+    let mut command = of_go(tools, "client")?;
+    command.args([apis, SERVER_KEY]);
+    Ok(command)
+}
+
+/// The server and command line of Colonies itself.
+fn their_program(tools: &Tools, api_port: u16) -> anyhow::Result<Command> {
+    let mut command = of_go(tools, "colonies")?;
+    command.envs([("TZ", "UTC"), ("COLONIES_TLS", "false"), ("COLONIES_SERVER_HOST", "localhost")]);
+    command
+        .envs(["COLONIES_SERVER_PORT", "COLONIES_SERVER_HTTP_PORT"].map(|name| (name, api_port.to_string())));
+    Ok(command)
+}
+
+fn go(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
+    let servers = Servers::start(tools, scratch, Vec::new())?;
+    ["furnish", "show", "go-on"]
+        .into_iter()
+        .try_for_each(|step| output(go_client(tools, &servers.apis())?.arg(step)).map(drop))
+}
+
+fn rust(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
+    let servers = Servers::start(tools, scratch, Vec::new())?;
+    output(
+        Command::new(tools.colonies_rust.as_ref().context("no client")?).args([&servers.apis(), SERVER_KEY]),
+    )
+    .map(drop)
 }
