@@ -97,7 +97,8 @@ objects! {
         usedstorage: i64,
     }
     Allocations {
-        projects: BTreeMap<String, Project>,
+        /// Clients in Go tell none from an empty map.
+        projects: Option<BTreeMap<String, Project>>,
     }
     Executor {
         executorid: String,
