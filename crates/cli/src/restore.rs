@@ -115,7 +115,7 @@ pub fn run(asked: &Restore) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn is_backup(path: &Path) -> bool {
+pub fn is_backup(path: &Path) -> bool {
     let mut magic = [0; BACKUP_MAGIC.len()];
     File::open(path).and_then(|mut file| file.read_exact(&mut magic)).is_ok() && magic == *BACKUP_MAGIC
 }

@@ -16,6 +16,8 @@ use crate::print::causes;
 const LAG_ENTRIES_MAX: u64 = 5000;
 const USED_SHARE_MAX: f64 = 0.8;
 const CLOCK_OFF_MAX: Duration = Duration::from_secs(2);
+const NO_QUORUM: &str =
+    "start the members that are down; if they are lost, see 'When a majority is lost' in docs/operations.md";
 
 /// A member, and what it said or why it did not.
 struct Seen {
@@ -27,25 +29,44 @@ struct Seen {
 pub(super) async fn examine(settings: &Settings) -> anyhow::Result<Findings> {
     let client = settings.client()?;
     let mut findings = Findings::default();
+    let tls = settings.tls.clone().unwrap_or_default();
     let members = match client.member_list_local().await {
         Ok(list) => list.members,
+        // Without a leader nobody can sign in.
+        Err(error) if is_leaderless(&client, settings).await => {
+            findings.add(Problem, "quorum", format!("no leader is known; {error}"), NO_QUORUM);
+            return Ok(findings);
+        }
         Err(error) => {
             let advice =
-                "check that a member runs at --endpoints, and whether it wants --cacert, --cert or --user";
+                "--endpoints names ports for etcd's clients, which may want --cacert, --cert or --user";
             findings.add(Problem, "members", error.to_string(), advice);
             return Ok(findings);
         }
     };
-    let tls = settings.tls.clone().unwrap_or_default();
     let mut seen =
         ctl::each(members, |member| ask(client.clone(), tls.clone(), settings.command_timeout, member)).await;
     seen.sort_by_key(Seen::name);
     let refusal = client.member_list().await.err();
     let said = refusal.as_ref().map_or("a majority follows a leader".to_owned(), ToString::to_string);
-    let advice = "start the members that are down; if they are lost, see 'When a majority is lost' in docs/operations.md";
-    findings.add(Problem.when(refusal.is_some()), "quorum", said, advice);
+    findings.add(Problem.when(refusal.is_some()), "quorum", said, NO_QUORUM);
     judge(&seen, &mut findings);
     Ok(findings)
+}
+
+/// Whether an endpoint shows in its metrics that it knows no leader.
+async fn is_leaderless(client: &Client, settings: &Settings) -> bool {
+    let scheme = if settings.tls.is_some() { "https" } else { "http" };
+    for endpoint in client.endpoints() {
+        let url = if endpoint.contains("://") { endpoint } else { format!("{scheme}://{endpoint}") };
+        let fetching = Metrics::fetch(&url, settings.tls.clone().unwrap_or_default());
+        if let Ok(Ok(metrics)) = tokio::time::timeout(settings.command_timeout, fetching).await
+            && metrics.value("etcd_server_has_leader") == Some(0.0)
+        {
+            return true;
+        }
+    }
+    false
 }
 
 async fn ask(client: Client, tls: ClientTls, patience: Duration, member: Member) -> Seen {
@@ -113,7 +134,7 @@ fn placement(all: &[Seen], findings: &mut Findings) {
         hosts.entry(if is_local { "localhost".to_owned() } else { host }).or_default().push(seen.name());
     }
     let voters: usize = hosts.values().map(Vec::len).sum();
-    let seen = format!("{voters}, of which {} may fail", voters.saturating_sub(1) / 2);
+    let seen = format!("{voters}, of which {} are needed", voters / 2 + 1);
     let advice = "run three or five: an even number outlasts no more failures than one fewer";
     findings.add(Warning.when(voters < 3 || voters.is_multiple_of(2)), "voters", seen, advice);
     for (host, names) in hosts.iter().filter(|(_, names)| names.len() > 1) {
@@ -172,7 +193,7 @@ fn judge_metrics(name: &str, metrics: &Metrics, findings: &mut Findings) {
         findings.add(Warning.when(off > CLOCK_OFF_MAX), "clock", seen, advice);
     }
     if let Some(ends) = metrics.certificate_ends {
-        findings.certificate(&format!("that of {name} for clients"), ends);
+        findings.certificate(&format!("that of {name} for clients (others: 'doctor machine')"), ends);
     }
     if let Some((open, most)) = metrics.value("process_open_fds").zip(metrics.value("process_max_fds"))
         && open > most * USED_SHARE_MAX

@@ -11,6 +11,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::Severity::{Problem, Warning};
 use super::{DAY, Findings};
+use crate::restore::is_backup;
 
 const SYNCS: usize = 200;
 const SYNCS_TIME_MAX: Duration = Duration::from_secs(5);
@@ -29,8 +30,8 @@ pub struct Machine {
     /// Files of certificates in PEM: for clients, for peers, of CAs.
     #[arg(long, value_name = "FILE,...", value_delimiter = ',')]
     certificates: Vec<PathBuf>,
-    /// The folder that backups go to: its newest file is to be less than a day old.
-    #[arg(long, value_name = "FOLDER")]
+    /// A backup, or the folder that they go to: the newest is to be less than a day old.
+    #[arg(long, value_name = "PATH")]
     backups: Option<PathBuf>,
 }
 
@@ -65,7 +66,7 @@ impl Machine {
                     Warning.when(age > DAY),
                     format!("{} is {} hours old", file.display(), age.as_secs() / 3600),
                 ),
-                Ok(None) => (Problem, format!("{} has none", folder.display())),
+                Ok(None) => (Problem, format!("{}: no backup and no snapshot", folder.display())),
                 Err(error) => (Problem, format!("{}: {error}", folder.display())),
             };
             findings.add(
@@ -112,15 +113,18 @@ fn sync_p99(disk: &RealDisk) -> io::Result<Duration> {
     Ok(times[(times.len() - 1) * 99 / 100])
 }
 
-/// The age of the newest file of a folder. What is empty, or was not saved to its end, is no backup.
-fn newest(folder: &Path) -> io::Result<Option<(Duration, PathBuf)>> {
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
-        let entry = entry?;
-        let (path, metadata) = (entry.path(), entry.metadata()?);
-        if metadata.is_file() && metadata.len() > 0 && path.extension().is_none_or(|end| end != "part") {
-            files.push((metadata.modified()?.elapsed().unwrap_or_default(), path));
+/// The newest backup or snapshot in a folder, or this file if it is one; and its age.
+fn newest(place: &Path) -> io::Result<Option<(Duration, PathBuf)>> {
+    let mut paths = vec![place.to_owned()];
+    if !place.is_file() {
+        paths = std::fs::read_dir(place)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
+    }
+    let mut backups = Vec::new();
+    for path in paths {
+        let is_whole = path.is_file() && path.extension().is_none_or(|end| end != "part");
+        if is_whole && (is_backup(&path) || quorate_bolt::snapshot::open(&path, false).is_ok()) {
+            backups.push((path.metadata()?.modified()?.elapsed().unwrap_or_default(), path));
         }
     }
-    Ok(files.into_iter().min())
+    Ok(backups.into_iter().min())
 }

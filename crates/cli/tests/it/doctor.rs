@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use quorate::migrate::BACKUP_MAGIC;
 use quorate_interop::{Ca, Cluster};
 use serde_json::Value;
 
@@ -26,12 +27,11 @@ fn a_busy_port_an_expired_certificate_and_an_old_backup_are_found() {
     let ca = Ca::new(&folder, "ca");
     let (expired, _) = ca.sign_expired(&folder, "old");
     let busy = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let backup = std::fs::File::create(backups.join("old.db")).expect("a file");
-    backup
-        .set_len(1)
-        .and_then(|()| backup.set_modified(SystemTime::now() - Duration::from_secs(200_000)))
-        .expect("old");
-    std::fs::write(backups.join("new.db.part"), "half").expect("a file");
+    for (name, content) in [("old", BACKUP_MAGIC), ("new.part", BACKUP_MAGIC), ("notes", b"whatever")] {
+        std::fs::write(backups.join(name), content).expect("a file");
+    }
+    let old = std::fs::File::open(backups.join("old")).expect("a file");
+    old.set_modified(SystemTime::now() - Duration::from_secs(200_000)).expect("its time");
     let data_dir = format!("--data-dir={}", backups.display());
     assert_eq!(doctor(&["machine", &data_dir]).0, Some(0));
     let (status, findings) = doctor(&[
@@ -46,7 +46,7 @@ fn a_busy_port_an_expired_certificate_and_an_old_backup_are_found() {
         findings[findings.len() - 4..],
         ["problem port", "ok certificate", "problem certificate", "warning backup"]
     );
-    assert_eq!(std::fs::read_dir(&backups).expect("a folder").count(), 2, "nothing is left behind");
+    assert_eq!(std::fs::read_dir(&backups).expect("a folder").count(), 3, "nothing is left behind");
 }
 
 #[test]
