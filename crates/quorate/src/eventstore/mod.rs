@@ -454,6 +454,32 @@ mod tests {
         node.shutdown().await;
     }
 
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_node_that_starts_again_stands_by_its_pledge() {
+        let (folder, port) = (tempfile::tempdir().expect("a folder"), quorate_interop::free_ports(3));
+        let seeds = Some(Seeds::Listed(vec![format!("127.0.0.1:{}", port + 2)]));
+        let settings = Settings {
+            http_port: port,
+            peer_port: port + 1,
+            cluster_size: 3,
+            seeds,
+            ..Settings::new(folder.path())
+        };
+        let proposer = "http://proposer:1".to_owned();
+        let pledged = face::founding::Pledge {
+            founders: [proposer.clone(), settings.peer_url()].into(),
+            proposer,
+            id: 7,
+        };
+        pledge::keep(Some(folder.path()), Some(&pledged)).expect("kept");
+        let starting = tokio::spawn(async move { start(&settings).await.map(drop) });
+        let told = || quorate_interop::http_get(&format!("127.0.0.1:{port}"), face::founding::PATH);
+        quorate_interop::wait_until("an answer", || told().is_ok()).expect("it answers");
+        let known: face::founding::Known = serde_json::from_str(&told().expect("an answer").1).expect("JSON");
+        assert_eq!((known.pledge, known.cluster), (Some(pledged), None));
+        starting.abort();
+    }
+
     /// Three nodes that are told of each other alone; one that lost its memory comes back, and a fourth one joins.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn nodes_find_each_other_and_come_back_without_memory() {
@@ -481,6 +507,9 @@ mod tests {
             node.ready().await.expect("it serves");
         }
         assert_eq!(nodes[0].cluster_id(), nodes[2].cluster_id());
+        // Two may have founded it without the third.
+        let voters = || nodes[0].handle().members().iter().filter(|member| !member.is_learner).count();
+        quorate_interop::wait_until("three voters", || voters() == 3).expect("all vote");
         let before = nodes[2].member_id();
         nodes.pop().expect("three").shutdown().await;
         for number in [2, 3] {
