@@ -118,7 +118,6 @@ def features() -> None:
         here.update_subscription_to_stream("parking", live, from_end=True)
         here.update_subscription_to_stream("parking", live, from_end=False)
     here.delete_subscription("parking", live)
-    print("features work", flush=True)
 
 
 def checks_and_bounds() -> None:
@@ -359,6 +358,8 @@ if CA is None:
     atom()
 else:
     users()
+# From here on nodes may be killed.
+print("features work", flush=True)
 if EVENTS:
     under_kills()
 # Without waiting for what was connected to nodes that are gone.

@@ -360,7 +360,10 @@ impl Shared {
 impl Call {
     /// Whether the caller may do all this.
     pub(super) async fn allow(&self, needs: &[Need]) -> Result<(), Refused> {
-        if self.judge(&self.caller, needs).await? {
+        // This node may have heard of newer accounts since it was told who calls, as it caught up for a read.
+        let is_outdated = self.handle.feed().accounts().revision != self.caller.revision;
+        let renewed = is_outdated.then(|| self.renewed(&self.caller)).transpose()?;
+        if self.judge(renewed.as_ref().unwrap_or(&self.caller), needs).await? {
             return Ok(());
         }
         // More may have been allowed by now than this node knows.
