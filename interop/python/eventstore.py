@@ -166,10 +166,10 @@ def atom() -> None:
     assert [entry["title"] for entry in page["entries"]] == ["0@marked"], page
 
 
-def asked(path, user="admin:changeit", body=None, method=None, node=0, kind=None):
+def asked(path, user="admin:changeit", body=None, method=None, node=0, kind=None, headers=None):
     """The status and the answer of a request that the client's library has no call for."""
     address = path if "://" in path else f"{'https' if CA else 'http'}://{NODES[node % len(NODES)]}{path}"
-    request = urllib.request.Request(address, data=body if kind else body and json.dumps(body).encode(), method=method)
+    request = urllib.request.Request(address, data=body if kind else body and json.dumps(body).encode(), method=method, headers=headers or {})
     request.add_header("Content-Type", kind or "application/json")
     request.add_header("Accept", kind or "application/vnd.eventstore.competingatom+json, application/json")
     request.add_header("Authorization", "Basic " + base64.b64encode(user.encode()).decode())
@@ -230,6 +230,7 @@ def groups_by_http() -> None:
 def users() -> None:
     """Who has a name and a password does what its groups and the streams' lists allow."""
     ann = {"loginName": "ann", "fullName": "Ann", "password": "hers", "groups": ["readers"]}
+    assert asked("/users", body=ann, headers={"Origin": "https://elsewhere.example"})[0] == 403
     assert by_http("/users", "admin:changeit", ann) == 201
     own = connect(1, "ann:hers")
     stream = f"shared-{uuid4()}"

@@ -132,7 +132,8 @@ fn of_backup(asked: &Restore, place: &Place) -> anyhow::Result<ExitCode> {
     let (folder, peer_url) = (place.data_dir.display(), &place.peer_url);
     let text = format!(
         "wrote    all that the cluster had at entry {index} of its log into {folder}\n\
-         start it as its members were, with this folder, so that its peers reach it at {peer_url}\n"
+         start it as its members were, with this folder, so that its peers reach it at {peer_url}\n\
+         note     for another address, restore it again with --initial-advertise-peer-urls\n"
     );
     ctl::write(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)

@@ -1,7 +1,7 @@
 //! `POST /admin/backup`: all that the cluster has, of every model, as one file (`docs/formats/backup.md`).
 //!
 //! It is a checkpoint of this member's store, sent as it lies on the disk. Invariants: it has all that was acknowledged anywhere
-//! before it was asked for; where any API asks clients who they are, it is for those alone who may do everything; one is sent at a
+//! before it was asked for; where there are users, or the port demands some, it is for those alone who may do everything; one is sent at a
 //! time, and a client that takes nothing for [`STALLED_TIME_MAX`] is cut off, because its files stay on the disk.
 
 use std::sync::Arc;

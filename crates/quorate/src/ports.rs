@@ -192,7 +192,11 @@ pub(crate) fn etcd_faces(
     };
     let etcd3 = Etcd3::new(handle.clone(), config);
     let observation: Arc<dyn Face> = Arc::new(etcd3.observation());
-    let of_backups = backup::Config { asks: false, takes_certificates: client_cert_auth };
+    // What further ports guard by keys of their own, as Colonies' does, is not given to strangers on this one.
+    let is_exposed =
+        |(place, _): &(quorate_member::Place, _)| place.addr().is_some_and(|addr| !addr.ip().is_loopback());
+    let asks = !plan.listen_faces.is_empty() && plan.listen_client.places.iter().any(is_exposed);
+    let of_backups = backup::Config { asks, takes_certificates: client_cert_auth };
     let mut faces: Vec<Arc<dyn Face>> = vec![Arc::new(Backups::new(handle.clone(), of_backups))];
     // These take their own paths alone; etcd3 takes the rest.
     if plan.config.enable_v2 {

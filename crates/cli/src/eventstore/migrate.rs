@@ -183,13 +183,15 @@ impl Migration {
             let marked = first.take_if(|first| {
                 (first.commit_position, first.prepare_position) == (commit_position, prepare_position)
             });
-            // Where the event was scavenged since, the address has to do.
+            // Where the event was scavenged since, the address has to do, and that there are later ones.
             let is_same = marked
                 .as_ref()
-                .map_or(self.from.hosts().contains(&bookmark.source), |marked| marked.id == bookmark.id);
+                .map_or(first.is_some() && self.from.hosts().contains(&bookmark.source), |marked| {
+                    marked.id == bookmark.id
+                });
             ensure!(
                 is_same,
-                "--from: the cluster has the events of {}, and this server has others",
+                "--from: the cluster has the events that {} had, and this server has others",
                 bookmark.source
             );
             eprintln!("going on behind position {commit_position}: {} events are here", bookmark.brought);

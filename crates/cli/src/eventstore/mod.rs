@@ -111,7 +111,7 @@ async fn serve(settings: &Settings) -> anyhow::Result<ExitCode> {
         "node started"
     );
     let stopped = tokio::select! {
-        stopped = guide(&node) => stopped,
+        stopped = guide(&node, settings) => stopped,
         signal = signals.next() => {
             info!("received {signal}; stopping");
             return Ok(signals.stop_with(node.shutdown()).await);
@@ -130,9 +130,18 @@ async fn serve(settings: &Settings) -> anyhow::Result<ExitCode> {
 }
 
 /// Says what happens until the node stops by itself.
-async fn guide(node: &Server) -> quorate::MemberStopped {
+async fn guide(node: &Server, settings: &Settings) -> quorate::MemberStopped {
     if let Err(stopped) = node.ready().await {
         return stopped;
+    }
+    // Nobody is served before there are accounts to ask him by.
+    let (handle, asks) = (node.handle(), settings.accounts.is_some());
+    let mut visible = handle.visible();
+    while asks && !handle.feed().accounts().enabled {
+        tokio::select! {
+            Ok(()) = visible.changed() => {}
+            stopped = node.stopped() => return stopped,
+        }
     }
     info!("ready to serve client requests");
     process::notify_ready();

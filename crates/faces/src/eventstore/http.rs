@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use ::http::header::{HeaderValue, WWW_AUTHENTICATE};
+use ::http::header::{HOST, HeaderValue, ORIGIN, WWW_AUTHENTICATE};
+use ::http::request::Parts;
 use ::http::{Method, Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
 use quorate_wire::eventstore::gossip::member_info::VNodeState;
@@ -31,6 +32,13 @@ pub(super) fn of_query<'a>(query: &'a str, name: &str) -> Option<&'a str> {
 pub(super) fn below(path: &str) -> Vec<String> {
     let parts = path.split('/').filter(|part| !part.is_empty()).skip(1);
     parts.map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned()).collect()
+}
+
+/// A browser adds the password that it remembers to the requests of any page.
+fn is_of_foreign_page(head: &Parts) -> bool {
+    let text = |name| head.headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    let own = text(HOST).or(head.uri.authority().map(|authority| authority.as_str()));
+    text(ORIGIN).is_some_and(|origin| origin.split_once("://").is_none_or(|(_, site)| Some(site) != own))
 }
 
 /// Asks for a name and a password.
@@ -77,6 +85,9 @@ impl Shared {
             Ok(caller) => Arc::new(caller),
             Err(refused) => return refused_page(&refused),
         };
+        if caller.name.is_some() && !head.method.is_safe() && is_of_foreign_page(&head) {
+            return reply(StatusCode::FORBIDDEN, TEXT, "pages of other sites may change nothing here\n");
+        }
         let request = Request::from_parts(head, body);
         let call = Call { shared: self, caller };
         let first = request.uri().path().split('/').nth(1).unwrap_or_default().to_owned();

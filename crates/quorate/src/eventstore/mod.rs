@@ -19,6 +19,7 @@
 pub mod gossip;
 pub(crate) mod pledge;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -313,7 +314,6 @@ async fn start_member(settings: &Settings) -> Result<Server, StartError> {
         };
         return settings.compose(config).await;
     };
-    let own = settings.peer_url();
     let found = gossip::find(settings, seeds, &plan).await?;
     let members = match found {
         gossip::Found::Founders(peers) => {
@@ -324,9 +324,27 @@ async fn start_member(settings: &Settings) -> Result<Server, StartError> {
     };
     tracing::info!(?members, "found a cluster that serves");
     pledge::keep(settings.data_dir.as_deref(), None)?;
+    let mut joining = std::pin::pin!(enter(settings, config, &members));
+    if let Ok(joined) = tokio::time::timeout(JOIN_PATIENCE / 6, &mut joining).await {
+        return joined;
+    }
+    tracing::warn!(
+        "this node was not let in yet: that takes a majority of the cluster. Where one has lost its data for good, start a node \
+         that has them once with --force-new-cluster"
+    );
+    joining.await
+}
+
+/// Becomes one of a cluster that serves.
+async fn enter(
+    settings: &Settings,
+    config: Config,
+    members: &BTreeSet<String>,
+) -> Result<Server, StartError> {
+    let own = settings.peer_url();
     // One that founded it and comes late is a member already.
     if members.contains(&own) && !settings.read_only {
-        let late = config.clone().founding_peer_urls(&members).initial_state(InitialState::Existing);
+        let late = config.clone().founding_peer_urls(members).initial_state(InitialState::Existing);
         match settings.compose(late).await {
             Err(StartError::Server(server::StartError::Member(
                 quorate_member::StartError::Wiped { .. } | quorate_member::StartError::NotAdded { .. },

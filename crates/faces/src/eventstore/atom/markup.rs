@@ -10,6 +10,8 @@ use crate::eventstore::refused::Refused;
 /// Reading XML takes many times the time and memory of JSON.
 const BYTES_MAX: usize = 4 << 20;
 const DEPTH_MAX: usize = 64;
+/// A longer name of a list stands once, around its items: else a small event would make a huge document.
+const REPEATED_BYTES_MAX: usize = 16;
 /// The text of an element that has more than that.
 const TEXT: &str = "#text";
 
@@ -104,7 +106,9 @@ pub(super) fn element(out: &mut String, name: &str, value: &Value) {
     for (field, value) in fields().filter(|(field, _)| !field.starts_with('@')) {
         match value {
             _ if field == TEXT => out.push_str(&escaped(value)),
-            Value::Array(all) => all.iter().for_each(|one| element(out, field, one)),
+            Value::Array(all) if name_of(field).len() <= REPEATED_BYTES_MAX => {
+                all.iter().for_each(|one| element(out, field, one))
+            }
             _ => element(out, field, value),
         }
     }
@@ -135,6 +139,7 @@ mod tests {
         assert_eq!(read(document("order", &value).as_bytes()), Ok(value));
         let odd = document("a", &json!({ "$1 <": 1 }));
         assert_eq!(read(odd.as_bytes()), Ok(json!({ "_x0024_1_x0020__x003C_": "1" })));
+        assert!(document("a", &json!({ "k".repeat(5000): vec![0; 3000] })).len() < 60_000);
         let deep = "<a>".repeat(100_000) + &"</a>".repeat(100_000);
         for bad in ["", "<a>", "<a></b>", "<a/><b/>", "<!DOCTYPE a [<!ENTITY b 'c'>]><a>&b;</a>", &deep] {
             assert!(read(bad.as_bytes()).is_err(), "{bad:.40}");
