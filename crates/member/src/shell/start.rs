@@ -120,7 +120,11 @@ pub fn start_on(base: Base) -> Result<Running, StartError> {
     let existed = holds_data(wal_disk, disk, &open_config.wal)?;
     let founding = founding(config, wal_disk, disk, &open_config)?;
     let metrics = Arc::new(Metrics::new());
-    let disk: Arc<dyn Disk> = Arc::new(TimedDisk::new(disk.clone(), metrics.clone()));
+    let is_one_disk = Arc::ptr_eq(wal_disk, disk);
+    let disk: Arc<dyn Disk> =
+        Arc::new(TimedDisk::new(disk.clone(), open_config.wal.folder.clone(), metrics.clone()));
+    // One disk has to stay one: as two it would have two reserves in one file.
+    let wal_disk = if is_one_disk { &disk } else { wal_disk };
     let stages = open(wal_disk, &disk, open_config, founding.as_ref(), feeds.clone(), clock.now())?;
     check_owner(config, &stages)?;
     tell_initial(config, existed, &stages);

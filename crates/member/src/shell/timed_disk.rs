@@ -11,12 +11,14 @@ use crate::metrics::Metrics;
 /// A disk that measures how long each sync takes.
 pub struct TimedDisk {
     disk: Arc<dyn Disk>,
+    /// The log may be on it, too, and has a metric of its own.
+    wal_folder: String,
     metrics: Arc<Metrics>,
 }
 
 impl TimedDisk {
-    pub fn new(disk: Arc<dyn Disk>, metrics: Arc<Metrics>) -> Self {
-        Self { disk, metrics }
+    pub fn new(disk: Arc<dyn Disk>, wal_folder: String, metrics: Arc<Metrics>) -> Self {
+        Self { disk, wal_folder, metrics }
     }
 }
 
@@ -37,6 +39,9 @@ fn timed(metrics: &Metrics, work: impl FnOnce() -> io::Result<()>) -> io::Result
 impl Disk for TimedDisk {
     fn open(&self, path: &str, mode: Mode) -> io::Result<Arc<dyn File>> {
         let file = self.disk.open(path, mode)?;
+        if path.starts_with(&self.wal_folder) {
+            return Ok(file);
+        }
         Ok(Arc::new(TimedFile { file, syncs: mode.sync, metrics: self.metrics.clone() }))
     }
 

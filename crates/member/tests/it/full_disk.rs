@@ -61,6 +61,16 @@ async fn puts_are_taken(handle: &Handle) {
 }
 
 #[test]
+fn the_reserve_is_as_large_as_was_asked_for() {
+    let memory = MemoryDisk::new();
+    memory.set_capacity(10 * DISK_BYTES);
+    alone(&memory).stop();
+    let files = quorate_disk::Disk::list(&memory, "").expect("the data folder");
+    let reserve = files.iter().find(|file| file.path == "reserve").expect("a reserve");
+    assert_eq!(reserve.len, 3 * WAL_SEGMENT_BYTES);
+}
+
+#[test]
 fn a_full_disk_is_emptied_by_deletes_and_puts_go_on_without_a_restart() {
     let memory = MemoryDisk::new();
     memory.set_capacity(DISK_BYTES);
