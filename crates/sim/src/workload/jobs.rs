@@ -119,7 +119,7 @@ impl JobsWishes {
     }
 
     fn upkeep(&mut self) -> Command {
-        let action = match self.rng.below(4) {
+        let action = match self.rng.below(5) {
             0 => Action::SetPolicy(Policy {
                 backlog_max: *self.rng.pick(&[0, 5, 1000, 1000, 1000]),
                 lease_secs: self.rng.below(4) as u32,
@@ -127,6 +127,14 @@ impl JobsWishes {
             }),
             1 => Action::Written { through: self.rng.below(40) },
             2 => return Command { by: self.own, action: Action::Renew },
+            // As a server does that has not heard what became of it.
+            3 => {
+                let attempt = Attempt(u128::from(self.attempts).to_be_bytes());
+                return Command {
+                    by: self.own,
+                    action: Action::Assign { colony: colony(), attempt, offer: Needs::default() },
+                };
+            }
             _ => {
                 let run = Run {
                     job: self.job(),
