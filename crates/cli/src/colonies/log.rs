@@ -71,6 +71,11 @@ impl Log {
             LogCommand::Add { one, msg } => {
                 one.tell(&session, "addlogmsg", json!({ "message": msg }), "has another log").await
             }
+            LogCommand::Get { processid, executorname, .. }
+                if processid.is_empty() && executorname.is_empty() =>
+            {
+                anyhow::bail!("whose logs? Say --processid or --executorname")
+            }
             LogCommand::Get { processid, since, follow: true, .. } if !processid.is_empty() => {
                 follow(&session, &session.key(None, Signer::Member)?, &processid, since).await
             }

@@ -4,6 +4,7 @@
 //! what is asked for to standard output, as tables or with `--json`.
 
 mod blueprint;
+mod channel;
 mod client;
 mod cluster;
 mod colony;
@@ -63,6 +64,7 @@ enum Command {
     Process(process::Process),
     Attribute(process::Attribute),
     Log(log::Log),
+    Channel(channel::Channel),
     Workflow(workflow::Workflow),
     Cron(cron::Cron),
     Generator(generator::Generator),
@@ -124,6 +126,7 @@ fn run(command: Command, ways: &Ways) -> anyhow::Result<ExitCode> {
             Command::Process(process) => process.run(ways).await,
             Command::Attribute(attribute) => attribute.run(ways).await,
             Command::Log(log) => log.run(ways).await,
+            Command::Channel(channel) => channel.run(ways).await,
             Command::Workflow(workflow) => workflow.run(ways).await,
             Command::Cron(cron) => cron.run(ways).await,
             Command::Generator(generator) => generator.run(ways).await,

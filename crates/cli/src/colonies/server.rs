@@ -138,6 +138,12 @@ async fn serve(settings: &facade::Settings, database: Option<Database>) -> anyho
     let mut signals = StopSignals::install()?;
     let server = facade::Server::start(settings)?;
     info!(Name = settings.name, Port = settings.api_port, "Starting a Colonies server");
+    if server.member().client_addrs().iter().any(|address| !address.ip().is_loopback()) {
+        warn!(
+            "--etcdclientport and --etcdpeerport ask for no key of Colonies: whoever reaches them can read all data and \
+             change the cluster. Let only the servers reach them; see docs/from-colonies.md"
+        );
+    }
     tokio::select! {
         ready = server.ready() => match ready {
             Ok(()) => {

@@ -29,7 +29,15 @@ async fn main() {
         executorname: "e".into(),
         colonyname: COLONY.into(),
         funcname: "f".into(),
-        ..Function::default()
+        functionid: String::new(),
+        executortype: "rust".into(),
+        counter: 0,
+        minwaittime: 0.0,
+        maxwaittime: 0.0,
+        minexectime: 0.0,
+        maxexectime: 0.0,
+        avgwaittime: 0.0,
+        avgexectime: 0.0,
     };
     ask!(add_function(&function, &key));
     workflow(&key).await;
