@@ -142,6 +142,11 @@ def features() -> None:
     assert len(set(ticks)) == 3, f"a cron has run twice for one second: {ticks}"
     first.del_cron(cron["cronid"], USER.key)
 
+    rare = first.add_cron("rare", "0 0 0 29 2 *", True, workflow(spec("rare", "nobody")), COLONY, USER.key)
+    rare = first._Colonies__rpc({"msgtype": "addcronmsg", "cron": {**rare, "waitforprevprocessgraph": True}}, USER.key)
+    runs = {server.run_cron(rare["cronid"], USER.key)["prevprocessgraphid"] for server in SERVERS}
+    assert len(runs) == 1 and "" not in runs, f"a cron does not wait for its run before: {runs}"
+
     # Three arguments start a workflow.
     generator = {"name": "three", "colonyname": COLONY, "trigger": 3, "timeout": -1}
     generator["workflowspec"] = workflow(spec("packed", "packer")).model_dump_json(by_alias=True)

@@ -140,14 +140,17 @@ impl Shared {
         Ok(Reply::json(&shown))
     }
 
+    /// Starts nothing where the cron waits for a workflow that is not over.
     pub(super) async fn run_cron(&self, call: &Call) -> Answer {
-        let cron = self.numbered(call.message.text("cronid"));
-        let number = self.make(call.by, Action::RunCron { cron }).await;
-        let number = number
-            .map_err(|failure| failure.say(|refusal| gone(refusal, "Failed to run cron, cron is nil")))?;
-        let cron = jobs::get::<jobs::Cron>(&self.handle.store().read(), number);
-        let colony = cron.map(|cron| self.name_of(cron.is.colony)).unwrap_or_default();
-        self.shown_cron(&colony, number).await
+        let missing = "Failed to run cron, cron is nil";
+        let (colony, cron) = self.members_own::<jobs::Cron>(call, "cronid", missing).await?;
+        let awaited = cron.is.previous.filter(|_| cron.is.waits_for_previous);
+        let awaited = awaited.and_then(|graph| jobs::graph_of(&self.handle.store().read(), graph));
+        if awaited.is_none_or(|graph| graph.is_over()) {
+            let run = self.act(call.by, Action::RunCron { cron: cron.number }).await;
+            run.map_err(|failure| failure.say(|refusal| gone(refusal, missing)))?;
+        }
+        self.shown_cron(&colony, cron.number).await
     }
 
     pub(super) async fn remove_cron(&self, call: &Call) -> Answer {

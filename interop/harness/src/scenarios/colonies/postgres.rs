@@ -205,7 +205,8 @@ const UNLIKE: &[&str] = &[
     "/sequencenr",
     "/lastheardfromtime",
     "/firstpack",
-    // Left empty by their server.
+    // Left empty by their server, at least at first.
+    "/nextrun",
     "/checkerperiod",
     "/queuesize",
     "/workflows/nodes",
@@ -217,6 +218,11 @@ fn compare(at: &str, theirs: &Value, ours: &Value, differences: &mut Vec<String>
     let is_empty = |value: &Value| ["null", "[]", "{}"].contains(&value.to_string().as_str());
     match (theirs, ours) {
         _ if UNLIKE.iter().any(|field| at.ends_with(field)) || (is_empty(theirs) && is_empty(ours)) => {}
+        // Their server makes the processes of a workflow in any order.
+        (Value::Array(theirs), Value::Array(ours))
+            if (at.ends_with("/processids") || at.ends_with("/children"))
+                && theirs.len() == ours.len()
+                && theirs.iter().all(|id| ours.contains(id)) => {}
         (Value::Object(fields), _) => fields
             .iter()
             .for_each(|(name, value)| compare(&format!("{at}/{name}"), value, &ours[name], differences)),
