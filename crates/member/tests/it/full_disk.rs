@@ -67,7 +67,7 @@ fn the_reserve_is_as_large_as_was_asked_for() {
     alone(&memory).stop();
     let files = quorate_disk::Disk::list(&memory, "").expect("the data folder");
     let reserve = files.iter().find(|file| file.path == "reserve").expect("a reserve");
-    assert_eq!(reserve.len, 3 * WAL_SEGMENT_BYTES);
+    assert_eq!(reserve.len, 4096 + 3 * WAL_SEGMENT_BYTES, "its header, and what it holds");
 }
 
 #[test]
