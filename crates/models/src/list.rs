@@ -220,7 +220,7 @@ macro_rules! models {
         impl Leaders {
             /// Everything up to an entry of the led term is applied; `time` is the greatest stamp so far.
             pub fn applied(&mut self, store: &Store, time: ClusterTime, now: Monotonic) {
-                $(self.$field.applied(store, time, now);)+
+                $(Leader::<$model>::applied(&mut self.$field, store, time, now);)+
             }
 
             /// A command was applied while this member led a term, at a cluster time. Questions that waited for it are answered.
@@ -234,7 +234,7 @@ macro_rules! models {
                 match (command, reply) {
                     $((Command::$name(command), Reply::$name(reply)) => {
                         let mut answers = Vec::new();
-                        self.$field.saw(command, reply, led, now, &mut answers);
+                        Leader::<$model>::saw(&mut self.$field, command, reply, led, now, &mut answers);
                         answers.into_iter().map(|(asker, answer)| (asker, Answer::$name(answer))).collect()
                     })+
                     _ => unreachable!("a model answers its own commands"),
@@ -244,7 +244,9 @@ macro_rules! models {
             /// `None`: [`Self::saw`] answers it later.
             pub fn ask(&mut self, asker: Origin, question: Question, now: Monotonic) -> Option<Answer> {
                 match question {
-                    $(Question::$name(question) => self.$field.ask(asker, question, now).map(Answer::$name),)+
+                    $(Question::$name(question) => {
+                        Leader::<$model>::ask(&mut self.$field, asker, question, now).map(Answer::$name)
+                    })+
                 }
             }
 
