@@ -129,7 +129,12 @@ fn one_full_disk_of_three_stops_nothing_and_catches_up_once_it_has_space() {
                 Err(error) => assert!(Instant::now() < deadline, "{number} puts: {error}"),
             }
         }
-        assert!(full.status().no_space, "it says that it is full");
+        // Nobody waited for it: it may be far behind, and have yet to be offered what does not fit.
+        let deadline = Instant::now() + 3 * PATIENCE;
+        while !full.status().no_space {
+            assert!(Instant::now() < deadline, "it does not say that it is full: {:?}", full.status());
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
         memories[0].set_capacity(u64::MAX);
         let last = write_soon(&third, "last", "v").await;
         let deadline = Instant::now() + 3 * PATIENCE;
