@@ -203,14 +203,16 @@ impl Replica {
     }
 }
 
-fn free_port() -> std::io::Result<u16> {
-    Ok(std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
+/// Ports for clients and for peers. All are held until the last is found, so that none comes twice.
+fn free_ports() -> std::io::Result<Vec<(u16, u16)>> {
+    let take = || std::net::TcpListener::bind("127.0.0.1:0");
+    let taken = [(take()?, take()?), (take()?, take()?), (take()?, take()?)];
+    taken.iter().map(|(client, peer)| Ok((client.local_addr()?.port(), peer.local_addr()?.port()))).collect()
 }
 
 /// The configurations of three replicas that run a member each.
 fn configurations(folder: &Path) -> std::io::Result<Vec<String>> {
-    let ports: Vec<(u16, u16)> =
-        (0..3).map(|_| Ok((free_port()?, free_port()?))).collect::<std::io::Result<_>>()?;
+    let ports = free_ports()?;
     let cluster: Vec<String> =
         ports.iter().enumerate().map(|(n, (_, peer))| format!("storage-{n}=127.0.0.1:{peer}")).collect();
     let endpoints: Vec<String> =

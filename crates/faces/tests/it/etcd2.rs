@@ -645,6 +645,8 @@ async fn followers_send_clients_to_the_leader_and_nobody_answers_without_one() {
         machines[number].stop();
     }
     let last = &machines[follower];
+    // Whoever stopped last may have made it the leader with a vote that is still on its way.
+    assert!(last.running().handle().read_index().await.is_err());
     until("no leader", async || last.running().handle().status().leader.is_none()).await;
     let leader = last.said("GET", "/v2/leader", "").await;
     assert_eq!(leader, (500, r#"{"errorCode":301,"message":"During Leader Election","index":1}"#.to_owned()));
