@@ -173,7 +173,9 @@ impl World<'_> {
         loop {
             let one = dice.place(self.size());
             let other = (one + 1 + dice.place(self.size() - 1)) % self.size();
-            let fault = match dice.below(25) {
+            let fault = match dice.below(24) {
+                // Whoever names another binary wants to see members go up and back.
+                _ if self.tools.other_binary.is_some() && dice.chance(1, 2) => Fault::Swap(one),
                 0 => Fault::Kill(one),
                 1 => Fault::KillLeader(self.leader),
                 2 => Fault::KillMajority(
@@ -199,8 +201,7 @@ impl World<'_> {
                 20 if self.stuck.is_some() => Fault::SlowDisk,
                 21 if self.clocks.is_some() => Fault::Clock(one, jump(dice)),
                 22 if self.tools.etcdctl.is_some() => Fault::Replace(one),
-                23 if self.tools.other_binary.is_some() => Fault::Swap(one),
-                24 if self.tools.etcdctl.is_some() => Fault::KillBesideNewcomer(one),
+                23 if self.tools.etcdctl.is_some() => Fault::KillBesideNewcomer(one),
                 _ => continue,
             };
             return fault;
