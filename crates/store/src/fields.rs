@@ -53,6 +53,7 @@ impl<'a> Fields<'a> {
     }
 
     /// LEB128, at most five bytes.
+    #[inline]
     pub(crate) fn varint(&mut self) -> Option<u32> {
         let mut value = 0u32;
         for shift in [0u32, 7, 14, 21, 28] {

@@ -7,6 +7,7 @@
 //! - An extent starts at a multiple of [`SEGMENT_BLOCK_BYTES`]: writing it never touches a block that is durable.
 //! - Changes are kept in the order in which they were made; a checkpoint sorts them and the last one of a key wins.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_disk::{AlignedBuf, DIRECT_ALIGN_BYTES};
@@ -105,6 +106,14 @@ const _: () = assert!(KEY_BYTES_MAX + ROW_BYTES_MAX + 64 < PIECE_BYTES);
 /// A changed key and its new value; `None` where it was removed.
 pub(crate) type Change<'a> = (TableId, &'a [u8], Option<&'a [u8]>);
 
+/// The first 16 bytes of a key, zeros where it is shorter: heads order as their keys do, or are equal, and compare without a call.
+pub(crate) fn head_of(key: &[u8]) -> u128 {
+    let mut head = [0; 16];
+    let len = key.len().min(head.len());
+    head[..len].copy_from_slice(&key[..len]);
+    u128::from_be_bytes(head)
+}
+
 /// All changes of rows since the last freeze, in order.
 #[derive(Default)]
 pub(crate) struct Changes {
@@ -137,18 +146,24 @@ impl Changes {
 
     /// Every changed key once, with its last value, by table and key.
     pub(crate) fn sorted(&self) -> Vec<Change<'_>> {
-        let mut all = Vec::with_capacity(self.count);
+        // Table by table: the keys of some come in order, and cost next to nothing to sort.
+        let mut tables: BTreeMap<TableId, Vec<Change<'_>>> = BTreeMap::new();
         for chunk in &self.chunks {
             let mut fields = Fields::new(chunk);
             while !fields.rest().is_empty() {
-                all.push(next_change(&mut fields).expect("written by `push`"));
+                let change = next_change(&mut fields).expect("written by `push`");
+                tables.entry(change.0).or_default().push(change);
             }
         }
-        assert_eq!(all.len(), self.count, "no change is lost");
+        assert_eq!(tables.values().map(Vec::len).sum::<usize>(), self.count, "no change is lost");
         // Stable, so that the last change of a key is the last of its group.
-        all.sort_by(|a, b| (a.0, a.1).cmp(&(b.0, b.1)));
-        let mut kept: Vec<Change<'_>> = Vec::with_capacity(all.len());
-        for change in all {
+        for changes in tables.values_mut().filter(|changes| !changes.is_sorted_by_key(|change| change.1)) {
+            changes.sort_by_cached_key(|change| {
+                (head_of(change.1), change.1.get(16..).filter(|rest| !rest.is_empty()), change.1.len())
+            });
+        }
+        let mut kept: Vec<Change<'_>> = Vec::with_capacity(self.count);
+        for change in tables.into_values().flatten() {
             match kept.last_mut() {
                 Some(last) if (last.0, last.1) == (change.0, change.1) => *last = change,
                 _ => kept.push(change),

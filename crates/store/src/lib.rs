@@ -152,6 +152,14 @@ impl Store {
         self.shared.pins.count()
     }
 
+    /// About how many bytes its records and rows take on a disk, with those that are not written yet.
+    #[must_use]
+    pub fn data_bytes(&self) -> u64 {
+        const ROW_BYTES: u64 = 64;
+        let tables = self.read();
+        tables.record_bytes().0 + ROW_BYTES * tables.rows.values().map(rows::Rows::len).sum::<u64>()
+    }
+
     /// Bytes in the front that fills; see [`Tables::front_bytes`].
     #[must_use]
     pub fn front_bytes(&self) -> u64 {

@@ -9,7 +9,7 @@ use quorate_disk::{Disk, File, Mode};
 
 use crate::config::RUN_BLOCK_BYTES;
 use crate::fields::{Fields, put_bytes, put_varint};
-use crate::front::Change;
+use crate::front::{Change, head_of};
 use crate::paced::PacedFile;
 use crate::rows::{PREFIX_BYTES_MAX, decode_value};
 use crate::{KEY_BYTES_MAX, Pace, ROW_BYTES_MAX, StoreError, TableId};
@@ -312,6 +312,8 @@ pub(crate) struct Merge {
     readers: Vec<RunReader>,
     /// Readers that stand at an entry, by that entry and then by age; the next one is the last.
     order: Vec<usize>,
+    /// Of the key that each reader stands at.
+    heads: Vec<u128>,
     /// The reader whose entry [`Self::advance`] came to.
     current: Option<usize>,
 }
@@ -320,7 +322,12 @@ impl Merge {
     /// `readers` from the oldest run to the newest.
     pub(crate) fn new(mut readers: Vec<RunReader>) -> Result<Self, StoreError> {
         readers.reverse();
-        let mut merge = Self { order: Vec::with_capacity(readers.len()), readers, current: None };
+        let mut merge = Self {
+            order: Vec::with_capacity(readers.len()),
+            heads: vec![0; readers.len()],
+            readers,
+            current: None,
+        };
         for index in 0..merge.readers.len() {
             merge.step(index)?;
         }
@@ -332,11 +339,16 @@ impl Merge {
         if !self.readers[index].advance()? {
             return Ok(());
         }
+        self.heads[index] = head_of(self.readers[index].current().1);
         let rank = |reader: usize| {
             let (table, key, _) = self.readers[reader].current();
-            (table, key, reader)
+            (table, self.heads[reader], key, reader)
         };
-        let at = self.order.partition_point(|&other| rank(other) > rank(index));
+        // Where keys came in order, one run is the next for long.
+        let at = match self.order.last() {
+            Some(&next) if rank(next) > rank(index) => self.order.len(),
+            _ => self.order.partition_point(|&other| rank(other) > rank(index)),
+        };
         self.order.insert(at, index);
         Ok(())
     }
@@ -347,7 +359,7 @@ impl Merge {
             // Older entries of the same key lie right behind it.
             while let Some(&next) = self.order.last() {
                 let (ours, theirs) = (self.readers[done].current(), self.readers[next].current());
-                if (ours.0, ours.1) != (theirs.0, theirs.1) {
+                if self.heads[done] != self.heads[next] || (ours.0, ours.1) != (theirs.0, theirs.1) {
                     break;
                 }
                 self.order.pop();

@@ -521,6 +521,14 @@ impl Tables {
     }
 
     pub(crate) fn resident_body(&self, at: Location) -> Option<Bytes> {
+        let chunk = self.chunk_at(at.segment, at.offset)?;
+        let record = chunk.filled().get((at.offset - chunk.start) as usize..)?;
+        if let Some(lengths) = record.get(..RECORD_HEADER_BYTES).and_then(lengths)
+            && let Some(body) = record.get(lengths.head..lengths.head + lengths.body)
+        {
+            return (lengths.body == at.len as usize).then(|| Bytes::copy_from_slice(body));
+        }
+        // It goes on in further chunks.
         let mut header = Vec::with_capacity(RECORD_HEADER_BYTES);
         self.gather(at.segment, at.offset, RECORD_HEADER_BYTES, &mut header)?;
         let lengths = lengths(&header).filter(|lengths| lengths.body == at.len as usize)?;

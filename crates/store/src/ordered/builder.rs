@@ -55,8 +55,10 @@ impl Builder {
     /// Brings `staged_bytes` up to date after an entry was staged.
     fn measure(&mut self, new: &NewEntry<'_>) {
         let (staged, longs) = (self.stage.len(), &self.leaves.longs);
-        let prefix_len = self.stage.prefix(&(0..staged), longs).len();
-        if staged > 1 && prefix_len == self.prefix_len {
+        // Keys ascend, so the prefix never grows.
+        let is_kept = staged > 1 && new.key.starts_with(&self.last_key[..self.prefix_len]);
+        let prefix_len = if is_kept { self.prefix_len } else { self.stage.prefix(&(0..staged), longs).len() };
+        if is_kept {
             self.staged_bytes += entry_bytes(new.key.len(), new.row.len(), new.long.is_some(), prefix_len);
         } else {
             self.prefix_len = prefix_len;

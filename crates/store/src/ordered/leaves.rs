@@ -86,8 +86,8 @@ impl Leaves {
         let handle = page_of(node, at);
         let page = self.pages.get(handle);
         let (first, last) = (to == 0, to == page.count());
-        // Only a page with dead bytes, or one whose prefix does not fit the key, may have room once written anew.
-        if first || last || page.has_dead_bytes() {
+        // Only a page whose prefix does not fit the key may have room once written anew.
+        if first || last {
             self.stage.clear();
             self.gather_with(handle, to, new);
             if self.stage.fits(0..self.stage.len(), &self.longs) {

@@ -66,14 +66,17 @@ impl Node {
 
     fn head(&self, key: &[u8]) -> u64 {
         let tail = &key[self.prefix.len()..];
-        let mut head = [0; 8];
-        let len = tail.len().min(8);
-        head[..len].copy_from_slice(&tail[..len]);
-        u64::from_be_bytes(head)
+        match tail.first_chunk() {
+            Some(head) => u64::from_be_bytes(*head),
+            None => tail.iter().enumerate().map(|(at, byte)| u64::from(*byte) << (56 - 8 * at)).sum(),
+        }
     }
 
     /// Which child `key` belongs below.
     pub(super) fn child_of(&self, key: &[u8]) -> usize {
+        if self.separators.is_empty() {
+            return 0;
+        }
         if !key.starts_with(&self.prefix) {
             return if key < &*self.prefix { 0 } else { self.separators.len() };
         }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! 0      2           4      6           7  8        8+prefix
-//! count  heap_start  dead   prefix_len  0  prefix   slots ...   free   ... heap
+//! count  heap_start  0      prefix_len  0  prefix   slots ...   free   ... heap
 //! ```
 //!
 //! Numbers are u16, little-endian. The prefix is common to all keys of the page and is stored once; what is left of a
@@ -11,8 +11,7 @@
 //! third byte on, and the row; or, where key and row are too long for that, a mark and a handle of [`LongEntries`],
 //! which then holds the whole key and row.
 //!
-//! What holds: slots are in key order; `8 + prefix_len + 4 * count <= heap_start`; `dead` is the number of bytes in
-//! the heap that no slot refers to.
+//! What holds: slots are in key order; `8 + prefix_len + 4 * count <= heap_start`; the heap has no gaps.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -123,14 +122,6 @@ impl Page {
         self.u16_at(2)
     }
 
-    fn dead(&self) -> usize {
-        self.u16_at(4)
-    }
-
-    pub(super) fn has_dead_bytes(&self) -> bool {
-        self.dead() > 0
-    }
-
     fn prefix_len(&self) -> usize {
         usize::from(self.0[6])
     }
@@ -153,9 +144,9 @@ impl Page {
         (u16::from_le_bytes([slot[2], slot[3]]), usize::from(u16::from_le_bytes([slot[0], slot[1]])))
     }
 
-    /// Bytes in use: all but the free and the dead ones.
+    /// Bytes in use: all but the free ones.
     pub(super) fn live_bytes(&self) -> usize {
-        self.slots_end() + (PAGE_BYTES - self.heap_start()) - self.dead()
+        self.slots_end() + (PAGE_BYTES - self.heap_start())
     }
 
     /// Makes it a page without entries for keys that start with `prefix`.
@@ -336,10 +327,15 @@ impl Page {
         let slots_end = self.slots_end();
         self.0.copy_within(slot + SLOT_BYTES..slots_end, slot);
         self.set_u16(0, self.count() - 1);
-        if offset == self.heap_start() {
-            self.set_u16(2, end);
-        } else {
-            self.set_u16(4, self.dead() + (end - offset));
+        // What lies below closes the gap.
+        let (heap_start, freed) = (self.heap_start(), end - offset);
+        self.0.copy_within(heap_start..offset, heap_start + freed);
+        self.set_u16(2, heap_start + freed);
+        let slots = self.slots_start()..self.slots_end();
+        for slot in self.0[slots].as_chunks_mut::<SLOT_BYTES>().0 {
+            let both = u32::from_le_bytes(*slot);
+            let moved = if both & 0xffff < offset as u32 { freed as u32 } else { 0 };
+            *slot = (both + moved).to_le_bytes();
         }
     }
 
@@ -362,6 +358,6 @@ impl Page {
         assert!(used.windows(2).all(|pair| pair[0].end <= pair[1].start));
         assert!(used.first().is_none_or(|first| first.start >= self.heap_start()));
         let in_use: usize = used.iter().map(ExactSizeIterator::len).sum();
-        assert_eq!(in_use + self.dead(), PAGE_BYTES - self.heap_start());
+        assert_eq!(in_use, PAGE_BYTES - self.heap_start());
     }
 }
