@@ -20,7 +20,7 @@ const SEGMENT_ENDING: &str = ".wal";
 /// A segment that is being made has this one; a crash leaves it behind, and the next start removes it.
 const UNFINISHED_ENDING: &str = ".new";
 /// New segments are written in pieces of this size.
-const PREPARE_WRITE_BYTES: usize = 256 << 10;
+const PREPARE_WRITE_BYTES: u64 = 256 << 10;
 
 /// The folder of one log.
 pub struct Folder {
@@ -34,6 +34,13 @@ pub struct Listing {
     pub unfinished: Vec<Listed>,
     /// The number that the next new file gets.
     pub next_number: u64,
+}
+
+/// A segment that has its space, and not all of its zeros yet.
+pub struct Unfinished {
+    number: u64,
+    file: Arc<dyn File>,
+    pub filled_bytes: u64,
 }
 
 /// A segment's open file.
@@ -102,45 +109,57 @@ impl Folder {
         Ok((self.disk.open(path, Mode::default())?, false))
     }
 
-    /// Makes a segment: zeros from end to end, `header` in its first block. It is durable when this returns.
-    pub fn prepare(&self, number: u64, header: Option<&[u8]>) -> Result<SegmentFile, WalError> {
-        let unfinished = self.path(number, UNFINISHED_ENDING);
-        let path = self.path(number, SEGMENT_ENDING);
-        let made = self
-            .write_new(&unfinished, header)
-            .and_then(|()| self.disk.rename(&unfinished, &path))
-            .and_then(|()| self.disk.sync_dir(&self.config.folder));
-        if let Err(error) = made {
-            // The error that counts is the first one; what cannot be removed now is found by the next start.
-            let _ = self.disk.remove(&unfinished);
-            let _ = self.disk.remove(&path);
-            return Err(if is_no_space(&error) {
-                let needed_bytes = self.config.segment_size_bytes;
-                WalError::NoSpace { folder: self.config.folder.clone(), needed_bytes }
-            } else {
-                WalError::io("preparing", &path)(error)
-            });
+    /// Begins a segment: takes its space.
+    pub fn begin(&self, number: u64) -> Result<Unfinished, WalError> {
+        let mode = Mode { create_new: true, direct: self.config.direct, ..Mode::default() };
+        let begun = self.disk.open(&self.path(number, UNFINISHED_ENDING), mode).and_then(|file| {
+            file.preallocate(self.config.segment_size_bytes)?;
+            Ok(Unfinished { number, file, filled_bytes: 0 })
+        });
+        begun.map_err(|error| self.give_up(number, error))
+    }
+
+    /// Writes zeros up to `until`, a multiple of the block size.
+    pub fn fill(&self, mut segment: Unfinished, until: u64) -> Result<Unfinished, WalError> {
+        let left = |filled_bytes| until.saturating_sub(filled_bytes).min(PREPARE_WRITE_BYTES) as usize;
+        let zeros = AlignedBuf::zeroed(left(segment.filled_bytes).max(BLOCK_BYTES));
+        while let len @ 1.. = left(segment.filled_bytes) {
+            let written = segment.file.write_at(&zeros[..len], segment.filled_bytes);
+            written.map_err(|error| self.give_up(segment.number, error))?;
+            segment.filled_bytes += len as u64;
         }
+        Ok(segment)
+    }
+
+    /// Makes a segment of it: zeros from end to end, `header` in its first block. It is durable when this returns.
+    pub fn finish(&self, segment: Unfinished, header: Option<&[u8]>) -> Result<SegmentFile, WalError> {
+        let Unfinished { number, file, .. } = self.fill(segment, self.config.segment_size_bytes)?;
+        let path = self.path(number, SEGMENT_ENDING);
+        header
+            .map_or(Ok(()), |header| file.write_at(header, 0))
+            .and_then(|()| file.sync_data())
+            .and_then(|()| self.disk.rename(&self.path(number, UNFINISHED_ENDING), &path))
+            .and_then(|()| self.disk.sync_dir(&self.config.folder))
+            .map_err(|error| self.give_up(number, error))?;
         self.open(&path)
     }
 
-    fn write_new(&self, path: &str, header: Option<&[u8]>) -> io::Result<()> {
-        let size = self.config.segment_size_bytes;
-        let mode = Mode { create_new: true, direct: self.config.direct, ..Mode::default() };
-        let file = self.disk.open(path, mode)?;
-        file.preallocate(size)?;
-        let piece = usize::try_from(size).map_or(PREPARE_WRITE_BYTES, |size| size.min(PREPARE_WRITE_BYTES));
-        let zeros = AlignedBuf::zeroed(piece);
-        let mut offset = 0;
-        while offset < size {
-            let len = usize::try_from(size - offset).map_or(piece, |left| left.min(piece));
-            file.write_at(&zeros[..len], offset)?;
-            offset += len as u64;
+    /// Gives its space back.
+    pub fn discard(&self, segment: Unfinished) -> Result<(), WalError> {
+        self.remove(&self.path(segment.number, UNFINISHED_ENDING))
+    }
+
+    fn give_up(&self, number: u64, error: io::Error) -> WalError {
+        // The error that counts is the first one; what cannot be removed now is found by the next start.
+        let path = self.path(number, SEGMENT_ENDING);
+        let _ = self.disk.remove(&self.path(number, UNFINISHED_ENDING));
+        let _ = self.disk.remove(&path);
+        if is_no_space(&error) {
+            let needed_bytes = self.config.segment_size_bytes;
+            WalError::NoSpace { folder: self.config.folder.clone(), needed_bytes }
+        } else {
+            WalError::io("preparing", &path)(error)
         }
-        if let Some(header) = header {
-            file.write_at(header, 0)?;
-        }
-        file.sync_data()
     }
 
     pub fn remove(&self, path: &str) -> Result<(), WalError> {

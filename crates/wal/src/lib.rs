@@ -40,7 +40,7 @@ pub use mutants::Mutant;
 pub use wal::{Stats, Wal};
 
 /// Size of a segment where nothing else is asked for.
-pub const SEGMENT_SIZE_BYTES_DEFAULT: u64 = 16 << 20;
+pub const SEGMENT_SIZE_BYTES_DEFAULT: u64 = 8 << 20;
 /// Largest payload of an entry where nothing else is asked for.
 pub const PAYLOAD_BYTES_MAX_DEFAULT: u64 = 4 << 20;
 /// No segment may be larger: recovery reads one whole.
@@ -61,7 +61,7 @@ pub struct Config {
     /// Prepared segments that are kept when others become free; what is more is removed.
     pub spare_segments_max: usize,
     /// Prepare the next spare inside the append that took the last one, after its records are durable. Where false,
-    /// the owner calls [`Wal::prepare_spare`] when [`Wal::has_spare`] is false.
+    /// the owner calls [`Wal::prepare_spare_in_step`].
     pub prepare_spare_in_append: bool,
     /// Bypass the page cache where the file system allows it.
     pub direct: bool,

@@ -16,7 +16,7 @@ use quorate_ids::LogIndex;
 
 use crate::buffer::{Echo, TailBuffer};
 use crate::error::Failure;
-use crate::files::{Folder, SegmentFile};
+use crate::files::{Folder, SegmentFile, Unfinished};
 use crate::format::{self, Content, Frame, SEGMENT_HEADER_BYTES, SegmentHeader, framed_bytes};
 use crate::recovery;
 use crate::state::State;
@@ -82,6 +82,8 @@ pub struct Wal {
     released_said: usize,
     spares: VecDeque<SegmentFile>,
     tail: TailBuffer,
+    /// The next spare, while it is filled in step with the active segment.
+    unfinished: Option<Unfinished>,
     header_block: AlignedBuf,
     generation: u64,
     started: bool,
@@ -128,7 +130,7 @@ impl Wal {
         };
         let mut block = AlignedBuf::zeroed(SEGMENT_HEADER_BYTES);
         format::encode_header(&header, &mut block);
-        let file = folder.prepare(listing.next_number, Some(&block))?;
+        let file = folder.finish(folder.begin(listing.next_number)?, Some(&block))?;
         folder.sync_names_above()?;
         let first = Kept { file, sequence: 1, base: 0, floor: LogIndex::ZERO, last_index: LogIndex::ZERO };
         let mut wal = Self::assemble(Parts {
@@ -193,6 +195,7 @@ impl Wal {
             released: Vec::new(),
             released_said: 0,
             spares: parts.spares,
+            unfinished: None,
             tail: parts.tail,
             header_block: AlignedBuf::zeroed(SEGMENT_HEADER_BYTES),
             generation: parts.generation,
@@ -302,14 +305,17 @@ impl Wal {
         self.identity
     }
 
-    /// True where the next segment is prepared: what is small still fits when the disk is full.
+    /// True where the next segment has its space: what is small still fits when the disk is full.
     #[must_use]
     pub fn has_spare(&self) -> bool {
-        !self.spares.is_empty()
+        !self.spares.is_empty() || self.unfinished.is_some()
     }
 
     /// Removes all spare segments but one: on a full disk others need their space more.
     pub fn keep_one_spare(&mut self) -> Result<(), WalError> {
+        if let Some(unfinished) = self.unfinished.take_if(|_| !self.spares.is_empty()) {
+            self.folder.discard(unfinished)?;
+        }
         while self.spares.len() > 1 {
             let spare = self.spares.pop_back().expect("there is more than one");
             self.folder.remove(&spare.path)?;
@@ -324,6 +330,27 @@ impl Wal {
         if self.spares.is_empty() {
             self.add_spare()?;
         }
+        Ok(())
+    }
+
+    /// As [`Self::prepare_spare`], without holding up appends: takes the space at once, and writes as much of the zeros as has
+    /// been written to the active segment. To be called after each append.
+    pub fn prepare_spare_in_step(&mut self) -> Result<(), WalError> {
+        const PIECES: u64 = 128;
+        self.check_usable()?;
+        if !self.spares.is_empty() {
+            return Ok(());
+        }
+        let mut spare = self.take_unfinished()?;
+        let size = self.folder.config().segment_size_bytes;
+        let piece = (size / PIECES).next_multiple_of(format::BLOCK_BYTES as u64);
+        if spare.filled_bytes < self.tail.offset().min(size) {
+            // After a start much may be owed.
+            let owed = (self.tail.offset() - spare.filled_bytes).next_multiple_of(piece).min(8 * piece);
+            let until = size.min(spare.filled_bytes + owed);
+            spare = self.folder.fill(spare, until)?;
+        }
+        self.unfinished = Some(spare);
         Ok(())
     }
 
@@ -427,12 +454,18 @@ impl Wal {
     }
 
     fn add_spare(&mut self) -> Result<(), WalError> {
-        // A number is used once, so that what a failed attempt left behind is never in the way.
-        let number = self.next_number;
-        self.next_number += 1;
-        let spare = self.folder.prepare(number, None)?;
-        self.spares.push_back(spare);
+        let unfinished = self.take_unfinished()?;
+        self.spares.push_back(self.folder.finish(unfinished, None)?);
         Ok(())
+    }
+
+    fn take_unfinished(&mut self) -> Result<Unfinished, WalError> {
+        if let Some(unfinished) = self.unfinished.take() {
+            return Ok(unfinished);
+        }
+        // A number is used once, so that what a failed attempt left behind is never in the way.
+        self.next_number += 1;
+        self.folder.begin(self.next_number - 1)
     }
 
     /// After a segment was taken into use: prepares the next one, once. Where that fails the records of the append
@@ -446,7 +479,8 @@ impl Wal {
     }
 
     fn prepare_spare_where_space_allows(&mut self) -> Result<(), WalError> {
-        match self.prepare_spare() {
+        let at_once = self.folder.config().prepare_spare_in_append;
+        match if at_once { self.prepare_spare() } else { self.prepare_spare_in_step() } {
             Err(WalError::NoSpace { .. }) => Ok(()),
             other => other,
         }

@@ -155,3 +155,22 @@ fn the_planted_bug_loses_an_acknowledged_batch() {
     let recovered = Wal::open(disk.durable().shared(), small(), Some(IDENTITY)).unwrap().1;
     assert_eq!(recovered.last_index, LogIndex::ZERO);
 }
+
+#[test]
+fn a_spare_that_is_prepared_in_step_has_its_space_from_the_start_and_no_crash_minds_it() {
+    let disk = FaultDisk::new(true);
+    let config = Config { prepare_spare_in_append: false, ..small() };
+    let mut wal = Wal::create(disk.shared(), config, IDENTITY, 1).unwrap();
+    assert!(disk.paths().iter().any(|path| path.ends_with(".new")));
+    disk.limit_space(Some(disk.used_bytes()));
+    let mut index = 0;
+    while wal.stats().segments == 1 {
+        wal.prepare_spare_in_step().unwrap();
+        index += 1;
+        wal.append(&[entry(index, 1, 1000)]).unwrap();
+        let recovered = Wal::open(disk.durable().shared(), small(), Some(IDENTITY)).unwrap().1;
+        assert_eq!(recovered.last_index, LogIndex(index));
+    }
+    assert!(matches!(wal.prepare_spare_in_step(), Err(WalError::NoSpace { .. })));
+    assert!(!wal.has_spare());
+}
