@@ -92,6 +92,8 @@ pub struct Consensus {
     pub(crate) ticks: u64,
     /// The greatest index that anybody called committed. The own log may end before it.
     pub(crate) heard_committed: LogIndex,
+    /// Something was proposed since the last ready.
+    pub(crate) has_unsent: bool,
     acked: Option<Ack>,
     timeouts: ElectionTimeouts,
     timeout_for: (StateRole, u64, u64),
@@ -137,6 +139,7 @@ impl Consensus {
             observed: Observed::default(),
             ticks: 0,
             heard_committed: LogIndex::ZERO,
+            has_unsent: false,
             acked: None,
             timeout_for: (node.raft.state, node.raft.term, node.raft.leader_id),
             config,
@@ -182,6 +185,10 @@ impl Consensus {
             // Refused, not dropped: a candidate and a voter that never hear of each other's terms would never agree on one.
             message.forget_log();
         }
+        if message.kind() == MessageKind::ReadIndex && self.is_quorum_with(message.from()) {
+            self.answer_read(message);
+            return Ok(());
+        }
         let from = message.from();
         let before = self.before(Some(&message));
         let (is_append, entries) = (message.kind() == MessageKind::Append, message.entries_count());
@@ -196,6 +203,24 @@ impl Consensus {
             raft::Error::StepPeerNotFound => StepError::UnknownMember { from },
             other => StepError::Refused(other.to_string()),
         })
+    }
+
+    /// Whether this leader can answer a read of `asker` without a round. The asker takes the answer only while its own term is
+    /// no later; so after the read began neither of the two had voted in a later term, and no later leader can have been.
+    fn is_quorum_with(&self, asker: MemberId) -> bool {
+        let raft = &self.node.raft;
+        let is_quorum = raft.prs().has_quorum(&[raft.id, asker.0].into_iter().collect());
+        is_quorum && raft.commit_to_current_term()
+    }
+
+    fn answer_read(&mut self, question: Message) {
+        let raft = &mut self.node.raft;
+        assert_eq!(raft.state, StateRole::Leader, "others refuse the question");
+        let mut answer = question.into_raft();
+        answer.set_msg_type(raft::eraftpb::MessageType::MsgReadIndexResp);
+        (answer.to, answer.from) = (answer.from, raft.id);
+        (answer.term, answer.index) = (raft.term, raft.raft_log.committed);
+        raft.msgs.push(answer);
     }
 
     /// Another member says that everything up to `index` is committed, whether or not this one has it.
@@ -276,8 +301,9 @@ impl Consensus {
 
     /// Shortens the present wait for an election, once: for a member that has just started, hears of no leader and reaches
     /// a majority. What is left is drawn anew, from two ticks up to half an election timeout more, so that members that
-    /// start at the same time do not stand at the same time. A sole voter need not wait at all.
-    pub fn hasten_election(&mut self) {
+    /// start at the same time do not stand at the same time. A sole voter need not wait at all, and the one that
+    /// `is_first` among those it reaches only for the next tick.
+    pub fn hasten_election(&mut self, is_first: bool) {
         const TICKS_LEFT_MIN: usize = 2;
         let membership = self.membership();
         if membership.voters == [self.config.id] {
@@ -289,8 +315,14 @@ impl Consensus {
             return;
         }
         let drawn = self.election_timeout_ticks.saturating_sub(self.config.election_timeout_ticks);
-        let elapsed = self.election_timeout_ticks.saturating_sub(TICKS_LEFT_MIN + drawn / 2);
+        let left = if is_first { 1 } else { TICKS_LEFT_MIN + drawn / 2 };
+        let elapsed = self.election_timeout_ticks.saturating_sub(left);
         raft.election_elapsed = raft.election_elapsed.max(elapsed);
+    }
+
+    /// A leader sends heartbeats now: a follower that has come back need not wait for the next.
+    pub fn ping(&mut self) {
+        self.node.ping();
     }
 
     /// The connection to `id` failed: what was sent to it may be lost.
@@ -407,6 +439,23 @@ impl Consensus {
     pub fn leadership(&self) -> (Role, Option<MemberId>, Term) {
         let raft = &self.node.raft;
         (Role::from_raft(raft.state), member(raft.leader_id), Term(raft.term))
+    }
+
+    /// Where the log ends, with what no ready has handed out yet.
+    #[must_use]
+    pub fn last_index(&self) -> LogIndex {
+        LogIndex(self.node.raft.raft_log.last_index())
+    }
+
+    #[must_use]
+    pub fn is_all_committed(&self) -> bool {
+        self.node.raft.raft_log.committed == self.last_index().0
+    }
+
+    /// Whether this leader waits for a quorum to confirm it.
+    #[must_use]
+    pub fn has_open_reads(&self) -> bool {
+        self.node.raft.pending_read_count() > 0
     }
 
     /// The index up to which the log can be compacted so that at least the newest `bytes` of it stay.

@@ -140,6 +140,12 @@ impl Message {
         if self.kind == MessageKind::Append { self.raft.entries.len() } else { 0 }
     }
 
+    /// How far the sender of an append or a heartbeat says that the log is committed.
+    #[must_use]
+    pub fn commit(&self) -> LogIndex {
+        LogIndex(self.raft.commit)
+    }
+
     /// What an append stands for; `None` for other kinds.
     #[must_use]
     pub fn append_span(&self) -> Option<AppendSpan> {

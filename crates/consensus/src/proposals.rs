@@ -39,55 +39,45 @@ impl Consensus {
     /// Appends one command to the log of this leader. Returns the index and term that it has: it is committed exactly if
     /// an entry of that term is committed at that index.
     pub fn propose(&mut self, data: Bytes) -> Result<(LogIndex, Term), ProposeError> {
-        self.propose_batch(vec![data])
-    }
-
-    /// Appends commands, all or none, at consecutive indexes; returns the first index, and the term.
-    pub fn propose_batch(&mut self, commands: Vec<Bytes>) -> Result<(LogIndex, Term), ProposeError> {
         self.check_may_propose()?;
-        let mut total_bytes = 0usize;
-        for data in &commands {
-            if data.is_empty() {
-                return Err(ProposeError::Empty);
-            }
-            if data.len() > ENTRY_BYTES_MAX {
-                return Err(ProposeError::TooLarge { len: data.len() });
-            }
-            total_bytes += data.len();
-        }
-        if commands.is_empty() {
+        if data.is_empty() {
             return Err(ProposeError::Empty);
         }
+        if data.len() > ENTRY_BYTES_MAX {
+            return Err(ProposeError::TooLarge { len: data.len() });
+        }
         let uncommitted_bytes = self.node.raft.uncommitted_size();
-        if uncommitted_bytes + total_bytes > self.config.uncommitted_bytes_max {
+        if uncommitted_bytes + data.len() > self.config.uncommitted_bytes_max {
             return Err(ProposeError::UncommittedFull { bytes: uncommitted_bytes });
         }
         let log_bytes = self.log_bytes();
-        if log_bytes + total_bytes + commands.len() * ENTRY_OVERHEAD_BYTES > self.config.log_bytes_max {
+        if log_bytes + data.len() + ENTRY_OVERHEAD_BYTES > self.config.log_bytes_max {
             return Err(ProposeError::LogFull { bytes: log_bytes });
         }
-        let first = LogIndex(self.node.raft.raft_log.last_index()).next();
-        let count = commands.len() as u64;
-        // In pieces of one message each: the `raft` crate sends one message per proposal and follower at once, and the
-        // rest of a larger proposal only after an acknowledgement.
-        let mut piece = Vec::new();
-        let mut piece_bytes = 0;
-        for data in commands {
-            let bytes = data.len() + ENTRY_OVERHEAD_BYTES;
-            if !piece.is_empty() && piece_bytes + bytes > self.config.message_bytes_max {
-                self.append_proposed(std::mem::take(&mut piece));
-                piece_bytes = 0;
-            }
-            piece_bytes += bytes;
-            piece.push(raft_entry(EntryKind::Command, 0, 0, data));
+        let raft = &mut self.node.raft;
+        let is_taken = raft.append_entry(&mut [raft_entry(EntryKind::Command, 0, 0, data)]);
+        assert!(is_taken, "a checked proposal is taken");
+        self.has_unsent = true;
+        Ok((LogIndex(raft.raft_log.last_index()), Term(raft.term)))
+    }
+
+    /// Sends all that was proposed since the last ready. Left to itself the `raft` crate sends at each proposal, and counts
+    /// each against `inflight_messages_max`, though they leave as one message.
+    pub(crate) fn send_proposed(&mut self) {
+        let raft = &mut self.node.raft;
+        if !std::mem::take(&mut self.has_unsent) || raft.state != StateRole::Leader {
+            return;
         }
-        self.append_proposed(piece);
-        assert_eq!(
-            self.node.raft.raft_log.last_index() + 1,
-            first.0 + count,
-            "all of the batch is in the log"
-        );
-        Ok((first, Term(self.node.raft.term)))
+        let followers: Vec<u64> = raft.prs().iter().map(|(id, _)| *id).filter(|id| *id != raft.id).collect();
+        for id in followers {
+            let mut sent_from = 0;
+            while let Some(next) = raft.prs().get(id).map(|progress| progress.next_idx)
+                && (sent_from + 1..=raft.raft_log.last_index()).contains(&next)
+            {
+                raft.send_append(id);
+                sent_from = next;
+            }
+        }
     }
 
     /// Proposes one change of membership. It takes effect when its entry is committed and judged

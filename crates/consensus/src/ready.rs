@@ -55,6 +55,7 @@ impl Consensus {
     /// All outputs since the last call, or `None` if there is nothing to do. Call until `None`: committed entries come in
     /// pages of `committed_bytes_per_ready_max`.
     pub fn ready(&mut self) -> Option<Ready> {
+        self.send_proposed();
         if !self.node.has_ready() && !self.node.store().has_snapshots_wanted() {
             return None;
         }

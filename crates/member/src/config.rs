@@ -14,7 +14,7 @@ use crate::observer::Observer;
 use crate::shell::PeerHttp;
 use crate::socket::Place;
 
-/// A segment of the log, both fronts, and what the rewriting of a segment of the store takes at most.
+/// Two segments of the log, both fronts, and what the rewriting of a segment of the store takes at most.
 const RESERVE_BYTES_DEFAULT: u64 = (16 + 2 * 16 + 32) << 20;
 
 /// The token of a cluster whose founders were given none.
@@ -107,7 +107,7 @@ pub struct Config {
     pub log_retained_bytes: usize,
     pub wal_segment_bytes: u64,
     pub store: StoreConfig,
-    /// Held on the disk, to be given free when it is full, so that it can be emptied; twice `request_bytes_max` more where that
+    /// Held on the disk at most, to be given free when it is full, so that it can be emptied; twice `request_bytes_max` more where that
     /// is more than an entry of the log has room for. 0: nothing is.
     pub reserve_bytes: u64,
     /// Bytes of recent changes kept in memory for watchers.

@@ -6,14 +6,13 @@
 //!   is known. A request is never proposed twice.
 //! - What [`Handle::read_index`] returned is visible in the tables of [`Handle::store`].
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_ids::{LogIndex, MemberId};
-use quorate_models::{Answer, Feeds, Leader, Listed, Model, keys, tree};
+use quorate_models::{Feeds, Leader, Listed, Model, keys, tree};
 use quorate_replica::envelope::COMMAND_BYTES_MAX;
 use quorate_replica::joining::Admits;
 use quorate_replica::membership::{Member, MemberList, MembershipRequest};
@@ -28,7 +27,8 @@ use tokio::sync::{broadcast, oneshot, watch};
 use crate::large::Turns;
 use crate::last_requests::LastRequests;
 use crate::metrics::Metrics;
-use crate::shell::{Full, Inbox, LogQueue, Pool};
+use crate::shell::{Full, Inbox, LogQueue, Pool, is_lent};
+use crate::waiting::{Queue, SharedRead, Waiter, Waiting};
 
 /// A read of a damaged record waits for so long until a peer's copy is here.
 pub const MENDING_PATIENCE: Duration = Duration::from_secs(5);
@@ -38,16 +38,6 @@ pub(crate) const MENDED_KEPT: usize = 512;
 /// What is asked of a model's leader, and what it answers.
 type QuestionOf<M> = <<M as Model>::Leader as Leader<M>>::Question;
 type AnswerOf<M> = <<M as Model>::Leader as Leader<M>>::Answer;
-
-/// Requests that wait for their outcome, by sequence number.
-#[derive(Default)]
-pub(crate) struct Waiting {
-    pub proposals: HashMap<u64, oneshot::Sender<Result<Applied, RequestError>>>,
-    pub reads: HashMap<u64, oneshot::Sender<Result<LogIndex, RequestError>>>,
-    pub questions: HashMap<u64, oneshot::Sender<Result<Answer, RequestError>>>,
-    pub logs: HashMap<u64, oneshot::Sender<Result<LogView, RequestError>>>,
-    pub statistics: HashMap<u64, oneshot::Sender<Result<Statistics, RequestError>>>,
-}
 
 pub(crate) struct Shared {
     pub identity: Identity,
@@ -64,6 +54,7 @@ pub(crate) struct Shared {
     /// The same, with those that were removed.
     pub member_list: RwLock<Arc<MemberList>>,
     pub visible: watch::Sender<Visible>,
+    pub leads: watch::Sender<bool>,
     /// Whether everything that an earlier run may have shown is visible again.
     pub replayed: watch::Sender<bool>,
     /// Tells what became of damaged records.
@@ -89,20 +80,8 @@ impl Shared {
         *self.member_list.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(members.clone());
     }
 
-    /// Tells all that wait for an outcome that the member stopped; nothing will come for them any more.
-    pub fn give_up_waiting(&self, reason: &str) {
-        fn tell<T>(waiting: HashMap<u64, oneshot::Sender<Result<T, RequestError>>>, reason: &str) {
-            for answer in waiting.into_values() {
-                let _ = answer.send(Err(RequestError::Stopped { reason: reason.to_owned() }));
-            }
-        }
-        let waiting = std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner));
-        let Waiting { proposals, reads, questions, logs, statistics } = waiting;
-        tell(proposals, reason);
-        tell(reads, reason);
-        tell(questions, reason);
-        tell(logs, reason);
-        tell(statistics, reason);
+    pub fn waiting(&self) -> std::sync::MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -145,6 +124,12 @@ impl Handle {
     #[must_use]
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.shared.metrics
+    }
+
+    /// Whether this member leads, and a way to wait for a change.
+    #[must_use]
+    pub fn leads(&self) -> watch::Receiver<bool> {
+        self.shared.leads.subscribe()
     }
 
     /// What is visible now, and a way to wait for more.
@@ -242,14 +227,13 @@ impl Handle {
     /// Sends an input under a new sequence number and waits for the answer to it.
     pub(crate) async fn ask<T>(
         &self,
-        queue: Queue<oneshot::Sender<Result<T, RequestError>>>,
+        queue: Queue<T>,
         input: impl FnOnce(u64) -> LogInput,
         patience: Duration,
     ) -> Result<T, RequestError> {
         let seq = self.shared.sequence.fetch_add(1, Ordering::Relaxed);
-        let (answer, outcome) = oneshot::channel();
-        let waiting = || self.shared.waiting.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        queue(&mut waiting()).insert(seq, answer);
+        let (waiter, outcome) = Waiter::here();
+        queue(&mut self.shared.waiting()).insert(seq, waiter);
         let forget = Forget { shared: &self.shared, seq, queue };
         self.shared.log.feed(input(seq)).map_err(|_| RequestError::Overloaded)?;
         let outcome = tokio::time::timeout(patience, outcome).await;
@@ -264,14 +248,23 @@ impl Handle {
     /// Waits until everything that was acknowledged anywhere before this call is visible here; returns that index.
     /// One quorum round is in flight at a time; all calls that come meanwhile share the next.
     pub async fn read_index(&self) -> Result<LogIndex, RequestError> {
-        let read = |seq| LogInput::Read { seq };
-        let outcome = self.ask(|waiting| &mut waiting.reads, read, self.shared.request_timeout).await;
+        let outcome = if is_lent() {
+            SharedRead::join(self).outcome().await
+        } else {
+            // On the heap, so that the calls of faces do not carry room for it.
+            Box::pin(self.read_alone()).await
+        };
         match &outcome {
             Ok(_) => {}
             Err(RequestError::TimedOut) => self.shared.metrics.reads_timed_out.inc(),
             Err(_) => self.shared.metrics.reads_failed.inc(),
         }
         outcome
+    }
+
+    pub(crate) async fn read_alone(&self) -> Result<LogIndex, RequestError> {
+        self.ask(|waiting| &mut waiting.reads, |seq| LogInput::Read { seq }, self.shared.request_timeout)
+            .await
     }
 
     /// A member that has failed, because its data differ from the others' for one, shows nothing of them any more.
@@ -287,7 +280,7 @@ impl Handle {
         if *self.shared.replayed.borrow() {
             return Ok(());
         }
-        let ended = tokio::time::timeout(self.shared.request_timeout, self.replay_ends()).await;
+        let ended = Box::pin(tokio::time::timeout(self.shared.request_timeout, self.replay_ends())).await;
         ended.map_err(|_| RequestError::Replaying)
     }
 
@@ -388,6 +381,14 @@ impl Handle {
     /// Reads a body, from memory where it is there, else on a thread that may wait for the disk. A damaged one is asked
     /// for at the other members; where that takes longer than [`MENDING_PATIENCE`], or none has it, it is an error.
     pub async fn load(&self, at: Location) -> Result<Bytes, BodyError> {
+        match self.shared.store.try_load(at) {
+            Ok(Some(body)) => Ok(body),
+            // On the heap, so that the calls of faces do not carry room for it.
+            _ => Box::pin(self.load_or_mend(at)).await,
+        }
+    }
+
+    async fn load_or_mend(&self, at: Location) -> Result<Bytes, BodyError> {
         let deadline = tokio::time::Instant::now() + MENDING_PATIENCE;
         let loaded = self.load_once(at).await;
         if matches!(loaded, Err(BodyError::Corrupt { .. })) && self.mended(at, deadline).await {
@@ -397,14 +398,8 @@ impl Handle {
     }
 
     async fn load_once(&self, at: Location) -> Result<Bytes, BodyError> {
-        match self.shared.store.try_load(at) {
-            Ok(Some(found)) => Ok(found),
-            Ok(None) => {
-                let loaded = self.blocking(move |store| store.load(at)).await;
-                loaded.unwrap_or(Err(BodyError::Gone { segment: at.segment }))
-            }
-            Err(error) => Err(error),
-        }
+        let loaded = self.blocking(move |store| store.load(at)).await;
+        loaded.unwrap_or(Err(BodyError::Gone { segment: at.segment }))
     }
 
     /// Has the record at `at` mended; true once it was.
@@ -431,9 +426,6 @@ impl Handle {
     }
 }
 
-/// One of the maps of [`Waiting`].
-pub(crate) type Queue<T> = fn(&mut Waiting) -> &mut HashMap<u64, T>;
-
 /// Forgets a request whose caller went away or gave up, so that nothing piles up.
 struct Forget<'a, T> {
     shared: &'a Shared,
@@ -443,7 +435,6 @@ struct Forget<'a, T> {
 
 impl<T> Drop for Forget<'_, T> {
     fn drop(&mut self) {
-        let mut waiting = self.shared.waiting.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        (self.queue)(&mut waiting).remove(&self.seq);
+        (self.queue)(&mut self.shared.waiting()).remove(&self.seq);
     }
 }

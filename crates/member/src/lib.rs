@@ -11,6 +11,7 @@ mod observer;
 mod seldom;
 mod shell;
 mod socket;
+mod waiting;
 
 pub use config::{CLUSTER_TOKEN_DEFAULT, Config, InitialState, JoinConfig, PeerTls};
 pub use handle::Handle;

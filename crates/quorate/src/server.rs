@@ -172,13 +172,9 @@ impl Server {
 
     /// Returns whenever this member came to lead. After the server was stopped it never does.
     pub async fn came_to_lead(&self) {
-        let handle = self.keeper.handle();
-        let mut visible = handle.visible();
-        while handle.status().is_leader && visible.changed().await.is_ok() {}
-        while !handle.status().is_leader {
-            if visible.changed().await.is_err() {
-                return std::future::pending().await;
-            }
+        let mut leads = self.keeper.handle().leads();
+        if leads.wait_for(|leads| !leads).await.is_err() || leads.wait_for(|leads| *leads).await.is_err() {
+            std::future::pending().await
         }
     }
 

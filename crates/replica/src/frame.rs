@@ -31,7 +31,7 @@ pub const CHUNK_BYTES_MAX: usize = 256 * 1024;
 pub enum Lane {
     /// Votes, heartbeats, acks, read rounds.
     Control,
-    /// Entries and forwarded requests.
+    /// Appends and forwarded requests.
     Entries,
     /// Snapshot files and mended records.
     Bulk,

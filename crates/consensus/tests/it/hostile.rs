@@ -262,7 +262,9 @@ impl Victim {
             }
             Event::Tick(count) => (0..count).for_each(|_| self.consensus.tick()),
             Event::Propose(count) => {
-                let _ = self.consensus.propose_batch(vec![bytes::Bytes::from_static(b"x"); count.into()]);
+                for _ in 0..count {
+                    let _ = self.consensus.propose(bytes::Bytes::from_static(b"x"));
+                }
             }
             Event::ProposeMembership(change) => {
                 let _ = self.consensus.propose_membership(change, Default::default());

@@ -335,3 +335,54 @@ fn an_acknowledgement_that_was_lost_is_repeated_where_the_leader_asks_again() {
     network.ticks(3);
     assert_eq!(network.member(1).consensus.status().commit, committed.next());
 }
+
+#[test]
+fn a_follower_that_is_a_quorum_with_its_leader_reads_without_a_round() {
+    for (voters, reads) in [(&[1, 2, 3][..], 1), (&[1, 2, 3, 4], 0), (&[1, 2, 3, 4, 5], 0)] {
+        let mut network = Network::founding(voters);
+        network.elect(1);
+        voters[2..].iter().for_each(|other| network.isolate(*other));
+        assert_eq!(network.consensus(2).read_index(1), ReadOutcome::Started);
+        network.handle_readies(id(2));
+        network.deliver_one();
+        network.handle_readies(id(1));
+        network.deliver_one();
+        network.handle_readies(id(2));
+        assert_eq!(network.member(2).reads.len(), reads, "after two messages, of {voters:?}");
+        network.run();
+        assert_eq!(network.member(2).reads.len(), reads, "{voters:?}");
+    }
+}
+
+#[test]
+fn a_deposed_leader_answers_no_read_of_a_follower_that_has_voted_since() {
+    let mut network = Network::founding(&[1, 2, 3]);
+    network.elect(1);
+    assert_eq!(network.consensus(2).read_index(1), ReadOutcome::Started);
+    network.handle_readies(id(2));
+    let question = network.in_flight.pop_back().expect("it asks its leader");
+    network.isolate(1);
+    // The old leader's clock stands still.
+    for _ in 0..100 {
+        [2, 3].into_iter().for_each(|member| network.consensus(member).tick());
+        network.run();
+    }
+    assert!(network.member(2).consensus.status().term > network.member(1).consensus.status().term);
+    assert_eq!(network.member(1).consensus.status().role, Role::Leader);
+    network.heal();
+    network.in_flight.push_back(question);
+    network.run();
+    assert_eq!(network.member(2).reads, []);
+}
+
+#[test]
+fn what_is_proposed_together_counts_as_one_message_in_flight() {
+    let mut network = Network::founding(&[1, 2]);
+    network.elect(1);
+    let count = 10 * network.member(1).config.inflight_messages_max;
+    for _ in 0..count {
+        network.consensus(1).propose(Bytes::from_static(b"x")).unwrap();
+    }
+    let sent = network.consensus(1).ready().unwrap().messages;
+    assert_eq!(sent.iter().map(|message| message.entries_count()).collect::<Vec<_>>(), [count]);
+}

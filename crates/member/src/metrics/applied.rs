@@ -94,9 +94,11 @@ impl Metrics {
     pub(crate) fn applied(&self, tally: &Tally, spent: Duration) {
         let applied = &self.applied;
         let each = spent / u32::try_from(tally.commands.len()).unwrap_or(u32::MAX).max(1);
-        for (op, success) in &tally.commands {
-            let success = if *success { "true" } else { "false" };
-            applied.seconds.with_label_values(&["v3", op, success]).observe(each.as_secs_f64());
+        for alike in tally.commands.chunk_by(|a, b| a == b) {
+            let (op, success) = alike[0];
+            let seconds =
+                applied.seconds.with_label_values(&["v3", op, if success { "true" } else { "false" }]);
+            alike.iter().for_each(|_| seconds.observe(each.as_secs_f64()));
         }
         applied.puts.inc_by(tally.puts);
         applied.put_bytes.add(i64::try_from(tally.put_bytes).unwrap_or(i64::MAX));

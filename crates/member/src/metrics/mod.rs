@@ -1,7 +1,7 @@
 //! What a member counts, under the names that etcd's dashboards know. One registry a member; no globals.
 
 mod applied;
-mod peers;
+pub(crate) mod peers;
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use prometheus::{CounterVec, HistogramVec, IntCounter, IntCounterVec, IntGaugeVec, Opts, Registry};
+use prometheus::{Counter, CounterVec, HistogramVec, IntCounter, IntCounterVec, IntGaugeVec, Opts, Registry};
 use quorate_ids::MemberId;
 
 use super::{Metrics, doubling, histograms, register};
@@ -122,16 +122,31 @@ impl Peers {
     }
 }
 
+/// Counts frames between this member and one peer, in one direction.
+pub(crate) struct Frames {
+    count: IntCounter,
+    bytes: Counter,
+}
+
+impl Frames {
+    pub fn count(&self, bytes: usize) {
+        self.count.inc();
+        self.bytes.inc_by(bytes as f64);
+    }
+}
+
 impl Metrics {
-    pub(crate) fn peer_sent(&self, to: MemberId, bytes: usize) {
-        let to = to.to_string();
-        self.peers.sent_bytes.with_label_values(&[&to]).inc_by(bytes as f64);
-        self.peers.sent_frames.with_label_values(&[&to]).inc();
+    pub(crate) fn frames_to(&self, peer: MemberId) -> Frames {
+        let (peers, to) = (&self.peers, [peer.to_string()]);
+        Frames {
+            count: peers.sent_frames.with_label_values(&to),
+            bytes: peers.sent_bytes.with_label_values(&to),
+        }
     }
 
-    pub(crate) fn peer_received(&self, from: MemberId, bytes: usize) {
-        self.peers.received_bytes.with_label_values(&[&from.to_string()]).inc_by(bytes as f64);
-        self.peers.received_frames.inc();
+    pub(crate) fn frames_from(&self, peer: MemberId) -> Frames {
+        let bytes = self.peers.received_bytes.with_label_values(&[&peer.to_string()]);
+        Frames { count: self.peers.received_frames.clone(), bytes }
     }
 
     pub(crate) fn peer_send_failed(&self, to: MemberId) {

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use quorate_ids::LogIndex;
+use quorate_models::Answer;
 use quorate_replica::joining::Offer;
 use quorate_replica::opening::{move_to, reply_to_offer};
 use quorate_replica::pipeline::{ApplyInput, Effect, Input, LogInput, Mended, Output, TransferInput};
@@ -11,12 +12,14 @@ use quorate_store::Location;
 
 use super::Stopped;
 use super::threads::Links;
+use crate::waiting::Outcome;
 
-/// Answers of one turn: they are looked up under one lock, and the wake-ups happen outside of it.
+/// Answers of one turn.
 #[derive(Default)]
 struct Answers {
-    requests: Vec<(u64, Result<Applied, RequestError>)>,
-    reads: Vec<(u64, Result<LogIndex, RequestError>)>,
+    requests: Vec<(u64, Outcome<Applied>)>,
+    reads: Vec<(u64, Outcome<LogIndex>)>,
+    questions: Vec<(u64, Outcome<Answer>)>,
 }
 
 impl Links {
@@ -29,7 +32,9 @@ impl Links {
                 Output::Out(effect) => self.effect(effect, &mut answers),
             }
         }
-        self.answer(answers);
+        self.shared.answer(|all| &mut all.proposals, answers.requests);
+        self.shared.answer(|all| &mut all.reads, answers.reads);
+        self.shared.answer(|all| &mut all.questions, answers.questions);
     }
 
     /// Puts an input into its stage's queue.
@@ -89,20 +94,10 @@ impl Links {
                 answers.requests.push((seq, outcome));
             }
             Effect::AnswerRead { seq, outcome } => answers.reads.push((seq, outcome)),
-            Effect::AnswerQuestion { seq, outcome } => {
-                if let Some(answer) = self.waiting().questions.remove(&seq) {
-                    let _ = answer.send(outcome);
-                }
-            }
-            Effect::AnswerLog { seq, view } => {
-                if let Some(answer) = self.waiting().logs.remove(&seq) {
-                    let _ = answer.send(Ok(view));
-                }
-            }
+            Effect::AnswerQuestion { seq, outcome } => answers.questions.push((seq, outcome)),
+            Effect::AnswerLog { seq, view } => shared.answer(|all| &mut all.logs, vec![(seq, Ok(view))]),
             Effect::AnswerStatistics { seq, statistics } => {
-                if let Some(answer) = self.waiting().statistics.remove(&seq) {
-                    let _ = answer.send(Ok(statistics));
-                }
+                shared.answer(|all| &mut all.statistics, vec![(seq, Ok(statistics))]);
             }
             Effect::Visible(visible) => {
                 shared.visible.send_replace(visible);
@@ -140,32 +135,9 @@ impl Links {
         }
     }
 
-    fn answer(&self, answers: Answers) {
-        let Answers { requests, reads } = answers;
-        if requests.is_empty() && reads.is_empty() {
-            return;
-        }
-        let mut waiting = self.waiting();
-        let requests: Vec<_> = requests
-            .into_iter()
-            .filter_map(|(seq, outcome)| Some((waiting.proposals.remove(&seq)?, outcome)))
-            .collect();
-        let reads: Vec<_> = reads
-            .into_iter()
-            .filter_map(|(seq, outcome)| Some((waiting.reads.remove(&seq)?, outcome)))
-            .collect();
-        drop(waiting);
-        for (answer, outcome) in requests {
-            let _ = answer.send(outcome);
-        }
-        for (answer, outcome) in reads {
-            let _ = answer.send(outcome);
-        }
-    }
-
     fn tell_status(&self, status: Status) {
         let (shared, metrics) = (&self.shared, &self.shared.metrics);
-        let pending = self.waiting().proposals.len();
+        let pending = shared.waiting().proposals.len();
         metrics.proposals_pending.set(i64::try_from(pending).unwrap_or(i64::MAX));
         metrics.has_leader.set(i64::from(status.leader.is_some()));
         metrics.is_leader.set(i64::from(status.is_leader));
@@ -181,6 +153,7 @@ impl Links {
             let _ = self.stopped.send(Some(Stopped::Failed { reason }));
         }
         *said = status;
+        shared.leads.send_if_modified(|leads| std::mem::replace(leads, said.is_leader) != said.is_leader);
     }
 
     fn tell_mended(&self, at: Location, outcome: Mended) {

@@ -87,6 +87,11 @@ pub fn lend_thread() {
     LENDING.set(Lending::Idle);
 }
 
+/// Whether the calling thread is one of a member's.
+pub fn is_lent() -> bool {
+    !matches!(LENDING.get(), Lending::Never)
+}
+
 /// The way into the log loop.
 pub struct LogQueue {
     pub inbox: Inbox<LogInput>,
@@ -94,13 +99,11 @@ pub struct LogQueue {
     links: RwLock<Option<Arc<Links>>>,
 }
 
-impl Default for LogQueue {
-    fn default() -> Self {
-        Self { inbox: Inbox::new(INBOX_MAX), links: RwLock::default() }
-    }
-}
-
 impl LogQueue {
+    pub fn new() -> std::io::Result<Self> {
+        Ok(Self { inbox: Inbox::with_alarm(INBOX_MAX)?, links: RwLock::default() })
+    }
+
     /// Says where the stages are; with `None`, returns once no task runs one any more.
     pub(super) fn link(&self, links: Option<Arc<Links>>) {
         *self.links.write().unwrap_or_else(PoisonError::into_inner) = links;

@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use super::alarm::Alarm;
+
 /// The queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Full;
@@ -12,6 +14,8 @@ pub struct Full;
 pub struct Inbox<T> {
     queue: Mutex<Queue<T>>,
     arrived: Condvar,
+    /// In place of `arrived`, where whoever takes a turn says when the next is due.
+    alarm: Option<Alarm>,
     bound: usize,
 }
 
@@ -25,6 +29,17 @@ struct Queue<T> {
     asleep: bool,
     /// Nothing will come any more.
     closed: bool,
+}
+
+impl<T> Queue<T> {
+    fn falls_asleep(&mut self) -> bool {
+        self.asleep = !self.pressing && !self.woken && !self.closed;
+        self.asleep
+    }
+
+    fn wakes_up(&mut self) {
+        (self.woken, self.asleep) = (false, false);
+    }
 }
 
 /// Closes a queue when it goes, however the thread that fills it ends.
@@ -42,7 +57,24 @@ impl<T> Inbox<T> {
     pub fn new(bound: usize) -> Self {
         let queue =
             Queue { items: VecDeque::new(), pressing: false, woken: false, asleep: false, closed: false };
-        Self { queue: Mutex::new(queue), arrived: Condvar::new(), bound }
+        Self { queue: Mutex::new(queue), arrived: Condvar::new(), alarm: None, bound }
+    }
+
+    /// Its thread waits by [`Self::wait_for_alarm`].
+    pub fn with_alarm(bound: usize) -> std::io::Result<Self> {
+        Ok(Self { alarm: Some(Alarm::new()?), ..Self::new(bound) })
+    }
+
+    pub fn alarm(&self) -> &Alarm {
+        self.alarm.as_ref().expect("it was made with one")
+    }
+
+    /// For the stage's own thread: waits until the alarm is due, something presses, or it is woken.
+    pub fn wait_for_alarm(&self) {
+        if self.lock().falls_asleep() {
+            self.alarm().wait();
+        }
+        self.lock().wakes_up();
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue<T>> {
@@ -108,8 +140,10 @@ impl<T> Inbox<T> {
     fn notify(&self, mut queue: MutexGuard<'_, Queue<T>>) {
         let was_asleep = std::mem::take(&mut queue.asleep);
         drop(queue);
-        if was_asleep {
-            self.arrived.notify_one();
+        match &self.alarm {
+            _ if !was_asleep => {}
+            Some(alarm) => alarm.ring(),
+            None => self.arrived.notify_one(),
         }
     }
 
@@ -118,13 +152,8 @@ impl<T> Inbox<T> {
         if patience.is_zero() {
             return;
         }
-        let idle = |queue: &mut Queue<T>| {
-            queue.asleep = !queue.pressing && !queue.woken && !queue.closed;
-            queue.asleep
-        };
-        let waited = self.arrived.wait_timeout_while(self.lock(), patience, idle);
-        let mut queue = waited.unwrap_or_else(PoisonError::into_inner).0;
-        (queue.woken, queue.asleep) = (false, false);
+        let waited = self.arrived.wait_timeout_while(self.lock(), patience, Queue::falls_asleep);
+        waited.unwrap_or_else(PoisonError::into_inner).0.wakes_up();
     }
 
     /// To be held by the one thread that fills this queue.

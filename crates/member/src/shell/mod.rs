@@ -7,6 +7,7 @@
 //! The log loop and the apply stage also run on the thread that feeds them (`in_place`).
 //! They log to where the thread that started the member does.
 
+mod alarm;
 mod applying;
 mod background;
 mod carrying;
@@ -30,8 +31,8 @@ mod transport;
 mod urls;
 
 pub use folder_lock::LOCK_FILE;
-pub(crate) use in_place::LogQueue;
 pub use in_place::lend_thread;
+pub(crate) use in_place::{LogQueue, is_lent};
 pub(crate) use inbox::{Full, Inbox};
 pub use log::with_callers_log;
 pub use peer_http::{HttpConnection, PeerHttp};

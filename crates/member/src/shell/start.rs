@@ -33,12 +33,14 @@ use super::timed_disk::TimedDisk;
 use super::transport::{self, Transport};
 use super::{applying, background, joiner};
 use crate::config::{Config, InitialState, JoinConfig};
-use crate::handle::{Handle, Shared, Waiting};
+use crate::handle::{Handle, Shared};
 use crate::large::Turns;
 use crate::metrics::Metrics;
 
 /// Threads that read cold bodies.
 const READ_THREADS: usize = 2;
+/// See [`LogLoopConfig::linger_nanos`].
+const LINGER: Duration = Duration::from_millis(2);
 
 /// Why a member did not start. Nothing of it is left running.
 #[derive(Debug, thiserror::Error)]
@@ -233,6 +235,7 @@ pub(super) fn open_config(config: &Config) -> OpenConfig {
     OpenConfig {
         wal: quorate_wal::Config {
             segment_size_bytes: config.wal_segment_bytes,
+            prepare_spare_in_append: false,
             ..quorate_wal::Config::default()
         },
         store: config.store.clone(),
@@ -242,6 +245,7 @@ pub(super) fn open_config(config: &Config) -> OpenConfig {
             start,
             tick_nanos: nanos(tick),
             election_timeout_nanos: nanos(config.election_timeout),
+            linger_nanos: nanos(LINGER.min(tick / 10)),
             proposals_max: 16 * 1024,
             proposal_bytes_max: 64 * 1024 * 1024,
             reads_max: 64 * 1024,
@@ -436,7 +440,7 @@ fn run(
         .collect::<Result<_, _>>()
         .map_err(io("the peer port"))?;
     let peer_places = listeners.iter().map(|bound| bound.place.clone()).collect();
-    let log = Arc::new(LogQueue::default());
+    let log = Arc::new(LogQueue::new().map_err(io("making the log loop's timer"))?);
     let tls = config.peer_tls.connector.clone();
     let http = config.peer_http.clone();
     let met = book.all();
@@ -464,11 +468,12 @@ fn run(
         pool: Pool::start("quorate-read", READ_THREADS).map_err(io("starting the read threads"))?,
         transfer: Arc::new(Inbox::new(INBOX_MAX)),
         sequence: AtomicU64::new(1),
-        waiting: Mutex::new(Waiting::default()),
+        waiting: Mutex::default(),
         status: RwLock::new(Status::default()),
         members: RwLock::new(Arc::new(stages.members.to_vec())),
         member_list: RwLock::new(Arc::new(stages.members.clone())),
         visible,
+        leads: watch::Sender::new(false),
         replayed: watch::Sender::new(false),
         mended: tokio::sync::broadcast::Sender::new(crate::handle::MENDED_KEPT),
         request_timeout: config.request_timeout(),

@@ -20,7 +20,7 @@ use super::log::with_callers_log;
 use super::pressure::Pressure;
 use super::snapshot_watch::SnapshotWatch;
 use super::transport::Transport;
-use crate::handle::{Shared, Waiting};
+use crate::handle::Shared;
 
 /// How long a stage waits between tries while the disk is full.
 pub const SPACE_RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -32,6 +32,8 @@ const MARK_EXPOSED_AFTER: Duration = Duration::from_millis(20);
 pub const BACKGROUND_PAUSE: Duration = Duration::from_millis(500);
 /// Between pieces of background work, so that it never takes a core for itself.
 pub const BACKGROUND_STEP_PAUSE: Duration = Duration::from_millis(1);
+/// Between the turns of a stage that has nothing due.
+const REST: Duration = Duration::from_secs(5);
 /// The transfer stage looks after its timeouts this often.
 const TRANSFER_TICK: Duration = Duration::from_millis(100);
 
@@ -91,10 +93,6 @@ impl Links {
         self.stopping.load(Ordering::Acquire)
     }
 
-    pub fn waiting(&self) -> std::sync::MutexGuard<'_, Waiting> {
-        self.shared.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn fail(&self, reason: String) {
         self.shared.log.inbox.report(LogInput::Failed { reason });
     }
@@ -137,12 +135,13 @@ pub fn spawn(
 pub struct Logging {
     stage: LogLoop,
     inputs: Vec<LogInput>,
+    /// What the alarm is set to.
+    due: Monotonic,
 }
 
 impl Logging {
-    /// Returns when the next turn is due, which is never sooner than the last one said. What it hands to the apply stage is
-    /// the caller's to apply, or to wake that stage's thread for.
-    fn turn(&mut self, links: &Links) -> Monotonic {
+    /// What it hands to the apply stage is the caller's to apply, or to wake that stage's thread for.
+    fn turn(&mut self, links: &Links) {
         links.shared.log.inbox.take(&mut self.inputs, Duration::ZERO);
         let now = links.clock.now();
         self.inputs.drain(..).for_each(|input| self.stage.step(input, now));
@@ -150,20 +149,21 @@ impl Logging {
             links.shared.metrics.heartbeats_late.inc();
         }
         links.carry(self.stage.turn(now));
-        self.stage.next_turn()
+        let due = self.stage.next_turn();
+        if std::mem::replace(&mut self.due, due) != due {
+            links.shared.log.inbox.alarm().set(links.clock.until(due));
+        }
     }
 }
 
 /// Takes the turns of the log loop that nobody takes in place, until the member stops.
 pub fn run_log(links: &Arc<Links>, stage: LogLoop) {
     let _closes = links.writer.closes();
-    let seated = links.logging.fill(Logging { stage, inputs: Vec::new() });
-    while !links.is_stopping()
-        && let Some(next) = seated.turn(|logging| logging.turn(links))
-    {
+    let seated = links.logging.fill(Logging { stage, inputs: Vec::new(), due: Monotonic::ZERO });
+    while !links.is_stopping() && seated.turn(|logging| logging.turn(links)).is_some() {
         // Never in place: this is the thread that sees to heartbeats.
         links.apply.wake_if_pressing();
-        links.shared.log.inbox.wait(links.clock.until(next));
+        links.shared.log.inbox.wait_for_alarm();
     }
     drop(seated);
     links.shared.give_up_waiting("the member stopped");
@@ -180,6 +180,8 @@ pub fn run_writer(links: &Arc<Links>, mut writer: LogWriter) {
             SPACE_RETRY_PAUSE
         } else if writer.is_exposed() {
             MARK_EXPOSED_AFTER
+        } else if writer.rests() {
+            REST
         } else {
             MARK_AFTER
         };
@@ -218,7 +220,7 @@ pub fn run_transfers(links: &Arc<Links>, mut stage: TransferStage) {
     let mut inputs = Vec::new();
     let mut watch = SnapshotWatch::default();
     while !links.is_stopping() {
-        links.transfer.take(&mut inputs, TRANSFER_TICK);
+        links.transfer.take(&mut inputs, if stage.rests() { REST } else { TRANSFER_TICK });
         let mut outputs = stage.tick(links.clock.now());
         for input in inputs.drain(..) {
             watch.saw_input(&input);

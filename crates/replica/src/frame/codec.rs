@@ -102,11 +102,28 @@ impl Frame {
         out.put_u8(self.kind());
         out.put_u8(0);
         self.encode_body(&mut out);
-        let rest = u32::try_from(out.len() - 4).expect("a frame below the limit");
-        let crc = crc32c::crc32c(&out[8..]);
-        out[0..4].copy_from_slice(&rest.to_le_bytes());
-        out[4..8].copy_from_slice(&crc.to_le_bytes());
+        Self::seal(&mut out);
         out.freeze()
+    }
+
+    /// What [`Self::Raft`] with the bytes of `message` encodes to, with one copy of its entries.
+    #[must_use]
+    pub fn encode_raft(message: &quorate_consensus::Message) -> Bytes {
+        let mut out = Vec::with_capacity(96 + 16 * message.entries_count() + message.entries_bytes());
+        out.put_u64_le(0);
+        out.put_u8(Self::Raft(Bytes::new()).kind());
+        out.put_u8(0);
+        message.encode(&mut out);
+        Self::seal(&mut out);
+        out.into()
+    }
+
+    /// Fills in length and checksum.
+    fn seal(frame: &mut [u8]) {
+        let rest = u32::try_from(frame.len() - 4).expect("a frame below the limit");
+        let crc = crc32c::crc32c(&frame[8..]);
+        frame[0..4].copy_from_slice(&rest.to_le_bytes());
+        frame[4..8].copy_from_slice(&crc.to_le_bytes());
     }
 
     fn encode_body(&self, out: &mut BytesMut) {

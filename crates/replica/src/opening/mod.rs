@@ -232,11 +232,11 @@ pub fn open(
     let levels = Levels::new(crate::roster::levels::noted(disk.as_ref()), shown);
     let generation = recovered.store_generation;
     let segment_bytes = config.wal.segment_size_bytes;
-    let reserve = Reserve::open(disk.clone(), config.reserve_bytes, segment_bytes);
+    let reserve = Reserve::open(disk.clone(), config.reserve_bytes, segment_bytes, store.data_bytes());
     let log_reserve = if Arc::ptr_eq(wal_disk, disk) {
         reserve.clone()
     } else {
-        Reserve::open(wal_disk.clone(), config.reserve_bytes.min(segment_bytes), segment_bytes)
+        Reserve::open(wal_disk.clone(), config.reserve_bytes.min(segment_bytes), segment_bytes, 0)
     };
     let (checkpoint, kinds) = (config.checkpoint, config.log_loop.kinds);
     let of_apply = ApplyConfig { identity, start, checkpoint, kinds };

@@ -121,7 +121,7 @@ impl Seeding {
             kinds: Kinds::default(),
         };
         let apply = ApplyStage::new(of_apply, store.clone(), feeds, snapshot_meta, point);
-        let none = Reserve::open(disk.clone(), 0, config.wal.segment_size_bytes);
+        let none = Reserve::open(disk.clone(), 0, config.wal.segment_size_bytes, 0);
         Ok(Self { wal, apply, checkpoint: CheckpointStage::new(store, none.clone(), none) })
     }
 

@@ -34,8 +34,11 @@ const COMMANDS_PER_HOLD_MAX: usize = 64;
 /// Entries, and their bytes together, that are brief work: for more, waking a thread is worth what it costs.
 const BRIEF_ENTRIES_MAX: usize = 32;
 const BRIEF_BYTES_MAX: usize = 32 * 1024;
-/// Records that one slice of the models' background work touches.
-const BACKGROUND_RECORDS_PER_SLICE: usize = 1024;
+/// Records that one slice of the models' background work touches: few, since commands wait for it, but enough to keep up
+/// with what they write.
+const BACKGROUND_RECORDS_MIN: usize = 192;
+const BACKGROUND_RECORDS_MAX: usize = 1024;
+const BYTES_PER_BACKGROUND_RECORD: usize = 8;
 
 /// How long a command waits for records that are being mended: longer than peers are asked for one.
 const MEND_NANOS_MAX: u64 = JOB_NANOS_MAX + 10_000_000_000;
@@ -107,6 +110,7 @@ pub struct ApplyStage {
     checkpointed: LogIndex,
     /// Bytes of the entries that were applied since the last checkpoint was cut.
     uncut_bytes: u64,
+    bytes_since_background: usize,
     checkpoint_in_flight: bool,
     checkpoint_wanted: bool,
     leading: Option<Leading>,
@@ -143,6 +147,7 @@ impl ApplyStage {
             reads: BTreeMap::new(),
             checkpointed: point.index,
             uncut_bytes: 0,
+            bytes_since_background: 0,
             checkpoint_in_flight: false,
             checkpoint_wanted: false,
             leading: None,
@@ -242,7 +247,8 @@ impl ApplyStage {
         }
         let mut tables = self.store.write();
         let before = tables.len(HISTORY);
-        self.models.background(&mut tables, BACKGROUND_RECORDS_PER_SLICE);
+        let records = std::mem::take(&mut self.bytes_since_background) / BYTES_PER_BACKGROUND_RECORD;
+        self.models.background(&mut tables, records.clamp(BACKGROUND_RECORDS_MIN, BACKGROUND_RECORDS_MAX));
         before.saturating_sub(tables.len(HISTORY))
     }
 
@@ -516,6 +522,7 @@ impl ApplyStage {
         assert_eq!(entry.index, self.applied.next(), "entries are applied without a gap");
         self.applied = entry.index;
         self.term = entry.term;
+        self.bytes_since_background += entry.data.len();
         self.uncut_bytes += entry.data.len() as u64;
         self.snapshot_meta.chain = chained(self.snapshot_meta.chain, &entry.data);
         let Some(envelope) = envelope else { return };

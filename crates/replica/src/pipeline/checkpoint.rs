@@ -81,6 +81,7 @@ impl CheckpointStage {
 
     fn look_for_space(&mut self) {
         let was_full = self.reserve.space().is_full();
+        self.reserve.follow(self.store.data_bytes());
         self.reserve.look();
         if !Arc::ptr_eq(&self.reserve, &self.log_reserve) {
             self.log_reserve.look();

@@ -31,7 +31,7 @@ fn on_a_full_disk_a_checkpoint_may_take_all_of_the_reserve() {
     let disk: Arc<dyn Disk> = Arc::new(small.clone());
     let identity = Identity { cluster: ClusterId(7), member: MemberId(1), incarnation: Incarnation(1) };
     let store = Store::create(disk.clone(), StoreConfig::default(), identity, 1).expect("a new store");
-    let reserve = Reserve::open(disk.clone(), PIECES * PIECE_BYTES, PIECE_BYTES);
+    let reserve = Reserve::open(disk.clone(), PIECES * PIECE_BYTES, PIECE_BYTES, PIECES * PIECE_BYTES);
     small.set_capacity(u64::MAX);
     let used = u64::MAX - disk.free_bytes().expect("it says");
     small.set_capacity(used);
@@ -61,7 +61,7 @@ fn values_that_are_overwritten_all_the_time_take_twice_their_size_and_a_constant
         ..StoreConfig::default()
     };
     let store = Store::create(shared.clone(), config, identity, 1).expect("a new store");
-    let reserve = Reserve::open(shared, 0, 1);
+    let reserve = Reserve::open(shared, 0, 1, 0);
     let mut stage = CheckpointStage::new(store.clone(), reserve.clone(), reserve);
     let (mut draw, mut index, mut most) = (1u64, 0, 0);
     for checkpoint in 0..60 {

@@ -80,6 +80,12 @@ impl LogWriter {
         !self.marked && self.wal.echoed().is_none()
     }
 
+    /// True where [`Self::idle`] has nothing to do.
+    #[must_use]
+    pub fn rests(&self) -> bool {
+        self.marked && self.unprepared.is_none() && self.told == Space::Enough
+    }
+
     /// For the simulator: see [`Wal::echoed`].
     #[must_use]
     pub fn echoed(&self) -> Option<(&str, std::ops::Range<u64>)> {
@@ -140,11 +146,10 @@ impl LogWriter {
         }
     }
 
-    /// The log prepares its next segment by itself; where it found no space for that, the reserve has some.
+    /// Goes on preparing the next segment; where there is no space for it, the reserve has some.
     fn look_after_spare(&mut self) {
         match &mut self.unprepared {
-            _ if self.wal.has_spare() => self.unprepared = None,
-            Some(batches) if *batches < SPARE_TRIED_EVERY => *batches += 1,
+            Some(batches) if !self.wal.has_spare() && *batches < SPARE_TRIED_EVERY => *batches += 1,
             _ => self.prepare(),
         }
     }
@@ -159,7 +164,7 @@ impl LogWriter {
     }
 
     fn prepare(&mut self) {
-        let prepared = with_room(|| self.wal.prepare_spare(), is_no_space, || self.reserve.give());
+        let prepared = with_room(|| self.wal.prepare_spare_in_step(), is_no_space, || self.reserve.give());
         // Whatever else is wrong shows once a segment is needed.
         self.unprepared = prepared.is_err_and(|error| is_no_space(&error)).then_some(0);
     }

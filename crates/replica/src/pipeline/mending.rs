@@ -90,6 +90,10 @@ pub struct Mending {
 }
 
 impl Mending {
+    pub fn rests(&self) -> bool {
+        self.jobs.is_empty()
+    }
+
     /// Whom to ask.
     pub fn set_peers(&mut self, peers: Vec<MemberId>) {
         self.peers = Some(peers);

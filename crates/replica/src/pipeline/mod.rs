@@ -19,6 +19,9 @@
 pub(crate) mod apply;
 #[cfg(test)]
 mod apply_tests;
+mod batching;
+#[cfg(test)]
+mod batching_tests;
 pub(crate) mod checkpoint;
 pub(crate) mod clock;
 pub(crate) mod divergence;

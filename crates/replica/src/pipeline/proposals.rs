@@ -21,7 +21,7 @@ pub enum Request {
 }
 
 impl Request {
-    fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         match self {
             Self::Command { command, .. } => command.len(),
             Self::Membership(_) => 256,

@@ -7,6 +7,8 @@
 //! - It is given free a piece at a time, to a stage that found no space; the last piece never to a snapshot: the log needs
 //!   it, or the checkpoint that frees the log.
 //! - It is taken again as a whole, and only where a quarter of it stays free beside it: puts go on after that.
+//! - It grows with the data, while it is whole: emptying a disk writes no more than there is, once from a front and once more
+//!   from a segment.
 //! - It is never needed for anything but space: whatever is wrong with it is said, and the member goes on without.
 
 use std::io;
@@ -25,6 +27,8 @@ const HEADER_BYTES: u64 = 4096;
 const FIELDS_BYTES: usize = 8 + 4 + 8 + 4;
 /// A disk that can't spare the reserve gets a half, a quarter or an eighth of it.
 const HALVINGS_MAX: u32 = 3;
+/// Without any data: a piece for the log, one for the first checkpoint, and the last.
+const PIECES_MIN: u64 = 3;
 
 /// The reserved file, and whether it is whole.
 pub struct Reserve {
@@ -40,14 +44,17 @@ struct State {
     /// What is held when nothing was given free; 0: there is no reserve.
     whole_bytes: u64,
     held_bytes: u64,
+    /// What it may grow to.
+    whole_bytes_max: u64,
 }
 
 impl Reserve {
-    /// Finds the reserve, or takes one: of `bytes`, or of as much as leaves as much free. It is given free in pieces of
-    /// `piece_bytes`. 0 bytes: none is wished for.
+    /// Finds the reserve, or takes one for `data_bytes`: of `bytes` at most, or of as much as leaves as much free. It is given
+    /// free in pieces of `piece_bytes`. 0 bytes: none is wished for.
     #[must_use]
-    pub fn open(disk: Arc<dyn Disk>, bytes: u64, piece_bytes: u64) -> Arc<Self> {
-        let state = if bytes == 0 { State::default() } else { found(disk.as_ref(), bytes) };
+    pub fn open(disk: Arc<dyn Disk>, bytes: u64, piece_bytes: u64, data_bytes: u64) -> Arc<Self> {
+        let needed_bytes = needed(data_bytes, piece_bytes.max(1));
+        let state = if bytes == 0 { State::default() } else { found(disk.as_ref(), bytes, needed_bytes) };
         let this = Self {
             disk,
             piece_bytes: piece_bytes.max(1),
@@ -117,6 +124,29 @@ impl Reserve {
         self.look_around(&state);
     }
 
+    /// Grows to what a store of `data_bytes` needs, as far as the disk has room.
+    pub fn follow(&self, data_bytes: u64) {
+        let mut state = self.lock();
+        let wanted = needed(data_bytes, self.piece_bytes).min(state.whole_bytes_max);
+        let Some(file) = state.file.clone() else { return };
+        while state.held_bytes == state.whole_bytes && state.whole_bytes < wanted {
+            let grown = wanted.min(state.whole_bytes + self.piece_bytes);
+            if self.disk.free_bytes().unwrap_or(0) < grown - state.whole_bytes {
+                return;
+            }
+            // The space first: a file that is shorter than its header says stands for a full disk.
+            let taken = (file.preallocate(HEADER_BYTES + grown).and_then(|()| file.sync_data()))
+                .and_then(|()| file.write_at(&header(grown), 0))
+                .and_then(|()| file.sync_data());
+            if let Err(error) = taken {
+                tracing::debug!(%error, "the reserve could not grow yet");
+                let _ = file.truncate(HEADER_BYTES + state.held_bytes);
+                return;
+            }
+            (state.whole_bytes, state.held_bytes) = (grown, grown);
+        }
+    }
+
     fn take(&self, state: &mut State) {
         let missing = state.whole_bytes - state.held_bytes;
         let Some(file) = state.file.as_ref().filter(|_| missing > 0) else { return };
@@ -165,8 +195,12 @@ pub(crate) fn with_room<T, E>(
     }
 }
 
+fn needed(data_bytes: u64, piece_bytes: u64) -> u64 {
+    (PIECES_MIN + 2 * data_bytes / piece_bytes) * piece_bytes
+}
+
 /// The reserve that is there, or an empty one where there is none yet.
-fn found(disk: &dyn Disk, wanted_bytes: u64) -> State {
+fn found(disk: &dyn Disk, wanted_bytes: u64, needed_bytes: u64) -> State {
     let opened = open_file(disk).and_then(|file| {
         let len = file.len()?;
         Ok((read_header(file.as_ref(), len), file, len))
@@ -181,11 +215,13 @@ fn found(disk: &dyn Disk, wanted_bytes: u64) -> State {
     let held_bytes = known.map_or(0, |whole| len.saturating_sub(HEADER_BYTES).min(whole));
     let free = disk.free_bytes().unwrap_or(0).saturating_add(held_bytes);
     let fits = (0..=HALVINGS_MAX).map(|halvings| wanted_bytes >> halvings).find(|bytes| free / 2 >= *bytes);
+    let whole_bytes_max = fits.unwrap_or(0);
+    let fits = whole_bytes_max.min(needed_bytes);
     let whole_bytes = match known {
         // A disk that is full does not make the reserve smaller: that would let puts in again.
         Some(whole) if whole <= wanted_bytes && held_bytes < whole => whole,
-        Some(whole) => fits.unwrap_or(0).max(whole.min(wanted_bytes)),
-        None => fits.unwrap_or(0),
+        Some(whole) => fits.max(whole.min(wanted_bytes)),
+        None => fits,
     };
     if whole_bytes == 0 {
         // No file says so: an empty name would only be in the way of the next start.
@@ -210,7 +246,7 @@ fn found(disk: &dyn Disk, wanted_bytes: u64) -> State {
         Ok(()) => held_bytes,
         Err(_) => file.truncate(HEADER_BYTES).map_or(held_bytes, |()| 0),
     };
-    State { file: Some(file), whole_bytes, held_bytes }
+    State { file: Some(file), whole_bytes, held_bytes, whole_bytes_max }
 }
 
 fn open_file(disk: &dyn Disk) -> io::Result<Arc<dyn File>> {
@@ -238,7 +274,7 @@ fn header(whole_bytes: u64) -> Vec<u8> {
 
 #[cfg(test)]
 pub(crate) fn no_reserve() -> Arc<Reserve> {
-    Reserve::open(Arc::new(quorate_disk::MemoryDisk::new()), 0, 1)
+    Reserve::open(Arc::new(quorate_disk::MemoryDisk::new()), 0, 1, 0)
 }
 
 #[cfg(test)]
@@ -266,7 +302,7 @@ mod tests {
         }
 
         fn reserve(&self, bytes: u64, piece: u64) -> Arc<Reserve> {
-            Reserve::open(Arc::new(self.clone()), bytes, piece)
+            Reserve::open(Arc::new(self.clone()), bytes, piece, bytes)
         }
 
         fn len(&self) -> Option<u64> {
@@ -350,6 +386,22 @@ mod tests {
         disk.set(1 << 20);
         reserve.look();
         assert_eq!(reserve.space(), Space::Enough);
+    }
+
+    #[test]
+    fn it_grows_with_the_data_but_not_on_a_full_disk() {
+        let disk = SmallDisk::new(1 << 20);
+        let open = || Reserve::open(Arc::new(disk.clone()), WHOLE, PIECE, 0);
+        let reserve = open();
+        assert_eq!(disk.len(), Some(HEADER_BYTES + 3 * PIECE));
+        reserve.follow(PIECE / 2);
+        assert_eq!((open().space(), disk.len()), (Space::Enough, Some(HEADER_BYTES + 4 * PIECE)));
+        assert!(reserve.give());
+        reserve.follow(WHOLE);
+        assert_eq!(disk.len(), Some(HEADER_BYTES + 3 * PIECE));
+        reserve.look();
+        reserve.follow(WHOLE);
+        assert_eq!((reserve.space(), disk.len()), (Space::Enough, Some(HEADER_BYTES + WHOLE)));
     }
 
     #[test]

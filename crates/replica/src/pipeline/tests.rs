@@ -44,6 +44,7 @@ pub(crate) fn config() -> OpenConfig {
         store: StoreConfig::default(),
         consensus: quorate_consensus::Config::new(MemberId(1), 1),
         log_loop: LogLoopConfig {
+            linger_nanos: 0,
             identity: identity(),
             start: 1,
             tick_nanos: TICK_NANOS,

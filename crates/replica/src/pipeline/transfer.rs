@@ -226,6 +226,13 @@ impl TransferStage {
         std::mem::take(&mut self.out)
     }
 
+    /// True where no tick is needed soon.
+    #[must_use]
+    pub fn rests(&self) -> bool {
+        let transfers = !self.sending.is_empty() || self.fetching.is_some() || self.no_room.is_some();
+        !transfers && self.mending.rests() && self.obsolete.is_empty() && self.levels_to_note.is_none()
+    }
+
     /// A full disk has room for it later.
     fn note_levels(&mut self, now: Monotonic) {
         let Some(told) = self.levels_to_note.as_ref().filter(|_| now >= self.note_levels_at) else { return };

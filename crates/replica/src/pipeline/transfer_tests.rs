@@ -33,7 +33,7 @@ fn stage(id: MemberId, disk: &MemoryDisk, body_bytes: usize) -> TransferStage {
         tables.freeze(meta).expect("no front is frozen")
     };
     store.checkpoint(&frozen, &mut Unpaced).expect("a checkpoint");
-    let reserve = Reserve::open(shared.clone(), RESERVE_BYTES, RESERVE_BYTES / 3);
+    let reserve = Reserve::open(shared.clone(), RESERVE_BYTES, RESERVE_BYTES / 3, RESERVE_BYTES);
     TransferStage::new(shared, store, identity, 1, reserve)
 }
 

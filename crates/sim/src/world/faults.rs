@@ -37,6 +37,7 @@ impl World {
                 segment_size_bytes: settings.wal_segment_bytes,
                 payload_bytes_max: 256 << 10,
                 direct: self.plan.direct,
+                prepare_spare_in_append: false,
                 #[cfg(feature = "mutants")]
                 mutant: self.options.mutant.of_log(),
                 ..quorate_wal::Config::default()
@@ -52,6 +53,8 @@ impl World {
                 identity: self.machines[member].identity,
                 start: self.rng.draw().max(1),
                 tick_nanos: settings.tick_nanos,
+                // As members have it, and so long that slow networks and disks count as near.
+                linger_nanos: settings.tick_nanos / [50, 10, 2][(self.options.seed % 5 % 3) as usize],
                 election_timeout_nanos,
                 proposals_max: settings.proposals_max,
                 proposal_bytes_max: 8 << 20,

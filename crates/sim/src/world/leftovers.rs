@@ -54,6 +54,9 @@ impl World {
         let store = store.chain(["manifest".to_owned(), "manifest.copy".to_owned()]);
         named.extend(store.map(|name| format!("{folder}/{name}")));
         let is_log = |path: &str| path.starts_with("wal/") && path.ends_with(".wal");
+        // One segment of the log may be in the making.
+        let paths = machine.disk.listing().into_iter().map(|(path, _)| path);
+        named.extend(paths.filter(|path| path.starts_with("wal/") && path.ends_with(".new")).take(1));
         let files = machine.disk.listing().into_iter();
         let left = files.filter(|(path, _)| !is_log(path) && !named.contains(path));
         left.map(|(path, len)| format!("{path} ({len} bytes)")).collect()

@@ -144,13 +144,14 @@ async fn incoming(
     };
     let from = hello.member;
     state.is_back(from);
+    let received = state.metrics.frames_from(from);
     loop {
         let frame = read_frame(&mut stream, &mut buffer).await.inspect_err(|error| {
             if !matches!(error, LinkError::Closed) {
                 state.metrics.peer_receive_failed(from);
             }
         })?;
-        state.metrics.peer_received(from, frame.len());
+        received.count(frame.len());
         is_shut(state, &hello)?;
         let mut input = LogInput::Frame { from, frame };
         while let Err(back) = state.log.feed(input) {

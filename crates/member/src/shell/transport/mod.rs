@@ -43,6 +43,7 @@ use super::peer_http::PeerHttp;
 use super::reachability::Reachability;
 use crate::handle::Handle;
 use crate::metrics::Metrics;
+use crate::metrics::peers::Frames;
 use crate::seldom::Seldom;
 
 pub use link::LinkError;
@@ -52,6 +53,7 @@ pub use questions::{ask, ask_members};
 struct Queue {
     urls: Vec<String>,
     lanes: BTreeMap<Lane, Outgoing>,
+    sent: Frames,
     /// Counts how often the peer connected to us.
     back: watch::Sender<u64>,
 }
@@ -253,16 +255,21 @@ impl Transport {
             self.runtime.spawn(keep_connected(state, news, member.clone(), lane, frames, back));
             (lane, outgoing)
         });
-        Queue { urls: member.peer_urls.clone(), lanes: lanes.collect(), back }
+        Queue {
+            urls: member.peer_urls.clone(),
+            lanes: lanes.collect(),
+            sent: self.state.metrics.frames_to(member.id),
+            back,
+        }
     }
 
     /// Sends or queues a frame; drops it where there is no room or no such peer.
     pub fn send(&self, to: MemberId, lane: Lane, frame: Bytes) {
         let queues = self.state.queues.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(outgoing) = queues.get(&to).and_then(|queue| queue.lanes.get(&lane)) else { return };
+        let Some(queue) = queues.get(&to) else { return };
         let bytes = frame.len();
-        if outgoing.send(frame) {
-            self.state.metrics.peer_sent(to, bytes);
+        if queue.lanes[&lane].send(frame) {
+            queue.sent.count(bytes);
         } else {
             drop(queues);
             self.state.metrics.peer_send_failed(to);

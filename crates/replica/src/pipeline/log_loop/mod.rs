@@ -25,8 +25,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_consensus::{
-    Consensus, Entry, EntryKind, Membership, MembershipChange, MembershipEntry, Message, Observation,
-    ProposeError, ReadOutcome, ReplicationState, Role, StepError,
+    Consensus, Entry, EntryKind, Membership, MembershipChange, MembershipEntry, Message, MessageKind,
+    Observation, ProposeError, ReadOutcome, ReplicationState, Role, StepError,
 };
 use quorate_ids::{ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, Term, WallTime};
 
@@ -39,6 +39,7 @@ use crate::kinds::{Kinds, Level};
 use crate::membership::{MemberList, MembershipRequest};
 use crate::mutants::planted;
 use crate::opening::FOUNDING_INDEX;
+use crate::pipeline::batching::{Flight, Lingering};
 use crate::pipeline::clock::Stamper;
 use crate::pipeline::divergence::{Comparison, Divergence};
 use crate::pipeline::offers::Offers;
@@ -66,6 +67,8 @@ pub struct LogLoopConfig {
     pub start: u64,
     pub tick_nanos: u64,
     pub election_timeout_nanos: u64,
+    /// How long a message may wait for another that makes it needless; requests wait twice as long for a batch.
+    pub linger_nanos: u64,
     /// Requests of this member's clients whose outcome is not known yet.
     pub proposals_max: usize,
     pub proposal_bytes_max: usize,
@@ -132,6 +135,18 @@ pub struct LogLoop {
     /// What models let run out, to be proposed.
     expiries: std::collections::VecDeque<(Term, quorate_models::ModelId, Bytes)>,
     next_tick: Monotonic,
+    /// The leader was heard since the last tick.
+    ticks_ride: bool,
+    /// This turn has heartbeats that all followers need.
+    beats: bool,
+    flight: Flight,
+    /// Requests wait for the flight, until then at most.
+    held_until: Option<Monotonic>,
+    /// What followers forwarded, and under which term. Beyond a turn it waits only for the flight.
+    forwarded: Vec<(MemberId, Term, Vec<Forwarded>)>,
+    /// Of the requests that came since the flight left.
+    unsent_bytes: usize,
+    lingering: Lingering,
     batch: LogBatch,
     batch_needs_write: bool,
     after: AfterWrite,
@@ -194,6 +209,13 @@ impl LogLoop {
             expiries: std::collections::VecDeque::new(),
             stamper: Stamper::new(stamps.0, stamps.1),
             next_tick: now.monotonic.plus(config.tick_nanos),
+            ticks_ride: false,
+            beats: false,
+            flight: Flight::new(config.linger_nanos),
+            held_until: None,
+            forwarded: Vec::new(),
+            unsent_bytes: 0,
+            lingering: Lingering::new(config.linger_nanos),
             roster: Roster::new(config.identity, members, membership),
             config,
             consensus,
@@ -245,7 +267,15 @@ impl LogLoop {
     /// When the loop wants its next turn even if nothing arrives.
     #[must_use]
     pub fn next_turn(&self) -> Monotonic {
-        self.next_tick
+        // While heartbeats come, each brings the turn that a tick needs.
+        let slack_nanos = if self.ticks_ride { self.config.tick_nanos * 3 / 2 } else { 0 };
+        let held = [self.held_until, self.lingering.next_due()].into_iter().flatten();
+        let held = held.filter(|_| self.takes_part());
+        held.fold(self.next_tick.plus(slack_nanos), Monotonic::min)
+    }
+
+    fn takes_part(&self) -> bool {
+        self.failed.is_none() && !self.roster.removed && !self.given_up
     }
 
     /// Whether a leader begins its turn so late that a heartbeat was left out.
@@ -338,15 +368,24 @@ impl LogLoop {
 
     /// Does everything that the inputs since the last turn ask for.
     pub fn turn(&mut self, now: Now) -> Vec<Output> {
-        if self.failed.is_none() && !self.roster.removed && !self.given_up {
+        if self.takes_part() {
             self.tick(now);
             self.watch_the_disk(now);
             self.send_requests(now);
             self.read_round(now);
             self.drain_consensus(now);
+            if self.reads.wants_round() {
+                // Those that came during the round which has just ended.
+                self.read_round(now);
+                self.drain_consensus(now);
+            }
             self.flush(now);
+            self.send_lingering(now);
             self.give_up_at_rest();
+        } else {
+            self.next_tick = now.monotonic.plus(self.config.tick_nanos);
         }
+        self.beats = false;
         self.tell_observations();
         self.say_status(now);
         self.assert_invariants();

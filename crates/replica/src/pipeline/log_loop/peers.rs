@@ -6,10 +6,11 @@ use crate::pipeline::{Effect, Input, Output, TransferInput};
 
 impl LogLoop {
     pub(super) fn frame(&mut self, from: MemberId, frame: Bytes, now: Now) {
-        if self.failed.is_some() || self.roster.removed || self.given_up {
+        if !self.takes_part() {
             return;
         }
         self.roster.joins.heard(from, now.monotonic);
+        let bytes = frame.len();
         let frame = match Frame::decode(frame) {
             Ok(frame) => frame,
             Err(error) => {
@@ -22,7 +23,10 @@ impl LogLoop {
         }
         match frame {
             Frame::Raft(bytes) => self.raft_message(from, &bytes, now),
-            Frame::Forward { term, requests } => self.forwarded(from, term, requests, now),
+            Frame::Forward { term, requests } => {
+                self.unsent_bytes += bytes;
+                self.forwarded.push((from, term, requests));
+            }
             Frame::ForwardRefused { start, term, seqs, reason } => {
                 if start == self.config.start {
                     self.forward_refused(term, seqs, reason);
@@ -110,6 +114,9 @@ impl LogLoop {
             }
         };
         self.traffic.received(&message, bytes.len(), now.monotonic);
+        if message.kind() == MessageKind::Heartbeat && self.consensus.leadership().1 == Some(from) {
+            self.tick_with_leader(now);
+        }
         if message.entries_bytes() > 0 && self.is_lagging() {
             // The leader sends it again; until then the apply stage catches up.
             return;
@@ -121,6 +128,10 @@ impl LogLoop {
             Some(point) => {
                 let point = SnapshotPoint { index: point.index, term: point.term };
                 self.snapshot_offered(from, point, message);
+            }
+            None if message.kind() == MessageKind::HeartbeatResponse && self.consensus.has_open_reads() => {
+                self.step_message(message);
+                self.lingering.confirmed(from, !self.consensus.has_open_reads());
             }
             None => self.step_message(message),
         }
@@ -138,7 +149,13 @@ impl LogLoop {
         }
     }
 
-    pub(super) fn forwarded(&mut self, from: MemberId, term: Term, requests: Vec<Forwarded>, now: Now) {
+    pub(super) fn propose_forwarded(
+        &mut self,
+        from: MemberId,
+        term: Term,
+        requests: Vec<Forwarded>,
+        now: Now,
+    ) {
         let (role, _, now_in) = self.consensus.leadership();
         let leads = role == Role::Leader && now_in == term;
         let mut refused: Vec<(ForwardRefusal, u64, Vec<u64>)> = Vec::new();
@@ -162,6 +179,9 @@ impl LogLoop {
                     None => refused.push((reason, start, vec![seq])),
                 }
             }
+        }
+        if leads {
+            self.lingering.awaits(from, self.consensus.last_index());
         }
         for (reason, start, seqs) in refused {
             self.send(from, Lane::Entries, &Frame::ForwardRefused { start, term, seqs, reason });
@@ -193,12 +213,26 @@ impl LogLoop {
 
     pub(super) fn send_messages(&mut self, messages: Vec<Message>, now: Now) {
         for message in messages {
-            let mut bytes = Vec::new();
-            message.encode(&mut bytes);
-            self.traffic.sent(&message, bytes.len(), now.monotonic);
-            let lane = if message.entries_bytes() > 0 { Lane::Entries } else { Lane::Control };
-            self.send(message.to(), lane, &Frame::Raft(Bytes::from(bytes)));
+            if let Some(message) = self.lingering.sort(message, !self.beats, now.monotonic) {
+                self.send_now(&message, now);
+            }
         }
+    }
+
+    pub(super) fn send_lingering(&mut self, now: Now) {
+        self.lingering.due(now.monotonic).iter().for_each(|message| self.send_now(message, now));
+    }
+
+    pub(super) fn stop_lingering(&mut self, now: Now) {
+        self.lingering.start_over().iter().for_each(|message| self.send_now(message, now));
+    }
+
+    fn send_now(&mut self, message: &Message, now: Now) {
+        let frame = Frame::encode_raft(message);
+        self.traffic.sent(message, frame.len(), now.monotonic);
+        // An append without entries that overtook one with entries would be rejected, and they would be sent again.
+        let lane = if message.kind() == MessageKind::Append { Lane::Entries } else { Lane::Control };
+        self.out.push(Output::Out(Effect::Send { to: message.to(), lane, frame }));
     }
 
     // ---- comparing tables ----

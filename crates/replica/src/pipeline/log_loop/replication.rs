@@ -32,6 +32,9 @@ impl LogLoop {
                 self.send_messages(ready.persisted_messages.clone(), now);
             }
             self.after.messages.extend(ready.persisted_messages);
+            if ready.committed.iter().any(|entry| entry.kind == EntryKind::Membership) {
+                self.stop_lingering(now);
+            }
             self.commit(ready.committed);
             for (token, index) in ready.reads {
                 self.round_answered(token, index);
@@ -99,6 +102,11 @@ impl LogLoop {
         let write = self.in_flight.take().expect("a write that was started");
         assert_eq!(write.number, number, "writes come back in order");
         self.no_space = false;
+        if !self.leads() && self.takes_part() {
+            // Before the acknowledgement, with which the leader begins its next batch.
+            self.flight.is_back(now.monotonic);
+            self.send_requests(now);
+        }
         self.settle(write.after, now);
     }
 
@@ -115,6 +123,9 @@ impl LogLoop {
             self.out.push(Output::Hand(Input::Apply(ApplyInput::Follow)));
         }
         self.reads.give_up_round(None);
+        self.flight = Flight::new(self.config.linger_nanos);
+        self.ticks_ride = false;
+        self.stop_lingering(now);
         self.traffic.role_changed();
     }
 
@@ -154,6 +165,10 @@ impl LogLoop {
         for entry in std::mem::take(&mut self.unjudged) {
             // Not before the requests of all earlier entries are settled: they would be taken for lost, and sent again.
             self.proposals.committed_under(entry.term);
+            if entry.kind == EntryKind::Empty {
+                // Until the first entry of its term is committed a leader drops what it is asked.
+                self.reads.give_up_round(None);
+            }
             match self.judge(&entry) {
                 Ok(verdict) => committed.push(Committed { entry, verdict }),
                 Err(reason) => {

@@ -12,6 +12,7 @@ impl LogLoop {
     /// A request waits in the bounded queue where the log takes nothing for the moment: a client is better off with a
     /// late answer than with one that makes it ask again.
     pub(super) fn accept(&mut self, seq: u64, request: Request, now: Now) {
+        self.unsent_bytes += request.bytes();
         let refusal = self
             .why_not_serving()
             .or_else(|| {
@@ -96,13 +97,32 @@ impl LogLoop {
         self.no_space || (self.store_no_space && self.front_tight)
     }
 
+    /// Proposes or forwards what waits, unless it is better off in a later batch.
     pub(super) fn send_requests(&mut self, now: Now) {
+        /// More gains nothing by growing.
+        const BATCH_BYTES: usize = 64 * 1024;
+        if self.leads() && self.consensus.is_all_committed() {
+            self.flight.is_back(now.monotonic);
+        }
+        let is_little = (1..BATCH_BYTES).contains(&self.unsent_bytes);
+        self.held_until = self.flight.holds_until(now.monotonic).filter(|_| is_little);
+        if self.held_until.is_some() {
+            return;
+        }
+        self.unsent_bytes = 0;
+        let last_index = self.consensus.last_index();
+        for (from, term, requests) in std::mem::take(&mut self.forwarded) {
+            self.propose_forwarded(from, term, requests, now);
+        }
         match self.consensus.leadership() {
             (Role::Leader, _, _) => self.propose_waiting(now),
             (Role::Follower, Some(leader), term) if !self.leader_is_full => {
-                self.forward_waiting(leader, term)
+                self.forward_waiting(leader, term, now)
             }
             _ => {}
+        }
+        if self.consensus.last_index() > last_index {
+            self.flight.leaves(now.monotonic);
         }
     }
 
@@ -246,7 +266,7 @@ impl LogLoop {
         self.roster.membership.voters.iter().map(voter).collect()
     }
 
-    pub(super) fn forward_waiting(&mut self, leader: MemberId, term: Term) {
+    pub(super) fn forward_waiting(&mut self, leader: MemberId, term: Term, now: Now) {
         const FRAME_REQUESTS_MAX: usize = 1024;
         const FRAME_REQUEST_BYTES: usize = 1024 * 1024;
         assert!(!self.leads(), "a leader forwards nothing");
@@ -276,6 +296,7 @@ impl LogLoop {
             if requests.is_empty() {
                 return;
             }
+            self.flight.leaves(now.monotonic);
             if planted!(ForwardTwice) && requests[0].seq.is_multiple_of(16) {
                 self.send(leader, Lane::Entries, &Frame::Forward { term, requests: requests.clone() });
             }

@@ -21,6 +21,7 @@ impl LogLoop {
             }
         }
         if ticks > 0 {
+            (self.beats, self.ticks_ride) = (true, false);
             self.leader_is_full = false;
             self.look_at_founders(now);
             self.expire_requests(now);
@@ -34,10 +35,26 @@ impl LogLoop {
         }
     }
 
+    /// The leader is heard: a tick that is due is taken first, so that it does not count against the leader.
+    pub(super) fn tick_with_leader(&mut self, now: Now) {
+        /// With shorter timeouts a late tick would matter.
+        const ELECTION_TICKS_MIN: u64 = 8;
+        if self.ticks_ride {
+            self.tick(now);
+        }
+        self.ticks_ride = self.config.election_timeout_nanos >= ELECTION_TICKS_MIN * self.config.tick_nanos;
+    }
+
     /// A connection to `peer` stands. While this member has just started it counts those it reaches.
     pub(super) fn reachable(&mut self, peer: MemberId, now: Now) {
         self.tell_level_to(peer);
         self.introduce_to(peer);
+        self.consensus.ping();
+        self.beats = true;
+        if self.consensus.leadership().1 == Some(peer) {
+            // What was asked before may have been lost with a connection.
+            self.reads.give_up_round(None);
+        }
         if let Some(asks) = &mut self.roster.founding {
             asks.let_in(peer);
             self.look_at_founders(now);
@@ -54,11 +71,12 @@ impl LogLoop {
         let Some(reached) = self.starting.as_ref().filter(|_| self.roster.founding.is_none()) else { return };
         let me = self.config.identity.member;
         let voters = &self.roster.membership.voters;
+        let is_first = voters.iter().all(|id| *id >= me || !reached.contains(id));
         let reached = voters.iter().filter(|id| **id == me || reached.contains(id)).count();
         if self.roster.membership.is_voter(me) && reached >= quorum(voters.len()) {
             self.starting = None;
             if self.config.hasten_start {
-                self.consensus.hasten_election();
+                self.consensus.hasten_election(is_first);
             }
         }
     }
