@@ -9,6 +9,8 @@ use std::time::Duration;
 
 /// The C library raises this bound by itself to the size of what is freed, unless it is set.
 const MAPPED_FROM_BYTES: libc::c_int = 1 << 20;
+/// Free memory at the end of a heap that stays there: each page that goes back and is taken again costs a fault.
+const KEPT_BYTES: libc::c_int = 8 << 20;
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// It has little to do while it takes less of one core than this.
 const BUSY_PERCENT: u32 = 20;
@@ -19,8 +21,11 @@ const GROWN_BYTES_BUSY: u64 = 256 << 20;
 
 /// Sees to it for as long as the process runs.
 pub fn give_back() {
-    // SAFETY: it sets a number of the allocator, which takes its own lock for that.
-    unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, MAPPED_FROM_BYTES) };
+    // SAFETY: they set numbers of the allocator, which takes its own lock for that.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, MAPPED_FROM_BYTES);
+        libc::mallopt(libc::M_TOP_PAD, KEPT_BYTES);
+    }
     let started = std::thread::Builder::new().name("quorate-memory".to_owned()).spawn(|| {
         let mut keeper = Keeper::default();
         loop {

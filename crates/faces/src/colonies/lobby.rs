@@ -50,6 +50,8 @@ impl State {
 #[derive(Default)]
 pub(super) struct Lobby {
     state: Mutex<State>,
+    /// Rings when somebody begins to wait. Until then writes wake no thread for the lobby.
+    waited_in: Arc<Notify>,
 }
 
 /// A place on a bench; the bench goes with the last who leaves.
@@ -65,6 +67,7 @@ pub(super) struct Place<'a> {
 impl Place<'_> {
     /// Returns when there may be something to take, or when the colony gives out work again.
     pub async fn woken(&mut self) {
+        self.shared.lobby.waited_in.notify_one();
         self.notify.notified().await;
         let mut state = self.shared.lobby.lock();
         let waiter = state.benches.get_mut(&self.bench).and_then(|bench| bench.get_mut(&self.ticket));
@@ -113,7 +116,10 @@ impl Lobby {
 
     /// All that happens from now on.
     pub fn subscribe(&self, shared: &Shared) -> broadcast::Receiver<Arc<Event>> {
+        // What happened before is not for this one.
+        self.hand_out(shared);
         let mut state = self.enter(shared);
+        self.waited_in.notify_one();
         let sender = state.subscribers.get_or_insert_with(|| broadcast::channel(EVENTS_WAITING_MAX).0);
         sender.subscribe()
     }
@@ -186,10 +192,16 @@ impl State {
 
 /// Hands out what happens until the face is gone.
 pub(super) async fn run(shared: Weak<Shared>, mut visible: watch::Receiver<Visible>) {
-    while visible.changed().await.is_ok() {
-        match shared.upgrade() {
-            Some(shared) => shared.lobby.hand_out(&shared),
-            None => return,
+    let Some(waited_in) = shared.upgrade().map(|shared| Arc::clone(&shared.lobby.waited_in)) else { return };
+    let hand_out = |shared: Arc<Shared>| {
+        shared.lobby.hand_out(&shared);
+        shared.lobby.lock().is_empty()
+    };
+    while let Some(is_empty) = shared.upgrade().map(hand_out) {
+        if is_empty {
+            waited_in.notified().await;
+        } else if visible.changed().await.is_err() {
+            return;
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Invariants: the length of a range's answer is known before its values are read, so that its values can follow piece
 //! by piece; a value is read at the moment it is needed and let go once the connection has taken it.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use quorate_ids::Revision;
@@ -169,6 +169,8 @@ pub fn ranges_in(reply: &TxnReply) -> u64 {
 mod tag {
     pub const RANGE_HEADER: u32 = 1;
     pub const RANGE_KVS: u32 = 2;
+    pub const RANGE_MORE: u32 = 3;
+    pub const RANGE_COUNT: u32 = 4;
     pub const KV_KEY: u32 = 1;
     pub const KV_CREATE: u32 = 2;
     pub const KV_MOD: u32 = 3;
@@ -188,14 +190,14 @@ fn bytes_len(len: usize) -> usize {
     if len == 0 { 0 } else { TAG_BYTES + encoded_len_varint(len as u64) + len }
 }
 
-fn put_number(out: &mut BytesMut, tag: u32, number: u64) {
+fn put_number(out: &mut impl BufMut, tag: u32, number: u64) {
     if number != 0 {
         encode_key(tag, WireType::Varint, out);
         encode_varint(number, out);
     }
 }
 
-fn put_len(out: &mut BytesMut, tag: u32, len: usize) {
+fn put_len(out: &mut impl BufMut, tag: u32, len: usize) {
     encode_key(tag, WireType::LengthDelimited, out);
     encode_varint(len as u64, out);
 }
@@ -233,7 +235,7 @@ pub fn version_len(key_len: usize, meta: &KeyMeta, value_len: usize) -> usize {
 }
 
 /// Writes what stands before the value's bytes.
-fn put_before_value(out: &mut BytesMut, kv: &KeyValue, value_len: usize) {
+fn put_before_value(out: &mut impl BufMut, kv: &KeyValue, value_len: usize) {
     if !kv.key.is_empty() {
         put_len(out, tag::KV_KEY, kv.key.len());
         out.put_slice(&kv.key);
@@ -247,7 +249,7 @@ fn put_before_value(out: &mut BytesMut, kv: &KeyValue, value_len: usize) {
 }
 
 /// Writes a version whose value is at hand.
-pub fn put_key_value(out: &mut BytesMut, kv: &KeyValue, value: &[u8]) {
+pub fn put_key_value(out: &mut impl BufMut, kv: &KeyValue, value: &[u8]) {
     put_before_value(out, kv, value.len());
     out.put_slice(value);
     put_number(out, tag::KV_LEASE, kv.meta.lease as u64);
@@ -255,9 +257,11 @@ pub fn put_key_value(out: &mut BytesMut, kv: &KeyValue, value: &[u8]) {
 
 /// A range's answer, of which the values may not be read yet.
 pub struct RangeAnswer {
-    head: Bytes,
-    kvs: std::vec::IntoIter<(KeyValue, usize)>,
-    tail: Bytes,
+    /// Until it is written.
+    header: Option<pb::ResponseHeader>,
+    kvs: std::vec::IntoIter<KeyValue>,
+    more: bool,
+    count: u64,
     len: usize,
     /// Keeps what the values' locations name.
     _pin: Pin,
@@ -266,24 +270,19 @@ pub struct RangeAnswer {
 impl RangeAnswer {
     /// `pin` is older than the read.
     pub fn new(header: pb::ResponseHeader, reply: RangeReply, pin: Pin) -> Result<Self, Status> {
-        let mut head = BytesMut::new();
-        put_len(&mut head, tag::RANGE_HEADER, header.encoded_len());
-        header.encode_raw(&mut head);
-        let count = i64::try_from(reply.count).unwrap_or(i64::MAX);
-        let tail = pb::RangeResponse { header: None, kvs: Vec::new(), more: reply.more, count };
-        let tail = Bytes::from(tail.encode_to_vec());
-        let mut kvs = Vec::with_capacity(reply.kvs.len());
-        let mut len = head.len() + tail.len();
-        for kv in reply.kvs {
-            let Some(value_len) = value_len(&kv) else {
+        let RangeReply { kvs, more, count, .. } = reply;
+        let header_len = header.encoded_len();
+        let mut len = TAG_BYTES + encoded_len_varint(header_len as u64) + header_len;
+        len += number_len(more.into()) + number_len(count);
+        for kv in &kvs {
+            let Some(value_len) = value_len(kv) else {
                 let reason = "a record is shorter than its key".to_owned();
                 return Err(KeysError::Unreadable { reason }.into());
             };
-            let kv_len = key_value_len(&kv, value_len);
+            let kv_len = key_value_len(kv, value_len);
             len += TAG_BYTES + encoded_len_varint(kv_len as u64) + kv_len;
-            kvs.push((kv, value_len));
         }
-        Ok(Self { head: head.freeze(), kvs: kvs.into_iter(), tail, len, _pin: pin })
+        Ok(Self { header: Some(header), kvs: kvs.into_iter(), more, count, len, _pin: pin })
     }
 
     /// The message's length in bytes.
@@ -294,13 +293,18 @@ impl RangeAnswer {
 
     /// Writes on until `out` has `bytes` or more, or the message is whole; whether there is more to write. A value
     /// that is not at hand is read.
-    pub async fn write(&mut self, handle: &Handle, out: &mut BytesMut, bytes: usize) -> Result<bool, Status> {
-        out.put_slice(&std::mem::take(&mut self.head));
+    pub async fn write(&mut self, handle: &Handle, out: &mut Vec<u8>, bytes: usize) -> Result<bool, Status> {
+        if let Some(header) = self.header.take() {
+            put_len(out, tag::RANGE_HEADER, header.encoded_len());
+            header.encode_raw(out);
+        }
         while out.len() < bytes {
-            let Some((mut kv, value_len)) = self.kvs.next() else {
-                out.put_slice(&std::mem::take(&mut self.tail));
+            let Some(mut kv) = self.kvs.next() else {
+                put_number(out, tag::RANGE_MORE, self.more.into());
+                put_number(out, tag::RANGE_COUNT, self.count);
                 return Ok(false);
             };
+            let value_len = value_len(&kv).expect("it had one when the length was told");
             let value = value(handle, std::mem::replace(&mut kv.value, Value::Absent)).await?;
             if value.len() != value_len {
                 let reason = format!("a value has {} bytes where {value_len} were expected", value.len());

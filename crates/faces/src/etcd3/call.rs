@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use ::http::{HeaderMap, Request, Response};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http_body::Frame;
 use quorate_member::Handle;
 use quorate_models::asks_users;
@@ -130,21 +130,30 @@ pub async fn answer(thread: Arc<Thread>, request: Request<CallBody>) -> Response
             };
             respond(&thread, answer, started)
         }
-        Kind::ServerStream | Kind::Bidi => {
-            let needs_leader = needs_leader(&head.headers);
-            match method {
-                Method::Watch => watch::serve(thread, head, messages, started, needs_leader),
-                Method::LeaseKeepAlive => super::lease::serve_keep_alives(thread, head, messages, started),
-                Method::HealthWatch => super::health::watch(thread, messages, started).await,
-                Method::Observe => super::elections::observe(thread, head, messages, started).await,
-                Method::Snapshot => super::snapshot::serve(thread, messages, started).await,
-                Method::RangeStream => kv::range_stream(thread, head, messages, started).await,
-                _ => {
-                    let status = not_supported(method.entry().path);
-                    started.end(status.code);
-                    grpc::response_status(&status)
-                }
-            }
+        // On the heap, so that unary calls do not carry room for it.
+        Kind::ServerStream | Kind::Bidi => Box::pin(stream(thread, method, head, messages, started)).await,
+    }
+}
+
+async fn stream(
+    thread: Arc<Thread>,
+    method: Method,
+    head: ::http::request::Parts,
+    messages: Messages<CallBody>,
+    mut started: Started,
+) -> Response<Body> {
+    let needs_leader = needs_leader(&head.headers);
+    match method {
+        Method::Watch => watch::serve(thread, head, messages, started, needs_leader),
+        Method::LeaseKeepAlive => super::lease::serve_keep_alives(thread, head, messages, started),
+        Method::HealthWatch => super::health::watch(thread, messages, started).await,
+        Method::Observe => super::elections::observe(thread, head, messages, started).await,
+        Method::Snapshot => super::snapshot::serve(thread, messages, started).await,
+        Method::RangeStream => kv::range_stream(thread, head, messages, started).await,
+        _ => {
+            let status = not_supported(method.entry().path);
+            started.end(status.code);
+            grpc::response_status(&status)
         }
     }
 }
@@ -217,12 +226,12 @@ pub(super) fn end_stream(outgoing: &Outgoing, started: &mut Started, ended: Resu
 /// Sends a large range as the client takes it.
 async fn send_range(handle: Handle, mut range: RangeAnswer, outgoing: Outgoing, mut started: Started) {
     let deadline = tokio::time::Instant::now() + LARGE_ANSWER_TIME_MAX;
-    let mut out = BytesMut::with_capacity(PIECE_BYTES);
+    let mut out = Vec::with_capacity(PIECE_BYTES);
     grpc::put_prefix(&mut out, range.message_bytes());
     loop {
         match range.write(&handle, &mut out, PIECE_BYTES).await {
             Ok(more) => {
-                outgoing.push(out.split().freeze());
+                outgoing.push(std::mem::replace(&mut out, Vec::with_capacity(PIECE_BYTES)).into());
                 if !more {
                     started.sent(range.message_bytes());
                     started.end(Code::Ok);
@@ -375,13 +384,13 @@ impl Call<'_> {
         if len > WHOLE_BYTES_MAX {
             return Ok(Answer::Range(range));
         }
-        let mut out = BytesMut::with_capacity(grpc::PREFIX_BYTES + len);
+        let mut out = Vec::with_capacity(grpc::PREFIX_BYTES + len);
         grpc::put_prefix(&mut out, len);
         let more = range.write(self.handle(), &mut out, usize::MAX).await?;
         assert!(
             !more && out.len() == grpc::PREFIX_BYTES + len,
             "a range's answer has the length that was told"
         );
-        Ok(Answer::Whole(out.freeze()))
+        Ok(Answer::Whole(out.into()))
     }
 }

@@ -66,12 +66,16 @@ impl Call<'_> {
     pub(super) async fn read(&self, query: &RangeQuery) -> Result<RangeReply, Status> {
         self.authorise(&Need::Read(&query.key, &query.end)).await?;
         let since = Instant::now();
-        let reply = self.read_allowed(query).await;
+        let found = keys::newest_version(&self.handle().store().read(), query);
+        let reply = match found {
+            Some(reply) => Ok(reply),
+            None => Box::pin(self.read_in_slices(query)).await,
+        };
         self.shared.metrics.requests.range_ended(since, reply.is_ok());
         reply
     }
 
-    async fn read_allowed(&self, query: &RangeQuery) -> Result<RangeReply, Status> {
+    async fn read_in_slices(&self, query: &RangeQuery) -> Result<RangeReply, Status> {
         let store = self.handle().store();
         let mut resume = RangeResume::default();
         let (current, at, mut progress) = {
@@ -104,10 +108,13 @@ impl Call<'_> {
         let put = requests::put(request)?;
         self.check_space()?;
         match self.propose(&Command::Put(put)).await? {
+            Reply::Put(keys::PutReply { revision, previous: None }) => {
+                Ok(Answer::message(&pb::PutResponse { header: Some(self.header(revision)), prev_kv: None }))
+            }
             Reply::Put(reply) => {
                 let header = self.header(reply.revision);
                 let taken = self.shared.answer_bytes.take(answers::put_bytes(&reply)).map_err(made_but)?;
-                Ok(Answer::held(&answers::put(self.handle(), Some(header), reply).await?, taken))
+                Ok(Answer::held(&Box::pin(answers::put(self.handle(), Some(header), reply)).await?, taken))
             }
             other => Err(unexpected(&other)),
         }

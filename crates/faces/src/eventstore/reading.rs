@@ -154,7 +154,7 @@ impl Call {
             return refused.response();
         }
         let (outgoing, body) = outgoing();
-        tokio::spawn(async move {
+        let mut sending = Box::pin(async move {
             let answering = async {
                 match reading.count {
                     Some(count) => self.send(&reading, count, &outgoing).await,
@@ -168,6 +168,10 @@ impl Call {
             };
             outgoing.finish(ended.map_or_else(|refused| refused.trailers(), |()| grpc::trailers_ok()));
         });
+        // A short answer is whole at once, and goes with its headers.
+        if futures_util::FutureExt::now_or_never(&mut sending).is_none() {
+            tokio::spawn(sending);
+        }
         grpc::response(body)
     }
 

@@ -17,14 +17,14 @@ pub const PREFIX_BYTES: usize = 5;
 #[must_use]
 pub fn framed(message: &impl Message) -> Bytes {
     let len = message.encoded_len();
-    let mut out = BytesMut::with_capacity(PREFIX_BYTES + len);
+    let mut out = Vec::with_capacity(PREFIX_BYTES + len);
     put_prefix(&mut out, len);
     message.encode_raw(&mut out);
-    out.freeze()
+    out.into()
 }
 
 /// The prefix of a message of `len` bytes.
-pub fn put_prefix(out: &mut BytesMut, len: usize) {
+pub fn put_prefix(out: &mut impl BufMut, len: usize) {
     out.put_u8(0);
     out.put_u32(u32::try_from(len).unwrap_or(u32::MAX));
 }

@@ -42,7 +42,8 @@ pub use lease_clock::LeaseClock;
 pub use lease_keeper::{LeaseAnswer, LeaseKeeper, LeaseQuestion};
 pub use leases::{LEASE_BYTES, Lease, alarms, data_bytes, lease, lease_keys, leases};
 pub use query::{
-    Progress, RANGE_SLICE_KEYS, RangeResume, finish_range, load_value, range, range_slice, resolve_revision,
+    Progress, RANGE_SLICE_KEYS, RangeResume, finish_range, load_value, newest_version, range, range_slice,
+    resolve_revision,
 };
 pub use read_txn::{ReadStep, ReadTxn};
 pub use reply::{

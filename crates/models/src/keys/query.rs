@@ -179,6 +179,21 @@ impl RangeQuery {
     }
 }
 
+/// The answer to a query for the newest version of one key, by one lookup. `None`: it takes [`range_slice`], being any other query,
+/// or for a key that is not there or that a command has changed which is not whole yet.
+#[must_use]
+pub fn newest_version(tables: &Tables, query: &RangeQuery) -> Option<RangeReply> {
+    let is_plain =
+        query.revision == Revision::ZERO && !query.keys_only && !query.count_only && !query.filtered();
+    if query.end != RangeEnd::Single || !is_plain {
+        return None;
+    }
+    let (entry, revision) = (tables.get(KEYS, &query.key)?, current_revision(tables));
+    let row = Some(KeyRow::read(entry.row)).filter(|row| row.rev.main <= revision.0)?;
+    let kv = KeyValue { key: query.key.clone(), meta: row.meta(), value: value_at(tables, entry.body?) };
+    Some(RangeReply { revision, kvs: vec![kv], more: false, count: 1 })
+}
+
 /// Does one slice of a range at revision `at`, which the caller pinned: visible and not compacted at that time.
 /// Sorting, filters and a limit that applies after them are [`finish_range`]'s.
 pub fn range_slice(
@@ -562,6 +577,9 @@ pub fn range(store: &Store, query: &RangeQuery) -> Result<RangeReply, KeysError>
     let mut resume = RangeResume::default();
     let _pin = store.pin();
     let mut tables = store.read();
+    if let Some(reply) = newest_version(&tables, query) {
+        return Ok(reply);
+    }
     let current = current_revision(&tables);
     let at = resolve_revision(&tables, query.revision)?;
     while range_slice(&tables, query, at, &mut resume, RANGE_SLICE_KEYS)? == Progress::More {

@@ -153,7 +153,7 @@ fn fragments(
 fn message(header: &pb::ResponseHeader, watch_id: i64, events: &[&EventBytes], fragment: bool) -> Bytes {
     let head = pb::WatchResponse { header: Some(*header), watch_id, fragment, ..Default::default() };
     let len = head.encoded_len() + events.iter().map(|event| event.encoded_len()).sum::<usize>();
-    let mut out = BytesMut::with_capacity(grpc::PREFIX_BYTES + len);
+    let mut out = Vec::with_capacity(grpc::PREFIX_BYTES + len);
     grpc::put_prefix(&mut out, len);
     head.encode_raw(&mut out);
     for event in events {
@@ -162,7 +162,7 @@ fn message(header: &pb::ResponseHeader, watch_id: i64, events: &[&EventBytes], f
         out.put_slice(&event.event);
         out.put_slice(&event.previous);
     }
-    out.freeze()
+    out.into()
 }
 
 #[cfg(test)]

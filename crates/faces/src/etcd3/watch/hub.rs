@@ -21,7 +21,7 @@ use quorate_replica::Visible;
 use quorate_wire::etcdserverpb as pb;
 use tokio::sync::Notify;
 
-use super::encode::{self, EventBytes};
+use super::batch::{Batch, Share};
 use crate::etcd3::errors::{PERMISSION_DENIED, Status, WATCH_DUPLICATE_ID};
 use crate::etcd3::{Shared, answers};
 use crate::grpc;
@@ -98,8 +98,6 @@ enum Place {
     Watching(WatchId),
     Parked(Box<(Watcher, Target)>),
 }
-
-type Batch = BTreeMap<WatchId, Vec<(Revision, Vec<EventBytes>)>>;
 
 impl Hub {
     /// Starts the task of this thread, in its runtime.
@@ -442,14 +440,24 @@ impl Hub {
         matched: impl Iterator<Item = (&'a RevisionEvents, &'a Matches)>,
         reached: Revision,
     ) {
-        let mut batch = Batch::new();
+        let mut batch = Batch::default();
         let mut in_parts = false;
         for (revision, matches) in matched {
             in_parts |= !revision.complete;
             if matches.is_empty() {
                 continue;
             }
-            if let Err(status) = self.encode(revision, matches, &mut batch).await {
+            let wanted: Vec<_> = {
+                let state = self.lock();
+                let known = |(watch, places)| Some((watch, state.targets.get(&watch)?.prev_kv, places));
+                let watchers = matches.by_watcher().filter_map(known);
+                watchers
+                    .flat_map(|(watch, prev_kv, places)| {
+                        Iterator::map(places, move |place| (watch, place, prev_kv))
+                    })
+                    .collect()
+            };
+            if let Err(status) = batch.add(&self.shared.handle, revision, wanted).await {
                 tracing::error!(revision = %revision.revision, error = %status.message, "events can't be read");
                 self.break_off(matches, &status);
             }
@@ -460,50 +468,10 @@ impl Hub {
         let header = self.header(reached);
         let mut state = self.lock();
         self.judge(&mut state);
-        for (watch, revisions) in batch {
-            self.enqueue(&mut state, watch, &revisions, &header, in_parts);
-        }
+        batch.deal(&header, |watch, share| self.enqueue(&mut state, watch, share, in_parts));
     }
 
-    async fn encode(
-        &self,
-        revision: &RevisionEvents,
-        matches: &Matches,
-        batch: &mut Batch,
-    ) -> Result<(), Status> {
-        let handle = &self.shared.handle;
-        let encoded = encode::events(handle, revision).await?;
-        let mut previous: HashMap<usize, Bytes> = HashMap::new();
-        for (watch, places) in matches.by_watcher() {
-            let Some(target) = self.lock().targets.get(&watch).copied() else { continue };
-            let mut events = Vec::new();
-            for place in places {
-                let mut before = Bytes::new();
-                if target.prev_kv {
-                    before = match previous.get(&place) {
-                        Some(known) => known.clone(),
-                        None => {
-                            let read = encode::previous(handle, &revision.events()[place]).await?;
-                            previous.insert(place, read.clone());
-                            read
-                        }
-                    };
-                }
-                events.push(EventBytes { event: encoded[place].clone(), previous: before });
-            }
-            batch.entry(watch).or_default().push((revision.revision, events));
-        }
-        Ok(())
-    }
-
-    fn enqueue(
-        &self,
-        state: &mut State,
-        watch: WatchId,
-        revisions: &[(Revision, Vec<EventBytes>)],
-        header: &pb::ResponseHeader,
-        in_parts: bool,
-    ) {
+    fn enqueue(&self, state: &mut State, watch: WatchId, share: &mut Share, in_parts: bool) {
         // Canceled in the meantime.
         let Some(target) = state.targets.get_mut(&watch) else { return };
         let Some(stream) = state.streams.get_mut(&target.stream) else { return };
@@ -513,7 +481,7 @@ impl Hub {
             let target = *target;
             state.targets.remove(&watch);
             let Some(mut watcher) = state.set.remove(watch) else { return };
-            watcher.next_revision = revisions[0].0;
+            watcher.next_revision = share.first_revision();
             stream.watchers.insert(target.watch_id, Place::Parked(Box::new((watcher, target))));
             stream.parked.notify_one();
             self.shared.metrics.watcher_parked();
@@ -525,10 +493,10 @@ impl Hub {
         }
         target.was_sent = true;
         let fragment_bytes = target.fragment.then(|| self.shared.config.message_bytes_max());
-        for message in encode::messages(header, target.watch_id, revisions, fragment_bytes) {
-            self.push(stream, message);
+        for message in share.messages(target.watch_id, fragment_bytes) {
+            self.push(stream, message.clone());
         }
-        self.shared.metrics.events_sent(revisions.iter().map(|(_, events)| events.len() as u64).sum());
+        self.shared.metrics.events_sent(share.events());
     }
 
     /// Ends the streams of watchers whose events can't be read: their clients know what they have and can go on.

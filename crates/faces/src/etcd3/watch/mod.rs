@@ -3,6 +3,7 @@
 //! One task a stream reads what the client asks for; the thread's [`Hub`] finds and sends the events of all its
 //! streams.
 
+mod batch;
 mod encode;
 mod hub;
 

@@ -4,6 +4,7 @@
 //! that never stops sending shares its thread with the others; a client that does not take what it is owed is not read; a
 //! connection at rest holds next to no buffer.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -24,10 +25,14 @@ const TURN_BYTES: usize = 128 << 10;
 const ROUNDS_MAX: usize = 8;
 /// Bytes that wait for the socket; beyond, the client is not read. More than answers put there by themselves.
 const OWED_BYTES_MAX: usize = 4 * OUT_BYTES_MAX;
-/// What a buffer may keep between turns.
-const REST_BYTES_MAX: usize = 1024;
 /// How long a client that was told why it is cut off may go on sending, so that it can read it.
 const LINGER: Duration = Duration::from_secs(1);
+
+thread_local! {
+    /// Empty buffers, for the connection whose turn it is.
+    static SPARE_INPUT: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    static SPARE_OUT: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// Why a connection ended before its time.
 #[derive(Debug, thiserror::Error)]
@@ -117,6 +122,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 Err(error) => return Poll::Ready(Err(error)),
             };
+            if self.session.out.capacity() == 0 {
+                self.session.out = SPARE_OUT.take();
+            }
             self.session.run();
             let written = self.poll_write(context)?.is_ready();
             if read == Read::End || (written && self.session.has_left()) {
@@ -140,6 +148,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         while self.session.out.len() - self.written < OWED_BYTES_MAX {
             if turn_bytes >= TURN_BYTES {
                 return Ok(Read::More);
+            }
+            if self.input.capacity() == 0 {
+                self.input = SPARE_INPUT.take();
             }
             self.input.reserve(READ_BYTES);
             let Poll::Ready(read) = pin!(self.stream.read_buf(&mut self.input)).poll(context) else {
@@ -166,7 +177,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Keeps no more than the part of a frame that is there.
     fn rest_input(&mut self) {
         if self.input.is_empty() {
-            self.input = Vec::new();
+            SPARE_INPUT.set(std::mem::take(&mut self.input));
         } else {
             self.input.shrink_to_fit();
         }
@@ -198,7 +209,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         self.written = 0;
         out.clear();
-        out.shrink_to(REST_BYTES_MAX);
+        SPARE_OUT.set(std::mem::take(out));
         if self.flush_wanted {
             ready!(Pin::new(&mut self.stream).poll_flush(context))?;
             self.flush_wanted = false;
@@ -211,7 +222,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let last = async {
             poll_fn(|context| self.poll_flush(context)).await?;
             self.stream.shutdown().await?;
-            let mut sent = vec![0; REST_BYTES_MAX];
+            let mut sent = vec![0; 1024];
             while self.stream.read(&mut sent).await? > 0 {}
             Ok::<(), io::Error>(())
         };
