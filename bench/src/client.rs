@@ -47,10 +47,13 @@ pub enum Rpc {
     LeaseKeepAlive,
     Append,
     Read,
+    Compact,
+    Snapshot,
+    MemberAdd,
 }
 
 impl Rpc {
-    const COUNT: usize = 9;
+    const COUNT: usize = 12;
     const ALL: [Self; Self::COUNT] = [
         Self::Put,
         Self::Range,
@@ -61,6 +64,9 @@ impl Rpc {
         Self::LeaseKeepAlive,
         Self::Append,
         Self::Read,
+        Self::Compact,
+        Self::Snapshot,
+        Self::MemberAdd,
     ];
 
     fn path(self) -> &'static str {
@@ -69,6 +75,9 @@ impl Rpc {
             Self::Range => "/etcdserverpb.KV/Range",
             Self::Txn => "/etcdserverpb.KV/Txn",
             Self::Status => "/etcdserverpb.Maintenance/Status",
+            Self::Compact => "/etcdserverpb.KV/Compact",
+            Self::Snapshot => "/etcdserverpb.Maintenance/Snapshot",
+            Self::MemberAdd => "/etcdserverpb.Cluster/MemberAdd",
             Self::Watch => "/etcdserverpb.Watch/Watch",
             Self::LeaseGrant => "/etcdserverpb.Lease/LeaseGrant",
             Self::LeaseKeepAlive => "/etcdserverpb.Lease/LeaseKeepAlive",
@@ -167,8 +176,22 @@ impl Connection {
 
     /// Opens a stream with its first request, and waits until it is answered in part.
     pub async fn stream(&mut self, method: Rpc, request: Bytes) -> Result<Stream, CallError> {
+        self.begin_stream(method, request, false).await
+    }
+
+    /// The same where no further request follows.
+    pub async fn answers(&mut self, method: Rpc, request: Bytes) -> Result<Stream, CallError> {
+        self.begin_stream(method, request, true).await
+    }
+
+    async fn begin_stream(
+        &mut self,
+        method: Rpc,
+        request: Bytes,
+        is_last: bool,
+    ) -> Result<Stream, CallError> {
         let (response, mut requests) = self.start(method).await?;
-        requests.send_data(request, false).map_err(|source| self.broken(source))?;
+        requests.send_data(request, is_last).map_err(|source| self.broken(source))?;
         let (headers, answers) = self.response_head(response).await?;
         if headers.contains_key("grpc-status") {
             self.check_status(&headers)?;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use prost::Message as _;
-use quorate_wire::etcdserverpb::{RangeRequest, StatusRequest, StatusResponse};
+use quorate_wire::etcdserverpb::{MemberAddRequest, RangeRequest, StatusRequest, StatusResponse};
 use serde::Serialize;
 use tokio::task::LocalSet;
 
@@ -20,7 +20,7 @@ use crate::workload::key;
 
 const MEMBERS: usize = 3;
 /// How long anything may take that is awaited here.
-const WAIT_MAX: Duration = Duration::from_secs(120);
+const WAIT_MAX: Duration = Duration::from_secs(600);
 /// Between two attempts: what a time to serve is good to.
 const POLL: Duration = Duration::from_millis(2);
 const ATTEMPT_MAX: Duration = Duration::from_secs(2);
@@ -99,6 +99,7 @@ impl Cluster {
         let child = Command::new(&self.system.program)
             .args(&self.system.leading)
             .args(["--name", &member.name, "--initial-cluster", &all.join(",")])
+            .args(["--initial-cluster-state", if number < MEMBERS { "new" } else { "existing" }])
             .arg("--data-dir")
             .arg(self.folder.join(&member.name))
             .args(["--listen-peer-urls", &format!("http://{}", member.peer)])
@@ -198,6 +199,27 @@ impl Cluster {
         Ok(start.elapsed())
     }
 
+    /// Adds a learner that does not run yet; returns its number.
+    pub fn add_learner(&mut self, leader: &str) -> anyhow::Result<usize> {
+        let (number, ports) = (self.members.len(), free_addresses(2)?);
+        let request = MemberAddRequest { peer_ur_ls: vec![format!("http://{}", ports[1])], is_learner: true };
+        // Etcd refuses for some seconds after a member came back.
+        retry(|| call(leader, Rpc::MemberAdd, &framed(&request)))?;
+        let (client, peer) = (ports[0].clone(), ports[1].clone());
+        self.members.push(Member { name: format!("m{}", number + 1), client, peer, child: None });
+        Ok(number)
+    }
+
+    /// Starts a learner, and waits until it has what the leader has now.
+    pub fn catch_up(&mut self, number: usize, leader: &str) -> anyhow::Result<()> {
+        let wanted = revision(leader)?;
+        self.start_member(number)?;
+        retry(|| {
+            anyhow::ensure!(revision(&self.members[number].client)? >= wanted, "the learner stays behind");
+            Ok(())
+        })
+    }
+
     /// CPU time of all members since each one's start.
     pub fn cpu_time(&self) -> anyhow::Result<Duration> {
         self.pids().map(usage::cpu_time).sum()
@@ -215,7 +237,7 @@ impl Cluster {
         Ok(Footprint { resident_bytes, allocated_bytes })
     }
 
-    fn pids(&self) -> impl Iterator<Item = u32> {
+    pub fn pids(&self) -> impl Iterator<Item = u32> {
         self.members.iter().filter_map(|member| member.child.as_ref()).map(Child::id)
     }
 }
@@ -232,16 +254,37 @@ impl Drop for Cluster {
     }
 }
 
-/// One call on a connection of its own.
-fn call(endpoint: &str, rpc: Rpc, request: &bytes::Bytes) -> anyhow::Result<bytes::Bytes> {
+/// Does `work` on a connection of its own.
+pub fn connected<T>(
+    endpoint: &str,
+    work: impl AsyncFnOnce(&mut Connection) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    LocalSet::new().block_on(&runtime, async {
-        let attempt = async {
-            let mut connection = Connection::open(endpoint).await?;
-            connection.unary(rpc, request.clone()).await
-        };
-        Ok(tokio::time::timeout(ATTEMPT_MAX, attempt).await??)
+    LocalSet::new().block_on(&runtime, async { work(&mut Connection::open(endpoint).await?).await })
+}
+
+/// One short call.
+fn call(endpoint: &str, rpc: Rpc, request: &bytes::Bytes) -> anyhow::Result<bytes::Bytes> {
+    connected(endpoint, async |to| {
+        Ok(tokio::time::timeout(ATTEMPT_MAX, to.unary(rpc, request.clone())).await??)
     })
+}
+
+/// The newest revision that a member has.
+pub fn revision(endpoint: &str) -> anyhow::Result<i64> {
+    let status = StatusResponse::decode(call(endpoint, Rpc::Status, &framed(&StatusRequest {}))?)?;
+    Ok(status.header.context("a status without a header")?.revision)
+}
+
+/// Tries until it succeeds.
+fn retry<T>(mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let deadline = Instant::now() + WAIT_MAX;
+    loop {
+        match attempt() {
+            Err(_) if Instant::now() < deadline => std::thread::sleep(25 * POLL),
+            outcome => return outcome,
+        }
+    }
 }
 
 /// Addresses whose ports are free now, all different.

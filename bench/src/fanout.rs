@@ -15,7 +15,8 @@ use tokio::task::LocalSet;
 use tokio::time::Instant;
 
 use crate::client::{Connection, Rpc, Stream, framed};
-use crate::workload::{Operation, Order, Workload, all_keys};
+use crate::latency::{Latencies, Quantiles};
+use crate::workload::{Kind, Operation, Order, Workload, all_keys};
 
 /// Watchers that share a connection, each with a stream of its own.
 const STREAMS_PER_CONNECTION: usize = 32;
@@ -30,6 +31,8 @@ pub struct Delivered<T> {
     pub events: u64,
     /// From the first put to the last event.
     pub elapsed: Duration,
+    /// From when a put was sent until a watcher had it.
+    pub delays: Quantiles,
     /// What the probe said before the first put, and after the last event.
     pub before: T,
     pub after: T,
@@ -39,19 +42,22 @@ pub struct Delivered<T> {
 #[derive(Default)]
 struct Shared {
     events: Cell<u64>,
+    /// When each put was sent.
+    sent: RefCell<Vec<Instant>>,
+    delays: RefCell<Latencies>,
     /// So many events are the last.
     expected: Cell<Option<u64>>,
     failed: RefCell<Option<anyhow::Error>>,
     changed: Notify,
 }
 
-/// Puts keys of `workload` one after the other for `time`, with `watchers` on each of `endpoints`; the writer is on the
+/// Puts keys of `workload` one after the other for `time`, one in each `pause` at most, with `watchers` on each of `endpoints`; the writer is on the
 /// first.
 pub fn run<T>(
     endpoints: &[String],
     watchers: usize,
     workload: &Workload,
-    time: Duration,
+    (time, pause): (Duration, Duration),
     mut probe: impl FnMut() -> T,
 ) -> anyhow::Result<Delivered<T>> {
     ensure!(workload.operation == Operation::Put && workload.order == Order::Random, "the writer puts");
@@ -69,8 +75,13 @@ pub fn run<T>(
         let mut puts = 0;
         while start.elapsed() < time {
             let next = requests.next();
+            let sent = Instant::now();
+            shared.sent.borrow_mut().push(sent);
             writer.unary(next.rpc, next.message.clone()).await?;
             puts += 1;
+            if sent.elapsed() < pause {
+                tokio::time::sleep_until(sent + pause).await;
+            }
         }
         shared.expected.set(Some(puts * all));
         let drained = async {
@@ -84,7 +95,8 @@ pub fn run<T>(
             return Err(error);
         }
         ensure!(in_time.is_ok(), "{events} of {} events came within {DRAIN_MAX:?}", puts * all);
-        Ok(Delivered { puts, events, elapsed, before, after })
+        let delays = shared.delays.borrow().of(Kind::Read).context("no event came")?;
+        Ok(Delivered { puts, events, elapsed, delays, before, after })
     })
 }
 
@@ -116,14 +128,16 @@ async fn watch(endpoint: &str, watchers: usize, shared: &Rc<Shared>) -> anyhow::
 
 /// Counts what one watcher gets.
 async fn receive(mut stream: Stream, shared: &Shared) -> anyhow::Result<()> {
-    let mut last = 0;
+    let (mut last, mut count) = (0, 0);
     loop {
         let response = WatchResponse::decode(stream.next().await?)?;
         ensure!(!response.canceled, "a watch was cancelled: {}", response.cancel_reason);
         for event in &response.events {
             let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
             ensure!(revision > last, "revision {revision} came after {last}");
-            last = revision;
+            let sent = *shared.sent.borrow().get(count).context("an event came for no put of this run")?;
+            shared.delays.borrow_mut().record(Kind::Read, sent.elapsed());
+            (last, count) = (revision, count + 1);
         }
         shared.events.set(shared.events.get() + response.events.len() as u64);
         if shared.expected.get().is_some_and(|expected| shared.events.get() >= expected) {

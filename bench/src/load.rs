@@ -82,7 +82,7 @@ impl Outcome {
         count(Kind::Read) + count(Kind::Write)
     }
 
-    fn add(&mut self, other: Self) {
+    pub fn add(&mut self, other: Self) {
         self.answers += other.answers;
         self.errors += other.errors;
         self.unfinished += other.unfinished;

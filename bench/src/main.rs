@@ -7,6 +7,7 @@ mod cluster;
 mod colonies;
 mod compare;
 mod fanout;
+mod keep_alives;
 mod latency;
 mod leases;
 mod load;
@@ -22,7 +23,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use serde_json::json;
 
 use crate::cluster::System;
-use crate::compare::Extent;
+use crate::compare::{Extent, Part};
 use crate::load::{Load, Pace, Until};
 use crate::soak::{Output, Soak};
 use crate::workload::{Kind, Operation, Order, Workload};
@@ -140,6 +141,12 @@ struct CompareOptions {
     /// A file for the figures as JSON.
     #[arg(long)]
     json: Option<PathBuf>,
+    /// A file for a plot of the ratios, as SVG.
+    #[arg(long)]
+    plot: Option<PathBuf>,
+    /// Measure only these, comma-separated.
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<Part>,
 }
 
 #[derive(Debug, Args)]
@@ -281,7 +288,7 @@ fn watch(options: &RunOptions) -> anyhow::Result<()> {
     let cpu = || options.pids.iter().copied().map(usage::cpu_time).sum::<anyhow::Result<Duration>>();
     let time = Duration::try_from_secs_f64(options.seconds)?;
     let watchers = usize::try_from(options.watchers)?;
-    let delivered = fanout::run(&options.endpoints, watchers, &workload, time, cpu)?;
+    let delivered = fanout::run(&options.endpoints, watchers, &workload, (time, Duration::ZERO), cpu)?;
     let spent = delivered.after?.saturating_sub(delivered.before?);
     #[expect(clippy::cast_precision_loss, reason = "far fewer than 2^53")]
     let (puts, events) = (delivered.puts as f64, delivered.events as f64);
@@ -315,7 +322,10 @@ fn compare(options: CompareOptions) -> anyhow::Result<()> {
     }
     let folder = std::path::absolute(options.folder.join(format!("compare-{}", std::process::id())))?;
     let programs = compare::Programs { quorate: options.quorate, etcds: options.etcd, bases: options.base };
-    let result = compare::compare(programs, &folder, extent);
+    let is_wanted =
+        |part: &Part| options.only.contains(part) || (options.only.is_empty() && *part != Part::SystemCalls);
+    let parts: Vec<Part> = Part::value_variants().iter().copied().filter(is_wanted).collect();
+    let result = compare::compare(programs, &folder, extent, &parts);
     if result.is_ok() {
         std::fs::remove_dir_all(&folder)?;
     } else {
@@ -326,7 +336,7 @@ fn compare(options: CompareOptions) -> anyhow::Result<()> {
     if let Some(path) = options.json {
         std::fs::write(path, serde_json::to_vec_pretty(&report)?)?;
     }
-    Ok(())
+    options.plot.map_or(Ok(()), |path| report.plot(&path))
 }
 
 fn soak(options: SoakOptions) -> anyhow::Result<()> {

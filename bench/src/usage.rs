@@ -1,7 +1,9 @@
 //! What server processes use: CPU time and memory from `/proc`, disk blocks of their folders.
 
+use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -53,6 +55,27 @@ impl Counts {
         self.written_bytes += written.parse::<u64>()?;
         Ok(self)
     }
+}
+
+/// How many system calls the processes make during `work`.
+pub fn system_calls<T>(
+    pids: impl Iterator<Item = u32>,
+    work: impl FnOnce() -> T,
+) -> anyhow::Result<(u64, T)> {
+    let pids = pids.map(|pid| pid.to_string()).collect::<Vec<_>>().join(",");
+    // It counts for as long as its command runs, which says when it has begun and ends with its input.
+    let mut perf = Command::new("perf")
+        .args(["stat", "-x,", "-e", "raw_syscalls:sys_enter", "-p", &pids, "--", "sh", "-c", "echo; cat"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .context("system calls are counted by perf, which cannot be run: install linux-perf")?;
+    let begun = perf.stdout.as_mut().context("no pipe")?.read_exact(&mut [0]);
+    let done = begun.ok().map(|()| work());
+    let said = String::from_utf8_lossy(&perf.wait_with_output()?.stderr).into_owned();
+    let calls = said.lines().find_map(|line| line.split(',').next()?.parse().ok());
+    calls.zip(done).with_context(|| format!("perf counted no system calls: {said}"))
 }
 
 /// Resident memory of a process, in bytes.

@@ -227,13 +227,7 @@ impl Prepared {
                     Err("a transaction without conditions failed".to_owned())
                 }
             }
-            Rpc::Put
-            | Rpc::Status
-            | Rpc::Watch
-            | Rpc::LeaseGrant
-            | Rpc::LeaseKeepAlive
-            | Rpc::Append
-            | Rpc::Read => Ok(()),
+            _ => Ok(()),
         }
     }
 }

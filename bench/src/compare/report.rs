@@ -1,0 +1,193 @@
+//! From the figures of all rounds to a table and a plot.
+
+use std::path::Path;
+
+use plotters::prelude::*;
+use plotters::style::text_anchor::{HPos, Pos, VPos};
+use serde::Serialize;
+
+use super::{Extent, VALUE_SIZE_BYTES};
+
+/// How many times better than the best etcd Quorate is meant to be, by how a line begins and ends.
+const AIMS: [(&str, &str, f64); 20] = [
+    ("memory at", "", 4.0),
+    ("disk at", "", 2.0),
+    ("put, 1 client", "p50", 2.0),
+    ("put, 1 client", "server CPU", 4.0),
+    ("put, 64 clients", "throughput", 3.5),
+    ("put, 640 clients", "throughput", 3.0),
+    ("put, 64", "p99", 4.0),
+    ("put, 64", "server CPU", 6.0),
+    ("put", "a second: p99", 3.0),
+    ("put", "a second: server CPU", 3.0),
+    ("linearizable get on the leader", "server CPU", 8.0),
+    ("linearizable get on a follower", "server CPU", 8.0),
+    ("serializable get", "server CPU", 8.0),
+    ("keep-alive", "server CPU", 10.0),
+    ("1000 watchers", "server CPU", 6.0),
+    ("1000 watchers", "p99 delay", 4.0),
+    ("limit 1", "throughput", 100.0),
+    ("steady puts: p99", "", 4.0),
+    ("follower serves", "", 5.0),
+    ("all members serve", "", 5.0),
+];
+
+/// Whether more is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum Better {
+    More,
+    Less,
+}
+
+/// One line of the table.
+#[derive(Clone, Debug, Serialize)]
+pub struct Line {
+    pub what: String,
+    pub unit: &'static str,
+    pub better: Better,
+    pub quorate: f64,
+    pub others: Vec<f64>,
+    /// How many times better Quorate is than the best other: the median over the rounds, the worst, the best.
+    pub ratio: f64,
+    pub ratio_min: f64,
+    pub ratio_max: f64,
+    pub aim: Option<f64>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Report {
+    pub extent: Extent,
+    /// Of the others, in the order of their figures.
+    pub names: Vec<String>,
+    pub lines: Vec<Line>,
+}
+
+/// What one system showed in one round, in the order measured.
+#[derive(Debug, Default)]
+pub struct Figures(Vec<(String, &'static str, Better, f64)>);
+
+impl Figures {
+    pub fn add(&mut self, what: String, unit: &'static str, better: Better, value: f64) {
+        self.0.push((what, unit, better, value));
+    }
+}
+
+/// Each round has Quorate's figures first.
+pub fn lines(rounds: &[Vec<Figures>]) -> Vec<Line> {
+    let Some(first) = rounds.first() else { return Vec::new() };
+    let line = |(place, &(ref what, unit, better, _)): (usize, &(String, _, _, f64))| {
+        let of = |system: usize| rounds.iter().map(move |round| round[system].0[place].3);
+        let times_better = |ours: f64, theirs: f64| match better {
+            Better::More => ours / theirs,
+            Better::Less => theirs / ours,
+        };
+        let medians: Vec<f64> = (0..first.len()).map(|system| median(of(system).collect())).collect();
+        let behind = |other: &usize| times_better(1.0, medians[*other]);
+        let best = (1..first.len()).min_by(|a, b| behind(a).total_cmp(&behind(b))).expect("there is another");
+        let ratios: Vec<f64> = of(0).zip(of(best)).map(|(ours, theirs)| times_better(ours, theirs)).collect();
+        Line {
+            what: what.clone(),
+            unit,
+            better,
+            quorate: medians[0],
+            others: medians[1..].to_vec(),
+            ratio_min: ratios.iter().copied().fold(f64::INFINITY, f64::min),
+            ratio_max: ratios.iter().copied().fold(0.0, f64::max),
+            ratio: median(ratios),
+            aim: AIMS.iter().find(|aim| what.starts_with(aim.0) && what.ends_with(aim.1)).map(|aim| aim.2),
+        }
+    };
+    first[0].0.iter().enumerate().map(line).collect()
+}
+
+/// The middle value; of an even number the mean of the two in the middle.
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    let middle = values.len() / 2;
+    if values.len() % 2 == 1 { values[middle] } else { f64::midpoint(values[middle - 1], values[middle]) }
+}
+
+impl Report {
+    /// The table, in Markdown.
+    #[must_use]
+    pub fn table(&self) -> String {
+        let Extent { keys, rounds, point, .. } = self.extent;
+        let mut text = format!(
+            "{keys} keys, values of {VALUE_SIZE_BYTES} B, {rounds} rounds, {point:?} a point; medians. A ratio above 1: Quorate is \
+             ahead of the best other.\n\n| | unit | Quorate | {} | ratio | lowest to highest | aim |\n|---|---|{}\n",
+            self.names.join(" | "),
+            "---:|".repeat(self.names.len() + 4),
+        );
+        for Line { what, unit, quorate, others, ratio, ratio_min, ratio_max, aim, .. } in &self.lines {
+            let aim = aim.map_or_else(String::new, |aim| aim.to_string());
+            let figures = std::iter::once(quorate).chain(others);
+            let figures: String = figures.map(|figure| format!(" {figure:.0$} |", digits(*figure))).collect();
+            text += &format!(
+                "| {what} | {unit} |{figures} {ratio:.2} | {ratio_min:.2} to {ratio_max:.2} | {aim} |\n"
+            );
+        }
+        text
+    }
+
+    /// The ratios of the lines that have an aim, with their spread, as SVG.
+    pub fn plot(&self, path: &Path) -> anyhow::Result<()> {
+        let lines: Vec<&Line> = self.lines.iter().filter(|line| line.aim.is_some()).rev().collect();
+        let area = SVGBackend::new(path, (960, 90 + 22 * u32::try_from(lines.len())?)).into_drawing_area();
+        area.fill(&WHITE)?;
+        let least = lines.iter().map(|line| line.ratio_min).fold(1.0, f64::min).max(0.01);
+        let most =
+            lines.iter().flat_map(|line| [Some(line.ratio_max), line.aim]).flatten().fold(2.0, f64::max);
+        let (least, most) = (least / 1.2, most.min(1e4) * 1.2);
+        let title =
+            format!("Times better than the best of {}: median, spread, and aim (x)", self.names.join(", "));
+        let mut chart = ChartBuilder::on(&area.titled(&title, ("sans-serif", 18))?)
+            .margin(12)
+            .margin_left(400)
+            .x_label_area_size(24)
+            .build_cartesian_2d((least..most).log_scale(), -1..i32::try_from(lines.len())?)?;
+        chart.configure_mesh().disable_y_mesh().draw()?;
+        let label = TextStyle::from(("sans-serif", 15)).pos(Pos::new(HPos::Right, VPos::Center));
+        for (row, line) in (0..).zip(lines) {
+            let (x, y) = chart.backend_coord(&(least, row));
+            area.draw_text(&line.what, &label, (x - 8, y))?;
+            chart.draw_series([PathElement::new([(line.ratio_min, row), (line.ratio_max, row)], BLUE)])?;
+            chart.draw_series([Circle::new((line.ratio, row), 4, BLUE.filled())])?;
+            chart.draw_series(line.aim.map(|aim| Cross::new((aim, row), 4, BLACK)))?;
+        }
+        Ok(area.present()?)
+    }
+}
+
+fn digits(value: f64) -> usize {
+    if value < 10.0 {
+        2
+    } else if value < 100.0 {
+        1
+    } else {
+        0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn figures(rate: f64, latency: f64) -> Figures {
+        let mut figures = Figures::default();
+        figures.add("rate".to_owned(), "/s", Better::More, rate);
+        figures.add("latency".to_owned(), "us", Better::Less, latency);
+        figures
+    }
+
+    #[test]
+    fn a_ratio_is_taken_inside_a_round_against_the_best_other_of_its_line() {
+        let rounds = [
+            vec![figures(200.0, 10.0), figures(100.0, 90.0), figures(1.0, 30.0)],
+            vec![figures(20.0, 100.0), figures(10.0, 90.0), figures(99.0, 300.0)],
+            vec![figures(90.0, 10.0), figures(30.0, 90.0), figures(1.0, 5.0)],
+        ];
+        let lines = lines(&rounds);
+        assert_eq!((lines[0].quorate, lines[0].others[0], lines[0].ratio), (90.0, 30.0, 2.0));
+        assert_eq!((lines[1].ratio, lines[1].ratio_min, lines[1].ratio_max), (3.0, 0.5, 3.0));
+    }
+}
