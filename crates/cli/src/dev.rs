@@ -231,7 +231,11 @@ fn eventstore_port(table: &[Ports], own: &Ports) -> FacePort {
         port: ports.eventstore,
     };
     let nodes = table.iter().enumerate().map(node).collect();
-    eventstore::port([format!("http://127.0.0.1:{}", own.eventstore)], nodes)
+    eventstore::port(
+        [format!("http://127.0.0.1:{}", own.eventstore)],
+        nodes,
+        Some(eventstore::Projections::by_this_program()),
+    )
 }
 
 /// Says at once which port is taken and which flag helps, instead of failing halfway.

@@ -70,6 +70,9 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(bad) => return misused(&format!("the argument {bad:?} is not valid UTF-8")),
     };
+    if arguments == [quorate::eventstore::Projections::ARGUMENT] {
+        return quorate_script::serve();
+    }
     // Called by another program's name, as a link or a copy.
     match program.as_deref().map(Path::new).and_then(Path::file_name).and_then(OsStr::to_str) {
         Some("balsa") => return balsa::main(&arguments),

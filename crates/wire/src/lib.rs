@@ -52,6 +52,11 @@ pub mod eventstore {
         include!("generated/event_store.client.persistent_subscriptions.rs");
     }
 
+    /// Scripts that fold events into states.
+    pub mod projections {
+        include!("generated/event_store.client.projections.rs");
+    }
+
     /// Who is in the cluster.
     pub mod gossip {
         include!("generated/event_store.client.gossip.rs");

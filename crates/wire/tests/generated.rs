@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 
-const FILES: [&str; 25] = [
+const FILES: [&str; 26] = [
     "etcdserverpb/header.proto",
     "etcdserverpb/kv.proto",
     "etcdserverpb/watch.proto",
@@ -26,6 +26,7 @@ const FILES: [&str; 25] = [
     "eventstore/shared.proto",
     "eventstore/streams.proto",
     "eventstore/persistent.proto",
+    "eventstore/projections.proto",
     "eventstore/gossip.proto",
     "eventstore/server_features.proto",
     "eventstore/users.proto",

@@ -373,7 +373,17 @@ impl Call {
     }
 
     pub(super) async fn may_read(&self, name: &str) -> Result<bool, Refused> {
-        self.judge(&self.caller, &[Need::Stream(Right::Read, name.to_owned())]).await
+        self.has_right(Right::Read, name).await
+    }
+
+    pub(super) async fn has_right(&self, right: Right, name: &str) -> Result<bool, Refused> {
+        self.judge(&self.caller, &[Need::Stream(right, name.to_owned())]).await
+    }
+
+    /// What the node does for a user who is not there, with his rights of now.
+    pub(super) fn of_user(&self, name: &str) -> Result<Self, Refused> {
+        let caller = self.renewed(&Caller { name: Some(name.to_owned()), ..Caller::default() })?;
+        Ok(Self { shared: Arc::clone(&self.shared), caller: Arc::new(caller) })
     }
 
     /// The same for a call that goes on for long, as it goes on: rights may have changed since it began.

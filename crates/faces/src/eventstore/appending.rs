@@ -133,6 +133,15 @@ impl Batch {
 }
 
 impl Call {
+    /// New metadata bring a deleted stream back, but not the events that it had.
+    pub(super) fn keep_deleted_events_away(&self, write: &mut Write) {
+        if let Some((governed, limits)) = &mut write.governs
+            && let Some(row) = stream(&self.handle.store().read(), governed).filter(StreamRow::is_deleted)
+        {
+            limits.before = limits.before.max(row.count);
+        }
+    }
+
     /// Appends to streams, and brings back those that were deleted. Places in the answer count these writes alone.
     pub(super) async fn append_all(
         &self,
@@ -144,12 +153,9 @@ impl Call {
         };
         let mut needed = needs(Right::Write, &mut writes.iter().map(|write| &write.stream));
         needed.extend(needs(Right::Read, &mut checks.iter().map(|check| &check.stream)));
-        for (governed, limits) in writes.iter_mut().filter_map(|write| write.governs.as_mut()) {
-            // New metadata bring a deleted stream back, but not the events that it had.
+        if writes.iter().any(|write| write.governs.is_some()) {
             self.fresh().await?;
-            if let Some(row) = stream(&self.handle.store().read(), governed).filter(StreamRow::is_deleted) {
-                limits.before = limits.before.max(row.count);
-            }
+            writes.iter_mut().for_each(|write| self.keep_deleted_events_away(write));
         }
         // What has to be said of deleted streams first, and which revision that is about.
         let mut back: BTreeMap<usize, (Write, Option<u64>)> = BTreeMap::new();

@@ -13,12 +13,12 @@ use super::access::Claim;
 use super::founding;
 use super::nodes::Seen;
 use super::record::id_text;
-use super::refused::{NO_PROJECTIONS, Refused};
+use super::refused::Refused;
 use super::{Call, Shared, VERSION};
 use crate::grpc::Code;
 use crate::listener::{Body, RequestBody, Stopping, TEXT, head_of, not_allowed, reply};
 
-const JSON: &str = "application/json; charset=utf-8";
+pub(super) const JSON: &str = "application/json; charset=utf-8";
 
 pub(super) fn json_page(value: &Value) -> Response<Body> {
     reply(StatusCode::OK, JSON, format!("{value:#}\n"))
@@ -85,7 +85,9 @@ impl Shared {
             Ok(caller) => Arc::new(caller),
             Err(refused) => return refused_page(&refused),
         };
-        if caller.name.is_some() && !head.method.is_safe() && is_of_foreign_page(&head) {
+        // No page has a reason to start scripts here, whether or not anybody is asked who he is.
+        let is_guarded = caller.name.is_some() || head.uri.path().starts_with("/projection");
+        if is_guarded && !head.method.is_safe() && is_of_foreign_page(&head) {
             return reply(StatusCode::FORBIDDEN, TEXT, "pages of other sites may change nothing here\n");
         }
         let request = Request::from_parts(head, body);
@@ -97,13 +99,14 @@ impl Shared {
             ("admin", _) => call.admin_page(&request).await,
             ("stats", &Method::GET) => call.stats_page(request.uri().path()).await,
             ("metrics", &Method::GET) => call.metrics_page().await,
-            ("projections" | "projection", _) => Err(NO_PROJECTIONS.into()),
+            ("projections", _) => Box::pin(call.projections_page(request)).await,
+            ("projection", _) => Box::pin(call.projection_page(request)).await,
             ("subscriptions", _) => call.groups_page(request, &stopping).await,
             ("stats" | "metrics", _) => Ok(not_allowed("GET")),
             _ => Ok(reply(
                 StatusCode::NOT_FOUND,
                 TEXT,
-                "Pages: /admin, /gossip, /health/live, /info, /metrics, /ping, /stats, /streams/NAME, /subscriptions, /users\n",
+                "Pages: /admin, /gossip, /health/live, /info, /metrics, /ping, /projections, /stats, /streams/NAME, /subscriptions, /users\n",
             )),
         };
         answer.unwrap_or_else(|refused| refused_page(&refused))
@@ -138,7 +141,7 @@ impl Shared {
             "dbVersion": VERSION,
             "esVersion": VERSION,
             "state": state,
-            "features": { "projections": false, "userManagement": true, "atomPub": true },
+            "features": { "projections": self.config.projections.is_some(), "userManagement": true, "atomPub": true },
             "authentication": { "type": if is_asked { "internal" } else { "insecure" }, "properties": {} },
         })
     }

@@ -21,6 +21,7 @@ mod metadata;
 mod metrics;
 mod nodes;
 mod operations;
+mod projections;
 mod reading;
 mod record;
 mod refused;
@@ -46,7 +47,7 @@ use tokio::sync::Notify;
 
 use self::access::{Caller, Claim, KnownAcls, Need};
 use self::operations::Operations;
-use self::refused::{NO_PROJECTIONS, Refused, UNIMPLEMENTED};
+use self::refused::{Refused, UNIMPLEMENTED};
 use crate::grpc::{self, Messages, Status};
 use crate::listener::{
     Answering, Body, BodyBudget, Face, Protocol, RequestBody, Stopping, ThreadFace, is_grpc,
@@ -56,6 +57,7 @@ use crate::passwords::{COST_DEFAULT, Passwords};
 pub use self::importing::is_imported;
 pub use self::leading::priority_url;
 pub use self::nodes::TCP_URL;
+pub use self::projections::Projections;
 pub use self::users::{FirstAccounts, found_accounts};
 
 /// The version of KurrentDB whose interface this is.
@@ -84,6 +86,8 @@ pub struct Config {
     pub has_tls: bool,
     /// Clients that do not say who they are may do with streams what everybody may.
     pub anonymous_streams: bool,
+    /// `None`: this node neither runs nor shows any.
+    pub projections: Option<Projections>,
     /// Told where an operator asks the node to stop.
     pub stop: Arc<Notify>,
 }
@@ -106,6 +110,7 @@ impl Default for Config {
             asks: false,
             has_tls: false,
             anonymous_streams: false,
+            projections: None,
             stop: Arc::default(),
         }
     }
@@ -125,6 +130,10 @@ struct Shared {
     acls: KnownAcls,
     operations: Operations,
     leading: leading::Leading,
+    /// Held while a projection is changed: each change may start a process, and all write to one stream.
+    managing: tokio::sync::Mutex<()>,
+    /// Held while a state is turned into a message.
+    converting: tokio::sync::Mutex<()>,
 }
 
 /// One request, and who made it.
@@ -157,6 +166,8 @@ impl EventStore {
             acls: KnownAcls::default(),
             operations: Operations::default(),
             leading: leading::Leading::default(),
+            managing: tokio::sync::Mutex::default(),
+            converting: tokio::sync::Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -174,6 +185,7 @@ impl Face for EventStore {
     fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
         self.shared.leading.begun.call_once(|| {
             tokio::spawn(Arc::clone(&self.shared).lead_by_priority(stopping.clone()));
+            Arc::clone(&self.shared).run_projections(stopping.clone());
         });
         Arc::new(OnThread { shared: Arc::clone(&self.shared), stopping: stopping.clone() })
     }
@@ -306,8 +318,10 @@ impl Call {
                 (_, Some(method), ..) => self.session_call(method, &mut messages).await,
                 (_, _, Some(method), _) => self.users_call(method, &mut messages).await,
                 (.., Some(method)) => self.operations_call(method, &mut messages).await,
-                _ if path.starts_with("/event_store.client.projections.") => Err(NO_PROJECTIONS.into()),
-                _ => Err(UNIMPLEMENTED.into()),
+                _ => match of(projections::SERVICE) {
+                    Some(method) => Box::pin(self.projections_call(method, &mut messages)).await,
+                    None => Err(UNIMPLEMENTED.into()),
+                },
             },
         };
         match unary {

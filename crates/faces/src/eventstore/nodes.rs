@@ -158,8 +158,17 @@ pub(super) fn supported_methods() -> SupportedMethods {
     let of_groups = of_groups.map(|name| (name, GROUPS, &["stream", "all"][..]));
     const SESSIONS: &str = "kurrentdb.protocol.v2.streams.streamsservice";
     let of_sessions = ["appendsession", "appendrecords"].map(|name| (name, SESSIONS, &[][..]));
+    const PROJECTIONS: &str = "event_store.client.projections.projections";
+    let of_projections = super::projections::METHODS
+        .map(|name| (name, PROJECTIONS, if name == "create" { &["track_emitted_streams"][..] } else { &[] }));
     SupportedMethods {
-        methods: of_streams.into_iter().chain(of_groups).chain(of_sessions).map(method).collect(),
+        methods: of_streams
+            .into_iter()
+            .chain(of_groups)
+            .chain(of_sessions)
+            .chain(of_projections)
+            .map(method)
+            .collect(),
         event_store_server_version: VERSION.to_owned(),
     }
 }

@@ -138,7 +138,7 @@ impl Proposed {
 }
 
 /// The part of a stream's name before the first dash.
-fn category(stream: &str) -> Option<&str> {
+pub(super) fn category(stream: &str) -> Option<&str> {
     if stream.starts_with('$') { None } else { stream.split_once('-').map(|(category, _)| category) }
 }
 
@@ -173,7 +173,9 @@ pub(super) fn lists_when_new(stream: &str) -> Vec<Bytes> {
 
 /// Nobody writes to these: they follow from others.
 pub(super) fn is_made(stream: &str) -> bool {
-    stream == ALL || is_list(stream)
+    stream == ALL
+        || is_list(stream)
+        || super::metadata::governed(stream).unwrap_or(stream).starts_with(super::projections::PREFIX)
 }
 
 /// Streams that have events of others, each by its place.

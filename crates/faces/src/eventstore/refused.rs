@@ -13,11 +13,11 @@ use crate::listener::Body;
 
 pub(super) const UNIMPLEMENTED: Status = Status::new(
     Code::Unimplemented,
-    "this server has no such method: it has those of streams, subscription groups, users, operations and monitoring",
+    "this server has no such method: it has those of streams, subscription groups, projections, users, operations and monitoring",
 );
 pub(super) const NO_PROJECTIONS: Status = Status::new(
     Code::Unimplemented,
-    "this server has no projections: the lists that system projections make ($ce-, $et-, $streams, ...) are always there",
+    "this node was started without projections (--run-projections); the lists that system projections make ($ce-, $et-, $streams, ...) are always there",
 );
 /// Without the accounts there is nobody to judge by.
 pub(super) const NOT_READY: Status = Status::new(Code::Unavailable, "Server Is Not Ready");

@@ -130,7 +130,7 @@ impl Call {
     }
 
     /// Whether an event that was found in another way can be read in its own stream, too.
-    async fn is_shown(&self, own: &[u8], found: &Found) -> Result<bool, Refused> {
+    pub(super) async fn is_shown(&self, own: &[u8], found: &Found) -> Result<bool, Refused> {
         let row: Option<StreamRow> = stream(&self.handle.store().read(), own);
         let is_there = row.is_some_and(|row| {
             let is_visible = !row.is_tombstoned && row.visible().contains(&found.row.revision());
@@ -140,7 +140,7 @@ impl Call {
     }
 
     /// The event that a link names, if it can still be read.
-    async fn linked(&self, link: &Content) -> Result<Option<(Found, Bytes, Content)>, Refused> {
+    pub(super) async fn linked(&self, link: &Content) -> Result<Option<(Found, Bytes, Content)>, Refused> {
         let text = std::str::from_utf8(&link.data).unwrap_or_default();
         let Some((revision, name)) = text.split_once('@') else { return Ok(None) };
         let Ok(revision) = revision.parse::<u64>() else { return Ok(None) };

@@ -42,7 +42,7 @@ use crate::tls;
 use crate::url::Url;
 
 pub use gossip::{GossipError, Seeds};
-pub use quorate_faces::eventstore::{FirstAccounts, Node, VERSION, is_imported};
+pub use quorate_faces::eventstore::{FirstAccounts, Node, Projections, VERSION, is_imported};
 
 /// Learners that a cluster may have: nodes that join at the same time are learners all.
 const LEARNERS_MAX: usize = 16;
@@ -88,6 +88,8 @@ pub struct Settings {
     pub accounts: Option<FirstAccounts>,
     /// Clients that do not say who they are may read and write ordinary streams.
     pub anonymous_streams: bool,
+    /// `None`: this node neither runs nor shows any.
+    pub projections: Option<Projections>,
     /// Told where an operator asks the node to stop, by a call: the program that runs it does so.
     pub stop: Arc<Notify>,
 }
@@ -207,6 +209,7 @@ impl Settings {
             certificates: None,
             accounts: None,
             anonymous_streams: false,
+            projections: None,
             stop: Arc::default(),
         }
     }
@@ -285,6 +288,7 @@ impl Settings {
             asks: self.accounts.is_some(),
             has_tls: self.certificates.is_some(),
             anonymous_streams: self.anonymous_streams,
+            projections: self.projections.clone(),
             stop: Arc::clone(&self.stop),
             ..face::Config::default()
         }
@@ -416,9 +420,18 @@ impl Shows for NodePorts {
 
 /// The same interface on a port of a member that has others, too. `nodes`: where clients find it at all members, by their names.
 #[must_use]
-pub fn port(urls: impl IntoIterator<Item = impl Into<String>>, nodes: Vec<Node>) -> FacePort {
+pub fn port(
+    urls: impl IntoIterator<Item = impl Into<String>>,
+    nodes: Vec<Node>,
+    projections: Option<Projections>,
+) -> FacePort {
     FacePort::new("eventstore-port", urls, move |handle, bodies| {
-        let config = face::Config { nodes: nodes.clone(), bodies: bodies.clone(), ..face::Config::default() };
+        let config = face::Config {
+            nodes: nodes.clone(),
+            bodies: bodies.clone(),
+            projections: projections.clone(),
+            ..face::Config::default()
+        };
         EventStore::new(handle.clone(), config)
     })
 }

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::eventstore::{Certificates, FirstAccounts, Network, Seeds, Settings};
+use quorate::eventstore::{Certificates, FirstAccounts, Network, Projections, Seeds, Settings};
 
 use self::table::{Effect, Kind, ROWS, Row};
 use crate::{Notice, Severity};
@@ -248,6 +248,24 @@ impl Values {
         number.map(Some).ok_or_else(|| format!("{}: {text} is too {how}", flag(name)))
     }
 
+    fn projections(&self) -> Result<Option<Projections>, String> {
+        let positive = |name| {
+            let number = self.number::<u32>(name)?.filter(|number| *number > 0);
+            number.map(u64::from).ok_or_else(|| format!("{} has to be 1 or more", flag(name)))
+        };
+        match folded(self.text("RunProjections")).as_str() {
+            "none" | "system" | "false" => Ok(None),
+            "all" | "true" => Ok(Some(Projections {
+                compilation_time: Duration::from_millis(positive("ProjectionCompilationTimeout")?),
+                execution_time: Duration::from_millis(positive("ProjectionExecutionTimeout")?),
+                at_a_time: u8::try_from(positive("ProjectionThreads")?).unwrap_or(u8::MAX),
+                query_expiry: Duration::from_secs(60 * positive("ProjectionsQueryExpiry")?),
+                ..Projections::by_this_program()
+            })),
+            other => Err(format!("--run-projections: {other:?} is not All, System or None")),
+        }
+    }
+
     /// What is used, each with its value.
     fn page(&self) -> String {
         let used = ROWS
@@ -378,6 +396,7 @@ impl Values {
             certificates,
             accounts,
             anonymous_streams: self.bool("AllowAnonymousStreamAccess"),
+            projections: self.projections()?,
             stop: Arc::default(),
         };
         Ok(Start {

@@ -185,6 +185,31 @@ pub(super) static ROWS: &[Row] = &[
         "false",
         "Who does not say who he is may do with streams what everybody may",
     ),
+    used(
+        &["RunProjections"],
+        Kind::Text,
+        "All",
+        "All; with System or None no scripts run. $ce-, $et- and the other lists are always there",
+    ),
+    used(&["ProjectionThreads"], Kind::Number, "3", "Projections that work at a time"),
+    used(
+        &["ProjectionCompilationTimeout"],
+        Kind::Number,
+        "500",
+        "Milliseconds on a processor that a script may take to load",
+    ),
+    used(
+        &["ProjectionExecutionTimeout"],
+        Kind::Number,
+        "250",
+        "Milliseconds on a processor that a script may take for one event",
+    ),
+    used(
+        &["ProjectionsQueryExpiry"],
+        Kind::Number,
+        "5",
+        "Minutes for which a transient projection is kept after its end",
+    ),
     used(&["AllowUnknownOptions"], Kind::Bool, "false", "Go on where an option is not known"),
     used(&["WhatIf"], Kind::Bool, "false", "Print what the node would be started with, and end"),
     nothing(
@@ -207,13 +232,7 @@ pub(super) static ROWS: &[Row] = &[
         Kind::Number,
         "the port is told as it is, and heartbeats have times of their own",
     ),
-    nothing(
-        &["RunProjections"],
-        Kind::Text,
-        "the streams by category, type and correlation ($ce-, $et-, $bc-) are always there; others are not computed",
-    ),
     nothing(&["StartStandardProjections"], Kind::Bool, "they are always there"),
-    nothing(&["ProjectionThreads"], Kind::Number, BY_ITSELF),
     nothing(
         &[
             "EnableAtomPubOverHttp",
@@ -249,11 +268,6 @@ pub(super) static ROWS: &[Row] = &[
         ],
         Kind::Text,
         "the data have a format of their own",
-    ),
-    nothing(
-        &["ProjectionsQueryExpiry", "ProjectionCompilationTimeout", "ProjectionExecutionTimeout"],
-        Kind::Text,
-        "there are no projections of users",
     ),
     nothing(
         &[

@@ -401,11 +401,148 @@ pub mod read_all_events_completed {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Filter {
+    #[prost(enumeration = "filter::Context", required, tag = "1")]
+    pub context: i32,
+    #[prost(enumeration = "filter::Kind", required, tag = "2")]
+    pub kind: i32,
+    #[prost(string, repeated, tag = "3")]
+    pub data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Nested message and enum types in `Filter`.
+pub mod filter {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Context {
+        StreamId = 0,
+        EventType = 1,
+    }
+    impl Context {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::StreamId => "StreamId",
+                Self::EventType => "EventType",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "StreamId" => Some(Self::StreamId),
+                "EventType" => Some(Self::EventType),
+                _ => None,
+            }
+        }
+    }
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Regex = 0,
+        Prefix = 1,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Regex => "Regex",
+                Self::Prefix => "Prefix",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "Regex" => Some(Self::Regex),
+                "Prefix" => Some(Self::Prefix),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FilteredReadAllEvents {
+    #[prost(int64, required, tag = "1")]
+    pub commit_position: i64,
+    #[prost(int64, required, tag = "2")]
+    pub prepare_position: i64,
+    #[prost(int32, required, tag = "3")]
+    pub max_count: i32,
+    /// So many events are looked at.
+    #[prost(int32, optional, tag = "4")]
+    pub max_search_window: ::core::option::Option<i32>,
+    #[prost(bool, required, tag = "5")]
+    pub resolve_link_tos: bool,
+    #[prost(bool, required, tag = "6")]
+    pub require_leader: bool,
+    #[prost(message, required, tag = "7")]
+    pub filter: Filter,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FilteredReadAllEventsCompleted {
+    #[prost(int64, required, tag = "1")]
+    pub commit_position: i64,
+    #[prost(int64, required, tag = "2")]
+    pub prepare_position: i64,
+    #[prost(message, repeated, tag = "3")]
+    pub events: ::prost::alloc::vec::Vec<ResolvedEvent>,
+    #[prost(int64, required, tag = "4")]
+    pub next_commit_position: i64,
+    #[prost(int64, required, tag = "5")]
+    pub next_prepare_position: i64,
+    #[prost(bool, required, tag = "6")]
+    pub is_end_of_stream: bool,
+    #[prost(
+        enumeration = "read_all_events_completed::ReadAllResult",
+        optional,
+        tag = "7"
+    )]
+    pub result: ::core::option::Option<i32>,
+    #[prost(string, optional, tag = "8")]
+    pub error: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckpointReached {
+    #[prost(int64, required, tag = "1")]
+    pub commit_position: i64,
+    #[prost(int64, required, tag = "2")]
+    pub prepare_position: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SubscribeToStream {
     #[prost(string, required, tag = "1")]
     pub event_stream_id: ::prost::alloc::string::String,
     #[prost(bool, required, tag = "2")]
     pub resolve_link_tos: bool,
+    /// These two where it is filtered.
+    #[prost(message, optional, tag = "3")]
+    pub filter: ::core::option::Option<Filter>,
+    #[prost(int32, optional, tag = "4")]
+    pub checkpoint_interval: ::core::option::Option<i32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SubscriptionConfirmation {

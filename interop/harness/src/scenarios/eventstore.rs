@@ -2,6 +2,7 @@
 //! with certificates, writes and reads while their leader is killed. One of them keeps nothing on disk.
 
 mod moving;
+mod projections;
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use quorate_interop::{Ca, Process, free_ports, wait_until};
 use serde_json::Value;
 
 pub use self::moving::moving;
+pub use self::projections::projections;
 use super::SIZE;
 use crate::tools::Tools;
 

@@ -116,6 +116,11 @@ pub const SCENARIOS: &[Scenario] = &[
         needs: |tools| tools.eventstore.is_some() && etcd2::has_curl(tools),
         run: eventstore::moving,
     },
+    Scenario {
+        name: "event store runs projections under kills",
+        needs: |tools| tools.eventstore.is_some() && etcd2::has_curl(tools),
+        run: eventstore::projections,
+    },
     Scenario { name: "alerts", needs: |tools| tools.promtool.is_some(), run: alerts::on_members },
     Scenario { name: "refusals", needs: |tools| tools.go.is_some(), run: refusals },
     Scenario { name: "killed under load", needs: |tools| tools.go.is_some(), run: killed_under_load },

@@ -1,0 +1,227 @@
+"""Drives projections through kurrentdbclient and HTTP: each feature, hostile scripts, rights; then under load while leaders die.
+
+usage: eventstore_projections.py HOST:PORT,HOST:PORT,... CA-FILE STOP-FILE
+
+The load ends once STOP-FILE is there.
+"""
+
+import base64
+import itertools
+import json
+import os
+import ssl
+import sys
+import time
+import urllib.error
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+
+from kurrentdbclient import KurrentDBClient, NewEvent, StreamState
+from kurrentdbclient.exceptions import KurrentDBClientError, NotFoundError
+
+NODES, CA, STOP = sys.argv[1].split(","), sys.argv[2], sys.argv[3]
+ADMIN, OPS = "admin:changeit", "ops:changeit"
+TLS = ssl.create_default_context(cafile=CA)
+TURNS = itertools.cycle(NODES)
+COUNT = "when({$init: () => ({n: 0}), $any(s) { s.n++ }})"
+
+
+def connect() -> KurrentDBClient:
+    return KurrentDBClient(f"kdb://{ADMIN}@{next(TURNS)}", root_certificates=open(CA, "rb").read())
+
+
+def http(line, body="", user=ADMIN):
+    """The status and the answer, each time of another node."""
+    method, path = line.split()
+    headers = {"Authorization": b"Basic " + base64.b64encode(user.encode()), "Content-Type": "application/json", "ES-EventType": "T"}
+    request = urllib.request.Request(f"https://{next(TURNS)}{path}", body.encode() or None, headers, method=method)
+    try:
+        answer = urllib.request.urlopen(request, context=TLS)
+    except urllib.error.HTTPError as error:
+        answer = error
+    return answer.status, answer.read().decode()
+
+
+def becomes(look, expected) -> None:
+    until = time.monotonic() + 60
+    while (seen := look()) != expected:
+        assert time.monotonic() < until, f"{seen} is not {expected}"
+        time.sleep(0.05)
+
+
+def events(numbers, kind="Added"):
+    return [NewEvent(type=kind, data=b'{"n": %d}' % n) for n in numbers]
+
+
+def append(stream, *numbers, kind="Added") -> None:
+    client.append_to_stream(stream, current_version=StreamState.ANY, events=events(numbers, kind))
+
+
+def create(name, query) -> None:
+    client.create_projection(name=name, query=query, emit_enabled=True, track_emitted_streams=True)
+
+
+def state(name, partition=""):
+    return client.get_projection_state(name, partition=partition).value
+
+
+def read(stream):
+    try:
+        return [json.loads(one.data or "null") for one in client.get_stream(stream, resolve_links=True)]
+    except NotFoundError:
+        return []
+
+
+def faults(name, words) -> None:
+    becomes(lambda: client.get_projection_statistics(name).status, "Faulted")
+    reason = client.get_projection_statistics(name).state_reason
+    assert words in reason, f"{name}: {reason}"
+
+
+def life_cycle() -> None:
+    query = """fromStream('in').when({
+        $init: () => ({sum: 0}),
+        Added(s, e) { s.sum += %d * e.data.n; emit('sums', 'Sum', s); linkTo('shared', e) },
+    }).outputState()"""
+    sums = lambda *all: [{"sum": one} for one in all]
+    append("in", 1, 2)
+    append("in", 100, kind="Other")
+    create("sum", query % 1)
+    becomes(lambda: state("sum"), {"sum": 3})
+    assert read("sums") == read("$projections-sum-result") == sums(1, 3)
+    assert [http("POST /projections/continuous?name=sum", "fromAll()")[0], http("DELETE /projection/sum")[0]] == [409, 400]
+    client.disable_projection("sum")
+    append("in", 3)
+    append("shared", 77)
+    client.update_projection("sum", query=query % 10, emit_enabled=True)
+    client.enable_projection("sum")
+    becomes(lambda: read("sums"), sums(1, 3, 33))
+    client.reset_projection("sum")
+    becomes(lambda: read("sums"), sums(10, 30, 60))
+    assert [one["n"] for one in read("shared")] == [77, 3, 1, 2, 3], "nobody else's event is taken back"
+    client.disable_projection("sum")
+    client.delete_projection("sum", delete_emitted_streams=True)
+    becomes(lambda: http("POST /projections/continuous?name=sum", f"fromStream('in').{COUNT}.outputState()")[0], 201)
+    becomes(lambda: read("$projections-sum-result"), [{"n": n} for n in (1, 2, 3, 4)])
+    assert read("sums") == []
+
+
+def sources_and_partitions() -> None:
+    # More than a page of the one lies between two events of the other.
+    for stream, numbers in [("a-1", [0]), ("b-1", range(1, 700)), ("a-2", [700]), ("b-1", [701]), ("a-1", [702])]:
+        append(stream, *numbers)
+    in_order = "when({$init: () => 0, Added(n, e) { if (e.data.n != n) throw e.bodyRaw; return n + 1 }})"
+    assert http("POST /projections/transient?name=merged", f"fromStreams('$ce-a', 'b-1', 'a-2').{in_order}")[0] == 201
+    becomes(lambda: json.loads(http("GET /projection/merged")[1])["status"], "Completed/Stopped")
+    assert http("GET /projection/merged/result") == (200, "703")
+    create("each", f"""fromCategory('a').foreachStream().{COUNT}.when({{$deleted(s, _, name, soft) {{ s.soft = soft }}}})
+        .filterBy(s => s.n > 1).transformBy(s => s.n * 10).outputTo('tens', 'tens_{{0}}')""")
+    create("parity", """fromCategories(['a', 'b']).partitionBy(e => e.data.n == 0 ? null : e.data.n % 2).when({
+        $init: () => 0, $initShared: () => 0, Added: ([own, all]) => [own + 1, all + 1] })""")
+    becomes(lambda: [state("parity", partition) for partition in ("0", "1", "")], [351, 351, 702])
+    becomes(lambda: read("tens"), [None, None, 20])
+    assert read("tens_a-1") == [None, 20] and http("GET /projection/each/result?partition=a-1")[1] == "20"
+    client.delete_stream("a-1", current_version=StreamState.ANY)
+    client.tombstone_stream("a-2", current_version=StreamState.ANY)
+    becomes(lambda: [state("each", "a-1"), state("each", "a-2")], [{"n": 2, "soft": True}, {"n": 1, "soft": False}])
+    for option in ["false", "true"]:
+        create(option, f"options({{$includeLinks: {option}}}); fromAll().when({{$init: () => 0, Rare: n => n + 1}})")
+    append("rare", 1, kind="Rare")
+    create("linking", "fromStream('rare').when({Rare(s, e) { linkTo('links', e) }})")
+    becomes(lambda: [state("true"), state("false")], [2, 1])
+
+
+def hostile() -> None:
+    append("bait", 0, 1)
+    for name, code, words in [
+        ("throws", "null.x", "at the event 1@bait: TypeError"),
+        ("backtracks", "try { /(a*)*b/.test('a'.repeat(99)) } finally { for (;;); }", "took longer"),
+        ("hoards", "new ArrayBuffer(1e9)", "out of memory"),
+        ("recurses", "(function f() { f() })()", "stack"),
+        ("forges", "emit('$projections-$all', 'T', {})", "makes the stream"),
+        ("buried", "emit('a-2', 'T', {})", "deleted for good"),
+    ]:
+        create(name, f"fromStream('bait').when({{Added(s, e) {{ s.at = e.data.n; emit('{name}', 'T', s); if (s.at) {{ {code} }} }}}})")
+        faults(name, words)
+        assert [state(name)] == read(name) == [{"at": 0}], "all before that event counts, and nothing of it"
+    client.update_projection("throws", query="fromStream('bait').when({Added(s) { s.at++ }})")
+    becomes(lambda: state("throws"), {"at": 1})
+    create("syntax", "\nfromAll(]")
+    faults("syntax", "line 2")
+    create("echo", "fromStream('bait').when({$any(s, e) { linkTo('bait', e) }})")
+    faults("echo", "reads what it emits")
+    assert 'quorate_projection_faulted{projection="syntax"} 1' in http("GET /metrics")[1]
+
+
+def rights() -> None:
+    ann = "ann:hers"
+    http("POST /users", '{"loginName": "ann", "fullName": "", "password": "hers", "groups": []}')
+    client.set_stream_metadata("c-secret", metadata={"$acl": {"$r": "$admins", "$w": "$admins"}})
+    append("c-secret", 1, 2)
+    append("c-open", 1)
+    for line, user in [
+        ("POST /projections/transient", ann), ("GET /projections/any", ann), ("GET /projection/sum/state", ann),
+        ("GET /projection/sum/state", OPS), ("PUT /projection/sum/query", OPS), ("POST /projection/sum/command/reset", OPS),
+        ("POST /streams/$projections-$all", ADMIN), ("POST /streams/$projections-$all/metadata", ADMIN),
+    ]:
+        assert http(line, "{}", user)[0] == 401, (line, user)
+    client.set_stream_metadata("$projections-sum-result", metadata={"$acl": {"$r": "ann"}})
+    assert http("GET /projection/sum/state", user=ann) == (200, '{"n":4}')
+    emitting = "fromStream('c-open').when({$any() { emit('c-secret', 'T', {}) }})"
+    for name, query in [
+        ("sees", f"fromCategory('c').{COUNT}"), ("reads", f"fromStream('c-secret').{COUNT}"), ("writes&emit=1", emitting), ("mute", emitting),
+    ]:
+        assert http(f"POST /projections/continuous?name={name}", query, OPS)[0] == 201
+    becomes(lambda: http("GET /projection/sees/state", user=OPS)[1], '{"n":1}')
+    faults("reads", "may not read")
+    faults("writes", "may not write")
+    faults("mute", "not enabled")
+    http("POST /users/ops/command/disable")
+    faults("sees", "its owner 'ops'")
+
+
+def write(stream) -> int:
+    """Each event once, however often it has to be said. How many they were."""
+    count, own = 0, None
+    while count == 0 or not os.path.exists(STOP):
+        new = events(range(count, count + 3))
+        while True:
+            try:
+                own = own or connect()
+                own.append_to_stream(stream, current_version=count - 1 if count else StreamState.NO_STREAM, events=new, timeout=5)
+                break
+            except KurrentDBClientError:
+                own = None
+                time.sleep(0.05)
+        count += len(new)
+        time.sleep(0.02)
+    return count
+
+
+def under_kills() -> None:
+    global client
+    # By chance, so that an event which was folded twice would not lead to the same.
+    create("load", """fromCategory('load').foreachStream().when({
+        $init: () => ({count: 0, sum: 0}),
+        Added(s, e) {
+            const drawn = Math.floor(Math.random() * 1e6);
+            s.count++; s.sum += drawn;
+            emit('of_' + e.streamId, 'Drawn', {n: e.data.n, drawn});
+        }})""")
+    print("features work", flush=True)
+    streams = [f"load-{number}" for number in range(3)]
+    counts = list(ThreadPoolExecutor().map(write, streams))
+    client = connect()
+    for stream, count in zip(streams, counts):
+        becomes(lambda: state("load", stream).get("count"), count)
+        emitted = read(f"of_{stream}")
+        assert [one["n"] for one in emitted] == list(range(count)), emitted
+        assert sum(one["drawn"] for one in emitted) == state("load", stream)["sum"]
+    print(f"{sum(counts)} events, each emitted once", flush=True)
+
+
+client = connect()
+for part in [life_cycle, sources_and_partitions, hostile, rights, under_kills]:
+    part()
+# Without waiting for what was connected to nodes that are gone.
+os._exit(0)
