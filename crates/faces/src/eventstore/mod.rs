@@ -126,6 +126,7 @@ struct Shared {
     config: Config,
     renewal: groups::Renewal,
     by_http: groups::ByHttp,
+    rates: groups::Rates,
     passwords: Passwords,
     acls: KnownAcls,
     operations: Operations,
@@ -162,6 +163,7 @@ impl EventStore {
             config,
             renewal: groups::Renewal::default(),
             by_http: groups::ByHttp::default(),
+            rates: groups::Rates::default(),
             passwords: Passwords::new(COST_DEFAULT),
             acls: KnownAcls::default(),
             operations: Operations::default(),
@@ -185,6 +187,7 @@ impl Face for EventStore {
     fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
         self.shared.leading.begun.call_once(|| {
             tokio::spawn(Arc::clone(&self.shared).lead_by_priority(stopping.clone()));
+            tokio::spawn(Arc::clone(&self.shared).measure_rates(stopping.clone()));
             Arc::clone(&self.shared).run_projections(stopping.clone());
         });
         Arc::new(OnThread { shared: Arc::clone(&self.shared), stopping: stopping.clone() })

@@ -6,6 +6,7 @@
 mod by_http;
 mod consuming;
 mod dealing;
+mod rates;
 pub(super) mod settings;
 mod told;
 
@@ -29,6 +30,7 @@ use settings::Wanted;
 
 pub(super) use by_http::ByHttp;
 pub(super) use consuming::Renewal;
+pub(super) use rates::Rates;
 pub(super) use told::figures;
 
 /// Who makes, changes and deletes groups.
@@ -204,7 +206,7 @@ impl Call {
         self.allow(&MANAGES).await?;
         let tables = self.handle.store().read();
         let (number, group) = groups::find(&tables, wanted).ok_or_else(|| missing(wanted))?;
-        Ok(told::info(&tables, number, &group))
+        Ok(told::info(&tables, &self.rates, number, &group))
     }
 
     /// The groups of a stream, which has some, or all.
@@ -214,7 +216,8 @@ impl Call {
         let tables = self.handle.store().read();
         let groups = groups::groups(&tables).into_iter();
         let groups = groups.filter(|(_, group)| source.is_none_or(|source| group.name.source == source));
-        let found: Vec<_> = groups.map(|(number, group)| told::info(&tables, number, &group)).collect();
+        let found: Vec<_> =
+            groups.map(|(number, group)| told::info(&tables, &self.rates, number, &group)).collect();
         match source {
             Some(source) if found.is_empty() => {
                 Err(missing(&GroupName { source: source.to_owned(), name: String::new() }))

@@ -1,5 +1,7 @@
 //! What people are told of a group.
 
+use std::time::Instant;
+
 use quorate_ids::MemberId;
 use quorate_models::streams::groups::{self, Begin, Consumer, Group, GroupName};
 use quorate_models::streams::{last_position, stream};
@@ -9,7 +11,7 @@ use quorate_wire::eventstore::persistent_subscriptions::subscription_info::Conne
 use serde_json::{Value, json};
 
 use super::settings::{checkpoint_after_ms, options, strategy, timeout_ms};
-use super::{ALL, parked_stream};
+use super::{ALL, Rates, parked_stream};
 
 fn clamped(number: impl TryInto<i32>) -> i32 {
     number.try_into().unwrap_or(i32::MAX)
@@ -51,7 +53,8 @@ pub(in crate::eventstore) fn figures(tables: &Tables) -> Vec<(GroupName, [u64; 4
     groups::groups(tables).into_iter().map(of).collect()
 }
 
-fn connection(consumer: &Consumer) -> ConnectionInfo {
+fn connection(rates: &Rates, number: u64, consumer: &Consumer) -> ConnectionInfo {
+    let rate = rates.of(number, consumer.settled, Instant::now());
     let held = consumer.held.len();
     let (who, name) = consumer.about.rsplit_once('\n').unwrap_or((&consumer.about, ""));
     let (user, node) = who.rsplit_once('@').unwrap_or(("", who));
@@ -59,6 +62,8 @@ fn connection(consumer: &Consumer) -> ConnectionInfo {
         from: node.to_owned(),
         username: if user.is_empty() { "anonymous" } else { user }.to_owned(),
         total_items: i64::try_from(consumer.settled).unwrap_or(i64::MAX),
+        average_items_per_second: rate.per_second,
+        count_since_last_measurement: rate.events,
         available_slots: clamped(consumer.room as usize - held.min(consumer.room as usize)),
         in_flight_messages: clamped(held),
         connection_name: if name.is_empty() { node } else { name }.to_owned(),
@@ -66,19 +71,22 @@ fn connection(consumer: &Consumer) -> ConnectionInfo {
     }
 }
 
-pub(super) fn info(tables: &Tables, number: u64, group: &Group) -> SubscriptionInfo {
+pub(super) fn info(tables: &Tables, rates: &Rates, number: u64, group: &Group) -> SubscriptionInfo {
     let settings = options(group).settings.unwrap_or_default();
     let consumers = groups::consumers(tables, number);
     let in_flight: usize = consumers.iter().map(|(_, consumer)| consumer.held.len()).sum();
     let waiting = groups::waiting(tables, number, usize::MAX);
     let checkpoint = groups::checkpoint(tables, number, group);
     let (known, parked) = (end(tables, group), parked(tables, group));
+    let rate = rates.of(number, group.settled, Instant::now());
     SubscriptionInfo {
         event_source: group.name.source.clone(),
         group_name: group.name.name.clone(),
         status: "Live".to_owned(),
-        connections: consumers.iter().map(|(_, consumer)| connection(consumer)).collect(),
+        connections: consumers.iter().map(|(own, consumer)| connection(rates, *own, consumer)).collect(),
         total_items: i64::try_from(group.settled).unwrap_or(i64::MAX),
+        average_per_second: rate.per_second,
+        count_since_last_measurement: rate.events,
         last_checkpointed_event_position: match checkpoint {
             0 => String::new(),
             next => place(group, i128::from(next) - 1),
@@ -119,6 +127,8 @@ pub(super) fn page(info: &SubscriptionInfo) -> Value {
         "groupName": info.group_name,
         "status": info.status,
         "totalItemsProcessed": info.total_items,
+        "averageItemsPerSecond": info.average_per_second,
+        "countSinceLastMeasurement": info.count_since_last_measurement,
         "lastCheckpointedEventPosition": info.last_checkpointed_event_position,
         "lastKnownEventPosition": info.last_known_event_position,
         "totalInFlightMessages": info.total_in_flight_messages,
@@ -145,6 +155,8 @@ pub(super) fn page(info: &SubscriptionInfo) -> Value {
             "from": connection.from,
             "username": connection.username,
             "totalItemsProcessed": connection.total_items,
+            "averageItemsPerSecond": connection.average_items_per_second,
+            "countSinceLastMeasurement": connection.count_since_last_measurement,
             "availableSlots": connection.available_slots,
             "inFlightMessages": connection.in_flight_messages,
             "connectionName": connection.connection_name,
