@@ -7,9 +7,55 @@ import asyncio
 import sys
 from uuid import uuid4
 
-from photonpump import NewEvent, connect, exceptions
+from photonpump import NewEvent, connect, exceptions, messages_pb2
 
 PORTS = [int(port) for port in sys.argv[1].split(",")]
+
+
+def message(*fields) -> bytes:
+    """Numbers and short bytes, as the fields from 1 on."""
+    out = b""
+    for number, value in enumerate(fields, 1):
+        if isinstance(value, bytes):
+            out += bytes([number << 3 | 2, len(value)]) + value
+        else:
+            out += bytes([number << 3, *(value >> shift & 127 | 128 for shift in range(0, 63, 7)), value >> 63 & 1])
+    return out
+
+
+async def filters(client, stream) -> None:
+    """By hand: only the client for .NET has them. The stream has the last 61 events of all, and the last one's type is Last."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", PORTS[2])
+
+    async def hear(expected) -> bytes:
+        while True:
+            package = await reader.readexactly(int.from_bytes(await reader.readexactly(4), "little"))
+            if package[0] != 1:
+                assert package[0] == expected, package
+                return package[18:]
+
+    async def ask(command, expected, *fields) -> bytes:
+        package = bytes([command, 0]) + uuid4().bytes + message(*fields)
+        writer.write(len(package).to_bytes(4, "little") + package)
+        return await hear(expected)
+
+    async def read(command, expected, at, count, window, by):
+        page = messages_pb2.ReadAllEventsCompleted.FromString(await ask(command, expected, at, at, count, window, 0, 0, by))
+        # Where that message has its result, this one says whether it is the end.
+        return [one.event.event_number for one in page.events], page.next_commit_position, bool(page.result)
+
+    of_stream, made, last = message(0, 1, stream.encode()), message(1, 0, b"^Ma.e$"), message(1, 1, b"La")
+    numbers, at, is_end = await read(0xBC, 0xBE, -1, 3, 100, made)
+    assert (numbers, is_end) == ([59, 58, 57], False), numbers
+    assert await read(0xBA, 0xBB, at, 1, 2, last) == ([], at + 2, False)
+    assert await read(0xBA, 0xBB, at + 2, 9, 9, of_stream) == ([59, 60], at + 4, True)
+    await ask(0xD2, 0xF0, b"", 0, message(1, 0, b"("), 2)
+    await ask(0xD2, 0xC1, b"", 0, last, 2)
+    await hear(0xD3)
+    await client.publish("filtered", [NewEvent("Made", data={}), NewEvent("Later", data={})])
+    assert messages_pb2.StreamEventAppeared.FromString(await hear(0xC2)).event.event.event_type == "Later"
+    await hear(0xD3)
+    writer.close()
 
 
 async def main() -> None:
@@ -32,6 +78,7 @@ async def main() -> None:
             if one.event.type == "Last":
                 break
         assert seen == 61, seen
+        await filters(there, stream)
 
         await there.create_subscription("workers", stream, start_from=0)
         consumer = await here.connect_subscription("workers", stream)

@@ -19,9 +19,10 @@ use quorate_wire::eventstore::tcp::{
 use quorate_wire::eventstore::{Empty, StreamIdentifier};
 use tokio::sync::{mpsc, oneshot};
 
-use super::packages::{Id, event_id};
-use super::reading::{indexed, resolved};
+use super::packages::{Id, event_id, package};
+use super::reading::{filter_options, indexed, resolved};
 use super::{Talk, command, read};
+use crate::eventstore::filter::Filter;
 use crate::eventstore::groups::settings;
 use crate::eventstore::record::shown_id;
 use crate::eventstore::refused::Refused;
@@ -48,6 +49,38 @@ pub(super) struct Follower {
 
 fn identifier(name: &str) -> StreamIdentifier {
     StreamIdentifier { stream_name: name.to_owned().into() }
+}
+
+/// The same subscription as today's clients ask for it.
+fn subscription(request: tcp::SubscribeToStream) -> Result<ReadReq, Refused> {
+    use read_req::options::{
+        AllOptions, CountOption, FilterOption, StreamOption, StreamOptions, SubscriptionOptions, UuidOption,
+        all_options, stream_options, uuid_option,
+    };
+    let stream_option = match request.event_stream_id.as_str() {
+        "" => StreamOption::All(AllOptions { all_option: Some(all_options::AllOption::End(Empty {})) }),
+        _ if request.filter.is_some() => {
+            return Err(Refused::invalid("a filter is for all events, not for a stream"));
+        }
+        name => StreamOption::Stream(StreamOptions {
+            stream_identifier: Some(identifier(name)),
+            revision_option: Some(stream_options::RevisionOption::End(Empty {})),
+        }),
+    };
+    let window = u32::try_from(request.checkpoint_interval()).ok().filter(|window| *window > 0);
+    let filter =
+        request.filter.map(|filter| filter_options(filter, window.unwrap_or(u32::MAX))).transpose()?;
+    // Here the client can still be told what is wrong with it.
+    filter.clone().map(Filter::read).transpose()?;
+    let options = read_req::Options {
+        resolve_links: request.resolve_link_tos,
+        stream_option: Some(stream_option),
+        count_option: Some(CountOption::Subscription(SubscriptionOptions {})),
+        filter_option: filter.map(FilterOption::Filter),
+        uuid_option: Some(UuidOption { content: Some(uuid_option::Content::Structured(Empty {})) }),
+        ..read_req::Options::default()
+    };
+    Ok(ReadReq { options: Some(options) })
 }
 
 impl Shared {
@@ -80,8 +113,15 @@ impl Talk {
         self.tell(command::SUBSCRIPTION_DROPPED, id, &SubscriptionDropped { reason: reason as i32 }).await;
     }
 
-    /// What a call answers. The client asks again where the node was not ready for it.
-    fn answers(&self, id: &Id, answer: Response<Body>) -> Result<Messages<Body>, Refused> {
+    /// Passes on what a call answers, each message as the package that `told` makes of it, until the client leaves; or until the
+    /// call ends, for a `reason`. The client asks again where the node was not ready for it.
+    async fn relay<M: prost::Message + Default>(
+        &self,
+        id: &Id,
+        (answer, ended): (Response<Body>, oneshot::Receiver<()>),
+        told: impl Fn(M) -> Option<Bytes>,
+        reason: impl FnOnce() -> SubscriptionDropReason,
+    ) -> Result<(), Refused> {
         if let Some(Err(status)) = grpc::status_of(answer.headers())
             && status.code == Code::Unavailable
         {
@@ -90,65 +130,12 @@ impl Talk {
         }
         let config = &self.shared.config;
         let bytes_max = config.append_bytes_max.saturating_mul(2);
-        Ok(Messages::new(answer.into_body(), bytes_max, config.bodies.share()))
-    }
-
-    pub(super) async fn unsubscribe(&self, id: &Id) {
-        if self.following().contains_key(id) {
-            self.dropped(id, SubscriptionDropReason::Unsubscribed).await;
-        }
-    }
-
-    pub(super) async fn subscribe(&self, call: Call, id: &Id, body: Bytes) -> Result<(), Refused> {
-        use read_req::options::{
-            AllOptions, CountOption, FilterOption, StreamOption, StreamOptions, SubscriptionOptions,
-            UuidOption, all_options, stream_options, uuid_option,
-        };
-        let request: tcp::SubscribeToStream = read(body)?;
-        let name = request.event_stream_id;
-        let stream_option = match name.as_str() {
-            "" => StreamOption::All(AllOptions { all_option: Some(all_options::AllOption::End(Empty {})) }),
-            name => StreamOption::Stream(StreamOptions {
-                stream_identifier: Some(identifier(name)),
-                revision_option: Some(stream_options::RevisionOption::End(Empty {})),
-            }),
-        };
-        let options = read_req::Options {
-            resolve_links: request.resolve_link_tos,
-            stream_option: Some(stream_option),
-            count_option: Some(CountOption::Subscription(SubscriptionOptions {})),
-            filter_option: Some(FilterOption::NoFilter(Empty {})),
-            uuid_option: Some(UuidOption { content: Some(uuid_option::Content::Structured(Empty {})) }),
-            ..read_req::Options::default()
-        };
-        let (messages, ended) = self.begin(id, grpc::framed(&ReadReq { options: Some(options) }));
-        let store = call.handle.store().clone();
-        let answer = call.read(messages, self.stopping.clone()).await;
-        let mut answers = self.answers(id, answer)?;
+        let mut answers = Messages::new(answer.into_body(), bytes_max, config.bodies.share());
         let telling = async {
             while let Ok(Some(answer)) = answers.next().await {
-                match grpc::decode::<ReadResp>(answer)?.content {
-                    Some(read_resp::Content::Confirmation(_)) => {
-                        let confirmation = {
-                            let tables = store.read();
-                            let row = stream(&tables, name.as_bytes());
-                            SubscriptionConfirmation {
-                                last_commit_position: last_position(&tables).cast_signed(),
-                                last_event_number: Some(row.map_or(-1, |row| row.count.cast_signed() - 1)),
-                            }
-                        };
-                        self.tell(command::SUBSCRIBE + 1, id, &confirmation).await;
-                    }
-                    Some(read_resp::Content::Event(event)) => {
-                        self.tell(
-                            command::EVENT_APPEARED,
-                            id,
-                            &StreamEventAppeared { event: resolved(event) },
-                        )
-                        .await;
-                    }
-                    _ => {}
-                }
+                let Some(package) = told(grpc::decode(answer)?) else { continue };
+                // Where the connection is gone, nobody waits for it.
+                let _ = self.out.send(package).await;
             }
             Ok::<(), Refused>(())
         };
@@ -158,11 +145,46 @@ impl Talk {
             _ = ended => return Ok(()),
             done = telling => done?,
         }
-        let is_gone = !name.is_empty() && self.shared.is_tombstoned(&name);
-        let reason =
-            if is_gone { SubscriptionDropReason::NotFound } else { SubscriptionDropReason::AccessDenied };
-        self.dropped(id, reason).await;
+        self.dropped(id, reason()).await;
         Ok(())
+    }
+
+    pub(super) async fn unsubscribe(&self, id: &Id) {
+        if self.following().contains_key(id) {
+            self.dropped(id, SubscriptionDropReason::Unsubscribed).await;
+        }
+    }
+
+    pub(super) async fn subscribe(&self, call: Call, id: &Id, body: Bytes) -> Result<(), Refused> {
+        let request: tcp::SubscribeToStream = read(body)?;
+        let (name, wants_checkpoints) = (request.event_stream_id.clone(), request.checkpoint_interval() > 0);
+        let (messages, ended) = self.begin(id, grpc::framed(&subscription(request)?));
+        let answer = call.read(messages, self.stopping.clone()).await;
+        let told = |answer: ReadResp| match answer.content? {
+            read_resp::Content::Confirmation(_) => {
+                let tables = self.shared.handle.store().read();
+                let row = stream(&tables, name.as_bytes());
+                let confirmation = SubscriptionConfirmation {
+                    last_commit_position: last_position(&tables).cast_signed(),
+                    last_event_number: Some(row.map_or(-1, |row| row.count.cast_signed() - 1)),
+                };
+                Some(package(command::SUBSCRIBE + 1, id, &confirmation))
+            }
+            read_resp::Content::Event(event) => {
+                Some(package(command::EVENT_APPEARED, id, &StreamEventAppeared { event: resolved(event) }))
+            }
+            read_resp::Content::Checkpoint(checkpoint) if wants_checkpoints => {
+                let at = checkpoint.commit_position.cast_signed();
+                let reached = tcp::CheckpointReached { commit_position: at, prepare_position: at };
+                Some(package(command::CHECKPOINT_REACHED, id, &reached))
+            }
+            _ => None,
+        };
+        let reason = || match self.shared.is_tombstoned(&name) {
+            true => SubscriptionDropReason::NotFound,
+            false => SubscriptionDropReason::AccessDenied,
+        };
+        self.relay(id, (answer, ended), told, reason).await
     }
 
     pub(super) async fn consume(&self, call: Call, id: &Id, body: Bytes) -> Result<(), Refused> {
@@ -179,48 +201,31 @@ impl Talk {
         let (messages, ended) = self.begin(id, grpc::framed(&first));
         let answer =
             call.consume(messages, self.name.get().map_or("", String::as_str), self.stopping.clone()).await;
-        let refusal =
-            answer.headers().get("exception").and_then(|name| name.to_str().ok()).map(str::to_owned);
-        let mut answers = self.answers(id, answer)?;
-        let telling = async {
-            while let Ok(Some(answer)) = answers.next().await {
-                match grpc::decode::<groups::ReadResp>(answer)?.content {
-                    Some(group_resp::Content::SubscriptionConfirmation(confirmation)) => {
-                        let confirmation = GroupConfirmation {
-                            last_commit_position: 0,
-                            subscription_id: confirmation.subscription_id,
-                            last_event_number: None,
-                        };
-                        self.tell(command::CONNECT_TO_GROUP + 1, id, &confirmation).await;
-                    }
-                    Some(group_resp::Content::Event(event)) => {
-                        let retry_count = match event.count {
-                            Some(group_resp::read_event::Count::RetryCount(count)) => Some(count),
-                            _ => None,
-                        };
-                        let appeared =
-                            GroupEventAppeared { event: indexed(event.event, event.link), retry_count };
-                        self.tell(command::GROUP_EVENT_APPEARED, id, &appeared).await;
-                    }
-                    None => {}
-                }
-            }
-            Ok::<(), Refused>(())
-        };
-        tokio::select! {
-            biased;
-            // The client left, and was told so.
-            _ = ended => return Ok(()),
-            done = telling => done?,
-        }
-        let reason = match refusal.as_deref() {
+        let reason = match answer.headers().get("exception").and_then(|name| name.to_str().ok()) {
             Some("access-denied") => SubscriptionDropReason::AccessDenied,
             Some("persistent-subscription-does-not-exist") => SubscriptionDropReason::NotFound,
             Some("maximum-subscribers-reached") => SubscriptionDropReason::SubscriberMaxCountReached,
             _ => SubscriptionDropReason::PersistentSubscriptionDeleted,
         };
-        self.dropped(id, reason).await;
-        Ok(())
+        let told = |answer: groups::ReadResp| match answer.content? {
+            group_resp::Content::SubscriptionConfirmation(confirmation) => {
+                let confirmation = GroupConfirmation {
+                    last_commit_position: 0,
+                    subscription_id: confirmation.subscription_id,
+                    last_event_number: None,
+                };
+                Some(package(command::CONNECT_TO_GROUP + 1, id, &confirmation))
+            }
+            group_resp::Content::Event(event) => {
+                let retry_count = match event.count {
+                    Some(group_resp::read_event::Count::RetryCount(count)) => Some(count),
+                    _ => None,
+                };
+                let appeared = GroupEventAppeared { event: indexed(event.event, event.link), retry_count };
+                Some(package(command::GROUP_EVENT_APPEARED, id, &appeared))
+            }
+        };
+        self.relay(id, (answer, ended), told, || reason).await
     }
 
     /// What became of events of a group.

@@ -64,6 +64,10 @@ mod command {
     pub const READ_STREAM_BACKWARD: u8 = 0xB4;
     pub const READ_ALL_FORWARD: u8 = 0xB6;
     pub const READ_ALL_BACKWARD: u8 = 0xB8;
+    pub const READ_FILTERED_FORWARD: u8 = 0xBA;
+    pub const READ_FILTERED_BACKWARD: u8 = 0xBC;
+    /// The one answer that is not the number behind its request's.
+    pub const READ_FILTERED_BACKWARD_COMPLETED: u8 = 0xBE;
     pub const SUBSCRIBE: u8 = 0xC0;
     pub const EVENT_APPEARED: u8 = 0xC2;
     pub const UNSUBSCRIBE: u8 = 0xC3;
@@ -75,6 +79,8 @@ mod command {
     pub const ACK: u8 = 0xCC;
     pub const NAK: u8 = 0xCD;
     pub const UPDATE_GROUP: u8 = 0xCE;
+    pub const SUBSCRIBE_FILTERED: u8 = 0xD2;
+    pub const CHECKPOINT_REACHED: u8 = 0xD3;
     pub const BAD_REQUEST: u8 = 0xF0;
     pub const NOT_HANDLED: u8 = 0xF1;
     pub const AUTHENTICATE: u8 = 0xF2;
@@ -248,9 +254,11 @@ impl Talk {
             command::READ_EVENT
             | command::READ_STREAM_FORWARD
             | command::READ_STREAM_BACKWARD
+            | command::READ_FILTERED_FORWARD
+            | command::READ_FILTERED_BACKWARD
             | command::READ_ALL_FORWARD
             | command::READ_ALL_BACKWARD => self.read(&call, command, &id, body).await,
-            command::SUBSCRIBE => self.subscribe(call, &id, body).await,
+            command::SUBSCRIBE | command::SUBSCRIBE_FILTERED => self.subscribe(call, &id, body).await,
             command::CONNECT_TO_GROUP => self.consume(call, &id, body).await,
             command::CREATE_GROUP | command::UPDATE_GROUP | command::DELETE_GROUP => {
                 self.change_group(&call, command, &id, body).await

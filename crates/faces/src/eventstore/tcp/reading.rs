@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_models::streams::{last_position, of_stream};
+use quorate_wire::eventstore::streams::read_req::options::{FilterOptions, filter_options};
 use quorate_wire::eventstore::streams::read_resp::ReadEvent;
 use quorate_wire::eventstore::streams::read_resp::read_event::RecordedEvent;
 use quorate_wire::eventstore::tcp::read_all_events_completed::ReadAllResult;
@@ -16,6 +17,7 @@ use super::packages::{Id, event_id};
 use super::{Talk, command, read};
 use crate::eventstore::Call;
 use crate::eventstore::access::{Need, Right};
+use crate::eventstore::filter::Filter;
 use crate::eventstore::reading::{ALL, is_too_old};
 use crate::eventstore::record::event_id as id_of;
 use crate::eventstore::refused::Refused;
@@ -69,6 +71,22 @@ fn form(resolves: bool) -> Form {
     Form { structured_ids: true, resolves }
 }
 
+/// A filter as today's clients say it, with a checkpoint after each `window` events.
+pub(super) fn filter_options(filter: tcp::Filter, window: u32) -> Result<FilterOptions, Refused> {
+    use filter_options::{Expression, Filter as By, Window};
+    use tcp::filter::{Context, Kind};
+    let expression = match (Kind::try_from(filter.kind), &filter.data[..]) {
+        (Ok(Kind::Regex), [regex]) => Expression { regex: regex.clone(), prefix: Vec::new() },
+        (Ok(Kind::Prefix), [_, ..]) => Expression { regex: String::new(), prefix: filter.data },
+        _ => return Err(Refused::invalid("a filter has one regular expression, or some prefixes")),
+    };
+    let filter = Context::try_from(filter.context).ok().map(|context| match context {
+        Context::StreamId => By::StreamIdentifier(expression),
+        Context::EventType => By::EventType(expression),
+    });
+    Ok(FilterOptions { filter, window: Some(Window::Max(window)), checkpoint_interval_multiplier: 1 })
+}
+
 /// A part of a stream.
 struct Slice {
     events: Vec<ResolvedIndexedEvent>,
@@ -89,8 +107,16 @@ impl Talk {
                 let done = self.stream(call, read(body)?, command == command::READ_STREAM_BACKWARD).await?;
                 self.tell(command + 1, id, &done).await;
             }
+            command::READ_FILTERED_FORWARD => {
+                self.tell(command + 1, id, &self.filtered(call, read(body)?, false).await?).await;
+            }
+            command::READ_FILTERED_BACKWARD => {
+                let done = self.filtered(call, read(body)?, true).await?;
+                self.tell(command::READ_FILTERED_BACKWARD_COMPLETED, id, &done).await;
+            }
             _ => {
-                let done = self.all(call, read(body)?, command == command::READ_ALL_BACKWARD).await?;
+                let backwards = command == command::READ_ALL_BACKWARD;
+                let done = self.all(call, read(body)?, backwards, (&Filter::none(), 0)).await?;
                 self.tell(command + 1, id, &done).await;
             }
         }
@@ -211,11 +237,52 @@ impl Talk {
         })
     }
 
+    async fn filtered(
+        &self,
+        call: &Call,
+        request: tcp::FilteredReadAllEvents,
+        backwards: bool,
+    ) -> Result<tcp::FilteredReadAllEventsCompleted, Refused> {
+        let tcp::FilteredReadAllEvents {
+            commit_position,
+            prepare_position,
+            max_count,
+            resolve_link_tos,
+            require_leader,
+            ..
+        } = request;
+        let plain = tcp::ReadAllEvents {
+            commit_position,
+            prepare_position,
+            max_count,
+            resolve_link_tos,
+            require_leader,
+        };
+        let window = request.max_search_window();
+        let filter = Filter::read(filter_options(request.filter, 1)?)?;
+        let done = self.all(call, plain, backwards, (&filter, window)).await?;
+        let next = done.next_commit_position;
+        let is_denied = done.error.is_some();
+        Ok(tcp::FilteredReadAllEventsCompleted {
+            commit_position,
+            prepare_position,
+            events: done.events,
+            next_commit_position: next,
+            next_prepare_position: next,
+            is_end_of_stream: is_denied
+                || call.page_of_all(next.cast_unsigned(), 1, backwards).await?.events.is_empty(),
+            result: done.result,
+            error: done.error,
+        })
+    }
+
+    /// Looks at `window` events, or at as many as are asked for if those are more.
     async fn all(
         &self,
         call: &Call,
         request: tcp::ReadAllEvents,
         backwards: bool,
+        (filter, window): (&Filter, i32),
     ) -> Result<ReadAllEventsCompleted, Refused> {
         let (asked, count) = (request.commit_position, request.max_count);
         let done =
@@ -238,17 +305,22 @@ impl Talk {
         // Below 0 stands for the end.
         let end = if backwards { u64::MAX } else { last_position(&call.handle.store().read()) + 1 };
         let from = u64::try_from(asked).unwrap_or(end);
-        let count = usize::try_from(count).unwrap_or(1).clamp(1, SLICE_MAX as usize);
+        let [count, window] = [count, window.max(count)]
+            .map(|count| usize::try_from(count).unwrap_or(1).clamp(1, SLICE_MAX as usize));
         let _pin = call.handle.store().pin();
-        let page = call.page_of_all(from, count, backwards).await?;
+        let page = call.page_of_all(from, window, backwards).await?;
         let mut events = Vec::with_capacity(page.events.len());
         let (mut next, mut bytes) = (if page.next == u64::MAX { 0 } else { page.next }, 0);
         for found in &page.events {
-            if bytes > ANSWER_BYTES_MAX {
+            if bytes > ANSWER_BYTES_MAX || events.len() == count {
                 next = found.position + u64::from(backwards);
                 break;
             }
-            let shown = call.show(found, None, form(request.resolve_link_tos)).await?;
+            let (own, content) = call.content(found).await?;
+            if !filter.takes(&own, content.kind()) {
+                continue;
+            }
+            let shown = call.show_content(found, own, content, None, form(request.resolve_link_tos)).await?;
             bytes += shown.encoded_len();
             events.push(resolved(shown));
         }
