@@ -208,6 +208,7 @@ fn a_machine_keeps_its_data_until_it_is_told_to_start_afresh() {
     assert_eq!(other.start(&[]).wait(WAIT_MAX).expect("it ends").code(), Some(1));
     let said = other.process().output();
     assert!(said.contains("the data folder belongs to member"), "{said}");
+    assert!(said.contains("restore it again with --initial-advertise-peer-urls http://"), "{said}");
 }
 
 #[test]

@@ -52,10 +52,14 @@ pub enum StartError {
     #[error("the initial cluster does not name this member: no entry {name}={urls}")]
     NotInCluster { name: String, urls: String },
     #[error(
-        "the data folder belongs to member {found_member} ({found_name}) of cluster {found_cluster}, not to {name}: point each member at its own folder"
+        "the data folder belongs to member {found_member} ({found_name}) of cluster {found_cluster} with the peer URL {found_urls}, \
+         not to {name} with {urls}: point each member at its own folder. If it was restored for this member, restore it again with \
+         --initial-advertise-peer-urls {urls}"
     )]
     OtherMember {
         found_name: String,
+        found_urls: Box<str>,
+        urls: Box<str>,
         found_member: quorate_ids::MemberId,
         found_cluster: quorate_ids::ClusterId,
         name: String,
@@ -414,6 +418,8 @@ fn check_owner(config: &Config, stages: &Stages) -> Result<(), StartError> {
     }
     Err(StartError::OtherMember {
         found_name: owner.name.clone(),
+        found_urls: owner.peer_urls.join(",").into(),
+        urls: config.advertise_peer_urls.join(",").into(),
         found_member: stages.identity.member,
         found_cluster: stages.identity.cluster,
         name: config.name.clone(),

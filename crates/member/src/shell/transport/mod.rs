@@ -182,7 +182,13 @@ impl Transport {
             for url in urls {
                 match ask(&url, state.tls.as_deref(), &question).await {
                     Ok(Reply::Refused(refusal)) => {
-                        tracing::warn!(%member, url, %refusal, "a newcomer refuses to join");
+                        if let Some(untold) = state.seldom.line(&format!("invite {member}")) {
+                            tracing::warn!(
+                                %member, url, %refusal, untold,
+                                "a peer does not take its place in this cluster. If the cluster was restored or founded anew, \
+                                 this member is left of the old one: start it without its data"
+                            );
+                        }
                         state.log.inbox.report(LogInput::InvitationRefused { member });
                     }
                     Ok(_) => {}
