@@ -137,7 +137,10 @@ impl Shared {
             let names = head.extensions.get::<ClientNames>().filter(|_| self.config.takes_certificates);
             return names.and_then(|names| root(names.0.first()?)).is_some();
         };
-        let Some(hash) = root(&name).and_then(|user| user.password) else { return false };
+        let Some(hash) = root(&name).and_then(|user| user.password) else {
+            let _ = self.passwords.check_in_vain(&name).await;
+            return false;
+        };
         matches!(self.passwords.check(asked.revision, &name, &password, &hash).await, Ok(true))
     }
 

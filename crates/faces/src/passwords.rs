@@ -2,7 +2,8 @@
 //!
 //! Invariants: no password is kept. One that was right is remembered, as a digest under a key that only this run has, until
 //! users change. At a bound of those that wait, clients are turned away rather than queued. Each user has a queue of its own, of
-//! which one client at a time is looked at: whoever guesses the password of one keeps no other user out.
+//! which one client at a time is looked at: whoever guesses the password of one keeps no other user out. A name that is nobody's
+//! is refused as slowly as a wrong password.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -25,6 +26,8 @@ const AT_A_TIME_MAX: usize = 2;
 const WAITING_MAX: usize = 128;
 /// Clients that wait for the password of one user.
 const WAITING_OF_A_USER_MAX: usize = 32;
+/// Queues that all names share which are nobody's: who makes names up takes no more places than so many users.
+const STRANGERS_QUEUES: u8 = 8;
 /// Passwords that are remembered.
 const REMEMBERED_MAX: usize = 4096;
 
@@ -133,6 +136,14 @@ impl Passwords {
         Ok(right)
     }
 
+    /// Does the work of finding a password wrong, for a name that has none: the time of a refusal tells nobody which names there are.
+    pub async fn check_in_vain(&self, user: &str) -> Result<(), Busy> {
+        let queue = self.queue(&format!("\0{}", self.tag(user, b"", "")[0] % STRANGERS_QUEUES));
+        let _place = queue.places.try_acquire().map_err(|_| Busy)?;
+        let _turn = queue.turn.acquire().await.map_err(|_| Busy)?;
+        self.hash("in vain".to_owned()).await.map(drop)
+    }
+
     fn remembers(&self, revision: AuthRevision, tag: &Tag) -> bool {
         let mut remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
         if remembered.revision != revision {
@@ -212,6 +223,18 @@ mod tests {
         }
         // A few may have been done while the others came.
         assert!(turned_away > 3 * WAITING_MAX, "{turned_away}");
+    }
+
+    #[tokio::test]
+    async fn names_that_are_made_up_wait_for_a_hash_and_keep_no_user_out() {
+        use futures_util::FutureExt as _;
+        let passwords = Passwords::new(4);
+        let _all_turns = passwords.turns.acquire_many(AT_A_TIME_MAX as u32).await;
+        let names: Vec<_> = (0..4 * WAITING_MAX).map(|number| number.to_string()).collect();
+        let in_vain = |name| Box::pin(tokio::task::unconstrained(passwords.check_in_vain(name)));
+        let mut guesses: Vec<_> = names.iter().map(String::as_str).map(in_vain).collect();
+        assert!(guesses.iter_mut().all(|guess| guess.now_or_never() != Some(Ok(()))));
+        assert_eq!(passwords.check(AuthRevision(1), "ann", b"", "").now_or_never(), None, "she has a place");
     }
 
     #[tokio::test]

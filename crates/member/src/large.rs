@@ -72,9 +72,9 @@ impl Handle {
         let next = AtomicU32::new(0);
         let lane = || self.stage_pieces(&cut, blob, &next);
         tokio::try_join!(lane(), lane(), lane(), lane())?;
-        let commit = cut.commit(blob);
-        // It is in the log: this member need not hold it twice when it takes effect.
-        drop(cut);
+        // Its checksum takes long, and so does giving it free: it is in the log, and need not be held twice when it takes effect.
+        let commit = tokio::task::spawn_blocking(move || cut.commit(blob)).await;
+        let commit = commit.map_err(|_| RequestError::PieceLost)?;
         let input = |seq| LogInput::Propose { seq, model: ModelId::STAGED, command: commit };
         let patience = patience + Duration::from_secs(seconds);
         let applied = self.ask(|waiting| &mut waiting.proposals, input, patience).await?;

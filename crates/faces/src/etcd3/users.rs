@@ -146,6 +146,9 @@ impl Call<'_> {
         self.handle().read_index().await?;
         let access = &self.shared.access;
         let Some(found) = access.rights(self.handle(), &request.name) else { return Err(AUTH_NOT_ENABLED) };
+        if !found.as_ref().is_ok_and(|(who, _)| who.rights.password.is_some()) {
+            access.passwords.check_in_vain(&request.name).await?;
+        }
         let Ok((who, secret)) = found else { return Err(AUTH_FAILED) };
         let Some(kept) = &who.rights.password else { return Err(AUTH_FAILED) };
         let given = request.password.as_bytes();

@@ -20,7 +20,7 @@ use quorate_store::Tables;
 use serde_json::Value;
 
 use super::metadata::governed;
-use super::refused::{NOT_READY, Refused, TOO_BUSY, UNAUTHENTICATED};
+use super::refused::{NOT_READY, Refused, STOPPED, TOO_BUSY, UNAUTHENTICATED};
 use super::{Call, Shared};
 use crate::grpc::{Code, Status};
 use crate::listener::ClientNames;
@@ -36,6 +36,20 @@ const EVERYBODY: &str = "$all";
 const TRIES: usize = 16;
 /// Streams of which it is remembered what is said of them.
 const SAID_MAX: usize = 10_000;
+
+/// An append of more bytes is encoded away from the net thread, whose other clients would wait for that.
+const ENCODED_IN_PLACE_BYTES_MAX: usize = 1 << 20;
+
+async fn encoded(authority: &Authority, command: &Command) -> Result<bytes::Bytes, Refused> {
+    let Command::Append(append) = command else { return Ok(encode_for(authority, command)) };
+    let events = append.writes.iter().flat_map(|write| &write.events);
+    if events.map(|event| event.record.len()).sum::<usize>() <= ENCODED_IN_PLACE_BYTES_MAX {
+        return Ok(encode_for(authority, command));
+    }
+    // The records are shared, not copied.
+    let (authority, command) = (authority.clone(), command.clone());
+    Ok(tokio::task::spawn_blocking(move || encode_for(&authority, &command)).await.map_err(|_| STOPPED)?)
+}
 
 /// What stands between a caller and everything that can be done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -241,8 +255,10 @@ impl Shared {
                 Ok(names.0.iter().find_map(|name| find(name)).ok_or(UNAUTHENTICATED)?.0)
             }
             Claim::Password(name, password) => {
-                let (caller, hash) = find(name).ok_or(UNAUTHENTICATED)?;
-                let hash = hash.ok_or(UNAUTHENTICATED)?;
+                let Some((caller, Some(hash))) = find(name) else {
+                    self.passwords.check_in_vain(name).await.map_err(|_| TOO_BUSY)?;
+                    return Err(UNAUTHENTICATED.into());
+                };
                 match self.passwords.check(caller.revision, name, password, &hash).await {
                     Ok(true) => Ok(Caller { shown: Some(hash), ..caller }),
                     Ok(false) => Err(UNAUTHENTICATED.into()),
@@ -330,7 +346,7 @@ impl Shared {
 
     /// Puts a command into the log, on somebody's behalf.
     async fn send(&self, authority: &Authority, command: &Command) -> Result<Reply, Refused> {
-        let encoded = encode_for(authority, command);
+        let encoded = encoded(authority, command).await?;
         // Names and lists have bounds there that nothing may get past, whichever way it came.
         decode(&encoded).map_err(|error| Refused::invalid(format!("the request is too large: {error}")))?;
         let sent = self.handle.propose::<Streams>(encoded).await;

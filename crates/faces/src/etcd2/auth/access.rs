@@ -138,6 +138,11 @@ impl Thread {
 
     async fn judge(&self, claim: &Claim, need: &Need) -> (AuthRevision, Result<Option<String>, Denied>) {
         let Known { revision, who } = self.known(claim);
+        if let (Who::Nobody, Claim::Password { user, .. }) = (&who, claim)
+            && let Err(busy) = self.shared.passwords.check_in_vain(user).await
+        {
+            return (revision, Err(busy.into()));
+        }
         let allowed = |role: &Role| match need {
             Need::Root => role.name == rules::ROOT,
             Need::Key { key, write, recursive } => rules::allows(role, key, *write, *recursive),
