@@ -148,6 +148,10 @@ fn run(options: Options) -> anyhow::Result<bool> {
             Ok(()) => {
                 println!("passed   {} ({:.1} s)", scenario.name, start.elapsed().as_secs_f64());
                 passed += 1;
+                // Gigabytes, over all scenarios. What a failed one leaves is for whoever looks for the reason.
+                if let Err(error) = std::fs::remove_dir_all(&scratch) {
+                    println!("         {} stays: {error}", scratch.display());
+                }
             }
             Err(error) => {
                 println!("FAILED   {} ({:.1} s): {error:#}", scenario.name, start.elapsed().as_secs_f64());
