@@ -42,6 +42,7 @@ mod config;
 pub mod discovery;
 pub mod etcd2;
 pub mod eventstore;
+mod journal;
 mod keeper;
 mod log_file;
 pub mod logging;

@@ -64,7 +64,7 @@ impl Rotation {
                 return Err(RotationError::NotSupportedYet(name));
             }
         }
-        let one_file = matches!(outputs, [only] if !matches!(only.as_str(), "default" | "stderr" | "stdout"));
+        let one_file = matches!(outputs, [only] if !matches!(only.as_str(), "default" | "stderr" | "stdout" | crate::journal::OUTPUT));
         if !one_file {
             return Err(RotationError::NotOneFile);
         }

@@ -20,6 +20,7 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter}
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 
+use crate::journal::{self, Journal};
 use crate::log_file::LogFile;
 pub use crate::log_file::{Rotation, RotationError};
 
@@ -37,7 +38,7 @@ pub enum Format {
 pub struct Settings {
     pub level: LevelFilter,
     pub format: Format,
-    /// `default`, `stderr`, `stdout`, or the path of a file that is appended to.
+    /// `default`, `stderr`, `stdout`, `systemd/journal`, or the path of a file that is appended to.
     pub outputs: Vec<String>,
     /// Of the one output that is a file.
     pub rotation: Option<Rotation>,
@@ -55,11 +56,16 @@ pub fn dispatch(settings: &Settings) -> Result<Dispatch, LogError> {
     let outputs = Outputs::open(&settings.outputs, settings.rotation)?;
     let layer =
         tracing_subscriber::fmt::layer().event_format(Lines::new(settings.format)).with_writer(outputs);
+    let wants_journal = settings.outputs.iter().any(|name| name == journal::OUTPUT);
+    let journal = wants_journal.then(|| Journal::open(journal::SOCKET.as_ref())).transpose();
+    let journal = journal.map_err(|source| LogError::Output { path: journal::SOCKET.into(), source })?;
+    let lines = Lines { is_stamped: false, ..Lines::new(settings.format) };
+    let journal = journal.map(|to| tracing_subscriber::fmt::layer().event_format(lines).with_writer(to));
     // Libraries speak up from warnings on; their details are not ours to explain.
     let filter = Targets::new()
         .with_default(settings.level.min(LevelFilter::WARN))
         .with_target("quorate", settings.level);
-    Ok(Dispatch::new(tracing_subscriber::registry().with(filter).with(layer)))
+    Ok(Dispatch::new(tracing_subscriber::registry().with(filter).with(layer).with(journal)))
 }
 
 /// All outputs of the log; a line goes to each.
@@ -79,6 +85,7 @@ impl Outputs {
             outputs.push(match name.as_str() {
                 "default" | "stderr" => Output::Stderr,
                 "stdout" => Output::Stdout,
+                journal::OUTPUT => continue,
                 path => {
                     let file = LogFile::open(path.as_ref(), rotation);
                     Output::File(file.map_err(|source| LogError::Output { path: path.into(), source })?)
@@ -118,11 +125,13 @@ impl<'a> MakeWriter<'a> for Outputs {
 struct Lines {
     format: Format,
     start: Instant,
+    /// Text begins with time and level. The journal keeps those beside it.
+    is_stamped: bool,
 }
 
 impl Lines {
     fn new(format: Format) -> Self {
-        Self { format, start: Instant::now() }
+        Self { format, start: Instant::now(), is_stamped: true }
     }
 }
 
@@ -148,7 +157,14 @@ where
                 writeln!(out, "{}", Value::Object(line))
             }
             Format::Console => {
-                write!(out, "{time} {level:<5} {target}: {}", fields.message)?;
+                if self.is_stamped {
+                    write!(out, "{time} {level:<5} ")?;
+                }
+                // Which of our modules speaks is of use to those who debug.
+                if *event.metadata().level() > LevelFilter::INFO || !target.starts_with("quorate") {
+                    write!(out, "{target}: ")?;
+                }
+                write!(out, "{}", fields.message)?;
                 for (name, value) in &fields.others {
                     write!(out, " {name}={value}")?;
                 }
@@ -248,7 +264,7 @@ mod tests {
     fn a_console_line_is_one_line() {
         let line = logged(Format::Console);
         assert_eq!(line.matches('\n').count(), 1);
-        assert!(line.contains("warn  quorate_test: all is well"), "{line}");
+        assert!(line.contains("warn  all is well"), "{line}");
         assert!(line.contains("size_bytes=7"), "{line}");
     }
 

@@ -56,9 +56,9 @@ impl Reachability {
         }
         let Member { id, name, peer_urls, .. } = &self.peer;
         if absent {
-            tracing::info!(peer = %id, name, urls = ?peer_urls, error, "no connection to a peer yet");
+            tracing::info!(peer = %id, name, urls = peer_urls.join(","), error, "no connection to a peer yet");
         } else {
-            tracing::warn!(peer = %id, name, urls = ?peer_urls, error, "no connection to a peer");
+            tracing::warn!(peer = %id, name, urls = peer_urls.join(","), error, "no connection to a peer");
         }
     }
 

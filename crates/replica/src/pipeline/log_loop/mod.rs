@@ -12,6 +12,7 @@ mod founders;
 mod joins;
 mod known;
 mod levels;
+mod news;
 mod observing;
 mod peers;
 mod queues;

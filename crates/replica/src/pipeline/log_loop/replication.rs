@@ -111,7 +111,7 @@ impl LogLoop {
     }
 
     pub(super) fn role_changed(&mut self, role: Role, leader: Option<MemberId>, term: Term, now: Now) {
-        tracing::info!(?role, leader = ?leader, %term, "role");
+        self.log_role(role, leader, term);
         if role == Role::Leader {
             self.lead_time(term, now);
             self.roster.joins.leads(Some(now.monotonic));
@@ -215,7 +215,7 @@ impl LogLoop {
             self.look_at_guests();
             self.tell_observations();
             self.tell_judged(&request, before);
-            tracing::info!(?request, "the member list changed");
+            self.log_membership(&request);
         }
         Ok(Some(Verdict {
             outcome,

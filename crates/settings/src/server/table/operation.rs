@@ -42,7 +42,7 @@ pub(super) const FLAGS: &[Flag] = &[
         List,
         "default",
         Supported,
-        "Where the log goes: stderr (the default), stdout, paths of files.",
+        "Where the log goes: stderr (the default), stdout, systemd/journal, paths of files.",
     ),
     f(Logging, "logger", Choice(&["zap"]), "zap", Ignored("there is one logger"), "Kind of logger."),
     f(
