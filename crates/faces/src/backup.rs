@@ -111,6 +111,7 @@ impl Shared {
             match sent {
                 Ok(()) => {
                     tracing::info!(bytes, index = %export.meta().applied_index, "sent a backup");
+                    self.handle.metrics().backup_sent();
                     outgoing.close();
                 }
                 Err(reason) => {

@@ -15,6 +15,7 @@ pub mod eventstore;
 pub mod grpc;
 mod http_status;
 pub mod listener;
+mod overview;
 mod passwords;
 mod process;
 

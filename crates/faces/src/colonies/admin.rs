@@ -17,7 +17,7 @@ pub(super) fn show_colony(colony: &jobs::Colony) -> objects::Colony {
     objects::Colony { colonyid: colony.id.to_string(), name: colony.name.to_string() }
 }
 
-pub(super) fn all_colonies(tables: &Tables) -> Vec<jobs::Found<jobs::Colony>> {
+pub(crate) fn all_colonies(tables: &Tables) -> Vec<jobs::Found<jobs::Colony>> {
     let mut colonies = Vec::new();
     jobs::list::<jobs::Colony>(tables, Number(0), b"", |colony| {
         colonies.push(colony);

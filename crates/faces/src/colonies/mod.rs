@@ -42,6 +42,7 @@ use crate::listener::{Answering, Body, BodyBudget, Face, RequestBody, Stopping, 
 pub use founding::{FoundingError, Terms, found};
 pub use history::{Census, History, HistoryError, Page};
 
+pub(crate) use admin::all_colonies;
 use envelope::Reply;
 use lobby::Lobby;
 use refused::{Failure, Refused};

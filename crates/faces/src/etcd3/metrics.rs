@@ -107,7 +107,6 @@ impl Metrics {
             "The cluster's version.",
             &ETCD_CLUSTER_VERSION[..3],
         );
-        version("quorate_build_info", "version", "The version of Quorate.", env!("CARGO_PKG_VERSION"));
         let id = format!("{:x}", handle.identity().member.0);
         version("etcd_server_id", "server_id", "This member's id.", &id);
         gauge("etcd_server_quota_backend_bytes", "Live bytes at which puts are refused; 0: no limit.")
@@ -248,6 +247,7 @@ impl Metrics {
         let theirs: std::collections::BTreeSet<_> =
             families.iter().map(|family| family.name().to_owned()).collect();
         families.extend(self.registry.gather().into_iter().filter(|family| !theirs.contains(family.name())));
+        families.extend(crate::overview::overview(handle).gather());
         families.sort_by(|a, b| a.name().cmp(b.name()));
         let mut text = Vec::new();
         TextEncoder::new().encode(&families, &mut text)?;

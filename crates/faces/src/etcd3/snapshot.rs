@@ -69,6 +69,7 @@ pub(super) async fn serve(
         };
         if ended.is_ok() {
             thread.shared.metrics.requests.snapshot_sent(since.elapsed());
+            thread.shared.handle.metrics().backup_sent();
         }
         end_stream(&outgoing, &mut started, ended);
     });

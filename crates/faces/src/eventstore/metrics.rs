@@ -1,9 +1,7 @@
 //! `/metrics`: those of the member and its process, and how far streams, groups and projections are.
 
 use ::http::{Response, StatusCode};
-use prometheus::{IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
-use quorate_models::streams::last_position;
-use quorate_models::streams::tables::STREAMS;
+use prometheus::{IntGaugeVec, Opts, TextEncoder};
 
 use super::Call;
 use super::groups::figures;
@@ -32,18 +30,9 @@ impl Call {
     /// Answered without the other nodes: it is needed most where they are gone.
     pub(super) async fn metrics_page(&self) -> Result<Response<Body>, Refused> {
         self.allow(&OPERATES).await?;
-        let registry = Registry::new();
+        let registry = crate::overview::overview(&self.handle);
         Process::new(&registry).look();
-        let (position, streams, groups) = {
-            let tables = self.handle.store().read();
-            (last_position(&tables), tables.len(STREAMS), figures(&tables))
-        };
-        for (name, help, value) in [
-            ("quorate_events_last_position", "Events that were ever appended.", position),
-            ("quorate_streams", "Streams and lists.", streams),
-        ] {
-            add(&registry, IntGauge::new(name, help)).set(value.cast_signed());
-        }
+        let groups = figures(&self.handle.store().read());
         for (at, (name, help)) in OF_GROUPS.into_iter().enumerate() {
             let gauges = add(&registry, IntGaugeVec::new(Opts::new(name, help), &["stream", "group"]));
             for (group, values) in &groups {

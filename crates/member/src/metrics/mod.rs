@@ -31,6 +31,7 @@ pub struct Metrics {
     pub records_mended: IntCounter,
     pub records_lost: IntCounter,
     pub files_condemned: IntCounter,
+    backup_sent_at: IntGauge,
     snapshot_saved_seconds: Histogram,
     wal_fsync_seconds: Histogram,
     wal_write_seconds: Histogram,
@@ -114,6 +115,10 @@ impl Metrics {
                 "quorate_store_files_condemned_total",
                 "Damaged files of the store that were found when a snapshot was to be sent, and written anew.",
             ),
+            backup_sent_at: gauge(
+                "quorate_backup_last_timestamp_seconds",
+                "When this member last sent a backup, or a snapshot to a client; 0: not since its start.",
+            ),
             snapshot_saved_seconds: histogram(
                 &registry,
                 "etcd_snap_db_save_total_duration_seconds",
@@ -133,6 +138,12 @@ impl Metrics {
             peers: peers::Peers::new(&registry),
             registry,
         }
+    }
+
+    /// The last byte of a backup, of either kind, is on its way to a client.
+    pub fn backup_sent(&self) {
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        self.backup_sent_at.set(now.as_secs().cast_signed());
     }
 
     pub(crate) fn store_synced(&self, took: Duration) {
