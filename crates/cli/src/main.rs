@@ -24,6 +24,9 @@ mod migrate;
 mod print;
 mod process;
 mod remote;
+#[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+#[allow(unsafe_code, reason = "the C library is told where names come from")]
+mod resolver;
 mod restore;
 mod server;
 mod snet;
@@ -63,6 +66,8 @@ Commands:
 ";
 
 fn main() -> ExitCode {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    resolver::load_no_modules();
     let mut arguments = std::env::args_os();
     let program = arguments.next();
     let mut arguments = arguments.map(|argument| argument.into_string());
