@@ -153,7 +153,7 @@ fn faketime(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// A program or library of one of Debian's packages.
-fn debian(job: &mut Job, scratch: &Path, package: &str, name: &str) -> anyhow::Result<PathBuf> {
+pub fn debian(job: &mut Job, scratch: &Path, package: &str, name: &str) -> anyhow::Result<PathBuf> {
     let folder = scratch.join(name);
     // Below `etc` there may be scripts of the same name.
     let programs = folder.join("usr");
@@ -216,7 +216,7 @@ fn python(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// The interpreter of an environment with what `requirements` lists; `check` is Python that must run in it.
-fn virtual_environment(
+pub fn virtual_environment(
     job: &mut Job,
     scratch: &Path,
     name: &str,
@@ -245,7 +245,7 @@ fn no_go() -> Option<String> {
 }
 
 /// Makes commands of Go for the module in `source`, which keep all that they write in `folder`.
-fn go_command(folder: &Path, source: impl AsRef<Path>) -> anyhow::Result<impl Fn(&[&str]) -> Command> {
+pub fn go_command(folder: &Path, source: impl AsRef<Path>) -> anyhow::Result<impl Fn(&[&str]) -> Command> {
     let (folder, source) = (folder.to_owned(), root().join(source));
     // Go notes things about itself under XDG_CONFIG_HOME, and reads the machine's settings from there.
     let settings = output(Command::new("go").args(["env", "GOENV"]))?;
@@ -404,17 +404,8 @@ fn no_micromamba() -> Option<String> {
 }
 
 /// A server that speaks S3, from conda-forge.
-fn seaweedfs(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
-    let folder = scratch.join("seaweedfs");
-    let program = folder.join("bin/weed");
-    if !program.exists() {
-        let mut command = Command::new("micromamba");
-        command.env("MAMBA_ROOT_PREFIX", scratch.join("mamba"));
-        job.run(
-            command.args(["create", "-y", "-q", "-c", "conda-forge", "seaweedfs=4.18", "-p"]).arg(&folder),
-        )?;
-    }
-    Ok(program)
+fn seaweedfs(job: &mut Job, _: &Path) -> anyhow::Result<PathBuf> {
+    crate::tools::SEAWEEDFS.get(job)
 }
 
 /// PyPI's `pycolonies`.

@@ -1,6 +1,6 @@
 //! `cargo xtask`: the project's own tasks.
 //!
-//! Invariants: nothing is written outside the target folder, nothing needs more rights than a build; a step that did
+//! Invariants: nothing is written outside the target folder, nothing but `packages` needs more rights than a build; a step that did
 //! not run is never counted as passed; no process outlives its step.
 
 #![forbid(unsafe_code)]
@@ -8,9 +8,13 @@
 mod bench;
 mod clients;
 mod command;
+mod dist;
 mod example;
 mod fuzz;
+mod site;
 mod steps;
+mod tools;
+mod trials;
 
 use std::process::{ExitCode, Stdio};
 use std::time::{Duration, Instant};
@@ -42,6 +46,13 @@ Tasks:
                         three members; one of those is dead as the primary dies
   etcd                  send the same calls to an etcd, built from its module (needs Go, takes minutes), and to a member, and
                         compare the answers field by field
+  dist [OPTIONS]        make the packages in target/packages: --arch amd64|arm64 (both, unless given), --profile NAME (dist);
+                        or --binary PATH, once for each architecture, to pack what is built already
+  packages [PART]...    try those packages on machines with systemd and in containers (needs root): archives, deb, walk,
+                        image, chart
+  monitoring            test the alert rules; have Prometheus answer each query of our dashboard and of etcd's; receive traces
+  site                  build the documentation into target/site
+  docs [PAGE]...        run the commands of the documentation's pages
   deny                  check licences, bans and sources of all dependencies
   steps                 list the steps of 'test'
 ";
@@ -76,6 +87,11 @@ fn run(words: &[&str]) -> anyhow::Result<bool> {
         ["fuzz", words @ ..] => fuzz::fuzz(words),
         ["bench", words @ ..] => bench::bench(words),
         ["example"] => test(&[example::EXAMPLE]),
+        ["dist", options @ ..] => dist::dist(options),
+        ["packages", parts @ ..] => trials::packages(parts),
+        ["monitoring"] => trials::monitoring(),
+        ["site"] => test(&[site::LINKS, site::SITE]),
+        ["docs", pages @ ..] => trials::docs(pages),
         ["deny"] => test(&[steps::DENY]),
         ["kubernetes"] => test(&[steps::KUBERNETES]),
         ["colonies"] => test(&[steps::COLONIES]),

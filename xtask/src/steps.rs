@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use crate::clients::{self, Client, SOURCES, Source};
-use crate::command::{Job, cargo, is_there, output, root, target};
+use crate::command::{Job, cargo, output, root, target};
 
 /// How a step ended, if not in failure.
 pub enum Outcome {
@@ -47,6 +47,7 @@ pub const ETCD: Step = Step {
 
 pub const STEPS: &[Step] = &[
     Step { name: "fmt", what: "the formatter has nothing to change", run: check_format },
+    crate::site::LINKS,
     Step { name: "clippy", what: "lints of all code, warnings are errors", run: lint },
     Step {
         name: "tests",
@@ -112,7 +113,7 @@ fn counted(job: &Job) -> anyhow::Result<Outcome> {
 }
 
 /// Builds what [`program`] runs.
-fn build_programs(job: &mut Job) -> anyhow::Result<()> {
+pub fn build_programs(job: &mut Job) -> anyhow::Result<()> {
     job.run(workspace("build").arg("--all-targets"))
 }
 
@@ -325,9 +326,10 @@ pub fn chaos(options: &[&str]) -> anyhow::Result<bool> {
 }
 
 fn check_dependencies(job: &mut Job) -> anyhow::Result<Outcome> {
-    if !is_there("cargo-deny") {
-        return Ok(Outcome::Skipped("cargo-deny is not installed".to_owned()));
-    }
-    job.run(&mut cargo(&["deny", "check", "bans", "licenses", "sources"]))?;
+    let program = match crate::tools::CARGO_DENY.get(job) {
+        Ok(program) => program,
+        Err(error) => return Ok(Outcome::Skipped(format!("{error:#}"))),
+    };
+    job.run(Command::new(program).current_dir(root()).args(["check", "bans", "licenses", "sources"]))?;
     Ok(Outcome::Passed(String::new()))
 }

@@ -1,0 +1,122 @@
+"""`cargo xtask monitoring`: alert rules, dashboards and traces, judged by Prometheus and by OpenTelemetry's own messages."""
+
+import json
+import os
+import re
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from urllib.parse import urlencode
+from urllib.request import urlopen
+
+import grpc
+from kurrentdbclient import KurrentDBClient, NewEvent, StreamState
+from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_service_pb2_grpc
+
+from sandbox import ROOT, eventually, main, sh, start, stop
+
+RULES = ROOT / "packaging/monitoring/alerts.yml"
+# There only while an alarm is raised, and with a history in PostgreSQL.
+RARE = {"etcd_debugging_server_alarms", "quorate_colonies_history_backlog"}
+
+
+def query(expression):
+    """The numbers that Prometheus answers with."""
+    with urlopen("http://127.0.0.1:9090/api/v1/query?" + urlencode({"query": expression})) as answer:
+        return [float(found["value"][1]) for found in json.load(answer)["data"]["result"] if found["value"][1] != "NaN"]
+
+
+def scrape(jobs):
+    """Starts Prometheus on ports by job."""
+    jobs = [{"job_name": job, "static_configs": [{"targets": [f"127.0.0.1:{port}" for port in ports]}]} for job, ports in jobs.items()]
+    every = {"scrape_interval": "3s", "evaluation_interval": "3s"}
+    Path("prometheus.yml").write_text(json.dumps({"global": every, "rule_files": [str(RULES)], "scrape_configs": jobs}))
+    start("prometheus --config.file=prometheus.yml --storage.tsdb.path=series")
+    eventually(lambda: query("sum(up)") == [3 * len(jobs)])
+
+
+def answered(whose, expressions, job):
+    """Each has numbers, with Grafana's variables filled in."""
+    assert len(expressions) > 10, f"the queries of {whose} were not found"
+    for expression in expressions:
+        filled = re.sub(r"\$(job|cluster)", job, expression).replace("$__rate_interval", "10m")
+        print(filled, flush=True)
+        eventually(lambda: bool(query(filled)))
+    print(f"note: {len(expressions)} queries of {whose}")
+
+
+def rules():
+    cases = ROOT / "interop/prometheus/quorate_test.yml"
+    assert re.findall(r"alert: (\w+)", RULES.read_text()) == re.findall(r'alertname="(\w+)', cases.read_text())
+    sh(f"promtool check rules {RULES}; promtool test rules {cases}")
+
+
+def etcd():
+    """etcd's dashboards; then our alerts, as members die."""
+    cluster = ",".join(f"m{n}=http://127.0.0.1:238{n}" for n in range(3))
+    members = [start(f"quorate server --name m{n} --initial-cluster {cluster} --{{listen,advertise}}-client-urls=http://127.0.0.1:237{n} "
+                     f"--{{listen,initial-advertise}}-peer-urls=http://127.0.0.1:238{n}") for n in range(3)]
+    scrape({"quorate-etcd": [2370, 2371, 2372]})
+    eventually(sh, "quorate ctl --endpoints 127.0.0.1:2370 put a b")
+    sh("! quorate ctl --endpoints 127.0.0.1:2370 user delete nobody")
+    sh("quorate backup all.backup --from http://127.0.0.1:2370")
+    sources = Path(os.environ["SOURCE_OF_ETCD"], "contrib/mixin/dashboards").iterdir()
+    found = {text for file in sources for text in re.findall(r"'(.*\$cluster.*)' %", file.read_text())}
+    found = {re.sub(r"%(\(clusterLabel\))?s=", "job=", text) for text in found}
+    answered("etcd's mixin", [re.sub(r"%(\(etcd_selector\))?s", 'job=~".*etcd.*"', text) for text in found], "quorate-etcd")
+    eventually(lambda: not query("ALERTS"))
+    for member, alerts in zip(members, ([1], [2, 1])):
+        member.kill()
+        eventually(lambda: query('count(ALERTS{alertname="QuorateMemberDown"})') + query('ALERTS{alertname="QuorateNoQuorum"}') == alerts)
+
+
+def whole():
+    """Our dashboard, on ports for etcd and for Event Store."""
+    start("quorate dev")
+    scrape({"quorate-keys": [2379, 2389, 2399], "quorate-events": [2383, 2393, 2403]})
+    eventually(sh, "source quorate-dev/colonies.env; quorate colonies function exec --func hello --targettype cli")
+    sh("quorate ctl put a b; quorate ctl snapshot save backup.db")
+    client = KurrentDBClient("kdb://127.0.0.1:2383?tls=false")
+    client.append_to_stream("s", current_version=StreamState.ANY, events=[NewEvent(type="T", data=b"1") for _ in range(3)])
+    client.create_subscription_to_stream("g", "s")
+    of_keys, of_events = [], []
+    for panel in json.loads((ROOT / "packaging/monitoring/dashboard.json").read_text())["panels"]:
+        for expression in (target["expr"] for target in panel.get("targets", [])):
+            if "quorate_group_" not in expression:
+                of_keys.append(expression)
+            if not re.search("grpc_|mvcc_|_request_", expression):
+                of_events.append(expression)
+    answered("ours, on ports for etcd", of_keys, "quorate-keys")
+    answered("ours, on ports for Event Store", of_events, "quorate-events")
+    eventually(lambda: query('quorate_colonies_processes{state="waiting"}') == [1] * 6)
+    eventually(lambda: query('ALERTS{alertname="QuorateGroupUnattended",stream="s",group="g"}') == [1])
+    for metric in set(re.findall(r"(\w+)\{job", RULES.read_text())) - RARE:
+        assert query(metric), f"an alert needs {metric}"
+
+
+def traces():
+    spans = []
+
+    class Receiver(trace_service_pb2_grpc.TraceServiceServicer):
+        def Export(self, request, _):
+            spans.extend(span for resource in request.resource_spans for scope in resource.scope_spans for span in scope.spans)
+            return trace_service_pb2.ExportTraceServiceResponse()
+
+    receiver = grpc.server(ThreadPoolExecutor(1))
+    trace_service_pb2_grpc.add_TraceServiceServicer_to_server(Receiver(), receiver)
+    receiver.add_insecure_port("127.0.0.1:4317")
+    receiver.start()
+    member = start("quorate server --enable-distributed-tracing")
+    eventually(sh, "quorate ctl put not traced")
+    put = grpc.insecure_channel("127.0.0.1:2379").unary_unary("/etcdserverpb.KV/Put")
+    trace, parent = "ab" * 16, "cd" * 8
+    for sampled in ("00", "01"):
+        put(b"\x0a\x05color\x12\x06secret", metadata=[("traceparent", f"00-{trace}-{parent}-{sampled}")])
+    eventually(lambda: len(spans) >= 2)
+    stop(member)
+    inner, outer = spans
+    assert (outer.name, outer.trace_id.hex(), outer.parent_span_id.hex()) == ("etcdserverpb.KV/Put", trace, parent)
+    assert inner.parent_span_id == outer.span_id and outer.start_time_unix_nano < outer.end_time_unix_nano
+    assert "color" in str(spans) and "secret" not in str(spans)
+
+
+main({case.__name__: case for case in (rules, etcd, whole, traces)})

@@ -1,0 +1,23 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{ include "quorate.labels" . }}
+spec:
+  selector: {{ include "quorate.labels" . }}
+  ports:
+    - {name: client, port: 2379}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-members
+  labels: {{ include "quorate.labels" . }}
+spec:
+  clusterIP: None
+  # Members have to find each other to become ready.
+  publishNotReadyAddresses: true
+  selector: {{ include "quorate.labels" . }}
+  ports:
+    - {name: peer, port: 2380}
+    - {name: metrics, port: 2381}

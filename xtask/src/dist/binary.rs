@@ -1,0 +1,104 @@
+//! Static binaries, for this machine's architecture and for the other.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+
+use crate::command::{cargo, is_there, output, target};
+
+/// The first that looks up names without loading libraries.
+const GLIBC_MINOR_MIN: u32 = 34;
+
+pub struct Architecture {
+    /// As Debian and images call it.
+    pub name: &'static str,
+    /// As compilers do.
+    processor: &'static str,
+    /// As `readelf` does.
+    machine: &'static str,
+}
+
+pub static ARCHITECTURES: [Architecture; 2] = [
+    Architecture { name: "amd64", processor: "x86_64", machine: "X86-64" },
+    Architecture { name: "arm64", processor: "aarch64", machine: "AArch64" },
+];
+
+impl Architecture {
+    pub fn is_native(&self) -> bool {
+        self.processor == std::env::consts::ARCH
+    }
+
+    pub fn triple(&self) -> String {
+        format!("{}-unknown-linux-gnu", self.processor)
+    }
+
+    fn tool(&self, name: &str) -> String {
+        if self.is_native() { name.to_owned() } else { format!("{}-linux-gnu-{name}", self.processor) }
+    }
+
+    /// What follows "2." in the version of the C library that is linked here.
+    pub fn glibc_minor(&self) -> anyhow::Result<u32> {
+        let macros =
+            output(Command::new(self.tool("gcc")).args(["-dM", "-E", "-include", "features.h", "-"]))?;
+        let minor = macros.lines().find_map(|line| line.strip_prefix("#define __GLIBC_MINOR__ "));
+        Ok(minor.context("the C library is not glibc")?.parse()?)
+    }
+
+    /// Says what to install, before anything takes long.
+    pub fn check_toolchain(&self) -> anyhow::Result<()> {
+        let (gcc, triple) = (self.tool("gcc"), self.triple());
+        ensure!(
+            is_there(&gcc),
+            "no {gcc}: install crossbuild-essential-{}, or choose with --arch",
+            self.name
+        );
+        ensure!(self.glibc_minor()? >= GLIBC_MINOR_MIN, "{gcc} needs glibc 2.{GLIBC_MINOR_MIN} or newer");
+        let library = output(Command::new("rustc").args(["--print=target-libdir", "--target", &triple]))?;
+        ensure!(Path::new(&library).exists(), "run 'rustup target add {triple}', or choose with --arch");
+        Ok(())
+    }
+
+    pub fn build(&self, profile: &str) -> anyhow::Result<Binary> {
+        let triple = self.triple();
+        let mut build =
+            cargo(&["build", "--locked", "-pquorate-cli", "--profile", profile, "--target", &triple]);
+        let given = std::env::var("RUSTFLAGS").unwrap_or_default();
+        build.env("RUSTFLAGS", format!("-Ctarget-feature=+crt-static -Clinker={} {given}", self.tool("gcc")));
+        ensure!(build.status()?.success(), "the build for {} failed", self.name);
+        let folder = if profile == "dev" { "debug" } else { profile };
+        Binary::at(&target().join(triple).join(folder).join("quorate"))
+    }
+}
+
+pub struct Binary {
+    pub path: PathBuf,
+    pub architecture: &'static Architecture,
+    pub is_static: bool,
+}
+
+impl Binary {
+    pub fn at(path: &Path) -> anyhow::Result<Self> {
+        let headers = output(Command::new("readelf").arg("-hl").arg(path))?;
+        let architecture = ARCHITECTURES.iter().find(|known| headers.contains(known.machine));
+        let architecture =
+            architecture.with_context(|| format!("{} is not for amd64 or arm64", path.display()))?;
+        Ok(Self { path: path.canonicalize()?, architecture, is_static: !headers.contains("INTERP") })
+    }
+
+    /// Runs it, in an emulator if need be.
+    pub fn command(&self) -> Command {
+        if self.architecture.is_native() {
+            return Command::new(&self.path);
+        }
+        let mut emulator = Command::new(format!("qemu-{}", self.architecture.processor));
+        emulator.arg(&self.path);
+        emulator
+    }
+
+    /// Copies it without its line tables. Names of functions stay, for backtraces and profiles.
+    pub fn install(&self, place: &Path) -> anyhow::Result<()> {
+        super::copy(&self.path, place)?;
+        output(Command::new(self.architecture.tool("strip")).arg("--strip-debug").arg(place)).map(drop)
+    }
+}

@@ -1,0 +1,144 @@
+//! The documentation as a site, and the links between its pages.
+//!
+//! Pages are written to be read in the repository. The site's root is `docs`; pages from outside of it come to lie in `project`.
+
+use std::fmt::Write as _;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::ensure;
+
+use crate::command::{Job, files_below, put, root, target};
+use crate::steps::{Outcome, Step};
+use crate::tools::{LYCHEE, MDBOOK};
+
+pub const LINKS: Step = Step { name: "links", what: "links of the documentation lead somewhere", run: links };
+pub const SITE: Step = Step { name: "site", what: "the documentation as a site", run: site };
+
+/// Folders of `docs` whose pages come into the table of contents by themselves.
+const LISTED: [(&str, &str); 2] = [("formats", "Formats"), ("decisions", "Decisions")];
+
+/// All that pages may link to.
+fn sources() -> anyhow::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for name in [
+        "docs",
+        "examples",
+        "packaging/monitoring",
+        "README.md",
+        "ARCHITECTURE.md",
+        "CHANGELOG.md",
+        "CONTRIBUTING.md",
+    ] {
+        files.extend(files_below(&root().join(name))?);
+    }
+    Ok(files)
+}
+
+fn is_page(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "md")
+}
+
+/// The lines outside of blocks of code.
+fn prose(text: &str) -> impl Iterator<Item = &str> {
+    text.split("```").step_by(2).flat_map(str::lines)
+}
+
+fn local_links(text: &str) -> impl Iterator<Item = &str> {
+    let outside_code = prose(text).flat_map(|line| line.split('`').step_by(2));
+    let links = outside_code.flat_map(|words| words.split("](").skip(1));
+    links.filter_map(|rest| Some(rest.split_once(')')?.0)).filter(|link| !link.contains("://"))
+}
+
+fn headings(text: &str) -> impl Iterator<Item = &str> {
+    prose(text).filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim())
+}
+
+fn anchor(heading: &str) -> String {
+    heading.to_lowercase().replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
+}
+
+fn leads_somewhere(page: &Path, link: &str) -> bool {
+    let (file, part) = link.split_once('#').unwrap_or((link, ""));
+    let file = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };
+    let has_part = |text: String| headings(&text).any(|heading| anchor(heading) == part);
+    file.exists() && (part.is_empty() || fs::read_to_string(file).is_ok_and(has_part))
+}
+
+fn links(_: &mut Job) -> anyhow::Result<Outcome> {
+    let (mut count, mut broken) = (0, String::new());
+    for page in sources()?.iter().filter(|path| is_page(path)) {
+        for link in local_links(&fs::read_to_string(page)?) {
+            count += 1;
+            if !leads_somewhere(page, link) {
+                write!(broken, "\n{}: {link}", page.display())?;
+            }
+        }
+    }
+    ensure!(broken.is_empty(), "no such file or heading:{broken}");
+    Ok(Outcome::Passed(format!("{count} links")))
+}
+
+/// Copies a file to where the site has it, and makes its links fit.
+fn stage(file: &Path, source: &Path) -> anyhow::Result<()> {
+    let name = file.strip_prefix(root())?;
+    let to_root = format!("]({}", "../".repeat(name.components().count() - 1));
+    let (place, old, new) = match name.strip_prefix("docs") {
+        Ok(within) => (source.join(within), to_root.clone(), to_root.replacen("../", "", 1) + "project/"),
+        Err(_) => (source.join("project").join(name), format!("{to_root}docs/"), to_root + "../"),
+    };
+    if !is_page(file) {
+        return put(&place, fs::read(file)?);
+    }
+    let text = fs::read_to_string(file)?.replace(&old, &new);
+    // mdBook renames these pages, but not the links to them.
+    put(&place, if name.ends_with("SUMMARY.md") { text } else { text.replace("README.md", "index.md") })
+}
+
+fn site(job: &mut Job) -> anyhow::Result<Outcome> {
+    let (book, site) = (target().join("xtask/site.tmp"), target().join("site"));
+    let source = book.join("src");
+    sources()?.iter().try_for_each(|file| stage(file, &source))?;
+    fs::rename(source.join("book.toml"), book.join("book.toml"))?;
+    let mut summary = fs::read_to_string(source.join("SUMMARY.md"))?;
+    for (folder, title) in LISTED {
+        let mut index = format!("# {title}\n\n");
+        writeln!(summary, "- [{title}]({folder}/README.md)")?;
+        for page in files_below(&source.join(folder))?.iter().filter(|path| is_page(path)) {
+            let (text, name) = (fs::read_to_string(page)?, page.file_name().unwrap_or_default().display());
+            let title = headings(&text).next().unwrap_or_default();
+            writeln!(index, "- [{title}]({name})")?;
+            writeln!(summary, "  - [{title}]({folder}/{name})")?;
+        }
+        put(&source.join(folder).join("README.md"), index)?;
+    }
+    for page in files_below(&source)?.iter().filter(|path| is_page(path) && !path.ends_with("SUMMARY.md")) {
+        let name = page.strip_prefix(&source)?.display();
+        ensure!(summary.contains(&format!("]({name})")), "add {name} to docs/SUMMARY.md");
+    }
+    put(&source.join("SUMMARY.md"), summary)?;
+    let (mdbook, lychee) = (MDBOOK.get(job)?, LYCHEE.get(job)?);
+    job.run(Command::new(mdbook).arg("build").arg(&book).arg("--dest-dir").arg(&site))?;
+    let options =
+        ["--offline", "--no-progress", "--include-fragments", "--index-files=index.html", "--root-dir"];
+    job.run(Command::new(lychee).args(options).arg(&site).arg(site.join("**/*.html")))?;
+    Ok(Outcome::Passed(site.join("index.html").display().to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_are_those_of_prose_and_need_their_file_and_heading() {
+        let text = "[`a`](a.md#b) `x[0](y)` [c](https://c)\n```\n[d](d.md)\n```\n";
+        assert_eq!(local_links(text).collect::<Vec<_>>(), ["a.md#b"]);
+        assert_eq!(anchor("etcd v3's `metrics`?"), "etcd-v3s-metrics");
+        let leads = |link| leads_somewhere(&root().join("docs/tls.md"), link);
+        assert_eq!(
+            ["#tls", "../README.md#quorate", "#none", "none.md"].map(leads),
+            [true, true, false, false]
+        );
+    }
+}

@@ -1,0 +1,45 @@
+//! Ready-made programs: the machine's own, or else conda-forge's, which land under the target folder.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::command::{Job, is_there, target};
+
+pub struct Tool {
+    program: &'static str,
+    package: &'static str,
+    version: &'static str,
+}
+
+pub const CARGO_DENY: Tool = Tool { program: "cargo-deny", package: "cargo-deny", version: "0.19" };
+pub const HELM: Tool = Tool { program: "helm", package: "kubernetes-helm", version: "4" };
+pub const KUBE_APISERVER: Tool =
+    Tool { program: "kube-apiserver", package: "kubernetes-server", version: "1.34" };
+pub const KUBECTL: Tool = Tool { program: "kubectl", package: "kubernetes-client", version: "1.34" };
+pub const LYCHEE: Tool = Tool { program: "lychee", package: "lychee", version: "0.23" };
+pub const MDBOOK: Tool = Tool { program: "mdbook", package: "mdbook", version: "0.5" };
+pub const SEAWEEDFS: Tool = Tool { program: "weed", package: "seaweedfs", version: "4.18" };
+
+impl Tool {
+    /// What to run.
+    pub fn get(&self, job: &mut Job) -> anyhow::Result<PathBuf> {
+        let Self { program, package, version } = self;
+        let folder = target().join("interop").join(package);
+        let path = folder.join("bin").join(program);
+        if path.exists() {
+            return Ok(path);
+        }
+        if is_there(program) {
+            return Ok(program.into());
+        }
+        anyhow::ensure!(
+            is_there("micromamba"),
+            "install {program} {version}, or micromamba to have it fetched"
+        );
+        let mut command = Command::new("micromamba");
+        command.env("MAMBA_ROOT_PREFIX", target().join("interop/mamba"));
+        command.args(["create", "-y", "-q", "-c", "conda-forge", &format!("{package}={version}"), "-p"]);
+        job.run(command.arg(&folder))?;
+        Ok(path)
+    }
+}
