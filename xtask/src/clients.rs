@@ -466,10 +466,28 @@ fn no_node() -> Option<String> {
 
 /// A folder with npm's `etcd3` and `node-etcd`.
 fn node(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
-    let folder = scratch.join("node");
+    npm(job, scratch, "node")
+}
+
+/// What drives the machine's Chromium, and the libraries of the console.
+pub const BROWSER: Source = Source {
+    flag: "--browser",
+    name: "playwright",
+    lacks: || {
+        ["node", "npm", "chromium", "openssl"]
+            .iter()
+            .find(|program| !is_there(program))
+            .map(|program| format!("no {program}"))
+    },
+    fetch: |job, scratch| npm(job, scratch, "console"),
+};
+
+/// A folder with the packages that `interop/NAME` locks.
+fn npm(job: &mut Job, scratch: &Path, name: &str) -> anyhow::Result<PathBuf> {
+    let folder = scratch.join(name);
     std::fs::create_dir_all(&folder)?;
     for file in ["package.json", "package-lock.json"] {
-        std::fs::copy(root().join("interop/node").join(file), folder.join(file))?;
+        std::fs::copy(root().join("interop").join(name).join(file), folder.join(file))?;
     }
     job.run(Command::new("npm").current_dir(&folder).env("npm_config_cache", scratch.join("npm")).args([
         "ci",

@@ -42,6 +42,7 @@ Tasks:
                         want TLS and users are killed
   colonies              drive servers of Colonies by its Go and Rust clients, with files on S3, a history in PostgreSQL, and an
                         import of what that system's own server left there (takes minutes)
+  console               use every page of the console in Chromium (which the machine needs), and take pictures of them
   patroni               have Patroni look after two PostgreSQL servers (which the machine needs), with all that they agree on in
                         three members; one of those is dead as the primary dies
   etcd                  send the same calls to an etcd, built from its module (needs Go, takes minutes), and to a member, and
@@ -95,6 +96,7 @@ fn run(words: &[&str]) -> anyhow::Result<bool> {
         ["deny"] => test(&[steps::DENY]),
         ["kubernetes"] => test(&[steps::KUBERNETES]),
         ["colonies"] => test(&[steps::COLONIES]),
+        ["console"] => test(&[steps::CONSOLE]),
         ["patroni"] => test(&[steps::PATRONI]),
         ["versions"] => test(&[steps::VERSIONS]),
         ["etcd"] => test(&[steps::ETCD]),

@@ -30,6 +30,9 @@ pub const KUBERNETES: Step =
 pub const COLONIES: Step =
     Step { name: "colonies", what: "Colonies with more clients, S3 and PostgreSQL", run: colonies };
 
+pub const CONSOLE: Step =
+    Step { name: "console", what: "the pages of the console in Chromium", run: console };
+
 pub const PATRONI: Step =
     Step { name: "patroni", what: "Patroni and PostgreSQL on three members that are killed", run: patroni };
 
@@ -193,6 +196,19 @@ fn colonies(job: &mut Job) -> anyhow::Result<Outcome> {
         return Ok(Outcome::Skipped(fetched.missing.join("; ")));
     }
     run_scenarios(job, &fetched, &[])
+}
+
+fn console(job: &mut Job) -> anyhow::Result<Outcome> {
+    let packages = match clients::BROWSER.get(job, &target().join("interop"))? {
+        Client::At(path) => path,
+        Client::Missing(why) => return Ok(Outcome::Skipped(why)),
+    };
+    build_programs(job)?;
+    let pictures = target().join("console");
+    let mut node = Command::new("node");
+    node.arg(root().join("interop/console/pages.mjs")).arg(target().join("debug/quorate"));
+    job.run(node.arg(packages).arg(&pictures))?;
+    Ok(Outcome::Passed(format!("pictures are in {}", pictures.display())))
 }
 
 fn patroni(job: &mut Job) -> anyhow::Result<Outcome> {

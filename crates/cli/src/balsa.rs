@@ -45,27 +45,33 @@ With these alone a node without data founds a cluster of its own and leads it, u
   RAFT_SNAPSHOT_ENTRIES    log entries after which a snapshot is taken (default 100000)
   RAFT_LOG_RETAINED_BYTES  log kept for nodes that lag (default 16777216)
   LOG_LEVEL           debug, info, warn or error, of the lines beside raft's own (default error)
+  CONSOLE_ADDR        as --console; true: its default
 
 Flags:
+  --console [[HOST:]PORT]  serve the console for browsers, with the TLS and the token of the port for clients
+                           (default 127.0.0.1:2384)
   --help, --version
 ";
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    match arguments.first().map(String::as_str) {
-        None => {}
-        Some("-h" | "-help" | "--help") => {
-            return print::text(USAGE);
-        }
-        Some("-version" | "--version") => {
-            return print::line(&version::text());
-        }
-        Some(other) => {
-            eprintln!("quorate balsa: {other:?} is not known: it takes environment variables, see --help");
+    let words: Vec<&str> = arguments.iter().flat_map(|argument| argument.splitn(2, '=')).collect();
+    let console = match words[..] {
+        [] => None,
+        ["--console"] => Some("true"),
+        ["--console", address] => Some(address),
+        ["-h" | "-help" | "--help", ..] => return print::text(USAGE),
+        ["-version" | "--version", ..] => return print::line(&version::text()),
+        _ => {
+            let given = arguments.join(" ");
+            eprintln!("quorate balsa: {given:?} is not known: it takes environment variables, see --help");
             return ExitCode::from(2);
         }
-    }
-    let environment = match Environment::read(|name| std::env::var_os(name)) {
+    };
+    let variable = |name: &str| {
+        console.filter(|_| name == "CONSOLE_ADDR").map(Into::into).or_else(|| std::env::var_os(name))
+    };
+    let environment = match Environment::read(variable) {
         Ok(environment) => environment,
         Err(problems) => {
             for problem in problems {

@@ -29,17 +29,17 @@ Flags:
   --log-level LEVEL   debug, info, warn or error (default warn)
 
 Ports, with the default base:
-  member    clients    peers     etcd 0.4    Colonies    Event Store
-  m1        2379       2380      2381        2382        2383
-  m2        2389       2390      2391        2392        2393
-  m3        2399       2400      2401        2402        2403
+  member    clients    peers     etcd 0.4    Colonies    Event Store    console
+  m1        2379       2380      2381        2382        2383           2384
+  m2        2389       2390      2391        2392        2393           2394
+  m3        2399       2400      2401        2402        2403           2404
 ";
 
 const MEMBERS: u16 = 3;
 const PORT_BASE_DEFAULT: u16 = 2379;
 /// Room between two members' ports.
 const PORT_STRIDE: u16 = 10;
-const PORTS_OF_MEMBER: u16 = 5;
+const PORTS_OF_MEMBER: u16 = 6;
 
 /// One row of the table of ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,14 +52,16 @@ struct Ports {
     colonies: u16,
     /// For clients of Event Store and KurrentDB.
     eventstore: u16,
+    /// For browsers.
+    console: u16,
 }
 
 /// The ports of member `number`, counted from 0; `None` where they would pass 65535.
 fn ports(base: u16, number: u16) -> Option<Ports> {
     let client = base.checked_add(number * PORT_STRIDE)?;
     client.checked_add(PORTS_OF_MEMBER - 1)?;
-    let [peer, etcd2, colonies, eventstore] = [1, 2, 3, 4].map(|further| client + further);
-    Some(Ports { client, peer, etcd2, colonies, eventstore })
+    let [peer, etcd2, colonies, eventstore, console] = [1, 2, 3, 4, 5].map(|further| client + further);
+    Some(Ports { client, peer, etcd2, colonies, eventstore, console })
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -202,6 +204,7 @@ fn configs(options: &Options, table: &[Ports]) -> Vec<Config> {
                 .face_port(etcd2::port_beside(&name(number), [format!("http://127.0.0.1:{}", ports.etcd2)]))
                 .face_port(colonies_port(table, ports))
                 .face_port(eventstore_port(table, ports))
+                .console(ports.console.to_string())
                 // Nodes of balsa may be joined to it.
                 .admits(Admits::Named)
         })
@@ -241,13 +244,14 @@ fn eventstore_port(table: &[Ports], own: &Ports) -> FacePort {
 /// Says at once which port is taken and which flag helps, instead of failing halfway.
 fn check_free(table: &[Ports], base: u16) -> anyhow::Result<()> {
     for (number, ports) in table.iter().enumerate() {
-        let Ports { client, peer, etcd2, colonies, eventstore } = *ports;
+        let Ports { client, peer, etcd2, colonies, eventstore, console } = *ports;
         let roles = [
             (client, "client"),
             (peer, "peer"),
             (etcd2, "etcd 0.4"),
             (colonies, "Colonies"),
             (eventstore, "Event Store"),
+            (console, "console"),
         ];
         for (port, role) in roles {
             let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
@@ -280,6 +284,7 @@ fn welcome(options: &Options, table: &[Ports], trial: &Trial) -> String {
             ports.eventstore
         );
     }
+    let _ = write!(text, "\nConsole: http://127.0.0.1:{}/", table[0].console);
     let _ = write!(text, "\nData: {}\nTry, one line for each:\n", options.data_dir.display());
     for (name, command) in to_try(table, trial) {
         let _ = writeln!(text, "  {name:<13}{command}");
@@ -331,23 +336,24 @@ mod tests {
     fn the_usage_shows_the_table_of_ports_as_it_is() {
         for number in 0..MEMBERS {
             let ports = ports(PORT_BASE_DEFAULT, number).expect("in range");
-            let Ports { client, peer, etcd2, colonies, eventstore } = ports;
+            let Ports { client, peer, etcd2, colonies, eventstore, console } = ports;
             let row = format!(
-                "m{}        {client}       {peer}      {etcd2}        {colonies}        {eventstore}",
+                "m{}        {client}       {peer}      {etcd2}        {colonies}        {eventstore}           {console}",
                 number + 1
             );
             assert!(USAGE.contains(&row), "{row}");
         }
-        assert_eq!(port_base("65511"), Ok(65_511));
-        assert!(port_base("65512").is_err());
-        assert!(ports(65_511, MEMBERS - 1).is_some());
+        assert_eq!(port_base("65510"), Ok(65_510));
+        assert!(port_base("65511").is_err());
+        assert!(ports(65_510, MEMBERS - 1).is_some());
     }
 
     #[test]
     fn a_busy_port_names_the_flag_to_change() {
         let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = taken.local_addr().expect("bound").port();
-        let ports = Ports { client: port, peer: port, etcd2: port, colonies: port, eventstore: port };
+        let ports =
+            Ports { client: port, peer: port, etcd2: port, colonies: port, eventstore: port, console: port };
         let error = check_free(&[ports], port).expect_err("busy").to_string();
         assert!(error.contains(&port.to_string()) && error.contains("--port-base"), "{error}");
     }

@@ -27,7 +27,9 @@ pub fn main(file: &Path, values: &Values) -> ExitCode {
         eprintln!("quorate server: {what}");
         ExitCode::FAILURE
     };
-    if let Some(other) = flags::all().find(|flag| flag.name != FLAG && values.is_given(flag.name)) {
+    if let Some(other) =
+        flags::all().find(|flag| ![FLAG, "console"].contains(&flag.name) && values.is_given(flag.name))
+    {
         return refuse(&format!(
             "--{} can't be given together with --{FLAG}: the member is as {} describes it",
             other.name,
@@ -36,10 +38,11 @@ pub fn main(file: &Path, values: &Values) -> ExitCode {
     }
     let read =
         Sources::file(file).and_then(|sources| Settings::read(&sources.variables(process::variables())));
-    let settings = match read {
+    let mut settings = match read {
         Ok(settings) => settings,
         Err(error) => return refuse(&format!("{} can't be used:\n{error}", file.display())),
     };
+    settings.server.console = values.text("console");
     if !settings.server.enabled {
         return refuse(&format!(
             "{}: payment_channel_storage_server is not there or not enabled; set its enabled to true",

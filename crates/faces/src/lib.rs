@@ -9,6 +9,7 @@
 pub mod backup;
 pub mod balsa;
 pub mod colonies;
+pub mod console;
 pub mod etcd2;
 pub mod etcd3;
 pub mod eventstore;
@@ -17,6 +18,7 @@ mod http_status;
 pub mod listener;
 mod overview;
 mod passwords;
-mod process;
+
+use quorate_member::process;
 
 pub use http_status::HttpStatus;

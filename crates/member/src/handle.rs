@@ -71,6 +71,10 @@ pub(crate) struct Shared {
     pub connector: Option<Arc<Connector>>,
     /// Admissions that this member has in hand for newcomers.
     pub hosting: AtomicUsize,
+    /// What proves this member to the others.
+    pub passes: Arc<Mutex<quorate_replica::roster::Passes>>,
+    /// `None`: its data is in memory.
+    pub data_disk: Option<Arc<dyn quorate_disk::Disk>>,
 }
 
 impl Shared {

@@ -8,9 +8,11 @@ mod large;
 mod last_requests;
 pub mod metrics;
 mod observer;
+pub mod process;
 mod seldom;
 mod shell;
 mod socket;
+mod vitals;
 mod waiting;
 
 pub use config::{CLUSTER_TOKEN_DEFAULT, Config, InitialState, JoinConfig, PeerTls};

@@ -65,6 +65,8 @@ pub struct Settings {
     pub snapshot_entries: u64,
     /// Log kept for nodes that lag, beyond what a checkpoint needs.
     pub log_retained_bytes: usize,
+    /// Where the console for browsers is: see [`Config::console`].
+    pub console: String,
 }
 
 impl Settings {
@@ -87,6 +89,7 @@ impl Settings {
             raft_tls: TlsSettings::default(),
             snapshot_entries: 100_000,
             log_retained_bytes: 16 << 20,
+            console: String::new(),
         }
     }
 
@@ -102,6 +105,7 @@ impl Settings {
             .initial_cluster_token(token)
             .checkpoint_entries(self.snapshot_entries)
             .learners_max(LEARNERS_MAX)
+            .console(&self.console)
             .admits(match self.closed {
                 false => Admits::Anyone,
                 true if self.token.is_some() => Admits::Named,

@@ -55,6 +55,8 @@ pub struct Settings {
     /// What a call may bring, in bytes.
     pub request_bytes_max: usize,
     pub terms: Terms,
+    /// Where the console for browsers is: see [`Config::console`].
+    pub console: String,
 }
 
 /// Why a server will never be ready.
@@ -83,6 +85,7 @@ impl Settings {
             timezone: String::new(),
             request_bytes_max: face::Config::default().request_bytes_max,
             terms: Terms::default(),
+            console: String::new(),
         }
     }
 
@@ -114,6 +117,7 @@ impl Settings {
             .listen_client_urls([url(&self.host, self.client_port)])
             .listen_peer_urls([url(&self.host, self.peer_port)])
             .initial_cluster_token("colonies")
+            .console(&self.console)
             .request_bytes_max(self.request_bytes_max)
             .client_tls(self.tls.clone())
             .face_port(self.port());

@@ -88,6 +88,7 @@ pub struct Config {
     pub(crate) traces: Option<TraceSettings>,
     pub(crate) balsa_prefix: Option<String>,
     pub(crate) face_ports: Vec<FacePort>,
+    pub(crate) console: String,
 }
 
 impl Config {
@@ -116,6 +117,7 @@ impl Config {
             traces: None,
             balsa_prefix: None,
             face_ports: Vec::new(),
+            console: String::new(),
         }
     }
 
@@ -398,6 +400,14 @@ impl Config {
     #[must_use]
     pub fn face_port(mut self, port: FacePort) -> Self {
         self.face_ports.push(port);
+        self
+    }
+
+    /// Serves the console for browsers, with the TLS and the users of the client ports: at `HOST:PORT`, at a `PORT` of
+    /// 127.0.0.1, or with `true` at 127.0.0.1:2384. Empty or `false`: nowhere, as if not set.
+    #[must_use]
+    pub fn console(mut self, address: impl Into<String>) -> Self {
+        self.console = address.into();
         self
     }
 

@@ -39,6 +39,7 @@ pub mod balsa;
 mod cluster;
 pub mod colonies;
 mod config;
+mod console;
 pub mod discovery;
 pub mod etcd2;
 pub mod eventstore;

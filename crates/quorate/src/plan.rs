@@ -15,6 +15,7 @@ use quorate_tls::{Port, TlsError};
 
 use crate::cluster::{self, Founder};
 use crate::config::Config;
+use crate::console::ConsoleAddress;
 use crate::tls::{self, Listen, Places};
 use crate::url::{Url, UrlError};
 
@@ -92,6 +93,15 @@ pub enum ConfigError {
         "default-admin-password, default-ops-password: a password has from 1 to 72 bytes, and none of them is zero"
     )]
     FirstPasswords,
+    #[error(
+        "console: {0:?} is neither PORT nor HOST:PORT of this machine; it has TLS where the client ports have"
+    )]
+    ConsoleAddress(String),
+    #[error(
+        "console: at {console} it would serve those who can't reach the port for clients at {clients}: give both the same \
+         host, or keep the console on loopback and reach it by a tunnel"
+    )]
+    ConsoleExposed { console: std::net::SocketAddr, clients: String },
 }
 
 impl Config {
@@ -124,7 +134,7 @@ impl Config {
         }
         let jwt = self.clients.jwt.as_ref().map(Jwt::new).transpose();
         let jwt = jwt.map_err(|error| ConfigError::Token(error.to_string()))?;
-        Ok(Plan {
+        let plan = Plan {
             config: self.clone(),
             listen_client: Listen::check(
                 Port::Client,
@@ -141,7 +151,9 @@ impl Config {
             jwt: jwt.map(Arc::new),
             bodies: BodyBudget::new(BODIES_BYTES_MAX.max(BODIES_OF_LARGEST * self.member.request_bytes_max)),
             listen_faces: self.check_face_ports()?,
-        })
+            console: None,
+        };
+        Ok(Plan { console: ConsoleAddress::check(&plan)?, ..plan })
     }
 
     /// Places that clients have besides those of `listen-client-urls`, if any.
@@ -263,6 +275,7 @@ pub struct Plan {
     pub(crate) bodies: BodyBudget,
     /// For each of [`Config::face_ports`].
     pub(crate) listen_faces: Vec<Places>,
+    pub(crate) console: Option<ConsoleAddress>,
 }
 
 impl Plan {

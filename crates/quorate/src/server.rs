@@ -95,6 +95,7 @@ pub struct Server {
     name: String,
     advertise_client_urls: Vec<String>,
     addrs: Addrs,
+    console_url: Option<String>,
     peers: Vec<Place>,
     // The order matters where the server is dropped: first the ports, then the member.
     serving: Serving,
@@ -125,10 +126,16 @@ impl Server {
 
     /// Starts the member, shows it, opens the ports, and keeps all of it going.
     pub(crate) fn compose(composition: Composition) -> Result<Self, StartError> {
-        let Composition { plan, member, listen, shows, exporter } = composition;
+        let Composition { plan, member, mut listen, shows, exporter } = composition;
+        let shows = crate::console::add(&plan, &mut listen, shows);
+        let scheme =
+            if listen.ports.last().is_some_and(|port| port.tls.is_some()) { "https" } else { "http" };
         let member = quorate_member::start(member)?;
         shows.show(&member)?;
         let serving = listener::serve(listen)?;
+        let console = plan.console.as_ref().and(serving.places().last());
+        let console_url = console.map(|place| format!("{scheme}://{place}/"));
+        console_url.iter().for_each(|url| tracing::info!("the console is at {url}"));
         let advertise_client_urls = match &plan.advertise_client {
             Some(urls) => urls.iter().map(ToString::to_string).collect(),
             None => tls::urls(serving.places(), &plan.listen_client.places),
@@ -138,7 +145,7 @@ impl Server {
         let serves =
             Serves { shows, name: name.clone(), advertise_client_urls: advertise_client_urls.clone() };
         let keeper = Keeper::start(member, serves).map_err(StartError::Thread)?;
-        Ok(Self { name, advertise_client_urls, addrs, peers, serving, keeper, exporter })
+        Ok(Self { name, advertise_client_urls, addrs, console_url, peers, serving, keeper, exporter })
     }
 
     /// Waits until this member serves: a leader is known, this member has applied all that was acknowledged before,
@@ -195,6 +202,12 @@ impl Server {
     #[must_use]
     pub fn face_addrs(&self, setting: &str) -> &[SocketAddr] {
         self.addrs.own.iter().find(|(name, _)| *name == setting).map_or(&[], |(_, addrs)| addrs)
+    }
+
+    /// Where a browser finds the console, if there is one: see [`Config::console`].
+    #[must_use]
+    pub fn console_url(&self) -> Option<&str> {
+        self.console_url.as_deref()
     }
 
     /// Where the other members are listened for; the real ports where 0 was asked for.

@@ -46,6 +46,7 @@ impl Environment {
         if let Some(prefix) = r.text("KEY_PREFIX") {
             settings.key_prefix = prefix;
         }
+        settings.console = r.given("CONSOLE_ADDR").unwrap_or_default();
         settings.token = r.given("HTTP_TOKEN");
         settings.http_tls = r.tls("HTTP");
         settings.raft_tls = r.tls("RAFT");

@@ -21,6 +21,7 @@ pub struct Flags {
     pub tls_key: Option<PathBuf>,
     /// `None`: where the cluster has it already.
     pub store: Option<Store>,
+    pub console: Option<String>,
 }
 
 /// Where what has ended is kept.
@@ -74,6 +75,7 @@ pub fn read(flags: &Flags, variable: &dyn Fn(&str) -> Option<String>) -> Result<
         return Err(format!("--initial-cluster does not name this server, --etcdname {}", flags.name));
     }
     settings.tls = tls(flags, &given)?;
+    settings.console = flags.console.clone().unwrap_or_default();
     settings.timezone = given("TZ").unwrap_or_default();
     settings.terms = terms(flags, &given)?;
     if let Some(bytes) = number(&given, "COLONIES_REQUEST_BYTES")? {

@@ -37,6 +37,8 @@ pub enum Known {
     Bool,
     /// A value follows.
     Valued,
+    /// It may stand alone, or before a value.
+    Either,
     No,
 }
 
@@ -47,7 +49,7 @@ pub fn walk(
     known: impl Fn(&str) -> Known,
     mut take: impl FnMut(&str, String) -> Result<(), ReadError>,
 ) -> Result<bool, ReadError> {
-    let mut rest = arguments.iter();
+    let mut rest = arguments.iter().peekable();
     while let Some(argument) = rest.next() {
         let Some(body) = argument.strip_prefix('-').filter(|body| !body.is_empty()) else {
             return Err(ReadError::Extra(argument.clone()));
@@ -71,6 +73,9 @@ pub fn walk(
             (_, Known::No) => return Err(ReadError::Unknown(name.to_owned())),
             (Some(value), _) => value.to_owned(),
             (None, Known::Bool) => "true".to_owned(),
+            (None, Known::Either) => {
+                rest.next_if(|next| !next.starts_with('-')).map_or("true", |next| next).to_owned()
+            }
             (None, Known::Valued) => rest.next().ok_or_else(|| ReadError::NoValue(name.to_owned()))?.clone(),
         };
         take(name, text)?;

@@ -21,3 +21,7 @@ pub mod server;
 pub use go_flags::ReadError;
 pub use go_values::length_of_time as duration;
 pub use notice::{Notice, Severity};
+
+/// What `--console` does, in every mode.
+pub const CONSOLE_HELP: &str = "Serves the console for browsers, with the TLS and the users of the client ports: at 127.0.0.1:2384, or at \
+                                the PORT or HOST:PORT that is given.";

@@ -83,6 +83,9 @@ pub struct Start {
     dbtype: Option<String>,
     #[arg(long, hide = true)]
     datadir: Option<PathBuf>,
+    #[arg(long, env = "COLONIES_CONSOLE", value_name = "[HOST:]PORT", help = quorate_settings::CONSOLE_HELP)]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
+    console: Option<String>,
     #[command(flatten)]
     database: Database,
 }
@@ -111,6 +114,7 @@ impl Start {
         }
         let flags = settings::Flags {
             port: self.port,
+            console: self.console,
             relay_port: self.relayport,
             name: self.etcdname,
             host: self.etcdhost,

@@ -57,7 +57,7 @@ impl Dev {
 #[test]
 fn keys_tree_jobs_and_groups_come_back_and_a_damaged_backup_leaves_no_folder() {
     let (_guard, folder) = scratch();
-    let (base, file) = (free_ports(25), folder.join("all.backup").display().to_string());
+    let (base, file) = (free_ports(26), folder.join("all.backup").display().to_string());
     let first = Dev::start(&folder.join("first"), base);
     run(&["ctl", "--endpoints", &first.at(0), "put", "key", "kept"], &[]);
     http_send(&first.at(TREE), "PUT", "/v2/keys/node", "value=kept").expect("answered");

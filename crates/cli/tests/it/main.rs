@@ -4,6 +4,7 @@ mod backup;
 mod bad_input;
 mod balsa;
 mod command_line;
+mod console;
 mod ctl;
 mod damaged_disk;
 mod doctor;
@@ -35,6 +36,17 @@ fn quorate(arguments: &[&str], variables: &[(&str, &str)]) -> Output {
         .envs(variables.iter().copied())
         .output()
         .expect("the binary runs")
+}
+
+/// What curl was answered: the status, 0 where there was no answer, and the body or curl's own words.
+fn curl(arguments: &[&str]) -> (u16, String) {
+    let mut command = Command::new("curl");
+    command.args(["-s", "-S", "--max-time", "30", "-w", "\n%{http_code}"]).args(arguments);
+    let output = command.output().expect("curl is there");
+    let told = String::from_utf8_lossy(&output.stdout).into_owned();
+    let (body, status) = told.rsplit_once('\n').unwrap_or(("", "0"));
+    let why = String::from_utf8_lossy(&output.stderr);
+    (status.parse().unwrap_or_default(), format!("{body}{why}"))
 }
 
 /// A folder under the target folder, removed with the guard.

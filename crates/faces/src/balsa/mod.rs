@@ -25,7 +25,9 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use quorate_member::Handle;
 
-use crate::listener::{Answering, Body, BodyBudget, Face, RequestBody, Share, Stopping, ThreadFace, whole};
+use crate::listener::{
+    Answering, Api, Body, BodyBudget, Face, RequestBody, Share, Stopping, ThreadFace, whole,
+};
 
 pub use answer::Answer;
 pub use console::{Console, Quiet, Sink};
@@ -94,6 +96,10 @@ impl Balsa {
 }
 
 impl Face for Balsa {
+    fn api(&self) -> Option<Api> {
+        Some(Api::Balsa)
+    }
+
     fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
         Arc::new(OnThread(Arc::clone(&self.shared)))
     }

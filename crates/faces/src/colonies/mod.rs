@@ -37,7 +37,7 @@ use quorate_member::Handle;
 use quorate_models::jobs::{self, Refusal};
 
 use crate::listener::websocket::{self, Sockets};
-use crate::listener::{Answering, Body, BodyBudget, Face, RequestBody, Stopping, ThreadFace, whole};
+use crate::listener::{Answering, Api, Body, BodyBudget, Face, RequestBody, Stopping, ThreadFace, whole};
 
 pub use founding::{FoundingError, Terms, found};
 pub use history::{Census, History, HistoryError, Page};
@@ -134,6 +134,10 @@ impl Colonies {
 }
 
 impl Face for Colonies {
+    fn api(&self) -> Option<Api> {
+        Some(Api::Colonies)
+    }
+
     fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
         if !self.shared.has_host.swap(true, Ordering::Relaxed) {
             let visible = self.shared.handle.visible();

@@ -281,7 +281,8 @@ impl Thread {
         head: &request::Parts,
         code_without_leader: u16,
     ) -> Result<Option<Response<Body>>, Error> {
-        if self.shared.config.forward || self.handle().status().is_leader {
+        let is_console = head.extensions.get::<crate::listener::FromConsole>().is_some();
+        if self.shared.config.forward || is_console || self.handle().status().is_leader {
             return Ok(None);
         }
         match self.leader_client_url(code_without_leader).await {

@@ -36,7 +36,9 @@ use quorate_replica::{RequestError, Visible};
 use tokio::sync::Semaphore;
 
 use self::errors::Error;
-use crate::listener::{Answering, Body, BodyBudget, Face, RequestBody, Stopping, TEXT, ThreadFace, reply};
+use crate::listener::{
+    Answering, Api, Body, BodyBudget, Face, RequestBody, Stopping, TEXT, ThreadFace, reply,
+};
 use crate::passwords::{COST_DEFAULT, Passwords};
 
 /// The version of etcd 0.4 whose interface this is, as it tells it.
@@ -197,6 +199,10 @@ impl Etcd2 {
 }
 
 impl Face for Etcd2 {
+    fn api(&self) -> Option<Api> {
+        Some(Api::Etcd2)
+    }
+
     fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
         let shared = Arc::clone(&self.shared);
         if !shared.tasks_started.swap(true, Ordering::Relaxed) {

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{ETCD_CLUSTER_VERSION, ETCD_VERSION, Thread, gateway, methods, observation, variables};
 use crate::grpc;
-use crate::listener::{Body, JSON, RequestBody, head_of, not_allowed, not_found, reply};
+use crate::listener::{Body, FromConsole, JSON, RequestBody, head_of, not_allowed, not_found, reply};
 
 /// Answers a request that is not gRPC.
 pub async fn answer(thread: Arc<Thread>, request: Request<RequestBody>) -> Response<Body> {
@@ -24,7 +24,8 @@ async fn respond(thread: Arc<Thread>, request: Request<RequestBody>) -> Response
     if methods::at_path(path).is_some() {
         return grpc::response_not_grpc();
     }
-    if thread.shared.config.json_gateway && gateway::takes(path) {
+    let takes_json = thread.shared.config.json_gateway || request.extensions().get::<FromConsole>().is_some();
+    if takes_json && gateway::takes(path) {
         return gateway::answer(thread, request).await;
     }
     match path {

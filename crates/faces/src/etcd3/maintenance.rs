@@ -20,7 +20,7 @@ use super::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
 const HASHED_FIRST: &[u8] = b"key";
 const NEVER_COMPACTED: i64 = -1;
 
-pub(super) fn alarm_name(alarm: u8) -> &'static str {
+pub(crate) fn alarm_name(alarm: u8) -> &'static str {
     match alarm {
         ALARM_NO_SPACE => "NOSPACE",
         ALARM_CORRUPT => "CORRUPT",

@@ -48,12 +48,13 @@ use quorate_replica::Visible;
 use quorate_wire::etcdserverpb as pb;
 
 use crate::grpc;
-use crate::listener::{Answering, BodyBudget, Budget, Face, RequestBody, Stopping, ThreadFace};
+use crate::listener::{Answering, Api, BodyBudget, Budget, Face, RequestBody, Stopping, ThreadFace};
 
 pub use access::{Config as AccessConfig, Jwt, JwtAlgorithm, JwtError, JwtSettings};
 pub use auto_compaction::AutoCompaction;
 pub use described::Value as AttributeValue;
 pub(crate) use lease::first_id as first_lease_id;
+pub(crate) use maintenance::alarm_name;
 pub use observation::Observation;
 pub use quota::QUOTA_BYTES_DEFAULT;
 
@@ -192,6 +193,10 @@ impl Shared {
 }
 
 impl Face for Etcd3 {
+    fn api(&self) -> Option<Api> {
+        Some(Api::Etcd3)
+    }
+
     fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
         let shared = Arc::clone(&self.shared);
         let visible = shared.handle.visible();

@@ -50,7 +50,7 @@ use self::operations::Operations;
 use self::refused::{Refused, UNIMPLEMENTED};
 use crate::grpc::{self, Messages, Status};
 use crate::listener::{
-    Answering, Body, BodyBudget, Face, Protocol, RequestBody, Stopping, ThreadFace, is_grpc,
+    Answering, Api, Body, BodyBudget, Face, Protocol, RequestBody, Stopping, ThreadFace, is_grpc,
 };
 use crate::passwords::{COST_DEFAULT, Passwords};
 
@@ -184,6 +184,10 @@ impl EventStore {
 }
 
 impl Face for EventStore {
+    fn api(&self) -> Option<Api> {
+        Some(Api::EventStore)
+    }
+
     fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
         self.shared.leading.begun.call_once(|| {
             tokio::spawn(Arc::clone(&self.shared).lead_by_priority(stopping.clone()));

@@ -41,6 +41,12 @@ impl Faces {
         self.0.generation.fetch_add(1, Ordering::Release);
     }
 
+    /// Those that serve now.
+    #[must_use]
+    pub fn current(&self) -> Vec<Arc<dyn Face>> {
+        self.0.faces.read().unwrap_or_else(PoisonError::into_inner).to_vec()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.faces.read().unwrap_or_else(PoisonError::into_inner).is_empty()
     }

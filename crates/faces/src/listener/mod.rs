@@ -50,6 +50,7 @@ pub use request_body::{BODIES_BYTES_MAX, BodyBudget, BodyFault, RequestBody, Req
 pub use response::{JSON, TEXT, head_of, not_allowed, not_found, reply};
 pub use stopping::Stopping;
 pub use threads::{LocalPort, Serving};
+pub(crate) use web::host;
 pub use web::{WebRules, is_grpc};
 
 /// What a net thread does with a request.
@@ -60,6 +61,21 @@ pub trait Face: Send + Sync + 'static {
     /// Called once on each net thread, in its runtime: what serves that thread's requests. Answers that go on until the
     /// client leaves end once a stop has begun, so that it need not wait for them.
     fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace>;
+
+    /// What the pages of a console may use it as.
+    fn api(&self) -> Option<Api> {
+        None
+    }
+}
+
+/// The protocols that the pages of a console speak. The first one that a member has says who may see its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Api {
+    Etcd3,
+    EventStore,
+    Balsa,
+    Etcd2,
+    Colonies,
 }
 
 /// A face on one net thread.
@@ -74,6 +90,10 @@ pub trait ThreadFace: Send + Sync + 'static {
 /// The common names in the certificate that a client has shown: an extension of each of its requests.
 #[derive(Clone, Debug)]
 pub struct ClientNames(pub Arc<[String]>);
+
+/// An extension of requests that a console hands on: no page of another site made them, and they follow no redirect.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FromConsole;
 
 /// The protocols offered in a TLS handshake, best first.
 pub const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];

@@ -96,7 +96,7 @@ fn allows(allowed: &[String], name: &str) -> bool {
 }
 
 /// The host that a request is addressed to, without its port.
-fn host<B>(request: &Request<B>) -> &str {
+pub(crate) fn host<B>(request: &Request<B>) -> &str {
     let named = request.headers().get(HOST).and_then(|host| host.to_str().ok());
     let named = named.or_else(|| request.uri().authority().map(http::uri::Authority::as_str)).unwrap_or("");
     let bare = match named.rsplit_once(':') {

@@ -157,6 +157,12 @@ impl Metrics {
         self.wal_written_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 
+    /// How often the log was synced, and for how long in all.
+    pub(crate) fn log_syncs(&self) -> (u64, Duration) {
+        let seconds = &self.wal_fsync_seconds;
+        (seconds.get_sample_count(), Duration::from_secs_f64(seconds.get_sample_sum()))
+    }
+
     /// Everything in the registry, in Prometheus' text format.
     #[must_use]
     pub fn text(&self) -> String {

@@ -490,6 +490,8 @@ fn run(
         admits: config.admits,
         connector: config.peer_tls.connector.clone(),
         hosting: AtomicUsize::new(0),
+        passes: transport.passes(),
+        data_disk: config.data_dir.is_some().then(|| base.disk.clone()),
     });
     transport.serve_newcomers(Handle { shared: shared.clone() });
     shared.visible.send_replace(stages.apply.visible());

@@ -73,6 +73,8 @@ pub struct Config {
     pub read_timeout: Duration,
     /// Admit no machine, and take no changes of the cluster on the peer port.
     pub closed: bool,
+    /// Where the console for browsers is: see [`Config::console`](crate::Config::console).
+    pub console: String,
     /// Pass writes on to the leader instead of telling clients where it is.
     pub forward: bool,
     /// Events that the whole cluster keeps for watchers that begin in the past; `None`: as many as so far, 1,000 in a
@@ -138,6 +140,7 @@ impl Config {
             cluster: ClusterSettings::default(),
             read_timeout: Duration::from_secs(300),
             closed: false,
+            console: String::new(),
             forward: false,
             history_events: None,
         }
@@ -207,6 +210,7 @@ impl Config {
             .election_timeout(self.election_timeout)
             .checkpoint_entries(self.checkpoint_entries)
             .learners_max(STANDBYS_MAX)
+            .console(&self.console)
             .admits(if self.closed { Admits::Added } else { Admits::Anyone })
             .initial_cluster_token(random_token())
             .client_tls(self.client_tls.settings())

@@ -155,7 +155,8 @@ pub fn wipe(folder: &Path) -> Result<(), StartError> {
 
 /// A port that is taken has to be known before the cluster knows this machine.
 fn check_free(plan: &Plan) -> Result<(), StartError> {
-    for (place, _) in &plan.server.listen_client.places {
+    let console = plan.server.console.as_ref().map(|console| Place::Tcp(console.addr));
+    for place in plan.server.listen_client.places.iter().map(|(place, _)| place).chain(&console) {
         if let Place::Tcp(addr) = place {
             let taken = |error| server::StartError::from(ListenError::Bind { place: place.clone(), error });
             TcpListener::bind(addr).map_err(taken)?;

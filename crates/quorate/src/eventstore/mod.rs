@@ -66,6 +66,8 @@ pub struct Settings {
     pub internal_http_port: Option<u16>,
     /// Serves clients of the first generations over TCP, on the network for clients; `None`: nothing does.
     pub tcp_port: Option<u16>,
+    /// Where the console for browsers is: see [`Config::console`].
+    pub console: String,
     /// Nodes that a new cluster is to have: a majority of them founds it.
     pub cluster_size: usize,
     /// `None`: there are no others.
@@ -198,6 +200,7 @@ impl Settings {
             peer_port: 1112,
             internal_http_port: None,
             tcp_port: None,
+            console: String::new(),
             cluster_size: 1,
             seeds: None,
             gossip_interval: Duration::from_millis(500),
@@ -261,6 +264,7 @@ impl Settings {
             .listen_client_urls(urls(listened))
             .listen_peer_urls([self.url(&self.internal.listened(self.peer_port))])
             .initial_cluster_token("eventstore")
+            .console(&self.console)
             .learners_max(LEARNERS_MAX)
             .force_new_cluster(self.force_new_cluster)
             .request_bytes_max(

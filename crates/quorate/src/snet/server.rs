@@ -55,6 +55,8 @@ impl LogLevel {
 /// The member that a daemon runs inside itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerSettings {
+    /// Where the console for browsers is: see [`Config::console`]. No file says it.
+    pub console: String,
     /// Whether it is to run.
     pub enabled: bool,
     /// The member's name.
@@ -96,6 +98,7 @@ pub(super) fn read(
         section.text(name, findings).unwrap_or_else(|| default.to_owned())
     };
     let mut settings = ServerSettings {
+        console: String::new(),
         // A section that does not say otherwise is there to be used.
         enabled: section.flag("enabled", findings).unwrap_or(there),
         id: text(section, "id", "storage-1", findings),
@@ -290,6 +293,7 @@ impl ServerSettings {
     pub fn config(&self) -> Config {
         let mut config = Config::new(&self.id)
             .data_dir(&self.data_dir)
+            .console(&self.console)
             .listen_client_urls([self.url(self.client_port)])
             .listen_peer_urls([self.url(self.peer_port)])
             .initial_cluster_token(&self.token);

@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_ids::{ClusterId, Incarnation};
 
-use super::{AbsorbRefusal, Introduction, JoinRefusal, Newcomer, Offer, Question, Reply, Told};
+use super::{AbsorbRefusal, Introduction, JoinRefusal, Newcomer, Offer, Question, Reply, Told, Vitals};
 use crate::membership::{MemberList, MembershipDecodeError, Reader, put_string, put_strings};
 use crate::request::MembershipRefusal;
 use crate::roster::Pass;
@@ -82,14 +82,18 @@ pub(super) fn encode_question(question: &Question) -> Bytes {
             out
         }
         Question::Members => begin(4),
-        Question::IsItYou { by, pass } => {
-            let mut out = begin(5);
+        Question::IsItYou { by, pass } | Question::HowAreYou { by, pass } => {
+            let mut out = begin(if matches!(question, Question::IsItYou { .. }) { 5 } else { 6 });
             out.put_u64_le(by.0);
             out.put_u128_le(pass.0);
             out
         }
     }
     .freeze()
+}
+
+fn pass(r: &mut Reader<'_>) -> Decoded<Pass> {
+    Ok(Pass(u128::from(r.u64()?) | u128::from(r.u64()?) << 64))
 }
 
 pub(super) fn decode_question(bytes: &[u8]) -> Decoded<Question> {
@@ -105,7 +109,8 @@ pub(super) fn decode_question(bytes: &[u8]) -> Decoded<Question> {
         }),
         3 => Question::Absorb(offer(&mut r)?),
         4 => Question::Members,
-        5 => Question::IsItYou { by: r.id()?, pass: Pass(u128::from(r.u64()?) | u128::from(r.u64()?) << 64) },
+        5 => Question::IsItYou { by: r.id()?, pass: pass(&mut r)? },
+        6 => Question::HowAreYou { by: r.id()?, pass: pass(&mut r)? },
         _ => return Err(MembershipDecodeError),
     };
     r.end()?;
@@ -146,6 +151,11 @@ pub(super) fn encode_reply(reply: &Reply) -> Bytes {
         Reply::ItIs(it_is) => {
             let mut out = begin(7);
             out.put_u8(u8::from(*it_is));
+            out
+        }
+        Reply::Vitals(vitals) => {
+            let mut out = begin(8);
+            vitals.put(&mut out);
             out
         }
         Reply::Members(told) => {
@@ -211,6 +221,7 @@ pub(super) fn decode_reply(bytes: &[u8]) -> Decoded<Reply> {
         5 => Reply::Later { reason: r.string()? },
         6 => Reply::Members(Told { cluster: ClusterId(r.u64()?), by: r.id()?, members: list(&mut r)? }),
         7 => Reply::ItIs(r.u8()? != 0),
+        8 => Reply::Vitals(Vitals::read(&mut r)?),
         _ => return Err(MembershipDecodeError),
     };
     r.end()?;
@@ -266,6 +277,7 @@ mod tests {
             Reply::Absorbed,
             Reply::ItIs(true),
             Reply::ItIs(false),
+            Reply::Vitals(Vitals { version: "1".into(), applied: 2, syncs: 3, ..Vitals::default() }),
             Reply::Later { reason: "no leader".to_owned() },
             Reply::Refused(JoinRefusal::Nameless),
             Reply::Refused(JoinRefusal::WrongName { expected: "a".to_owned(), found: "b".to_owned() }),

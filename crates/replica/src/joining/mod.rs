@@ -24,6 +24,7 @@ mod admission;
 mod admits;
 mod asking;
 mod codec;
+mod vitals;
 
 use bytes::Bytes;
 use quorate_ids::{ClusterId, Incarnation, MemberId};
@@ -35,6 +36,7 @@ use crate::roster::Pass;
 pub use admission::{Admission, Came, Patience, View, Wanted};
 pub use admits::Admits;
 pub use asking::{Asking, AskingWants, NotAdmitted};
+pub use vitals::Vitals;
 
 /// Who wants to join.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,6 +150,8 @@ pub enum Question {
     Members,
     /// Somebody speaks to me, member `by`, under your name, and shows this: is it you?
     IsItYou { by: MemberId, pass: Pass },
+    /// I am member `by`, as my pass shows: how are you?
+    HowAreYou { by: MemberId, pass: Pass },
 }
 
 /// A membership that waits for a running member.
@@ -188,6 +192,7 @@ pub enum Reply {
     Absorbed,
     /// Whether it is.
     ItIs(bool),
+    Vitals(Vitals),
     Refused(JoinRefusal),
     /// Not at this moment: ask again.
     Later {

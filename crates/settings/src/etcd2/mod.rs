@@ -67,6 +67,7 @@ pub fn machine(values: &Values) -> Result<Config, MachineError> {
         promote_delay_seconds: values.seconds("cluster-remove-delay"),
         sync_interval_seconds: values.seconds("cluster-sync-interval"),
     };
+    config.console = values.text("console").to_owned();
     config.closed = values.bool("closed");
     config.forward = values.bool("forward");
     config.history_events = Some(values.count("history-window")).filter(|events| *events > 0);

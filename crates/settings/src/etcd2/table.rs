@@ -241,6 +241,7 @@ pub const FLAGS: &[Flag] = &[
         "5",
         "Seconds between two looks of a standby at the cluster. Counts where a cluster is founded.",
     ),
+    flag("console", Text, &["ETCD_CONSOLE"], "console", "", crate::CONSOLE_HELP),
     flag(
         "closed",
         Bool,

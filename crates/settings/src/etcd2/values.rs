@@ -73,6 +73,7 @@ impl Values {
         let mut taken = Vec::new();
         let known = |name: &str| match find(name).map(|flag| flag.kind) {
             Some(Kind::Bool) => Known::Bool,
+            Some(_) if name == "console" => Known::Either,
             Some(_) => Known::Valued,
             None => Known::No,
         };

@@ -95,6 +95,9 @@ pub fn read(
             None if row.kind == Kind::Bool => {
                 rest.next_if(|next| truth(next).is_some()).cloned().unwrap_or_else(|| "true".to_owned())
             }
+            None if row.names[0] == "Console" => {
+                rest.next_if(|next| !next.starts_with('-')).map_or("true", |next| next).to_owned()
+            }
             // Some of these are switches.
             None if matches!(row.effect, Effect::Refused(_)) => rest.next().cloned().unwrap_or_default(),
             None => rest.next().cloned().ok_or_else(|| format!("{argument} needs a value"))?,
@@ -388,6 +391,7 @@ impl Values {
             cluster_size,
             seeds,
             gossip_interval: Duration::from_millis(self.number("GossipIntervalMs")?.unwrap_or(500)),
+            console: self.text("Console").to_owned(),
             read_only: self.bool("ReadOnlyReplica"),
             priority: self.number("NodePriority")?.unwrap_or(0),
             force_new_cluster: self.bool("ForceNewCluster"),

@@ -132,6 +132,7 @@ pub(super) static ROWS: &[Row] = &[
         "Between two questions to the other nodes, until there is a cluster",
     ),
     used(&["ReadOnlyReplica"], Kind::Bool, "false", "Join as a copy that never votes nor leads"),
+    used(&["Console"], Kind::Text, "", crate::CONSOLE_HELP),
     used(&["NodePriority"], Kind::Number, "0", "The node of the greatest one leads, while it can"),
     used(
         &["ForceNewCluster"],

@@ -114,6 +114,7 @@ fn config(values: &Values) -> Result<Config, SettingsError> {
         .listen_client_urls(values.list("listen-client-urls"))
         .listen_client_http_urls(values.list("listen-client-http-urls"))
         .listen_metrics_urls(values.list("listen-metrics-urls"))
+        .console(values.text("console"))
         .listen_peer_urls(values.list("listen-peer-urls"))
         .advertise_peer_urls(values.list("initial-advertise-peer-urls"))
         .initial_cluster(values.text("initial-cluster"))

@@ -17,6 +17,7 @@ pub fn read(arguments: &[String]) -> Result<Reading, ReadError> {
     let mut values = Values::default();
     let known = |name: &str| match find(name).map(|flag| flag.kind) {
         Some(Kind::Bool) => Known::Bool,
+        Some(_) if name == "console" => Known::Either,
         Some(_) => Known::Valued,
         None => Known::No,
     };

@@ -1,23 +1,11 @@
 //! Nodes with certificates, and curl that checks them.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use quorate_interop::{Ca, free_port, wait_until};
 
-use super::super::scratch;
+use super::super::{curl, scratch};
 use super::Node;
-
-/// What curl was answered: the status, 0 where there was no answer, and the body or curl's own words.
-fn curl(arguments: &[&str]) -> (u16, String) {
-    let mut command = Command::new("curl");
-    command.args(["-s", "-S", "--max-time", "30", "-w", "\n%{http_code}"]).args(arguments);
-    let output = command.output().expect("curl is there");
-    let told = String::from_utf8_lossy(&output.stdout).into_owned();
-    let (body, status) = told.rsplit_once('\n').unwrap_or(("", "0"));
-    let why = String::from_utf8_lossy(&output.stderr);
-    (status.parse().unwrap_or_default(), format!("{body}{why}"))
-}
 
 fn path(path: &Path) -> String {
     path.display().to_string()

@@ -28,7 +28,7 @@ use super::errors::{Code, Status};
 use super::methods::{Kind, Method};
 use crate::grpc;
 use crate::listener::websocket::{self, Sockets};
-use crate::listener::{Body, JSON, Outgoing, RequestBody, Taken, outgoing, reply};
+use crate::listener::{Body, ClientNames, FromConsole, JSON, Outgoing, RequestBody, Taken, outgoing, reply};
 
 /// Headers with this prefix are metadata of the call.
 const METADATA_PREFIX: &str = "grpc-metadata-";
@@ -95,7 +95,13 @@ where
     }
     let types = thread.shared.gateway.types(method);
     let kind = method.entry().kind;
-    let head = call_head(method, request.headers());
+    let mut head = call_head(method, request.headers());
+    // Elsewhere a certificate names no user: a browser shows it for the pages of any site.
+    if let (Some(FromConsole), Some(names)) =
+        (request.extensions().get(), request.extensions().get::<ClientNames>())
+    {
+        head.extensions_mut().insert(names.clone());
+    }
     let bytes_max = json::bytes_max(thread.shared.config.message_bytes_max());
     let share = thread.shared.config.bodies.share();
     let mut requests =

@@ -68,7 +68,7 @@ struct State {
     log: Arc<LogQueue>,
     metrics: Arc<Metrics>,
     members: Mutex<MemberList>,
-    passes: Mutex<Passes>,
+    passes: Arc<Mutex<Passes>>,
     unproven: Unproven,
     /// What whoever connects could have written to the log.
     seldom: Seldom,
@@ -132,7 +132,7 @@ impl Transport {
             log,
             metrics,
             members: Mutex::new(known.0.clone()),
-            passes: Mutex::default(),
+            passes: Arc::default(),
             unproven: Unproven::default(),
             seldom: Seldom::default(),
             guests: Mutex::new(BTreeMap::new()),
@@ -157,6 +157,10 @@ impl Transport {
         });
         let thread = std::thread::Builder::new().name("quorate-peers".to_owned()).spawn(run)?;
         Ok(Self { state, runtime: handle, stop: Some(stop), thread: Some(thread) })
+    }
+
+    pub fn passes(&self) -> Arc<Mutex<Passes>> {
+        self.state.passes.clone()
     }
 
     /// Lets newcomers ask this member to admit them.

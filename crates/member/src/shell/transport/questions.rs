@@ -50,6 +50,7 @@ pub(super) async fn answer(
     let reply = match Question::decode(question) {
         Ok(Question::Admit(newcomer)) => admit(state, &newcomer).await,
         Ok(Question::IsItYou { by, pass }) => Reply::ItIs(state.lock_passes().is_own(by, pass)),
+        Ok(Question::HowAreYou { by, pass }) => vitals(state, by, pass).await,
         Ok(question) => ask_log_loop(state, question).await?,
         Err(error) => {
             let refused = Frame::Refused { reason: error.to_string() };
@@ -77,6 +78,15 @@ pub(super) async fn is_it_you(state: &State, member: MemberId, pass: Pass) -> Re
         }
     }
     Err(Shut::Unasked { member, why })
+}
+
+/// For members alone.
+async fn vitals(state: &State, by: MemberId, pass: Pass) -> Reply {
+    let is_member = state.lock_passes().is_known(by, pass);
+    match state.handle.get().filter(|_| is_member) {
+        Some(handle) => Reply::Vitals(handle.vitals().await),
+        None => Reply::Later { reason: "who asks has not connected as a member".to_owned() },
+    }
 }
 
 async fn admit(state: &State, newcomer: &Newcomer) -> Reply {

@@ -136,7 +136,7 @@ impl LogLoop {
                 Err(refusal) => Reply::Refused(refusal.into()),
             },
             Question::Members => Reply::Members(self.roster.to_tell()),
-            Question::Admit(_) | Question::IsItYou { .. } => {
+            Question::Admit(_) | Question::IsItYou { .. } | Question::HowAreYou { .. } => {
                 Reply::Later { reason: "this question is not for the log loop".to_owned() }
             }
         };

@@ -6,6 +6,7 @@ use crate::server::Kind::{Bool, Text, Uint};
 use crate::server::Status::Supported;
 
 pub(super) const FLAGS: &[Flag] = &[
+    Flag::new(Quorate, "console", Text, "", Supported, crate::CONSOLE_HELP),
     Flag::new(
         Quorate,
         "give-up-data",
@@ -39,6 +40,6 @@ pub(super) const FLAGS: &[Flag] = &[
         "",
         Supported,
         "Runs the member that an snet-daemon's configuration file describes (payment_channel_storage_server), with its \
-         SNET_ variables. It takes no other flags.",
+         SNET_ variables. It takes no other flag but --console.",
     ),
 ];

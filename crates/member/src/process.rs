@@ -20,11 +20,14 @@ pub fn open_files_max() -> u64 {
     number_after(&limits, "Max open files").map_or(0, |max| max as u64)
 }
 
+/// A file of `/proc`.
+#[must_use]
 pub fn read(path: &str) -> Option<String> {
     std::fs::read_to_string(path).ok()
 }
 
 /// The first number of the line that begins with `name`.
+#[must_use]
 pub fn number_after(text: &str, name: &str) -> Option<f64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }

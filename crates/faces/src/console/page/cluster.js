@@ -1,0 +1,127 @@
+// The members, and their last hour.
+
+import { h } from "./vendor/preact.js";
+import { useEffect, useRef } from "./vendor/hooks.js";
+import { etcd, has, json, session } from "./api.js";
+import { confirmed } from "./dialog.js";
+import { NONE, number, size, time } from "./format.js";
+import { useLoaded } from "./hooks.js";
+import { badge, card, code, facts, heading, html, loaded, table } from "./views.js";
+
+const HOUR_MS = 3_600_000;
+/** These can be told apart on light and on dark. */
+const COLOURS = ["#2a9d8f", "#d98e2b", "#6f7fe0", "#d1679b", "#7fa33a", "#3fa7d6", "#9c7b62"];
+const ALARMS = { NOSPACE: "Its quota or its disk is full: puts are refused.", CORRUPT: "Its data differ from the others': changes are refused." };
+
+/** By how much a counter grew; nothing across a restart. */
+const grown = (now, before, name) => (now.syncs >= before?.syncs ? now[name] - before[name] : NaN);
+const CURVES = [
+  ["Entries applied a second", number, (now, before, seconds) => grown(now, before, "applied") / seconds],
+  ["Lag in entries", number, (now) => now.lag],
+  ["Mean sync of the log", (ms) => `${number(ms)} ms`, (now, before) => grown(now, before, "syncMicros") / grown(now, before, "syncs") / 1000],
+  ["Data", size, (now) => now.data],
+  ["Free disk", size, (now) => now.free],
+  ["Memory", size, (now) => now.memory],
+];
+
+async function load(before) {
+  const known = before?.samples ?? [];
+  const { cluster, samples } = await json(`cluster?after=${known.at(-1)?.at ?? 0}`, { api: session.about.apis[0] });
+  cluster.members.sort((a, b) => a.name.localeCompare(b.name));
+  const all = [...known, ...samples];
+  return { cluster, samples: all.filter((sample) => all.at(-1).at - sample.at < HOUR_MS) };
+}
+
+export function Cluster() {
+  return [heading("Cluster"), loaded(useLoaded(load, [], 2000), overview)];
+}
+
+function overview({ cluster, samples }) {
+  const nameOf = (id) => cluster.members.find((member) => member.id === id)?.name || id;
+  const members = cluster.members.map((member) => ({ ...member, name: nameOf(member.id), ...(member.isConnected && samples.at(-1)?.members[member.id]) }));
+  const voters = members.filter((member) => !member.isLearner);
+  const reached = voters.filter((member) => member.isConnected).length;
+  const isWell = !cluster.alarms.length && members.every((member) => member.version && !member.trouble);
+  const [state, tone] = 2 * reached <= voters.length ? ["No majority", "bad"] : !cluster.leader ? ["No leader", "bad"] : isWell ? ["Healthy", "good"] : ["Needs care", "warn"];
+  const tiles = {
+    State: html`<span class=${tone}>${state}</span>`,
+    Leader: nameOf(cluster.leader) ?? NONE,
+    "Voters reached": `${reached} of ${voters.length}`,
+    Term: number(cluster.term),
+    Committed: number(cluster.committed),
+    Alarms: cluster.alarms.length || "None",
+  };
+  return html`
+    ${facts(tiles, "tiles")}
+    ${cluster.alarms.map((one) => alarm(one, nameOf(one.member)))}
+    ${members.map(({ name, trouble }) => trouble && html`<p class="alert">${name}: ${trouble}</p>`)}
+    ${card("Members", memberTable(members, cluster), html`<small>as ${nameOf(cluster.own)} sees them</small>`)}
+    <header><h2>The last hour</h2><small>since ${time(samples[0]?.at)}</small></header>
+    <div class="curves">${CURVES.map(([title, format, of]) => card(title, h(Curve, { members, samples, format, of })))}</div>
+  `;
+}
+
+function alarm({ member, kind }, name) {
+  const run = () => etcd("maintenance/alarm", { action: "DEACTIVATE", memberID: String(BigInt(`0x${member}`)), alarm: kind });
+  const will = `take back the alarm ${kind} of ${name}. It is raised again if its cause is still there`;
+  return html`<p class="alert"><span>${kind} at ${name}. ${ALARMS[kind]}</span>${has("etcd3") && confirmed("Disarm", will, run)}</p>`;
+}
+
+function memberTable(members, cluster) {
+  const role = ({ id, isConnected, isLearner }) =>
+    !isConnected ? badge("not reached", "bad") : id === cluster.leader ? badge("leader", "good") : badge(isLearner ? "learner" : "follower");
+  return table(members, {
+    Name: (member) => html`<b title=${member.id}>${member.name}</b>`,
+    // It hangs, is cut off without a word, or runs a version that does not tell.
+    Role: (member) => html`${role(member)} ${member.isConnected && !member.version && badge("silent", "warn")}`,
+    "#Lag": (member) => number(member.lag),
+    "#Data": (member) => size(member.data),
+    "#Free disk": (member) => size(member.free),
+    "#Memory": (member) => size(member.memory),
+    Version: (member) => member.version ?? NONE,
+    "Peer address": (member) => code(member.peerUrls.join(" ")),
+  });
+}
+
+function options(members, format) {
+  const axis = { stroke: "#7d878c", grid: { stroke: "#7d878c26", width: 1 }, ticks: { show: false }, font: "11px system-ui" };
+  const clock = (seconds) => time(seconds * 1000).slice(11);
+  // Where nothing is pointed at, the legend has the newest.
+  const legend = (show) => (plot, value, series, place) => {
+    const shown = place == null ? plot.data[series]?.at(-1) : value;
+    return shown == null ? NONE : show(shown);
+  };
+  const line = ({ name }, place) => ({ label: name, stroke: COLOURS[place % COLOURS.length], width: 1.5, points: { size: 3 }, value: legend(format) });
+  const steps = format === size && { incrs: Array.from({ length: 50 }, (_, power) => 2 ** power) };
+  return {
+    width: 200,
+    height: 140,
+    cursor: { y: false, drag: { x: false } },
+    scales: { y: { range: (_plot, _least, most) => [0, Math.max(most * 1.15, 1)] } },
+    axes: [
+      { ...axis, size: 26, space: 80, grid: { show: false }, values: (_, all) => all.map(clock) },
+      { ...axis, ...steps, size: 66, values: (_, all) => all.map(format) },
+    ],
+    series: [{ label: "at", value: legend(clock) }, ...members.map(line)],
+  };
+}
+
+function Curve({ members, samples, format, of }) {
+  const [place, plot] = [useRef(), useRef()];
+  useEffect(() => {
+    const own = (plot.current = new uPlot(options(members, format), [[], ...members.map(() => [])], place.current));
+    const resizing = new ResizeObserver(([{ contentRect }]) => own.setSize({ width: contentRect.width, height: own.height }));
+    resizing.observe(place.current);
+    return () => (resizing.disconnect(), own.destroy());
+  }, [members.map((member) => member.name).join()]);
+  useEffect(() => {
+    const points = ({ id }) =>
+      samples.map(({ at, members }, index) => {
+        const before = samples[index - 1];
+        const point = members[id] && of(members[id], before?.members[id], (at - before?.at) / 1000);
+        return Number.isFinite(point) ? point : null;
+      });
+    plot.current.setData([samples.map(({ at }) => at / 1000), ...members.map(points)]);
+  });
+  return html`<div class="curve" ref=${place} />`;
+}

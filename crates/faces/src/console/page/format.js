@@ -1,0 +1,37 @@
+// Numbers and times for people.
+
+export const NONE = "–";
+
+export const number = (value) => (value == null ? NONE : Number(value).toLocaleString("en", { maximumFractionDigits: 1 }));
+export const counted = (count, noun) => `${number(count)} ${noun}${Number(count) === 1 ? "" : "s"}`;
+export const cut = (text, length = 200) => (text.length > length ? `${text.slice(0, length)}…` : text);
+
+export function size(bytes) {
+  if (bytes == null) return NONE;
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
+  return `${number(bytes / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+export function duration(seconds) {
+  const [unit, length] = Object.entries({ d: 86400, h: 3600, min: 60 }).find(([, length]) => seconds >= 2 * length) ?? ["s", 1];
+  return `${number(Math.round(seconds / length))} ${unit}`;
+}
+
+/** In the browser's zone; Swedish has the order of ISO 8601. The year 1 stands for never. */
+export const time = (when) => (new Date(when) > 0 ? new Date(when).toLocaleString("sv") : NONE);
+
+/** JSON with line breaks. It is not written anew, which would round long numbers. */
+export function indented(text) {
+  try {
+    JSON.parse(text);
+  } catch {
+    return text;
+  }
+  let depth = 0;
+  const line = () => `\n${"  ".repeat(Math.min(depth, 20))}`;
+  return text.replace(/"(?:[^"\\]|\\.)*"|\{\}|\[\]|[{}[\],:]|\s+/g, (token) => {
+    if (token === "{" || token === "[") return depth++, token + line();
+    if (token === "}" || token === "]") return depth--, line() + token;
+    return token === "," ? token + line() : token === ":" ? ": " : token.trim();
+  });
+}

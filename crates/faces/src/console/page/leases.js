@@ -1,0 +1,75 @@
+// Leases, and the locks and elections that are made of them: each who holds or waits has the key NAME/LEASE, and the oldest holds.
+
+import { etcd } from "./api.js";
+import { escaped } from "./bytes.js";
+import { change } from "./dialog.js";
+import { NONE, counted, duration, number } from "./format.js";
+import { useLoaded } from "./hooks.js";
+import { entry, range } from "./spaces.js";
+import { anchor, button, card, code, go, heading, html, loaded, search, table } from "./views.js";
+
+const PAGE = 50;
+
+const hex = (id) => BigInt(id).toString(16);
+export const leaseLink = (id) => html`<code>${anchor(hex(id), "leases", { id: hex(id) })}</code>`;
+const keyLink = (key) => html`<div><code>${anchor(escaped(key), "keys", { key: escaped(key) })}</code></div>`;
+const ifDenied = (instead) => (error) => (error.status === 403 ? instead : Promise.reject(error));
+
+async function lease(id) {
+  const { TTL = 0, grantedTTL, keys = [] } = await etcd("lease/timetolive", { ID: id, keys: true });
+  return { id, left: Number(TTL), granted: grantedTTL, keys: keys.map(atob) };
+}
+
+async function lock(prefix) {
+  const { kvs = [], count } = await etcd("kv/range", { ...range(prefix), sort_target: "CREATE", sort_order: "ASCEND", limit: 1, keys_only: true });
+  return kvs.map((holder) => ({ ...entry(holder), prefix, waiting: count - 1 }));
+}
+
+async function load(wanted, from) {
+  const ids = ((await etcd("lease/leases")).leases ?? []).map(({ ID }) => ID).filter((id) => hex(id).includes(wanted)).sort();
+  const leases = await Promise.all(ids.slice(from, from + PAGE).map((id) => lease(id).catch(ifDenied({ id }))));
+  const queues = ({ id, keys = [] }) => keys.filter((key) => key.endsWith(`/${hex(id)}`)).map((key) => key.slice(0, -hex(id).length));
+  const prefixes = [...new Set(leases.flatMap(queues))].sort();
+  const locks = await Promise.all(prefixes.slice(0, PAGE).map((prefix) => lock(prefix).catch(ifDenied([]))));
+  return { count: ids.length, leases: leases.filter(({ left }) => left !== -1), locks: locks.flat(), isAll: Math.max(ids.length, prefixes.length) <= PAGE };
+}
+
+function revoke(title, id) {
+  async function plan() {
+    const { keys } = await lease(id);
+    return {
+      will: `revoke the lease ${hex(id)} and delete its ${counted(keys.length, "key")}. Who holds a lock by it loses that, and may not notice at once`,
+      details: table(keys, { Key: (key) => code(escaped(key)) }),
+      run: () => etcd("lease/revoke", { ID: id }),
+    };
+  }
+  return change(title, { plan }, "danger");
+}
+
+const LOCKS = {
+  Name: ({ prefix }) => html`<code>${anchor(escaped(prefix.slice(0, -1)), "keys", { prefix: escaped(prefix) })}</code>`,
+  "Held by lease": ({ lease }) => (lease ? leaseLink(lease) : NONE),
+  "#Since revision": ({ created }) => number(created),
+  "#Waiting": ({ waiting }) => number(waiting),
+  Actions: ({ lease }) => lease && revoke("Release", lease),
+};
+
+const LEASES = {
+  Lease: ({ id }) => leaseLink(id),
+  "#Time left": ({ left, granted }) => (granted ? `${duration(left)} of ${duration(granted)}` : NONE),
+  Keys: ({ keys }) => (keys ? [keys.slice(0, 3).map(keyLink), keys.length > 3 && `and ${number(keys.length - 3)} more`] : "not yours to see"),
+  Actions: ({ id, keys }) => keys && revoke("Revoke", id),
+};
+
+export function Leases({ page, query: { id = "", from = 0 } }) {
+  const next = Number(from) + PAGE;
+  const show = ({ count, leases, locks, isAll }) => [
+    card("Locks and elections", table(locks, LOCKS, "None is held."), (id || !isAll) && html`<small>of the leases below, ${PAGE} at most</small>`),
+    card(counted(count, "lease"), table(leases, LEASES, "There is none."), count > next && button("Next page", () => go("leases", { id, from: next }))),
+  ];
+  return [
+    heading(page.title),
+    search("Lease, in hexadecimal", id, "Find", (text) => go("leases", { id: text.trim().toLowerCase().replace(/^0+/, "") })),
+    loaded(useLoaded(() => load(id, Number(from)), [], 5000), show),
+  ];
+}

@@ -1,0 +1,31 @@
+// The console's copies of libraries. `node vendor.mjs FOLDER` writes them anew from the packages that are installed in FOLDER.
+
+import { readFileSync, writeFileSync } from "node:fs";
+import { fileURLToPath } from "node:url";
+
+export const PAGE = fileURLToPath(new URL("../../crates/faces/src/console/page", import.meta.url));
+
+const PACKAGES = {
+  preact: { "preact.js": "dist/preact.mjs", "hooks.js": "hooks/dist/hooks.mjs" },
+  htm: { "htm.js": "dist/htm.mjs" },
+  uplot: { "uplot.js": "dist/uPlot.iife.min.js", "uplot.css": "dist/uPlot.min.css" },
+  "@dagrejs/dagre": { "dagre.js": "dist/dagre.esm.js" },
+  "@noble/secp256k1": { "secp256k1.js": "index.js" },
+  "@noble/hashes": { "sha3.js": "sha3.js", "utils.js": "utils.js" },
+};
+
+/** What each file of `vendor/` has to be. */
+export function copies(folder) {
+  const files = { "LICENSES.txt": "Files of npm packages as they are, but that hooks.js imports preact by its path.\n" };
+  for (const [name, taken] of Object.entries(PACKAGES)) {
+    const read = (path) => readFileSync(`${folder}/node_modules/${name}/${path}`, "utf8");
+    for (const [copy, path] of Object.entries(taken)) files[copy] = read(path).replace('from"preact"', 'from"./preact.js"');
+    const { version, license } = JSON.parse(read("package.json"));
+    files["LICENSES.txt"] += `\n==== ${name} ${version} (${license}): ${Object.keys(taken).join(", ")}\n\n${read("LICENSE")}`;
+  }
+  return files;
+}
+
+if (process.argv[1] === fileURLToPath(import.meta.url)) {
+  for (const [name, text] of Object.entries(copies(process.argv[2]))) writeFileSync(`${PAGE}/vendor/${name}`, text);
+}
