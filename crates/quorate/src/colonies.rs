@@ -20,7 +20,7 @@ use quorate_faces::colonies::{self as face, Colonies, FoundingError, found};
 use quorate_member::Handle;
 use quorate_tls::Settings as TlsSettings;
 
-pub use quorate_faces::colonies::{Census, History, HistoryError, Page, ServerPorts, Terms};
+pub use quorate_faces::colonies::{Census, History, HistoryError, Nonces, Page, ServerPorts, Terms};
 
 use crate::config::Config;
 use crate::plan::ConfigError;
@@ -50,6 +50,9 @@ pub struct Settings {
     pub servers: Vec<ServerPorts>,
     /// With a certificate, the API has TLS.
     pub tls: TlsSettings,
+    /// With a certificate, the ports for etcd's clients and for the other servers have TLS.
+    pub etcd_tls: TlsSettings,
+    pub nonces: Nonces,
     /// Where crons have their times, by its name in the time zone database; empty: UTC.
     pub timezone: String,
     /// What a call may bring, in bytes.
@@ -82,6 +85,8 @@ impl Settings {
             peer_port: 2380,
             servers: Vec::new(),
             tls: TlsSettings::default(),
+            etcd_tls: TlsSettings::default(),
+            nonces: Nonces::default(),
             timezone: String::new(),
             request_bytes_max: face::Config::default().request_bytes_max,
             terms: Terms::default(),
@@ -97,6 +102,7 @@ impl Settings {
         let config = face::Config {
             request_bytes_max: self.request_bytes_max,
             timezone: self.timezone.clone(),
+            nonces: self.nonces,
             servers: self.servers.clone(),
             advertised: face::Advertised {
                 host: self.api_host.clone(),
@@ -108,10 +114,12 @@ impl Settings {
         FacePort::new(PORT, urls, move |handle, bodies| {
             Colonies::new(handle.clone(), face::Config { bodies: bodies.clone(), ..config.clone() })
         })
+        .tls(self.tls.clone())
     }
 
     fn config(&self) -> Config {
-        let url = |host: &str, port: u16| format!("http://{host}:{port}");
+        let scheme = if self.etcd_tls.has_certificate() { "https" } else { "http" };
+        let url = |host: &str, port: u16| format!("{scheme}://{host}:{port}");
         let config = Config::new(&self.name)
             .data_dir(&self.data_dir)
             .listen_client_urls([url(&self.host, self.client_port)])
@@ -119,7 +127,8 @@ impl Settings {
             .initial_cluster_token("colonies")
             .console(&self.console)
             .request_bytes_max(self.request_bytes_max)
-            .client_tls(self.tls.clone())
+            .client_tls(self.etcd_tls.clone())
+            .peer_tls(self.etcd_tls.clone())
             .face_port(self.port());
         let own = self.servers.iter().find(|server| server.name == self.name);
         let Some(own) = own else { return config };

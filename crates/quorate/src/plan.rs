@@ -16,6 +16,7 @@ use quorate_tls::{Port, TlsError};
 use crate::cluster::{self, Founder};
 use crate::config::Config;
 use crate::console::ConsoleAddress;
+use crate::ports::FacePort;
 use crate::tls::{self, Listen, Places};
 use crate::url::{Url, UrlError};
 
@@ -165,7 +166,11 @@ impl Config {
     }
 
     fn check_face_ports(&self) -> Result<Vec<Places>, ConfigError> {
-        self.face_ports.iter().map(|port| self.further(port.setting, &port.urls)).collect()
+        let places = |FacePort { setting, urls, tls, .. }: &FacePort| match tls {
+            Some(own) => tls::places(Port::Client, setting, &parse_all(setting, urls)?, own),
+            None => self.further(setting, urls),
+        };
+        self.face_ports.iter().map(places).collect()
     }
 
     /// Whether this member has a data folder with something in it.

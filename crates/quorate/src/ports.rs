@@ -15,12 +15,12 @@ use quorate_faces::etcd3::traces::Traces;
 use quorate_faces::etcd3::{self, Etcd3};
 use quorate_faces::listener::{BodyBudget, Face, Faces, ListenConfig, ListenPort, Only};
 use quorate_member::{Handle, Place, Running};
-use quorate_tls::Acceptor;
+use quorate_tls::{Acceptor, TlsError};
 
 use crate::config::Config;
 use crate::plan::Plan;
 use crate::server::{Shows, StartError};
-use crate::tls::Places;
+use crate::tls::{self, Places};
 
 /// An interval of zero asks for no signs of life at all.
 const KEEPALIVE_NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
@@ -34,6 +34,8 @@ type MakeFace = dyn Fn(&Handle, &BodyBudget) -> Arc<dyn Face> + Send + Sync;
 pub struct FacePort {
     pub(crate) setting: &'static str,
     pub(crate) urls: Vec<String>,
+    /// `None`: that of the other client ports.
+    pub(crate) tls: Option<tls::Settings>,
     face: Arc<MakeFace>,
 }
 
@@ -47,7 +49,18 @@ impl FacePort {
         face: impl Fn(&Handle, &BodyBudget) -> F + Send + Sync + 'static,
     ) -> Self {
         let urls = urls.into_iter().map(Into::into).collect();
-        Self { setting, urls, face: Arc::new(move |handle, bodies| Arc::new(face(handle, bodies))) }
+        Self {
+            setting,
+            urls,
+            tls: None,
+            face: Arc::new(move |handle, bodies| Arc::new(face(handle, bodies))),
+        }
+    }
+
+    /// TLS of its own, in place of that of the other client ports.
+    #[must_use]
+    pub fn tls(self, settings: tls::Settings) -> Self {
+        Self { tls: Some(settings), ..self }
     }
 }
 
@@ -90,7 +103,7 @@ impl EtcdPorts {
     }
 
     /// What is listened on, in the order that [`Addrs::new`] expects.
-    pub fn listen(&self, tls: Option<&Arc<Acceptor>>) -> ListenConfig {
+    pub fn listen(&self, tls: Option<&Arc<Acceptor>>) -> Result<ListenConfig, TlsError> {
         let plan = &self.plan;
         let mut config = listen_config(plan, tls, &self.clients);
         let is_split = !plan.listen_http.is_empty();
@@ -101,10 +114,13 @@ impl EtcdPorts {
         metrics.iter_mut().for_each(|port| port.reserve = METRICS_RESERVE);
         config.ports.extend(http.into_iter().chain(metrics));
         config.ports.iter_mut().for_each(|port| port.web = Some(plan.config.clients.web.clone()));
-        for (places, faces) in plan.listen_faces.iter().zip(&self.own) {
-            config.ports.extend(ports(places, tls, faces));
+        for ((port, places), faces) in plan.config.face_ports.iter().zip(&plan.listen_faces).zip(&self.own) {
+            let own = port.tls.clone().filter(|_| tls::has_tls(places));
+            let own =
+                own.map(|settings| tls::acceptor(plan, &tls::Listen { places: places.clone(), settings }));
+            config.ports.extend(ports(places, own.transpose()?.as_ref().or(tls), faces));
         }
-        config
+        Ok(config)
     }
 }
 

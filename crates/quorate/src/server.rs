@@ -120,7 +120,7 @@ impl Server {
             None => (None, None),
         };
         let shown = EtcdPorts::new(plan.clone(), traces);
-        let listen = shown.listen(client_tls.as_ref());
+        let listen = shown.listen(client_tls.as_ref()).map_err(ConfigError::from)?;
         Self::compose(Composition { plan, member, listen, shows: Box::new(shown), exporter })
     }
 

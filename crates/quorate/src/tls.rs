@@ -123,13 +123,20 @@ pub(crate) fn client(plan: &Plan) -> Result<Option<Arc<Acceptor>>, TlsError> {
     let listen = &plan.listen_client;
     listen.notice(Port::Client);
     let all = [&listen.places, &plan.listen_http, &plan.listen_metrics];
-    let mut all = all.into_iter().chain(&plan.listen_faces);
+    let sharing =
+        plan.config.face_ports.iter().zip(&plan.listen_faces).filter(|(port, _)| port.tls.is_none());
+    let mut all = all.into_iter().chain(sharing.map(|(_, places)| places));
     if !all.any(|places| has_tls(places)) {
         return Ok(None);
     }
+    acceptor(plan, listen).map(Some)
+}
+
+/// TLS of a port for clients.
+pub(crate) fn acceptor(plan: &Plan, listen: &Listen) -> Result<Arc<Acceptor>, TlsError> {
     let identity = identity(plan, Port::Client, listen, plan.advertise_client.as_deref())?;
     let identity = identity.ok_or_else(|| missing(Port::Client))?;
-    Ok(Some(Arc::new(Acceptor::new(Port::Client, &listen.settings, &identity, &ALPN)?)))
+    Ok(Arc::new(Acceptor::new(Port::Client, &listen.settings, &identity, &ALPN)?))
 }
 
 /// TLS between this member and its peers, in both directions.

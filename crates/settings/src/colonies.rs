@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate::TlsSettings;
-use quorate::colonies::{ServerPorts, Settings, Terms};
+use quorate::colonies::{Nonces, ServerPorts, Settings, Terms};
 
 /// The flags as they were given.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,6 +19,8 @@ pub struct Flags {
     pub insecure: bool,
     pub tls_cert: Option<PathBuf>,
     pub tls_key: Option<PathBuf>,
+    /// Certificate, key and CA of the ports for etcd's clients and for the other servers.
+    pub etcd_tls: [Option<PathBuf>; 3],
     /// `None`: where the cluster has it already.
     pub store: Option<Store>,
     pub console: Option<String>,
@@ -75,6 +77,13 @@ pub fn read(flags: &Flags, variable: &dyn Fn(&str) -> Option<String>) -> Result<
         return Err(format!("--initial-cluster does not name this server, --etcdname {}", flags.name));
     }
     settings.tls = tls(flags, &given)?;
+    settings.etcd_tls = etcd_tls(flags)?;
+    settings.nonces = match given("COLONIES_NONCES").as_deref() {
+        None | Some("optional") => Nonces::Optional,
+        Some("admin") => Nonces::Admin,
+        Some("all") => Nonces::All,
+        Some(other) => return Err(format!("COLONIES_NONCES: {other:?} is none of optional, admin, all")),
+    };
     settings.console = flags.console.clone().unwrap_or_default();
     settings.timezone = given("TZ").unwrap_or_default();
     settings.terms = terms(flags, &given)?;
@@ -112,6 +121,7 @@ fn terms(flags: &Flags, given: Given<'_>) -> Result<Terms, String> {
         terms.open_max = open;
     }
     terms.logs_max = number(given, "COLONIES_RETENTION_LOGS")?.unwrap_or(terms.logs_max);
+    terms.history_bytes_max = number(given, "COLONIES_RETENTION_BYTES")?.unwrap_or(0);
     terms.lease_secs = number(given, "COLONIES_EXECUTOR_LEASE")?.unwrap_or(terms.lease_secs);
     let backlog =
         number(given, "COLONIES_HISTORY_BACKLOG")?.map_or(BACKLOG_DEFAULT, std::num::NonZeroU32::get);
@@ -172,6 +182,20 @@ fn tls(flags: &Flags, given: Given<'_>) -> Result<TlsSettings, String> {
     Ok(TlsSettings { cert_file, key_file, ..TlsSettings::default() })
 }
 
+fn etcd_tls(flags: &Flags) -> Result<TlsSettings, String> {
+    match flags.etcd_tls.clone() {
+        [None, None, None] => Ok(TlsSettings::default()),
+        [cert_file @ Some(_), key_file @ Some(_), trusted_ca_file @ Some(_)] => Ok(TlsSettings {
+            cert_file,
+            key_file,
+            trusted_ca_file,
+            client_cert_auth: true,
+            ..TlsSettings::default()
+        }),
+        _ => Err("--etcdtlscert, --etcdtlskey and --etcdtlsca are given all three, or not at all".to_owned()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -218,6 +242,7 @@ mod tests {
         );
         assert!(refused(&|flags| flags.name = "x".to_owned(), &none).contains("--etcdname x"));
         assert!(refused(&|flags| flags.insecure = false, &none).contains("--tlscert"));
+        assert!(refused(&|flags| flags.etcd_tls[0] = Some("c".into()), &none).contains("--etcdtlsca"));
         let wrong = |name: &str| (name == "COLONIES_RETENTION").then(|| "maybe".to_owned());
         assert!(refused(&|_| (), &wrong).starts_with("COLONIES_RETENTION: "));
     }

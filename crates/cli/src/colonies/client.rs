@@ -58,6 +58,8 @@ impl Client {
     ) -> anyhow::Result<Value> {
         let mut message = message.clone();
         message["msgtype"] = kind.into();
+        message["nonce"] = format!("{:032x}", quorate_tls::random()).into();
+        message["issuedat"] = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().into();
         let payload = STANDARD.encode(message.to_string());
         let signature = key.map(|key| key.sign(&payload)).unwrap_or_default();
         let envelope = json!({ "payloadtype": kind, "payload": payload, "signature": signature });

@@ -72,6 +72,15 @@ pub struct Start {
     /// Its key.
     #[arg(long)]
     tlskey: Option<PathBuf>,
+    /// Certificate of --etcdclientport and --etcdpeerport, which then have TLS and demand certificates.
+    #[arg(long, env = "COLONIES_ETCD_TLS_CERT")]
+    etcdtlscert: Option<PathBuf>,
+    /// Its key.
+    #[arg(long, env = "COLONIES_ETCD_TLS_KEY")]
+    etcdtlskey: Option<PathBuf>,
+    /// The CA of the other servers' certificates, and of those of etcd's clients.
+    #[arg(long, env = "COLONIES_ETCD_TLS_CA")]
+    etcdtlsca: Option<PathBuf>,
     /// Accepted and not needed: the first start gives the cluster its owner.
     #[arg(long)]
     initdb: bool,
@@ -125,6 +134,7 @@ impl Start {
             insecure: ways.insecure,
             tls_cert: self.tlscert,
             tls_key: self.tlskey,
+            etcd_tls: [self.etcdtlscert, self.etcdtlskey, self.etcdtlsca],
             store: self.store.map(|store| match store {
                 Store::Cluster => settings::Store::Cluster,
                 Store::Postgres => settings::Store::Postgres,
@@ -142,10 +152,12 @@ async fn serve(settings: &facade::Settings, database: Option<Database>) -> anyho
     let mut signals = StopSignals::install()?;
     let server = facade::Server::start(settings)?;
     info!(Name = settings.name, Port = settings.api_port, "Starting a Colonies server");
-    if server.member().client_addrs().iter().any(|address| !address.ip().is_loopback()) {
+    if !settings.etcd_tls.has_certificate()
+        && server.member().client_addrs().iter().any(|address| !address.ip().is_loopback())
+    {
         warn!(
             "--etcdclientport and --etcdpeerport ask for no key of Colonies: whoever reaches them can read all data and \
-             change the cluster. Let only the servers reach them; see docs/from-colonies.md"
+             change the cluster. Give them --etcdtlscert, or let only the servers reach them; see docs/from-colonies.md"
         );
     }
     tokio::select! {

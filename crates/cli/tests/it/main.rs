@@ -3,6 +3,7 @@
 mod backup;
 mod bad_input;
 mod balsa;
+mod colonies;
 mod command_line;
 mod console;
 mod ctl;

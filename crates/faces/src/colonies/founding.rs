@@ -21,6 +21,8 @@ pub struct Terms {
     pub open_max: u32,
     /// Logs that are kept of each colony; 0: they go with their process alone.
     pub logs_max: u32,
+    /// Bytes of closed processes and logs that are kept of each colony; 0: any number.
+    pub history_bytes_max: u64,
     /// An executor that was not heard of for so long loses what it runs; 0: never.
     pub lease_secs: u32,
     /// Entries that may wait for a writer of the [`History`](super::History); 0: there is none. `None`: as it is.
@@ -37,6 +39,7 @@ impl Default for Terms {
             closed_max: 1_000_000,
             open_max: 1_000_000,
             logs_max: 1_000_000,
+            history_bytes_max: 0,
             lease_secs: 0,
             backlog_max: None,
         }
@@ -79,7 +82,21 @@ pub async fn found(handle: &Handle, terms: &Terms) -> Result<(), FoundingError> 
     if known != settings {
         act(handle, Identity::default(), Action::Configure(settings)).await?;
     }
-    set_policy(handle, terms).await
+    set_policy(handle, terms).await?;
+    set_space(handle, terms.history_bytes_max).await
+}
+
+async fn set_space(handle: &Handle, bytes_max: u64) -> Result<(), FoundingError> {
+    if jobs::space_max(&handle.store().read()) == Some(bytes_max) {
+        return Ok(());
+    }
+    match act(handle, Identity::default(), Action::SetSpace { bytes_max }).await {
+        Err(FoundingError::Request(RequestError::TooNew)) => {
+            tracing::warn!("nonces and COLONIES_RETENTION_BYTES take effect once all servers are upgraded");
+            Ok(())
+        }
+        outcome => outcome,
+    }
 }
 
 async fn set_policy(handle: &Handle, terms: &Terms) -> Result<(), FoundingError> {

@@ -24,6 +24,7 @@ mod processes;
 mod pubsub;
 mod recurring;
 mod refused;
+mod replays;
 mod schema;
 mod show;
 mod specs;
@@ -41,6 +42,7 @@ use crate::listener::{Answering, Api, Body, BodyBudget, Face, RequestBody, Stopp
 
 pub use founding::{FoundingError, Terms, found};
 pub use history::{Census, History, HistoryError, Page};
+pub use replays::Nonces;
 
 pub(crate) use admin::all_colonies;
 use envelope::Reply;
@@ -66,6 +68,7 @@ pub struct Config {
     pub advertised: Advertised,
     /// The memory for what clients send.
     pub bodies: BodyBudget,
+    pub nonces: Nonces,
 }
 
 impl Default for Config {
@@ -78,6 +81,7 @@ impl Default for Config {
             built: String::new(),
             advertised: Advertised::default(),
             bodies: BodyBudget::default(),
+            nonces: Nonces::default(),
         }
     }
 }
@@ -202,9 +206,15 @@ impl Shared {
         if is_founded { Ok(()) } else { Err(Failure::Refused(Refusal::NoOwner).into()) }
     }
 
-    async fn open(self: &Arc<Self>, body: &[u8]) -> Result<Reply, Refused> {
+    async fn admit(&self, body: &[u8]) -> Result<call::Call, Refused> {
         let call = envelope::open(body)?;
         self.check_founded()?;
+        self.refuse_replay(&call).await?;
+        Ok(call)
+    }
+
+    async fn open(self: &Arc<Self>, body: &[u8]) -> Result<Reply, Refused> {
+        let call = self.admit(body).await?;
         self.heard_of(&call).await;
         let kind = call.kind.clone();
         self.carry_out(call).await.map(|reply| reply.of_kind(kind))

@@ -203,7 +203,7 @@ impl Shared {
     }
 
     /// For actions that do no more when they are carried out twice: a change of leader is sat out.
-    async fn insist(&self, by: Identity, action: Action) -> Result<Done, Failure> {
+    pub(super) async fn insist(&self, by: Identity, action: Action) -> Result<Done, Failure> {
         let deadline = Instant::now() + INSIST_FOR;
         loop {
             match self.act(by, action.clone()).await {

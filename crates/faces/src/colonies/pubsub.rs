@@ -79,7 +79,7 @@ pub(super) async fn serve(shared: Arc<Shared>, mut from: FromClient, to: ToClien
 
 /// True where the socket may go on.
 async fn subscribe(shared: &Arc<Shared>, message: &[u8], open: usize, to: &ToClient) -> bool {
-    let outcome = match envelope::open(message) {
+    let outcome = match shared.admit(message).await {
         Ok(_) if open >= SUBSCRIPTIONS_MAX => {
             Err(Refused::new(429, format!("at most {SUBSCRIPTIONS_MAX} subscriptions are possible")).into())
         }

@@ -9,6 +9,8 @@ use super::import::Thing;
 pub(super) const KIND: u8 = 1;
 /// The kind of those for history, leases and imports.
 pub(super) const UPKEEP: u8 = 2;
+/// The kind of those for space and nonces.
+pub(super) const GUARDS: u8 = 3;
 const VERSION: u8 = 1;
 
 /// Why bytes are no command of this model.
@@ -29,6 +31,7 @@ pub enum DecodeError {
 fn kind_of(action: &Action) -> u8 {
     match action {
         Action::SetPolicy(_) | Action::Written { .. } | Action::Renew | Action::Import(_) => UPKEEP,
+        Action::SetSpace { .. } | Action::UseNonce(_) => GUARDS,
         _ => KIND,
     }
 }
@@ -41,7 +44,7 @@ pub fn encode(command: &Command) -> Bytes {
 
 pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
     match bytes.get(..2) {
-        Some(&[KIND | UPKEEP, VERSION]) => {}
+        Some(&[KIND | UPKEEP | GUARDS, VERSION]) => {}
         Some(&[kind, version]) => return Err(DecodeError::Unknown { kind, version }),
         _ => return Err(DecodeError::Unreadable),
     }
@@ -99,7 +102,7 @@ mod tests {
             assert!(decode(&bytes.slice(..len)).is_err(), "{len}");
         }
         assert_eq!(decode(&[&bytes[..], b"x"].concat().into()), Err(DecodeError::Unreadable));
-        assert_eq!(decode(&vec![3, 1, 0].into()), Err(DecodeError::Unknown { kind: 3, version: 1 }));
+        assert_eq!(decode(&vec![4, 1, 0].into()), Err(DecodeError::Unknown { kind: 4, version: 1 }));
     }
 
     #[test]

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::ids::{Identity, Number, Salt};
 use super::import::Batch;
 use super::lanes::{Needs, Placement};
+use super::nonces::Nonce;
 use super::parties::{Blueprint, Definition, Executor, File, Function, Location, User};
 use super::policy::Policy;
 use super::process::{Limits, State};
@@ -384,6 +385,13 @@ pub enum Action {
     /// The caller, an executor, was heard of.
     Renew,
     Import(Batch),
+
+    // ---- space and nonces ----
+    /// The bytes of history that each colony may keep; 0: any. From the first one on, all attempts are known.
+    SetSpace {
+        bytes_max: u64,
+    },
+    UseNonce(Nonce),
 }
 
 impl Action {
@@ -418,6 +426,8 @@ impl Action {
                 | Self::SetPolicy(_)
                 | Self::Written { .. }
                 | Self::Renew
+                | Self::SetSpace { .. }
+                | Self::UseNonce(_)
         )
     }
 

@@ -20,6 +20,7 @@ use super::process::{Process, State, deadline, priority_time};
 use super::query::{graph_of, process_of};
 use super::reply::{Refusal, Reply};
 use super::rows::{self, Name};
+use super::space::Way;
 use super::tables::JOBS_MARKS;
 use super::turn::{Done, Turn};
 use super::work::{Initiator, Origin};
@@ -265,6 +266,7 @@ impl Turn<'_> {
         for (kind, key, value) in &run.attributes {
             self.put_attribute(number, (*kind, key), value);
         }
+        self.weigh_process(number, Way::In);
         number
     }
 

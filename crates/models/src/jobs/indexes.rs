@@ -137,6 +137,9 @@ impl Turn<'_> {
         }
         let state = |process: Option<&Process>| process.map(|process| process.state);
         if state(before) != state(after) {
+            if state(before) == Some(State::Running) {
+                self.forget_attempt(number);
+            }
             self.count_in_graph(
                 before.or(after).and_then(|process| process.graph),
                 state(before),

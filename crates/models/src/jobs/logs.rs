@@ -14,11 +14,12 @@ use super::parties::Executor;
 use super::policy::policy;
 use super::reply::{Refusal, Reply};
 use super::rows::{self, Name};
+use super::space::Way;
 use super::tables::JOBS_LOGS;
 use super::turn::{Done, Stop, Turn};
 
 const BY_PROCESS: u8 = 0;
-const BY_COLONY: u8 = 1;
+pub(super) const BY_COLONY: u8 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Row {
@@ -130,12 +131,14 @@ impl Turn<'_> {
         let row = rows::write(&Row { process: process.unwrap_or_default(), executor });
         let by_colony = key(BY_COLONY, colony, at, place);
         let Some(process) = process else {
-            return rows::put_with_body(self.tables, JOBS_LOGS, &by_colony, &row, message.as_bytes());
+            rows::put_with_body(self.tables, JOBS_LOGS, &by_colony, &row, message.as_bytes());
+            return self.weigh_log(&by_colony, Way::In);
         };
         let keys = [key(BY_PROCESS, process, at, place), by_colony];
         let owners = Owners { first: (JOBS_LOGS, &keys[0]), second: Some((JOBS_LOGS, &keys[1])) };
         let body = self.tables.append(owners, &[message.as_bytes()]);
         keys.iter().for_each(|key| self.tables.put(JOBS_LOGS, key, &row, Some(body)));
+        self.weigh_log(&keys[1], Way::In);
     }
 
     pub(super) fn add_executor_log(&mut self, colony: &Name, executor: &Name, message: &str) -> Done {
@@ -156,10 +159,22 @@ impl Turn<'_> {
         }
         let (of_colony, unwritten) = (prefix(BY_COLONY, colony), self.unwritten_since());
         let mut count = self.tables.count(JOBS_LOGS, &of_colony, rows::end_of(&of_colony).as_deref());
+        self.forget_oldest_logs(colony, |_, at| {
+            count -= 1;
+            at < unwritten && (at < limit || count >= logs_max)
+        })
+    }
+
+    /// For as long as `goes` says so of the oldest one's time.
+    pub(super) fn forget_oldest_logs(
+        &mut self,
+        colony: Number,
+        mut goes: impl FnMut(&Self, u64) -> bool,
+    ) -> Result<(), Stop> {
+        let of_colony = prefix(BY_COLONY, colony);
         while let Some(oldest) = rows::keys_below(self.tables, JOBS_LOGS, &of_colony, 1).pop() {
             let time_and_place = &oldest[of_colony.len()..];
-            let at = Number::of_key(time_and_place).0;
-            if at >= unwritten || (at >= limit && count <= logs_max) {
+            if !goes(self, Number::of_key(time_and_place).0) {
                 break;
             }
             self.spend()?;
@@ -167,8 +182,8 @@ impl Turn<'_> {
             if row.process.0 != 0 {
                 self.tables.remove(JOBS_LOGS, &[&prefix(BY_PROCESS, row.process), time_and_place].concat());
             }
+            self.weigh_log(&oldest, Way::Out);
             rows::remove(self.tables, JOBS_LOGS, &oldest);
-            count -= 1;
         }
         Ok(())
     }
@@ -179,6 +194,7 @@ impl Turn<'_> {
             self.spend()?;
             let mut by_colony = self::prefix(BY_COLONY, colony);
             by_colony.extend_from_slice(&by_process[prefix.len()..]);
+            self.weigh_log(&by_colony, Way::Out);
             self.tables.remove(JOBS_LOGS, &by_colony);
             rows::remove(self.tables, JOBS_LOGS, &by_process);
         }
@@ -187,6 +203,6 @@ impl Turn<'_> {
 
     /// Those of executors: the others went with their processes.
     pub(super) fn forget_logs_of_colony(&mut self, colony: Number) -> Result<(), Stop> {
-        self.forget_below(JOBS_LOGS, &prefix(BY_COLONY, colony))
+        self.forget_oldest_logs(colony, |_, _| true)
     }
 }

@@ -15,6 +15,7 @@
 
 mod access;
 mod aliases;
+mod attempts;
 mod attributes;
 mod backlog;
 mod blueprints;
@@ -35,6 +36,7 @@ mod lanes;
 mod leases;
 mod logs;
 mod model;
+mod nonces;
 mod objects;
 mod parties;
 mod policy;
@@ -44,6 +46,7 @@ mod removal;
 mod reply;
 mod rows;
 mod schedule;
+mod space;
 pub mod tables;
 mod timer;
 mod turn;
@@ -70,6 +73,7 @@ pub use lanes::{Needs, Placement, has_work, targets};
 pub use leases::busy_executors;
 pub use logs::{Log, LogQuery, LogsOf, log, logs};
 pub use model::Jobs;
+pub use nonces::{Nonce, is_known};
 pub use objects::{Found, Object, What, find, get, list, number_of_objects};
 pub use parties::{
     Blueprint, Change, Colony, Cron, Definition, Executor, ExecutorState, File, Function, Generator,
@@ -84,4 +88,5 @@ pub use query::{
 pub use reply::{Refusal, Reply};
 pub use rows::{NAME_BYTES_MAX, Name, NameError};
 pub use schedule::{Schedule, ScheduleError};
+pub use space::{space_max, space_of};
 pub use timer::Timer;

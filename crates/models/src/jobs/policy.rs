@@ -45,6 +45,6 @@ impl Turn<'_> {
 
     /// Whether anything goes by itself.
     pub(super) fn sweeps(&self) -> bool {
-        self.meta.sweeps() || policy(self.tables).logs_max > 0
+        self.meta.sweeps() || policy(self.tables).logs_max > 0 || super::space_max(self.tables) > Some(0)
     }
 }

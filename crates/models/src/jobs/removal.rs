@@ -19,13 +19,14 @@ use super::process::{NANOS_PER_SECOND, Process, State};
 use super::query::{edges, graph_of, number_in, process_of};
 use super::reply::{Refusal, Reply};
 use super::rows::{self, Name};
+use super::space::Way;
 use super::tables::{JOBS_EDGES, JOBS_IDENTITIES, JOBS_LISTS, JOBS_OUTCOMES, JOBS_TARGETS};
 use super::turn::{Done, Stop, Turn};
 use super::workflows::Role;
 
 /// Between two looks at what is old; sooner where there was more than one look could take.
 const SWEEP_NANOS: u64 = 60 * NANOS_PER_SECOND;
-const SWEEP_ON_NANOS: u64 = NANOS_PER_SECOND / 50;
+pub(super) const SWEEP_ON_NANOS: u64 = NANOS_PER_SECOND / 50;
 
 impl Turn<'_> {
     /// Removes the rows that begin with `prefix`, as far as this slice goes.
@@ -43,12 +44,12 @@ impl Turn<'_> {
         }
     }
 
-    fn forget_process(&mut self, number: Number, process: &Process) -> Result<(), Stop> {
+    pub(super) fn forget_process(&mut self, number: Number, process: &Process) -> Result<(), Stop> {
         self.spend()?;
         self.forget_logs_of(number, process.colony)?;
-        self.forget_attributes(number)?;
-        self.forget_below(super::tables::JOBS_CHANNELS, &number.key())?;
-        self.forget_below(JOBS_EDGES, &number.key())?;
+        self.weigh_process(number, Way::Out);
+        // Where the slice ends in between, what is left of it counts.
+        self.forget_parts(number).inspect_err(|_| self.weigh_process(number, Way::In))?;
         // The lanes are left by what stands in the targets.
         self.change(number, Some(process), None);
         self.forget_below(JOBS_TARGETS, &number.key())?;
@@ -56,7 +57,13 @@ impl Turn<'_> {
         Ok(())
     }
 
-    fn forget_graph(&mut self, number: Number) -> Result<(), Stop> {
+    fn forget_parts(&mut self, process: Number) -> Result<(), Stop> {
+        self.forget_attributes(process)?;
+        self.forget_below(super::tables::JOBS_CHANNELS, &process.key())?;
+        self.forget_below(JOBS_EDGES, &process.key())
+    }
+
+    pub(super) fn forget_graph(&mut self, number: Number) -> Result<(), Stop> {
         for member in edges(self.tables, number, Role::Member) {
             if let Some(process) = process_of(self.tables, member) {
                 self.forget_process(member, &process)?;
@@ -70,7 +77,7 @@ impl Turn<'_> {
     }
 
     /// Goes through a list in its order, a few at a time: what is visited may go, and the rest need not be looked at.
-    fn each_listed(
+    pub(super) fn each_listed(
         &mut self,
         (listed, colony, state): (Listed, Number, State),
         mut visit: impl FnMut(&mut Self, Number) -> Result<ControlFlow<()>, Stop>,
@@ -223,7 +230,7 @@ impl Turn<'_> {
         self.plan_sweep_in(SWEEP_NANOS);
     }
 
-    fn plan_sweep_in(&mut self, nanos: u64) {
+    pub(super) fn plan_sweep_in(&mut self, nanos: u64) {
         let at = self.stamps.cluster_time.0.saturating_add(nanos);
         self.set_deadline(Clock::Cluster, Due::Sweep, Number(0), 0, at);
     }
@@ -241,6 +248,7 @@ impl Turn<'_> {
         for colony in objects::some_of(self.tables, What::Colony, Number(0), usize::MAX) {
             self.sweep_executors(colony)?;
             self.sweep_closed(colony)?;
+            self.sweep_space(colony)?;
         }
         Ok(())
     }

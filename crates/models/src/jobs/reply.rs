@@ -62,4 +62,6 @@ pub enum Refusal {
     InUse(u64),
     #[error("the import is elsewhere than this batch begins: does another one run?")]
     OutOfTurn,
+    #[error("The message is replayed: its nonce was used before")]
+    Replayed,
 }

@@ -3,7 +3,7 @@
 use quorate_store::TableId;
 
 use super::Jobs;
-use super::codec::{KIND, UPKEEP};
+use super::codec::{GUARDS, KIND, UPKEEP};
 use crate::{Model, Table};
 
 /// Who owns the cluster, its salt and settings, and the next number.
@@ -48,6 +48,12 @@ pub const JOBS_ALIASES: TableId = TableId(0x62);
 pub const JOBS_LEASES: TableId = TableId(0x63);
 /// Processes by the ids of their attributes.
 pub const JOBS_ATTRIBUTE_IDS: TableId = TableId(0x64);
+/// The bound on the bytes of history, and how many each colony has.
+pub const JOBS_SPACE: TableId = TableId(0x65);
+/// Processes that run and the attempts that assigned them, both ways.
+pub const JOBS_ATTEMPTS: TableId = TableId(0x66);
+/// Nonces of recent calls, by time.
+pub const JOBS_NONCES: TableId = TableId(0x67);
 
 const fn table(id: TableId) -> Table {
     Table::compared(id, Jobs::ID).filled_by(KIND)
@@ -75,4 +81,7 @@ pub(super) const TABLES: &[Table] = &[
     table(JOBS_ALIASES).filled_by(UPKEEP),
     table(JOBS_LEASES).filled_by(UPKEEP),
     table(JOBS_ATTRIBUTE_IDS).filled_by(UPKEEP),
+    table(JOBS_SPACE).filled_by(GUARDS),
+    table(JOBS_ATTEMPTS).filled_by(GUARDS),
+    table(JOBS_NONCES).filled_by(GUARDS),
 ];

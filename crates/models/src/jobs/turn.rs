@@ -157,6 +157,8 @@ impl<'a> Turn<'a> {
             Action::Written { through } => self.written(*through),
             Action::Renew => self.renew(),
             Action::Import(batch) => self.import(batch),
+            Action::SetSpace { bytes_max } => self.set_space(*bytes_max),
+            Action::UseNonce(nonce) => self.use_nonce(nonce),
         }
     }
 

@@ -13,6 +13,7 @@ use super::process::{NANOS_PER_SECOND, Process, State, Submitted, Tags, deadline
 use super::query::{number_in, process_of};
 use super::reply::{Refusal, Reply};
 use super::rows::{self, Name};
+use super::space::Way;
 use super::tables::{JOBS_DEADLINES, JOBS_PROCESSES};
 use super::turn::{Done, Stop, Turn};
 use crate::mutants::planted;
@@ -113,16 +114,15 @@ impl Turn<'_> {
     pub(super) fn assign(&mut self, colony: &Name, attempt: Attempt, offer: Needs) -> Done {
         let (colony, member) = access::member(self.tables, colony, self.by, true)?;
         let Member::Executor(executor) = member else { return Err(Refusal::NotAnExecutor.into()) };
-        if let Some((last, process)) = executor.is.last
-            && last == attempt
+        if let Some(process) = self.assigned_by(&executor, attempt)
             && !planted!(AssignTwice)
-            && self.runs(process, executor.number)
         {
             return Ok(Reply::Assigned(process));
         }
         let first = lanes::first(self.tables, &executor.is, offer).filter(|_| !colony.is.paused);
         if let Some(number) = first {
             self.start(number, executor.number);
+            self.note_attempt(executor.number, attempt, number);
         }
         // Its load has changed meanwhile.
         let executor: objects::Found<Executor> =
@@ -137,7 +137,7 @@ impl Turn<'_> {
         })
     }
 
-    fn runs(&self, process: Number, executor: Number) -> bool {
+    pub(super) fn runs(&self, process: Number, executor: Number) -> bool {
         process_of(self.tables, process)
             .is_some_and(|process| process.state == State::Running && process.executor == Some(executor))
     }
@@ -176,7 +176,7 @@ impl Turn<'_> {
     pub(super) fn give_back(&mut self, process: Number, attempt: Attempt) -> Done {
         let (before, member) = self.process_and_member(process)?;
         let Member::Executor(executor) = member else { return Err(Refusal::NotAnExecutor.into()) };
-        if executor.is.last == Some((attempt, process)) && self.runs(process, executor.number) {
+        if self.assigned_by(&executor, attempt) == Some(process) {
             self.requeue(process, &before, before.retries);
         }
         Ok(Reply::Done)
@@ -238,6 +238,7 @@ impl Turn<'_> {
             self.note_for_history(Ended::Process(number));
         }
         self.change(number, Some(before), Some(&ended));
+        self.weigh_process(number, Way::In);
         if super::channels::are_used(self.tables, number) {
             let at = deadline(self.stamps.cluster_time.0, CHANNELS_AFTER_END_SECS);
             self.set_deadline(Clock::Cluster, Due::Channels, number, 0, at);

@@ -4,7 +4,7 @@
 //! process an executor gets, who may close it, when its time is over, when a workflow goes on and when a cron starts one. So no
 //! process is ever with two executors, and no cron runs twice for one time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_models::Stamps;
 use quorate_models::jobs::import::{Batch, Thing};
@@ -16,6 +16,8 @@ use quorate_models::jobs::{
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// What one command of the leader ends.
 const EXPIRED_MAX: usize = 256;
+const FIRST_SWEEP_NANOS: u64 = NANOS_PER_SECOND / 50;
+const SWEEP_SECS: i32 = 60;
 
 #[derive(Clone, Debug)]
 struct Executor {
@@ -34,6 +36,8 @@ pub struct Process {
     /// Who runs it, or did.
     pub executor: Option<Number>,
     pub retries: u32,
+    /// By which it was last assigned, where all are known.
+    attempt: Option<Attempt>,
     graph: Option<Number>,
     parents: Vec<Number>,
     priority_time: i64,
@@ -53,12 +57,20 @@ struct Cron {
     previous: Option<Number>,
 }
 
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Due {
+    Process,
+    Sweep,
+    Lease,
+}
+
 /// What was looked at.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JobsCounts {
     pub assigned: u64,
     pub closed: u64,
     pub ran_out: u64,
+    pub made_room: u64,
     pub started_by_crons: u64,
 }
 
@@ -77,6 +89,15 @@ pub struct JobsOracle {
     written: usize,
     /// Records of the import that are done with.
     imported: u64,
+    /// Clients leave room for all of the history (0), or for none (1).
+    space_max: Option<u64>,
+    /// Cluster times.
+    sweeps: BTreeSet<u64>,
+    /// By their times.
+    nonces: BTreeMap<u64, Attempt>,
+    /// Wall time of the command at hand; and when each process and workflow ended.
+    now: u64,
+    ended: BTreeMap<Number, u64>,
     pub counts: JobsCounts,
 }
 
@@ -99,6 +120,7 @@ impl JobsOracle {
     }
 
     pub fn apply(&mut self, command: &Command, stamps: &Stamps) -> Reply {
+        self.now = stamps.wall_time.0;
         self.carry_out(command, stamps).unwrap_or_else(Reply::Refused)
     }
 
@@ -212,6 +234,26 @@ impl JobsOracle {
                 }
             }
             Action::Import(batch) => self.import(batch, stamps)?,
+            Action::SetSpace { bytes_max } => {
+                if self.space_max.replace(*bytes_max).unwrap_or(0) < *bytes_max {
+                    self.sweeps.insert(stamps.cluster_time.0 + FIRST_SWEEP_NANOS);
+                }
+            }
+            Action::UseNonce(nonce) => {
+                if self.nonces.get(&nonce.issued).is_some_and(|attempt| *attempt != nonce.attempt) {
+                    return Err(Refusal::Replayed);
+                }
+                self.nonces.retain(|issued, _| *issued >= nonce.forget_before);
+                self.nonces.insert(nonce.issued, nonce.attempt);
+            }
+            Action::GiveBack { process, attempt } => {
+                let name = self.member_if_there(*process, by)?;
+                if self.assigned_by(&self.executors[&name], *attempt) == Some(*process) {
+                    let process = self.processes.get_mut(process).expect("it runs");
+                    (process.state, process.executor) = (State::Waiting, None);
+                    process.deadline = after(stamps, process.limits.wait_secs);
+                }
+            }
             other => unreachable!("no client of the simulator asks for {other:?}"),
         }
         Ok(Reply::Done)
@@ -258,6 +300,9 @@ impl JobsOracle {
     }
 
     fn note(&mut self, what: Ended) {
+        if let Ended::Process(number) | Ended::Graph(number) = what {
+            self.ended.insert(number, self.now);
+        }
         if self.policy.backlog_max > 0 {
             self.written +=
                 usize::from(self.history.len() - self.written >= self.policy.backlog_max as usize);
@@ -302,6 +347,7 @@ impl JobsOracle {
             state: State::Waiting,
             executor: None,
             retries: 0,
+            attempt: None,
             graph,
             parents,
             priority_time: stamps.wall_time.0 as i64 - i64::from(job.priority) * day,
@@ -332,14 +378,16 @@ impl JobsOracle {
         process.state == State::Waiting && process.parents.iter().all(succeeded)
     }
 
+    fn assigned_by(&self, executor: &Executor, attempt: Attempt) -> Option<Number> {
+        let is_it = |number: &Number| {
+            self.processes[number].attempt == Some(attempt) || executor.last == Some((attempt, *number))
+        };
+        self.run_by(executor.number).into_iter().find(is_it)
+    }
+
     fn assign(&mut self, name: &Name, attempt: Attempt, stamps: &Stamps) -> Reply {
         let executor = self.executors[name].clone();
-        if let Some((last, process)) = executor.last
-            && last == attempt
-            && self.processes.get(&process).is_some_and(|process| {
-                process.state == State::Running && process.executor == Some(executor.number)
-            })
-        {
+        if let Some(process) = self.assigned_by(&executor, attempt) {
             return Reply::Assigned(process);
         }
         self.renew(name, stamps);
@@ -353,6 +401,7 @@ impl JobsOracle {
         let Some(number) = first.map(|(number, _)| *number) else { return Reply::NothingWaits };
         let process = self.processes.get_mut(&number).expect("it was found");
         process.state = State::Running;
+        process.attempt = self.space_max.map(|_| attempt);
         process.started = stamps.wall_time.0;
         process.executor = Some(executor.number);
         process.deadline = after(stamps, process.limits.run_secs);
@@ -422,13 +471,22 @@ impl JobsOracle {
     fn expire(&mut self, stamps: &Stamps) {
         for _ in 0..EXPIRED_MAX {
             let timed = self.processes.iter().filter(|(_, process)| process.deadline != 0);
-            let processes = timed.map(|(number, process)| (process.deadline, false, *number));
-            let leases =
-                self.executors.values().filter_map(|executor| Some((executor.lease?, true, executor.number)));
-            match processes.chain(leases).min().filter(|(time, ..)| *time <= stamps.cluster_time.0) {
+            let processes = timed.map(|(number, process)| (process.deadline, Due::Process, *number));
+            let leases = self
+                .executors
+                .values()
+                .filter_map(|executor| Some((executor.lease?, Due::Lease, executor.number)));
+            let sweeps = self.sweeps.iter().map(|time| (*time, Due::Sweep, Number(0)));
+            match processes
+                .chain(leases)
+                .chain(sweeps)
+                .min()
+                .filter(|(time, ..)| *time <= stamps.cluster_time.0)
+            {
                 None => return,
-                Some((_, false, process)) => self.run_out(process, stamps),
-                Some((_, true, number)) => {
+                Some((_, Due::Process, process)) => self.run_out(process, stamps),
+                Some((time, Due::Sweep, _)) => self.sweep(time, stamps),
+                Some((_, Due::Lease, number)) => {
                     self.executors
                         .values_mut()
                         .filter(|executor| executor.number == number)
@@ -437,6 +495,27 @@ impl JobsOracle {
                         self.run_by(number).into_iter().for_each(|process| self.run_out(process, stamps));
                     }
                 }
+            }
+        }
+    }
+
+    /// Without room for a history all goes that has ended, with its whole workflow, and waits for no database.
+    fn sweep(&mut self, planned: u64, stamps: &Stamps) {
+        self.sweeps.remove(&planned);
+        if self.space_max == Some(0) {
+            return;
+        }
+        self.sweeps.insert(after(stamps, SWEEP_SECS));
+        let unwritten = match self.history.get(self.written) {
+            Some(Ended::Process(number) | Ended::Graph(number)) => self.ended[number],
+            _ => u64::MAX,
+        };
+        for number in self.such(|process| process.state.is_closed()) {
+            let graph = self.processes[&number].graph;
+            let ended = self.ended.get(&graph.unwrap_or(number)).copied().unwrap_or(0);
+            if ended < unwritten && graph.is_none_or(|graph| self.is_over(graph)) {
+                self.processes.remove(&number);
+                self.counts.made_room += 1;
             }
         }
     }

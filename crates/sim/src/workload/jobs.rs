@@ -2,8 +2,8 @@
 
 use quorate_models::jobs::import::{Batch, Item, Run, Thing};
 use quorate_models::jobs::{
-    Action, Attempt, Command, Executor, Id, Identity, Job, Limits, Name, Needs, NewCron, Number, Outcome,
-    Placement, Policy, Recurring, Reply, Salt, Schedule, State, Which,
+    Action, Attempt, Command, Executor, Id, Identity, Job, Limits, Name, Needs, NewCron, Nonce, Number,
+    Outcome, Placement, Policy, Recurring, Reply, Salt, Schedule, State, Which,
 };
 
 use crate::rng::Rng;
@@ -25,13 +25,15 @@ pub struct JobsMix {
     crons: bool,
     /// History, leases and imports.
     upkeep: bool,
+    /// Beside those: space, nonces, and older attempts that come again.
+    guards: bool,
 }
 
 impl JobsMix {
     /// For a client that asks nothing of the jobs.
     #[must_use]
     pub fn none() -> Self {
-        Self { per_mille: 0, hurried_per_mille: 0, crons: false, upkeep: false }
+        Self { per_mille: 0, hurried_per_mille: 0, crons: false, upkeep: false, guards: false }
     }
 
     /// Drawn from the seed itself, apart from all else: a seed without jobs is what it was before there were any.
@@ -43,6 +45,7 @@ impl JobsMix {
             hurried_per_mille: *rng.pick(&[0, 200, 700]),
             crons: rng.one_in(3),
             upkeep: rng.one_in(3),
+            guards: rng.one_in(2),
         }
     }
 }
@@ -110,11 +113,25 @@ impl JobsWishes {
             3 => {
                 by(OWNER, Action::JudgeExecutor { colony: colony(), name: self.name.clone(), approved: true })
             }
+            _ if self.mix.upkeep && self.mix.guards && self.rng.one_in(5) => by(self.own, self.guard()),
             _ if self.mix.upkeep && self.rng.one_in(5) => Some(self.upkeep()),
             _ => {
                 let action = self.action();
                 by(self.own, action)
             }
+        }
+    }
+
+    fn guard(&mut self) -> Action {
+        let attempt = Attempt(u128::from(self.attempts.saturating_sub(self.rng.below(4))).to_be_bytes());
+        match self.rng.below(5) {
+            0 => Action::SetSpace { bytes_max: *self.rng.pick(&[0, 1, 1]) },
+            1 => {
+                let (issued, forget_before) = (self.rng.below(8), self.rng.below(4));
+                Action::UseNonce(Nonce { issued, digest: [0; 16], attempt, forget_before })
+            }
+            2 => Action::GiveBack { process: self.runs.first().copied().unwrap_or_default(), attempt },
+            _ => Action::Assign { colony: colony(), attempt, offer: Needs::default() },
         }
     }
 

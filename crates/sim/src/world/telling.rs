@@ -72,6 +72,7 @@ impl World {
             ("oracle: processes assigned", jobs.assigned),
             ("oracle: processes closed", jobs.closed),
             ("oracle: processes whose time ran out", jobs.ran_out),
+            ("oracle: processes that made room", jobs.made_room),
             ("oracle: workflows started by crons", jobs.started_by_crons),
             ("oracle: events appended", self.oracle.streams.position),
             ("oracle: events of groups settled", self.oracle.groups.settled),

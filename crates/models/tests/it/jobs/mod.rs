@@ -1,5 +1,6 @@
 //! The jobs model as faces see it.
 
+mod guards;
 mod machine;
 mod processes;
 mod random;
