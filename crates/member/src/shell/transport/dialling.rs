@@ -72,15 +72,32 @@ pub(super) async fn keep_connected(
 }
 
 /// Measures now and then how long the peer takes to answer, until it is no peer any more: then `peer_is_there` is closed.
-pub(super) async fn keep_probing(state: Arc<State>, peer: Member, mut peer_is_there: watch::Receiver<u64>) {
+/// One that is frozen or cut off closes no connection: it counts as lost from when it does not answer until it does.
+pub(super) async fn keep_probing(
+    state: Arc<State>,
+    news: Arc<Reachability>,
+    peer: Member,
+    mut peer_is_there: watch::Receiver<u64>,
+) {
     let gone = async { while peer_is_there.changed().await.is_ok() {} };
     let probing = async {
+        let (me, mut is_silent) = (state.identity.member, false);
         loop {
             // A peer that is not there has no time to answer in; others say that it is missing.
             let pause = match dial_once(&state, &peer, Lane::Control).await {
                 Ok((_, took)) => {
                     state.metrics.peer_answered(peer.id, took);
+                    if std::mem::take(&mut is_silent) {
+                        state.metrics.peer_connected(me, peer.id);
+                        news.connected();
+                    }
                     PROBE_PAUSE
+                }
+                Err(LinkError::Timeout(_)) if state.metrics.is_peer_connected(me, peer.id) => {
+                    is_silent = true;
+                    state.metrics.peer_lost(me, peer.id);
+                    news.lost();
+                    REDIAL_PAUSE_MAX
                 }
                 Err(_) => REDIAL_PAUSE_MAX,
             };

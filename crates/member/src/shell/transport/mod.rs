@@ -258,7 +258,7 @@ impl Transport {
     fn dial(&self, member: &Member) -> Queue {
         let news = Arc::new(Reachability::new(member.clone()));
         let (back, seen_back) = watch::channel(0);
-        self.runtime.spawn(keep_probing(self.state.clone(), member.clone(), seen_back.clone()));
+        self.runtime.spawn(keep_probing(self.state.clone(), news.clone(), member.clone(), seen_back.clone()));
         let lanes = Lane::ALL.into_iter().map(|lane| {
             let (outgoing, frames) = outgoing();
             let (state, news, back) = (self.state.clone(), news.clone(), seen_back.clone());
