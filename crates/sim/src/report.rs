@@ -175,6 +175,7 @@ impl Mutant {
                         | Member::KeepGivenUp
                         | Member::CommitBeforeEntries
                         | Member::ForgetTheSurvivor
+                        | Member::LeaveAtOnce
                 ) | Self::Consensus(quorate_consensus::Mutant::OverlookCommitted)
                     | Self::Models(quorate_models::mutants::Mutant::CountEmptyTables)
             )
