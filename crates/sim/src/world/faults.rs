@@ -313,6 +313,7 @@ impl World {
             Fault::Clock { member, drift_ppm, wall_nanos, still_nanos } => {
                 if still_nanos > 0 {
                     self.machines[member].clock.stand_still(now, still_nanos);
+                    self.still_until = self.still_until.max(Some(now + still_nanos));
                     self.count("clock: stood still");
                 }
                 let clock = &mut self.machines[member].clock;

@@ -248,6 +248,8 @@ pub struct World {
     /// Where two versions meet: when the older one was last heard of, and where the log of each cluster first has what that one
     /// does not know.
     older_until: u64,
+    /// Until when the clock of a member that runs stands still.
+    still_until: Option<u64>,
     logged_newer: BTreeMap<ClusterId, LogIndex>,
 }
 
@@ -415,6 +417,7 @@ impl World {
             counts: BTreeMap::new(),
             intercept: None,
             older_until: 0,
+            still_until: None,
             logged_newer: Default::default(),
             options,
             kind,

@@ -5,7 +5,8 @@
 //!
 //! - A leader that has heard from a member whose program does not know a kind puts none of it into a log that has none yet.
 //! - Where such an entry reaches such a member all the same, the member stops, and says why; a newer program goes on there.
-//! - Nothing is refused for the sake of older members where there are none, whoever is away or new.
+//! - Nothing is refused for the sake of older members where there are none, whoever is away or new. But a member whose clock stands
+//!   still does not repeat its level: where its first word was lost, it is taken for older meanwhile.
 
 use std::sync::LazyLock;
 
@@ -24,6 +25,8 @@ const OLD: Level = Level::BASE;
 const NEW: Level = Level(2);
 /// So long after the last older program has ended, everybody has heard of it.
 const KNOWN_NANOS: u64 = 30 * SECOND;
+/// So long after its clock goes on, a member has said its level again.
+const TOLD_AGAIN_NANOS: u64 = 2 * SECOND;
 
 /// The kinds that there are, in two levels. New is what did come later, and so that any load meets some, transactions of the keys
 /// and updates of the tree.
@@ -148,8 +151,9 @@ impl World {
     pub(super) fn refused_as_too_new(&mut self, member: usize) -> Checked {
         self.count("versions: refused, not known to all");
         let (now, older_until) = (self.events.now(), self.older_until);
+        let is_mistaken = self.still_until.is_some_and(|until| now < until + TOLD_AGAIN_NANOS);
         ensure!(
-            self.plan.rolls() && now < older_until + KNOWN_NANOS,
+            is_mistaken || (self.plan.rolls() && now < older_until + KNOWN_NANOS),
             "member {member} refuses a command for the sake of older members, and there are none"
         );
         Ok(())
