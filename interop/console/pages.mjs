@@ -124,6 +124,12 @@ await story("streams are followed, and parked events replayed", async ({ page, .
   await who.sees("Paid");
   await append("Shipped");
   await who.sees("Shipped");
+  const link = { "content-type": "application/octet-stream", "es-eventtype": "$>" };
+  await http(base + 4, "streams/picked", {}, { body: "7@orders-1", headers: link });
+  await who.sees("picked links to 7 of orders-1");
+  await who.follows("Streams");
+  await who.sees("Newest first");
+  await who.follows("picked");
 
   const group = "subscriptions/orders-1/billing";
   await http(base + 4, group, {}, { method: "PUT" });

@@ -5,7 +5,7 @@ import { json, send } from "./api.js";
 import { confirmed } from "./dialog.js";
 import { NONE, counted, duration, number } from "./format.js";
 import { useLoaded } from "./hooks.js";
-import { Feed, streamLink } from "./streams.js";
+import { EVENTS, Feed, streamLink } from "./streams.js";
 import { anchor, badge, card, code, facts, go, heading, html, loaded, table } from "./views.js";
 
 /** A revision, or a position of $all such as C:7/P:7. */
@@ -21,6 +21,8 @@ const GROUPS = {
   "#In flight": (group) => number(group.totalInFlightMessages),
   "#Parked": ({ parkedMessageCount: parked }) => (parked ? badge(number(parked), "warn") : "0"),
 };
+
+const PARKED = { ...EVENTS, "#Revision": (event) => number(event.eventNumber), Stream: (event) => streamLink(event.streamId) };
 
 const CONSUMERS = {
   Connection: (one) => one.connectionName,
@@ -44,7 +46,7 @@ function Group({ page, query }) {
   const state = useLoaded(() => json(`${path}/info`));
   function show(group) {
     const { parkedMessageCount: parked, config } = group;
-    const will = `give all that is parked, ${counted(parked, "event")} now, to the consumers of ${name} again`;
+    const will = `give all that is parked, ${counted(parked, "event")} now, to the consumers of ${name} again. Each stays parked until one takes it`;
     const actions = parked > 0 && confirmed("Replay", will, () => send(`${path}/replayParked`, { method: "POST" }));
     return [
       facts({ Lag: lag(group), "In flight": number(group.totalInFlightMessages), Parked: number(parked), Settled: number(group.totalItemsProcessed) }, "tiles"),
@@ -55,8 +57,8 @@ function Group({ page, query }) {
         "Time for an event": duration(config.messageTimeoutMilliseconds / 1000),
         Retries: config.maxRetryCount,
       })),
-      card("Consumers", table(group.connections, CONSUMERS, "None is connected.")),
-      h(Feed, { title: "Parked events", stream: `$persistentsubscription-${stream}::${name}-parked`, page, query, actions }),
+      card("Consumers", table(group.connections, CONSUMERS, "None is connected. What is replayed stays parked until one comes.")),
+      h(Feed, { title: "Parked events", stream: `$persistentsubscription-${stream}::${name}-parked`, page, query, actions, columns: PARKED }),
     ];
   }
   const will = `delete the group ${name} with its checkpoint, and drop its consumers. The events of ${stream} stay`;

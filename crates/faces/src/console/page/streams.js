@@ -10,29 +10,32 @@ import { anchor, button, card, code, facts, go, heading, html, loaded, search, t
 
 const PAGE = 50;
 const NO_FEED = { entries: [], links: [] };
+const UNRESOLVED = { headers: { "es-resolvelinktos": "false" } };
 
 const path = (...parts) => `eventstore/streams/${parts.map(encodeURIComponent).join("/")}`;
 /** Where the page begins that a feed calls `next` (older) or `previous` (newer). */
 const beside = (feed, relation) => feed.links.find((link) => link.relation === relation)?.uri.split("/").at(-3);
-const backward = (stream, from = "head", count = PAGE) => json(`${path(stream, from, "backward", count)}?embed=rich`).catch(ifMissing(NO_FEED));
+const backward = (stream, from = "head", count = PAGE, options) =>
+  json(`${path(stream, from, "backward", count)}?embed=rich`, options).catch(ifMissing(NO_FEED));
 export const streamLink = (stream) => html`<code>${anchor(stream, "streams", { stream })}</code>`;
 
-const EVENTS = {
-  "#Revision": (event) => number(event.eventNumber),
+export const EVENTS = {
+  "#Revision": (event) => number(event.positionEventNumber),
   Type: (event) => anchor(event.eventType, "streams", { stream: event.streamId, event: String(event.eventNumber) }),
-  Stream: (event) => streamLink(event.streamId),
+  Stream: ({ positionStreamId: own, streamId, eventNumber }) =>
+    own === streamId ? streamLink(own) : html`${streamLink(own)} <small>links to ${eventNumber} of</small> ${streamLink(streamId)}`,
   Time: (event) => time(event.updated),
 };
 
 const STREAMS = {
-  // The title names the stream also where its first event is gone.
+  // The title names the stream also where its first event is gone, or is a link.
   Stream: ({ title }) => streamLink(title.slice(title.indexOf("@") + 1)),
   Begun: (event) => time(event.updated),
 };
 
 /** A page of a stream, newest first. */
-export function Feed({ title, stream, page, query, columns = EVENTS, actions }) {
-  const state = useLoaded(() => backward(stream, query.from), [], 5000);
+export function Feed({ title, stream, page, query, columns = EVENTS, actions, options }) {
+  const state = useLoaded(() => backward(stream, query.from, PAGE, options), [], 5000);
   const older = state.data && beside(state.data, "next");
   return card(title, loaded(state, (feed) => table(feed.entries, columns, "There are none.")), actions,
     query.from && button("Newest", () => go(page.name, { ...query, from: null })),
@@ -92,7 +95,7 @@ export function Streams({ page, query }) {
     return [
       heading("Streams", button("All events", () => go("streams", { stream: "$all" })), append("")),
       search("A stream, or $ce-CATEGORY, $et-TYPE", "", "Open", (text) => go("streams", { stream: text })),
-      h(Feed, { title: "Newest first", stream: "$streams", page, query, columns: STREAMS }),
+      h(Feed, { title: "Newest first", stream: "$streams", page, query, columns: STREAMS, options: UNRESOLVED }),
     ];
   }
   const title = html`${anchor("Streams", "streams")} ${event ? streamLink(stream) : code(stream)}`;
