@@ -146,6 +146,19 @@ await story("streams are followed, and parked events replayed", async ({ page, .
   await who.sees("There is no subscription group");
 });
 
+await story("projections say why they are faulted, and are stopped", async ({ page, ...who }) => {
+  await http(base + 4, "streams/projected", {}, { headers: { "content-type": "application/json", "es-eventtype": "Came" } });
+  for (const [name, does] of [["sound", ""], ["broken", `throw new Error("${MARKUP}")`]]) {
+    await http(base + 4, `projections/continuous?name=${name}`, {}, { body: `fromStream("projected").when({ $any() { ${does} } })` });
+  }
+  await page.goto(at("projections"));
+  await who.row("Faulted").getByText(MARKUP).waitFor();
+  await who.pictures("projections");
+  await who.changes("Stop", {}, "stop sound", who.row("sound"));
+  await who.changes("Start", {}, "let sound go on", who.row("sound"));
+  await who.row("sound").getByText("Running").waitFor();
+});
+
 /** A workflow under way, a process that waits, a cron and an executor that is not approved; gives the keys. */
 async function fillColony() {
   const library = (path) => import(pathToFileURL(`${packages}/node_modules/@noble/${path}`));

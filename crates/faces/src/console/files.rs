@@ -11,7 +11,7 @@ macro_rules! files {
 static FILES: &[(&str, &str)] = files! {
     "index.html" "icon.svg" "style.css"
     "main.js" "api.js" "bytes.js" "format.js" "hooks.js" "views.js" "dialog.js"
-    "cluster.js" "keys.js" "spaces.js" "leases.js" "users.js" "streams.js" "groups.js"
+    "cluster.js" "keys.js" "spaces.js" "leases.js" "users.js" "streams.js" "groups.js" "projections.js"
     "colonies.js" "processes.js" "workflows.js" "signing.js"
     "vendor/LICENSES.txt" "vendor/preact.js" "vendor/hooks.js" "vendor/htm.js" "vendor/uplot.js" "vendor/uplot.css"
     "vendor/dagre.js" "vendor/secp256k1.js" "vendor/sha3.js" "vendor/utils.js"

@@ -10,6 +10,7 @@ import { Groups } from "./groups.js";
 import { refresh, useLoaded, useUntilGone } from "./hooks.js";
 import { Keys } from "./keys.js";
 import { Leases } from "./leases.js";
+import { Projections } from "./projections.js";
 import { BALSA, ETCD3, TREE } from "./spaces.js";
 import { Streams } from "./streams.js";
 import { Users } from "./users.js";
@@ -25,6 +26,7 @@ const pages = () =>
     has("colonies") && { name: "colonies", title: "Colonies", view: Colonies },
     has("eventstore") && { name: "streams", title: "Streams", view: Streams },
     has("eventstore") && { name: "groups", title: "Groups", view: Groups },
+    has("eventstore") && { name: "projections", title: "Projections", view: Projections },
   ].filter(Boolean);
 
 function askWho() {
