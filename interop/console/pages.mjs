@@ -306,6 +306,7 @@ await story("with TLS, a watch outlives the leader, and the cluster is seen with
   await who.sees("Needs care");
   kills[other]("SIGSTOP");
   await who.row(`m${other}`).getByText(/silent|not reached/).waitFor();
+  await who.sees("1 of 3");
   await kills[other]();
   await page.reload();
   await who.sees("No majority");

@@ -40,9 +40,10 @@ function overview({ cluster, samples }) {
   const nameOf = (id) => cluster.members.find((member) => member.id === id)?.name || id;
   const members = cluster.members.map((member) => ({ ...member, name: nameOf(member.id), ...(member.isConnected && samples.at(-1)?.members[member.id]) }));
   const voters = members.filter((member) => !member.isLearner);
-  const reached = voters.filter((member) => member.isConnected).length;
+  const reached = voters.filter((member) => member.version).length;
   const isWell = !cluster.alarms.length && members.every((member) => member.version && !member.trouble);
-  const [state, tone] = 2 * reached <= voters.length ? ["No majority", "bad"] : !cluster.leader ? ["No leader", "bad"] : isWell ? ["Healthy", "good"] : ["Needs care", "warn"];
+  const lacking = 2 * reached <= voters.length ? "No majority" : "No leader";
+  const [state, tone] = !cluster.leader ? [lacking, "bad"] : isWell ? ["Healthy", "good"] : ["Needs care", "warn"];
   const tiles = {
     State: html`<span class=${tone}>${state}</span>`,
     Leader: nameOf(cluster.leader) ?? NONE,
