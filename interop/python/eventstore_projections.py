@@ -127,8 +127,10 @@ def sources_and_partitions() -> None:
     for option in ["false", "true"]:
         create(option, f"options({{$includeLinks: {option}}}); fromAll().when({{$init: () => 0, Rare: n => n + 1}})")
     append("rare", 1, kind="Rare")
-    create("linking", "fromStream('rare').when({Rare(s, e) { linkTo('links', e) }})")
+    create("linking", "fromStream('rare').when({Rare(s, e) { linkTo('links-1', e) }})")
     becomes(lambda: [state("true"), state("false")], [2, 1])
+    create("linked", "fromCategory('links').foreachStream().when({Rare: (s, e) => e.streamId})")
+    becomes(lambda: state("linked", "links-1"), "rare")
 
 
 def hostile() -> None:

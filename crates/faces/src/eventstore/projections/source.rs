@@ -248,7 +248,9 @@ impl Call {
         Ok(target.map(|(at, own, target)| Input {
             position: found.position,
             link_metadata_raw: text(&content.custom),
-            ..Input::new(shape, &at, &text(&own), &target)
+            stream_id: text(&own),
+            // Partition and category are those of the link: that is what links are made for.
+            ..Input::new(shape, &at, stream, &target)
         }))
     }
 }
