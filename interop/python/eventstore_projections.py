@@ -30,10 +30,12 @@ def connect() -> KurrentDBClient:
     return KurrentDBClient(f"kdb://{ADMIN}@{next(TURNS)}", root_certificates=open(CA, "rb").read())
 
 
-def http(line, body="", user=ADMIN):
+def http(line, body="", user=ADMIN, kind="T"):
     """The status and the answer, each time of another node."""
     method, path = line.split()
-    headers = {"Authorization": b"Basic " + base64.b64encode(user.encode()), "Content-Type": "application/json", "ES-EventType": "T"}
+    headers = {"Authorization": b"Basic " + base64.b64encode(user.encode()), "Content-Type": "application/json", "ES-EventType": kind}
+    if kind == "$>":
+        headers["Content-Type"] = "application/octet-stream"
     request = urllib.request.Request(f"https://{next(TURNS)}{path}", body.encode() or None, headers, method=method)
     try:
         answer = urllib.request.urlopen(request, context=TLS)
@@ -148,6 +150,10 @@ def hostile() -> None:
         assert [state(name)] == read(name) == [{"at": 0}], "all before that event counts, and nothing of it"
     client.update_projection("throws", query="fromStream('bait').when({Added(s) { s.at++ }})")
     becomes(lambda: state("throws"), {"at": 1})
+    long = "odd-" + "x" * 900
+    client.append_to_stream(long, current_version=StreamState.ANY, events=[NewEvent("T", b"{}", metadata=b'{"$depth": 64}')])
+    create("odd", f"fromCategory('odd').foreachStream().{COUNT}.outputState()")
+    becomes(lambda: state("odd", long), {"n": 1})
     create("syntax", "\nfromAll(]")
     faults("syntax", "line 2")
     create("echo", "fromStream('bait').when({$any(s, e) { linkTo('bait', e) }})")
@@ -169,6 +175,8 @@ def rights() -> None:
         assert http(line, "{}", user)[0] == 401, (line, user)
     client.set_stream_metadata("$projections-sum-result", metadata={"$acl": {"$r": "ann"}})
     assert http("GET /projection/sum/state", user=ann) == (200, '{"n":4}')
+    assert [http("POST /streams/planted", f"0@{to}", ann, "$>")[0] for to in ("c-secret", "c-open")] == [401, 201]
+    assert http("POST /projections/continuous?name=each-a-1", "fromAll()", OPS)[0] == 400
     emitting = "fromStream('c-open').when({$any() { emit('c-secret', 'T', {}) }})"
     for name, query in [
         ("sees", f"fromCategory('c').{COUNT}"), ("reads", f"fromStream('c-secret').{COUNT}"), ("writes&emit=1", emitting), ("mute", emitting),

@@ -38,7 +38,12 @@ fn run() -> Result<(), Box<dyn std::error::Error>> {
     runtime.set_max_stack_size(STACK_BYTES_MAX);
     Context::full(&runtime)?.with(|context| {
         let prelude: Function = context.eval(include_str!("prelude.js"))?;
-        let natives = (Function::new(context.clone(), allow)?, Function::new(context.clone(), evaluate)?);
+        let timer = |which| Function::new(context.clone(), move |time_ms: f64| allow(which, time_ms));
+        let natives = (
+            timer(libc::ITIMER_PROF)?,
+            timer(libc::ITIMER_VIRTUAL)?,
+            Function::new(context.clone(), evaluate)?,
+        );
         let answer: Function = prelude.call(natives)?;
         for request in io::stdin().lines() {
             let answer: String = answer.call((request?,))?;
@@ -63,15 +68,15 @@ fn confine() {
     }
 }
 
-/// The process ends by `SIGPROF` once it has computed so long from now on.
-fn allow(time_ms: f64) {
+/// The process ends by the timer's signal once it has computed so long from now on.
+fn allow(which: libc::c_int, time_ms: f64) {
     let time_ms = (time_ms as u32).max(1);
     let timer = libc::itimerval {
         it_interval: libc::timeval { tv_sec: 0, tv_usec: 0 },
         it_value: libc::timeval { tv_sec: (time_ms / 1000).into(), tv_usec: (time_ms % 1000 * 1000).into() },
     };
     // SAFETY: the call reads `timer`, which outlives it, and is given no place to write to.
-    unsafe { libc::syscall(libc::SYS_setitimer, libc::ITIMER_PROF, &raw const timer, 0_usize) };
+    unsafe { libc::syscall(libc::SYS_setitimer, which, &raw const timer, 0_usize) };
 }
 
 /// Runs a user's script, which is not strict unless it says so.

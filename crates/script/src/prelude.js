@@ -1,8 +1,9 @@
 // What a projection's script may call, and how the node's requests are answered with it.
 //
-// `allow(ms)` sets the time that is left; `evaluate(text)` runs a script. A script can change what this code relies on:
+// `allow(ms)` sets the time that is left for a step, `allowInAll(ms)` for the whole request;
+// `evaluate(text)` runs a script. A script can change what this code relies on:
 // the node trusts none of its answers.
-(function (allow, evaluate) {
+(function (allow, allowInAll, evaluate) {
   const { parse, stringify } = JSON;
   // For reading a request and writing its answer.
   const OWN_TIME_MS = 10000;
@@ -16,7 +17,7 @@
   };
 
   const settings = {}, handlers = new Map(), transforms = [];
-  let source, partitioning = "none", partitionOf, outputsState = false, handlerTimeMs;
+  let source, partitioning = "none", partitionOf, outputsState = false, handlerTimeMs = 0;
   // While events are folded: what they have led to, and the one whose turn it is.
   let outputs, outputBytes, current, logged = [];
 
@@ -40,6 +41,7 @@
         handlers.set(type, typed("function", `the handler of ${type}`, handler));
       }
     }),
+    whenAny: (handler) => chain.when({ $any: handler }),
     foreachStream: step(() => (partitioning = "stream")),
     partitionBy: step((by) => {
       partitionOf = typed("function", "what partitionBy() is given", by);
@@ -61,7 +63,7 @@
   // `stream` is null for a result.
   function output(stream, type, data, own) {
     if (!current) throw new Error("only the handler of an event can emit");
-    const $depth = (Number(current.linkMetadata?.$depth ?? current.metadata?.$depth) || 0) + 1;
+    const $depth = current.isOwn ? ((current.linkMetadata ?? current.metadata)?.$depth ?? 0) + 1 : 1;
     if ($depth > DEPTH_MAX) throw new Error(`${DEPTH_MAX} emitted events have caused one another: a projection reads what it emits`);
     const caused = { $causedBy: current.eventId, $correlationId: current.metadata?.$correlationId };
     const metadata = stringify({ ...caused, ...typed("object", "metadata", own ?? {}), $depth });
@@ -160,10 +162,11 @@
 
   const requests = {
     define({ query, compilationTimeMs, executionTimeMs }) {
+      if (handlerTimeMs > 0) throw new Error("it is defined already");
+      handlerTimeMs = executionTimeMs;
+      allowInAll(OWN_TIME_MS + compilationTimeMs);
       allow(compilationTimeMs);
       evaluate(query);
-      allow(OWN_TIME_MS);
-      handlerTimeMs = executionTimeMs;
       if (!source) throw new Error("the query has no source: begin it with fromAll, fromCategory, fromStream or fromStreams");
       if (handlers.has("$deleted") && (partitioning !== "stream" || source.kind === "streams")) {
         throw new Error("$deleted needs fromAll or fromCategory, and foreachStream");
@@ -210,6 +213,7 @@
   };
 
   return (line) => {
+    allowInAll(OWN_TIME_MS + 4 * handlerTimeMs);
     allow(OWN_TIME_MS);
     try {
       const [name, request] = parse(line);

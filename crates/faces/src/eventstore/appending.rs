@@ -11,9 +11,9 @@ use quorate_wire::eventstore::streams::{
 };
 use quorate_wire::eventstore::{Empty, StreamIdentifier};
 
-use super::access::{Need, Right};
+use super::access::{ADMINS, Need, Right};
 use super::metadata::{governed, limits};
-use super::record::{Content, Proposed, is_made, lists_when_new};
+use super::record::{Content, Proposed, is_made, linked_stream, lists_when_new};
 use super::refused::Refused;
 use super::{Call, Incoming, Shared, Written};
 use crate::grpc::{self, Status};
@@ -153,6 +153,14 @@ impl Call {
         };
         let mut needed = needs(Right::Write, &mut writes.iter().map(|write| &write.stream));
         needed.extend(needs(Right::Read, &mut checks.iter().map(|check| &check.stream)));
+        // A projection follows links with its owner's rights: nobody has it fetch what he may not read himself.
+        if !self.caller.is_in(ADMINS) {
+            let events = writes.iter().flat_map(|write| &write.events);
+            let contents = events.filter_map(|event| Content::read(event.record.clone()));
+            let linked = contents
+                .filter_map(|content| linked_stream(content.kind(), &content.data).map(str::to_owned));
+            needed.extend(linked.map(|name| Need::Stream(Right::Read, name)));
+        }
         if writes.iter().any(|write| write.governs.is_some()) {
             self.fresh().await?;
             writes.iter_mut().for_each(|write| self.keep_deleted_events_away(write));

@@ -137,6 +137,11 @@ impl Proposed {
     }
 }
 
+/// The stream that an event leads to, if it is a link.
+pub(super) fn linked_stream<'a>(kind: &str, data: &'a [u8]) -> Option<&'a str> {
+    if kind == LINK { Some(std::str::from_utf8(data).ok()?.split_once('@')?.1) } else { None }
+}
+
 /// The part of a stream's name before the first dash.
 pub(super) fn category(stream: &str) -> Option<&str> {
     if stream.starts_with('$') { None } else { stream.split_once('-').map(|(category, _)| category) }

@@ -16,6 +16,8 @@ use super::source::Input;
 use super::{Halt, Projections};
 
 const ANSWER_BYTES_MAX: u64 = 64 << 20;
+/// Each takes many times its bytes once it is read.
+const ANSWER_VALUES_MAX: usize = 100_000;
 /// Beyond the time that a script has, for one that gets no processor.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Streams or categories of one projection.
@@ -151,6 +153,9 @@ impl Engine {
         let answer =
             tokio::time::timeout(PATIENCE.saturating_add(self.limit.0), self.exchange(request)).await;
         let answer = answer.map_err(|_| Halt::Interrupted("the engine does not answer".to_owned()))??;
+        if commas(&answer) > ANSWER_VALUES_MAX {
+            return Err(Halt::Fault("the script gave too many events or names at once".to_owned()));
+        }
         match serde_json::from_slice::<Result<T, String>>(&answer) {
             Ok(answer) => answer.map_err(Halt::Fault),
             Err(error) => Err(Halt::Fault(format!("what the script gave can't be read: {error}"))),
@@ -177,6 +182,9 @@ impl Engine {
             Some(Signal::PROF) => {
                 Halt::Fault(format!("the script took longer than {time:?}, which {option} allows"))
             }
+            Some(Signal::VTALARM) => {
+                Halt::Fault("the script does not let its batch come to an end".to_owned())
+            }
             Some(Signal::KILL | Signal::TERM | Signal::INT | Signal::HUP) => {
                 Halt::Interrupted(format!("the engine was ended from outside ({status})"))
             }
@@ -185,6 +193,21 @@ impl Engine {
             )),
         })
     }
+}
+
+/// Those of a text in JSON that are not within its strings.
+fn commas(json: &[u8]) -> usize {
+    let (mut count, mut is_within, mut is_escaped) = (0, false, false);
+    for byte in json {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => is_within = !is_within,
+            b',' if !is_within => count += 1,
+            _ => {}
+        }
+    }
+    count
 }
 
 fn check_done(done: usize, events: &[Input]) -> Result<(), Halt> {

@@ -19,6 +19,17 @@ pub(super) const CATALOG: &str = "$projections-$all";
 /// After so much was written to one of these streams, the leader is reminded that its space can come back.
 const OUTDATED_BYTES_MAX: u64 = 16 << 20;
 
+/// A partition's name, or its hash where a stream's name has no room for it beside a projection's.
+fn fitting(partition: &str) -> String {
+    use sha2::{Digest as _, Sha256};
+    const BYTES_MAX: usize = 768;
+    if partition.len() <= BYTES_MAX {
+        partition.to_owned()
+    } else {
+        format!("${:x}", Sha256::digest(partition))
+    }
+}
+
 pub(super) fn definition_stream(name: &str) -> String {
     format!("{PREFIX}definition/{name}")
 }
@@ -28,7 +39,7 @@ pub(super) fn checkpoint_stream(name: &str) -> String {
 }
 
 pub(super) fn state_stream(name: &str, partition: &str) -> String {
-    format!("{PREFIX}state/{name}/{partition}")
+    format!("{PREFIX}state/{name}/{}", fitting(partition))
 }
 
 /// The list of all states, results and emitted events that a projection wrote.
@@ -40,7 +51,7 @@ pub(super) fn written_list(name: &str) -> String {
 pub(super) fn result_stream(name: &str, partition: &str) -> String {
     match partition {
         "" => format!("$projections-{name}-result"),
-        _ => format!("$projections-{name}-{partition}-result"),
+        _ => format!("$projections-{name}-{}-result", fitting(partition)),
     }
 }
 

@@ -113,6 +113,7 @@ impl Call {
             return Err(Refused::invalid("emitted streams can be tracked only where emit is enabled"));
         }
         let _turn = self.managing.lock().await;
+        self.check_neighbours(&name).await?;
         let phase =
             self.fault_of(&query).await?.unwrap_or(if is_stopped { Phase::Stopped } else { Phase::Running });
         let owner = self.caller.name.clone();
@@ -130,6 +131,23 @@ impl Call {
             _ => Err(Status::with(Code::AlreadyExists, format!("Projection '{name}' already exists")).into()),
         });
         created.await.map(|()| name.clone())
+    }
+
+    /// The results of `a-b` lie where those of the partition `b` of `a` do: both have to be the caller's.
+    async fn check_neighbours(&self, name: &str) -> Result<(), Refused> {
+        self.fresh().await?;
+        let extends =
+            |long: &str, short: &str| long.strip_prefix(short).is_some_and(|rest| rest.starts_with('-'));
+        for other in self.kept::<Catalog>(CATALOG).await?.value.into_keys() {
+            if (extends(name, &other) || extends(&other, name))
+                && !self.owns(&self.kept::<Definition>(&kept::definition_stream(&other)).await?.value)
+            {
+                return Err(Refused::invalid(format!(
+                    "'{name}' could share streams of results with '{other}', which is another user's: choose another name"
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn begin_epoch(&self, kept: &mut Kept<Definition>) {

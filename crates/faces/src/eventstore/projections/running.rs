@@ -14,8 +14,6 @@ use super::{Halt, Projections};
 use crate::eventstore::Call;
 use crate::eventstore::refused::{Refused, STOPPED};
 
-/// With a projection's name, it fits into that of a stream.
-pub(super) const PARTITION_BYTES_MAX: usize = 768;
 /// Between two batches of one that has caught up: events that come meanwhile share an append.
 const LIVE_PAUSE: Duration = Duration::from_millis(20);
 /// More for each byte of state that was written, so that large ones leave the disk to others.
@@ -32,6 +30,8 @@ pub(super) struct Run {
     pub definition: Kept<Definition>,
     /// It may be ahead of the written one, by events that the script is not given.
     pub checkpoint: Kept<Checkpoint>,
+    /// The positions of what it wrote and has not come to yet, in order.
+    pub written: Vec<std::ops::Range<u64>>,
     /// Shared by all projections: who has one may hold a batch.
     pub turns: Arc<Semaphore>,
 }
@@ -50,6 +50,7 @@ impl Run {
             name: name.to_owned(),
             definition: node.kept(&kept::definition_stream(name)).await?,
             checkpoint: node.kept(&kept::checkpoint_stream(name)).await?,
+            written: Vec::new(),
             turns: Arc::clone(turns),
         })
     }
@@ -76,7 +77,9 @@ impl Run {
         if value.phase == Phase::Absent {
             value = Definition::default();
         }
-        self.write(self.node.defining(&self.name, &Kept { value, count: self.definition.count }).await?).await
+        self.write(self.node.defining(&self.name, &Kept { value, count: self.definition.count }).await?)
+            .await
+            .map(drop)
     }
 
     /// The phase that follows; `None`: it stays as it is.
@@ -185,6 +188,10 @@ impl Run {
         page: &mut Page,
     ) -> Result<u32, Halt> {
         let began = Instant::now();
+        for input in &mut page.inputs {
+            let at = self.written.partition_point(|range| range.end <= input.position);
+            input.is_own = self.written.get(at).is_some_and(|range| range.contains(&input.position));
+        }
         if shape.partitioning == Partitioning::Script {
             let names = engine.partition(&page.inputs).await?;
             page.truncate(names.len());
@@ -226,9 +233,6 @@ impl Run {
     }
 
     async fn state(&self, partition: &str) -> Result<Option<String>, Halt> {
-        if partition.len() > PARTITION_BYTES_MAX {
-            return Err(Halt::Fault(format!("a partition's name has more than {PARTITION_BYTES_MAX} bytes")));
-        }
         let kept = self.node.latest(&kept::state_stream(&self.name, partition)).await?;
         Ok(kept.value.map(|content| text(&content.data)))
     }

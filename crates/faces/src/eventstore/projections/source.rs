@@ -32,6 +32,8 @@ pub(super) struct Input {
     pub stream_id: String,
     pub sequence_number: u64,
     pub partition: Option<String>,
+    /// This projection wrote it: what it says of its causes is true.
+    pub is_own: bool,
     event_id: String,
     event_type: String,
     category: Option<String>,
@@ -66,6 +68,7 @@ impl Input {
             metadata_raw: text(&content.custom),
             link_metadata_raw: String::new(),
             deleted: None,
+            is_own: false,
         }
     }
 }

@@ -12,10 +12,12 @@ use super::running::Run;
 use crate::eventstore::Call;
 use crate::eventstore::access::Right;
 use crate::eventstore::appending::{Batch, check_name};
-use crate::eventstore::record::{Content, LINK, Proposed, shown_id};
+use crate::eventstore::record::{Content, LINK, Proposed, linked_stream, shown_id};
 
 /// The type of an event that stands for a stream.
 const STREAM_LINK: &str = "$@";
+/// Appends of which a projection remembers that they are its own.
+const WRITTEN_MAX: usize = 4096;
 const TRACKED: &str = "$StreamTracked";
 
 /// An append while it is put together.
@@ -79,6 +81,13 @@ impl Writing<'_> {
             ));
         }
         let stream = self.allowed(stream).await?;
+        if let Some(linked) = linked_stream(&output.kind, output.data.as_bytes())
+            && !self.owner.may_read(linked).await?
+        {
+            return Err(Halt::Fault(format!(
+                "its owner may not read the stream '{linked}', which it links to"
+            )));
+        }
         if definition.tracks
             && !self.next.contains_key(&stream)
             && self.owner.row(&stream).visible().is_empty()
@@ -148,19 +157,24 @@ impl Run {
         Ok(writing.append)
     }
 
-    /// Has the log take an append, unless the projection was changed, or another node has gone on with it.
-    pub async fn write(&self, mut append: Append) -> Result<(), Halt> {
+    /// Has the log take an append, unless the projection was changed, or another node has gone on with it. Its last position.
+    pub async fn write(&self, mut append: Append) -> Result<u64, Halt> {
         append.checks.push(unchanged(&kept::definition_stream(&self.name), self.definition.count));
         append.checks.push(unchanged(&kept::checkpoint_stream(&self.name), self.checkpoint.count));
         let written = self.node.of_node().write(&[], &Command::Append(append)).await;
-        written?.map(drop).map_err(|_| Halt::Overtaken)
+        written?.map(|(position, _)| position).map_err(|_| Halt::Overtaken)
     }
 
     /// The same, with the checkpoint behind it.
     pub async fn commit(&mut self, mut append: Append, checkpoint: Checkpoint) -> Result<(), Halt> {
         let content = as_json("$ProjectionCheckpoint", &checkpoint);
         append.writes.push(replacing(&kept::checkpoint_stream(&self.name), self.checkpoint.count, &content));
-        self.write(append).await?;
+        let events: usize = append.writes.iter().map(|write| write.events.len()).sum();
+        let end = self.write(append).await? + 1;
+        self.written.retain(|range| range.end > checkpoint.position);
+        if self.written.len() < WRITTEN_MAX {
+            self.written.push(end - events as u64..end);
+        }
         self.checkpoint.value = checkpoint;
         self.checkpoint.count += 1;
         Ok(())
