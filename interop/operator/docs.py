@@ -84,6 +84,24 @@ def monitoring(page):
     page.run("/metrics", says='quorate_members{role="voter"} 1')
 
 
+@page_of("docs/console.md")
+def console(page):
+    for words in ("quorate dev", "--console"):
+        page.run(words, 1)
+        page.wait("curl http://127.0.0.1:2384/ | grep -i '<title>'")
+        page.interrupt()
+    page.skip("FROM_SOURCE", "'cargo xtask console' runs that program")
+
+
+@page_of("docs/projections.md")
+def projections(page):
+    page.type("quorate eventstore --insecure")
+    page.wait("curl localhost:2113/streams/up -d 1 -H Content-Type:application/json -H ES-EventType:Up")
+    page.run("name=balances", 3)
+    page.wait("curl localhost:2113/streams/alerts/0")
+    page.run("partition=", says='{"balance":-5}')
+
+
 @page_of("docs/users.md")
 def users(page):
     serve()

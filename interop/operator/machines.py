@@ -14,10 +14,6 @@ def bootstrap():
     if (DEBIAN / "whole").exists():
         return
     sh(f"rm -rf {DEBIAN}; unshare -m debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus bookworm {DEBIAN}", timeout=None)
-    fill_cache()
-
-
-def fill_cache():
     sh(f"""apt="chroot {DEBIAN} apt-get -qy --no-install-recommends -o Acquire::Check-Valid-Until=false"
         printf '#!/bin/sh\nexit 101\n' | install /dev/stdin {DEBIAN}/usr/sbin/policy-rc.d
         export DEBIAN_FRONTEND=noninteractive

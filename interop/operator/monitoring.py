@@ -15,8 +15,8 @@ from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_serv
 from sandbox import ROOT, eventually, main, sh, start, stop
 
 RULES = ROOT / "packaging/monitoring/alerts.yml"
-# There only while an alarm is raised, and with a history in PostgreSQL.
-RARE = {"etcd_debugging_server_alarms", "quorate_colonies_history_backlog"}
+# There only while an alarm is raised, with a projection, and with a history in PostgreSQL.
+RARE = {"etcd_debugging_server_alarms", "quorate_projection_faulted", "quorate_colonies_history_backlog"}
 
 
 def query(expression):

@@ -129,6 +129,12 @@ tests:
       - {expr: 'count by (job) (ALERTS{alertname="QuorateGroupUnattended",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
   - interval: 1m
     input_series:
+      - {series: 'quorate_projection_faulted{job="quorate-ill",instance="m1",projection="p"}', values: 1x90}
+      - {series: 'quorate_projection_faulted{job="quorate-well",instance="m1",projection="p"}', values: 1x80 0x9}
+    promql_expr_test:
+      - {expr: 'count by (job) (ALERTS{alertname="QuorateProjectionFaulted",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
+  - interval: 1m
+    input_series:
       - {series: 'quorate_colonies_history_backlog{job="quorate-ill",instance="m1"}', values: 0+5000x90}
       - {series: 'quorate_colonies_history_backlog{job="quorate-well",instance="m1"}', values: 500x90}
     promql_expr_test:

@@ -118,6 +118,13 @@ groups:
         annotations:
           summary: "Events of {{ $labels.stream }} wait for the group {{ $labels.group }}, which has no consumers."
           description: "Start one, or delete the group."
+      - alert: QuorateProjectionFaulted
+        expr: max by (job, projection) (quorate_projection_faulted{job=~".*quorate.*"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The projection {{ $labels.projection }} is faulted."
+          description: "GET /projection/NAME says why. Mend it, then enable it."
       - alert: QuorateHistoryBehind
         expr: max by (job) (quorate_colonies_history_backlog{job=~".*quorate.*"}) > 100000
         for: 15m
