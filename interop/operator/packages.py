@@ -99,7 +99,7 @@ def walk():
     page.type("quorate ctl --user $app put app/later undone")
     for machine in (m2, m3):
         machine("systemctl stop quorate")
-    page.wait("(! quorate doctor cluster --user $root) | grep 'PROBLEM  quorum'")
+    page.wait("(! quorate doctor cluster --user $root) | grep -cE 'PROBLEM +(quorum|endpoint)' | grep 3")
     assert "undone" not in page.run("backup=", says="hello")
     page.wait("quorate doctor cluster --user $root")
     page.finish()

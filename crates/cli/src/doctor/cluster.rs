@@ -32,15 +32,15 @@ pub(super) async fn examine(settings: &Settings) -> anyhow::Result<Findings> {
     let tls = settings.tls.clone().unwrap_or_default();
     let members = match client.member_list_local().await {
         Ok(list) => list.members,
-        // Without a leader nobody can sign in.
-        Err(error) if is_leaderless(&client, settings).await => {
-            findings.add(Problem, "quorum", format!("no leader is known; {error}"), NO_QUORUM);
-            return Ok(findings);
-        }
         Err(error) => {
-            let advice =
-                "--endpoints names ports for etcd's clients, which may want --cacert, --cert or --user";
-            findings.add(Problem, "members", error.to_string(), advice);
+            // Without a leader nobody can sign in.
+            if judge_endpoints(&client, settings, &mut findings).await {
+                findings.add(Problem, "quorum", "no leader is known".to_owned(), NO_QUORUM);
+            } else {
+                let advice =
+                    "--endpoints names ports for etcd's clients, which may want --cacert, --cert or --user";
+                findings.add(Problem, "members", error.to_string(), advice);
+            }
             return Ok(findings);
         }
     };
@@ -54,26 +54,34 @@ pub(super) async fn examine(settings: &Settings) -> anyhow::Result<Findings> {
     Ok(findings)
 }
 
-/// Whether an endpoint shows in its metrics that it knows no leader.
-async fn is_leaderless(client: &Client, settings: &Settings) -> bool {
+/// Names the endpoints that show not even their metrics. True where others do, and none of those knows a leader.
+async fn judge_endpoints(client: &Client, settings: &Settings, findings: &mut Findings) -> bool {
     let scheme = if settings.tls.is_some() { "https" } else { "http" };
-    for endpoint in client.endpoints() {
+    let answers = ctl::each(client.endpoints(), |endpoint| {
         let url = if endpoint.contains("://") { endpoint } else { format!("{scheme}://{endpoint}") };
-        let fetching = Metrics::fetch(&url, settings.tls.clone().unwrap_or_default());
-        if let Ok(Ok(metrics)) = tokio::time::timeout(settings.command_timeout, fetching).await
-            && metrics.value("etcd_server_has_leader") == Some(0.0)
-        {
-            return true;
+        let (tls, patience) = (settings.tls.clone().unwrap_or_default(), settings.command_timeout);
+        async move { metrics(&url, tls, patience).await.map_err(|error| error.context(url)) }
+    });
+    let mut leaders = Vec::new();
+    for answer in answers.await {
+        match answer {
+            Ok(metrics) => leaders.extend(metrics.value("etcd_server_has_leader")),
+            Err(error) => {
+                findings.add(Problem, "endpoint", causes(&error), "see whether it runs, and read its log")
+            }
         }
     }
-    false
+    leaders.contains(&0.0) && !leaders.contains(&1.0)
+}
+
+async fn metrics(url: &str, tls: ClientTls, patience: Duration) -> anyhow::Result<Metrics> {
+    let fetched = tokio::time::timeout(patience, Metrics::fetch(url, tls)).await;
+    fetched.unwrap_or_else(|_| anyhow::bail!("no answer within {patience:?}"))
 }
 
 async fn ask(client: Client, tls: ClientTls, patience: Duration, member: Member) -> Seen {
     let url = member.client_ur_ls.first().map_or("", String::as_str);
-    let (status, metrics) =
-        tokio::join!(status(&client, &member), tokio::time::timeout(patience, Metrics::fetch(url, tls)));
-    let metrics = metrics.unwrap_or_else(|_| anyhow::bail!("no answer within {patience:?}"));
+    let (status, metrics) = tokio::join!(status(&client, &member), metrics(url, tls, patience));
     Seen { member, status, metrics }
 }
 
@@ -153,7 +161,10 @@ fn judge_status(name: &str, status: &StatusResponse, newest: u64, findings: &mut
         advice,
     );
     for error in &status.errors {
-        let advice = "its log says why; once the cause of an alarm is gone, run 'quorate ctl alarm disarm'";
+        let advice = match error.as_str() {
+            "the disk is full" => super::FULL_DISK,
+            _ => "its log says why; once the cause of an alarm is gone, run 'quorate ctl alarm disarm'",
+        };
         findings.add(Problem, "alarm", format!("{name}: {error}"), advice);
     }
     if status.db_size_quota > 0 {

@@ -17,6 +17,8 @@ const SYNCS: usize = 200;
 const SYNCS_TIME_MAX: Duration = Duration::from_secs(5);
 /// The default quota, and as much again for what waits to be rewritten.
 const FREE_BYTES_MIN: u64 = 4 << 30;
+/// A member's reserve, and the quarter of it that has to be free beside it.
+const FULL_BELOW_BYTES: u64 = 100 << 20;
 const OPEN_FILES_MIN: u64 = 16 * 1024;
 
 #[derive(Debug, Args)]
@@ -40,7 +42,11 @@ impl Machine {
         let mut findings = Findings::default();
         if let Err(error) = disk(&self.data_dir, &mut findings) {
             let seen = format!("{}: {error}", self.data_dir.display());
-            findings.add(Problem, "disk", seen, "--data-dir has to be a folder that this user can write to");
+            let advice = match error.kind() {
+                io::ErrorKind::StorageFull => super::FULL_DISK,
+                _ => "--data-dir has to be a folder that this user can write to",
+            };
+            findings.add(Problem, "disk", seen, advice);
         }
         let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
         let advice = "each client takes one: raise the limit (ulimit -n, LimitNOFILE)";
@@ -89,7 +95,12 @@ fn disk(folder: &Path, findings: &mut Findings) -> io::Result<()> {
     let disk = RealDisk::new(folder)?;
     let free = disk.free_bytes()?;
     let seen = format!("{name}: {} MiB are free", free >> 20);
-    findings.add(Warning.when(free < FREE_BYTES_MIN), "space", seen, "keep twice the quota free");
+    findings.add(
+        if free < FULL_BELOW_BYTES { Problem } else { Warning.when(free < FREE_BYTES_MIN) },
+        "space",
+        seen,
+        "keep twice the quota free",
+    );
     findings.syncs(&name, sync_p99(&disk)?);
     Ok(())
 }

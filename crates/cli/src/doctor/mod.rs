@@ -15,6 +15,7 @@ use serde::Serialize;
 use crate::ctl::{self, Connection, environment};
 use crate::process;
 
+const FULL_DISK: &str = "give it space, or delete keys and compact: see 'A full disk' in docs/operations.md";
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Time to get a certificate, and to hand it round.
 const CERTIFICATE_DAYS_MIN: u64 = 30;
