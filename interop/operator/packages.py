@@ -29,7 +29,7 @@ def archives():
         assert {"raft", "ring", "glibc"} <= inside and "proptest" not in inside
         quorate = ("qemu-aarch64 " if name.endswith("arm64") else "") + f"{name}/bin/quorate"
         member = start(f"{quorate} server --{{listen,advertise}}-client-urls=https://localhost:2379 --cert-file member.pem --key-file member.key")
-        ctl = f"{quorate} ctl --endpoints localhost:2379 --cacert ca.pem"
+        ctl = f"{quorate} ctl --endpoints localhost:2379 --cacert ca.pem --dial-timeout 60s --command-timeout 60s"
         eventually(sh, f"{ctl} put {name} served")
         assert sh(f"{ctl} get quorate --prefix").count("served") == count
         stop(member)

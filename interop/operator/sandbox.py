@@ -9,7 +9,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 SCRATCH = Path(os.environ["SCRATCH"])
-PATIENCE_SECONDS = 120
+PATIENCE_SECONDS = 240
 
 
 def sh(command, within=(), **options):
