@@ -598,6 +598,10 @@ pub(crate) async fn three_of(face: impl Fn(String) -> Config) -> Vec<Machine> {
         let running = machine.running();
         until("published", async || running.publish(&name(number), &url).await.is_ok()).await;
     }
+    for machine in &machines {
+        until("each knows all addresses", async || machine.running().handle().read_index().await.is_ok())
+            .await;
+    }
     machines
 }
 

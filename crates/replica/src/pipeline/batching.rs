@@ -60,8 +60,8 @@ struct Follower {
     awaits: Option<LogIndex>,
     /// When the last notice came up that no entries have followed yet.
     noticed: Option<Monotonic>,
-    /// Entries followed the last notice so soon that they could have told of the commit.
-    is_busy: bool,
+    /// So many notices in a row were followed by entries so soon that those could have told of the commit.
+    streak: u32,
     /// So many notices go at once because one waited in vain: the next write may have waited for it, as that of a lock's next
     /// holder does. It starts from `penalty`, which grows with each such wait and shrinks with each notice that was spared.
     prompt: u32,
@@ -75,12 +75,13 @@ struct Follower {
 #[derive(Debug, Default)]
 pub(crate) struct Lingering {
     linger_nanos: u64,
+    streak_min: u32,
     followers: BTreeMap<MemberId, Follower>,
 }
 
 impl Lingering {
-    pub fn new(linger_nanos: u64) -> Self {
-        Self { linger_nanos, ..Self::default() }
+    pub fn new(linger_nanos: u64, streak_min: u32) -> Self {
+        Self { linger_nanos, streak_min, ..Self::default() }
     }
 
     /// `member` hears at once of commits up to `index`.
@@ -101,12 +102,13 @@ impl Lingering {
                 if message.entries_count() > 0 {
                     let pause = follower.noticed.take().map_or(0, |noticed| now.since(noticed));
                     follower.penalty = follower.penalty.saturating_sub(earlier.is_some().into());
-                    follower.is_busy = pause < self.linger_nanos;
+                    follower.streak =
+                        if pause < self.linger_nanos { follower.streak.saturating_add(1) } else { 0 };
                     return Some(message);
                 }
                 follower.noticed = Some(now);
                 follower.prompt = follower.prompt.saturating_sub(1);
-                if follower.is_busy && follower.prompt == 0 && !is_awaited {
+                if follower.streak >= self.streak_min && follower.prompt == 0 && !is_awaited {
                     let until = earlier.map_or(until, |earlier| earlier.until);
                     follower.notice = Some(Held { message, until });
                     return None;

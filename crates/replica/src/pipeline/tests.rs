@@ -45,6 +45,7 @@ pub(crate) fn config() -> OpenConfig {
         consensus: quorate_consensus::Config::new(MemberId(1), 1),
         log_loop: LogLoopConfig {
             linger_nanos: 0,
+            linger_after_batches: 16,
             identity: identity(),
             start: 1,
             tick_nanos: TICK_NANOS,

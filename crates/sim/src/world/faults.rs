@@ -55,6 +55,7 @@ impl World {
                 tick_nanos: settings.tick_nanos,
                 // As members have it, and so long that slow networks and disks count as near.
                 linger_nanos: settings.tick_nanos / [50, 10, 2][(self.options.seed % 5 % 3) as usize],
+                linger_after_batches: 1,
                 election_timeout_nanos,
                 proposals_max: settings.proposals_max,
                 proposal_bytes_max: 8 << 20,

@@ -70,6 +70,9 @@ pub struct LogLoopConfig {
     pub election_timeout_nanos: u64,
     /// How long a message may wait for another that makes it needless; requests wait twice as long for a batch.
     pub linger_nanos: u64,
+    /// Notices of commits wait only once so many batches have followed each other closely: who writes a little and then looks
+    /// at a follower finds no delay.
+    pub linger_after_batches: u32,
     /// Requests of this member's clients whose outcome is not known yet.
     pub proposals_max: usize,
     pub proposal_bytes_max: usize,
@@ -216,7 +219,7 @@ impl LogLoop {
             held_until: None,
             forwarded: Vec::new(),
             unsent_bytes: 0,
-            lingering: Lingering::new(config.linger_nanos),
+            lingering: Lingering::new(config.linger_nanos, config.linger_after_batches),
             roster: Roster::new(config.identity, members, membership),
             config,
             consensus,
