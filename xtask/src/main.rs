@@ -32,7 +32,7 @@ Tasks:
                         --network auto|namespaces|proxies, --other-binary PATH (members swap between the two)
   fuzz TARGET [OPTIONS] one target of fuzz/ under libFuzzer, whose options those are: -max_total_time=SECONDS
   bench compare [OPTIONS]
-                        measure Quorate beside Debian's etcd; --quick (default) or --full; --etcd PATH adds others
+                        measure Quorate beside etcd 3.4, 3.5 and 3.7; --quick (default) or --full; --etcd PATH adds others
   bench against BASE [OPTIONS]
                         measure this tree beside the commit BASE
   example               add the model and the face of examples/counter to a copy of the workspace, and try them on three members
