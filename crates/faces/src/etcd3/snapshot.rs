@@ -87,12 +87,14 @@ async fn send(thread: &Thread, outgoing: &Outgoing, started: &mut Started) -> Re
     let at = *handle.visible().borrow();
     let store = handle.store().clone();
     let _pin = store.pin();
-    let scan = tokio::task::spawn_blocking(move || copy(&store)).await;
-    let (copy, access) = scan.map_err(|error| {
+    let scan = tokio::task::spawn_blocking(move || {
+        let (copy, access) = copy(&store)?;
+        let copy = Arc::new(copy);
+        Ok::<_, KeysError>((Image::new(buckets(&copy, access, at)), copy))
+    });
+    let (mut image, copy) = scan.await.map_err(|error| {
         Status::with(Code::Internal, format!("etcdserver: listing the keys failed: {error}"))
     })??;
-    let copy = Arc::new(copy);
-    let mut image = Image::new(buckets(&copy, access, at));
     let mut file =
         File { outgoing, started, left: image.bytes(), hasher: Sha256::new(), waiting: BytesMut::new() };
     while let Some(piece) = image.next_piece() {
@@ -157,7 +159,9 @@ fn copy(store: &Store) -> Result<(Copy, AccessRows), KeysError> {
             (CopyScan::start(&tables), AccessRows::of(&tables))
         };
         loop {
-            match scan.step(&store.read(), RANGE_SLICE_KEYS) {
+            // Apart from the match, which would hold the tables while the thread lets others go first.
+            let step = scan.step(&store.read(), RANGE_SLICE_KEYS);
+            match step {
                 Ok(Progress::More) => std::thread::yield_now(),
                 Ok(Progress::Done) => return Ok((scan.finish(), access)),
                 Err(KeysError::Compacted { .. }) if scans < SCANS_MAX => continue 'scans,
