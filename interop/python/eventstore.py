@@ -132,6 +132,11 @@ def checks_and_bounds() -> None:
 
     for events in [[event() for _ in range(10_001)], [event(data=bytes(2**24 + 1)), event()]]:
         refused(lambda: client.append_events("large", events=events, **at_any), MaximumAppendSizeExceededError)
+    # These go into the log in pieces. Sent twice, they are there once.
+    events = [event(data=os.urandom(size)) for size in [2**24, 0, 1, 2**18, *[3000] * 300]]
+    assert len({client.append_events("large", events=events, **at_any) for _ in range(2)}) == 1
+    assert [one.data for one in connect(0).get_stream("large")] == [one.data for one in events]
+    client.tombstone_stream("large", **at_any)
     # The names of its lists, and of its metadata, would be too long.
     client.append_to_stream("n" * 1022 + "-1", events=[event()], **at_any)
     refused(lambda: client.delete_stream("n" * 1022 + "-1", **at_any), KurrentDBClientError)

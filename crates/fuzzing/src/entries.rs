@@ -202,7 +202,11 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         outcome: streams::groups::Outcome::Park("bad".to_owned()),
     };
     let settle = streams::groups::GroupCommand::Settle { group: 1, consumer: 2, settled: vec![settled] };
+    let (upload, mut uploaded) = (LogIndex(300), append.clone());
+    let pieces = uploaded.take_pieces(4).remove(0);
     let of_streams = [
+        ("pieces", streams::Command::Upload(streams::Upload::Pieces { upload, pieces })),
+        ("uploaded", streams::Command::Upload(streams::Upload::Append { upload, append: uploaded })),
         ("append", streams::Command::Append(append)),
         ("tombstone", end),
         ("settle", streams::Command::Group(settle)),

@@ -180,8 +180,7 @@ impl Handle {
         } else {
             self.request(|seq| LogInput::Propose { seq, model: M::ID, command }).await?
         };
-        let of_model = |reply| if let Reply::Model(reply) = reply { M::reply(reply) } else { None };
-        Ok(applied.of(of_model).expect("a model answers its own commands"))
+        Ok(of_model::<M>(applied))
     }
 
     /// The longest command that [`Handle::propose`] takes.
@@ -428,6 +427,11 @@ impl Handle {
             }
         }
     }
+}
+
+pub(crate) fn of_model<M: Listed>(applied: Applied) -> Applied<M::Reply> {
+    let own = |reply| if let Reply::Model(reply) = reply { M::reply(reply) } else { None };
+    applied.of(own).expect("a model answers its own commands")
 }
 
 /// Forgets a request whose caller went away or gave up, so that nothing piles up.

@@ -9,20 +9,19 @@
 //! - At most [`PIECES_UNDER_WAY_MAX`] pieces are on their way, those of all commands of this member together, and none begins while
 //!   the store has no room to spare: small commands find theirs.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_ids::LogIndex;
-use quorate_models::staged::{self, COMMAND_BYTES_MAX, Cut};
-use quorate_models::{ModelId, Reply as ModelReply};
+use quorate_models::staged::{self, COMMAND_BYTES_MAX, Cut, Staged};
+use quorate_models::{Listed, ModelId, Reply as ModelReply};
 use quorate_replica::pipeline::LogInput;
 use quorate_replica::{Applied, Reply, RequestError};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::handle::Handle;
+use crate::handle::{Handle, of_model};
 
-/// Pieces that are on their way at a time; [`Handle::propose_large`] has as many lanes.
+/// Pieces that are on their way at a time; [`PiecesTurn::propose_all`] has as many lanes.
 const PIECES_UNDER_WAY_MAX: usize = 4;
 /// However short they are, no more commands than this are staged by a member at a time.
 const COMMANDS_UNDER_WAY_MAX: usize = 8;
@@ -54,6 +53,43 @@ impl Turns {
     }
 }
 
+/// The right to send the pieces of one command.
+pub struct PiecesTurn<'a> {
+    handle: &'a Handle,
+    _permit: SemaphorePermit<'a>,
+}
+
+impl PiecesTurn<'_> {
+    /// Has an entry applied that changes nothing but what is staged: whatever the error, the command has not happened.
+    pub async fn propose<M: Listed>(&self, command: Bytes) -> Result<Applied<M::Reply>, RequestError> {
+        match self.handle.request(|seq| LogInput::Propose { seq, model: M::ID, command }).await {
+            Err(RequestError::TimedOut | RequestError::LeaderChanged) => Err(RequestError::PieceLost),
+            outcome => outcome.map(of_model::<M>),
+        }
+    }
+
+    /// The same for many, of about [`staged::PIECE_BYTES`] each, a few at a time. Another reply than `taken` is a lost piece.
+    pub async fn propose_all<M: Listed<Reply: PartialEq>>(
+        &self,
+        pieces: impl Iterator<Item = Bytes>,
+        taken: &M::Reply,
+    ) -> Result<(), RequestError> {
+        let pieces = Mutex::new(pieces);
+        let next = || pieces.lock().unwrap_or_else(PoisonError::into_inner).next();
+        let lane = || async {
+            loop {
+                let _turn = self.handle.shared.large.pieces.acquire().await.expect(NEVER_CLOSED);
+                let Some(piece) = next() else { return Ok(()) };
+                self.handle.wait_for_room().await?;
+                if self.propose::<M>(piece).await?.reply != *taken {
+                    return Err(RequestError::PieceLost);
+                }
+            }
+        };
+        tokio::try_join!(lane(), lane(), lane(), lane()).map(drop)
+    }
+}
+
 impl Handle {
     /// Does what [`Handle::propose`] does, with a command of any length up to [`COMMAND_BYTES_MAX`].
     pub(crate) async fn propose_large(
@@ -62,16 +98,16 @@ impl Handle {
         command: Bytes,
     ) -> Result<Applied, RequestError> {
         let patience = self.shared.request_timeout;
-        let _turn = self.shared.large.take(command.len(), patience).await?;
+        let turn = self.turn_for_pieces(command.len()).await?;
         let seconds = command.len() as u64 / BYTES_PER_SECOND_MIN;
         let cut = Cut::new(model, command);
-        let blob = match self.stage(cut.begin()).await? {
-            (index, staged::Reply::Begun) => index,
-            _ => return Err(RequestError::Overloaded),
-        };
-        let next = AtomicU32::new(0);
-        let lane = || self.stage_pieces(&cut, blob, &next);
-        tokio::try_join!(lane(), lane(), lane(), lane())?;
+        let begun = turn.propose::<Staged>(cut.begin()).await?;
+        if begun.reply != staged::Reply::Begun {
+            return Err(RequestError::Overloaded);
+        }
+        let blob = begun.index;
+        let pieces = (0..cut.pieces()).map(|number| cut.piece(blob, number));
+        turn.propose_all::<Staged>(pieces, &staged::Reply::Taken).await?;
         // Its checksum takes long, and so does giving it free: it is in the log, and need not be held twice when it takes effect.
         let commit = tokio::task::spawn_blocking(move || cut.commit(blob)).await;
         let commit = commit.map_err(|_| RequestError::PieceLost)?;
@@ -84,31 +120,11 @@ impl Handle {
         }
     }
 
-    /// One of the lanes: stages a piece after the other for as long as there are some that no lane has.
-    async fn stage_pieces(&self, cut: &Cut, blob: LogIndex, next: &AtomicU32) -> Result<(), RequestError> {
-        loop {
-            let number = next.fetch_add(1, Ordering::Relaxed);
-            if number >= cut.pieces() {
-                return Ok(());
-            }
-            let _turn = self.shared.large.pieces.acquire().await.expect(NEVER_CLOSED);
-            self.wait_for_room().await?;
-            if self.stage(cut.piece(blob, number)).await?.1 != staged::Reply::Taken {
-                return Err(RequestError::PieceLost);
-            }
-        }
-    }
-
-    /// Has an entry applied that changes nothing but what is staged.
-    async fn stage(&self, command: Bytes) -> Result<(LogIndex, staged::Reply), RequestError> {
-        let staged = self.request(|seq| LogInput::Propose { seq, model: ModelId::STAGED, command }).await;
-        match staged {
-            Ok(Applied { index, reply: Reply::Model(ModelReply::Staged(reply)), .. }) => Ok((index, reply)),
-            Ok(_) => unreachable!("a model answers its own commands"),
-            // Whatever became of the piece, the command has not happened.
-            Err(RequestError::TimedOut | RequestError::LeaderChanged) => Err(RequestError::PieceLost),
-            Err(error) => Err(error),
-        }
+    /// Waits until this member has room for a further command of so many bytes that goes in pieces. For models that take pieces
+    /// themselves; [`Handle::propose`] does it for all others.
+    pub async fn turn_for_pieces(&self, bytes: usize) -> Result<PiecesTurn<'_>, RequestError> {
+        let permit = self.shared.large.take(bytes, self.shared.request_timeout).await?;
+        Ok(PiecesTurn { handle: self, _permit: permit })
     }
 
     /// Lets checkpoints keep up: writes of any kind are refused once the fronts are full.

@@ -17,6 +17,7 @@ mod waiting;
 
 pub use config::{CLUSTER_TOKEN_DEFAULT, Config, InitialState, JoinConfig, PeerTls};
 pub use handle::Handle;
+pub use large::PiecesTurn;
 pub use last_requests::LastRequests;
 pub use metrics::Metrics;
 pub use observer::{Events, Observer, observer};

@@ -33,6 +33,8 @@ mod planting {
         AppendTwice,
         /// Where space of events comes back, one more goes than nobody can read.
         ReclaimTooMuch,
+        /// Events are appended though pieces of what they say never came.
+        AppendHalfUploaded,
         /// Events are imported whatever was imported before.
         ImportOutOfTurn,
         /// Some events that a consumer has settled are given again.

@@ -68,6 +68,7 @@ mod planted {
         ("give-settled-again", Mutant::Models(Models::GiveSettledAgain)),
         ("import-out-of-turn", Mutant::Models(Models::ImportOutOfTurn)),
         ("reclaim-too-much", Mutant::Models(Models::ReclaimTooMuch)),
+        ("append-half-uploaded", Mutant::Models(Models::AppendHalfUploaded)),
         ("close-twice", Mutant::Models(Models::CloseTwice)),
         ("fire-cron-twice", Mutant::Models(Models::FireCronTwice)),
         ("run-for-ever", Mutant::Models(Models::RunForEver)),

@@ -13,16 +13,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use ::http::header::AUTHORIZATION;
 use ::http::request::Parts;
 use quorate_models::accounts::{self, Asked};
-use quorate_models::streams::{Command, Reply, Streams, decode, encode, encode_for, stream};
+use quorate_models::streams::{Command, Reply, stream};
 use quorate_models::{AuthRevision, Authority};
-use quorate_replica::RequestError;
 use quorate_store::Tables;
 use serde_json::Value;
 
 use super::metadata::governed;
-use super::refused::{NOT_READY, Refused, STOPPED, TOO_BUSY, UNAUTHENTICATED};
+use super::refused::{NOT_READY, Refused, TOO_BUSY, UNAUTHENTICATED};
 use super::{Call, Shared};
-use crate::grpc::{Code, Status};
 use crate::listener::ClientNames;
 use crate::passwords::basic;
 
@@ -36,20 +34,6 @@ const EVERYBODY: &str = "$all";
 const TRIES: usize = 16;
 /// Streams of which it is remembered what is said of them.
 const SAID_MAX: usize = 10_000;
-
-/// An append of more bytes is encoded away from the net thread, whose other clients would wait for that.
-const ENCODED_IN_PLACE_BYTES_MAX: usize = 1 << 20;
-
-async fn encoded(authority: &Authority, command: &Command) -> Result<bytes::Bytes, Refused> {
-    let Command::Append(append) = command else { return Ok(encode_for(authority, command)) };
-    let events = append.writes.iter().flat_map(|write| &write.events);
-    if events.map(|event| event.record.len()).sum::<usize>() <= ENCODED_IN_PLACE_BYTES_MAX {
-        return Ok(encode_for(authority, command));
-    }
-    // The records are shared, not copied.
-    let (authority, command) = (authority.clone(), command.clone());
-    Ok(tokio::task::spawn_blocking(move || encode_for(&authority, &command)).await.map_err(|_| STOPPED)?)
-}
 
 /// What stands between a caller and everything that can be done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -342,34 +326,6 @@ impl Shared {
             }
         }
         Ok(true)
-    }
-
-    /// Puts a command into the log, on somebody's behalf.
-    async fn send(&self, authority: &Authority, command: &Command) -> Result<Reply, Refused> {
-        let encoded = encoded(authority, command).await?;
-        // Names and lists have bounds there that nothing may get past, whichever way it came.
-        decode(&encoded).map_err(|error| Refused::invalid(format!("the request is too large: {error}")))?;
-        let sent = self.handle.propose::<Streams>(encoded).await;
-        let sent = match sent {
-            // Members of an older version have no accounts for streams: it was judged here.
-            Err(RequestError::TooNew) => self.handle.propose::<Streams>(encode(command)).await,
-            sent => sent,
-        };
-        match sent {
-            Ok(applied) => Ok(applied.reply),
-            // Clients look for another node where this one is not ready, and only there.
-            Err(RequestError::TimedOut) if !self.has_followable_leader() => {
-                let message =
-                    "Server Is Not Ready: it has lost the other nodes, and can't tell whether this was done";
-                Err(Status::new(Code::Unavailable, message).into())
-            }
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    /// Another node leads, as far as this one knows.
-    fn has_followable_leader(&self) -> bool {
-        self.handle.status().leader.is_some_and(|leader| leader != self.handle.identity().member)
     }
 }
 

@@ -106,6 +106,8 @@ impl Call {
         request: BatchAppendReq,
         open: &mut HashMap<[u8; 16], Open>,
     ) -> Result<Option<(Option<Uuid>, Open)>, Refused> {
+        /// After so much is copied the other calls of this thread have their turn.
+        const TURN_BYTES: usize = 256 << 10;
         let correlation = request.correlation_id.clone();
         let id = event_id(correlation.clone())
             .ok_or_else(|| Refused::invalid("an append has no id that is a UUID"))?;
@@ -123,8 +125,12 @@ impl Call {
         for event in request.proposed_messages {
             let batch_append_req::ProposedMessage { id, metadata, custom_metadata, data } = event;
             let proposed = Proposed { id, metadata, custom: custom_metadata, data };
+            let turns = one.batch.bytes() / TURN_BYTES;
             if one.refused.is_none() {
                 one.refused = one.batch.add(self, &one.stream, proposed).err();
+            }
+            if one.batch.bytes() / TURN_BYTES > turns {
+                tokio::task::yield_now().await;
             }
         }
         if one.refused.is_none() {

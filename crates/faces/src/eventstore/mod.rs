@@ -22,6 +22,7 @@ mod metrics;
 mod nodes;
 mod operations;
 mod projections;
+mod proposing;
 mod reading;
 mod record;
 mod refused;
@@ -346,7 +347,7 @@ impl Call {
         Ok(match self.propose(needs, command).await? {
             Reply::Done { position, revisions } => Ok((position, revisions)),
             Reply::Refused { place, refusal } => Err((place, refusal)),
-            Reply::Group(_) | Reply::Reclaimed { .. } | Reply::Outdated { .. } => {
+            Reply::Group(_) | Reply::Upload(_) | Reply::Reclaimed { .. } | Reply::Outdated { .. } => {
                 unreachable!("a command about events has an answer about events")
             }
         })

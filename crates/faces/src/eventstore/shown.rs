@@ -66,7 +66,16 @@ pub(super) fn id_in(found: &Found, list: Option<&str>) -> EventId {
 impl Shared {
     /// The name of an event's stream, and what the event says.
     pub(super) async fn content(&self, found: &Found) -> Result<(Bytes, Content), Refused> {
-        let body = self.handle.load(found.body).await?;
+        let mut body = self.handle.load(found.body).await?;
+        if !found.pieces.is_empty() {
+            let mut whole = Vec::from(body);
+            whole.reserve_exact(found.pieces.iter().map(|piece| piece.len as usize).sum());
+            for &piece in &found.pieces {
+                whole.extend_from_slice(&self.handle.load(piece).await?);
+                tokio::task::consume_budget().await;
+            }
+            body = whole.into();
+        }
         let read = Record::read(&body).and_then(|Record { stream, record }| {
             // Nothing is left of it but the name of its stream, for lists.
             let content = if record.is_empty() { Content::default() } else { Content::read(record)? };

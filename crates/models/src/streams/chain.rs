@@ -6,7 +6,7 @@
 
 /// Sizes of the trees that `count` events are, the newest first.
 fn sizes(mut count: u64) -> Vec<u64> {
-    let mut sizes = Vec::new();
+    let mut sizes = Vec::with_capacity(u64::BITS as usize);
     while count > 0 {
         // The largest 2^k - 1 that is there.
         let size = (1 << (63 - (count + 1).leading_zeros())) - 1;

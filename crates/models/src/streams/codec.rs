@@ -1,12 +1,13 @@
 //! Commands as bytes. `docs/formats/streams.md` is the specification.
 
 use bytes::Bytes;
-use quorate_ids::Term;
+use quorate_ids::{LogIndex, Term};
 
 use super::command::{
     Append, BOOKMARK_BYTES_MAX, Check, Command, EVENTS_PER_APPEND_MAX, Event, Expected, Import, Imported,
     Limits, NAME_BYTES_MAX, Write,
 };
+use super::{Piece, Upload};
 use crate::Authority;
 use crate::parts::{self, Unreadable, put_bytes, put_optional};
 use crate::varint::put_varint;
@@ -18,6 +19,10 @@ pub(super) const GROUP: u8 = 3;
 pub(super) const RECLAIM: u8 = 4;
 pub(super) const AUTHORISED: u8 = 5;
 pub(super) const IMPORT: u8 = 6;
+pub(super) const UPLOAD: u8 = 7;
+const UPLOAD_PIECES: u8 = 8;
+const UPLOAD_APPEND: u8 = 9;
+pub(super) const UPLOAD_EXPIRE: u8 = 10;
 const VERSION: u8 = 1;
 /// Streams that one command writes to or checks, and lists that one event is in.
 const MANY_MAX: usize = EVENTS_PER_APPEND_MAX;
@@ -105,19 +110,50 @@ fn put_governs(out: &mut Vec<u8>, governs: Option<&(Bytes, Limits)>) {
     });
 }
 
+fn put_append(out: &mut Vec<u8>, append: &Append) {
+    let events: usize = append.writes.iter().map(|write| write.events.len()).sum();
+    out.reserve(128 + 64 * events + append.record_bytes());
+    put_all(out, &append.writes, put_write);
+    put_all(out, &append.checks, |out, check| {
+        put_name(out, &check.stream);
+        put_expected(out, check.expected);
+    });
+}
+
+fn encode_upload(upload: &Upload) -> Vec<u8> {
+    let head = |kind, number| {
+        let mut out = vec![kind, VERSION];
+        put_varint(&mut out, number);
+        out
+    };
+    match upload {
+        Upload::Begin { bytes } => head(UPLOAD, *bytes),
+        Upload::Pieces { upload, pieces } => {
+            let mut out = head(UPLOAD_PIECES, upload.0);
+            out.reserve(pieces.iter().map(|piece| piece.bytes.len() + 16).sum());
+            put_all(&mut out, pieces, |out, piece| {
+                put_varint(out, piece.event.into());
+                put_varint(out, piece.number.into());
+                put_bytes(out, &piece.bytes);
+            });
+            out
+        }
+        Upload::Append { upload, append } => {
+            let mut out = head(UPLOAD_APPEND, upload.0);
+            put_append(&mut out, append);
+            out
+        }
+        Upload::Expire => vec![UPLOAD_EXPIRE, VERSION],
+    }
+}
+
 #[must_use]
 pub fn encode(command: &Command) -> Bytes {
-    let records = |events: &[Event]| events.iter().map(|event| event.record.len() + 64).sum::<usize>();
     let mut out;
     match command {
-        Command::Append(Append { writes, checks }) => {
-            out = Vec::with_capacity(128 + writes.iter().map(|write| records(&write.events)).sum::<usize>());
-            out.extend_from_slice(&[APPEND, VERSION]);
-            put_all(&mut out, writes, put_write);
-            put_all(&mut out, checks, |out, check| {
-                put_name(out, &check.stream);
-                put_expected(out, check.expected);
-            });
+        Command::Append(append) => {
+            out = vec![APPEND, VERSION];
+            put_append(&mut out, append);
         }
         Command::Tombstone { stream, expected, event } => {
             out = vec![TOMBSTONE, VERSION];
@@ -141,6 +177,7 @@ pub fn encode(command: &Command) -> Bytes {
             out.push(import.is_last.into());
             put_all(&mut out, &import.events, put_imported);
         }
+        Command::Upload(upload) => out = encode_upload(upload),
         Command::Authorised { authority, command } => return encode_for(authority, command),
     }
     out.into()
@@ -204,6 +241,40 @@ fn write(input: &mut Input<'_>) -> Result<Write, DecodeError> {
     Ok(Write { stream, expected, events, lists_when_new, governs: governs(input)? })
 }
 
+fn append(input: &mut Input<'_>) -> Result<Append, DecodeError> {
+    let writes = all(input, "writes", write)?;
+    let events: usize = writes.iter().map(|write| write.events.len()).sum();
+    if events > EVENTS_PER_APPEND_MAX {
+        return Err(DecodeError::Meaningless { what: "the number of events", value: events as u64 });
+    }
+    let check = |input: &mut Input<'_>| Ok(Check { stream: name(input)?, expected: expected(input)? });
+    Ok(Append { writes, checks: all(input, "checks", check)? })
+}
+
+fn piece(input: &mut Input<'_>) -> Result<Piece, DecodeError> {
+    let mut number = |what| {
+        let value = input.varint(what)?;
+        u16::try_from(value).map_err(|_| DecodeError::Meaningless { what, value })
+    };
+    Ok(Piece {
+        event: number("the event of a piece")?,
+        number: number("the number of a piece")?,
+        bytes: input.slice("a piece")?,
+    })
+}
+
+fn upload(input: &mut Input<'_>, kind: u8) -> Result<Upload, DecodeError> {
+    let what = "the name of an upload";
+    Ok(match kind {
+        UPLOAD => Upload::Begin { bytes: input.varint("the length of an upload")? },
+        UPLOAD_PIECES => {
+            Upload::Pieces { upload: LogIndex(input.varint(what)?), pieces: all(input, "pieces", piece)? }
+        }
+        UPLOAD_APPEND => Upload::Append { upload: LogIndex(input.varint(what)?), append: append(input)? },
+        _ => Upload::Expire,
+    })
+}
+
 fn imported(input: &mut Input<'_>) -> Result<Imported, DecodeError> {
     let (stream, revision, created) = (name(input)?, input.varint("a revision")?, input.varint("a time")?);
     if revision > IMPORTED_REVISION_MAX && revision != super::TOMBSTONE {
@@ -229,16 +300,7 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
     let mut input = Input::new(bytes);
     let (kind, version) = (input.byte("its kind")?, input.byte("its version")?);
     let command = match (kind, version) {
-        (APPEND, VERSION) => {
-            let writes = all(&mut input, "writes", write)?;
-            let events: usize = writes.iter().map(|write| write.events.len()).sum();
-            if events > EVENTS_PER_APPEND_MAX {
-                return Err(DecodeError::Meaningless { what: "the number of events", value: events as u64 });
-            }
-            let check =
-                |input: &mut Input<'_>| Ok(Check { stream: name(input)?, expected: expected(input)? });
-            Command::Append(Append { writes, checks: all(&mut input, "checks", check)? })
-        }
+        (APPEND, VERSION) => Command::Append(append(&mut input)?),
         (TOMBSTONE, VERSION) => {
             let (stream, expected) = (name(&mut input)?, expected(&mut input)?);
             Command::Tombstone { stream, expected, event: event(&mut input)? }
@@ -259,6 +321,7 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
             is_last: input.optional("the end of an import", |_| Ok(()))?.is_some(),
             events: all(&mut input, "events", imported)?,
         }),
+        (UPLOAD..=UPLOAD_EXPIRE, VERSION) => Command::Upload(upload(&mut input, kind)?),
         (AUTHORISED, VERSION) => {
             let authority = input.authority()?;
             let rest = input.rest();

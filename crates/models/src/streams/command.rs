@@ -5,6 +5,7 @@ use quorate_ids::Term;
 use serde::{Deserialize, Serialize};
 
 use super::groups::{GroupCommand, GroupReply};
+use super::{Upload, UploadReply};
 use crate::{AuthRevision, Authority};
 
 /// Bytes of a stream's name.
@@ -36,6 +37,7 @@ pub enum Command {
         from: Bytes,
     },
     Import(Import),
+    Upload(Upload),
     /// A command on somebody's behalf.
     Authorised {
         authority: Authority,
@@ -170,6 +172,7 @@ pub enum Reply {
         refusal: Refusal,
     },
     Group(GroupReply),
+    Upload(UploadReply),
     /// So many events were given up.
     Reclaimed {
         /// Where to go on; `None`: all streams were looked at.

@@ -1,4 +1,4 @@
-//! What only a leader does for streams: it says that the time of consumers has run out, and that space can come back.
+//! What only a leader does for streams: it says that the time of consumers and uploads has run out, and that space can come back.
 
 use bytes::Bytes;
 use quorate_ids::{ClusterTime, Monotonic, Origin, Term, WallTime};
@@ -7,13 +7,14 @@ use quorate_store::Store;
 use super::groups::GroupCommand;
 use super::reclaim::Sweep;
 use super::tables::STREAMS;
-use super::{Command, Reply, Streams, encode};
+use super::{Command, Reply, Streams, Upload, encode};
 use crate::due_clock::DueClock;
 use crate::{Leader, Nothing};
 
 #[derive(Debug, Default)]
 pub struct StreamsLeader {
     groups: DueClock,
+    uploads: DueClock,
     sweep: Sweep,
 }
 
@@ -26,6 +27,7 @@ impl Leader<Streams> for StreamsLeader {
             self.sweep.wake(now);
         }
         self.groups.stamped(time, now);
+        self.uploads.stamped(time, now);
     }
 
     fn saw(
@@ -41,6 +43,9 @@ impl Leader<Streams> for StreamsLeader {
         {
             self.groups.ended(time, now);
         }
+        if matches!(command, Command::Upload(Upload::Expire)) {
+            self.uploads.ended(time, now);
+        }
         self.sweep.saw(command, reply, term, now);
     }
 
@@ -50,12 +55,16 @@ impl Leader<Streams> for StreamsLeader {
 
     fn next_deadline(&self, streams: &Streams) -> Option<Monotonic> {
         let of_groups = streams.due.first().and_then(|first| self.groups.due_at(first));
-        [of_groups, self.sweep.next_deadline()].into_iter().flatten().min()
+        let of_uploads = streams.uploads.next_deadline().and_then(|first| self.uploads.due_at(first));
+        [of_groups, of_uploads, self.sweep.next_deadline()].into_iter().flatten().min()
     }
 
     fn due(&mut self, streams: &Streams, term: Term, now: Monotonic, _: WallTime) -> Option<Bytes> {
         if streams.due.first().is_some_and(|first| self.groups.is_due(first, now)) {
             return Some(encode(&Command::Group(GroupCommand::Expire { term: term.0 })));
+        }
+        if streams.uploads.next_deadline().is_some_and(|first| self.uploads.is_due(first, now)) {
+            return Some(encode(&Command::Upload(Upload::Expire)));
         }
         self.sweep.due(term, now).map(|command| encode(&command))
     }

@@ -27,6 +27,7 @@ mod query;
 mod reclaim;
 mod rows;
 pub mod tables;
+mod uploads;
 
 pub use append::import::{IMPORT_PATIENCE_NANOS, ImportProgress, import_progress};
 pub use append::unmet;
@@ -39,6 +40,7 @@ pub use model::Streams;
 pub use query::{Found, Page, Record, all, event, last_position, of_stream, stream};
 pub use reclaim::{EVENTS_PER_COMMAND, STREAMS_PER_COMMAND};
 pub use rows::{EventRow, StreamRow};
+pub use uploads::{Piece, Upload, UploadReply};
 
 /// Events that are found again by their ids whatever revision their client expected, counted back from the newest of all.
 pub const RECENT_EVENTS: u64 = 250_000;

@@ -4,12 +4,13 @@ use bytes::Bytes;
 use quorate_store::{Cold, Tables};
 
 use super::append::Appending;
-use super::codec::{APPEND, AUTHORISED, DecodeError, GROUP, IMPORT, RECLAIM, decode};
+use super::codec::{APPEND, AUTHORISED, DecodeError, GROUP, IMPORT, RECLAIM, UPLOAD, UPLOAD_EXPIRE, decode};
 use super::command::{Command, Reply};
 use super::groups::{Due, Turn};
 use super::leader::StreamsLeader;
 use super::reclaim::reclaim;
 use super::tables;
+use super::uploads::{Upload, Uploads};
 use crate::accounts::Warrant;
 use crate::{AuthRevision, Cursor, Kind, Level, Model, ModelId, Stamps, Step, Table};
 
@@ -17,6 +18,7 @@ use crate::{AuthRevision, Cursor, Kind, Level, Model, ModelId, Stamps, Step, Tab
 #[derive(Debug, Default)]
 pub struct Streams {
     pub(super) due: Due,
+    pub(super) uploads: Uploads,
 }
 
 impl Model for Streams {
@@ -25,6 +27,7 @@ impl Model for Streams {
     const KINDS: &'static [Kind] = &[
         Kind { model: Self::ID, first: APPEND, last: GROUP, version: 1, since: Level(5) },
         Kind { model: Self::ID, first: RECLAIM, last: IMPORT, version: 1, since: Level(6) },
+        Kind { model: Self::ID, first: UPLOAD, last: UPLOAD_EXPIRE, version: 1, since: Level(8) },
     ];
     type Command = Command;
     type Reply = Reply;
@@ -34,7 +37,7 @@ impl Model for Streams {
     type Leader = StreamsLeader;
 
     fn open(tables: &Tables) -> Self {
-        Self { due: Due::open(tables) }
+        Self { due: Due::open(tables), uploads: Uploads::open(tables) }
     }
 
     fn feed(_: usize) {}
@@ -52,7 +55,7 @@ impl Model for Streams {
     fn takes_space(command: &Command) -> bool {
         match command.bare() {
             Command::Group(command) => command.takes_space(),
-            Command::Reclaim { .. } => false,
+            Command::Reclaim { .. } | Command::Upload(Upload::Expire) => false,
             _ => true,
         }
     }
@@ -85,6 +88,7 @@ impl Model for Streams {
             Command::Tombstone { stream, expected, event } => {
                 Step::Done(Appending::new(tables, stamps).tombstone(stream, *expected, event))
             }
+            Command::Upload(upload) => done(self.uploads.apply(tables, upload, stamps)),
             Command::Import(import) => Step::Done(Appending::new(tables, stamps).import(import)),
             Command::Reclaim { term, from } if *term == stamps.term => done(reclaim(tables, from, stamps)),
             Command::Reclaim { .. } => Step::Done(Reply::Reclaimed { next: None, events: 0, lapses: false }),

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use quorate_store::{Cold, Location, Tables};
 
-use super::append::{meta, read};
+use super::append::meta;
 use super::chain::{jump_of, nearest_root};
 use super::rows::{EventRow, StreamRow};
 use super::tables::EVENTS;
@@ -19,6 +19,22 @@ pub struct Found {
     pub revision: u64,
     pub row: EventRow,
     pub body: Location,
+    /// What the body goes on with, where the event was [uploaded](super::Upload).
+    pub pieces: Vec<Location>,
+}
+
+impl Found {
+    fn new(
+        tables: &Tables,
+        position: u64,
+        revision: u64,
+        row: EventRow,
+        body: Location,
+    ) -> Result<Self, Cold> {
+        let pieces = row.uploaded.map(|uploaded| uploaded.pieces(tables)).transpose()?;
+        let pieces = pieces.into_iter().flatten().map(|(_, body)| body).collect();
+        Ok(Self { position, revision, row, body, pieces })
+    }
 }
 
 /// What the body of an event holds.
@@ -60,16 +76,13 @@ pub fn last_position(tables: &Tables) -> u64 {
 /// The row of an event, and where what it says is, if it was not given up.
 fn row_at(tables: &Tables, position: u64) -> Result<Option<(EventRow, Option<Location>)>, Cold> {
     let found = tables.look(EVENTS, &position.to_be_bytes())?;
-    Ok(found.map(|found| (read(&found.row), found.body)))
+    Ok(found.map(|found| (EventRow::read(&found.row), found.body)))
 }
 
 /// The event at a position.
 pub fn event(tables: &Tables, position: u64) -> Result<Option<Found>, Cold> {
-    let found = row_at(tables, position)?;
-    Ok(found.and_then(|(mut row, body)| {
-        let body = body.filter(|_| !row.take_given_up())?;
-        Some(Found { position, revision: row.revision(), row, body })
-    }))
+    let Some((mut row, Some(body))) = row_at(tables, position)? else { return Ok(None) };
+    (!row.take_given_up()).then(|| Found::new(tables, position, row.revision(), row, body)).transpose()
 }
 
 /// The event of a revision, of a stream that has it.
@@ -121,7 +134,9 @@ pub fn of_stream(
         let before = stands.before;
         // Lists have it still.
         let is_gone = row.take_given_up() && !stream.is_list;
-        found.extend(body.filter(|_| !is_gone).map(|body| Found { position, revision: at, row, body }));
+        if let Some(body) = body.filter(|_| !is_gone) {
+            found.push(Found::new(tables, position, at, row, body)?);
+        }
         position = before;
     }
     if !backwards {
@@ -149,21 +164,22 @@ pub fn all(tables: &Tables, position: u64, max: usize, backwards: bool) -> Resul
     }
     let at = position.to_be_bytes();
     let range = if backwards { (&[][..], Some(&at[..])) } else { (&at[..], None) };
-    let mut rows = 0;
+    let (mut events, mut rows) = (Vec::new(), 0);
     tables.walk(EVENTS, range, backwards, &mut |key, entry| {
         let position = u64::from_be_bytes(key.try_into().expect("events lie by their positions"));
         rows += 1;
         if let Some(body) = entry.body {
-            let mut row: EventRow = read(entry.row);
+            let mut row = EventRow::read(entry.row);
             if !row.take_given_up() {
-                page.events.push(Found { position, revision: row.revision(), row, body });
+                events.push(Found::new(tables, position, row.revision(), row, body));
             }
         }
-        if page.events.len() < max && rows < ROWS_PER_PAGE {
+        if events.len() < max && rows < ROWS_PER_PAGE {
             return ControlFlow::Continue(());
         }
         page.next = Some(if backwards { position } else { position + 1 });
         ControlFlow::Break(())
     })?;
+    page.events = events.into_iter().collect::<Result<_, _>>()?;
     Ok(page)
 }

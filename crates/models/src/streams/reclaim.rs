@@ -17,6 +17,7 @@ use super::command::{Command, Reply};
 use super::query::{Found, numbered, of_stream};
 use super::rows::StreamRow;
 use super::tables::{EVENTS, STREAMS, STREAMS_FREED};
+use super::uploads::{Upload, remove_pieces};
 use crate::Stamps;
 use crate::mutants::planted;
 
@@ -105,11 +106,15 @@ fn give_up(tables: &mut Tables, gone: Gone) {
     let Gone { stream, mut row, until, events } = gone;
     for Found { position, row: mut event, body, .. } in events {
         let key = position.to_be_bytes();
+        if let Some(uploaded) = event.uploaded.take() {
+            let pieces = uploaded.pieces(tables).expect("they were found with the event");
+            remove_pieces(tables, pieces);
+        }
         let name = (event.revision() == 0 && event.stands.len() > 1).then(|| {
             event.give_up();
             tables.append(Owners { first: (EVENTS, &key), second: None }, &[&head(&stream)])
         });
-        tables.put(EVENTS, &key, &written(&event), name);
+        tables.put(EVENTS, &key, &event.written(), name);
         tables.retire(body);
     }
     tables.put(STREAMS_FREED, &stream, &written(&until), None);
@@ -164,7 +169,10 @@ impl Sweep {
     /// A command was applied while this member leads, in this term.
     pub fn saw(&mut self, command: &Command, reply: &Reply, leads_in: Term, now: Monotonic) {
         match (command, reply) {
-            (Command::Append(append), Reply::Done { .. }) => {
+            (
+                Command::Append(append) | Command::Upload(Upload::Append { append, .. }),
+                Reply::Done { .. },
+            ) => {
                 // Where no look is planned, no stream has limits that new events could push others over.
                 if self.at.is_some() && !self.runs {
                     self.events += append.writes.iter().map(|write| write.events.len()).sum::<usize>();

@@ -3,7 +3,7 @@
 use quorate_store::TableId;
 
 use super::Streams;
-use super::codec::{APPEND, GROUP, RECLAIM};
+use super::codec::{APPEND, GROUP, RECLAIM, UPLOAD};
 use crate::{Model, Table};
 
 /// The next position, and the next number of a stream.
@@ -27,6 +27,11 @@ pub const GROUPS_SESSIONS: TableId = TableId(0x47);
 /// Streams by name, of which the first events were given up: up to which revision.
 pub const STREAMS_FREED: TableId = TableId(0x48);
 
+/// Uploads that are open, by their names.
+pub const UPLOADS: TableId = TableId(0x49);
+/// What events say that were uploaded: by upload, event and number.
+pub const EVENTS_PIECES: TableId = TableId(0x4a);
+
 const fn table(id: TableId) -> Table {
     Table::compared(id, Streams::ID).filled_by(APPEND)
 }
@@ -45,4 +50,6 @@ pub(super) const TABLES: &[Table] = &[
     of_groups(GROUPS_WAITING),
     of_groups(GROUPS_SESSIONS),
     Table::compared(STREAMS_FREED, Streams::ID).filled_by(RECLAIM),
+    Table::compared(UPLOADS, Streams::ID).filled_by(UPLOAD),
+    Table::compared(EVENTS_PIECES, Streams::ID).filled_by(UPLOAD).larger_than_memory(),
 ];

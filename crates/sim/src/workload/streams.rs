@@ -2,11 +2,13 @@
 //! unanswered is said again, as clients do.
 
 use bytes::Bytes;
+use quorate_ids::LogIndex;
 use quorate_models::streams::groups::{
     self, Begin, Deal, Given, GroupCommand, GroupName, GroupReply, Lane, Outcome, Place, Rules, Settled,
 };
 use quorate_models::streams::{
-    Append, Check, Command, DELETED, Event, Expected, Import, Imported, Limits, Reply, Write, import_progress,
+    Append, Check, Command, DELETED, Event, Expected, Import, Imported, Limits, Reply, Upload, UploadReply,
+    Write, import_progress,
 };
 use quorate_store::Tables;
 
@@ -15,6 +17,7 @@ use crate::rng::Rng;
 /// Streams that all clients write to.
 const STREAMS: u64 = 4;
 const RECORD_BYTES_MAX: u64 = 3000;
+const PIECE_BYTES: usize = 2000;
 
 /// Draws what one client appends.
 pub struct StreamsWishes {
@@ -31,6 +34,10 @@ pub struct StreamsWishes {
     /// Imports that it knows to be done.
     imports: u64,
     consumer: Option<Consumer>,
+    /// What it has asked for an upload for.
+    to_upload: Option<Append>,
+    /// What is left to say of an upload, from the last command back.
+    uploading: Vec<Upload>,
 }
 
 /// A client as a consumer of the group that all of them are in. It deals for itself, by what a member's tables say.
@@ -56,6 +63,8 @@ impl StreamsWishes {
             heard: 0,
             imports: 0,
             consumer: None,
+            to_upload: None,
+            uploading: Vec::new(),
         }
     }
 
@@ -89,7 +98,20 @@ impl StreamsWishes {
         match reply {
             Reply::Done { revisions, .. } => self.heard = revisions.last().copied().flatten().unwrap_or(0),
             Reply::Refused { .. } | Reply::Reclaimed { .. } | Reply::Outdated { .. } => {}
+            Reply::Upload(UploadReply::Begun(upload)) => self.plan_upload(*upload),
+            Reply::Upload(_) => {}
             Reply::Group(reply) => self.heard_of_group(*reply),
+        }
+    }
+
+    /// Now and then a command is left out, or said twice.
+    fn plan_upload(&mut self, upload: LogIndex) {
+        let Some(mut append) = self.to_upload.take() else { return };
+        let pieces =
+            append.take_pieces(PIECE_BYTES).into_iter().map(|pieces| Upload::Pieces { upload, pieces });
+        for command in std::iter::once(Upload::Append { upload, append }).chain(pieces) {
+            let times = *self.rng.pick(&[0, 1, 1, 1, 1, 1, 1, 1, 1, 2]);
+            self.uploading.extend(std::iter::repeat_n(command, times));
         }
     }
 
@@ -211,6 +233,9 @@ impl StreamsWishes {
     }
 
     fn command(&mut self) -> Command {
+        if let Some(next) = self.uploading.pop() {
+            return Command::Upload(next);
+        }
         if self.rng.one_in(3) {
             return Command::Group(self.of_group());
         }
@@ -229,6 +254,10 @@ impl StreamsWishes {
                 append(vec![self.write()], vec![check])
             }
             10..13 => Command::Import(self.import()),
+            13..17 => {
+                let append = Append { writes: vec![self.write()], checks: Vec::new() };
+                Command::Upload(Upload::Begin { bytes: self.to_upload.insert(append).record_bytes() as u64 })
+            }
             _ => append(vec![self.write()], Vec::new()),
         }
     }

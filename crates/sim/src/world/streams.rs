@@ -29,6 +29,9 @@ impl World {
             let position = streams::last_position(&store.read());
             let expected = self.oracle.streams.position;
             ensure!(position == expected, "member {member} has {position} events, not {expected}");
+            let (pieces, expected) =
+                (store.read().len(streams::tables::EVENTS_PIECES), self.oracle.streams.pieces());
+            ensure!(pieces == expected, "member {member} keeps {pieces} pieces of events, not {expected}");
             for (name, expected) in &self.oracle.streams.streams {
                 let Some(row) = streams::stream(&store.read(), name) else {
                     ensure!(false, "member {member} has no stream {name:?}");
@@ -39,6 +42,16 @@ impl World {
                     ensure!(machine.damaged || machine.errors, "member {member} can't read stream {name:?}");
                     continue;
                 };
+                for event in &found {
+                    let position = event.position;
+                    let expected = self.oracle.streams.uploaded.get(&position).map_or(&[][..], Vec::as_slice);
+                    let is_right =
+                        match event.pieces.iter().map(|at| store.load(*at)).collect::<Result<Vec<_>, _>>() {
+                            Ok(pieces) => pieces == expected,
+                            Err(_) => machine.damaged || machine.errors,
+                        };
+                    ensure!(is_right, "event {position} of member {member} does not say what was uploaded");
+                }
                 let found: Vec<_> = found.iter().map(|event| (event.row.id, event.position)).collect();
                 let there = &expected.events[expected.freed as usize..];
                 ensure!(

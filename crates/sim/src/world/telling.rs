@@ -75,6 +75,7 @@ impl World {
             ("oracle: processes that made room", jobs.made_room),
             ("oracle: workflows started by crons", jobs.started_by_crons),
             ("oracle: events appended", self.oracle.streams.position),
+            ("oracle: events uploaded", self.oracle.streams.uploaded.len() as u64),
             ("oracle: events of groups settled", self.oracle.groups.settled),
         ];
         tally(&mut faults, told);

@@ -5,6 +5,7 @@ pub(super) mod import;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_ids::LogIndex;
 use quorate_store::{Cold, Owners, Tables};
 
 use super::command::{Append, Event, Expected, Limits, Place, Refusal, Reply, Write};
@@ -12,6 +13,7 @@ use super::query::{last_of, numbered};
 use super::reclaim::freed;
 use super::rows::{EventRow, Meta, Recent, Stands, StreamRow};
 use super::tables::{EVENTS, EVENTS_RECENT, STREAMS, STREAMS_META};
+use super::uploads::Uploaded;
 use super::{RECENT_EVENTS, TOMBSTONE};
 use crate::Stamps;
 use crate::mutants::planted;
@@ -28,8 +30,11 @@ enum Verdict {
 const BY_ID: u8 = 0;
 const BY_POSITION: u8 = 1;
 
-fn recent_key(stream: u64, id: &[u8; 16]) -> Vec<u8> {
-    [&[BY_ID][..], &stream.to_be_bytes(), id].concat()
+fn recent_key(stream: u64, id: &[u8; 16]) -> [u8; 25] {
+    let mut key = [BY_ID; 25];
+    key[1..9].copy_from_slice(&stream.to_be_bytes());
+    key[9..].copy_from_slice(id);
+    key
 }
 
 fn place_key(position: u64) -> [u8; 9] {
@@ -43,7 +48,9 @@ pub(super) fn read<T: serde::de::DeserializeOwned>(row: &[u8]) -> T {
 }
 
 pub(super) fn written<T: serde::Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("the model's rows can be written")
+    /// Most rows are shorter.
+    const ROOM_BYTES: usize = 120;
+    postcard::to_extend(value, Vec::with_capacity(ROOM_BYTES)).expect("the model's rows can be written")
 }
 
 pub(super) fn meta(tables: &Tables) -> Meta {
@@ -73,12 +80,18 @@ pub(super) struct Appending<'a> {
     created: u64,
     meta: Meta,
     streams: BTreeMap<Bytes, StreamRow>,
+    /// What the next event that is written was uploaded as.
+    uploaded: Option<Uploaded>,
 }
 
 impl<'a> Appending<'a> {
     pub fn new(tables: &'a mut Tables, stamps: &Stamps) -> Self {
         let meta = meta(tables);
-        Self { tables, created: stamps.wall_time.0, meta, streams: BTreeMap::new() }
+        Self { tables, created: stamps.wall_time.0, meta, streams: BTreeMap::new(), uploaded: None }
+    }
+
+    pub fn of_upload(self, name: LogIndex) -> Self {
+        Self { uploaded: Some(Uploaded { upload: name.0, event: 0 }), ..self }
     }
 
     /// Nothing is changed where a leaf has to be loaded first.
@@ -89,11 +102,12 @@ impl<'a> Appending<'a> {
                 return Ok(Reply::Refused { place: Place::Check(at), refusal });
             }
         }
-        let mut again = Vec::new();
+        let (mut again, unchanged) = (Vec::new(), self.meta);
         for (at, write) in append.writes.iter().enumerate() {
             match self.judge(write)? {
                 Verdict::No(refusal) => return Ok(Reply::Refused { place: Place::Write(at), refusal }),
                 Verdict::Again(revision, position) => again.push((revision, position)),
+                Verdict::New if append.writes.len() == 1 => {}
                 Verdict::New => self.foresee(write),
             }
         }
@@ -112,7 +126,7 @@ impl<'a> Appending<'a> {
         }
         // What was foreseen has no events yet.
         self.streams.clear();
-        self.meta = meta(self.tables);
+        self.meta = unchanged;
         let revisions = append.writes.iter().map(|write| self.write(write)).collect();
         let position = self.meta.position;
         self.keep();
@@ -220,7 +234,8 @@ impl<'a> Appending<'a> {
     fn push(&mut self, stream: &Bytes, event: &Event, further: &[Bytes]) {
         self.meta.position += 1;
         let position = self.meta.position;
-        let mut stands = vec![self.entry(stream).push(position)];
+        let mut stands = Vec::with_capacity(1 + event.lists.len() + further.len());
+        stands.push(self.entry(stream).push(position));
         for list in event.lists.iter().chain(further) {
             let list = self.entry(list);
             list.is_list = true;
@@ -244,8 +259,11 @@ impl<'a> Appending<'a> {
         let owners = Owners { first: (EVENTS, &key), second: None };
         let body = self.tables.append(owners, &[&head(stream), &event.record]);
         let Stands { stream: number, revision, .. } = stands[0];
-        let row = EventRow { id: event.id, created: self.created, stands };
-        self.tables.put(EVENTS, &key, &written(&row), Some(body));
+        let row = EventRow { id: event.id, created: self.created, stands, uploaded: self.uploaded };
+        self.tables.put(EVENTS, &key, &row.written(), Some(body));
+        if let Some(uploaded) = &mut self.uploaded {
+            uploaded.event += 1;
+        }
         let recent = recent_key(number, &event.id);
         self.tables.put(EVENTS_RECENT, &recent, &written(&Recent { revision, position }), None);
         self.tables.put(EVENTS_RECENT, &place_key(position), &recent, None);

@@ -3,6 +3,7 @@
 mod group_reference;
 mod importing;
 mod reference;
+mod uploading;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

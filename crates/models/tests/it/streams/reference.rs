@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_ids::LogIndex;
 use quorate_models::Stamps;
+use quorate_models::staged::{BLOBS_MAX, KEPT_NANOS};
 use quorate_models::streams::{
     Append, Command, DELETED, EVENTS_PER_COMMAND, EventId, Expected, IMPORT_PATIENCE_NANOS, Import, Limits,
-    Place, Refusal, Reply, STREAMS_PER_COMMAND, TOMBSTONE, Write,
+    Place, Refusal, Reply, STREAMS_PER_COMMAND, TOMBSTONE, Upload, UploadReply, Write,
 };
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -33,6 +35,16 @@ pub struct Streams {
     pub imports: u64,
     /// Until when more of them are waited for.
     awaited_until: u64,
+    pub uploads: BTreeMap<LogIndex, OpenUpload>,
+    /// The pieces of events that were uploaded and are not gone, by position.
+    pub uploaded: BTreeMap<u64, Vec<Bytes>>,
+}
+
+#[derive(Clone, Debug)]
+pub struct OpenUpload {
+    bytes: u64,
+    until: u64,
+    pieces: BTreeMap<(u16, u16), Bytes>,
 }
 
 fn last(stream: Option<&Stream>) -> Option<u64> {
@@ -89,12 +101,60 @@ impl Streams {
                 self.streams.entry(stream.clone()).or_default().tombstoned = true;
                 Reply::Done { position: self.position, revisions: vec![Some(TOMBSTONE)] }
             }
+            Command::Upload(upload) => self.upload(upload, stamps),
             Command::Import(import) => self.import(import),
             Command::Reclaim { term, from } if *term == stamps.term => self.reclaim(from),
             Command::Reclaim { .. } => Reply::Reclaimed { next: None, events: 0, lapses: false },
             Command::Group(_) => unreachable!("groups have a reference of their own"),
             Command::Authorised { .. } => unreachable!("it is taken bare"),
         }
+    }
+
+    /// Of clients that reserve little, and send no more than that.
+    fn upload(&mut self, command: &Upload, stamps: &Stamps) -> Reply {
+        let (now, lost) = (stamps.cluster_time.0, Reply::Upload(UploadReply::Lost));
+        Reply::Upload(match command {
+            Upload::Begin { .. } if self.uploads.len() == BLOBS_MAX => UploadReply::Full,
+            Upload::Begin { bytes } => {
+                self.uploads.insert(
+                    stamps.index,
+                    OpenUpload { bytes: *bytes, until: now + KEPT_NANOS, pieces: BTreeMap::new() },
+                );
+                UploadReply::Begun(stamps.index)
+            }
+            Upload::Pieces { upload, pieces } => {
+                let Some(open) = self.uploads.get_mut(upload) else { return lost };
+                // Copied: the memory of an entry is booked to its member.
+                open.pieces.extend(
+                    pieces.iter().map(|piece| ((piece.event, piece.number), piece.bytes.to_vec().into())),
+                );
+                open.until = now + KEPT_NANOS;
+                UploadReply::Taken
+            }
+            Upload::Append { upload, append } => {
+                let is_whole = |open: &OpenUpload| {
+                    open.pieces.values().map(Bytes::len).sum::<usize>() as u64 == open.bytes
+                };
+                let Some(open) = self.uploads.remove(upload).filter(is_whole) else { return lost };
+                let (first, reply) = (self.position + 1, self.append(append));
+                for ((event, _), bytes) in open.pieces.into_iter().filter(|_| self.position >= first) {
+                    self.uploaded.entry(first + u64::from(event)).or_default().push(bytes);
+                }
+                return reply;
+            }
+            Upload::Expire => {
+                if let Some((&name, _)) = self.uploads.iter().find(|(_, open)| open.until <= now) {
+                    self.uploads.remove(&name);
+                }
+                UploadReply::Expired
+            }
+        })
+    }
+
+    /// How many pieces are kept, for events and for open uploads.
+    pub fn pieces(&self) -> u64 {
+        let open = self.uploads.values().map(|open| open.pieces.len());
+        open.chain(self.uploaded.values().map(Vec::len)).sum::<usize>() as u64
     }
 
     fn import(&mut self, import: &Import) -> Reply {
@@ -166,6 +226,9 @@ impl Streams {
             let until = (freed..count.min(freed + left)).find(|at| !is_gone(*at));
             stream.freed = until.unwrap_or(count.min(freed + left));
             left -= stream.freed - freed;
+            for (_, position) in &stream.events[freed as usize..stream.freed as usize] {
+                self.uploaded.remove(position);
+            }
             if !stream.tombstoned && stream.freed > freed {
                 stream.limits.before = stream.limits.before.max(stream.freed);
             }
