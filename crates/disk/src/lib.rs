@@ -67,6 +67,8 @@ pub trait File: Send + Sync {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
     /// As [`Self::read_at`] if that needs no wait for the device; `Ok(false)` where it would.
     fn try_read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<bool>;
+    /// A hint that these bytes may be read soon. It does not wait for them.
+    fn prefetch(&self, _offset: u32, _len: u32) {}
     /// Writes all of `data` at `offset`, growing the file where needed.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
     fn sync_data(&self) -> io::Result<()>;

@@ -167,6 +167,13 @@ impl File for RealFile {
         Ok(usize::try_from(read).is_ok_and(|read| read == buf.len()))
     }
 
+    fn prefetch(&self, offset: u32, len: u32) {
+        // SAFETY: the descriptor is open for as long as `self` lives. A hint that fails does no harm.
+        unsafe {
+            libc::posix_fadvise(self.file.as_raw_fd(), offset.into(), len.into(), libc::POSIX_FADV_WILLNEED)
+        };
+    }
+
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.file.write_all_at(data, offset)
     }

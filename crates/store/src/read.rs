@@ -13,6 +13,11 @@ use crate::{BodyError, Location, RecordName, Store, Tables};
 /// Keys of up to this many bytes are read along with header and body at once.
 const KEY_BYTES_GUESS: usize = 192;
 
+/// Checkpoints write past the system's cache. In a store that this is likely to have room for (2 GiB, with segments of 64 MiB),
+/// the first read of a record fetches its neighbours, too.
+const READ_AROUND_BYTES: u32 = 256 * 1024;
+const READ_AROUND_SEGMENTS_MAX: usize = 32;
+
 /// Where a body is.
 pub(crate) enum Found {
     Here(Bytes),
@@ -82,6 +87,14 @@ impl RecordAt {
     fn try_read(&self) -> Result<Option<ReadRecord>, BodyError> {
         let file = self.file.reader().map_err(|e| self.failed(e))?;
         self.read_with(&|buf, offset| file.try_read_at(buf, offset))
+    }
+
+    fn read_around(&self) {
+        let start = self.at.offset - self.at.offset % READ_AROUND_BYTES;
+        // Not beyond what is durable: a checkpoint may be writing there.
+        if let Ok(file) = self.file.reader() {
+            file.prefetch(start, READ_AROUND_BYTES.min(self.end - start));
+        }
     }
 
     fn read_with(&self, read: ReadAt<'_>) -> Result<Option<ReadRecord>, BodyError> {
@@ -182,10 +195,19 @@ impl Store {
 
     /// As [`Self::load`], without waiting for the disk: `None` where that would be needed.
     pub fn try_load(&self, at: Location) -> Result<Option<Bytes>, BodyError> {
-        let found = self.read().find(at);
+        let (found, segments) = {
+            let tables = self.read();
+            (tables.find(at), tables.segments.len())
+        };
         match found {
             Found::Here(body) => Ok(Some(body)),
-            Found::OnDisk(record) => Ok(record.try_read()?.map(|record| record.body())),
+            Found::OnDisk(record) => {
+                let read = record.try_read()?;
+                if read.is_none() && segments <= READ_AROUND_SEGMENTS_MAX {
+                    record.read_around();
+                }
+                Ok(read.map(|record| record.body()))
+            }
             Found::Lost => Err(lost(at)),
             Found::Gone => Err(BodyError::Gone { segment: at.segment }),
         }

@@ -75,6 +75,10 @@ impl File for TimedFile {
         self.file.try_read_at(buf, offset)
     }
 
+    fn prefetch(&self, offset: u32, len: u32) {
+        self.file.prefetch(offset, len);
+    }
+
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         if self.syncs {
             return timed(&self.metrics, || self.file.write_at(data, offset));
