@@ -70,7 +70,7 @@ pub fn wal_recovery(input: &[u8]) -> Outcome {
         return Outcome::Taken;
     }
     let (index, term) = (first.last_index.next(), first.last_term);
-    let added = Record::Entry { index, term, payload: Bytes::from_static(b"added") };
+    let added = Record::Entry { index, term, tag: None, payload: Bytes::from_static(b"added") };
     if wal.append(&[added]).is_err() {
         return Outcome::Taken;
     }
@@ -122,6 +122,7 @@ pub fn wal_seeds() -> Vec<(String, Vec<u8>)> {
     let entry = |index: u64, term: u64, bytes: usize| Record::Entry {
         index: LogIndex(index),
         term: Term(term),
+        tag: None,
         payload: Bytes::from(vec![index as u8; bytes]),
     };
     let vote = |term: u64, commit: u64| {

@@ -50,6 +50,7 @@ pub enum Content<'a> {
     Entry {
         index: LogIndex,
         term: Term,
+        tag: Option<u8>,
         payload: &'a [u8],
     },
     /// Says nothing but, in its header, how far the log was synced.
@@ -85,7 +86,7 @@ impl Content<'_> {
     fn body_bytes(&self) -> usize {
         match self {
             Self::HardState(_) | Self::Restart { .. } => 24,
-            Self::Entry { payload, .. } => ENTRY_PREFIX_BYTES + payload.len(),
+            Self::Entry { tag, payload, .. } => ENTRY_PREFIX_BYTES + tag.as_slice().len() + payload.len(),
             Self::Mark | Self::Start | Self::Seal => 0,
             Self::Release { .. } => 16,
         }
@@ -99,9 +100,11 @@ impl Content<'_> {
     fn put_body(&self, body: &mut [u8]) {
         match *self {
             Self::HardState(HardState { term, vote, commit }) => put_words(body, [term.0, vote.0, commit.0]),
-            Self::Entry { index, term, payload } => {
+            Self::Entry { index, term, tag, payload } => {
                 put_words(body, [index.0, term.0]);
-                body[ENTRY_PREFIX_BYTES..].copy_from_slice(payload);
+                let (first, rest) = body[ENTRY_PREFIX_BYTES..].split_at_mut(tag.as_slice().len());
+                first.copy_from_slice(tag.as_slice());
+                rest.copy_from_slice(payload);
             }
             Self::Mark | Self::Start | Self::Seal => {}
             Self::Restart { point, store_generation } => {
@@ -218,7 +221,7 @@ impl<'a> RawRecord<'a> {
                 let Some(payload) = self.body.get(ENTRY_PREFIX_BYTES..) else {
                     return Err(Unusable::Senseless("an entry shorter than its index and term"));
                 };
-                Content::Entry { index: LogIndex(word(0)), term: Term(word(1)), payload }
+                Content::Entry { index: LogIndex(word(0)), term: Term(word(1)), tag: None, payload }
             }
             kind::MARK => Content::Mark,
             kind::RESTART => Content::Restart {

@@ -130,6 +130,9 @@ pub enum Record {
     Entry {
         index: LogIndex,
         term: Term,
+
+        /// A byte to put before the payload, which need not be copied for that. It is read back as a part of it.
+        tag: Option<u8>,
         payload: Bytes,
     },
     /// After an installed snapshot: drops every entry, and what it drops counts as released. The next entry is the
@@ -145,7 +148,9 @@ impl Record {
     fn content(&self) -> format::Content<'_> {
         match *self {
             Self::HardState(hard_state) => format::Content::HardState(hard_state),
-            Self::Entry { index, term, ref payload } => format::Content::Entry { index, term, payload },
+            Self::Entry { index, term, tag, ref payload } => {
+                format::Content::Entry { index, term, tag, payload }
+            }
             Self::Restart { index, term, store_generation } => {
                 format::Content::Restart { point: RestartPoint { index, term }, store_generation }
             }

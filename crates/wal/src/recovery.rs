@@ -408,7 +408,7 @@ impl Replay {
 
     fn take_entry(&mut self, content: &Content<'_>) {
         match *content {
-            Content::Entry { index, term, payload } => {
+            Content::Entry { index, term, payload, .. } => {
                 while self.entries.back().is_some_and(|(last, _, _)| *last >= index) {
                     self.entries.pop_back();
                 }

@@ -380,10 +380,11 @@ impl Wal {
         let mut after = self.state;
         let mut batch_bytes = 0;
         for record in batch {
-            if let Record::Entry { payload, .. } = record
-                && payload.len() as u64 > payload_bytes_max
+            if let Record::Entry { tag, payload, .. } = record
+                && let payload_bytes = (tag.as_slice().len() + payload.len()) as u64
+                && payload_bytes > payload_bytes_max
             {
-                return Err(WalError::TooLarge { payload_bytes: payload.len() as u64, payload_bytes_max });
+                return Err(WalError::TooLarge { payload_bytes, payload_bytes_max });
             }
             let content = record.content();
             after.take(&content).map_err(|(index, what)| WalError::Refused { index, what })?;

@@ -54,11 +54,12 @@ impl Shared {
         outcome.map(|_| ())
     }
 
-    fn may_clear(&self) -> bool {
-        let tables = self.handle.store().read();
-        let own = (self.handle.identity().member.0, ALARM_NO_SPACE);
-        let live = keys::data_bytes(&tables);
-        keys::alarms(&tables).contains(&own) && live <= self.config.quota_bytes / 100 * CLEAR_BELOW_PERCENT
+    fn has_own_alarm(&self) -> bool {
+        keys::alarms(&self.handle.store().read()).contains(&(self.handle.identity().member.0, ALARM_NO_SPACE))
+    }
+
+    fn has_space_again(&self) -> bool {
+        keys::data_bytes(&self.handle.store().read()) <= self.config.quota_bytes / 100 * CLEAR_BELOW_PERCENT
     }
 }
 
@@ -66,9 +67,13 @@ impl Shared {
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut looks = tokio::time::interval(LOOK_EVERY);
     looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut visible = shared.handle.visible();
     loop {
         looks.tick().await;
-        if shared.may_clear() {
+        if !shared.has_own_alarm() {
+            // Only an entry raises it. The sender lives as long as the handle.
+            let _ = visible.changed().await;
+        } else if shared.has_space_again() {
             match shared.set_alarm(false).await {
                 Ok(()) => tracing::info!("space is back within the quota: writes are taken again"),
                 Err(error) => tracing::warn!(%error, "the quota's alarm can't be cleared yet; tried again"),

@@ -6,10 +6,12 @@ use std::time::{Duration, Instant};
 use quorate_replica::pipeline::{ApplyInput, ApplyStage, Now, Output};
 
 use super::slow_apply::SlowApply;
-use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, Links};
+use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, Links, REST};
 
 /// A turn in place begins nothing new after this long: its thread has sockets to look after.
 const IN_PLACE_TIME_MAX: Duration = Duration::from_micros(500);
+/// Between two looks at whether the store has room again.
+const ROOM_PAUSE: Duration = Duration::from_millis(10);
 
 /// The apply stage, and what its turns keep.
 pub struct Applying {
@@ -86,9 +88,11 @@ impl Applying {
             Duration::ZERO
         } else if self.stage.has_background_work() {
             BACKGROUND_STEP_PAUSE
+        } else if self.stage.lacks_room() {
+            ROOM_PAUSE
         } else {
-            let next = self.stage.next_work().map_or(BACKGROUND_PAUSE, |at| links.clock.until(at));
-            next.clamp(BACKGROUND_STEP_PAUSE, BACKGROUND_PAUSE)
+            let until = |at| links.clock.until(at).clamp(BACKGROUND_STEP_PAUSE, BACKGROUND_PAUSE);
+            self.stage.next_work().map_or(REST, until)
         }
     }
 

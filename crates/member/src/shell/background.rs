@@ -15,6 +15,9 @@ use quorate_store::{Pace, Store};
 use super::pressure::Pressure;
 use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, Clock, Links, SPACE_RETRY_PAUSE};
 
+/// Between looks at background work while nothing is written.
+const IDLE_PAUSE: Duration = Duration::from_secs(2);
+
 /// Slows background writing down to a steady rate.
 pub struct SteadyPace {
     bytes_per_second: u64,
@@ -140,11 +143,16 @@ pub fn run_checkpoints(links: &Arc<Links>, mut stage: CheckpointStage) {
     let mut pace = SteadyPace::new(links.background_bytes_per_second);
     pace.watch = Some(watch);
     let (mut fronts, mut more) = (Vec::new(), false);
+    let mut applied = None;
     loop {
+        let index = links.shared.visible.borrow().index;
+        let is_idle = applied.replace(index) == Some(index);
         let patience = if stage.is_stuck() {
             SPACE_RETRY_PAUSE
         } else if more {
             BACKGROUND_STEP_PAUSE
+        } else if is_idle && stage.has_space() {
+            IDLE_PAUSE
         } else {
             BACKGROUND_PAUSE
         };

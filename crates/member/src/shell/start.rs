@@ -251,6 +251,7 @@ pub(super) fn open_config(config: &Config) -> OpenConfig {
             election_timeout_nanos: nanos(config.election_timeout),
             linger_nanos: nanos(LINGER.min(tick / 10)),
             linger_after_batches: 16,
+            rest_after_ticks: 20,
             proposals_max: 16 * 1024,
             proposal_bytes_max: 64 * 1024 * 1024,
             reads_max: 64 * 1024,

@@ -33,7 +33,7 @@ pub const BACKGROUND_PAUSE: Duration = Duration::from_millis(500);
 /// Between pieces of background work, so that it never takes a core for itself.
 pub const BACKGROUND_STEP_PAUSE: Duration = Duration::from_millis(1);
 /// Between the turns of a stage that has nothing due.
-const REST: Duration = Duration::from_secs(5);
+pub const REST: Duration = Duration::from_secs(5);
 /// The transfer stage looks after its timeouts this often.
 const TRANSFER_TICK: Duration = Duration::from_millis(100);
 

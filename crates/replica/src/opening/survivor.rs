@@ -98,7 +98,7 @@ fn commit_all(
         let data = MembershipEntry { change, context: envelope.encode() }.encode();
         let index = recovered.last_index.next();
         let payload = payload_of(&Entry { index, term, kind: EntryKind::Membership, data });
-        records.push(Record::Entry { index, term, payload: payload.clone() });
+        records.push(Record::Entry { index, term, tag: None, payload: payload.clone() });
         recovered.entries.push((index, term, payload));
         (recovered.last_index, recovered.last_term) = (index, term);
     }

@@ -213,6 +213,12 @@ impl ApplyStage {
         !self.failed && self.models.has_background_work()
     }
 
+    /// True while nothing is admitted for want of room in the store. Only a turn finds that there is some again.
+    #[must_use]
+    pub fn lacks_room(&self) -> bool {
+        self.tight
+    }
+
     /// True while a command is begun and not done.
     #[must_use]
     pub fn is_applying(&self) -> bool {

@@ -4,8 +4,8 @@
 //! Invariants:
 //!
 //! - Nothing here does more to a request or a message than a network may: delay it, or lose it.
-//! - A message waits for `linger_nanos` at most, a request for twice that. With 0 nothing waits.
-//! - A request that finds nothing under way does not wait, nor does a message that a client of its receiver waits for.
+//! - A message waits for `linger_nanos` at most, a request for three times that. With 0 nothing waits.
+//! - A client that is alone does not wait, nor does a message that a client of its receiver waits for.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,25 @@ use quorate_ids::{LogIndex, MemberId, Monotonic};
 /// Where writes wait for notices, one in so many is delayed.
 const PENALTY_MAX: u32 = 1024;
 
-/// The requests that were last proposed or forwarded. Later ones wait for them, as segments do by Nagle's rule (RFC 896).
+/// A batch of so many requests does not wait for more: its fixed price is small beside theirs.
+const GATHERED_MAX: usize = 32;
+/// Nor does one of so many bytes wait at all.
+const BATCH_BYTES: usize = 64 * 1024;
+
+/// The requests that were last proposed or forwarded. Later ones wait for them, as segments do by Nagle's rule (RFC 896); and
+/// then for the clients that have just been answered, who mostly ask again at once (group commit).
 #[derive(Debug, Default)]
 pub(crate) struct Flight {
     linger_nanos: u64,
-    since: Option<Monotonic>,
+    /// When it left, and with how many.
+    away: Option<(Monotonic, usize)>,
     /// One was back soon. Where peers are far or disks slow, waiting would cost more time than it spares.
     is_near: bool,
+    /// Requests that came since it left, and their bytes.
+    waiting: usize,
+    waiting_bytes: usize,
+    /// So many are expected to be waiting soon, and are waited for until then at most.
+    expected: Option<(usize, Monotonic)>,
 }
 
 impl Flight {
@@ -29,18 +41,52 @@ impl Flight {
         Self { linger_nanos, ..Self::default() }
     }
 
-    pub fn leaves(&mut self, now: Monotonic) {
-        self.since = Some(now);
+    pub fn came(&mut self, requests: usize, bytes: usize) {
+        self.waiting += requests;
+        self.waiting_bytes += bytes;
     }
 
+    /// Nothing is held any more; returns how many were.
+    pub fn release(&mut self) -> usize {
+        self.waiting_bytes = 0;
+        std::mem::take(&mut self.waiting)
+    }
+
+    pub fn leaves(&mut self, requests: usize, now: Monotonic) {
+        (self.away, self.expected) = (Some((now, requests)), None);
+    }
+
+    /// At a follower: the leader is about to begin its next batch.
     pub fn is_back(&mut self, now: Monotonic) {
-        self.is_near |= self.since.take().is_some_and(|since| now.since(since) < self.linger_nanos / 2);
+        self.is_near |= self.away.take().is_some_and(|(since, _)| now.since(since) < self.linger_nanos / 2);
+        self.expected = None;
     }
 
-    /// Until when further requests wait for it.
+    /// At a leader. Those who are answered now are waited for half as long again as this batch took.
+    pub fn is_committed(&mut self, now: Monotonic) {
+        if let Some((since, requests)) = self.away {
+            self.is_back(now);
+            self.expect(requests, now.plus((now.since(since) * 3 / 2).min(self.linger_nanos)));
+        }
+    }
+
+    /// At a follower: so many of its clients are answered. What they ask next has to reach the leader while that waits.
+    pub fn answered(&mut self, requests: usize, now: Monotonic) {
+        self.expect(requests, now.plus(self.linger_nanos / 2));
+    }
+
+    fn expect(&mut self, further: usize, until: Monotonic) {
+        self.expected = Some(((self.waiting + further).min(GATHERED_MAX), until));
+    }
+
+    /// Until when the requests that came wait.
     pub fn holds_until(&self, now: Monotonic) -> Option<Monotonic> {
-        let until = self.since?.plus(2 * self.linger_nanos);
-        (self.is_near && now < until).then_some(until)
+        let until = match (self.away, self.expected) {
+            (Some((since, _)), _) => since.plus(2 * self.linger_nanos),
+            (None, Some((expected, until))) if self.waiting < expected => until,
+            (None, _) => return None,
+        };
+        (self.is_near && now < until && (1..BATCH_BYTES).contains(&self.waiting_bytes)).then_some(until)
     }
 }
 

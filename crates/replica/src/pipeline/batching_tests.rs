@@ -14,11 +14,12 @@ use crate::request::Identity;
 
 const LINGER_NANOS: u64 = TICK_NANOS / 10;
 
-/// Three log loops with their writers. Nothing takes any time.
+/// Three log loops with their writers. Nothing takes any time, unless a test says so.
 #[derive(Default)]
 struct Three {
     members: Vec<Stages>,
     nanos: u64,
+    write_nanos: u64,
     on_their_way: VecDeque<(usize, LogInput)>,
     dead: Option<usize>,
     frames: usize,
@@ -54,7 +55,7 @@ impl Three {
     fn pass(&mut self, nanos: u64) {
         self.nanos += nanos;
         for me in 0..3 {
-            if self.members[me].log_loop.next_turn().0 <= self.nanos {
+            if self.dead != Some(me) && self.members[me].log_loop.next_turn().0 <= self.nanos {
                 self.turn(me);
             }
         }
@@ -86,6 +87,7 @@ impl Three {
             match output {
                 Output::Hand(Input::Writer(batch)) => {
                     self.writes += 1;
+                    self.nanos += self.write_nanos;
                     self.on_their_way.push_back((me, self.members[me].log_writer.step(batch)));
                 }
                 Output::Out(Effect::Send { to, frame, .. }) => {
@@ -182,4 +184,54 @@ fn a_read_round_asks_one_follower_and_the_other_where_that_is_silent() {
         three.read(leader);
         assert_eq!(three.reads, 4, "the one that answered is asked first from then on");
     }
+}
+
+#[test]
+fn clients_that_ask_again_at_once_share_one_batch_and_one_that_is_left_alone_waits_once() {
+    let (mut three, leader, _) = Three::settled();
+    three.write_nanos = LINGER_NANOS / 20;
+    // One of them is answered first, and the others wait for its next put.
+    (0..8).for_each(|_| three.put(leader));
+    three.run();
+    three.put(leader);
+    three.run();
+    three.writes = 0;
+    for _ in 0..10 * 8 {
+        three.put(leader);
+        three.run();
+    }
+    assert_eq!(three.writes, 10 * 3);
+
+    let before = three.committed(leader);
+    three.put(leader);
+    three.run();
+    three.pass(LINGER_NANOS);
+    for alone in 1..4 {
+        assert_eq!(three.committed(leader).0, before.0 + alone);
+        three.put(leader);
+        three.run();
+    }
+}
+
+#[test]
+fn an_idle_leader_beats_less_often_and_its_death_is_noticed_as_soon() {
+    let (mut three, leader, followers) = Three::settled();
+    let term = |three: &Three| followers.map(|at| three.members[at].log_loop.status().term);
+    let frames_in = |three: &mut Three, ticks| {
+        three.frames = 0;
+        (0..ticks).for_each(|_| three.pass(TICK_NANOS));
+        three.frames
+    };
+    let before = term(&three);
+    let awake = frames_in(&mut three, 18);
+    frames_in(&mut three, 300);
+    assert!(2 * frames_in(&mut three, 18) < awake);
+    assert_eq!(term(&three), before);
+    three.dead = Some(leader);
+    frames_in(&mut three, 2 * config().log_loop.election_timeout_nanos / TICK_NANOS);
+    assert!(
+        followers
+            .iter()
+            .all(|&at| three.members[at].log_loop.status().leader != Some(MemberId(leader as u64 + 1)))
+    );
 }

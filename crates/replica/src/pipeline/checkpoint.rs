@@ -143,6 +143,12 @@ impl CheckpointStage {
         self.stuck.is_some()
     }
 
+    /// True while no disk is anywhere near full.
+    #[must_use]
+    pub fn has_space(&self) -> bool {
+        self.told == Space::Enough && self.log_reserve.space() == Space::Enough
+    }
+
     /// Tries the checkpoint that found no space once more.
     pub fn retry(&mut self, pace: &mut dyn Pace, out: &mut Vec<Output>) {
         if let Some(input) = self.stuck.take() {

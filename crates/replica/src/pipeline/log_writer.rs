@@ -183,7 +183,8 @@ fn append(wal: &mut Wal, batch: &LogBatch) -> Result<(), WalError> {
     let entries = batch.entries.iter().map(|entry| Record::Entry {
         index: entry.index,
         term: entry.term,
-        payload: payload_of(entry),
+        tag: Some(entry.kind.code()),
+        payload: entry.data.clone(),
     });
     let hard_state = batch.hard_state.map(|hard_state| {
         Record::HardState(quorate_wal::HardState {

@@ -46,6 +46,7 @@ pub(crate) fn config() -> OpenConfig {
         log_loop: LogLoopConfig {
             linger_nanos: 0,
             linger_after_batches: 16,
+            rest_after_ticks: 20,
             identity: identity(),
             start: 1,
             tick_nanos: TICK_NANOS,
@@ -134,7 +135,8 @@ fn entries_of_a_newer_term_than_the_hard_state_are_what_a_torn_batch_leaves() {
     let (mut wal, _) = Wal::open(disk.clone(), config().wal, None).expect("its log");
     let payload = bytes::Bytes::copy_from_slice(&[EntryKind::Empty.code()]);
     // The hard state of term 4 stood after this entry in the batch.
-    wal.append(&[Record::Entry { index: LogIndex(2), term: Term(4), payload }]).expect("an append");
+    wal.append(&[Record::Entry { index: LogIndex(2), term: Term(4), tag: None, payload }])
+        .expect("an append");
     drop(wal);
     let mut stages = opened(&disk, Some(&founding(3))).expect("it starts");
     let said = stages.log_loop.turn(at(0)).into_iter().find_map(|output| match output {
@@ -151,7 +153,7 @@ fn a_member_that_was_started_again_alone_shows_only_after_a_while_what_it_knows_
     let (mut wal, _) = Wal::open(disk.clone(), config().wal, None).expect("its log");
     let entry = |index| {
         let payload = bytes::Bytes::copy_from_slice(&[EntryKind::Empty.code()]);
-        Record::Entry { index: LogIndex(index), term: Term(1), payload }
+        Record::Entry { index: LogIndex(index), term: Term(1), tag: None, payload }
     };
     let hard_state = quorate_wal::HardState { term: Term(1), vote: MemberId::ZERO, commit: LogIndex(3) };
     // An earlier run may have applied, and shown, the fourth entry, too.

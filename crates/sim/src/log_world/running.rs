@@ -82,6 +82,7 @@ impl LogWorld {
                 replica.next.records.push(Record::Entry {
                     index: entry.index,
                     term: entry.term,
+                    tag: None,
                     payload: pack(entry),
                 });
             }

@@ -56,6 +56,7 @@ impl World {
                 // As members have it, and so long that slow networks and disks count as near.
                 linger_nanos: settings.tick_nanos / [50, 10, 2][(self.options.seed % 5 % 3) as usize],
                 linger_after_batches: 1,
+                rest_after_ticks: 3,
                 election_timeout_nanos,
                 proposals_max: settings.proposals_max,
                 proposal_bytes_max: 8 << 20,

@@ -295,8 +295,12 @@ fn the_segment_size_may_change_between_starts() {
         }
         for _ in 0..60 {
             index += 1;
-            let record =
-                Record::Entry { index: LogIndex(index), term: Term(1), payload: Bytes::from(vec![1; 900]) };
+            let record = Record::Entry {
+                index: LogIndex(index),
+                term: Term(1),
+                tag: None,
+                payload: Bytes::from(vec![1; 900]),
+            };
             wal.append(std::slice::from_ref(&record)).unwrap();
             records.push(record);
             wal.release(LogIndex(index.saturating_sub(30))).unwrap();

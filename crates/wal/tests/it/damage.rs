@@ -330,7 +330,7 @@ fn a_payload_that_imitates_records_changes_nothing() {
         forged.extend(record);
     }
     let payload = forged.into();
-    wal.append(&[Record::Entry { index: LogIndex(2), term: Term(1), payload }]).unwrap();
+    wal.append(&[Record::Entry { index: LogIndex(2), term: Term(1), tag: None, payload }]).unwrap();
     disk.flip(&disk.paths()[0], start as usize + 44, 1);
     let recovered = open(&disk).expect("an unproven last batch is a torn tail");
     assert_eq!(recovered.last_index, LogIndex(1));

@@ -17,7 +17,7 @@ pub fn small() -> Config {
 pub fn entry(index: u64, term: u64, payload_bytes: usize) -> Record {
     let payload: Vec<u8> =
         (0..payload_bytes).map(|i| (index as usize * 31 + term as usize * 7 + i) as u8).collect();
-    Record::Entry { index: LogIndex(index), term: Term(term), payload: Bytes::from(payload) }
+    Record::Entry { index: LogIndex(index), term: Term(term), tag: None, payload: Bytes::from(payload) }
 }
 
 pub fn vote(term: u64, vote: u64, commit: u64) -> Record {
@@ -41,7 +41,7 @@ impl Model {
     pub fn take(&mut self, record: &Record) {
         match record {
             Record::HardState(hard_state) => self.hard_state = *hard_state,
-            Record::Entry { index, term, payload } => {
+            Record::Entry { index, term, payload, .. } => {
                 self.entries.split_off(index);
                 self.entries.insert(*index, (*term, payload.clone()));
                 self.last = (*index, *term);

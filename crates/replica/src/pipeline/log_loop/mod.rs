@@ -68,11 +68,13 @@ pub struct LogLoopConfig {
     pub start: u64,
     pub tick_nanos: u64,
     pub election_timeout_nanos: u64,
-    /// How long a message may wait for another that makes it needless; requests wait twice as long for a batch.
+    /// How long a message may wait for another that makes it needless; requests wait up to three times as long for a batch.
     pub linger_nanos: u64,
     /// Notices of commits wait only once so many batches have followed each other closely: who writes a little and then looks
     /// at a follower finds no delay.
     pub linger_after_batches: u32,
+    /// Once nothing but heartbeats happened for so many ticks, up to three are taken at a time, with one heartbeat.
+    pub rest_after_ticks: u32,
     /// Requests of this member's clients whose outcome is not known yet.
     pub proposals_max: usize,
     pub proposal_bytes_max: usize,
@@ -141,6 +143,10 @@ pub struct LogLoop {
     next_tick: Monotonic,
     /// The leader was heard since the last tick.
     ticks_ride: bool,
+    /// Since anything but heartbeats happened.
+    idle_ticks: u32,
+    /// So many ticks are slept through, and taken with the next.
+    resting_ticks: u64,
     /// This turn has heartbeats that all followers need.
     beats: bool,
     flight: Flight,
@@ -148,8 +154,6 @@ pub struct LogLoop {
     held_until: Option<Monotonic>,
     /// What followers forwarded, and under which term. Beyond a turn it waits only for the flight.
     forwarded: Vec<(MemberId, Term, Vec<Forwarded>)>,
-    /// Of the requests that came since the flight left.
-    unsent_bytes: usize,
     lingering: Lingering,
     batch: LogBatch,
     batch_needs_write: bool,
@@ -214,11 +218,12 @@ impl LogLoop {
             stamper: Stamper::new(stamps.0, stamps.1),
             next_tick: now.monotonic.plus(config.tick_nanos),
             ticks_ride: false,
+            idle_ticks: 0,
+            resting_ticks: 0,
             beats: false,
             flight: Flight::new(config.linger_nanos),
             held_until: None,
             forwarded: Vec::new(),
-            unsent_bytes: 0,
             lingering: Lingering::new(config.linger_nanos, config.linger_after_batches),
             roster: Roster::new(config.identity, members, membership),
             config,
@@ -275,7 +280,7 @@ impl LogLoop {
         let slack_nanos = if self.ticks_ride { self.config.tick_nanos * 3 / 2 } else { 0 };
         let held = [self.held_until, self.lingering.next_due()].into_iter().flatten();
         let held = held.filter(|_| self.takes_part());
-        held.fold(self.next_tick.plus(slack_nanos), Monotonic::min)
+        held.fold(self.wakes_at().plus(slack_nanos), Monotonic::min)
     }
 
     fn takes_part(&self) -> bool {
@@ -285,7 +290,7 @@ impl LogLoop {
     /// Whether a leader begins its turn so late that a heartbeat was left out.
     #[must_use]
     pub fn missed_heartbeat(&self, now: Now) -> bool {
-        self.said.is_leader && now.monotonic.since(self.next_tick) > self.config.tick_nanos
+        self.said.is_leader && now.monotonic.since(self.wakes_at()) > self.config.tick_nanos
     }
 
     #[must_use]
@@ -301,6 +306,9 @@ impl LogLoop {
 
     /// Takes one input in. Cheap: the work is done in [`Self::turn`].
     pub fn step(&mut self, input: LogInput, now: Now) {
+        if !matches!(input, LogInput::Frame { .. }) {
+            self.idle_ticks = 0;
+        }
         match input {
             LogInput::Propose { seq, model, command } => {
                 self.accept(seq, Request::Command { model, command }, now)
@@ -390,6 +398,7 @@ impl LogLoop {
             self.next_tick = now.monotonic.plus(self.config.tick_nanos);
         }
         self.beats = false;
+        self.plan_rest();
         self.tell_observations();
         self.say_status(now);
         self.assert_invariants();

@@ -21,10 +21,13 @@ impl LogLoop {
         if !matches!(frame, Frame::Level(_)) {
             self.levels.heard(from, now.monotonic, self.config.election_timeout_nanos);
         }
+        if !matches!(frame, Frame::Raft(_) | Frame::Level(_)) {
+            self.idle_ticks = 0;
+        }
         match frame {
             Frame::Raft(bytes) => self.raft_message(from, &bytes, now),
             Frame::Forward { term, requests } => {
-                self.unsent_bytes += bytes;
+                self.flight.came(requests.len(), bytes);
                 self.forwarded.push((from, term, requests));
             }
             Frame::ForwardRefused { start, term, seqs, reason } => {
@@ -116,6 +119,9 @@ impl LogLoop {
         self.traffic.received(&message, bytes.len(), now.monotonic);
         if message.kind() == MessageKind::Heartbeat && self.consensus.leadership().1 == Some(from) {
             self.tick_with_leader(now);
+        }
+        if !matches!(message.kind(), MessageKind::Heartbeat | MessageKind::HeartbeatResponse) {
+            self.idle_ticks = 0;
         }
         if message.entries_bytes() > 0 && self.is_lagging() {
             // The leader sends it again; until then the apply stage catches up.
@@ -212,7 +218,14 @@ impl LogLoop {
     }
 
     pub(super) fn send_messages(&mut self, messages: Vec<Message>, now: Now) {
-        for message in messages {
+        // Ticks that are taken together need one heartbeat: the last says all that the others do.
+        let mut messages = messages.into_iter();
+        while let Some(message) = messages.next() {
+            let is_beat =
+                |other: &Message| other.kind() == MessageKind::Heartbeat && other.to() == message.to();
+            if self.beats && is_beat(&message) && messages.as_slice().iter().any(is_beat) {
+                continue;
+            }
             if let Some(message) = self.lingering.sort(message, !self.beats, now.monotonic) {
                 self.send_now(&message, now);
             }

@@ -35,7 +35,12 @@ impl LogLoop {
             if ready.committed.iter().any(|entry| entry.kind == EntryKind::Membership) {
                 self.stop_lingering(now);
             }
+            let (open, _) = self.proposals.counts();
             self.commit(ready.committed);
+            let answered = open - self.proposals.counts().0;
+            if answered > 0 && !self.leads() {
+                self.flight.answered(answered, now.monotonic);
+            }
             for (token, index) in ready.reads {
                 self.round_answered(token, index);
             }
@@ -124,7 +129,7 @@ impl LogLoop {
         }
         self.reads.give_up_round(None);
         self.flight = Flight::new(self.config.linger_nanos);
-        self.ticks_ride = false;
+        (self.ticks_ride, self.idle_ticks) = (false, 0);
         self.stop_lingering(now);
         self.traffic.role_changed();
     }

@@ -12,7 +12,7 @@ impl LogLoop {
     /// A request waits in the bounded queue where the log takes nothing for the moment: a client is better off with a
     /// late answer than with one that makes it ask again.
     pub(super) fn accept(&mut self, seq: u64, request: Request, now: Now) {
-        self.unsent_bytes += request.bytes();
+        self.flight.came(1, request.bytes());
         let refusal = self
             .why_not_serving()
             .or_else(|| {
@@ -99,17 +99,14 @@ impl LogLoop {
 
     /// Proposes or forwards what waits, unless it is better off in a later batch.
     pub(super) fn send_requests(&mut self, now: Now) {
-        /// More gains nothing by growing.
-        const BATCH_BYTES: usize = 64 * 1024;
         if self.leads() && self.consensus.is_all_committed() {
-            self.flight.is_back(now.monotonic);
+            self.flight.is_committed(now.monotonic);
         }
-        let is_little = (1..BATCH_BYTES).contains(&self.unsent_bytes);
-        self.held_until = self.flight.holds_until(now.monotonic).filter(|_| is_little);
+        self.held_until = self.flight.holds_until(now.monotonic);
         if self.held_until.is_some() {
             return;
         }
-        self.unsent_bytes = 0;
+        let released = self.flight.release();
         let last_index = self.consensus.last_index();
         for (from, term, requests) in std::mem::take(&mut self.forwarded) {
             self.propose_forwarded(from, term, requests, now);
@@ -122,7 +119,7 @@ impl LogLoop {
             _ => {}
         }
         if self.consensus.last_index() > last_index {
-            self.flight.leaves(now.monotonic);
+            self.flight.leaves(released, now.monotonic);
         }
     }
 
@@ -296,7 +293,7 @@ impl LogLoop {
             if requests.is_empty() {
                 return;
             }
-            self.flight.leaves(now.monotonic);
+            self.flight.leaves(requests.len(), now.monotonic);
             if planted!(ForwardTwice) && requests[0].seq.is_multiple_of(16) {
                 self.send(leader, Lane::Entries, &Frame::Forward { term, requests: requests.clone() });
             }

@@ -6,12 +6,13 @@ use crate::pipeline::{Effect, Output};
 
 impl LogLoop {
     pub(super) fn tick(&mut self, now: Now) {
-        const TICKS_CAUGHT_UP_MAX: u32 = 3;
+        const TICKS_CAUGHT_UP_MAX: u64 = 3;
         let mut ticks = 0;
         while now.monotonic >= self.next_tick {
             self.next_tick = self.next_tick.plus(self.config.tick_nanos);
             ticks += 1;
-            if ticks > TICKS_CAUGHT_UP_MAX {
+            self.idle_ticks = self.idle_ticks.saturating_add(1);
+            if ticks > TICKS_CAUGHT_UP_MAX + self.resting_ticks {
                 // The member itself was held up: time that it slept through proves nothing about its peers.
                 self.next_tick = now.monotonic.plus(self.config.tick_nanos);
                 break;
@@ -33,6 +34,22 @@ impl LogLoop {
             self.tell_level(now);
             self.look_at_space(now);
         }
+    }
+
+    /// An idle leader beats less often, but three times in an election timeout at least. A follower rests only right after a
+    /// heartbeat, so it is awake again long before an election is due.
+    pub(super) fn plan_rest(&mut self) {
+        const TICKS_PER_BEAT_MAX: u64 = 3;
+        const BEATS_PER_TIMEOUT_MIN: u64 = 3;
+        let is_idle = self.idle_ticks >= self.config.rest_after_ticks && self.committed == self.last_index;
+        let ticks_per_beat =
+            self.config.election_timeout_nanos / self.config.tick_nanos / BEATS_PER_TIMEOUT_MIN;
+        let rests = is_idle && (self.leads() || self.ticks_ride);
+        self.resting_ticks = if rests { ticks_per_beat.clamp(1, TICKS_PER_BEAT_MAX) - 1 } else { 0 };
+    }
+
+    pub(super) fn wakes_at(&self) -> Monotonic {
+        self.next_tick.plus(self.resting_ticks * self.config.tick_nanos)
     }
 
     /// The leader is heard: a tick that is due is taken first, so that it does not count against the leader.

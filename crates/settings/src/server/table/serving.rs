@@ -51,7 +51,14 @@ pub(super) const FLAGS: &[Flag] = &[
         Supported,
         "Where to listen for HTTP without gRPC; listen-client-urls is for gRPC alone then.",
     ),
-    f(Member, "heartbeat-interval", Uint, "100", Supported, "Milliseconds between a leader's heartbeats."),
+    f(
+        Member,
+        "heartbeat-interval",
+        Uint,
+        "100",
+        Supported,
+        "Milliseconds between a leader's heartbeats; up to three times as many while nothing happens.",
+    ),
     f(
         Member,
         "election-timeout",
