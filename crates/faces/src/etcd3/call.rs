@@ -19,6 +19,7 @@ use super::errors::{
 };
 use super::methods::{Kind, Method, at_path};
 use super::metrics::Started;
+use super::pauses::Pauses;
 use super::{Thread, kv, slow, watch};
 use crate::grpc::{self, Messages};
 use crate::listener::{Body, Outgoing, RequestBody, RequestBroken, Taken, outgoing};
@@ -26,7 +27,7 @@ use crate::listener::{Body, Outgoing, RequestBody, RequestBroken, Taken, outgoin
 /// Answers up to this length are put together before they go; larger ones go piece by piece.
 const WHOLE_BYTES_MAX: usize = 256 * 1024;
 /// A piece of a large answer, and how much of it may wait for the connection.
-const PIECE_BYTES: usize = 64 * 1024;
+const PIECE_BYTES: usize = 32 * 1024;
 const PIECES_QUEUED_BYTES_MAX: usize = 256 * 1024;
 /// How long a large answer may take: it keeps old files on the disk meanwhile.
 const LARGE_ANSWER_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(300);
@@ -228,6 +229,7 @@ async fn send_range(handle: Handle, mut range: RangeAnswer, outgoing: Outgoing, 
     let deadline = tokio::time::Instant::now() + LARGE_ANSWER_TIME_MAX;
     let mut out = Vec::with_capacity(PIECE_BYTES);
     grpc::put_prefix(&mut out, range.message_bytes());
+    let mut pauses = Pauses::begin();
     loop {
         match range.write(&handle, &mut out, PIECE_BYTES).await {
             Ok(more) => {
@@ -245,7 +247,7 @@ async fn send_range(handle: Handle, mut range: RangeAnswer, outgoing: Outgoing, 
             }
         }
         match tokio::time::timeout_at(deadline, outgoing.below(PIECES_QUEUED_BYTES_MAX)).await {
-            Ok(true) => tokio::task::yield_now().await,
+            Ok(true) => pauses.take().await,
             Ok(false) => return started.end(Code::Canceled),
             Err(_) => {
                 started.end(Code::DeadlineExceeded);

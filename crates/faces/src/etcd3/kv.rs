@@ -19,6 +19,7 @@ use super::call::{Answer, CallBody, end_stream};
 use super::errors::{Code, NOT_SUPPORTED_FOR_LEARNER, Status, made_but};
 use super::methods::Method;
 use super::metrics::Started;
+use super::pauses::Pauses;
 use super::{Thread, requests};
 use crate::grpc::{self, Messages};
 use crate::listener::{Body, Outgoing, outgoing};
@@ -84,8 +85,9 @@ impl Call<'_> {
             let progress = range_slice(&tables, query, at, &mut resume, RANGE_SLICE_KEYS)?;
             (current_revision(&tables), at, progress)
         };
+        let mut pauses = Pauses::begin();
         while progress == Progress::More {
-            tokio::task::yield_now().await;
+            pauses.take().await;
             progress = range_slice(&store.read(), query, at, &mut resume, RANGE_SLICE_KEYS)?;
         }
         if query.sorts_by_value() {

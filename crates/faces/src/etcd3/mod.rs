@@ -23,6 +23,7 @@ mod maintenance;
 mod methods;
 pub(crate) mod metrics;
 mod observation;
+mod pauses;
 pub(crate) mod process_metrics;
 mod queues;
 mod quota;

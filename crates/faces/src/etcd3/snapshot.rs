@@ -34,6 +34,7 @@ use super::answers::{put_key_value, version_len};
 use super::call::{CallBody, end_stream};
 use super::errors::{Code, STOPPED, Status};
 use super::metrics::Started;
+use super::pauses::Pauses;
 use super::{ETCD_CLUSTER_VERSION, Thread, user_records};
 use crate::grpc::{self, Messages};
 use crate::listener::{Body, Outgoing, outgoing};
@@ -95,8 +96,14 @@ async fn send(thread: &Thread, outgoing: &Outgoing, started: &mut Started) -> Re
     let (mut image, copy) = scan.await.map_err(|error| {
         Status::with(Code::Internal, format!("etcdserver: listing the keys failed: {error}"))
     })??;
-    let mut file =
-        File { outgoing, started, left: image.bytes(), hasher: Sha256::new(), waiting: BytesMut::new() };
+    let mut file = File {
+        outgoing,
+        started,
+        left: image.bytes(),
+        hasher: Sha256::new(),
+        waiting: BytesMut::new(),
+        pauses: Pauses::begin(),
+    };
     while let Some(piece) = image.next_piece() {
         match piece {
             Piece::Bytes(bytes) => file.waiting.extend_from_slice(&bytes),
@@ -274,6 +281,7 @@ struct File<'a> {
     left: u64,
     hasher: Sha256,
     waiting: BytesMut,
+    pauses: Pauses,
 }
 
 impl File<'_> {
@@ -302,7 +310,7 @@ impl File<'_> {
         }
         match tokio::time::timeout(STALLED_TIME_MAX, self.outgoing.below(QUEUED_BYTES_MAX)).await {
             Ok(true) => {
-                tokio::task::yield_now().await;
+                self.pauses.take().await;
                 Ok(())
             }
             Ok(false) => Err(Status::new(Code::Canceled, "context canceled")),
