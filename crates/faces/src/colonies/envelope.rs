@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::call::Call;
 use super::message::Message;
 use super::refused::Refused;
+use super::signers::Signers;
 use crate::listener::Body;
 
 /// Calls that anybody may make.
@@ -77,7 +78,7 @@ pub(super) fn text(outcome: &Result<Reply, Refused>) -> String {
 }
 
 /// A call out of its envelope, with who signed it.
-pub(super) fn open(body: &[u8]) -> Result<Call, Refused> {
+pub(super) fn open(body: &[u8], signers: &Signers) -> Result<Call, Refused> {
     let unreadable =
         |error: serde_json::Error| Refused::bad_request(format!("the request is no JSON: {error}"));
     let envelope: Value = serde_json::from_slice(body).map_err(unreadable)?;
@@ -86,7 +87,12 @@ pub(super) fn open(body: &[u8]) -> Result<Call, Refused> {
     let by = if UNSIGNED.contains(&kind.as_str()) {
         Identity::default()
     } else {
-        recover(&payload, &signature).map(Identity).map_err(|error| Refused::new(403, error.to_string()))?
+        let signer = if kind == "assignprocessmsg" {
+            signers.recover(&payload, &signature)
+        } else {
+            recover(&payload, &signature)
+        };
+        signer.map(Identity).map_err(|error| Refused::new(403, error.to_string()))?
     };
     let payload = STANDARD
         .decode(payload.trim())

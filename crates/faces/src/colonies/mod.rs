@@ -27,6 +27,7 @@ mod refused;
 mod replays;
 mod schema;
 mod show;
+mod signers;
 mod specs;
 
 use std::sync::Arc;
@@ -113,6 +114,7 @@ struct Shared {
     handle: Handle,
     config: Config,
     lobby: Lobby,
+    signers: signers::Signers,
     sockets: Sockets,
     /// One thread hands out what happens.
     has_host: AtomicBool,
@@ -129,6 +131,7 @@ impl Colonies {
                 handle,
                 config,
                 lobby,
+                signers: signers::Signers::default(),
                 sockets: Sockets::default(),
                 has_host: AtomicBool::new(false),
                 is_founded: AtomicBool::new(false),
@@ -207,7 +210,7 @@ impl Shared {
     }
 
     async fn admit(&self, body: &[u8]) -> Result<call::Call, Refused> {
-        let call = envelope::open(body)?;
+        let call = envelope::open(body, &self.signers)?;
         self.check_founded()?;
         self.refuse_replay(&call).await?;
         Ok(call)
