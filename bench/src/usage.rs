@@ -27,6 +27,22 @@ fn cpu_time_in(stat: &str) -> Option<Duration> {
     Some(Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND))
 }
 
+/// The same with all its descendants, those that have ended among them.
+pub fn family_cpu_time(pid: u32) -> anyhow::Result<Duration> {
+    let parent_and_ticks = |entry: std::fs::DirEntry| {
+        let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
+        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        let ticks = fields.get(11..15)?.iter().map(|field| field.parse::<u64>().ok()).sum::<Option<u64>>()?;
+        Some((entry.file_name().to_str()?.parse().ok()?, (fields[1].parse().ok()?, ticks)))
+    };
+    let all: std::collections::HashMap<u32, (u32, u64)> =
+        std::fs::read_dir("/proc")?.flatten().filter_map(parent_and_ticks).collect();
+    let descends =
+        |from: u32| std::iter::successors(Some(from), |at| Some(all.get(at)?.0)).any(|at| at == pid);
+    let ticks: u64 = all.iter().filter(|(one, _)| descends(**one)).map(|(_, (_, ticks))| ticks).sum();
+    Ok(Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND))
+}
+
 /// What the kernel has counted of processes. These move less than times do on a machine that others use.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {

@@ -1,9 +1,10 @@
 //! Processes of Colonies on three servers: how many are submitted, assigned and closed a second and at what cost, how soon an
 //! executor that waits has one, and all that again in a colony that holds very many.
 
+mod postgres;
 mod servers;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
@@ -17,11 +18,14 @@ use tokio::task::JoinSet;
 
 use crate::latency::Latencies;
 use crate::workload::Kind;
+use postgres::Postgres;
 use servers::{Caller, Servers};
 
 const COLONY: &str = "bench";
 /// The type of the executors that are measured for their rates, and of the processes that the colony is filled with.
 const WORKER: &str = "worker";
+const EACH_MAX: u32 = 1000;
+const HEAD: &str = "| executors | submits/s | CPU us | assigns/s | CPU us | closes/s | CPU us |\n|---|---|---|---|---|---|---|";
 
 #[derive(Debug, Args)]
 pub struct Options {
@@ -40,6 +44,15 @@ pub struct Options {
     /// Processes that the colony is then filled with by an import, nine in ten of them closed; 0: no second round.
     #[arg(long, default_value_t = 1_000_000)]
     fill: usize,
+    /// Colonies' own binary: rates and CPU are compared with its server's, and nothing else is measured.
+    #[arg(long, requires = "postgres", conflicts_with_all = ["waiting", "fill"])]
+    peer: Option<PathBuf>,
+    /// The folder with PostgreSQL's programs, for that server.
+    #[arg(long, requires = "peer")]
+    postgres: Option<PathBuf>,
+    /// Of that comparison.
+    #[arg(long, default_value_t = 5, requires = "peer", value_parser = clap::value_parser!(u8).range(1..))]
+    rounds: u8,
     /// Where data folders go.
     #[arg(long, default_value = "target/bench")]
     folder: PathBuf,
@@ -71,10 +84,13 @@ fn spec(kind: &str) -> Value {
 
 impl Executor {
     async fn call(mut self, call: Call, times: u32) -> anyhow::Result<Self> {
-        for _ in 0..times {
+        for time in 0..times {
             match call {
                 Call::Submit => {
-                    self.caller.tell("submitfuncspecmsg", json!({ "spec": spec(&self.kind) })).await?
+                    // No two alike, nor are their signatures.
+                    let mut spec = spec(&self.kind);
+                    spec["args"][0] = time.to_string().into();
+                    self.caller.tell("submitfuncspecmsg", json!({ "spec": spec })).await?
                 }
                 Call::Assign => {
                     let message = json!({ "colonyname": COLONY, "timeout": 600 });
@@ -104,11 +120,10 @@ struct Bench {
 pub fn run(options: &Options) -> anyhow::Result<()> {
     let folder = options.folder.join(format!("colonies-{}", std::process::id()));
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let owner = Key::generate()?;
-        let colony = json!({ "colony": { "name": COLONY, "colonyid": hex::encode(owner.identity()) } });
-        let servers = Servers::start(&options.quorate, &folder, &owner).await?;
-        let mut bench = Bench { servers, owner, executors: 0, closed: 0 };
-        bench.owner().await?.tell("addcolonymsg", colony).await?;
+        if let (Some(peer), Some(postgres)) = (&options.peer, &options.postgres) {
+            return compare(options, peer, postgres, &folder).await;
+        }
+        let mut bench = Bench::start(&options.quorate, &folder, None).await?;
         bench.round(options).await?;
         if options.fill > 0 {
             bench.fill(options.fill).await?;
@@ -119,7 +134,46 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     Ok(std::fs::remove_dir_all(&folder)?)
 }
 
+/// Both servers in turn, each time on new data.
+async fn compare(options: &Options, peer: &Path, postgres: &Path, folder: &Path) -> anyhow::Result<()> {
+    for &count in &options.executors {
+        println!("{HEAD}");
+        let mut ratios = [Vec::new(), Vec::new()];
+        for round in 0..options.rounds {
+            let folder = folder.join(format!("{count}-{round}"));
+            let ours = Bench::start(&options.quorate, &folder.join("ours"), None)
+                .await?
+                .rates(count.into(), options.processes, ", Quorate")
+                .await?;
+            let database = Postgres::start(postgres, &folder.join("postgres"))?;
+            let theirs = Bench::start(peer, &folder, Some(database))
+                .await?
+                .rates(count.into(), options.processes, ", Colonies")
+                .await?;
+            ratios[0].push(theirs[0] / ours[0]);
+            ratios[1].push((theirs[1] + theirs[2]) / (ours[1] + ours[2]));
+        }
+        let [submit, work] = ratios.map(|mut all| {
+            all.sort_by(f64::total_cmp);
+            all[all.len() / 2]
+        });
+        println!(
+            "\nMedians: 1/{submit:.1} of the CPU for a submit, 1/{work:.1} for an assign with its close."
+        );
+    }
+    Ok(())
+}
+
 impl Bench {
+    async fn start(program: &Path, folder: &Path, database: Option<Postgres>) -> anyhow::Result<Self> {
+        let owner = Key::generate()?;
+        let colony = json!({ "colony": { "name": COLONY, "colonyid": hex::encode(owner.identity()) } });
+        let servers = Servers::start(program, folder, &owner, database).await?;
+        let bench = Self { servers, owner, executors: 0, closed: 0 };
+        bench.owner().await?.tell("addcolonymsg", colony).await?;
+        Ok(bench)
+    }
+
     async fn owner(&self) -> anyhow::Result<Caller> {
         self.servers.caller(0, self.owner.clone()).await
     }
@@ -140,13 +194,9 @@ impl Bench {
     }
 
     async fn round(&mut self, options: &Options) -> anyhow::Result<()> {
-        const EACH_MAX: u32 = 1000;
-        println!(
-            "| executors | submits/s | CPU us | assigns/s | CPU us | closes/s | CPU us |\n{}|",
-            "|---".repeat(7)
-        );
+        println!("{HEAD}");
         for &count in &options.executors {
-            self.rates(count.into(), options.processes.div_ceil(count.into()).min(EACH_MAX)).await?;
+            self.rates(count.into(), options.processes, "").await?;
         }
         for &count in &options.waiting {
             self.wakes(count, options.processes.min(EACH_MAX)).await?;
@@ -166,23 +216,26 @@ impl Bench {
         Ok(())
     }
 
-    /// All submit, then all take, then all close. CPU is that of all servers together, for one call.
-    async fn rates(&mut self, count: u32, each: u32) -> anyhow::Result<()> {
+    /// All submit, then all take, then all close. Returns the CPU of all servers for one such call, in microseconds.
+    async fn rates(&mut self, count: u32, processes: u32, of: &str) -> anyhow::Result<Vec<f64>> {
+        let (each, mut costs) = (processes.div_ceil(count).min(EACH_MAX), Vec::new());
         let mut executors = Vec::new();
         for _ in 0..count {
             executors.push(self.executor(WORKER).await?);
         }
-        let (calls, mut row) = (count * each, format!("| {count} |"));
+        let (calls, mut row) = (count * each, format!("| {count}{of} |"));
         for call in [Call::Submit, Call::Assign, Call::Close] {
             let (cpu, start) = (self.servers.cpu_time()?, Instant::now());
             let tasks: JoinSet<_> = executors.into_iter().map(|executor| executor.call(call, each)).collect();
             executors = tasks.join_all().await.into_iter().collect::<Result<_, _>>()?;
             let rate = f64::from(calls) / start.elapsed().as_secs_f64();
-            row += &format!(" {rate:.0} | {} |", ((self.servers.cpu_time()? - cpu) / calls).as_micros());
+            let cost = self.servers.cpu_time()?.saturating_sub(cpu).as_secs_f64() * 1e6 / f64::from(calls);
+            row += &format!(" {rate:.0} | {cost:.0} |");
+            costs.push(cost);
         }
         self.closed += u64::from(calls);
         println!("{row}");
-        Ok(())
+        Ok(costs)
     }
 
     /// From before a submit is signed until one of those who wait has read its process.

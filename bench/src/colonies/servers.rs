@@ -19,48 +19,79 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
+use super::postgres::{Postgres, succeed};
 use crate::cluster::free_addresses;
 use crate::usage;
 
 const SERVERS: usize = 3;
 const START_MAX: Duration = Duration::from_secs(120);
+const THEIR_SETTINGS: [(&str, &str); 6] = [
+    ("TZ", "UTC"),
+    ("COLONIES_TLS", "false"),
+    ("COLONIES_SERVER_HOST", "localhost"),
+    ("COLONIES_DB_HOST", "localhost"),
+    ("COLONIES_DB_USER", "postgres"),
+    ("COLONIES_DB_PASSWORD", "unused"),
+];
 
 pub struct Servers {
     children: Vec<Child>,
     data: PathBuf,
     apis: Vec<String>,
+    database: Option<Postgres>,
 }
 
 impl Servers {
-    /// Founds a cluster in `folder`, and waits until all serve.
-    pub async fn start(quorate: &Path, folder: &Path, owner: &Key) -> anyhow::Result<Self> {
+    /// Founds a cluster in `folder`, and waits until all serve. With a database, `program` is Colonies' own.
+    pub async fn start(
+        program: &Path,
+        folder: &Path,
+        owner: &Key,
+        database: Option<Postgres>,
+    ) -> anyhow::Result<Self> {
         std::fs::create_dir_all(folder)?;
-        let addresses = free_addresses(3 * SERVERS)?;
+        let addresses = free_addresses(4 * SERVERS)?;
         let port = |kind: usize, server: usize| {
             addresses[kind * SERVERS + server].rsplit(':').next().unwrap_or_default()
         };
-        let all: Vec<_> =
-            (0..SERVERS).map(|at| format!("s{at}=127.0.0.1:{}:0:{}", port(1, at), port(0, at))).collect();
-        let mut servers =
-            Self { children: Vec::new(), data: folder.join("data"), apis: addresses[..SERVERS].to_vec() };
+        let all: Vec<_> = (0..SERVERS)
+            .map(|at| format!("s{at}=127.0.0.1:{}:{}:{}", port(1, at), port(3, at), port(0, at)))
+            .collect();
+        let mut servers = Self {
+            children: Vec::new(),
+            data: folder.join("data"),
+            apis: addresses[..SERVERS].to_vec(),
+            database,
+        };
+        let command = |at| {
+            let mut command = Command::new(program);
+            command.env_clear().env("COLONIES_SERVER_ID", hex::encode(owner.identity()));
+            match &servers.database {
+                Some(database) => command.envs(THEIR_SETTINGS).env("COLONIES_DB_PORT", &database.port).envs(
+                    ["COLONIES_SERVER_PORT", "COLONIES_SERVER_HTTP_PORT"].map(|name| (name, port(0, at))),
+                ),
+                None => command.arg("colonies"),
+            };
+            command
+        };
+        if servers.database.is_some() {
+            succeed(command(0).args(["database", "create"]))?;
+        }
         for at in 0..SERVERS {
-            let mut command = Command::new(quorate);
-            command.args(["colonies", "server", "start", "--insecure", "--etcdhost", "127.0.0.1"]);
-            command.args([
-                "--port",
-                port(0, at),
-                "--etcdpeerport",
-                port(1, at),
-                "--etcdclientport",
-                port(2, at),
-            ]);
+            let mut command = command(at);
+            command.args(["server", "start", "--insecure", "--etcdhost", "127.0.0.1"]);
+            for (kind, flag) in
+                ["--port", "--etcdpeerport", "--etcdclientport", "--relayport"].into_iter().enumerate()
+            {
+                command.args([flag, port(kind, at)]);
+            }
             command.args(["--etcdname", &format!("s{at}"), "--initial-cluster", &all.join(",")]);
             command.arg("--etcddatadir").arg(&servers.data);
-            command.env_clear().env("COLONIES_SERVER_ID", hex::encode(owner.identity()));
-            command.stderr(std::fs::File::create(folder.join(format!("s{at}.log")))?);
+            let log = std::fs::File::create(folder.join(format!("s{at}.log")))?;
+            command.stdout(log.try_clone()?).stderr(log);
             servers
                 .children
-                .push(command.spawn().with_context(|| format!("cannot start {}", quorate.display()))?);
+                .push(command.spawn().with_context(|| format!("cannot start {}", program.display()))?);
         }
         let deadline = Instant::now() + START_MAX;
         for at in 0..SERVERS {
@@ -85,9 +116,13 @@ impl Servers {
         Ok(Caller { sender, key })
     }
 
-    /// Of all servers together.
+    /// Of all servers and their database together.
     pub fn cpu_time(&self) -> anyhow::Result<Duration> {
-        self.children.iter().map(|child| usage::cpu_time(child.id())).sum()
+        self.children
+            .iter()
+            .map(|child| usage::cpu_time(child.id()))
+            .chain(self.database.as_ref().map(Postgres::cpu_time))
+            .sum()
     }
 
     /// Memory and disk of a server, on average, in MiB.

@@ -176,10 +176,12 @@ impl Trial {
     }
 
     fn idle(&mut self) -> anyhow::Result<()> {
-        std::thread::sleep(SETTLE);
+        // Long enough for what a start leaves to do, and then for the slower timers.
+        const WATCHED: Duration = Duration::from_secs(4);
+        std::thread::sleep(WATCHED);
         let before = self.cluster.counts()?.running;
-        std::thread::sleep(self.extent.point);
-        let idle = self.cluster.counts()?.running.saturating_sub(before).div_duration_f64(self.extent.point);
+        std::thread::sleep(WATCHED);
+        let idle = self.cluster.counts()?.running.saturating_sub(before).div_duration_f64(WATCHED);
         self.less("idle: server CPU".to_owned(), "ms/s", idle * 1e3);
         self.less("empty: disk".to_owned(), "MB", self.cluster.footprint()?.allocated_bytes as f64 / 1e6);
         Ok(())

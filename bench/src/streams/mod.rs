@@ -20,11 +20,12 @@ use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::task::{JoinSet, LocalSet};
 
-use self::nodes::{NODES, Nodes};
+use self::nodes::Nodes;
 use crate::client::{CallError, Connection, Rpc};
 use crate::latency::Latencies;
 use crate::workload::Kind;
 
+const EVENT_BYTES: usize = 256;
 /// Clients that fill the streams, and that read.
 const CLIENTS: u64 = 256;
 /// gRPC's codes for a node that is too busy, and for a call that took too long: the same append is sent again.
@@ -51,6 +52,12 @@ pub struct Options {
     /// Events of each of them.
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..=10_000))]
     events: u64,
+    /// Data of each of these events, for disks that have no room for many. Memory does not depend on it.
+    #[arg(long, default_value_t = EVENT_BYTES)]
+    filled_bytes: usize,
+    /// For the same reason.
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=7))]
+    nodes: u8,
 }
 
 pub fn run(options: &Options) -> anyhow::Result<()> {
@@ -59,18 +66,20 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 async fn measure(options: &Options) -> anyhow::Result<()> {
-    let mut nodes = Nodes::found(&options.quorate, &options.folder).await?;
+    let mut nodes = Nodes::found(&options.quorate, &options.folder, options.nodes.into()).await?;
     let (time, streams, events) = (Duration::from_secs(options.seconds), options.streams, options.events);
     for (round, &writers) in options.writers.iter().enumerate() {
         let next = move |client, turn, random: &mut _| {
-            Some(requests::append(&format!("written-{round}-{client}"), turn..turn + 1, random))
+            Some(requests::append(&format!("written-{round}-{client}"), turn..turn + 1, EVENT_BYTES, random))
         };
         println!("appends, {writers} writers: {}", load(&nodes, Kind::Write, writers, time, next).await?);
     }
     println!("from sending an append to its event at another node: {}", delay(&nodes, time).await?);
+    let filled_bytes = options.filled_bytes;
     let next = move |client, turn, random: &mut _| {
         let stream = turn * CLIENTS + client;
-        (stream < streams).then(|| requests::append(&format!("filled-{stream}"), 0..events, random))
+        (stream < streams)
+            .then(|| requests::append(&format!("filled-{stream}"), 0..events, filled_bytes, random))
     };
     println!(
         "appends of {events} events: {}",
@@ -89,11 +98,37 @@ async fn measure(options: &Options) -> anyhow::Result<()> {
     }
     println!("catching up: {:.0} events a second", catch_up(&nodes, time).await?);
     println!("after that {}", nodes.footprint()?);
-    for count in [1, NODES] {
+    for count in [1, options.nodes.into()] {
         nodes.kill(count);
         println!("{count} killed: all serve after {:.2?}; {}", nodes.start().await?, nodes.footprint()?);
     }
+    for (events, bytes) in [(16, 16_700_000), (1000, 267_000), (10_000, 26_700)] {
+        println!(
+            "{events} events of {bytes} B in one append: {}",
+            beside_large(&nodes, events, bytes).await?
+        );
+    }
     Ok(())
+}
+
+/// What one writer of small events feels of a large append at the same node.
+async fn beside_large(nodes: &Nodes, events: u64, bytes: usize) -> anyhow::Result<String> {
+    let (mut large, mut small) = (nodes.connect(0).await?, nodes.connect(0).await?);
+    let (mut random, mut took) = (SmallRng::seed_from_u64(0), Vec::new());
+    let request = requests::append(&format!("large-{events}"), 0..events, bytes, &mut random);
+    // Kept, so that giving it free is not measured.
+    let (begun, sent) = (Instant::now(), request.clone());
+    let large = tokio::task::spawn_local(async move { call(&mut large, Kind::Write, sent).await });
+    while !large.is_finished() {
+        let (revision, sent) = (took.len() as u64, Instant::now());
+        let request =
+            requests::append(&format!("beside-{events}"), revision..revision + 1, EVENT_BYTES, &mut random);
+        call(&mut small, Kind::Write, request).await?;
+        took.push(sent.elapsed());
+    }
+    large.await??;
+    let longest = took.iter().max().copied().unwrap_or_default();
+    Ok(format!("{:.1?}; small ones beside it: {}, longest {longest:.0?}", begun.elapsed(), quantiles(&took)?))
 }
 
 /// Has clients ask for `time`, or until `next` has no request for a client and its turn.
@@ -169,7 +204,7 @@ async fn delay(nodes: &Nodes, time: Duration) -> anyhow::Result<String> {
     let (begun, mut random, mut took) = (Instant::now(), SmallRng::seed_from_u64(0), Vec::new());
     while begun.elapsed() < time {
         let (revision, sent) = (took.len() as u64, Instant::now());
-        let request = requests::append("followed", revision..revision + 1, &mut random);
+        let request = requests::append("followed", revision..revision + 1, EVENT_BYTES, &mut random);
         let seeing = async {
             while position(events.next().await?)?.is_none() {}
             Ok(sent.elapsed())

@@ -1,4 +1,4 @@
-//! Three durable nodes of `quorate eventstore` on this machine.
+//! Durable nodes of `quorate eventstore` on this machine.
 //!
 //! Invariant: once [`Nodes`] is dropped, its processes are dead and its folder is gone.
 
@@ -14,11 +14,11 @@ use crate::client::{Connection, Rpc};
 use crate::cluster::free_addresses;
 use crate::usage;
 
-pub const NODES: usize = 3;
 const WAIT_MAX: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_millis(10);
 
 pub struct Nodes {
+    count: usize,
     program: PathBuf,
     folder: PathBuf,
     /// Those for clients, then those for nodes.
@@ -28,11 +28,16 @@ pub struct Nodes {
 
 impl Nodes {
     /// Founds a cluster below `folder`, which must not exist.
-    pub async fn found(program: &Path, folder: &Path) -> anyhow::Result<Self> {
+    pub async fn found(program: &Path, folder: &Path, count: usize) -> anyhow::Result<Self> {
         std::fs::create_dir(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-        let addresses = free_addresses(2 * NODES)?;
-        let mut nodes =
-            Self { program: program.to_owned(), folder: folder.to_owned(), addresses, children: Vec::new() };
+        let addresses = free_addresses(2 * count)?;
+        let mut nodes = Self {
+            count,
+            program: program.to_owned(),
+            folder: folder.to_owned(),
+            addresses,
+            children: Vec::new(),
+        };
         nodes.start().await?;
         Ok(nodes)
     }
@@ -41,20 +46,20 @@ impl Nodes {
     pub async fn start(&mut self) -> anyhow::Result<Duration> {
         let begun = Instant::now();
         let log = |number: usize| self.folder.join(format!("{number}.log"));
-        for number in self.children.len()..NODES {
+        for number in self.children.len()..self.count {
             let port = |at: usize| self.addresses[at].rsplit(':').next().unwrap_or_default();
             let mut command = Command::new(&self.program);
             command
-                .args(["eventstore", "--insecure", "--cluster-size=3", "--db"])
+                .args(["eventstore", "--insecure", &format!("--cluster-size={}", self.count), "--db"])
                 .arg(self.folder.join(number.to_string()));
-            command.args(["--node-port", port(number), "--replication-port", port(NODES + number)]);
+            command.args(["--node-port", port(number), "--replication-port", port(self.count + number)]);
             command
-                .args(["--gossip-seed", &self.addresses[..NODES].join(",")])
+                .args(["--gossip-seed", &self.addresses[..self.count].join(",")])
                 .stdout(File::create(log(number))?);
             let child = command.env_clear().spawn();
             self.children.push(child.with_context(|| format!("cannot start {}", self.program.display()))?);
         }
-        for number in 0..NODES {
+        for number in 0..self.count {
             while self.answers(number).await.is_err() {
                 let has_hope = self.children[number].try_wait()?.is_none() && begun.elapsed() < WAIT_MAX;
                 ensure!(has_hope, "a node does not serve: {}", std::fs::read_to_string(log(number))?);
@@ -70,7 +75,7 @@ impl Nodes {
     }
 
     pub async fn connect(&self, number: usize) -> anyhow::Result<Connection> {
-        Ok(Connection::open(&self.addresses[number]).await?)
+        Ok(Connection::open(&self.addresses[number % self.count]).await?)
     }
 
     /// Kills so many of them.
@@ -91,14 +96,14 @@ impl Nodes {
         for child in &self.children {
             memory = memory.max(usage::resident_bytes(child.id())?);
         }
-        let disk = usage::allocated_bytes(&self.folder)? / NODES as u64;
+        let disk = usage::allocated_bytes(&self.folder)? / self.count as u64;
         Ok(format!("a node has {} MB in memory, {} MB on disk", memory / 1_000_000, disk / 1_000_000))
     }
 }
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        self.kill(NODES);
+        self.kill(self.count);
         drop(std::fs::remove_dir_all(&self.folder));
     }
 }

@@ -15,20 +15,18 @@ use rand::rngs::SmallRng;
 
 use crate::client::framed;
 
-/// What each event says.
-static DATA: [u8; 256] = [b'x'; 256];
-
 fn named(stream: &str) -> Option<StreamIdentifier> {
     Some(StreamIdentifier { stream_name: stream.to_owned().into() })
 }
 
-/// Appends the events of these revisions, and expects the one before them.
-pub fn append(stream: &str, revisions: Range<u64>, random: &mut SmallRng) -> Bytes {
+/// Appends the events of these revisions, each with so many bytes of data, and expects the one before them.
+pub fn append(stream: &str, revisions: Range<u64>, bytes: usize, random: &mut SmallRng) -> Bytes {
     let before = revisions.start.checked_sub(1);
     let expected =
         before.map_or(ExpectedStreamRevision::NoStream(Empty {}), ExpectedStreamRevision::Revision);
     let options =
         append_req::Options { stream_identifier: named(stream), expected_stream_revision: Some(expected) };
+    let data = Bytes::from(vec![b'x'; bytes]);
     let events = revisions.map(|_| {
         let id = uuid::Structured {
             most_significant_bits: random.random(),
@@ -39,7 +37,7 @@ pub fn append(stream: &str, revisions: Range<u64>, random: &mut SmallRng) -> Byt
             id: Some(Uuid { value: Some(uuid::Value::Structured(id)) }),
             metadata: metadata.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
             custom_metadata: Bytes::new(),
-            data: Bytes::from_static(&DATA),
+            data: data.clone(),
         })
     });
     let all = std::iter::once(append_req::Content::Options(options)).chain(events);

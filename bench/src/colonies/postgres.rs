@@ -1,0 +1,62 @@
+//! The database that Colonies' own server needs, with its default settings. It is dead once it is dropped.
+
+use std::path::Path;
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+
+use crate::cluster::free_addresses;
+use crate::usage;
+
+/// Options of `unshare`: PostgreSQL refuses to run as root, and its processes are to end together.
+const APART: [&str; 5] = ["--user", "--map-user=1000", "--map-group=1000", "--pid", "--kill-child"];
+const START_MAX: Duration = Duration::from_secs(60);
+
+pub struct Postgres {
+    pub port: String,
+    child: Child,
+}
+
+impl Postgres {
+    pub fn start(programs: &Path, folder: &Path) -> anyhow::Result<Self> {
+        let program = |name| {
+            let mut command = Command::new("unshare");
+            command.args(APART).arg(programs.join(name)).arg("-D").arg(folder);
+            command
+        };
+        succeed(program("initdb").args(["-U", "postgres", "-A", "trust", "-E", "UTF8"]))?;
+        let port = free_addresses(1)?[0].rsplit(':').next().unwrap_or_default().to_owned();
+        let log = std::fs::File::create(folder.join("log"))?;
+        let options = ["-p", &port, "-k", "", "-c", "dynamic_shared_memory_type=mmap"];
+        let this = Self { child: program("postgres").args(options).stderr(log).spawn()?, port };
+        let begun = Instant::now();
+        while succeed(Command::new(programs.join("pg_isready")).args(["-h", "localhost", "-p", &this.port]))
+            .is_err()
+        {
+            ensure!(
+                begun.elapsed() < START_MAX,
+                "PostgreSQL does not start; its log is in {}",
+                folder.display()
+            );
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        Ok(this)
+    }
+
+    pub fn cpu_time(&self) -> anyhow::Result<Duration> {
+        usage::family_cpu_time(self.child.id())
+    }
+}
+
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        drop(self.child.kill().and_then(|()| self.child.wait()));
+    }
+}
+
+pub fn succeed(command: &mut Command) -> anyhow::Result<()> {
+    let output = command.output().with_context(|| format!("cannot start {command:?}"))?;
+    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
