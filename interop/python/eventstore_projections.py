@@ -108,6 +108,23 @@ def life_cycle() -> None:
     assert read("sums") == []
 
 
+def copies() -> None:
+    def write_original(data, kind, metadata=b""):
+        event = NewEvent(type="T", data=data, metadata=metadata, content_type=f"application/{kind}")
+        client.append_to_stream("original", current_version=StreamState.ANY, events=[event])
+
+    write_original(b'{"n":  12345678901234567890}', "json", b'{"a": 1, "b": 1, "$own": 1, "$correlationId": "c"}')
+    write_original(b"7", "octet-stream")
+    create("copy", "fromStream('original'); on_event('T', (s, e) => copyTo('copied', e, {b: 2}))")
+    becomes(lambda: len(read("copied")), 2)
+    original, copied = ([(one.type, one.data, one.content_type) for one in client.get_stream(name)] for name in ("original", "copied"))
+    assert original == copied, copied
+    metadata = json.loads(client.get_stream("copied")[0].metadata)
+    assert [metadata.get(name) for name in ("a", "b", "$own", "$correlationId")] == [1, 2, None, "c"], metadata
+    write_original(b"\xff", "octet-stream")
+    faults("copy", "JSON or text")
+
+
 def sources_and_partitions() -> None:
     # More than a page of the one lies between two events of the other.
     for stream, numbers in [("a-1", [0]), ("b-1", range(1, 700)), ("a-2", [700]), ("b-1", [701]), ("a-1", [702])]:
@@ -231,7 +248,7 @@ def under_kills() -> None:
 
 
 client = connect()
-for part in [life_cycle, sources_and_partitions, hostile, rights, under_kills]:
+for part in [life_cycle, copies, sources_and_partitions, hostile, rights, under_kills]:
     part()
 # Without waiting for what was connected to nodes that are gone.
 os._exit(0)

@@ -115,7 +115,8 @@ fn run(environment: &Environment) -> anyhow::Result<ExitCode> {
     memory::give_back();
     process::runtime()?.block_on(async {
         let mut signals = StopSignals::install()?;
-        let settings = environment.settings.clone();
+        let mut settings = environment.settings.clone();
+        settings.traces = quorate_settings::traces::from_environment().map_err(anyhow::Error::msg)?;
         // It may ask other nodes to admit it, for a while; a signal ends that.
         let starting = tokio::task::spawn_blocking(move || balsa::start(&settings, Arc::new(Terminal)));
         let node = tokio::select! {

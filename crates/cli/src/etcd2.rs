@@ -59,6 +59,7 @@ fn run(values: &Values, config: &Config, chosen: Option<Notice>) -> anyhow::Resu
             Severity::Warning => warn!("{}", notice.text),
         }
     }
+    let traces = quorate_settings::traces::from_environment().map_err(anyhow::Error::msg)?;
     if values.bool("f") || values.bool("force") {
         warn!("starting afresh, as asked: what {} holds is removed", config.data_dir.display());
         wipe(&config.data_dir)?;
@@ -68,7 +69,7 @@ fn run(values: &Values, config: &Config, chosen: Option<Notice>) -> anyhow::Resu
     process::runtime()?.block_on(async {
         let mut signals = StopSignals::install()?;
         let starting = {
-            let config = config.clone();
+            let config = Config { traces, ..config.clone() };
             tokio::task::spawn_blocking(move || etcd2::start(&config))
         };
         let server = tokio::select! {

@@ -66,6 +66,10 @@ impl Face for Backups {
 struct OnThread(Arc<Shared>, Stopping);
 
 impl ThreadFace for OnThread {
+    fn traced_as(&self) -> Option<&'static str> {
+        Some("backup")
+    }
+
     fn takes(&self, path: &str) -> bool {
         path == PATH
     }

@@ -8,6 +8,7 @@
 
 pub mod backup;
 pub mod balsa;
+pub mod certificates;
 pub mod colonies;
 pub mod console;
 pub mod etcd2;
@@ -18,6 +19,7 @@ mod http_status;
 pub mod listener;
 mod overview;
 mod passwords;
+pub mod traces;
 
 use quorate_member::process;
 

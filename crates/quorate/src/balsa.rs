@@ -22,6 +22,7 @@ use crate::plan::{ConfigError, Plan};
 use crate::ports::{etcd_faces, listen_config};
 use crate::server::{Composition, Server, Shows, StartError};
 use crate::tls;
+use crate::traces::Exporter;
 
 pub use quorate_faces::balsa::{Quiet, Sink};
 
@@ -67,6 +68,8 @@ pub struct Settings {
     pub log_retained_bytes: usize,
     /// Where the console for browsers is: see [`Config::console`].
     pub console: String,
+    /// Where traces of calls go; `None`: nothing is traced.
+    pub traces: Option<crate::TraceSettings>,
 }
 
 impl Settings {
@@ -90,6 +93,7 @@ impl Settings {
             snapshot_entries: 100_000,
             log_retained_bytes: 16 << 20,
             console: String::new(),
+            traces: None,
         }
     }
 
@@ -106,6 +110,7 @@ impl Settings {
             .checkpoint_entries(self.snapshot_entries)
             .learners_max(LEARNERS_MAX)
             .console(&self.console)
+            .traces(self.traces.clone())
             .admits(match self.closed {
                 false => Admits::Anyone,
                 true if self.token.is_some() => Admits::Named,
@@ -157,7 +162,8 @@ pub fn start(settings: &Settings, sink: Arc<dyn Sink>) -> Result<Server, StartEr
     let mut listen = listen_config(&plan, client_tls.as_ref(), &faces);
     let shows = Box::new(NodePort { plan: plan.clone(), face, faces, local: Faces::default() });
     listen.local = shows.local.clone();
-    Server::compose(Composition { plan, member, listen, shows, exporter: None })
+    let exporter = Exporter::of(&plan)?;
+    Server::compose(Composition { plan, member, listen, shows, exporter })
 }
 
 /// Lets a console tell what it hears of a member, on a thread of its own. That ends with the last of the member's observers;

@@ -60,6 +60,8 @@ pub struct Settings {
     pub terms: Terms,
     /// Where the console for browsers is: see [`Config::console`].
     pub console: String,
+    /// Where traces of calls go; `None`: nothing is traced.
+    pub traces: Option<crate::TraceSettings>,
 }
 
 /// Why a server will never be ready.
@@ -91,6 +93,7 @@ impl Settings {
             request_bytes_max: face::Config::default().request_bytes_max,
             terms: Terms::default(),
             console: String::new(),
+            traces: None,
         }
     }
 
@@ -126,6 +129,7 @@ impl Settings {
             .listen_peer_urls([url(&self.host, self.peer_port)])
             .initial_cluster_token("colonies")
             .console(&self.console)
+            .traces(self.traces.clone())
             .request_bytes_max(self.request_bytes_max)
             .client_tls(self.etcd_tls.clone())
             .peer_tls(self.etcd_tls.clone())

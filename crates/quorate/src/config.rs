@@ -352,10 +352,10 @@ impl Config {
         self
     }
 
-    /// Sends traces of etcd v3's calls to a collector of OpenTelemetry.
+    /// Sends traces of clients' calls to a collector of OpenTelemetry.
     #[must_use]
-    pub fn traces(mut self, settings: TraceSettings) -> Self {
-        self.traces = Some(settings);
+    pub fn traces(mut self, settings: impl Into<Option<TraceSettings>>) -> Self {
+        self.traces = settings.into();
         self
     }
 

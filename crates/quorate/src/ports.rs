@@ -11,9 +11,9 @@ use std::time::Duration;
 use quorate_faces::backup::{self, Backups};
 use quorate_faces::balsa::{self, Balsa};
 use quorate_faces::etcd2::{self, Dialect, Etcd2};
-use quorate_faces::etcd3::traces::Traces;
 use quorate_faces::etcd3::{self, Etcd3};
 use quorate_faces::listener::{BodyBudget, Face, Faces, ListenConfig, ListenPort, Only};
+use quorate_faces::traces::Traces;
 use quorate_member::{Handle, Place, Running};
 use quorate_tls::{Acceptor, TlsError};
 

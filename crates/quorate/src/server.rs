@@ -12,6 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_client::Client;
+use quorate_faces::certificates::Expiries;
 use quorate_faces::listener::{self, ListenConfig, ListenError, Serving};
 use quorate_ids::{ClusterId, MemberId};
 use quorate_member::{Handle, LastRequests, Place, Running, with_callers_log};
@@ -57,6 +58,16 @@ pub(crate) trait Shows: Send + Sync + 'static {
     /// From now on all ports show this member. Called before the ports are opened, and again when the member has moved to
     /// another cluster.
     fn show(&self, member: &Running) -> Result<(), StartError>;
+}
+
+/// Adds to the metrics of each member that is shown.
+struct WithExpiries(Box<dyn Shows>, Expiries);
+
+impl Shows for WithExpiries {
+    fn show(&self, member: &Running) -> Result<(), StartError> {
+        self.1.register(&member.handle());
+        self.0.show(member)
+    }
 }
 
 /// What a server is put together from.
@@ -113,13 +124,8 @@ impl Server {
         let member = plan.member(peer_tls);
         check_folder(member.data_dir.as_deref())?;
         take_over(&plan)?;
-        let (traces, exporter) = match &plan.config.traces {
-            Some(settings) => {
-                Exporter::start(settings).map_err(StartError::Thread).map(|(to, by)| (Some(to), Some(by)))?
-            }
-            None => (None, None),
-        };
-        let shown = EtcdPorts::new(plan.clone(), traces);
+        let exporter = Exporter::of(&plan)?;
+        let shown = EtcdPorts::new(plan.clone(), exporter.as_ref().map(Exporter::traces));
         let listen = shown.listen(client_tls.as_ref()).map_err(ConfigError::from)?;
         Self::compose(Composition { plan, member, listen, shows: Box::new(shown), exporter })
     }
@@ -128,6 +134,10 @@ impl Server {
     pub(crate) fn compose(composition: Composition) -> Result<Self, StartError> {
         let Composition { plan, member, mut listen, shows, exporter } = composition;
         let shows = crate::console::add(&plan, &mut listen, shows);
+        let of_clients = listen.ports.iter().filter_map(|port| port.tls.clone()).collect();
+        let shows =
+            Box::new(WithExpiries(shows, Expiries::new(of_clients, member.peer_tls.acceptor.clone())));
+        listen.traces = exporter.as_ref().map(Exporter::traces);
         let scheme =
             if listen.ports.last().is_some_and(|port| port.tls.is_some()) { "https" } else { "http" };
         let member = quorate_member::start(member)?;

@@ -13,12 +13,14 @@ use hyper::header::{CONTENT_TYPE, HeaderMap, TE};
 use hyper::{Method, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message as _;
-use quorate_faces::etcd3::AttributeValue;
-use quorate_faces::etcd3::traces::{Ended, Traces, attribute, traces};
+use quorate_faces::traces::{Ended, Traces, Value as AttributeValue, attribute, traces};
 use quorate_member::with_callers_log;
 use quorate_wire::otlp::{ExportTraceServiceRequest, Resource, ResourceSpans, Scope, ScopeSpans, Span};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
+
+use crate::plan::Plan;
+use crate::server::StartError;
 
 const PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 /// Spans sent at a time, and how long the first of them may wait for others.
@@ -44,19 +46,29 @@ pub struct TraceSettings {
 
 /// Sends what was traced. Dropped, it sends the rest and ends.
 pub(crate) struct Exporter {
+    traces: Traces,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Exporter {
-    pub fn start(settings: &TraceSettings) -> std::io::Result<(Traces, Self)> {
+    /// Starts one, if there are to be traces.
+    pub fn of(plan: &Plan) -> Result<Option<Self>, StartError> {
+        plan.config.traces.as_ref().map(Self::start).transpose().map_err(StartError::Thread)
+    }
+
+    pub fn traces(&self) -> Traces {
+        self.traces.clone()
+    }
+
+    fn start(settings: &TraceSettings) -> std::io::Result<Self> {
         let (traces, ended) = traces(settings.sampled_per_million);
         let (stop, stopped) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let collector = Collector::new(settings);
         let run = with_callers_log(move || runtime.block_on(run(collector, ended, stopped)));
         let thread = std::thread::Builder::new().name("quorate-traces".to_owned()).spawn(run)?;
-        Ok((traces, Self { stop: Some(stop), thread: Some(thread) }))
+        Ok(Self { traces, stop: Some(stop), thread: Some(thread) })
     }
 }
 

@@ -61,13 +61,13 @@
   };
 
   // `stream` is null for a result.
-  function output(stream, type, data, own) {
+  function output(stream, type, data, own, isText = false) {
     if (!current) throw new Error("only the handler of an event can emit");
     const $depth = current.isOwn ? ((current.linkMetadata ?? current.metadata)?.$depth ?? 0) + 1 : 1;
     if ($depth > DEPTH_MAX) throw new Error(`${DEPTH_MAX} emitted events have caused one another: a projection reads what it emits`);
     const caused = { $causedBy: current.eventId, $correlationId: current.metadata?.$correlationId };
     const metadata = stringify({ ...caused, ...typed("object", "metadata", own ?? {}), $depth });
-    outputs.push({ stream, partition: current.partition, type, data, metadata });
+    outputs.push({ stream, partition: current.partition, type, data, metadata, isText });
     outputBytes += data.length + metadata.length;
   }
 
@@ -78,6 +78,8 @@
     fromStreams: (...names) => from("streams", names),
     fromCategory: (...names) => from("categories", names),
     fromCategories: (...names) => from("categories", names),
+    on_event: (type, handler) => void chain.when({ [type]: handler }),
+    on_any: (handler) => void chain.whenAny(handler),
     options(given) {
       for (const [said, value] of Object.entries(given)) {
         const name = Object.keys(OPTIONS).find((name) => name.toLowerCase() === said.toLowerCase());
@@ -91,6 +93,15 @@
     linkTo(stream, event, metadata) {
       const revision = typed("number", "the sequenceNumber of what is linked to", event?.sequenceNumber);
       output(target(stream), "$>", `${revision}@${typed("string", "its streamId", event.streamId)}`, metadata);
+    },
+    copyTo(stream, event, metadata) {
+      const type = typed("string", "the eventType of what is copied", event?.eventType), data = event.bodyRaw;
+      if (typeof data !== "string" || (!event.isJson && data.includes("\ufffd"))) {
+        throw new TypeError("copyTo() takes events of JSON or text: use linkTo() for others");
+      }
+      const original = typeof event.metadata === "object" && !Array.isArray(event.metadata) ? event.metadata : null;
+      const all = Object.entries({ ...original, ...typed("object", "metadata", metadata ?? {}) });
+      output(target(stream), type, data, Object.fromEntries(all.filter(([name]) => !name.startsWith("$"))), !event.isJson);
     },
     linkStreamTo: (stream, linked, metadata) => output(target(stream), "$@", typed("string", "a linked stream", linked), metadata),
     log(...parts) {

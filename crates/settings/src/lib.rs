@@ -17,6 +17,7 @@ mod go_flags;
 mod go_values;
 mod notice;
 pub mod server;
+pub mod traces;
 
 pub use go_flags::ReadError;
 pub use go_values::length_of_time as duration;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rustls::ServerConfig;
 use rustls::server::danger::ClientCertVerifier;
@@ -28,9 +28,15 @@ const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Makes TLS connections of those that a port accepted.
 pub struct Acceptor {
-    config: Reloading<ServerConfig>,
+    config: Reloading<Loaded>,
     names: Names,
     checks_addresses: bool,
+}
+
+/// What was made of the files.
+struct Loaded {
+    config: Arc<ServerConfig>,
+    expiry: Option<SystemTime>,
 }
 
 impl fmt::Debug for Acceptor {
@@ -68,13 +74,19 @@ impl Acceptor {
         Ok(Self { config: Reloading::new(files, make)?, names, checks_addresses })
     }
 
+    /// When the first certificate expires of those that a handshake would show now.
+    #[must_use]
+    pub fn expiry(&self) -> Option<SystemTime> {
+        self.config.current().expiry
+    }
+
     /// The handshake, which may take as long as `within`. Who is refused is told why before the connection ends.
     pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
         within: Duration,
     ) -> Result<TlsStream<S>, HandshakeError> {
-        let acceptor = tokio_rustls::TlsAcceptor::from(self.config.current());
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(&self.config.current().config));
         match tokio::time::timeout(within, acceptor.accept(stream).into_fallible()).await {
             Ok(Ok(stream)) => Ok(stream),
             Ok(Err((error, stream))) => {
@@ -131,10 +143,11 @@ fn server_config(
     settings: &Settings,
     identity: &Identity,
     alpn: &[Vec<u8>],
-) -> Result<ServerConfig, TlsError> {
+) -> Result<Loaded, TlsError> {
     let setup = |error: rustls::Error| TlsError::Setup(error.to_string());
     let key = identity.load()?;
     warn_if_not_valid(identity, &key);
+    let expiry = pem::expiry_of(&key.cert);
     let builder = ServerConfig::builder_with_provider(ciphers::limited_by(settings)?)
         .with_protocol_versions(&settings.versions.supported())
         .map_err(setup)?;
@@ -151,7 +164,7 @@ fn server_config(
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
     }
-    Ok(config)
+    Ok(Loaded { config: Arc::new(config), expiry })
 }
 
 pub(crate) fn warn_if_not_valid(identity: &Identity, key: &rustls::sign::CertifiedKey) {

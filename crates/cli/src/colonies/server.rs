@@ -140,7 +140,9 @@ impl Start {
                 Store::Postgres => settings::Store::Postgres,
             }),
         };
-        let start = settings::read(&flags, &|name| std::env::var(name).ok()).map_err(anyhow::Error::msg)?;
+        let mut start =
+            settings::read(&flags, &|name| std::env::var(name).ok()).map_err(anyhow::Error::msg)?;
+        start.settings.traces = quorate_settings::traces::from_environment().map_err(anyhow::Error::msg)?;
         start.notes.iter().for_each(|note| info!("{note}"));
         process::raise_open_files();
         memory::give_back();

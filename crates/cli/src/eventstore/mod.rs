@@ -33,7 +33,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(format!("cannot read {path}: {error}")),
     };
-    let start = match read(arguments, process::variables(), &read_file) {
+    let mut start = match read(arguments, process::variables(), &read_file) {
         Ok(Command::Help) => return print::text(&page()),
         Ok(Command::Version) => return print::line(&crate::version::text()),
         Ok(Command::WhatIf(text)) => return print::text(&text),
@@ -43,7 +43,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    match run(&start) {
+    match run(&mut start) {
         Ok(status) => status,
         Err(error) => {
             error!("the node stops: {}", print::causes(&error));
@@ -77,11 +77,12 @@ fn install_log(start: &Start) -> anyhow::Result<()> {
     })
 }
 
-fn run(start: &Start) -> anyhow::Result<ExitCode> {
+fn run(start: &mut Start) -> anyhow::Result<ExitCode> {
     if let Err(error) = install_log(start) {
         eprintln!("quorate eventstore: {}", print::causes(&error));
         return Ok(ExitCode::FAILURE);
     }
+    start.settings.traces = quorate_settings::traces::from_environment().map_err(anyhow::Error::msg)?;
     for Notice { severity, text } in &start.notices {
         match severity {
             Severity::Info => info!("{text}"),

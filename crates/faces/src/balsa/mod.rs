@@ -108,6 +108,10 @@ impl Face for Balsa {
 struct OnThread(Arc<Shared>);
 
 impl ThreadFace for OnThread {
+    fn traced_as(&self) -> Option<&'static str> {
+        Some("balsa")
+    }
+
     fn takes(&self, path: &str) -> bool {
         Endpoint::at(path).is_some()
     }

@@ -39,7 +39,9 @@ use quorate_member::Handle;
 use quorate_models::jobs::{self, Refusal};
 
 use crate::listener::websocket::{self, Sockets};
-use crate::listener::{Answering, Api, Body, BodyBudget, Face, RequestBody, Stopping, ThreadFace, whole};
+use crate::listener::{
+    Answering, Api, Body, BodyBudget, Face, RequestBody, SpanName, Stopping, ThreadFace, whole,
+};
 
 pub use founding::{FoundingError, Terms, found};
 pub use history::{Census, History, HistoryError, Page};
@@ -157,6 +159,10 @@ impl Face for Colonies {
 struct OnThread(Arc<Shared>);
 
 impl ThreadFace for OnThread {
+    fn traced_as(&self) -> Option<&'static str> {
+        Some("colonies")
+    }
+
     fn takes(&self, path: &str) -> bool {
         matches!(path, "/api" | "/health" | "/pubsub")
     }
@@ -186,6 +192,7 @@ impl Shared {
             }
             _ => return envelope::not_found(),
         }
+        let span = request.extensions().get::<SpanName>().cloned();
         // Held until the answer is there: so long the body, or what was made of it, is in memory.
         let share = self.config.bodies.share();
         let reading = whole(request.into_body(), self.config.request_bytes_max.saturating_mul(2), &share);
@@ -194,7 +201,7 @@ impl Shared {
             Err(_) => Err(Refused::new(408, "the request did not come in time")),
         };
         match read {
-            Ok(body) => envelope::response(self.open(&body).await),
+            Ok(body) => envelope::response(self.open(&body, span).await),
             Err(refused) => envelope::response(Err(refused)),
         }
     }
@@ -216,8 +223,11 @@ impl Shared {
         Ok(call)
     }
 
-    async fn open(self: &Arc<Self>, body: &[u8]) -> Result<Reply, Refused> {
+    async fn open(self: &Arc<Self>, body: &[u8], span: Option<SpanName>) -> Result<Reply, Refused> {
         let call = self.admit(body).await?;
+        if let Some(SpanName(name)) = span {
+            name.get_or_init(|| format!("colonies/{}", call.kind));
+        }
         self.heard_of(&call).await;
         let kind = call.kind.clone();
         self.carry_out(call).await.map(|reply| reply.of_kind(kind))

@@ -5,13 +5,11 @@
 //!   site without that one's leave, which is never given.
 //! - What is stored may be HTML: answers of faces are bytes of no type, and the pages run no script but their own files.
 
-use std::net::IpAddr;
-
 use http::header::{CONTENT_TYPE, HeaderValue, UPGRADE};
 use http::{HeaderMap, Request, Response, StatusCode};
 
 use super::Hosts;
-use crate::listener::{Body, RequestBody, TEXT, host, is_grpc, reply};
+use crate::listener::{Body, RequestBody, TEXT, host, is_grpc, is_own, reply};
 
 const OWN_PAGE: &str = "quorate-console";
 /// Watches of etcd's tree go on from it.
@@ -33,8 +31,7 @@ const ALWAYS: [(&str, &str); 6] = [
 impl Hosts {
     fn have(&self, host: &str) -> bool {
         let Self::Named(names) = self else { return true };
-        let mut names = names.iter().map(String::as_str).chain(["localhost"]);
-        host.parse::<IpAddr>().is_ok() || names.any(|name| name.eq_ignore_ascii_case(host))
+        is_own(names, host)
     }
 }
 

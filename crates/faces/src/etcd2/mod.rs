@@ -230,6 +230,10 @@ struct Thread {
 struct OnThread(Arc<Thread>);
 
 impl ThreadFace for OnThread {
+    fn traced_as(&self) -> Option<&'static str> {
+        Some("etcd2")
+    }
+
     fn takes(&self, path: &str) -> bool {
         match self.0.dialect() {
             Dialect::V04 => true,

@@ -87,8 +87,12 @@ pub async fn answer(thread: Arc<Thread>, request: Request<CallBody>) -> Response
         return grpc::response_status(&Status::with(Code::Unimplemented, text));
     };
     let mut started = thread.shared.metrics.start(method);
-    started.trace =
-        thread.shared.config.traces.as_ref().and_then(|traces| traces.begin(method, &head.headers));
+    started.trace = thread
+        .shared
+        .config
+        .traces
+        .as_ref()
+        .and_then(|traces| super::traces::Open::begin(traces, method, &head.headers));
     let client_version = head.headers.get("client-api-version").and_then(|version| version.to_str().ok());
     thread.shared.metrics.requests.called(method.entry().kind, client_version);
     if let Err(status) = thread.admit(method, &head.headers) {

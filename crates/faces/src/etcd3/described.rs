@@ -8,17 +8,10 @@ use quorate_wire::etcdserverpb as pb;
 use quorate_wire::etcdserverpb::request_op::Request;
 
 use super::methods::Method;
+use crate::traces::Value;
 
 /// Of a key so much is told.
 const KEY_CHARS_MAX: usize = 256;
-
-/// What something is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Value {
-    Text(String),
-    Number(i64),
-    Flag(bool),
-}
 
 /// A request's name, and what is to be said of it.
 #[derive(Clone, Debug, PartialEq, Eq)]

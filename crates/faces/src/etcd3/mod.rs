@@ -30,7 +30,7 @@ mod quota;
 pub mod requests;
 mod slow;
 mod snapshot;
-pub mod traces;
+mod traces;
 mod txn_keys;
 pub mod user_records;
 mod users;
@@ -53,7 +53,6 @@ use crate::listener::{Answering, Api, BodyBudget, Budget, Face, RequestBody, Sto
 
 pub use access::{Config as AccessConfig, Jwt, JwtAlgorithm, JwtError, JwtSettings};
 pub use auto_compaction::AutoCompaction;
-pub use described::Value as AttributeValue;
 pub(crate) use lease::first_id as first_lease_id;
 pub(crate) use maintenance::alarm_name;
 pub use observation::Observation;
@@ -91,7 +90,7 @@ pub struct Config {
     /// A unary request that takes longer is logged; `None`: none is.
     pub slow_request: Option<Duration>,
     /// Where traces of calls go; `None`: nothing is traced.
-    pub traces: Option<traces::Traces>,
+    pub traces: Option<crate::traces::Traces>,
     /// Serve the JSON form of the calls below `/v3/`.
     pub json_gateway: bool,
     /// Bytes that answers hold in memory at a time, those of all clients together; a call beyond is refused.

@@ -85,9 +85,8 @@ impl Shared {
             Ok(caller) => Arc::new(caller),
             Err(refused) => return refused_page(&refused),
         };
-        // No page has a reason to start scripts here, whether or not anybody is asked who he is.
-        let is_guarded = caller.name.is_some() || head.uri.path().starts_with("/projection");
-        if is_guarded && !head.method.is_safe() && is_of_foreign_page(&head) {
+        // Also where nobody is asked who he is: a page could start scripts, or stop the node.
+        if !head.method.is_safe() && is_of_foreign_page(&head) {
             return reply(StatusCode::FORBIDDEN, TEXT, "pages of other sites may change nothing here\n");
         }
         let request = Request::from_parts(head, body);

@@ -91,6 +91,8 @@ pub struct Config {
     pub projections: Option<Projections>,
     /// Told where an operator asks the node to stop.
     pub stop: Arc<Notify>,
+    /// Where traces of calls by TCP go; the listener traces the others.
+    pub traces: Option<crate::traces::Traces>,
 }
 
 /// Where clients reach a node.
@@ -113,6 +115,7 @@ impl Default for Config {
             anonymous_streams: false,
             projections: None,
             stop: Arc::default(),
+            traces: None,
         }
     }
 }
@@ -205,6 +208,10 @@ struct OnThread {
 }
 
 impl ThreadFace for OnThread {
+    fn traced_as(&self) -> Option<&'static str> {
+        Some("eventstore")
+    }
+
     fn takes(&self, _: &str) -> bool {
         true
     }

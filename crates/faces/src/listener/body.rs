@@ -12,6 +12,8 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body::{Frame, SizeHint};
 use tokio::sync::Notify;
 
+use crate::traces::Open;
+
 /// An answer broke off: the stream is reset, so that the client does not take the part for the whole.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("the answer broke off: {0}")]
@@ -56,6 +58,7 @@ struct State {
     reader: Option<Waker>,
     /// The connection is gone.
     dropped: bool,
+    span: Option<Box<Open>>,
 }
 
 enum End {
@@ -65,6 +68,11 @@ enum End {
 }
 
 impl Queue {
+    /// The span ends when the connection is done with the answer.
+    pub(super) fn keep(&self, span: Box<Open>) {
+        self.lock().span = Some(span);
+    }
+
     fn lock(&self) -> std::sync::MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -183,6 +191,7 @@ impl Drop for Body {
         if let Self::Queue(queue) = self {
             let mut state = queue.lock();
             state.dropped = true;
+            state.span = None;
             state.pieces.clear();
             state.bytes = 0;
             drop(state);
@@ -225,7 +234,12 @@ impl http_body::Body for Body {
                         Poll::Pending
                     }
                     Some(end) => Poll::Ready(match std::mem::replace(end, End::Nothing) {
-                        End::Trailers(trailers) => Some(Ok(Frame::trailers(trailers))),
+                        End::Trailers(trailers) => {
+                            if let Some(span) = &mut state.span {
+                                super::traced::note_status(span, &trailers);
+                            }
+                            Some(Ok(Frame::trailers(trailers)))
+                        }
                         End::Broken(broken) => Some(Err(broken)),
                         End::Nothing => None,
                     }),

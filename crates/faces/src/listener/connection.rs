@@ -243,7 +243,9 @@ impl Service {
         if port.only.is_some_and(|only| is_grpc != (only == Only::Grpc)) {
             return ready(not_found());
         }
-        let Some(rules) = port.web.as_ref().filter(|_| !is_grpc) else { return self.ask(&*face, request) };
+        // A page can call its request gRPC, too; but without TLS no browser speaks HTTP/2.
+        let is_web = !is_grpc || matches!(request.body(), RequestBody::Http1(_));
+        let Some(rules) = port.web.as_ref().filter(|_| is_web) else { return self.ask(&*face, request) };
         let origin = rules.origin(request.headers());
         let answering = match rules.answer(&request, port.tls.is_some(), &self.config.seldom) {
             Some(response) => ready(response),
@@ -261,7 +263,10 @@ impl Service {
         if let Some(names) = &self.names {
             request.extensions_mut().insert(names.clone());
         }
-        face.call(request)
+        match &self.config.traces {
+            None => face.call(request),
+            Some(traces) => super::traced::call(traces, face, request),
+        }
     }
 }
 

@@ -20,10 +20,12 @@ mod http2;
 mod open_files;
 mod port;
 mod protocol;
+mod rebinding;
 mod request_body;
 mod response;
 mod stopping;
 mod threads;
+mod traced;
 mod web;
 pub mod websocket;
 
@@ -45,11 +47,14 @@ pub use handed::Handed;
 pub use http2::fuzzing;
 pub use port::{ListenPort, Only};
 pub use protocol::{Connection, Protocol, Serving as ServingConnection, Spoken};
+pub use rebinding::ByOwnNames;
+pub(crate) use rebinding::is_own;
 pub(crate) use request_body::whole;
 pub use request_body::{BODIES_BYTES_MAX, BodyBudget, BodyFault, RequestBody, RequestBroken, Share};
 pub use response::{JSON, TEXT, head_of, not_allowed, not_found, reply};
 pub use stopping::Stopping;
 pub use threads::{LocalPort, Serving};
+pub(crate) use traced::SpanName;
 pub(crate) use web::host;
 pub use web::{WebRules, is_grpc};
 
@@ -85,6 +90,11 @@ pub trait ThreadFace: Send + Sync + 'static {
 
     /// Answers a request. Dropped where the client goes away.
     fn call(&self, request: Request<RequestBody>) -> Answering;
+
+    /// What it is called in the spans that the listener makes of its requests. `None`: it makes its own, or has none.
+    fn traced_as(&self) -> Option<&'static str> {
+        None
+    }
 }
 
 /// The common names in the certificate that a client has shown: an extension of each of its requests.
@@ -126,6 +136,8 @@ pub struct ListenConfig {
     pub stop_timeout: Duration,
     pub reuse_port: bool,
     pub reuse_address: bool,
+    /// Where traces of requests go; `None`: nothing is traced.
+    pub traces: Option<crate::traces::Traces>,
     /// What whoever connects could have written to the log.
     pub(crate) seldom: Arc<Seldom>,
 }
@@ -155,6 +167,7 @@ impl ListenConfig {
             stop_timeout: Duration::from_secs(7),
             reuse_port: false,
             reuse_address: true,
+            traces: None,
             seldom: Arc::default(),
         }
     }

@@ -75,6 +75,8 @@ pub struct Config {
     pub closed: bool,
     /// Where the console for browsers is: see [`Config::console`](crate::Config::console).
     pub console: String,
+    /// Where traces of calls go; `None`: nothing is traced.
+    pub traces: Option<crate::TraceSettings>,
     /// Pass writes on to the leader instead of telling clients where it is.
     pub forward: bool,
     /// Events that the whole cluster keeps for watchers that begin in the past; `None`: as many as so far, 1,000 in a
@@ -141,6 +143,7 @@ impl Config {
             read_timeout: Duration::from_secs(300),
             closed: false,
             console: String::new(),
+            traces: None,
             forward: false,
             history_events: None,
         }
@@ -211,6 +214,7 @@ impl Config {
             .checkpoint_entries(self.checkpoint_entries)
             .learners_max(STANDBYS_MAX)
             .console(&self.console)
+            .traces(self.traces.clone())
             .admits(if self.closed { Admits::Added } else { Admits::Anyone })
             .initial_cluster_token(random_token())
             .client_tls(self.client_tls.settings())

@@ -15,6 +15,7 @@ use crate::migrate::{TakeoverError, refuse};
 use crate::ports::listen_config;
 use crate::server::{self, Composition, Server};
 use crate::tls;
+use crate::traces::Exporter;
 
 /// What the data folder's marker says.
 pub(crate) const PROTOCOL: &str = "etcd2";
@@ -105,8 +106,8 @@ pub fn start(config: &Config) -> Result<Server, StartError> {
     member.peer_http = Some(ports.peer_http());
     let mut listen = listen_config(&plan.server, client_tls.as_ref(), &ports.clients);
     listen.local = ports.local.clone();
-    let composition =
-        Composition { plan: plan.server, member, listen, shows: Box::new(ports), exporter: None };
+    let exporter = Exporter::of(&plan.server)?;
+    let composition = Composition { plan: plan.server, member, listen, shows: Box::new(ports), exporter };
     Ok(Server::compose(composition)?)
 }
 

@@ -27,7 +27,7 @@ use std::time::Duration;
 use quorate_faces::backup::{self, Backups};
 use quorate_faces::eventstore as face;
 use quorate_faces::eventstore::EventStore;
-use quorate_faces::listener::{Faces, ListenPort, Spoken};
+use quorate_faces::listener::{ByOwnNames, Face, Faces, ListenPort, Spoken};
 use quorate_member::{InitialState, JoinConfig, Running};
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::joining::Admits;
@@ -39,6 +39,7 @@ use crate::plan::{ConfigError, Plan};
 use crate::ports::{FacePort, etcd_faces, listen_config};
 use crate::server::{self, Composition, Server, Shows};
 use crate::tls;
+use crate::traces::Exporter;
 use crate::url::Url;
 
 pub use gossip::{GossipError, Seeds};
@@ -68,6 +69,10 @@ pub struct Settings {
     pub tcp_port: Option<u16>,
     /// Where the console for browsers is: see [`Config::console`].
     pub console: String,
+    /// Names by which browsers may call it without TLS, beside `localhost` and those that it advertises.
+    pub hosts: Vec<String>,
+    /// Where traces of calls go; `None`: nothing is traced.
+    pub traces: Option<crate::TraceSettings>,
     /// Nodes that a new cluster is to have: a majority of them founds it.
     pub cluster_size: usize,
     /// `None`: there are no others.
@@ -201,6 +206,8 @@ impl Settings {
             internal_http_port: None,
             tcp_port: None,
             console: String::new(),
+            hosts: Vec::new(),
+            traces: None,
             cluster_size: 1,
             seeds: None,
             gossip_interval: Duration::from_millis(500),
@@ -260,17 +267,20 @@ impl Settings {
             }
             None => config,
         };
-        let config = config
+        let mut config = config
             .listen_client_urls(urls(listened))
             .listen_peer_urls([self.url(&self.internal.listened(self.peer_port))])
             .initial_cluster_token("eventstore")
             .console(&self.console)
+            .traces(self.traces.clone())
             .learners_max(LEARNERS_MAX)
             .force_new_cluster(self.force_new_cluster)
             .request_bytes_max(
                 self.append_bytes_max.saturating_add(BESIDE_EVENTS_BYTES).min(COMMAND_BYTES_MAX),
             )
             .admits(if self.certificates.is_some() { Admits::Proven } else { Admits::Anyone });
+        let advertised = self.external.host.iter().chain(&self.internal.host);
+        config.clients.web.hosts = advertised.chain(&self.hosts).cloned().collect();
         // Ports that the system chooses are told once they are known.
         let config = if self.http_port == 0 {
             config
@@ -385,7 +395,9 @@ fn compose_now(
     let member = plan.member(peer_tls);
     let faces = Faces::default();
     let mut listen = listen_config(&plan, client_tls.as_ref(), &faces);
-    let face = face::Config { bodies: plan.bodies.clone(), ..face };
+    let exporter = Exporter::of(&plan)?;
+    let face =
+        face::Config { bodies: plan.bodies.clone(), traces: exporter.as_ref().map(Exporter::traces), ..face };
     let spoken = Spoken::default();
     if let Some(addr) = tcp {
         let bad = |reason| ConfigError::Url { setting: "ext-tcp-port", text: addr.clone(), reason };
@@ -395,7 +407,7 @@ fn compose_now(
     }
     let shows = Box::new(NodePorts { plan: plan.clone(), face, faces, spoken, local: Faces::default() });
     listen.local = shows.local.clone();
-    Server::compose(Composition { plan, member, listen, shows, exporter: None })
+    Server::compose(Composition { plan, member, listen, shows, exporter })
 }
 
 /// The HTTP ports of a node.
@@ -417,7 +429,11 @@ impl Shows for NodePorts {
             Backups::new(handle.clone(), backup::Config { asks: self.face.asks, takes_certificates: true });
         let face = Arc::new(EventStore::new(handle, self.face.clone()));
         self.spoken.replace(face.tcp());
-        self.faces.replace(vec![Arc::new(backups), face]);
+        let guarded = |face: Arc<dyn Face>| -> Arc<dyn Face> {
+            let names = self.plan.config.clients.web.hosts.clone();
+            if self.face.has_tls { face } else { Arc::new(ByOwnNames { face, names }) }
+        };
+        self.faces.replace(vec![guarded(Arc::new(backups)), guarded(face)]);
         Ok(())
     }
 }
@@ -436,7 +452,8 @@ pub fn port(
             projections: projections.clone(),
             ..face::Config::default()
         };
-        EventStore::new(handle.clone(), config)
+        let face: Arc<dyn Face> = Arc::new(EventStore::new(handle.clone(), config));
+        ByOwnNames { face, names: nodes.iter().map(|node| node.host.clone()).collect() }
     })
 }
 

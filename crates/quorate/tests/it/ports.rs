@@ -222,10 +222,44 @@ async fn load_balancers_and_browsers_get_their_answers() {
         answer.starts_with("http/1.0 421") && answer.contains("--host-whitelist \"evil.example\""),
         "{answer}"
     );
+    let posing = ask("POST /etcdserverpb.KV/Put", "Host: evil.example\r\nContent-Type: application/grpc\r\n");
+    assert!(posing.starts_with("http/1.0 421"), "{posing}");
     let (head, get) =
         (ask("HEAD /version", "Host: localhost\r\n"), ask("GET /version", "Host: localhost\r\n"));
     assert!(head.ends_with("\r\n\r\n"), "{head}");
     let length = get.split_once("\r\n\r\n").expect("a body").1.len();
     assert!(head.contains(&format!("content-length: {length}\r\n")), "{head}");
+    server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn browsers_call_a_node_for_events_by_its_own_names_and_programs_by_any() {
+    use quorate::eventstore::{Settings, start};
+    let settings = Settings {
+        data_dir: None,
+        http_port: 0,
+        peer_port: 0,
+        hosts: vec!["events".into()],
+        ..Settings::new("")
+    };
+    let server = start(&settings).await.expect("a node");
+    server.ready().await.expect("ready");
+    for (request, headers, status) in [
+        ("POST /projections/continuous?name=p", "evil\r\nOrigin: http://evil", 421),
+        (
+            "POST /event_store.client.projections.Projections/Create",
+            "evil\r\nOrigin: null\r\nContent-Type: application/grpc",
+            421,
+        ),
+        ("GET /admin/backup", "evil\r\nAccept-Language: *", 421),
+        ("POST /admin/shutdown", "localhost\r\nOrigin: http://evil", 403),
+        ("GET /info", "any", 200),
+        ("GET /info", "any\r\nAccept-Language: *\r\nSec-Fetch-Mode: cors", 200),
+        ("GET /info", "Events:2113\r\nAccept-Language: en", 200),
+        ("GET /info", "[::1]:2113\r\nAccept-Language: en", 200),
+    ] {
+        let answer = ask(server.client_addrs()[0], request, &format!("Host: {headers}\r\n"));
+        assert!(answer.starts_with(&format!("HTTP/1.0 {status}")), "{request} of {headers}: {answer}");
+    }
     server.shutdown().await;
 }

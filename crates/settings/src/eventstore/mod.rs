@@ -392,6 +392,11 @@ impl Values {
             seeds,
             gossip_interval: Duration::from_millis(self.number("GossipIntervalMs")?.unwrap_or(500)),
             console: self.text("Console").to_owned(),
+            hosts: self
+                .text("HostWhitelist")
+                .split_terminator(',')
+                .map(|name| name.trim().to_owned())
+                .collect(),
             read_only: self.bool("ReadOnlyReplica"),
             priority: self.number("NodePriority")?.unwrap_or(0),
             force_new_cluster: self.bool("ForceNewCluster"),
@@ -402,6 +407,7 @@ impl Values {
             anonymous_streams: self.bool("AllowAnonymousStreamAccess"),
             projections: self.projections()?,
             stop: Arc::default(),
+            traces: None,
         };
         Ok(Start {
             settings,

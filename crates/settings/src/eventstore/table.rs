@@ -133,6 +133,12 @@ pub(super) static ROWS: &[Row] = &[
     ),
     used(&["ReadOnlyReplica"], Kind::Bool, "false", "Join as a copy that never votes nor leads"),
     used(&["Console"], Kind::Text, "", crate::CONSOLE_HELP),
+    used(
+        &["HostWhitelist"],
+        Kind::Text,
+        "",
+        "More names by which browsers may call a node without TLS, with commas",
+    ),
     used(&["NodePriority"], Kind::Number, "0", "The node of the greatest one leads, while it can"),
     used(
         &["ForceNewCluster"],

@@ -69,6 +69,9 @@ pub(super) struct Output {
     #[serde(rename = "type")]
     pub kind: String,
     pub data: String,
+    /// The data are no JSON.
+    #[serde(rename = "isText")]
+    pub is_text: bool,
     pub metadata: String,
 }
 

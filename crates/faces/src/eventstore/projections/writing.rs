@@ -32,6 +32,17 @@ struct Writing<'a> {
 impl Writing<'_> {
     /// The revision that the event is to have.
     async fn push(&mut self, stream: &str, kind: &str, data: String, metadata: String) -> Result<u64, Halt> {
+        self.push_as(stream, kind, data, metadata, false).await
+    }
+
+    async fn push_as(
+        &mut self,
+        stream: &str,
+        kind: &str,
+        data: String,
+        metadata: String,
+        is_text: bool,
+    ) -> Result<u64, Halt> {
         check_name(stream)?;
         let node = &self.run.node;
         if !self.next.contains_key(stream) {
@@ -48,7 +59,7 @@ impl Writing<'_> {
             self.next.insert(stream.to_owned(), row.count);
         }
         let id = shown_id(&quorate_tls::random().to_be_bytes(), true);
-        let is_json = !data.is_empty() && ![LINK, STREAM_LINK, TRACKED].contains(&kind);
+        let is_json = !is_text && !data.is_empty() && ![LINK, STREAM_LINK, TRACKED].contains(&kind);
         let mut batch = Batch::default();
         batch.add(node, stream, Proposed::new(id, kind, is_json, metadata.into(), data.into()))?;
         let mut write = batch.write(stream, Expected::Any)?;
@@ -94,7 +105,7 @@ impl Writing<'_> {
         {
             self.push(&kept::tracking_stream(&self.run.name), TRACKED, stream.clone(), String::new()).await?;
         }
-        self.push(&stream, &output.kind, output.data, output.metadata).await.map(drop)
+        self.push_as(&stream, &output.kind, output.data, output.metadata, output.is_text).await.map(drop)
     }
 
     /// That of a partition goes to a stream of its own, with a link in that of all.

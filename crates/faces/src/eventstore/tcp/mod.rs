@@ -86,6 +86,20 @@ mod command {
     pub const AUTHENTICATE: u8 = 0xF2;
     pub const NOT_AUTHENTICATED: u8 = 0xF4;
     pub const IDENTIFY: u8 = 0xF5;
+
+    /// Of a request, in traces.
+    pub fn name(command: u8) -> &'static str {
+        match command {
+            AUTHENTICATE => "Authenticate",
+            WRITE_EVENTS => "WriteEvents",
+            DELETE_STREAM => "DeleteStream",
+            TRANSACTION_START..=TRANSACTION_COMMIT => "Transaction",
+            READ_EVENT..=READ_FILTERED_BACKWARD => "Read",
+            SUBSCRIBE | SUBSCRIBE_FILTERED | CONNECT_TO_GROUP => "Subscribe",
+            CREATE_GROUP | UPDATE_GROUP | DELETE_GROUP => "ChangeGroup",
+            _ => "Unknown",
+        }
+    }
 }
 
 pub(super) struct Tcp(pub Arc<Shared>);
@@ -231,16 +245,30 @@ impl Talk {
             command::ACK | command::NAK => return self.settle(command, &id, body).await,
             _ => {}
         }
+        let mut span =
+            self.shared.config.traces.as_ref().and_then(|traces| traces.begin(&http::HeaderMap::new()));
+        if let Some(span) = &mut span {
+            span.set_text("quorate.face", "eventstore");
+            span.calls("eventstore_tcp", "tcp", command::name(command));
+        }
+        if let Err(refused) = self.carry_out(Package { command, id, login, body }).await {
+            if let Some(span) = &mut span {
+                span.fail(refused.status.code.name());
+            }
+            self.refuse(&id, &refused).await;
+        }
+    }
+
+    async fn carry_out(&self, package: Package) -> Result<(), Refused> {
+        let Package { command, id, login, body } = package;
         let claim = login.map_or(Claim::Nothing, |(name, password)| Claim::Password(name, password));
-        let caller = match self.shared.caller(&claim).await {
-            Ok(caller) => caller,
-            Err(refused) => return self.refuse(&id, &refused).await,
-        };
+        let caller = self.shared.caller(&claim).await?;
         let call = Call { shared: Arc::clone(&self.shared), caller: Arc::new(caller) };
-        let done = match command {
+        match command {
             // Where nobody is asked, anybody is let in.
             command::AUTHENTICATE if call.caller.name.is_none() && !call.caller.is_in(ADMINS) => {
-                return self.tell(command::NOT_AUTHENTICATED, &id, &()).await;
+                self.tell(command::NOT_AUTHENTICATED, &id, &()).await;
+                Ok(())
             }
             command::AUTHENTICATE => {
                 self.tell(command + 1, &id, &()).await;
@@ -264,9 +292,6 @@ impl Talk {
                 self.change_group(&call, command, &id, body).await
             }
             other => Err(Refused::invalid(format!("the command {other:#04x} is not known here"))),
-        };
-        if let Err(refused) = done {
-            self.refuse(&id, &refused).await;
         }
     }
 
