@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import socket
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import urlencode
@@ -12,11 +13,13 @@ import grpc
 from kurrentdbclient import KurrentDBClient, NewEvent, StreamState
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_service_pb2_grpc
 
-from sandbox import ROOT, eventually, main, sh, start, stop
+import dashboards
+from sandbox import ROOT, certificate, eventually, main, sh, start, stop
 
 RULES = ROOT / "packaging/monitoring/alerts.yml"
-# There only while an alarm is raised, with a projection, and with a history in PostgreSQL.
-RARE = {"etcd_debugging_server_alarms", "quorate_projection_faulted", "quorate_colonies_history_backlog"}
+EXPIRY = "quorate_certificate_expiry_timestamp_seconds"
+# There only while an alarm is raised, with a projection, with TLS, and with a history in PostgreSQL.
+RARE = {EXPIRY, "etcd_debugging_server_alarms", "quorate_projection_faulted", "quorate_colonies_history_backlog"}
 
 
 def query(expression):
@@ -48,6 +51,29 @@ def rules():
     cases = ROOT / "interop/prometheus/quorate_test.yml"
     assert re.findall(r"alert: (\w+)", RULES.read_text()) == re.findall(r'alertname="(\w+)', cases.read_text())
     sh(f"promtool check rules {RULES}; promtool test rules {cases}")
+
+
+def dashboard():
+    text = (ROOT / "packaging/monitoring/dashboard.json").read_text()
+    assert not dashboards.faults(text), "\n".join(dashboards.faults(text))
+    for right, wrong in (('"stat"', '"stats"'), ("textMode", "txtMode"), ('"graphMode": "none"', '"graphMode": "no"'), ("$job", "$jobs"),
+                         ('"unit": "none"', '"unit": "no"'), ('"x": 4', '"x": 3'), ('"instant": true', '"instant": 1'), ('"refresh": 2', '"refresh": 7')):
+        assert dashboards.faults(text.replace(right, wrong, 1)), f"{wrong} is not noticed"
+
+
+def certificates():
+    """The metric follows a certificate that is renewed."""
+    def is_told():
+        end = sh('date +%s -d "$(openssl x509 -in m.pem -noout -enddate | cut -d= -f2)"').strip()
+        told = sh(f"curl -s 127.0.0.1:2381/metrics | grep ^{EXPIRY}")
+        return told.splitlines() == [f'{EXPIRY}{{port="{port}"}} {end}' for port in ("client", "peer")]
+
+    certificate("m.pem", "m.key", "IP:127.0.0.1")
+    start("quorate server --{,peer-}{cert-file=m.pem,key-file=m.key} --peer-trusted-ca-file ca.pem --listen-metrics-urls http://127.0.0.1:2381 "
+          "--{listen,advertise}-client-urls=https://127.0.0.1:2379 --{listen,initial-advertise}-peer-urls=https://127.0.0.1:2380")
+    eventually(is_told)
+    sh("openssl req -x509 -key m.key -subj /CN=renewed -days 90 -out new.pem; mv new.pem m.pem")
+    eventually(is_told)
 
 
 def etcd():
@@ -117,6 +143,30 @@ def traces():
     assert (outer.name, outer.trace_id.hex(), outer.parent_span_id.hex()) == ("etcdserverpb.KV/Put", trace, parent)
     assert inner.parent_span_id == outer.span_id and outer.start_time_unix_nano < outer.end_time_unix_nano
     assert "color" in str(spans) and "secret" not in str(spans)
+    traces_of_other_faces(spans)
 
 
-main({case.__name__: case for case in (rules, etcd, whole, traces)})
+def traces_of_other_faces(spans):
+    def attributes(name):
+        span = eventually(lambda: next((span for span in spans if span.name == name), False))
+        return {one.key: one.value.string_value or one.value.int_value for one in span.attributes}
+
+    assert "HOST:PORT" in sh("! QUORATE_TRACING_ADDRESS=http://a:1 quorate eventstore --insecure")
+    os.environ.update(QUORATE_TRACING_ADDRESS="127.0.0.1:4317", QUORATE_TRACING_SAMPLING_RATE="1000000")
+    for command in ("quorate etcd2 -name m -data-dir tree", "quorate eventstore --insecure --ext-tcp-port 1113", f"{ROOT}/examples/balsa/startn1.sh",
+                    *(f"{ROOT}/examples/colonies/server{n}.sh" for n in (1, 2))):
+        start(command)
+    eventually(sh, f"""curl -fs 127.0.0.1:4001/v2/keys/color -XPUT -d value=secret; curl -fs '127.0.0.1:8000/set?key=k&value=secret'
+        curl -fs 127.0.0.1:2113/streams/s -d '"secret"' -H Content-Type:application/json -H ES-EventType:T
+        source {ROOT}/examples/colonies/env; quorate colonies colony ls""")
+    assert KurrentDBClient("kdb://127.0.0.1:2113?tls=false").get_stream("s")
+    with socket.create_connection(("127.0.0.1", 1113)) as older:
+        older.sendall(b"\x12\0\0\0\xf2\0" + bytes(16))
+        assert attributes("tcp/Authenticate")["quorate.face"] == "eventstore"
+    for name, face in (("PUT /v2/keys", "etcd2"), ("GET /set", "balsa"), ("POST /streams", "eventstore"), ("colonies/getcoloniesmsg", "colonies")):
+        assert attributes(name)["quorate.face"] == face
+    assert attributes("event_store.client.streams.Streams/Read")["rpc.grpc.status_code"] == 0, "it lasts to the trailers"
+    assert "secret" not in str(spans)
+
+
+main({case.__name__: case for case in (rules, dashboard, certificates, etcd, whole, traces)})

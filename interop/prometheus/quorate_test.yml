@@ -139,3 +139,9 @@ tests:
       - {series: 'quorate_colonies_history_backlog{job="quorate-well",instance="m1"}', values: 500x90}
     promql_expr_test:
       - {expr: 'count by (job) (ALERTS{alertname="QuorateHistoryBehind",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
+  - interval: 1m
+    input_series:
+      - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate-ill",instance="m1",port="peer"}', values: 1210000x90}
+      - {series: 'quorate_certificate_expiry_timestamp_seconds{job="quorate-well",instance="m1",port="peer"}', values: 1220000x90}
+    promql_expr_test:
+      - {expr: 'count by (job) (ALERTS{alertname="QuorateCertificateEndsSoon",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}

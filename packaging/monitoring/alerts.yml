@@ -132,3 +132,10 @@ groups:
         annotations:
           summary: "The history of {{ $labels.job }} does not reach PostgreSQL."
           description: "See to the database; the leader's log says what it answered."
+      - alert: QuorateCertificateEndsSoon
+        expr: quorate_certificate_expiry_timestamp_seconds{job=~".*quorate.*"} - time() < 14 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of the {{ $labels.port }} port of {{ $labels.instance }} ends within 14 days, or has ended."
+          description: "Replace its files; the member reads them without a restart."
