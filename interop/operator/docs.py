@@ -1,14 +1,17 @@
 """`cargo xtask docs`: for each page, what it takes for granted, its commands, and what has to come of them."""
 
+import os
 import re
+import shutil
 from functools import partial
 from pathlib import Path
 
 from page import Page, blocks
-from sandbox import API_SERVER_IS_READY, ROOT, api_server_flags, certificate, eventually, main, sh, start, stop
+from sandbox import API_SERVER_IS_READY, ROOT, SCRATCH, api_server_flags, certificate, eventually, main, sh, start, stop
 
-# These need machines, and `cargo xtask packages` runs them.
-OF_PACKAGES = ("ten-minutes.md", "packages.md")
+# It needs machines, and `cargo xtask packages` runs it.
+OF_PACKAGES = ("ten-minutes.md",)
+TARGET = SCRATCH.parents[1]
 THREE = ",".join(f"m{n}=http://10.0.0.{n}:2380" for n in (1, 2, 3))
 CASES = {}
 
@@ -45,8 +48,12 @@ def wait_for_dev(page):
 
 @page_of("README.md")
 def readme(page):
-    page.run("-- dev", 1, fill={"cargo run --release --": "quorate"})
-    wait_for_dev(page)
+    page.parse("xtask test", "it is the whole test run", wants="^fmt")
+    for _ in range(2):
+        page.interrupt()
+        page.run("-- dev", 1)
+        wait_for_dev(page)
+    page.run("cargo build", 1)
     page.run("ctl put greeting", says="problems: 0")
     page.run("ETCDCTL_API", says="hello")
     page.run("/v3/kv/put", says="aGVsbG8=")
@@ -72,9 +79,44 @@ def beside_etcd(page):
 
 
 @page_of("docs/i-write-rust.md")
-def rust(_):
+def rust(page):
     [program] = blocks("docs/i-write-rust.md", "rust")
     assert program in (ROOT / "crates/quorate/examples/embedded.rs").read_text(), "it is the example that tests run"
+    page.run("embedded", 1, says="greeting = hello")
+    page.run("three_members", says="two members:")
+
+
+@page_of("docs/packages.md")
+def packages(page):
+    page.parse("xtask dist", "two optimised builds; 'cargo xtask packages' takes the rest of the page", wants="^build\\|^rustc")
+    page.left.clear()
+
+
+@page_of("docs/testing.md")
+def testing(page):
+    sh(f"""mkdir old scratch; ln -s $(command -v quorate) old; cp -r {ROOT}/fuzz/corpus .; mkdir -p {TARGET}/interop/scratch
+        mount -n --bind corpus {ROOT}/fuzz/corpus; mount -n --bind scratch {TARGET}/interop/scratch""")
+    page.parse("xtask fuzz", "an optimised build with instruments", wants="--bin store_open")
+    page.run("cargo test", says="test result: ok", fill={"TIMES=50": "TIMES=2"})
+    page.run("a campaign", fill={"1000": "2"})
+    page.run("xtask chaos", says="operations: ", fill={"old/": "~/old/", **{f"--seconds {n}": "--seconds 8" for n in (60, 1800, 300)}})
+    page.run("--scenario all", 1, fill={"all": "all --seeds 1"})
+    page.run("two-clusters-merge")
+    # These end at the first seed that finds a bug.
+    page.run("--mutant skip-sync", says=" 0 missed")
+
+
+@page_of("docs/performance.md")
+def performance(page):
+    # Without Go the newest etcd is left out, which takes minutes to build.
+    sh(f"""mkdir -p bench without-go {TARGET}/bench; mount -n --bind bench {TARGET}/bench
+        for folder in ${{PATH//:/ }}; do ln -st without-go $folder/* 2>/dev/null || true; done; rm -f without-go/go""")
+    page.type("PATH=~/without-go")
+    small = "--profile dev --keys 200 --rounds 1"
+    page.run("--plot", 1, fill={"compare": f"compare {small}", "ratios.svg": "~/ratios.svg"})
+    sh("grep -c '<svg' ratios.svg")
+    page.run("compare", 2, says="3.5", fill={"compare": f"compare {small} --only ranges"})
+    page.run("against", fill={"HEAD~3": f"HEAD {small} --only ranges"})
 
 
 @page_of("docs/monitoring.md")
@@ -90,7 +132,8 @@ def console(page):
         page.run(words, 1)
         page.wait("curl http://127.0.0.1:2384/ | grep -i '<title>'")
         page.interrupt()
-    page.skip("FROM_SOURCE", "'cargo xtask console' runs that program")
+    sh(f"ln -s {ROOT}/interop .; ln -s {TARGET} target")
+    page.run("FROM_SOURCE")
 
 
 @page_of("docs/projections.md")
@@ -184,10 +227,11 @@ def kubernetes(page):
 
 @page_of("docs/from-etcd-3.md")
 def from_etcd_3(page):
-    etcd = serve("etcd", "--data-dir /var/lib/etcd")
+    unit = f"[Service]\nExecStart={shutil.which('etcd')} {flags(1)} --initial-cluster m1=http://10.0.0.1:2380 --data-dir /var/lib/etcd\n"
+    sh("mkdir -p /run/systemd/system; cat > /run/systemd/system/etcd.service; systemctl start etcd", input=unit)
+    eventually(sh, "etcdctl put old/key kept")
     page.run("etcdctl snapshot save", 1)
-    page.skip("systemctl stop", "it gets SIGTERM")
-    stop(etcd)
+    page.run("systemctl stop", 1)
     sh("cp -a /var/lib/etcd stopped")
     page.run("...", fill={"...": flags(1)})
     has_key(page)
@@ -216,14 +260,24 @@ def etcd_v2(page):
     page.run("auth/users/root", says='"users"')
 
 
+def folder_of_etcd_0_4(folder):
+    """No registry has that program: a log of one entry, in its format."""
+    name, command = b"etcd:set", b'{"key":"/old","value":"kept","expireTime":"0001-01-01T00:00:00Z","dir":false}'
+    entry = b"\x08\x01\x10\x01\x1a%c%s\x22%c%s" % (len(name), name, len(command), command)
+    sh(f"rm -rf {folder}; mkdir -p {folder}")
+    (folder / "log").write_bytes(b"%8x\n%s" % (len(entry), entry))
+    (folder / "conf").write_text('{"commitIndex":1,"peers":[]}')
+
+
 @page_of("docs/from-etcd-0.4.md")
 def from_etcd_0_4(page):
     page.run("ln -s", 4)
     page.wait("curl 127.0.0.1:4001/v2/machines | grep 4002 | grep 4003")
     page.run("/v2/machines", says='"bar"')
     page.interrupt()
-    page.skip("quorate migrate", "there is no etcd 0.4 to write the folder", 2)
-    page.run("moved/machine1")
+    folder_of_etcd_0_4(Path("machines/machine1"))
+    page.run("quorate migrate")
+    page.wait("curl -L 127.0.0.1:4002/v2/keys/old | grep kept")
     page.wait("curl 127.0.0.1:4001/v2/machines | grep 4002")
 
 
@@ -261,13 +315,43 @@ def from_colonies(page):
     page.run("user add", says="Enabled", fill={"add root": "add root:typed"})
     page.interrupt()
     Path("s3.json").write_text('{"identities": [{"name": "a", "actions": ["Admin"], "credentials": [{"accessKey": "k", "secretKey": "k"}]}]}')
-    start("weed server -s3 -dir=/var/lib -ip=127.0.0.1 -s3.config=s3.json -master.volumeSizeLimitMB=64 -volume.max=32 -master.telemetry=false")
+    certificate("s3.pem", "s3.key", "DNS:localhost")
+    start("weed server -s3 -dir=/var/lib -ip=127.0.0.1 -s3.config=s3.json -master.volumeSizeLimitMB=64 -volume.max=32 -master.telemetry=false "
+          "-s3.port.https=8443 -s3.cert.file=s3.pem -s3.key.file=s3.key")
     page.type("quorate dev")
     wait_for_dev(page)
     page.wait("command curl -s localhost:8333")
     page.type("source quorate-dev/colonies.env; mkdir data; echo 1,2 > data/report.csv")
     page.run("AWS_S3_ENDPOINT", fill={"...": "k", "colonies fs": "<<<yes colonies fs"})
     sh("cmp data/report.csv monday/report.csv")
+    files_with_tls(page)
+    page.interrupt()
+    history(page)
+
+
+def files_with_tls(page):
+    page.type("AWS_S3_ENDPOINT=localhost:8443 AWS_S3_TLS=true; mkdir up down; head -c 20M /dev/urandom > up/large")
+    assert "certificate" in page.type("(! <<<yes colonies fs sync -d up -l /tls)"), "its CA is not known"
+    page.type("<<<yes SSL_CERT_FILE=ca.pem colonies fs sync -d up -l /tls")
+    page.type("<<<yes AWS_S3_SKIPVERIFY=true colonies fs sync -d down -l /tls; cmp up/large down/large")
+
+
+def history(page):
+    """A process that is closed comes to PostgreSQL, which does not run as root."""
+    nobody = "unshare --map-user=65534 --map-group=65534"
+    sh(f"{nobody} initdb -N -U postgres -A trust database")
+    start(f"{nobody} postgres -D database -k /tmp")
+    page.type("rm -r /tmp/colonies; source ./env; export {PG,COLONIES_DB_}{HOST=localhost,PORT=5432,USER=postgres} COLONIES_STORE=postgres")
+    page.wait("psql -l")
+    for n in (1, 2):
+        page.type(f"./server{n}.sh")
+    page.wait(healthy("localhost:50080"))
+    page.type("""export COLONIES_{COLONY_,EXECUTOR_,}PRVKEY=$COLONIES_SERVER_PRVKEY
+        colonies colony add --name $COLONIES_COLONY_NAME --colonyid $COLONIES_SERVER_ID
+        colonies executor add --name e --type cli --executorid $COLONIES_SERVER_ID --approve
+        colonies function exec --func hello --targettype cli; colonies process assign; colonies process close""")
+    page.wait("psql -c 'TABLE prod_processes' | grep hello")
+    assert re.search(r"hello +\| +1 \| 00:", page.run("SELECT"))
 
 
 @page_of("examples/colonies/README.md")
@@ -301,11 +385,13 @@ def from_balsa(page):
 def run(path):
     sh("""for n in 1 2 3 4; do ip address add 10.0.0.$n/32 dev lo; done
         printf '%s\n' '127.0.0.1 localhost' '10.0.0.1 node1' '10.0.0.4 old' > private/hosts; mount -n --bind private/hosts /etc/hosts""")
+    sh(f"mkdir private/bin; ln -s {ROOT}/interop/operator/cargo.py private/bin/cargo")
+    os.environ.update(PATH=f"{Path.cwd()}/private/bin:{os.environ['PATH']}", CARGO="cargo", CARGO_TARGET_DIR=str(TARGET))
     page = Page(path)
     CASES.get(path, lambda _: None)(page)
     page.finish()
 
 
 found = [file for pattern in ("*.md", "docs/*.md", "examples/*/*.md") for file in sorted(ROOT.glob(pattern))]
-paths = [str(file.relative_to(ROOT)) for file in found if file.name not in OF_PACKAGES and blocks(file, "", "sh", "bash")]
+paths = [str(file.relative_to(ROOT)) for file in found if file.name not in OF_PACKAGES and blocks(file, "", "sh", "bash", "sql")]
 main({re.sub(r"^docs/|/README|\.md$", "", path).replace("/", "-"): partial(run, path) for path in paths})

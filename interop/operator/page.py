@@ -2,12 +2,13 @@
 
 import os
 import re
+import shlex
 import subprocess
 
 from sandbox import ROOT, eventually, sh, start, stop
 
 # What a reader gives a terminal of its own.
-STAYS = re.compile(r"(quorate (server|etcd2|eventstore|dev)|\./(etcd|colonies server|server\d|startn\d)|kube-apiserver"
+STAYS = re.compile(r"(quorate (server|etcd2|eventstore|dev)|\./(etcd|colonies server|server\d|startn\d)|kube-apiserver|cargo run .*-- dev"
                    r"|(quorate ctl|etcdctl) .*(watch|elect|keep-alive|until interrupted)|curl .*wait=true)\b")
 
 
@@ -36,6 +37,7 @@ class Page:
 
     def __init__(self, path, within=()):
         self.left = [list(commands(block)) for block in blocks(path, "", "sh", "bash")]
+        self.left += [[f"psql -c {shlex.quote(query)}"] for query in blocks(path, "sql")]
         self.within, self.running, self.count = within, [], 0
 
     def take(self, words, count=None):
@@ -82,14 +84,15 @@ class Page:
         stop(*self.running)
         self.running = []
 
-    def skip(self, words, why, count=1):
-        for command in self.take(words, count):
-            print(f"note: not run: {command[:60]} ({why})")
+    def parse(self, words, why, wants):
+        """A task that can't be run here: it takes its arguments, and is stopped where it `wants` that of cargo."""
+        [command] = self.take(words, 1)
+        sh(f"export UNBUILT=~/wanted CARGO_TARGET_DIR=~/unbuilt; rm -f ~/wanted; ! {command}\ngrep -e '{wants}' ~/wanted")
+        print(f"note: only parsed: {command.split('#')[0].strip()} ({why})")
 
     def finish(self):
-        """Fails if a command was neither run nor skipped. Builds are left to the tasks that they name."""
+        """Fails if a command is left."""
         assert not self.ended(), "what should still run has ended"
         left = [command for block in self.left for command in block]
-        forgotten = [command for command in left if not re.match(r"(\w+=\S+ )?cargo ", command)]
-        assert not forgotten, f"no case in interop/operator runs {forgotten}"
-        print(f"note: {self.count} commands" + (f"; not run: {len(left)} of cargo" if left else ""))
+        assert not left, f"no case in interop/operator runs {left}"
+        print(f"note: {self.count} commands")

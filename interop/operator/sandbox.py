@@ -74,6 +74,7 @@ def enter():
     """Hides the machine's own data, settings and sockets."""
     path = f"{SCRATCH}/bin:{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin"
     kept = {name: value for name, value in os.environ.items() if name in ("SCRATCH", "SOURCE_OF_ETCD")}
+    kept.update(REAL_CARGO=os.environ.get("CARGO", ""), RUSTUP_HOME=os.environ.get("RUSTUP_HOME", os.path.expanduser("~/.rustup")))
     os.environ.clear()
     os.environ.update(kept, PATH=path, HOME=os.getcwd(), LANG="C.UTF-8")
     sh("ip link set lo up; mkdir -p private/{tmp,run,var/lib,var/log}")

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::Context as _;
 
-use crate::clients::{Client, NEWEST_ETCD, SOURCES};
+use crate::clients::{Client, NEWEST_ETCD, SOURCES, Source};
 use crate::command::{Job, cargo, output, root, target};
 
 /// `cargo xtask bench compare|against BASE [--profile PROFILE] [options of quorate-bench compare]`; whether it succeeded.
@@ -68,12 +68,16 @@ fn build_of(base: &str, profile: &str, folder: &Path) -> anyhow::Result<PathBuf>
     Ok(program)
 }
 
+/// Those that need no build.
+pub fn packaged_etcds() -> impl Iterator<Item = &'static Source> {
+    SOURCES.iter().filter(|source| ["--etcd", "--etcdctl-distro"].contains(&source.flag))
+}
+
 /// Debian's 3.4, PyPI's 3.5 and the newest from its Go module, as far as this machine can have them.
 fn etcds() -> anyhow::Result<Vec<PathBuf>> {
     let (mut job, scratch) = (Job::open("bench")?, target().join("interop"));
-    let packaged = SOURCES.iter().filter(|source| ["--etcd", "--etcdctl-distro"].contains(&source.flag));
     let mut programs = Vec::new();
-    for source in packaged.chain([&NEWEST_ETCD]) {
+    for source in packaged_etcds().chain([&NEWEST_ETCD]) {
         match source.get(&mut job, &scratch)? {
             Client::At(path) if path.ends_with("etcdctl") => programs.push(path.with_file_name("etcd")),
             Client::At(path) => programs.push(path),

@@ -51,7 +51,7 @@ Tasks:
                         or --binary PATH, once for each architecture, to pack what is built already
   packages [PART]...    try those packages on machines with systemd and in containers (needs root): archives, deb, walk,
                         image, chart
-  monitoring            test the alert rules; have Prometheus answer each query of our dashboard and of etcd's; receive traces
+  monitoring [CASE]...  test the alert rules; have Prometheus answer each query of our dashboard and of etcd's; receive traces
   site                  build the documentation into target/site
   docs [PAGE]...        run the commands of the documentation's pages
   deny                  check licences, bans and sources of all dependencies
@@ -90,7 +90,7 @@ fn run(words: &[&str]) -> anyhow::Result<bool> {
         ["example"] => test(&[example::EXAMPLE]),
         ["dist", options @ ..] => dist::dist(options),
         ["packages", parts @ ..] => trials::packages(parts),
-        ["monitoring"] => trials::monitoring(),
+        ["monitoring", cases @ ..] => trials::monitoring(cases),
         ["site"] => test(&[site::LINKS, site::SITE]),
         ["docs", pages @ ..] => trials::docs(pages),
         ["deny"] => test(&[steps::DENY]),

@@ -120,6 +120,11 @@ pub fn build_programs(job: &mut Job) -> anyhow::Result<()> {
     job.run(workspace("build").arg("--all-targets"))
 }
 
+/// The same; returns cargo's messages, which say where each example and test is.
+pub fn built_programs() -> anyhow::Result<String> {
+    output(workspace("build").args(["--all-targets", "--message-format=json-render-diagnostics"]))
+}
+
 /// A program of the workspace.
 fn program(name: &str) -> Command {
     let mut command = Command::new(target().join("debug").join(name));
@@ -266,7 +271,7 @@ struct Fetched {
 const FAKETIME: &str = "--faketime";
 
 /// What chaos uses.
-fn clients_of_chaos() -> impl Iterator<Item = &'static Source> {
+pub fn clients_of_chaos() -> impl Iterator<Item = &'static Source> {
     const FLAGS: [&str; 4] = ["--go", "--etcdctl", "--python", FAKETIME];
     SOURCES.iter().filter(|source| FLAGS.contains(&source.flag))
 }
