@@ -104,3 +104,26 @@ fn a_member_that_meets_what_its_program_does_not_know_stops_and_says_so() {
     assert!(reason.contains(TOO_OLD), "{reason}");
     assert_eq!(two.refused, []);
 }
+
+#[test]
+fn a_learner_that_is_older_than_the_log_gets_no_vote() {
+    use crate::membership::MembershipRequest::{Demote, Promote};
+    let mut two = two_of([NEW, NEW]);
+    let leader = two.leader().expect("there is one");
+    let id = IDS[1 - leader];
+    ask(&mut two, leader, 1, grant());
+    let steps = [
+        (NEW, Demote { id, silent_nanos: 0 }, true),
+        (OLD, Promote { id }, true),
+        (NEW, Promote { id }, false),
+    ];
+    for (seq, (level, request, is_learner)) in (2..).zip(steps) {
+        let (now, log_loop) = (at(two.ticks * TICK_NANOS), &mut two.members[leader].log_loop);
+        log_loop.step(LogInput::Frame { from: id, frame: Frame::Level(level).encode() }, now);
+        log_loop.step(LogInput::ChangeMembership { seq, request }, now);
+        for _ in 0..20 {
+            two.tick();
+        }
+        assert_eq!(two.members[1 - leader].log_loop.status().is_learner, is_learner, "request {seq}");
+    }
+}

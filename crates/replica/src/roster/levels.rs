@@ -135,6 +135,12 @@ impl Levels {
         self.logged = self.logged.max(Some(level));
     }
 
+    /// Whether a member said that it knows less than the log has had: it stops as it gets there.
+    #[must_use]
+    pub fn is_older_than_log(&self, member: MemberId) -> bool {
+        self.told.get(&member).is_some_and(|told| Some(*told) < self.logged)
+    }
+
     /// Whether `others` know what needs `level`.
     #[must_use]
     pub fn judge(&self, level: Level, others: impl Iterator<Item = MemberId>) -> Fitness {

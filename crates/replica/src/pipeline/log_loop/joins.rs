@@ -31,6 +31,7 @@ impl LogLoop {
         let me = self.config.identity.member;
         let patience = SILENT_TIMEOUTS * self.config.election_timeout_nanos;
         let answers = |id| id == me || self.roster.joins.answers(id, now.monotonic, patience);
+        let could_vote = |id| answers(id) && !self.levels.is_older_than_log(id);
         match &request {
             MembershipRequest::Join { .. } => self.config.admits.allows(Admits::Named)?,
             MembershipRequest::Demote { id, .. } if *id == me => return Err(MembershipRefusal::Leads),
@@ -40,7 +41,7 @@ impl LogLoop {
                 }
                 let status = self.consensus.status();
                 let mut learners =
-                    self.roster.membership.learners.iter().filter(|learner| answers(**learner));
+                    self.roster.membership.learners.iter().filter(|learner| could_vote(**learner));
                 let is_ready = |learner: &MemberId| {
                     let progress = status.progress.get(learner);
                     progress.is_some_and(|progress| has_caught_up(progress, status.last_index))
@@ -49,8 +50,10 @@ impl LogLoop {
                     return Err(MembershipRefusal::LearnerNotReady);
                 }
             }
-            // A vote for one that is not there would only make a majority harder to get.
-            MembershipRequest::Promote { id } if self.roster.membership.is_learner(*id) && !answers(*id) => {
+            // A vote for one that is not there, or about to stop, would only make a majority harder to get.
+            MembershipRequest::Promote { id }
+                if self.roster.membership.is_learner(*id) && !could_vote(*id) =>
+            {
                 return Err(MembershipRefusal::LearnerNotReady);
             }
             _ => {}
