@@ -9,6 +9,7 @@
 //! - At most [`PIECES_UNDER_WAY_MAX`] pieces are on their way, those of all commands of this member together, and none begins while
 //!   the store has no room to spare: small commands find theirs.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -57,9 +58,29 @@ impl Turns {
 pub struct PiecesTurn<'a> {
     handle: &'a Handle,
     _permit: SemaphorePermit<'a>,
+    abort: Option<(ModelId, Bytes)>,
+}
+
+impl Drop for PiecesTurn<'_> {
+    fn drop(&mut self) {
+        let Some((model, command)) = self.abort.take() else { return };
+        let seq = self.handle.shared.sequence.fetch_add(1, Ordering::Relaxed);
+        // Where it gets lost the pieces expire.
+        let _ = self.handle.shared.log.inbox.push(LogInput::Propose { seq, model, command });
+    }
 }
 
 impl PiecesTurn<'_> {
+    /// Has `command` proposed if this is dropped before [`Self::finish`], as when a client gives up: others need the room.
+    pub fn abort_by<M: Listed>(&mut self, command: Bytes) {
+        self.abort = Some((M::ID, command));
+    }
+
+    /// The log has ended what was begun.
+    pub fn finish(mut self) {
+        self.abort = None;
+    }
+
     /// Has an entry applied that changes nothing but what is staged: whatever the error, the command has not happened.
     pub async fn propose<M: Listed>(&self, command: Bytes) -> Result<Applied<M::Reply>, RequestError> {
         match self.handle.request(|seq| LogInput::Propose { seq, model: M::ID, command }).await {
@@ -98,7 +119,7 @@ impl Handle {
         command: Bytes,
     ) -> Result<Applied, RequestError> {
         let patience = self.shared.request_timeout;
-        let turn = self.turn_for_pieces(command.len()).await?;
+        let mut turn = self.turn_for_pieces(command.len()).await?;
         let seconds = command.len() as u64 / BYTES_PER_SECOND_MIN;
         let cut = Cut::new(model, command);
         let begun = turn.propose::<Staged>(cut.begin()).await?;
@@ -106,6 +127,7 @@ impl Handle {
             return Err(RequestError::Overloaded);
         }
         let blob = begun.index;
+        turn.abort_by::<Staged>(cut.abort(blob));
         let pieces = (0..cut.pieces()).map(|number| cut.piece(blob, number));
         turn.propose_all::<Staged>(pieces, &staged::Reply::Taken).await?;
         // Its checksum takes long, and so does giving it free: it is in the log, and need not be held twice when it takes effect.
@@ -114,6 +136,7 @@ impl Handle {
         let input = |seq| LogInput::Propose { seq, model: ModelId::STAGED, command: commit };
         let patience = patience + Duration::from_secs(seconds);
         let applied = self.ask(|waiting| &mut waiting.proposals, input, patience).await?;
+        turn.finish();
         match applied.reply {
             Reply::Model(ModelReply::Staged(_)) => Err(RequestError::PieceLost),
             _ => Ok(applied),
@@ -124,7 +147,7 @@ impl Handle {
     /// themselves; [`Handle::propose`] does it for all others.
     pub async fn turn_for_pieces(&self, bytes: usize) -> Result<PiecesTurn<'_>, RequestError> {
         let permit = self.shared.large.take(bytes, self.shared.request_timeout).await?;
-        Ok(PiecesTurn { handle: self, _permit: permit })
+        Ok(PiecesTurn { handle: self, _permit: permit, abort: None })
     }
 
     /// Lets checkpoints keep up: writes of any kind are refused once the fronts are full.

@@ -1,6 +1,7 @@
 //! The way of a command into the log. What the events of a large append say goes ahead of it, in pieces.
 
 use bytes::Bytes;
+use quorate_member::PiecesTurn;
 use quorate_models::Authority;
 use quorate_models::staged::PIECE_BYTES;
 use quorate_models::streams::{
@@ -59,33 +60,38 @@ impl Shared {
         append: &Append,
     ) -> Result<Result<Reply, RequestError>, Refused> {
         // The records are shared, not copied.
-        let command = match self.upload(append.clone()).await {
-            Ok(upload) => Command::Upload(upload),
+        let (command, turn) = match self.upload(append.clone()).await {
+            Ok((upload, turn)) => (Command::Upload(upload), Some(turn)),
             // Members of an older version take it as one command.
-            Err(RequestError::TooNew) => Command::Append(append.clone()),
+            Err(RequestError::TooNew) => (Command::Append(append.clone()), None),
             Err(error) => return Ok(Err(error)),
         };
         // The other clients of this thread do not wait for that.
         let authority = authority.clone();
         let encoded = tokio::task::spawn_blocking(move || checked(encode_for(&authority, &command)));
-        Ok(self.send_encoded(encoded.await.map_err(|_| STOPPED)??).await)
+        let sent = self.send_encoded(encoded.await.map_err(|_| STOPPED)??).await;
+        if let (Some(turn), Ok(Reply::Done { .. } | Reply::Refused { .. })) = (turn, &sent) {
+            turn.finish();
+        }
+        Ok(sent)
     }
 
     /// Returns the command that appends what was uploaded.
-    async fn upload(&self, mut append: Append) -> Result<Upload, RequestError> {
+    async fn upload(&self, mut append: Append) -> Result<(Upload, PiecesTurn<'_>), RequestError> {
         let (bytes, bytes_max) = (append.record_bytes(), self.handle.request_bytes_max());
         if bytes > bytes_max {
             return Err(RequestError::TooLarge { bytes, bytes_max });
         }
-        let turn = self.handle.turn_for_pieces(bytes).await?;
+        let mut turn = self.handle.turn_for_pieces(bytes).await?;
         let begin = encode(&Command::Upload(Upload::Begin { bytes: bytes as u64 }));
         let Reply::Upload(UploadReply::Begun(upload)) = turn.propose::<Streams>(begin).await?.reply else {
             return Err(RequestError::Overloaded);
         };
+        turn.abort_by::<Streams>(encode(&Command::Upload(Upload::abort(upload))));
         let commands = append.take_pieces(PIECE_BYTES).into_iter();
         let commands = commands.map(|pieces| encode(&Command::Upload(Upload::Pieces { upload, pieces })));
         turn.propose_all::<Streams>(commands, &Reply::Upload(UploadReply::Taken)).await?;
-        Ok(Upload::Append { upload, append })
+        Ok((Upload::Append { upload, append }, turn))
     }
 
     /// Another node leads, as far as this one knows.

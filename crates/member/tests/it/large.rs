@@ -90,3 +90,23 @@ fn any_member_takes_a_large_command_beside_small_ones_and_has_it_after_a_restart
         member.stop();
     });
 }
+
+#[test]
+fn commands_that_are_given_up_leave_their_room_to_others() {
+    let mut config = Config::new("a");
+    config.request_bytes_max = ALLOWED;
+    let member = start(config).expect("a member in memory");
+    run(async {
+        let (handle, large) = (member.handle(), value(ALLOWED - 64));
+        write_soon(&handle, "k", "v").await;
+        let mut visible = handle.visible();
+        tokio::select! {
+        _ = write(&handle, "k", &large) => panic!("its pieces were not seen"),
+        () = async { while handle.store().read().len(STAGED) < 2 { visible.changed().await.expect("it runs"); } } => {}
+        }
+        write_soon(&handle, "later", "v").await;
+        assert_eq!(handle.store().read().len(STAGED), 0);
+        assert_eq!(read(&handle, "k").await.as_deref(), Some("v"));
+    });
+    member.stop();
+}

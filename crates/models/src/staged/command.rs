@@ -190,13 +190,18 @@ impl Cut {
 
     #[must_use]
     pub fn commit(&self, blob: LogIndex) -> Bytes {
-        encode(&Command::Commit(Commit {
-            blob,
-            model: self.model,
-            bytes: self.command.len() as u64,
-            crc: crc32c::crc32c(&self.command),
-            head: self.command.slice(..self.command.len().min(HEAD_BYTES)),
-        }))
+        self.end(blob, self.command.len() as u64, crc32c::crc32c(&self.command))
+    }
+
+    /// Ends the blob with no effect: a commit that no pieces fit, since the checksum of no bytes is 0.
+    #[must_use]
+    pub fn abort(&self, blob: LogIndex) -> Bytes {
+        self.end(blob, 0, 1)
+    }
+
+    fn end(&self, blob: LogIndex, bytes: u64, crc: u32) -> Bytes {
+        let head = self.command.slice(..self.command.len().min(HEAD_BYTES));
+        encode(&Command::Commit(Commit { blob, model: self.model, bytes, crc, head }))
     }
 }
 

@@ -136,8 +136,9 @@ pub(super) struct Sweep {
     again: bool,
     /// Of streams that were looked at, more goes by itself.
     lapses: bool,
-    /// Events since it was planned.
+    /// Events since it was planned, and their bytes.
     events: usize,
+    bytes: u64,
 }
 
 /// Between a change and the look at all streams, so that one look does for many changes.
@@ -150,6 +151,7 @@ const LOST_NANOS: u64 = 30 * NANOS_PER_SECOND;
 const LAPSE_PAUSE_NANOS: u64 = 600 * NANOS_PER_SECOND;
 /// So many new events may have pushed out as many old ones.
 const EVENTS_BETWEEN: usize = 10_000;
+const BYTES_BETWEEN: u64 = 32 << 20;
 
 impl Sweep {
     /// What can be read has changed.
@@ -176,11 +178,15 @@ impl Sweep {
                 // Where no look is planned, no stream has limits that new events could push others over.
                 if self.at.is_some() && !self.runs {
                     self.events += append.writes.iter().map(|write| write.events.len()).sum::<usize>();
+                    self.bytes += append.record_bytes() as u64;
                 }
                 let says_more = append.writes.iter().any(|write| write.governs.is_some());
-                if says_more || self.events >= EVENTS_BETWEEN {
+                if says_more || self.events >= EVENTS_BETWEEN || self.bytes >= BYTES_BETWEEN {
                     self.wake(now);
                 }
+            }
+            (Command::Upload(Upload::Pieces { pieces, .. }), _) if self.at.is_some() && !self.runs => {
+                self.bytes += pieces.iter().map(|piece| piece.bytes.len() as u64).sum::<u64>();
             }
             (Command::Tombstone { .. } | Command::Import(_), Reply::Done { .. }) => self.wake(now),
             (Command::Reclaim { term, .. }, Reply::Reclaimed { next, lapses, .. }) if *term == leads_in => {
@@ -241,6 +247,29 @@ mod tests {
         assert_eq!(sweep.next_deadline(), Some(ended.plus(BEGIN_PAUSE_NANOS)));
         run(&mut sweep, &[reclaimed(None, false)]);
         assert_eq!(sweep.next_deadline(), None);
+    }
+
+    #[test]
+    fn a_few_large_events_bring_the_next_sweep_as_many_small_ones_do() {
+        let mut sweep = Sweep::default();
+        sweep.wake(Monotonic(0));
+        let (now, upload) = (run(&mut sweep, &[reclaimed(None, true)]), quorate_ids::LogIndex(1));
+        let pieces = vec![crate::streams::Piece {
+            event: 0,
+            number: 0,
+            bytes: vec![0; BYTES_BETWEEN as usize].into(),
+        }];
+        for command in
+            [Upload::Pieces { upload, pieces }, Upload::Append { upload, append: Default::default() }]
+        {
+            sweep.saw(
+                &Command::Upload(command),
+                &Reply::Done { position: 1, revisions: Vec::new() },
+                Term(1),
+                now,
+            );
+        }
+        assert_eq!(sweep.next_deadline(), Some(now.plus(BEGIN_PAUSE_NANOS)));
     }
 
     #[test]

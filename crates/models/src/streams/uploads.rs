@@ -45,6 +45,14 @@ pub enum Upload {
     Expire,
 }
 
+impl Upload {
+    /// Ends an upload with no effect: an append of nothing.
+    #[must_use]
+    pub fn abort(upload: LogIndex) -> Self {
+        Self::Append { upload, append: Append::default() }
+    }
+}
+
 /// A part of what one event says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {

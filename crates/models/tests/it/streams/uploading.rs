@@ -52,12 +52,15 @@ fn uploaded_events_say_what_was_sent_and_take_their_pieces_along_when_they_go() 
 }
 
 #[test]
-fn nothing_stays_of_an_upload_that_is_refused_lacks_a_piece_or_is_left_alone() {
+fn nothing_stays_of_an_upload_that_is_refused_lacks_a_piece_is_aborted_or_is_left_alone() {
     let mut machine = Machine::new();
     let refused = upload(&mut machine, Expected::StreamExists, 0);
     assert!(matches!(machine.apply(&refused), Reply::Refused { .. }));
     let lacking = upload(&mut machine, Expected::Any, 1);
     assert_eq!(machine.apply(&lacking), LOST);
+    let name = LogIndex(machine.index + 1);
+    upload(&mut machine, Expected::Any, 0);
+    machine.apply(&Command::Upload(Upload::abort(name)));
     let late = upload(&mut machine, Expected::Any, 0);
     for (now, expected) in [(KEPT_NANOS - 1, (1, 2 * EVENTS)), (KEPT_NANOS, (0, 0))] {
         machine.now = now;
