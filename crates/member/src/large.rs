@@ -57,7 +57,7 @@ impl Turns {
 /// The right to send the pieces of one command.
 pub struct PiecesTurn<'a> {
     handle: &'a Handle,
-    _permit: SemaphorePermit<'a>,
+    permit: Option<SemaphorePermit<'a>>,
     abort: Option<(ModelId, Bytes)>,
 }
 
@@ -74,6 +74,11 @@ impl PiecesTurn<'_> {
     /// Has `command` proposed if this is dropped before [`Self::finish`], as when a client gives up: others need the room.
     pub fn abort_by<M: Listed>(&mut self, command: Bytes) {
         self.abort = Some((M::ID, command));
+    }
+
+    /// Lets the next command have its turn. Before [`Handle::propose`] of what ends this one, which may need a turn itself.
+    pub fn pass_on(&mut self) {
+        self.permit = None;
     }
 
     /// The log has ended what was begun.
@@ -147,7 +152,7 @@ impl Handle {
     /// themselves; [`Handle::propose`] does it for all others.
     pub async fn turn_for_pieces(&self, bytes: usize) -> Result<PiecesTurn<'_>, RequestError> {
         let permit = self.shared.large.take(bytes, self.shared.request_timeout).await?;
-        Ok(PiecesTurn { handle: self, _permit: permit, abort: None })
+        Ok(PiecesTurn { handle: self, permit: Some(permit), abort: None })
     }
 
     /// Lets checkpoints keep up: writes of any kind are refused once the fronts are full.

@@ -91,6 +91,7 @@ impl Shared {
         let commands = append.take_pieces(PIECE_BYTES).into_iter();
         let commands = commands.map(|pieces| encode(&Command::Upload(Upload::Pieces { upload, pieces })));
         turn.propose_all::<Streams>(commands, &Reply::Upload(UploadReply::Taken)).await?;
+        turn.pass_on();
         Ok((Upload::Append { upload, append }, turn))
     }
 

@@ -13,11 +13,15 @@ fn value(bytes: usize) -> String {
     (0..).flat_map(|number: u64| format!("{number} ").into_bytes()).take(bytes).map(char::from).collect()
 }
 
-#[test]
-fn a_command_of_several_entries_takes_effect_as_one() {
+fn alone() -> quorate_member::Running {
     let mut config = Config::new("a");
     config.request_bytes_max = ALLOWED;
-    let member = start(config).expect("a member in memory");
+    start(config).expect("a member in memory")
+}
+
+#[test]
+fn a_command_of_several_entries_takes_effect_as_one() {
+    let member = alone();
     run(async {
         let handle = member.handle();
         let first = write_soon(&handle, "k", "v").await;
@@ -33,9 +37,7 @@ fn a_command_of_several_entries_takes_effect_as_one() {
 
 #[test]
 fn what_is_longer_than_allowed_is_refused_at_once() {
-    let mut config = Config::new("a");
-    config.request_bytes_max = ALLOWED;
-    let member = start(config).expect("a member in memory");
+    let member = alone();
     run(async {
         let handle = member.handle();
         let refused = write(&handle, "k", &value(ALLOWED)).await;
@@ -93,9 +95,7 @@ fn any_member_takes_a_large_command_beside_small_ones_and_has_it_after_a_restart
 
 #[test]
 fn commands_that_are_given_up_leave_their_room_to_others() {
-    let mut config = Config::new("a");
-    config.request_bytes_max = ALLOWED;
-    let member = start(config).expect("a member in memory");
+    let member = alone();
     run(async {
         let (handle, large) = (member.handle(), value(ALLOWED - 64));
         write_soon(&handle, "k", "v").await;
@@ -107,6 +107,21 @@ fn commands_that_are_given_up_leave_their_room_to_others() {
         write_soon(&handle, "later", "v").await;
         assert_eq!(handle.store().read().len(STAGED), 0);
         assert_eq!(read(&handle, "k").await.as_deref(), Some("v"));
+    });
+    member.stop();
+}
+
+#[test]
+fn what_ends_the_largest_upload_may_come_in_pieces_itself() {
+    let member = alone();
+    run(async {
+        let handle = member.handle();
+        write_soon(&handle, "k", "v").await;
+        let mut turn =
+            handle.turn_for_pieces(quorate_models::staged::COMMAND_BYTES_MAX).await.expect("a turn");
+        turn.pass_on();
+        write(&handle, "k", &value(ENTRY_BYTES_MAX)).await.expect("it does not wait for its own turn");
+        turn.finish();
     });
     member.stop();
 }
