@@ -153,10 +153,7 @@ async fn compare(options: &Options, peer: &Path, postgres: &Path, folder: &Path)
             ratios[0].push(theirs[0] / ours[0]);
             ratios[1].push((theirs[1] + theirs[2]) / (ours[1] + ours[2]));
         }
-        let [submit, work] = ratios.map(|mut all| {
-            all.sort_by(f64::total_cmp);
-            all[all.len() / 2]
-        });
+        let [submit, work] = ratios.map(crate::compare::median);
         println!(
             "\nMedians: 1/{submit:.1} of the CPU for a submit, 1/{work:.1} for an assign with its close."
         );

@@ -17,6 +17,7 @@ use serde::Serialize;
 
 pub use self::parts::Part;
 use self::parts::measure;
+pub(crate) use self::report::median;
 use self::report::{Figures, Report, lines};
 use crate::cluster::{Cluster, System};
 use crate::load::{self, Load, Outcome, Pace, Until};

@@ -57,7 +57,7 @@ pub(super) const FLAGS: &[Flag] = &[
         Uint,
         "100",
         Supported,
-        "Milliseconds between a leader's heartbeats; up to three times as many while nothing happens.",
+        "Milliseconds between a leader's heartbeats; up to three times as long while nothing happens.",
     ),
     f(
         Member,
