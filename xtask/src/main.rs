@@ -47,7 +47,8 @@ Tasks:
                         three members; one of those is dead as the primary dies
   etcd                  send the same calls to an etcd, built from its module (needs Go, takes minutes), and to a member, and
                         compare the answers field by field
-  dist [OPTIONS]        make the packages in target/packages: --arch amd64|arm64 (both, unless given), --profile NAME (dist);
+  dist [OPTIONS]        make the packages in target/packages: --arch amd64|arm64 (both, unless given), --profile NAME (dist),
+                        --guided (this machine's binary is built twice, and optimised by what the bench runs);
                         or --binary PATH, once for each architecture, to pack what is built already
   packages [PART]...    try those packages on machines with systemd and in containers (needs root): archives, deb, walk,
                         image, chart

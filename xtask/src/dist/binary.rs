@@ -59,12 +59,16 @@ impl Architecture {
         Ok(())
     }
 
-    pub fn build(&self, profile: &str) -> anyhow::Result<Binary> {
+    /// `flags` are for the compiler.
+    pub fn build(&self, profile: &str, flags: &str) -> anyhow::Result<Binary> {
         let triple = self.triple();
         let mut build =
             cargo(&["build", "--locked", "-pquorate-cli", "--profile", profile, "--target", &triple]);
         let given = std::env::var("RUSTFLAGS").unwrap_or_default();
-        build.env("RUSTFLAGS", format!("-Ctarget-feature=+crt-static -Clinker={} {given}", self.tool("gcc")));
+        build.env(
+            "RUSTFLAGS",
+            format!("-Ctarget-feature=+crt-static -Clinker={} {flags} {given}", self.tool("gcc")),
+        );
         ensure!(build.status()?.success(), "the build for {} failed", self.name);
         let folder = if profile == "dev" { "debug" } else { profile };
         Binary::at(&target().join(triple).join(folder).join("quorate"))

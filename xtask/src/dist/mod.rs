@@ -5,6 +5,7 @@
 mod binary;
 mod contents;
 mod deb;
+mod guided;
 mod image;
 
 use std::fs;
@@ -15,7 +16,7 @@ use std::process::Command;
 use anyhow::{Context as _, bail, ensure};
 
 use crate::command::{files_below, output, put, root, target};
-use binary::{ARCHITECTURES, Binary};
+use binary::{ARCHITECTURES, Architecture, Binary};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -68,6 +69,8 @@ pub fn dist(options: &[&str]) -> anyhow::Result<bool> {
 /// Those that the options name, or ask to be built.
 fn binaries(options: &[&str]) -> anyhow::Result<Vec<Binary>> {
     let (mut profile, mut wanted, mut ready) = (None, Vec::new(), Vec::<Binary>::new());
+    let is_guided = options.contains(&"--guided");
+    let options: Vec<&str> = options.iter().copied().filter(|option| *option != "--guided").collect();
     for option in options.chunks(2) {
         match *option {
             ["--profile", name] => profile = Some(name),
@@ -83,14 +86,22 @@ fn binaries(options: &[&str]) -> anyhow::Result<Vec<Binary>> {
     }
     if !ready.is_empty() {
         ensure!(
-            profile.is_none() && wanted.is_empty(),
-            "--binary builds nothing: leave out --arch and --profile"
+            profile.is_none() && wanted.is_empty() && !is_guided,
+            "--binary builds nothing: leave out --arch, --profile and --guided"
         );
         return Ok(ready);
     }
     let chosen = ARCHITECTURES.iter().filter(|known| wanted.is_empty() || wanted.contains(&known.name));
     chosen.clone().try_for_each(|architecture| architecture.check_toolchain())?;
-    chosen.map(|architecture| architecture.build(profile.unwrap_or("dist"))).collect()
+    ensure!(
+        !is_guided || chosen.clone().any(Architecture::is_native),
+        "--guided is for this machine's architecture"
+    );
+    let profile = profile.unwrap_or("dist");
+    let build = |one: &Architecture| {
+        if is_guided && one.is_native() { guided::build(one, profile) } else { one.build(profile, "") }
+    };
+    chosen.map(build).collect()
 }
 
 /// Manual pages and completions.
