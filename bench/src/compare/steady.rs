@@ -1,6 +1,6 @@
 //! Puts at a steady rate, and what they feel of what operators and other clients do.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use prost::Message as _;
@@ -13,12 +13,18 @@ use crate::workload::{Kind, key};
 
 const PUTS_PER_SECOND: f64 = 800.0;
 const LISTED_KEYS: u64 = 100_000;
+/// About what that list takes.
+const BUSY_FOR: Duration = Duration::from_millis(250);
 
 impl Trial {
     pub(super) fn steady(&mut self) -> anyhow::Result<()> {
         let all = self.cluster.endpoints()?;
         let (written, leader, last) = (&all[..2], &all[0], &all[2]);
         self.disturbed("", written, |_| Ok(()))?;
+        self.disturbed(" while another program is busy", written, |_| {
+            keep_busy();
+            Ok(())
+        })?;
         self.disturbed(" while keys are listed", written, |_| list(leader))?;
         self.disturbed(" while keys are compacted", written, |_| compact(leader))?;
         self.disturbed(" while keys are saved", written, |_| save(leader))?;
@@ -53,6 +59,16 @@ impl Trial {
         );
         Ok(())
     }
+}
+
+/// The control: what the machine does to puts where two threads work, as a member's and a client's do for a list, and no member is asked.
+fn keep_busy() {
+    let begun = Instant::now();
+    let spin = || while begun.elapsed() < BUSY_FOR {};
+    std::thread::scope(|scope| {
+        scope.spawn(spin);
+        spin();
+    });
 }
 
 fn list(endpoint: &str) -> anyhow::Result<()> {
