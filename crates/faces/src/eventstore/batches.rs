@@ -91,13 +91,14 @@ impl Call {
                     Some(append) = waiting.recv(), if next.is_none() && running.len() < RUNNING_MAX => next = Some(append),
                     Some((answer, stream)) = running.next() => {
                         streams.remove(&stream);
-                        outgoing.push(grpc::framed(&answer));
+                        outgoing.push(grpc::framed(&answer?));
                     }
-                    else => return,
+                    else => return Ok::<_, Refused>(()),
                 }
             }
         };
-        tokio::join!(reading, appending).0
+        // What came before a wrong message is still answered.
+        tokio::try_join!(async { Ok(reading.await) }, appending)?.0
     }
 
     /// Takes one message in; the append and its id, if it is whole with it.
@@ -142,7 +143,8 @@ impl Call {
         Ok(if request.is_final { open.remove(&id).map(|whole| (correlation, whole)) } else { None })
     }
 
-    async fn finish_batch(&self, correlation: Option<Uuid>, open: Open) -> BatchAppendResp {
+    /// An error ends the call: the answer to one append has no way to send a client to another node.
+    async fn finish_batch(&self, correlation: Option<Uuid>, open: Open) -> Result<BatchAppendResp, Refused> {
         use batch_append_resp::ExpectedStreamPosition as Position;
         let Open { stream, identifier, expected, batch, refused } = open;
         let outcome = match refused {
@@ -154,9 +156,10 @@ impl Call {
                 batch_append_resp::Result::Success(success(revision, position))
             }
             Ok(Appended::Unexpected(actual)) => batch_append_resp::Result::Error(conflict(expected, actual)),
+            Err(refused) if refused.status.code == Code::Unavailable => return Err(refused),
             Err(refused) => batch_append_resp::Result::Error(told(&refused, identifier.clone())),
         };
-        BatchAppendResp {
+        Ok(BatchAppendResp {
             correlation_id: correlation,
             result: Some(result),
             stream_identifier: identifier,
@@ -166,7 +169,7 @@ impl Call {
                 Expected::StreamExists => Position::StreamExists(Empty {}),
                 Expected::Any | Expected::Known => Position::Any(Empty {}),
             }),
-        }
+        })
     }
 }
 

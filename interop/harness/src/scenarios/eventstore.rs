@@ -147,10 +147,16 @@ impl Nodes {
     }
 }
 
+/// One of ours, in the Python that has the clients.
+fn script(tools: &Tools, name: &str) -> anyhow::Result<Command> {
+    let mut command = Command::new(tools.eventstore.as_ref().context("no kurrentdbclient")?);
+    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../python").join(name));
+    Ok(command)
+}
+
 /// The client's program, which tries all features and then works with `events` events for each writer.
 fn client(tools: &Tools, nodes: &Nodes, events: &str) -> anyhow::Result<Process> {
-    let mut command = Command::new(tools.eventstore.as_ref().context("no kurrentdbclient")?);
-    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../python/eventstore.py"));
+    let mut command = script(tools, "eventstore.py")?;
     command.args([&nodes.clients(), events]);
     if let Some(own) = &nodes.certificates {
         command.arg(&own.ca);
@@ -165,15 +171,19 @@ fn finished(mut client: Process) -> anyhow::Result<()> {
 }
 
 pub fn features(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
-    let nodes = Nodes::start(tools, scratch, None)?;
+    let mut nodes = Nodes::start(tools, scratch, None)?;
     finished(client(tools, &nodes, "0")?)?;
     // The clients of the first generations, by the protocol of their time.
     let ports: Vec<String> = (0..SIZE).map(|number| nodes.port(number, 1).to_string()).collect();
-    let mut older = Command::new(tools.eventstore.as_ref().context("no photonpump")?);
-    older.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../python/eventstore_tcp.py")).arg(ports.join(","));
+    let mut older = script(tools, "eventstore_tcp.py")?;
+    older.arg(ports.join(","));
     // Its messages were generated for versions of protobuf that did without C.
     older.env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python");
-    finished(Process::start(&mut older, &scratch.join("older.log"))?)
+    finished(Process::start(&mut older, &scratch.join("older.log"))?)?;
+    nodes.processes.truncate(1);
+    let mut alone = script(tools, "eventstore_alone.py")?;
+    alone.arg(format!("127.0.0.1:{}", nodes.port(0, 3)));
+    finished(Process::start(&mut alone, &scratch.join("alone.log"))?)
 }
 
 pub fn secured_under_kills(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {

@@ -4,10 +4,10 @@
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use quorate_interop::wait_until;
 
-use super::{Certificates, Nodes};
+use super::{Certificates, Nodes, script};
 use crate::tools::{Tools, output};
 
 impl Nodes {
@@ -25,12 +25,7 @@ impl Nodes {
 }
 
 fn client(tools: &Tools, url: &str, what: &str) -> anyhow::Result<String> {
-    let mut command = Command::new(tools.eventstore.as_ref().context("no kurrentdbclient")?);
-    output(
-        command
-            .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../python/eventstore_moving.py"))
-            .args([url, what]),
-    )
+    output(script(tools, "eventstore_moving.py")?.args([url, what]))
 }
 
 fn quorate(tools: &Tools, arguments: &[&str]) -> anyhow::Result<String> {

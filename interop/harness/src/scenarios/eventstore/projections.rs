@@ -1,13 +1,12 @@
 //! Projections, with certificates and users: each feature, then each emit once while leaders are killed or stand still.
 
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::Context as _;
 use quorate_interop::{Process, wait_until};
 use serde_json::Value;
 
-use super::{Certificates, Nodes, SIZE, finished};
+use super::{Certificates, Nodes, SIZE, finished, script};
 use crate::tools::Tools;
 
 /// Events that the projection takes between two faults.
@@ -28,8 +27,7 @@ fn goes_on(nodes: &Nodes, number: usize) -> anyhow::Result<()> {
 pub fn projections(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let (certificates, stop) = (Certificates::sign(scratch)?, scratch.join("stop"));
     let mut nodes = Nodes::start(tools, scratch, Some(certificates.clone()))?;
-    let mut command = Command::new(tools.eventstore.as_ref().context("no kurrentdbclient")?);
-    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../python/eventstore_projections.py"));
+    let mut command = script(tools, "eventstore_projections.py")?;
     command.arg(nodes.clients()).args([&certificates.ca, &stop]);
     let mut client = Process::start(&mut command, &scratch.join("client.log"))?;
     client.wait_for_output("features work")?;
