@@ -2,7 +2,7 @@
 //!
 //! What users put into maps and lists of their own is left as it is.
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 /// Fields whose content is the user's own.
 const FREE: [&str; 10] =
@@ -11,21 +11,34 @@ const FREE: [&str; 10] =
 /// A message in which each field has its name in small letters, and no field is `null`. `free` names further fields with
 /// content that is the user's own.
 #[must_use]
-pub fn folded(message: Value, free: &[&str]) -> Value {
-    match message {
-        Value::Object(fields) => Value::Object(
-            fields
-                .into_iter()
-                .filter(|(_, value)| !value.is_null())
-                .map(|(name, value)| {
-                    let name = name.to_lowercase();
-                    let is_free = FREE.contains(&name.as_str()) || free.contains(&name.as_str());
-                    (name, if is_free { value } else { folded(value, free) })
-                })
-                .collect::<Map<_, _>>(),
-        ),
-        Value::Array(values) => Value::Array(values.into_iter().map(|value| folded(value, free)).collect()),
-        other => other,
+pub fn folded(mut message: Value, free: &[&str]) -> Value {
+    fold(&mut message, free);
+    message
+}
+
+fn fold(value: &mut Value, free: &[&str]) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, value| !value.is_null());
+            // SDKs write small letters, so most maps stay where they are.
+            if fields
+                .keys()
+                .flat_map(|name| name.bytes())
+                .any(|byte| byte.is_ascii_uppercase() || !byte.is_ascii())
+            {
+                *fields = std::mem::take(fields)
+                    .into_iter()
+                    .map(|(name, value)| (name.to_lowercase(), value))
+                    .collect();
+            }
+            for (name, value) in fields {
+                if !FREE.contains(&name.as_str()) && !free.contains(&name.as_str()) {
+                    fold(value, free);
+                }
+            }
+        }
+        Value::Array(values) => values.iter_mut().for_each(|value| fold(value, free)),
+        _ => {}
     }
 }
 

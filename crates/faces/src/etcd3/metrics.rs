@@ -54,6 +54,14 @@ pub struct Metrics {
     process: Process,
 }
 
+/// What went to watchers. It is summed first, for all threads share the counters.
+#[derive(Default)]
+pub struct Sent {
+    pub messages: u64,
+    pub bytes: u64,
+    pub events: u64,
+}
+
 impl Metrics {
     #[must_use]
     pub fn new(handle: &Handle, config: &Config) -> Self {
@@ -202,9 +210,10 @@ impl Metrics {
         self.watch_streams.dec();
     }
 
-    pub fn watch_sent(&self, bytes: usize) {
-        self.methods[Method::Watch as usize].sent.inc();
-        self.sent_bytes.inc_by(bytes as u64);
+    pub fn watch_sent(&self, sent: &Sent) {
+        self.methods[Method::Watch as usize].sent.inc_by(sent.messages);
+        self.sent_bytes.inc_by(sent.bytes);
+        self.events.inc_by(sent.events);
     }
 
     pub fn watcher_parked(&self) {
@@ -217,10 +226,6 @@ impl Metrics {
 
     pub fn count_health(&self, healthy: bool) {
         if healthy { self.health_successes.inc() } else { self.health_failures.inc() }
-    }
-
-    pub fn events_sent(&self, count: u64) {
-        self.events.inc_by(count);
     }
 
     /// Everything that the member and this face count, in Prometheus' text format. Of two of one name, the member's.

@@ -23,6 +23,7 @@ use tokio::sync::Notify;
 
 use super::batch::{Batch, Share};
 use crate::etcd3::errors::{PERMISSION_DENIED, Status, WATCH_DUPLICATE_ID};
+use crate::etcd3::metrics::Sent;
 use crate::etcd3::{Shared, answers};
 use crate::grpc;
 use crate::listener::Outgoing;
@@ -173,14 +174,11 @@ impl Hub {
         }
     }
 
-    fn push(&self, stream: &Stream, message: Bytes) {
-        self.shared.metrics.watch_sent(message.len());
-        stream.outgoing.push(message);
-    }
-
     fn answer(&self, stream: &Stream, at: Revision, response: pb::WatchResponse) {
         let response = pb::WatchResponse { header: Some(self.header(at)), ..response };
-        self.push(stream, grpc::framed(&response));
+        let message = grpc::framed(&response);
+        self.shared.metrics.watch_sent(&Sent { messages: 1, bytes: message.len() as u64, events: 0 });
+        stream.outgoing.push(message);
     }
 
     /// The newest revision that watchers created now do not get.
@@ -468,10 +466,12 @@ impl Hub {
         let header = self.header(reached);
         let mut state = self.lock();
         self.judge(&mut state);
-        batch.deal(&header, |watch, share| self.enqueue(&mut state, watch, share, in_parts));
+        let mut sent = Sent::default();
+        batch.deal(&header, |watch, share| self.enqueue(&mut state, watch, share, in_parts, &mut sent));
+        self.shared.metrics.watch_sent(&sent);
     }
 
-    fn enqueue(&self, state: &mut State, watch: WatchId, share: &mut Share, in_parts: bool) {
+    fn enqueue(&self, state: &mut State, watch: WatchId, share: &mut Share, in_parts: bool, sent: &mut Sent) {
         // Canceled in the meantime.
         let Some(target) = state.targets.get_mut(&watch) else { return };
         let Some(stream) = state.streams.get_mut(&target.stream) else { return };
@@ -494,9 +494,11 @@ impl Hub {
         target.was_sent = true;
         let fragment_bytes = target.fragment.then(|| self.shared.config.message_bytes_max());
         for message in share.messages(target.watch_id, fragment_bytes) {
-            self.push(stream, message.clone());
+            sent.messages += 1;
+            sent.bytes += message.len() as u64;
+            stream.outgoing.push(message.clone());
         }
-        self.shared.metrics.events_sent(share.events());
+        sent.events += share.events();
     }
 
     /// Ends the streams of watchers whose events can't be read: their clients know what they have and can go on.
