@@ -98,3 +98,17 @@ pub struct Origin {
     pub start: u64,
     pub seq: u64,
 }
+
+/// Who a member is, and so whose a log or a store is: neither opens under another cluster, member or incarnation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Identity {
+    pub cluster: ClusterId,
+    pub member: MemberId,
+    pub incarnation: Incarnation,
+}
+
+impl fmt::Display for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "cluster {} member {} incarnation {}", self.cluster, self.member, self.incarnation)
+    }
+}

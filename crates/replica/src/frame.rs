@@ -9,7 +9,7 @@ mod codec;
 mod tests;
 
 use bytes::Bytes;
-use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
+use quorate_ids::{ClusterId, Identity, Incarnation, LogIndex, MemberId, Term};
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_models::{Answer, ModelId, Question};
 
@@ -55,6 +55,15 @@ pub struct Hello {
     pub lane: Lane,
     /// Whom the caller means to talk to.
     pub to: MemberId,
+}
+
+impl Hello {
+    /// What `me` says to `to`, in the protocol of this program.
+    #[must_use]
+    pub fn new(me: Identity, lane: Lane, to: MemberId) -> Self {
+        let Identity { cluster, member, incarnation } = me;
+        Self { version: PROTOCOL_VERSION, cluster, member, incarnation, lane, to }
+    }
 }
 
 /// A command on its way to the leader.

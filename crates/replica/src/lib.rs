@@ -23,5 +23,6 @@ mod statistics;
 pub use event::Event;
 pub use log_view::{LogContent, LogEntry, LogView};
 pub use membership::{Member, MemberList, MembershipRequest};
-pub use request::{Applied, Identity, MembershipRefusal, Reply, RequestError, Status, Visible};
+pub use quorate_ids::Identity;
+pub use request::{Applied, MembershipRefusal, Reply, RequestError, Status, Visible};
 pub use statistics::{AppendStatistics, Flow, FollowerStatistics, Latency, Rate, Statistics};

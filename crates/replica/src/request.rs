@@ -2,18 +2,10 @@
 
 use std::sync::Arc;
 
-use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Revision, Term};
+use quorate_ids::{LogIndex, MemberId, Revision, Term};
 use quorate_store::Pin;
 
 use crate::membership::Member;
-
-/// Who this member is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
-    pub cluster: ClusterId,
-    pub member: MemberId,
-    pub incarnation: Incarnation,
-}
 
 /// What a request is answered with.
 #[derive(Clone, Debug, PartialEq)]

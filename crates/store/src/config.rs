@@ -1,7 +1,6 @@
 //! Every bound of the store, and who a store belongs to.
 
 use quorate_disk::DIRECT_ALIGN_BYTES;
-use quorate_ids::{ClusterId, Incarnation, MemberId};
 
 use crate::TableId;
 
@@ -78,14 +77,6 @@ impl Default for StoreConfig {
             pending_bytes_max: 32 << 20,
         }
     }
-}
-
-/// Whose store it is. A store opens only under the identity that its manifest names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
-    pub cluster: ClusterId,
-    pub member: MemberId,
-    pub incarnation: Incarnation,
 }
 
 /// Told of each piece that reached the disk, so that the shell can slow background writing down.

@@ -53,8 +53,8 @@ pub use backup::{BACKUP_MAGIC, Backup, BackupError};
 use checkpoint::Keeper;
 pub use checkpoint::{Durable, Frozen};
 pub use config::{
-    BODY_BYTES_MAX, Identity, KEY_BYTES_MAX, METADATA_BYTES_MAX, PIECE_BYTES, Pace, ROW_BYTES_MAX,
-    StoreConfig, Unpaced, generation_folder,
+    BODY_BYTES_MAX, KEY_BYTES_MAX, METADATA_BYTES_MAX, PIECE_BYTES, Pace, ROW_BYTES_MAX, StoreConfig,
+    Unpaced, generation_folder,
 };
 pub use error::{BodyError, OpenError, RecordName, StoreError};
 use manifest::Manifest;
@@ -63,6 +63,7 @@ pub use open::Opened;
 pub use paged::{Cold, FoldStep, PAGED_KEY_BYTES_MAX, Row};
 pub use pins::Pin;
 use pins::Pins;
+pub use quorate_ids::Identity;
 pub use record::FetchedRecord;
 pub use rewrite::{DamagedRecord, RewriteStep};
 pub use runs::MergeStep;

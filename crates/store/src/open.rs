@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk, Mode};
-use quorate_ids::{ClusterId, Incarnation, MemberId};
+use quorate_ids::{ClusterId, Identity, Incarnation, MemberId};
 
 use crate::checkpoint::{Keeper, remove_if_there};
-use crate::config::{Identity, run_name, segment_name};
+use crate::config::{run_name, segment_name};
 use crate::manifest::{COPY_NAME, Found, MANIFEST_NAME, Manifest};
 use crate::paged::DIRECTORY;
 use crate::rows::{Rows, RowsBuilder};

@@ -6,8 +6,9 @@
 use std::sync::{Arc, OnceLock};
 
 use quorate_disk::{Disk, File, Mode};
+use quorate_ids::Identity;
 
-use crate::config::{Identity, SEGMENT_BLOCK_BYTES, segment_name};
+use crate::config::{SEGMENT_BLOCK_BYTES, segment_name};
 use crate::{StoreError, generation_folder};
 
 const SEGMENT_MAGIC: &[u8; 8] = b"QUORSEG\0";

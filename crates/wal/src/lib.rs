@@ -31,12 +31,13 @@ mod wal;
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
+use quorate_ids::{LogIndex, MemberId, Term};
 
 pub use error::WalError;
 pub use format::FORMAT_VERSION;
 #[cfg(feature = "mutants")]
 pub use mutants::Mutant;
+pub use quorate_ids::Identity;
 pub use wal::{Stats, Wal};
 
 /// Size of a segment where nothing else is asked for.
@@ -82,20 +83,6 @@ impl Default for Config {
             #[cfg(feature = "mutants")]
             mutant: None,
         }
-    }
-}
-
-/// Whose log it is. A log of another cluster, member or incarnation is never opened by mistake.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
-    pub cluster: ClusterId,
-    pub member: MemberId,
-    pub incarnation: Incarnation,
-}
-
-impl fmt::Display for Identity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cluster {} member {} incarnation {}", self.cluster, self.member, self.incarnation)
     }
 }
 

@@ -6,7 +6,7 @@
 //! after the admission began; the newcomer is told that it is a member only after that is committed; whatever cuts an admission short,
 //! whoever leads finishes or undoes it.
 
-use quorate_ids::{Incarnation, MemberId, Monotonic};
+use quorate_ids::{Identity, Incarnation, MemberId, Monotonic};
 
 use super::{
     AbsorbRefusal, Admits, Admitted, Introduction, JoinError, JoinRefusal, Newcomer, Offer, Question, Reply,
@@ -14,7 +14,7 @@ use super::{
 use crate::membership::{Member, MemberList, MembershipRequest, member_id};
 use crate::mutants::planted;
 use crate::pipeline::Now;
-use crate::request::{Identity, MembershipRefusal, RequestError};
+use crate::request::{MembershipRefusal, RequestError};
 
 /// Between two tries of something that may work in a moment.
 const RETRY_NANOS: u64 = 50_000_000;

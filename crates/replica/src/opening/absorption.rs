@@ -14,12 +14,12 @@ use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
 use quorate_disk::Disk;
+use quorate_ids::Identity;
 use quorate_store::Store;
 use quorate_wal::Wal;
 
 use crate::joining::{Offer, Reply};
 use crate::opening::{FIRST_GENERATION, Founding, OpenError};
-use crate::request::Identity;
 use crate::small_file;
 
 const FILE: &str = "joining";

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk, Mode};
-use quorate_ids::{ClusterId, Incarnation, MemberId};
+use quorate_ids::{ClusterId, Identity, Incarnation, MemberId};
 use quorate_models::ModelId;
 use quorate_store::Store;
 use quorate_wal::Wal;
@@ -13,7 +13,7 @@ use crate::membership::{Member, MemberList, MembershipRequest};
 use crate::opening::{Stages, move_to, pending_move, reply_to_offer};
 use crate::pipeline::tests::{self, TICK_NANOS, at, config, founding, identity, opened};
 use crate::pipeline::{Effect, Input, LogInput, Output};
-use crate::request::{Identity, RequestError};
+use crate::request::RequestError;
 
 fn offer() -> Offer {
     let member = |id, is_learner| Member {
@@ -198,29 +198,17 @@ fn disk_that_moves() -> Arc<dyn Disk> {
 
 #[test]
 fn a_crash_at_any_step_of_the_move_leaves_a_member_of_the_other_cluster() {
-    let identity = |id: Identity| quorate_wal::Identity {
-        cluster: id.cluster,
-        member: id.member,
-        incarnation: id.incarnation,
-    };
-    type Step = fn(&Arc<dyn Disk>, quorate_wal::Identity);
+    type Step = fn(&Arc<dyn Disk>, Identity);
     let steps: [Step; 4] = [
         |disk, _| Wal::remove(disk.clone(), config().wal).expect("removed"),
         |disk, _| Store::erase(disk.as_ref(), 1).expect("erased"),
         |disk, new| drop(Wal::create(disk.clone(), config().wal, new, 1).expect("a new log")),
-        |disk, new| {
-            let new = quorate_store::Identity {
-                cluster: new.cluster,
-                member: new.member,
-                incarnation: new.incarnation,
-            };
-            drop(Store::create(disk.clone(), config().store, new, 1).expect("a new store"));
-        },
+        |disk, new| drop(Store::create(disk.clone(), config().store, new, 1).expect("a new store")),
     ];
     for crash_after in 0..=steps.len() {
         let disk = disk_that_moves();
         for step in &steps[..crash_after] {
-            step(&disk, identity(moved()));
+            step(&disk, moved());
         }
         // The settings are still those of its founding.
         let stages = opened(&disk, Some(&founding(1))).expect("it starts");

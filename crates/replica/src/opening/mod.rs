@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use quorate_consensus::{Consensus, Entry, HardState, Membership, Restored};
 use quorate_disk::Disk;
-use quorate_ids::{Incarnation, LogIndex, MemberId, Term};
+use quorate_ids::{Identity, Incarnation, LogIndex, MemberId, Term};
 use quorate_models::{Feeds, tables_larger_than_memory};
 use quorate_store::{CheckpointMeta, Store, StoreConfig, Unpaced};
 use quorate_wal::{Record, Recovered, TailPlace, Wal};
@@ -29,7 +29,6 @@ use crate::pipeline::reserve::Reserve;
 use crate::pipeline::snapshot_meta::SnapshotMeta;
 use crate::pipeline::transfer::TransferStage;
 use crate::pipeline::{ApplyStage, LogLoop, LogLoopConfig, LogWriter, Now};
-use crate::request::Identity;
 use crate::roster::levels::Levels;
 
 pub use absorption::{complete as complete_move, move_to, pending as pending_move, reply_to_offer};
@@ -60,7 +59,7 @@ impl Founding {
 
     /// This founding, as the one that the log of `owner` was made for: each start draws a new one, and a crash may have
     /// come after the log was made.
-    fn under(&self, owner: quorate_wal::Identity) -> Self {
+    fn under(&self, owner: Identity) -> Self {
         match self {
             Self::Found { identity, members } if identity.member == owner.member => {
                 let incarnation = owner.incarnation;
@@ -168,22 +167,6 @@ pub struct Stages {
     pub mended_tail: Option<TailPlace>,
 }
 
-fn wal_identity(identity: Identity) -> quorate_wal::Identity {
-    quorate_wal::Identity {
-        cluster: identity.cluster,
-        member: identity.member,
-        incarnation: identity.incarnation,
-    }
-}
-
-fn store_identity(identity: Identity) -> quorate_store::Identity {
-    quorate_store::Identity {
-        cluster: identity.cluster,
-        member: identity.member,
-        incarnation: identity.incarnation,
-    }
-}
-
 /// Opens the data on `disk` (the log on `wal_disk`), or founds it. `founding` is asked only where there is no log yet,
 /// or one whose founding a crash cut short. A move to another cluster that is noted there is carried out first.
 pub fn open(
@@ -201,11 +184,7 @@ pub fn open(
     let founding = moved.as_ref().or(founding);
     let (mut wal, mut recovered, founding) = open_log(wal_disk, &config, founding)?;
     let founding = founding.as_ref();
-    let identity = Identity {
-        cluster: recovered.identity.cluster,
-        member: recovered.identity.member,
-        incarnation: recovered.identity.incarnation,
-    };
+    let identity = recovered.identity;
     let (store, meta) = open_store(disk, &config, identity, &recovered, founding)?;
     if moved.is_some() {
         absorption::complete(disk.as_ref()).map_err(OpenError::Joining)?;
@@ -255,13 +234,7 @@ pub fn open(
         log_writer: LogWriter::new(wal, log_reserve.clone()),
         apply: ApplyStage::new(of_apply, store.clone(), feeds, snapshot_meta, point),
         checkpoint: CheckpointStage::new(store.clone(), reserve.clone(), log_reserve),
-        transfer: TransferStage::new(
-            disk.clone(),
-            store.clone(),
-            store_identity(identity),
-            generation,
-            reserve.clone(),
-        ),
+        transfer: TransferStage::new(disk.clone(), store.clone(), identity, generation, reserve.clone()),
         store,
         members,
         cut_tail: recovered.cut_tail,
@@ -305,8 +278,7 @@ fn offer_checkpoint(consensus: &mut Consensus, point: SnapshotPoint, membership:
 }
 
 fn found_log(wal_disk: &Arc<dyn Disk>, config: &OpenConfig, founding: &Founding) -> Result<(), OpenError> {
-    let identity = wal_identity(founding.identity());
-    let mut wal = Wal::create(wal_disk.clone(), config.wal.clone(), identity, FIRST_GENERATION)?;
+    let mut wal = Wal::create(wal_disk.clone(), config.wal.clone(), founding.identity(), FIRST_GENERATION)?;
     note_founding(&mut wal, founding.start().1)
 }
 
@@ -370,7 +342,7 @@ pub(crate) fn open_store(
 ) -> Result<(Store, CheckpointMeta), OpenError> {
     let generation = recovered.store_generation;
     let store_config = StoreConfig { paged: tables_larger_than_memory(), ..config.store.clone() };
-    let opened = Store::open(disk.clone(), store_config.clone(), store_identity(identity), generation);
+    let opened = Store::open(disk.clone(), store_config.clone(), identity, generation);
     let store = match opened {
         Ok((store, opened)) => {
             if let Some(damaged) = &opened.repaired {
@@ -382,7 +354,7 @@ pub(crate) fn open_store(
             store
         }
         Err(quorate_store::OpenError::Missing { .. }) if generation == FIRST_GENERATION => {
-            Store::create(disk.clone(), store_config, store_identity(identity), generation)?
+            Store::create(disk.clone(), store_config, identity, generation)?
         }
         Err(error) => return Err(error.into()),
     };

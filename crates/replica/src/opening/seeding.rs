@@ -12,13 +12,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_consensus::{Entry, EntryKind};
 use quorate_disk::Disk;
-use quorate_ids::{ClusterTime, Incarnation, LogIndex, MemberId, Origin, WallTime};
+use quorate_ids::{ClusterTime, Identity, Incarnation, LogIndex, MemberId, Origin, WallTime};
 use quorate_models::{Feeds, ModelId, keys, tree};
 use quorate_store::{Backup, BackupError, CheckpointMeta, Unpaced};
 
 use super::{
     FIRST_GENERATION, FOUNDING_TERM, Founding, OpenConfig, OpenError, note_founding, open_log, open_store,
-    store_identity, wal_identity,
 };
 use crate::envelope::Envelope;
 use crate::frame::SnapshotPoint;
@@ -29,7 +28,7 @@ use crate::pipeline::snapshot_meta::SnapshotMeta;
 use crate::pipeline::{
     ApplyInput, ApplyStage, CheckpointInput, CheckpointStage, Committed, Effect, Input, LogInput, Now, Output,
 };
-use crate::request::{Identity, Reply};
+use crate::request::Reply;
 
 /// Memory for watchers, of whom there are none.
 const FEED_BYTES: usize = 1 << 20;
@@ -79,13 +78,8 @@ pub fn seed_from(
     let SnapshotMeta { members, membership, .. } = founding.start().0;
     let before = SnapshotMeta::decode(&meta.metadata).map_err(OpenError::from)?;
     let meta = CheckpointMeta { metadata: SnapshotMeta { members, membership, ..before }.encode(), ..meta };
-    backup.install(disk.clone(), store_identity(identity), FIRST_GENERATION, meta)?;
-    let wal = quorate_wal::Wal::create(
-        wal_disk.clone(),
-        config.wal.clone(),
-        wal_identity(identity),
-        FIRST_GENERATION,
-    );
+    backup.install(disk.clone(), identity, FIRST_GENERATION, meta)?;
+    let wal = quorate_wal::Wal::create(wal_disk.clone(), config.wal.clone(), identity, FIRST_GENERATION);
     Ok(note_founding(&mut wal.map_err(OpenError::from)?, point)?)
 }
 
@@ -103,11 +97,7 @@ impl Seeding {
         founding: &Founding,
     ) -> Result<Self, SeedError> {
         let (wal, recovered, founding) = open_log(wal_disk, config, Some(founding))?;
-        let identity = Identity {
-            cluster: recovered.identity.cluster,
-            member: recovered.identity.member,
-            incarnation: recovered.identity.incarnation,
-        };
+        let identity = recovered.identity;
         let (store, meta) = open_store(disk, config, identity, &recovered, founding.as_ref())?;
         let snapshot_meta = SnapshotMeta::decode(&meta.metadata).map_err(OpenError::from)?;
         let point = SnapshotPoint { index: meta.applied_index, term: meta.applied_term };

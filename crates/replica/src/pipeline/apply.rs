@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use quorate_consensus::Membership;
-use quorate_ids::{LogIndex, MemberId, Monotonic, Origin, Revision, Term, WallTime};
+use quorate_ids::{Identity, LogIndex, MemberId, Monotonic, Origin, Revision, Term, WallTime};
 use quorate_models::keys::tables::HISTORY;
 use quorate_models::{Answer, Cursor, Feeds, Leaders, Models, Stamps, Step, staged};
 use quorate_store::{BodyError, CheckpointMeta, Location, Pin, Store, Tables};
@@ -27,7 +27,7 @@ use crate::kinds::{Kinds, filled_tables};
 use crate::membership::MemberList;
 use crate::mutants::planted;
 use crate::pipeline::{ApplyInput, CheckpointInput, Effect, Input, LogInput, Output, TransferInput};
-use crate::request::{Applied, Identity, Reply, RequestError, Visible};
+use crate::request::{Applied, Reply, RequestError, Visible};
 
 /// Commands that run under one hold of the tables' lock.
 const COMMANDS_PER_HOLD_MAX: usize = 64;

@@ -4,13 +4,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk};
-use quorate_ids::{LogIndex, MemberId};
+use quorate_ids::{Identity, LogIndex, MemberId};
 use quorate_models::{Feeds, ModelId};
 
 use super::tests::{TICK_NANOS, at, config, founding, identity, put};
 use super::{ApplyInput, Effect, Input, LogInput, Output};
 use crate::opening::{Founding, Stages, open};
-use crate::request::Identity;
 
 const LINGER_NANOS: u64 = TICK_NANOS / 10;
 

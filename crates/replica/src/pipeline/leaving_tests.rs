@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk};
-use quorate_ids::{ClusterId, Incarnation, MemberId};
+use quorate_ids::{ClusterId, Identity, Incarnation, MemberId};
 use quorate_models::Feeds;
 
 use super::tests::{TICK_NANOS, at, config};
@@ -11,7 +11,7 @@ use crate::joining::{Question, Reply, Told};
 use crate::membership::{Member, MemberList, MembershipRequest};
 use crate::opening::{Founding, OpenConfig, Stages, open};
 use crate::pipeline::{Effect, Input, LogInput, Output};
-use crate::request::{Identity, RequestError};
+use crate::request::RequestError;
 
 pub(crate) const IDS: [MemberId; 2] = [MemberId(1), MemberId(2)];
 

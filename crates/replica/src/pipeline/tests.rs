@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_consensus::{EntryKind, Message};
 use quorate_disk::{Disk, MemoryDisk};
-use quorate_ids::{ClusterId, ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, Term, WallTime};
+use quorate_ids::{
+    ClusterId, ClusterTime, Identity, Incarnation, LogIndex, MemberId, Monotonic, Term, WallTime,
+};
 use quorate_models::{Feeds, keys};
 use quorate_store::StoreConfig;
 use quorate_wal::{Record, Wal};
@@ -16,7 +18,6 @@ use crate::frame::{Frame, SnapshotPoint};
 use crate::membership::{Member, MemberList, MembershipRequest};
 use crate::opening::{Founding, OpenConfig, OpenError, Stages, open};
 use crate::pipeline::{Effect, Input, LogInput, Output, TransferInput};
-use crate::request::Identity;
 
 pub(crate) const TICK_NANOS: u64 = 10_000_000;
 
@@ -97,15 +98,10 @@ pub(crate) fn opened(disk: &Arc<dyn Disk>, founding: Option<&Founding>) -> Resul
     open(disk, disk, config(), founding, Feeds::new(0), at(0))
 }
 
-fn wal_identity() -> quorate_wal::Identity {
-    let Identity { cluster, member, incarnation } = identity();
-    quorate_wal::Identity { cluster, member, incarnation }
-}
-
 #[test]
 fn a_founding_that_a_crash_cut_short_goes_on_at_the_next_start() {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-    drop(Wal::create(disk.clone(), config().wal, wal_identity(), 1).expect("a log without a founding"));
+    drop(Wal::create(disk.clone(), config().wal, identity(), 1).expect("a log without a founding"));
     assert!(opened(&disk, None).is_err(), "nothing says what it founds");
     let stages = opened(&disk, Some(&founding(3))).expect("the founding goes on");
     assert_eq!(stages.apply.applied_index(), LogIndex(1));
@@ -117,7 +113,7 @@ fn a_founding_that_a_crash_cut_short_goes_on_at_the_next_start() {
 #[test]
 fn a_lone_founding_that_a_crash_cut_short_is_listed_under_the_incarnation_of_its_log() {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-    drop(Wal::create(disk.clone(), config().wal, wal_identity(), 1).expect("a log without a founding"));
+    drop(Wal::create(disk.clone(), config().wal, identity(), 1).expect("a log without a founding"));
     // The next start draws another incarnation; whoever joins later would refuse a founder that is not what it says.
     let again = Identity { incarnation: Incarnation(10), ..identity() };
     let me = Member { id: again.member, incarnation: again.incarnation, ..Member::default() };

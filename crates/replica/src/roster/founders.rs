@@ -12,11 +12,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_ids::{Incarnation, MemberId, Monotonic};
+use quorate_ids::{Identity, Incarnation, MemberId, Monotonic};
 
 use super::introductions::Held;
 use crate::membership::MemberList;
-use crate::request::Identity;
 
 /// With this begins what a member says that stops because another one knows it with another data folder.
 pub const LOST_ITS_DISK: &str = "this member lost its data folder";

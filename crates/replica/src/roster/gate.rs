@@ -7,12 +7,11 @@
 
 use std::collections::BTreeMap;
 
-use quorate_ids::{ClusterId, Incarnation, MemberId};
+use quorate_ids::{ClusterId, Identity, Incarnation, MemberId};
 
 use crate::frame::{Hello, PROTOCOL_VERSION};
 use crate::membership::{Member, MemberList};
 use crate::mutants::planted;
-use crate::request::Identity;
 
 /// Why a peer may not speak.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

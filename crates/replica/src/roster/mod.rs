@@ -19,11 +19,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_consensus::Membership;
-use quorate_ids::{Incarnation, MemberId, Monotonic};
+use quorate_ids::{Identity, Incarnation, MemberId, Monotonic};
 
 use crate::joining::Told;
 use crate::membership::{Member, MemberList};
-use crate::request::Identity;
 
 pub use book::PeerBook;
 pub use founders::LOST_ITS_DISK;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use quorate_replica::frame::{Frame, Hello, Lane, PROTOCOL_VERSION};
+use quorate_replica::frame::{Frame, Hello, Lane};
 use quorate_replica::membership::Member;
 use quorate_replica::pipeline::LogInput;
 use quorate_replica::roster::{Pass, gate};
@@ -118,14 +118,7 @@ async fn dial_once(
 ) -> Result<(Stream<Socket>, Duration), LinkError> {
     let tls = state.tls.as_deref();
     let mut stream = connect(&peer.peer_urls, tls).await?;
-    let hello = Hello {
-        version: PROTOCOL_VERSION,
-        cluster: state.identity.cluster,
-        member: state.identity.member,
-        incarnation: state.identity.incarnation,
-        lane,
-        to: peer.id,
-    };
+    let hello = Hello::new(state.identity, lane, peer.id);
     let took = in_time(async {
         // In one piece: who reads the one looks for the other.
         let pass = state.lock_passes().shown_to(peer.id, || Pass(quorate_tls::random()));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate_ids::MemberId;
-use quorate_replica::frame::{FRAME_HEADER_BYTES, Frame, Hello, PROTOCOL_VERSION};
+use quorate_replica::frame::{FRAME_HEADER_BYTES, Frame, Hello};
 use quorate_replica::pipeline::LogInput;
 use quorate_replica::roster::Pass;
 use quorate_replica::roster::gate::{self, Shut};
@@ -207,14 +207,7 @@ async fn prove(
         let _ = in_time(write(&mut stream, &Frame::Refused { reason }.encode())).await;
         return Err(error);
     }
-    let answer = Hello {
-        version: PROTOCOL_VERSION,
-        cluster: state.identity.cluster,
-        member: state.identity.member,
-        incarnation: state.identity.incarnation,
-        lane: hello.lane,
-        to: hello.member,
-    };
+    let answer = Hello::new(state.identity, hello.lane, hello.member);
     in_time(write(&mut stream, &Frame::Hello(answer).encode())).await?;
     Ok(Some(Proven { stream, buffer, hello }))
 }
@@ -431,7 +424,7 @@ mod tests {
     #[test]
     fn a_handshake_of_ours_does_not_look_like_tls() {
         let hello = Hello {
-            version: PROTOCOL_VERSION,
+            version: quorate_replica::frame::PROTOCOL_VERSION,
             cluster: quorate_ids::ClusterId(u64::MAX),
             member: MemberId(1),
             incarnation: quorate_ids::Incarnation(2),

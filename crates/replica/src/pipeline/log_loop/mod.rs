@@ -29,7 +29,7 @@ use quorate_consensus::{
     Consensus, Entry, EntryKind, Membership, MembershipChange, MembershipEntry, Message, MessageKind,
     Observation, ProposeError, ReadOutcome, ReplicationState, Role, StepError,
 };
-use quorate_ids::{ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, Term, WallTime};
+use quorate_ids::{ClusterTime, Identity, Incarnation, LogIndex, MemberId, Monotonic, Term, WallTime};
 
 pub use self::queues::Queues;
 use crate::envelope::Envelope;
@@ -50,7 +50,7 @@ use crate::pipeline::replay::Replay;
 use crate::pipeline::traffic::Traffic;
 use crate::pipeline::{ApplyInput, Effect, Input, LogInput, Output};
 use crate::pipeline::{Asked, Committed, LogBatch, Now, Verdict};
-use crate::request::{Identity, MembershipRefusal, RequestError, Status};
+use crate::request::{MembershipRefusal, RequestError, Status};
 use crate::roster::Roster;
 use crate::roster::amnesia::Amnesia;
 use crate::roster::founders::Inquiry;
