@@ -4,6 +4,8 @@
 
 #![forbid(unsafe_code)]
 
+mod planting;
+
 use std::fmt;
 
 macro_rules! number {
