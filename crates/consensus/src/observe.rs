@@ -15,12 +15,12 @@ use crate::message::{Message, MessageKind};
 /// Observations that may wait to be taken.
 pub const OBSERVATIONS_MAX: usize = 4096;
 
-/// Something that happened.
+/// Something that happened. `M` is how members are named.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Observation {
+pub enum Observation<M = MemberId> {
     /// No leader was heard of for an election timeout (`again`: nor did the last election give one).
     ElectionTimeout {
-        last_leader: Option<MemberId>,
+        last_leader: Option<M>,
         again: bool,
     },
     /// This member stands for election.
@@ -33,13 +33,13 @@ pub enum Observation {
     },
     /// A vote for this member, with all that it has now. Its own is the first.
     VoteGranted {
-        from: MemberId,
+        from: M,
         term: Term,
         tally: usize,
     },
     /// A vote that this candidate asked for and did not get.
     VoteRefused {
-        from: MemberId,
+        from: M,
         term: Term,
     },
     ElectionWon {
@@ -50,16 +50,16 @@ pub enum Observation {
     },
     /// This member follows: nobody yet, or a leader that it did not follow before.
     Follower {
-        leader: Option<MemberId>,
+        leader: Option<M>,
     },
     /// As leader: a follower lacks what the entries sent to it stand on; it is sent older ones, from `next` on.
     AppendRejected {
-        peer: MemberId,
+        peer: M,
         next: LogIndex,
     },
     /// As leader: a follower's log agrees, and entries are sent ahead of its acknowledgements.
     Pipelining {
-        peer: MemberId,
+        peer: M,
     },
     /// As follower: the leader's entries stand on one that this log does not reach to.
     PreviousMissing {

@@ -52,17 +52,19 @@ impl Events {
 
 #[cfg(test)]
 mod tests {
+    use quorate_replica::event::Observation;
+
     use super::*;
 
     #[test]
     fn what_finds_no_room_is_counted_and_the_member_is_not_held_up() {
         let (observer, events) = observer(2);
         for needed in 1..=5 {
-            observer.tell(Event::VotesNeeded { needed });
+            observer.tell(Event::Consensus(Observation::VotesNeeded { needed }));
         }
         assert_eq!(events.wait(), Some(Event::Lost { count: 3 }));
-        assert_eq!(events.wait(), Some(Event::VotesNeeded { needed: 1 }));
-        assert_eq!(events.wait(), Some(Event::VotesNeeded { needed: 2 }));
+        assert_eq!(events.wait(), Some(Event::Consensus(Observation::VotesNeeded { needed: 1 })));
+        assert_eq!(events.wait(), Some(Event::Consensus(Observation::VotesNeeded { needed: 2 })));
         drop(observer);
         assert_eq!(events.wait(), None);
     }

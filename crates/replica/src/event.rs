@@ -2,7 +2,8 @@
 //!
 //! Invariants: only what happened is told; a member that nobody observes makes no events.
 
-use quorate_ids::{LogIndex, MemberId, Term};
+pub use quorate_consensus::{MembershipChange, Observation};
+use quorate_ids::{LogIndex, MemberId};
 
 use crate::membership::Member;
 
@@ -34,92 +35,19 @@ impl Peer {
     }
 }
 
-/// What a change of the configuration is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConfigurationChange {
-    AddVoter,
-    AddLearner,
-    Promote,
-    Demote,
-    Remove,
-}
-
 /// Something that happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// What the member's data held when it was opened. Nobody: it was new.
-    InitialConfiguration {
-        index: LogIndex,
-        servers: Vec<Peer>,
-    },
-    /// This member follows: nobody yet, or this leader.
-    Follower {
-        leader: Option<Peer>,
-    },
-    /// No leader was heard of in time (`again`: nor did the last election give one).
-    ElectionTimeout {
-        last_leader: Option<Peer>,
-        again: bool,
-    },
-    /// This member stands for election.
-    Candidate {
-        term: Term,
-    },
-    VotesNeeded {
-        needed: usize,
-    },
-    VoteGranted {
-        from: Peer,
-        term: Term,
-        tally: usize,
-    },
-    VoteRefused {
-        from: Peer,
-        term: Term,
-    },
-    ElectionWon {
-        tally: usize,
-    },
-    Leader {
-        term: Term,
-    },
+    InitialConfiguration { index: LogIndex, servers: Vec<Peer> },
+    /// Of elections and replication.
+    Consensus(Observation<Peer>),
     /// As leader: a change entered the log, and the servers once it counts.
-    UpdatingConfiguration {
-        change: ConfigurationChange,
-        server: Peer,
-        servers: Vec<Peer>,
-    },
+    UpdatingConfiguration { change: MembershipChange, server: Peer, servers: Vec<Peer> },
     /// As leader: from now on entries are sent to this member.
-    AddedPeer {
-        peer: Peer,
-    },
+    AddedPeer { peer: Peer },
     /// As leader: no entries are sent to this member any more.
-    RemovedPeer {
-        peer: Peer,
-        last: LogIndex,
-    },
-    /// As leader: a member lacks what the entries sent to it stand on; it is sent older ones, from `next` on.
-    AppendRejected {
-        peer: Peer,
-        next: LogIndex,
-    },
-    /// As leader: a member's log agrees, and entries are sent ahead of its acknowledgements.
-    Pipelining {
-        peer: Peer,
-    },
-    /// As follower: the leader's entries stand on one that this log does not reach to.
-    PreviousMissing {
-        previous: LogIndex,
-        last: LogIndex,
-    },
-    /// As follower: the leader's entries stand on one of another term.
-    PreviousDiffers {
-        previous: LogIndex,
-        ours: Term,
-        theirs: Term,
-    },
+    RemovedPeer { peer: Peer, last: LogIndex },
     /// So many events were left out here.
-    Lost {
-        count: u64,
-    },
+    Lost { count: u64 },
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quorate_member::Events;
 use quorate_replica::Event;
-use quorate_replica::event::{ConfigurationChange, Peer};
+use quorate_replica::event::{MembershipChange, Observation, Peer};
 
 /// Where lines go.
 pub trait Sink: Send + Sync + 'static {
@@ -68,7 +68,7 @@ impl Console {
                     again = begun;
                     begun = true;
                 }
-                Event::Follower { leader: None } => {}
+                Event::Consensus(Observation::Follower { leader: None }) => {}
                 _ => again = false,
             }
             if again {
@@ -92,29 +92,33 @@ impl Console {
             Event::InitialConfiguration { index, servers } => {
                 ("INFO", format!("initial configuration: index={index} servers={}", field(&list(servers))))
             }
-            Event::Follower { leader } => {
+            Event::Consensus(Observation::Follower { leader }) => {
                 let (node, leader) = (self.node("Follower"), address(leader));
                 ("INFO", format!("entering follower state: follower={node} leader={leader}"))
             }
-            Event::ElectionTimeout { again: true, .. } => {
+            Event::Consensus(Observation::ElectionTimeout { again: true, .. }) => {
                 ("WARN", "Election timeout reached, restarting election".to_owned())
             }
-            Event::ElectionTimeout { last_leader, again: false } => {
+            Event::Consensus(Observation::ElectionTimeout { last_leader, again: false }) => {
                 let last = address(last_leader);
                 ("WARN", format!("heartbeat timeout reached, starting election: last-leader={last}"))
             }
-            Event::Candidate { term } => {
+            Event::Consensus(Observation::Candidate { term }) => {
                 ("INFO", format!("entering candidate state: node={} term={term}", self.node("Candidate")))
             }
-            Event::VotesNeeded { needed } => ("DEBUG", format!("votes: needed={needed}")),
-            Event::VoteGranted { from, term, tally } => {
+            Event::Consensus(Observation::VotesNeeded { needed }) => {
+                ("DEBUG", format!("votes: needed={needed}"))
+            }
+            Event::Consensus(Observation::VoteGranted { from, term, tally }) => {
                 ("DEBUG", format!("vote granted: from={} term={term} tally={tally}", name(from)))
             }
-            Event::VoteRefused { from, term } => {
+            Event::Consensus(Observation::VoteRefused { from, term }) => {
                 ("DEBUG", format!("vote refused: from={} term={term}", name(from)))
             }
-            Event::ElectionWon { tally } => ("INFO", format!("election won: tally={tally}")),
-            Event::Leader { .. } => {
+            Event::Consensus(Observation::ElectionWon { tally }) => {
+                ("INFO", format!("election won: tally={tally}"))
+            }
+            Event::Consensus(Observation::Leader { .. }) => {
                 ("INFO", format!("entering leader state: leader={}", self.node("Leader")))
             }
             Event::UpdatingConfiguration { change, server, servers } => {
@@ -127,34 +131,38 @@ impl Console {
                 let name = name(peer);
                 ("INFO", format!("removed peer, stopping replication: peer={name} last-index={last}"))
             }
-            Event::AppendRejected { peer, next } => {
+            Event::Consensus(Observation::AppendRejected { peer, next }) => {
                 let peer = server(peer);
                 ("WARN", format!("appendEntries rejected, sending older logs: peer={peer} next={next}"))
             }
-            Event::Pipelining { peer } => ("INFO", format!("pipelining replication: peer={}", server(peer))),
-            Event::PreviousMissing { previous, last } => (
+            Event::Consensus(Observation::Pipelining { peer }) => {
+                ("INFO", format!("pipelining replication: peer={}", server(peer)))
+            }
+            Event::Consensus(Observation::PreviousMissing { previous, last }) => (
                 "WARN",
                 format!(
                     "failed to get previous log: previous-index={previous} last-index={last} error=\"log not found\""
                 ),
             ),
-            Event::PreviousDiffers { ours, theirs, .. } => {
+            Event::Consensus(Observation::PreviousDiffers { ours, theirs, .. }) => {
                 ("WARN", format!("previous log term mis-match: ours={ours} remote={theirs}"))
             }
-            Event::Lost { count } => ("WARN", format!("events came too fast to be shown: count={count}")),
+            Event::Lost { count } | Event::Consensus(Observation::Lost { count }) => {
+                ("WARN", format!("events came too fast to be shown: count={count}"))
+            }
         }
     }
 }
 
-fn updating(change: ConfigurationChange, server: &Peer, servers: &[Peer]) -> String {
+fn updating(change: MembershipChange, server: &Peer, servers: &[Peer]) -> String {
     let (command, address) = match change {
         // Whoever is to vote is brought up to date first.
-        ConfigurationChange::AddLearner if server.wants_vote => ("AddStaging", field(&server.address)),
-        ConfigurationChange::AddLearner => ("AddNonvoter", field(&server.address)),
-        ConfigurationChange::AddVoter => ("AddStaging", field(&server.address)),
-        ConfigurationChange::Promote => ("Promote", field(&server.address)),
-        ConfigurationChange::Remove => ("RemoveServer", String::new()),
-        ConfigurationChange::Demote => ("DemoteVoter", String::new()),
+        MembershipChange::AddLearner(_) if server.wants_vote => ("AddStaging", field(&server.address)),
+        MembershipChange::AddLearner(_) => ("AddNonvoter", field(&server.address)),
+        MembershipChange::AddVoter(_) => ("AddStaging", field(&server.address)),
+        MembershipChange::Promote(_) => ("Promote", field(&server.address)),
+        MembershipChange::Remove(_) => ("RemoveServer", String::new()),
+        MembershipChange::Demote(_) => ("DemoteVoter", String::new()),
     };
     let (name, servers) = (name(server), field(&list(servers)));
     format!(
@@ -279,35 +287,35 @@ mod tests {
                 "[INFO] raft: initial configuration: index=0 servers=[]",
             ),
             (
-                Event::Follower { leader: None },
+                Event::Consensus(Observation::Follower { leader: None }),
                 "[INFO] raft: entering follower state: follower=\"Node at 127.0.0.1:9000 [Follower]\" leader=",
             ),
             (
-                Event::Follower { leader: Some(n2.clone()) },
+                Event::Consensus(Observation::Follower { leader: Some(n2.clone()) }),
                 "[INFO] raft: entering follower state: follower=\"Node at 127.0.0.1:9000 [Follower]\" \
                  leader=127.0.0.1:9001",
             ),
             (
-                Event::ElectionTimeout { last_leader: None, again: false },
+                Event::Consensus(Observation::ElectionTimeout { last_leader: None, again: false }),
                 "[WARN] raft: heartbeat timeout reached, starting election: last-leader=",
             ),
             (
-                Event::Candidate { term: Term(2) },
+                Event::Consensus(Observation::Candidate { term: Term(2) }),
                 "[INFO] raft: entering candidate state: node=\"Node at 127.0.0.1:9000 [Candidate]\" term=2",
             ),
-            (Event::VotesNeeded { needed: 1 }, "[DEBUG] raft: votes: needed=1"),
+            (Event::Consensus(Observation::VotesNeeded { needed: 1 }), "[DEBUG] raft: votes: needed=1"),
             (
-                Event::VoteGranted { from: peer(1, false), term: Term(2), tally: 1 },
+                Event::Consensus(Observation::VoteGranted { from: peer(1, false), term: Term(2), tally: 1 }),
                 "[DEBUG] raft: vote granted: from=n1 term=2 tally=1",
             ),
-            (Event::ElectionWon { tally: 1 }, "[INFO] raft: election won: tally=1"),
+            (Event::Consensus(Observation::ElectionWon { tally: 1 }), "[INFO] raft: election won: tally=1"),
             (
-                Event::Leader { term: Term(2) },
+                Event::Consensus(Observation::Leader { term: Term(2) }),
                 "[INFO] raft: entering leader state: leader=\"Node at 127.0.0.1:9000 [Leader]\"",
             ),
             (
                 Event::UpdatingConfiguration {
-                    change: ConfigurationChange::AddLearner,
+                    change: MembershipChange::AddLearner(n2.id),
                     server: staged.clone(),
                     servers: vec![peer(1, false), staged.clone()],
                 },
@@ -317,7 +325,7 @@ mod tests {
             ),
             (
                 Event::UpdatingConfiguration {
-                    change: ConfigurationChange::AddLearner,
+                    change: MembershipChange::AddLearner(n2.id),
                     server: peer(2, true),
                     servers: vec![peer(1, false), peer(2, true)],
                 },
@@ -327,15 +335,15 @@ mod tests {
             ),
             (Event::AddedPeer { peer: n2.clone() }, "[INFO] raft: added peer, starting replication: peer=n2"),
             (
-                Event::AppendRejected { peer: staged, next: LogIndex(3) },
+                Event::Consensus(Observation::AppendRejected { peer: staged, next: LogIndex(3) }),
                 "[WARN] raft: appendEntries rejected, sending older logs: peer=\"{Voter n2 127.0.0.1:9001}\" next=3",
             ),
             (
-                Event::Pipelining { peer: n2 },
+                Event::Consensus(Observation::Pipelining { peer: n2 }),
                 "[INFO] raft: pipelining replication: peer=\"{Voter n2 127.0.0.1:9001}\"",
             ),
             (
-                Event::PreviousMissing { previous: LogIndex(3), last: LogIndex(2) },
+                Event::Consensus(Observation::PreviousMissing { previous: LogIndex(3), last: LogIndex(2) }),
                 "[WARN] raft: failed to get previous log: previous-index=3 last-index=2 error=\"log not found\"",
             ),
         ] {
@@ -363,13 +371,13 @@ mod tests {
         let initial = |servers| Event::InitialConfiguration { index: LogIndex(0), servers };
         for event in [
             initial(vec![]),
-            Event::Follower { leader: None },
-            Event::Leader { term: Term(2) },
+            Event::Consensus(Observation::Follower { leader: None }),
+            Event::Consensus(Observation::Leader { term: Term(2) }),
             initial(vec![peer(1, false)]),
-            Event::Follower { leader: None },
-            Event::PreviousMissing { previous: LogIndex(3), last: LogIndex(0) },
-            Event::Follower { leader: Some(peer(1, false)) },
-            Event::Follower { leader: None },
+            Event::Consensus(Observation::Follower { leader: None }),
+            Event::Consensus(Observation::PreviousMissing { previous: LogIndex(3), last: LogIndex(0) }),
+            Event::Consensus(Observation::Follower { leader: Some(peer(1, false)) }),
+            Event::Consensus(Observation::Follower { leader: None }),
         ] {
             observer.tell(event);
         }
@@ -395,9 +403,13 @@ mod tests {
     #[test]
     fn a_name_cannot_pass_for_a_line_or_a_field() {
         let forged = Peer { name: "n2\nfrom=n9 tally=5".to_owned(), ..peer(2, true) };
-        let line = shown(&Event::VoteGranted { from: forged.clone(), term: Term(2), tally: 1 });
+        let line = shown(&Event::Consensus(Observation::VoteGranted {
+            from: forged.clone(),
+            term: Term(2),
+            tally: 1,
+        }));
         assert_eq!(line, "[DEBUG] raft: vote granted: from=\"n2\\nfrom=n9 tally=5\" term=2 tally=1");
-        assert!(!shown(&Event::Pipelining { peer: forged }).contains('\n'));
+        assert!(!shown(&Event::Consensus(Observation::Pipelining { peer: forged })).contains('\n'));
         assert_eq!(one_line("a\r\nb"), "a\u{fffd}\u{fffd}b");
     }
 

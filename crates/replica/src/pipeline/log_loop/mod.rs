@@ -266,7 +266,8 @@ impl LogLoop {
         this.out.push(Output::Out(Effect::MembersKept(this.roster.kept.clone())));
         this.leave_if_removed();
         if this.is_observed() {
-            this.out.push(Output::Out(Effect::Event(Event::Follower { leader: None })));
+            this.out
+                .push(Output::Out(Effect::Event(Event::Consensus(Observation::Follower { leader: None }))));
         }
         this.ask_founders(now);
         this.start_early();

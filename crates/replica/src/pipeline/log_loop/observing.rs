@@ -1,7 +1,7 @@
 //! Events for whoever follows this member, and the log for whoever reads it.
 
 use super::*;
-use crate::event::{ConfigurationChange, Event, Peer};
+use crate::event::{Event, Peer};
 use crate::log_view::{LogContent, LogEntry, LogView};
 use crate::pipeline::{Effect, Output};
 
@@ -48,29 +48,25 @@ impl LogLoop {
     }
 
     fn event(&self, observation: Observation) -> Event {
-        match observation {
-            Observation::ElectionTimeout { last_leader, again } => {
-                Event::ElectionTimeout { last_leader: last_leader.map(|id| self.peer(id)), again }
+        use Observation::*;
+        let named = |id| self.peer(id);
+        Event::Consensus(match observation {
+            ElectionTimeout { last_leader, again } => {
+                ElectionTimeout { last_leader: last_leader.map(named), again }
             }
-            Observation::Candidate { term } => Event::Candidate { term },
-            Observation::VotesNeeded { needed } => Event::VotesNeeded { needed },
-            Observation::VoteGranted { from, term, tally } => {
-                Event::VoteGranted { from: self.peer(from), term, tally }
-            }
-            Observation::VoteRefused { from, term } => Event::VoteRefused { from: self.peer(from), term },
-            Observation::ElectionWon { tally } => Event::ElectionWon { tally },
-            Observation::Leader { term } => Event::Leader { term },
-            Observation::Follower { leader } => Event::Follower { leader: leader.map(|id| self.peer(id)) },
-            Observation::AppendRejected { peer, next } => {
-                Event::AppendRejected { peer: self.peer(peer), next }
-            }
-            Observation::Pipelining { peer } => Event::Pipelining { peer: self.peer(peer) },
-            Observation::PreviousMissing { previous, last } => Event::PreviousMissing { previous, last },
-            Observation::PreviousDiffers { previous, ours, theirs } => {
-                Event::PreviousDiffers { previous, ours, theirs }
-            }
-            Observation::Lost { count } => Event::Lost { count },
-        }
+            Candidate { term } => Candidate { term },
+            VotesNeeded { needed } => VotesNeeded { needed },
+            VoteGranted { from, term, tally } => VoteGranted { from: named(from), term, tally },
+            VoteRefused { from, term } => VoteRefused { from: named(from), term },
+            ElectionWon { tally } => ElectionWon { tally },
+            Leader { term } => Leader { term },
+            Follower { leader } => Follower { leader: leader.map(named) },
+            AppendRejected { peer, next } => AppendRejected { peer: named(peer), next },
+            Pipelining { peer } => Pipelining { peer: named(peer) },
+            PreviousMissing { previous, last } => PreviousMissing { previous, last },
+            PreviousDiffers { previous, ours, theirs } => PreviousDiffers { previous, ours, theirs },
+            Lost { count } => return Event::Lost { count },
+        })
     }
 
     /// As leader: this change is in the log now.
@@ -78,18 +74,8 @@ impl LogLoop {
         if !self.is_observed() {
             return;
         }
-        let (change, id) = match request {
-            MembershipRequest::Add { id, is_learner: true, .. } | MembershipRequest::Join { id, .. } => {
-                (ConfigurationChange::AddLearner, *id)
-            }
-            MembershipRequest::Add { id, is_learner: false, .. } => (ConfigurationChange::AddVoter, *id),
-            MembershipRequest::Promote { id } => (ConfigurationChange::Promote, *id),
-            MembershipRequest::Demote { id, .. } => (ConfigurationChange::Demote, *id),
-            MembershipRequest::Remove { id } => (ConfigurationChange::Remove, *id),
-            MembershipRequest::Update { .. }
-            | MembershipRequest::Publish { .. }
-            | MembershipRequest::Meet { .. } => return,
-        };
+        let Some(change) = change_of(request) else { return };
+        let id = change.member();
         let mut after = self.roster.members.clone();
         if after.judge(request).is_err() {
             return;
