@@ -244,7 +244,7 @@ pub enum Frame {
     },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     #[error("a frame of {0} bytes; at most {FRAME_BYTES_MAX} are allowed")]
     Long(usize),

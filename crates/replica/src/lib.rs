@@ -7,6 +7,7 @@
 
 pub mod envelope;
 pub mod event;
+mod fields;
 pub mod frame;
 pub mod joining;
 pub mod kinds;

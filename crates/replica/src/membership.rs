@@ -13,7 +13,6 @@ use sha1::{Digest, Sha1};
 
 use crate::mutants::planted;
 use crate::request::MembershipRefusal;
-pub(crate) use codec::{Reader, put_string, put_strings};
 
 /// A member as the log knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

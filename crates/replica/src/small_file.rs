@@ -17,6 +17,13 @@ pub fn replace(disk: &dyn Disk, file: &str, bytes: &[u8]) -> io::Result<()> {
     disk.sync_dir("")
 }
 
+/// The layout that the binary ones share: magic, version, a count, what is counted, and a checksum of all that.
+pub fn sealed(magic: u32, version: u16, count: u32, items: &[u8]) -> Vec<u8> {
+    let mut out = [&magic.to_le_bytes()[..], &version.to_le_bytes(), &count.to_le_bytes(), items].concat();
+    out.extend(crc32c::crc32c(&out).to_le_bytes());
+    out
+}
+
 /// What `file` holds; `None` where there is none. To be called at a start: what a crash left of the next one goes.
 pub fn read(disk: &dyn Disk, file: &str) -> io::Result<Option<Vec<u8>>> {
     match disk.remove(&next(file)) {

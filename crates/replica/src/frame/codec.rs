@@ -1,7 +1,7 @@
 //! Frames as bytes and back. What follows the header of each kind is in `docs/formats/peer-frames.md`.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
+use quorate_ids::{ClusterId, Incarnation, LogIndex, Term};
 use quorate_models::keys::{LeaseAnswer, LeaseQuestion};
 use quorate_models::{Answer, ModelId, Question};
 
@@ -9,6 +9,7 @@ use super::{
     FRAME_BYTES_MAX, FRAME_HEADER_BYTES, ForwardRefusal, Forwarded, ForwardedBody, Frame, FrameError, Hello,
     SnapshotPoint, Space,
 };
+use crate::fields::{Reader, put_bytes};
 use crate::frame::Lane;
 use crate::kinds::Level;
 use crate::roster::Pass;
@@ -16,46 +17,9 @@ use crate::roster::Pass;
 const MAGIC: u32 = 0x5155_4f52; // "QUOR"
 const PASS: u8 = 25;
 
-fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
-    out.put_u32_le(u32::try_from(bytes.len()).expect("a field below the frame limit"));
-    out.put_slice(bytes);
-}
-
-struct Reader<'a>(&'a mut Bytes, u8);
-
-impl Reader<'_> {
-    fn need(&self, bytes: usize) -> Result<(), FrameError> {
-        if self.0.remaining() < bytes { Err(FrameError::Body(self.1)) } else { Ok(()) }
-    }
-    fn u8(&mut self) -> Result<u8, FrameError> {
-        self.need(1)?;
-        Ok(self.0.get_u8())
-    }
-    fn u16(&mut self) -> Result<u16, FrameError> {
-        self.need(2)?;
-        Ok(self.0.get_u16_le())
-    }
-    fn u32(&mut self) -> Result<u32, FrameError> {
-        self.need(4)?;
-        Ok(self.0.get_u32_le())
-    }
-    fn u64(&mut self) -> Result<u64, FrameError> {
-        self.need(8)?;
-        Ok(self.0.get_u64_le())
-    }
-    fn bytes(&mut self) -> Result<Bytes, FrameError> {
-        let len = self.u32()? as usize;
-        self.need(len)?;
-        Ok(self.0.split_to(len))
-    }
-    fn string(&mut self) -> Result<String, FrameError> {
-        String::from_utf8(self.bytes()?.to_vec()).map_err(|_| FrameError::Body(self.1))
-    }
+impl Reader<Bytes, FrameError> {
     fn point(&mut self) -> Result<SnapshotPoint, FrameError> {
         Ok(SnapshotPoint { index: LogIndex(self.u64()?), term: Term(self.u64()?) })
-    }
-    fn end(&self) -> Result<(), FrameError> {
-        if self.0.has_remaining() { Err(FrameError::Body(self.1)) } else { Ok(()) }
     }
 }
 
@@ -281,7 +245,7 @@ impl Frame {
             return Err(FrameError::Group(group));
         }
         frame.advance(FRAME_HEADER_BYTES);
-        let mut r = Reader(&mut frame, kind);
+        let mut r = Reader { rest: frame, error: FrameError::Body(kind) };
         let decoded = match kind {
             1 => {
                 if r.u32()? != MAGIC {
@@ -290,38 +254,33 @@ impl Frame {
                 Self::Hello(Hello {
                     version: r.u16()?,
                     cluster: ClusterId(r.u64()?),
-                    member: MemberId(r.u64()?),
+                    member: r.id()?,
                     incarnation: Incarnation(r.u64()?),
                     lane: Lane::from_byte(r.u8()?).ok_or(FrameError::Body(kind))?,
-                    to: MemberId(r.u64()?),
+                    to: r.id()?,
                 })
             }
             2 => Self::Refused { reason: r.string()? },
-            3 => return Ok(Self::Raft(frame)),
-            18 => return Ok(Self::JoinQuestion(frame)),
-            19 => return Ok(Self::JoinAnswer(frame)),
+            3 => return Ok(Self::Raft(r.rest)),
+            18 => return Ok(Self::JoinQuestion(r.rest)),
+            19 => return Ok(Self::JoinAnswer(r.rest)),
             4 => {
                 let term = Term(r.u64()?);
-                let count = r.u32()?;
-                let mut requests = Vec::new();
-                for _ in 0..count {
+                let requests = r.list(|r| {
                     let (start, seq) = (r.u64()?, r.u64()?);
                     let body = match r.u8()? {
                         0 => ForwardedBody::Command { model: ModelId(r.u16()?), command: r.bytes()? },
                         1 => ForwardedBody::Membership { request: r.bytes()? },
                         _ => return Err(FrameError::Body(kind)),
                     };
-                    requests.push(Forwarded { start, seq, body });
-                }
+                    Ok(Forwarded { start, seq, body })
+                })?;
                 Self::Forward { term, requests }
             }
             5 => {
                 let (start, term) = (r.u64()?, Term(r.u64()?));
                 let reason = ForwardRefusal::from_code(r.u8()?).ok_or(FrameError::Body(kind))?;
-                let count = r.u32()? as usize;
-                r.need(count.saturating_mul(8))?;
-                let seqs = (0..count).map(|_| r.u64()).collect::<Result<_, _>>()?;
-                Self::ForwardRefused { start, term, seqs, reason }
+                Self::ForwardRefused { start, term, seqs: r.list(Reader::u64)?, reason }
             }
             6 => Self::SnapshotOpen { point: r.point()? },
             7 => Self::SnapshotManifest { point: r.point()?, manifest: r.bytes()? },
@@ -344,36 +303,30 @@ impl Frame {
             14 => Self::Hashes { index: LogIndex(r.u64()?), hash: r.u64()? },
             15 => Self::Members { cluster: ClusterId(r.u64()?), list: r.bytes()? },
             16 => {
-                let mut asked = Vec::new();
-                for _ in 0..r.u32()? {
+                let asked = r.list(|r| {
                     let (start, seq) = (r.u64()?, r.u64()?);
                     let question = LeaseQuestion { lease: r.u64()? as i64, renew: r.u8()? == 1 };
-                    asked.push((start, seq, Question::Keys(question)));
-                }
+                    Ok((start, seq, Question::Keys(question)))
+                })?;
                 Self::Questions { asked }
             }
             17 => {
-                let (start, count) = (r.u64()?, r.u32()?);
-                let mut answers = Vec::new();
-                for _ in 0..count {
+                let start = r.u64()?;
+                let answers = r.list(|r| {
                     let (seq, is_alive) = (r.u64()?, r.u8()? == 1);
                     let alive =
                         LeaseAnswer::Alive { ttl_seconds: r.u64()? as i64, remaining_nanos: r.u64()? };
-                    answers.push((seq, Answer::Keys(if is_alive { alive } else { LeaseAnswer::Missing })));
-                }
+                    Ok((seq, Answer::Keys(if is_alive { alive } else { LeaseAnswer::Missing })))
+                })?;
                 Self::Answers { start, answers }
             }
-            20 => Self::Transfer { term: Term(r.u64()?), to: MemberId(r.u64()?) },
+            20 => Self::Transfer { term: Term(r.u64()?), to: r.id()? },
             21 => Self::Level(Level(r.u16()?)),
             22 => Self::Space(Space::from_byte(r.u8()?).ok_or(FrameError::Body(kind))?),
             23 => Self::Spared { term: Term(r.u64()?) },
-            PASS => {
-                let (low, high) = (r.u64()?, r.u64()?);
-                Self::Pass(Pass(u128::from(high) << 64 | u128::from(low)))
-            }
+            PASS => Self::Pass(Pass(r.u128()?)),
             _ => return Err(FrameError::Kind(kind)),
         };
-        r.end()?;
-        Ok(decoded)
+        r.end(decoded)
     }
 }

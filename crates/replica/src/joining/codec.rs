@@ -3,15 +3,19 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_ids::{ClusterId, Incarnation};
 
-use super::{AbsorbRefusal, Introduction, JoinRefusal, Newcomer, Offer, Question, Reply, Told, Vitals};
-use crate::membership::{MemberList, MembershipDecodeError, Reader, put_string, put_strings};
+use super::{
+    AbsorbRefusal, Introduction, JoinDecodeError, JoinRefusal, Newcomer, Offer, Question, Reply, Told, Vitals,
+};
+use crate::fields::{self, put_bytes, put_string, put_strings};
+use crate::membership::MemberList;
 use crate::request::MembershipRefusal;
 use crate::roster::Pass;
 
 const MAGIC: u32 = 0x514a_4f49;
 const VERSION: u8 = 1;
 
-type Decoded<T> = Result<T, MembershipDecodeError>;
+pub(super) type Reader<'a> = fields::Reader<&'a [u8], JoinDecodeError>;
+type Decoded<T> = Result<T, JoinDecodeError>;
 
 fn begin(kind: u8) -> BytesMut {
     let mut out = BytesMut::new();
@@ -22,30 +26,23 @@ fn begin(kind: u8) -> BytesMut {
 }
 
 fn open<'a>(bytes: &'a [u8]) -> Decoded<(Reader<'a>, u8)> {
-    let mut r = Reader(bytes);
+    let mut r = Reader { rest: bytes, error: JoinDecodeError };
     if r.u32()? != MAGIC || r.u8()? != VERSION {
-        return Err(MembershipDecodeError);
+        return Err(JoinDecodeError);
     }
     let kind = r.u8()?;
     Ok((r, kind))
 }
 
-fn put_list(out: &mut BytesMut, list: &MemberList) {
-    let bytes = list.encode();
-    out.put_u32_le(bytes.len() as u32);
-    out.put_slice(&bytes);
-}
-
 fn list(r: &mut Reader<'_>) -> Decoded<MemberList> {
-    let len = r.u32()? as usize;
-    MemberList::decode(r.bytes(len)?)
+    MemberList::decode(&r.bytes()?).map_err(|_| JoinDecodeError)
 }
 
-pub(super) fn put_offer(out: &mut BytesMut, offer: &Offer) {
+fn put_offer(out: &mut BytesMut, offer: &Offer) {
     out.put_u64_le(offer.cluster.0);
     out.put_u64_le(offer.member.0);
     out.put_u64_le(offer.incarnation.0);
-    put_list(out, &offer.members);
+    put_bytes(out, &offer.members.encode());
 }
 
 fn offer(r: &mut Reader<'_>) -> Decoded<Offer> {
@@ -57,116 +54,70 @@ fn offer(r: &mut Reader<'_>) -> Decoded<Offer> {
     })
 }
 
-pub(super) fn decode_offer(bytes: &[u8]) -> Decoded<Offer> {
-    let mut r = Reader(bytes);
-    let offer = offer(&mut r)?;
-    r.end()?;
-    Ok(offer)
-}
-
-pub(super) fn encode_question(question: &Question) -> Bytes {
-    match question {
-        Question::Who => begin(1),
-        Question::Admit(newcomer) => {
-            let mut out = begin(2);
-            put_string(&mut out, &newcomer.name);
-            out.put_u64_le(newcomer.incarnation.0);
-            put_strings(&mut out, &newcomer.peer_urls);
-            put_strings(&mut out, &newcomer.client_urls);
-            out.put_u8(u8::from(newcomer.wants_vote));
-            out
-        }
-        Question::Absorb(offer) => {
-            let mut out = begin(3);
-            put_offer(&mut out, offer);
-            out
-        }
-        Question::Members => begin(4),
-        Question::IsItYou { by, pass } | Question::HowAreYou { by, pass } => {
-            let mut out = begin(if matches!(question, Question::IsItYou { .. }) { 5 } else { 6 });
-            out.put_u64_le(by.0);
-            out.put_u128_le(pass.0);
-            out
-        }
+impl Offer {
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        put_offer(&mut out, self);
+        out.freeze()
     }
-    .freeze()
-}
 
-fn pass(r: &mut Reader<'_>) -> Decoded<Pass> {
-    Ok(Pass(u128::from(r.u64()?) | u128::from(r.u64()?) << 64))
-}
-
-pub(super) fn decode_question(bytes: &[u8]) -> Decoded<Question> {
-    let (mut r, kind) = open(bytes)?;
-    let question = match kind {
-        1 => Question::Who,
-        2 => Question::Admit(Newcomer {
-            name: r.string()?,
-            incarnation: Incarnation(r.u64()?),
-            peer_urls: r.strings()?,
-            client_urls: r.strings()?,
-            wants_vote: r.u8()? != 0,
-        }),
-        3 => Question::Absorb(offer(&mut r)?),
-        4 => Question::Members,
-        5 => Question::IsItYou { by: r.id()?, pass: pass(&mut r)? },
-        6 => Question::HowAreYou { by: r.id()?, pass: pass(&mut r)? },
-        _ => return Err(MembershipDecodeError),
-    };
-    r.end()?;
-    Ok(question)
-}
-
-pub(super) fn encode_reply(reply: &Reply) -> Bytes {
-    match reply {
-        Reply::Me(me) => {
-            let mut out = begin(1);
-            out.put_u64_le(me.cluster.0);
-            out.put_u64_le(me.member.0);
-            out.put_u64_le(me.incarnation.0);
-            put_string(&mut out, &me.name);
-            put_strings(&mut out, &me.peer_urls);
-            put_strings(&mut out, &me.client_urls);
-            out.put_u8(me.refuses.map_or(0, |refusal| refusal as u8 + 1));
-            out
-        }
-        Reply::Admitted { cluster, member, members } => {
-            let mut out = begin(2);
-            out.put_u64_le(cluster.0);
-            out.put_u64_le(member.0);
-            put_list(&mut out, members);
-            out
-        }
-        Reply::Absorbed => begin(3),
-        Reply::Refused(refusal) => {
-            let mut out = begin(4);
-            put_refusal(&mut out, refusal);
-            out
-        }
-        Reply::Later { reason } => {
-            let mut out = begin(5);
-            put_string(&mut out, reason);
-            out
-        }
-        Reply::ItIs(it_is) => {
-            let mut out = begin(7);
-            out.put_u8(u8::from(*it_is));
-            out
-        }
-        Reply::Vitals(vitals) => {
-            let mut out = begin(8);
-            vitals.put(&mut out);
-            out
-        }
-        Reply::Members(told) => {
-            let mut out = begin(6);
-            out.put_u64_le(told.cluster.0);
-            out.put_u64_le(told.by.0);
-            put_list(&mut out, &told.members);
-            out
-        }
+    pub fn decode(bytes: &[u8]) -> Decoded<Self> {
+        let mut r = Reader { rest: bytes, error: JoinDecodeError };
+        let offer = offer(&mut r)?;
+        r.end(offer)
     }
-    .freeze()
+}
+
+impl Question {
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        match self {
+            Self::Who => begin(1),
+            Self::Admit(newcomer) => {
+                let mut out = begin(2);
+                put_string(&mut out, &newcomer.name);
+                out.put_u64_le(newcomer.incarnation.0);
+                put_strings(&mut out, &newcomer.peer_urls);
+                put_strings(&mut out, &newcomer.client_urls);
+                out.put_u8(u8::from(newcomer.wants_vote));
+                out
+            }
+            Self::Absorb(offer) => {
+                let mut out = begin(3);
+                put_offer(&mut out, offer);
+                out
+            }
+            Self::Members => begin(4),
+            Self::IsItYou { by, pass } | Self::HowAreYou { by, pass } => {
+                let mut out = begin(if matches!(self, Self::IsItYou { .. }) { 5 } else { 6 });
+                out.put_u64_le(by.0);
+                out.put_u128_le(pass.0);
+                out
+            }
+        }
+        .freeze()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Decoded<Self> {
+        let (mut r, kind) = open(bytes)?;
+        let question = match kind {
+            1 => Self::Who,
+            2 => Self::Admit(Newcomer {
+                name: r.string()?,
+                incarnation: Incarnation(r.u64()?),
+                peer_urls: r.strings()?,
+                client_urls: r.strings()?,
+                wants_vote: r.u8()? != 0,
+            }),
+            3 => Self::Absorb(offer(&mut r)?),
+            4 => Self::Members,
+            5 => Self::IsItYou { by: r.id()?, pass: Pass(r.u128()?) },
+            6 => Self::HowAreYou { by: r.id()?, pass: Pass(r.u128()?) },
+            _ => return Err(JoinDecodeError),
+        };
+        r.end(question)
+    }
 }
 
 fn put_refusal(out: &mut BytesMut, refusal: &JoinRefusal) {
@@ -194,38 +145,92 @@ fn refusal(r: &mut Reader<'_>) -> Decoded<JoinRefusal> {
         1 => JoinRefusal::Nameless,
         2 => JoinRefusal::WrongName { expected: r.string()?, found: r.string()? },
         3 => JoinRefusal::Itself,
-        4 => JoinRefusal::Cluster(MembershipRefusal::from_code(r.u8()?).ok_or(MembershipDecodeError)?),
-        5 => JoinRefusal::Newcomer(AbsorbRefusal::from_code(r.u8()?).ok_or(MembershipDecodeError)?),
-        _ => return Err(MembershipDecodeError),
+        4 => JoinRefusal::Cluster(MembershipRefusal::from_code(r.u8()?).ok_or(JoinDecodeError)?),
+        5 => JoinRefusal::Newcomer(AbsorbRefusal::from_code(r.u8()?).ok_or(JoinDecodeError)?),
+        _ => return Err(JoinDecodeError),
     })
 }
 
-pub(super) fn decode_reply(bytes: &[u8]) -> Decoded<Reply> {
-    let (mut r, kind) = open(bytes)?;
-    let reply = match kind {
-        1 => Reply::Me(Introduction {
-            cluster: ClusterId(r.u64()?),
-            member: r.id()?,
-            incarnation: Incarnation(r.u64()?),
-            name: r.string()?,
-            peer_urls: r.strings()?,
-            client_urls: r.strings()?,
-            refuses: match r.u8()? {
-                0 => None,
-                code => Some(AbsorbRefusal::from_code(code - 1).ok_or(MembershipDecodeError)?),
-            },
-        }),
-        2 => Reply::Admitted { cluster: ClusterId(r.u64()?), member: r.id()?, members: list(&mut r)? },
-        3 => Reply::Absorbed,
-        4 => Reply::Refused(refusal(&mut r)?),
-        5 => Reply::Later { reason: r.string()? },
-        6 => Reply::Members(Told { cluster: ClusterId(r.u64()?), by: r.id()?, members: list(&mut r)? }),
-        7 => Reply::ItIs(r.u8()? != 0),
-        8 => Reply::Vitals(Vitals::read(&mut r)?),
-        _ => return Err(MembershipDecodeError),
-    };
-    r.end()?;
-    Ok(reply)
+impl Reply {
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        match self {
+            Self::Me(me) => {
+                let mut out = begin(1);
+                out.put_u64_le(me.cluster.0);
+                out.put_u64_le(me.member.0);
+                out.put_u64_le(me.incarnation.0);
+                put_string(&mut out, &me.name);
+                put_strings(&mut out, &me.peer_urls);
+                put_strings(&mut out, &me.client_urls);
+                out.put_u8(me.refuses.map_or(0, |refusal| refusal as u8 + 1));
+                out
+            }
+            Self::Admitted { cluster, member, members } => {
+                let mut out = begin(2);
+                out.put_u64_le(cluster.0);
+                out.put_u64_le(member.0);
+                put_bytes(&mut out, &members.encode());
+                out
+            }
+            Self::Absorbed => begin(3),
+            Self::Refused(refusal) => {
+                let mut out = begin(4);
+                put_refusal(&mut out, refusal);
+                out
+            }
+            Self::Later { reason } => {
+                let mut out = begin(5);
+                put_string(&mut out, reason);
+                out
+            }
+            Self::ItIs(it_is) => {
+                let mut out = begin(7);
+                out.put_u8(u8::from(*it_is));
+                out
+            }
+            Self::Vitals(vitals) => {
+                let mut out = begin(8);
+                vitals.put(&mut out);
+                out
+            }
+            Self::Members(told) => {
+                let mut out = begin(6);
+                out.put_u64_le(told.cluster.0);
+                out.put_u64_le(told.by.0);
+                put_bytes(&mut out, &told.members.encode());
+                out
+            }
+        }
+        .freeze()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Decoded<Self> {
+        let (mut r, kind) = open(bytes)?;
+        let reply = match kind {
+            1 => Self::Me(Introduction {
+                cluster: ClusterId(r.u64()?),
+                member: r.id()?,
+                incarnation: Incarnation(r.u64()?),
+                name: r.string()?,
+                peer_urls: r.strings()?,
+                client_urls: r.strings()?,
+                refuses: match r.u8()? {
+                    0 => None,
+                    code => Some(AbsorbRefusal::from_code(code - 1).ok_or(JoinDecodeError)?),
+                },
+            }),
+            2 => Self::Admitted { cluster: ClusterId(r.u64()?), member: r.id()?, members: list(&mut r)? },
+            3 => Self::Absorbed,
+            4 => Self::Refused(refusal(&mut r)?),
+            5 => Self::Later { reason: r.string()? },
+            6 => Self::Members(Told { cluster: ClusterId(r.u64()?), by: r.id()?, members: list(&mut r)? }),
+            7 => Self::ItIs(r.u8()? != 0),
+            8 => Self::Vitals(Vitals::read(&mut r)?),
+            _ => return Err(JoinDecodeError),
+        };
+        r.end(reply)
+    }
 }
 
 #[cfg(test)]

@@ -26,7 +26,6 @@ mod asking;
 mod codec;
 mod vitals;
 
-use bytes::Bytes;
 use quorate_ids::{ClusterId, Incarnation, MemberId};
 
 use crate::membership::{Member, MemberList};
@@ -245,41 +244,6 @@ pub fn believed<'a>(answers: &'a [Told], peer_urls: &[String]) -> Option<&'a Tol
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this is no question or answer about joining that this version knows")]
 pub struct JoinDecodeError;
-
-impl Question {
-    #[must_use]
-    pub fn encode(&self) -> Bytes {
-        codec::encode_question(self)
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<Self, JoinDecodeError> {
-        codec::decode_question(bytes).map_err(|_| JoinDecodeError)
-    }
-}
-
-impl Reply {
-    #[must_use]
-    pub fn encode(&self) -> Bytes {
-        codec::encode_reply(self)
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<Self, JoinDecodeError> {
-        codec::decode_reply(bytes).map_err(|_| JoinDecodeError)
-    }
-}
-
-impl Offer {
-    #[must_use]
-    pub fn encode(&self) -> Bytes {
-        let mut out = bytes::BytesMut::new();
-        codec::put_offer(&mut out, self);
-        out.freeze()
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<Self, JoinDecodeError> {
-        codec::decode_offer(bytes).map_err(|_| JoinDecodeError)
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -2,7 +2,9 @@
 
 use bytes::{BufMut as _, BytesMut};
 
-use crate::membership::{MembershipDecodeError, Reader, put_string};
+use super::JoinDecodeError;
+use super::codec::Reader;
+use crate::fields::put_string;
 
 /// What counts up does so from the member's start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,7 +37,7 @@ impl Vitals {
         }
     }
 
-    pub(super) fn read(r: &mut Reader<'_>) -> Result<Self, MembershipDecodeError> {
+    pub(super) fn read(r: &mut Reader<'_>) -> Result<Self, JoinDecodeError> {
         Ok(Self {
             version: r.string()?,
             trouble: r.string()?,

@@ -1,60 +1,15 @@
 //! Member lists and membership requests as bytes. See `docs/formats/entry.md`.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_ids::{Incarnation, MemberId};
+use bytes::{BufMut, Bytes, BytesMut};
+use quorate_ids::Incarnation;
 
 use super::{Member, MemberList, MembershipDecodeError, MembershipRequest};
+use crate::fields::{Reader, put_string, put_strings};
 
 const LIST_VERSION: u8 = 2;
 const LEARNER: u8 = 1;
 const WANTS_VOTE: u8 = 2;
 const JOINING: u8 = 4;
-
-pub(crate) fn put_string(out: &mut BytesMut, text: &str) {
-    out.put_u32_le(text.len() as u32);
-    out.put_slice(text.as_bytes());
-}
-
-pub(crate) fn put_strings(out: &mut BytesMut, texts: &[String]) {
-    out.put_u32_le(texts.len() as u32);
-    texts.iter().for_each(|text| put_string(out, text));
-}
-
-/// Reads what [`put_string`] and the like wrote.
-pub(crate) struct Reader<'a>(pub &'a [u8]);
-
-impl Reader<'_> {
-    pub(crate) fn bytes(&mut self, len: usize) -> Result<&[u8], MembershipDecodeError> {
-        self.take(len)
-    }
-    fn take(&mut self, len: usize) -> Result<&[u8], MembershipDecodeError> {
-        let (taken, rest) = self.0.split_at_checked(len).ok_or(MembershipDecodeError)?;
-        self.0 = rest;
-        Ok(taken)
-    }
-    pub(crate) fn u8(&mut self) -> Result<u8, MembershipDecodeError> {
-        Ok(self.take(1)?.get_u8())
-    }
-    pub(crate) fn u32(&mut self) -> Result<u32, MembershipDecodeError> {
-        Ok(self.take(4)?.get_u32_le())
-    }
-    pub(crate) fn u64(&mut self) -> Result<u64, MembershipDecodeError> {
-        Ok(self.take(8)?.get_u64_le())
-    }
-    pub(crate) fn id(&mut self) -> Result<MemberId, MembershipDecodeError> {
-        Ok(MemberId(self.u64()?))
-    }
-    pub(crate) fn string(&mut self) -> Result<String, MembershipDecodeError> {
-        let len = self.u32()? as usize;
-        String::from_utf8(self.take(len)?.to_vec()).map_err(|_| MembershipDecodeError)
-    }
-    pub(crate) fn strings(&mut self) -> Result<Vec<String>, MembershipDecodeError> {
-        (0..self.u32()?).map(|_| self.string()).collect()
-    }
-    pub(crate) fn end(&self) -> Result<(), MembershipDecodeError> {
-        if self.0.is_empty() { Ok(()) } else { Err(MembershipDecodeError) }
-    }
-}
 
 impl MemberList {
     #[must_use]
@@ -81,7 +36,7 @@ impl MemberList {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, MembershipDecodeError> {
-        let mut r = Reader(bytes);
+        let mut r = Reader { rest: bytes, error: MembershipDecodeError };
         let version = r.u8()?;
         if !(1..=LIST_VERSION).contains(&version) {
             return Err(MembershipDecodeError);
@@ -107,11 +62,8 @@ impl MemberList {
             };
             list.members.insert(id, member);
         }
-        for _ in 0..r.u32()? {
-            list.removed.insert(r.id()?);
-        }
-        r.end()?;
-        Ok(list)
+        list.removed.extend(r.list(Reader::id)?);
+        r.end(list)
     }
 }
 
@@ -171,7 +123,7 @@ impl MembershipRequest {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, MembershipDecodeError> {
-        let mut r = Reader(bytes);
+        let mut r = Reader { rest: bytes, error: MembershipDecodeError };
         if r.u8()? != 1 {
             return Err(MembershipDecodeError);
         }
@@ -198,7 +150,6 @@ impl MembershipRequest {
             8 => Self::Meet { id: r.id()?, incarnation: Incarnation(r.u64()?) },
             _ => return Err(MembershipDecodeError),
         };
-        r.end()?;
-        Ok(request)
+        r.end(request)
     }
 }

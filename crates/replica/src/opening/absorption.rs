@@ -12,7 +12,6 @@
 use std::io;
 use std::sync::Arc;
 
-use bytes::{BufMut, BytesMut};
 use quorate_disk::Disk;
 use quorate_ids::Identity;
 use quorate_store::Store;
@@ -35,13 +34,8 @@ fn invalid(what: &str) -> io::Error {
 /// Makes it durable that this folder's member is what `offer` says. Its log and store are given up by that.
 pub fn move_to(disk: &dyn Disk, offer: &Offer) -> io::Result<()> {
     let body = offer.encode();
-    let mut out = BytesMut::with_capacity(HEADER_BYTES + body.len() + CRC_BYTES);
-    out.put_u32_le(MAGIC);
-    out.put_u16_le(VERSION);
-    out.put_u32_le(u32::try_from(body.len()).map_err(|_| invalid("the member list is too long"))?);
-    out.put_slice(&body);
-    out.put_u32_le(crc32c::crc32c(&out));
-    small_file::replace(disk, FILE, &out)
+    let len = u32::try_from(body.len()).map_err(|_| invalid("the member list is too long"))?;
+    small_file::replace(disk, FILE, &small_file::sealed(MAGIC, VERSION, len, &body))
 }
 
 /// What to say to whoever offered the membership. After an error the record may be durable all the same, and only a start

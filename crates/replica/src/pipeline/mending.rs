@@ -12,10 +12,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use quorate_ids::{LogIndex, MemberId, Monotonic};
 use quorate_store::{FetchedRecord, Location, Stamp, Store, TableId, Wanted};
 
+use crate::fields::{Reader, put_bytes};
 use crate::frame::Frame;
 
 /// Records that are asked for at a time.
@@ -273,44 +274,31 @@ pub fn answer(store: &Store, request: u64, table: u8, key: &[u8], index: LogInde
     Frame::Record { request, record }
 }
 
-fn put(out: &mut BytesMut, bytes: &[u8]) {
-    out.put_u32_le(bytes.len() as u32);
-    out.put_slice(bytes);
-}
-
 /// index u64 | place u32 | first owner: table u8, key | second owner: present u8, table u8, key | row | body.
 fn encode_record(record: &FetchedRecord) -> Bytes {
     let mut out = BytesMut::with_capacity(record.body.len() + record.row.len() + 128);
     out.put_u64_le(record.stamp.index.0);
     out.put_u32_le(record.stamp.place);
     out.put_u8(record.first.0.0);
-    put(&mut out, &record.first.1);
+    put_bytes(&mut out, &record.first.1);
     out.put_u8(u8::from(record.second.is_some()));
     if let Some((table, key)) = &record.second {
         out.put_u8(table.0);
-        put(&mut out, key);
+        put_bytes(&mut out, key);
     }
-    put(&mut out, &record.row);
-    put(&mut out, &record.body);
+    put_bytes(&mut out, &record.row);
+    put_bytes(&mut out, &record.body);
     out.freeze()
 }
 
 fn decode_record(bytes: &Bytes) -> Option<FetchedRecord> {
-    let mut bytes = bytes.clone();
-    let stamp = Stamp { index: LogIndex(bytes.try_get_u64_le().ok()?), place: bytes.try_get_u32_le().ok()? };
-    let owner = |bytes: &mut Bytes| Some((TableId(bytes.try_get_u8().ok()?), take(bytes)?.to_vec()));
-    let first = owner(&mut bytes)?;
-    let second = match bytes.try_get_u8().ok()? {
-        0 => None,
-        _ => Some(owner(&mut bytes)?),
-    };
-    let (row, body) = (take(&mut bytes)?.to_vec(), take(&mut bytes)?);
-    bytes.is_empty().then_some(FetchedRecord { stamp, first, second, row, body })
-}
-
-fn take(bytes: &mut Bytes) -> Option<Bytes> {
-    let len = bytes.try_get_u32_le().ok()? as usize;
-    (len <= bytes.len()).then(|| bytes.split_to(len))
+    let mut r = Reader { rest: bytes.clone(), error: () };
+    let stamp = Stamp { index: LogIndex(r.u64().ok()?), place: r.u32().ok()? };
+    let owner = |r: &mut Reader<Bytes, ()>| Some((TableId(r.u8().ok()?), r.bytes().ok()?.to_vec()));
+    let first = owner(&mut r)?;
+    let second = if r.u8().ok()? == 0 { None } else { Some(owner(&mut r)?) };
+    let (row, body) = (r.bytes().ok()?.to_vec(), r.bytes().ok()?);
+    r.end(FetchedRecord { stamp, first, second, row, body }).ok()
 }
 
 #[cfg(test)]

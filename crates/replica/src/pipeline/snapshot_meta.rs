@@ -3,10 +3,11 @@
 //! Layout, little-endian: version u8 = 1 | cluster time u64 | wall time u64 | chain u64 | voters: count u32, ids u64 |
 //! learners: count u32, ids u64 | member list.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use quorate_consensus::Membership;
-use quorate_ids::{ClusterTime, MemberId, WallTime};
+use quorate_ids::{ClusterTime, WallTime};
 
+use crate::fields::Reader;
 use crate::membership::MemberList;
 
 /// The metadata of a checkpoint, beside its tables.
@@ -40,33 +41,24 @@ impl SnapshotMeta {
         out.freeze()
     }
 
-    pub fn decode(mut bytes: &[u8]) -> Result<Self, SnapshotMetaError> {
-        const FIXED_BYTES: usize = 1 + 3 * 8;
-        if bytes.len() < FIXED_BYTES || bytes.get_u8() != 1 {
+    pub fn decode(bytes: &[u8]) -> Result<Self, SnapshotMetaError> {
+        let mut r = Reader { rest: bytes, error: SnapshotMetaError };
+        if r.u8()? != 1 {
             return Err(SnapshotMetaError);
         }
-        let (cluster_time, wall_time) = (ClusterTime(bytes.get_u64_le()), WallTime(bytes.get_u64_le()));
-        let chain = bytes.get_u64_le();
-        let (voters, learners) = (take_ids(&mut bytes)?, take_ids(&mut bytes)?);
+        let (cluster_time, wall_time) = (ClusterTime(r.u64()?), WallTime(r.u64()?));
+        let chain = r.u64()?;
+        let (voters, learners) = (r.list(Reader::id)?, r.list(Reader::id)?);
         let membership = Membership::new(voters, learners).map_err(|_| SnapshotMetaError)?;
-        let members = MemberList::decode(bytes).map_err(|_| SnapshotMetaError)?;
+        let members = MemberList::decode(r.rest).map_err(|_| SnapshotMetaError)?;
         Ok(Self { cluster_time, wall_time, chain, membership, members })
     }
 }
 
-fn take_ids(bytes: &mut &[u8]) -> Result<Vec<MemberId>, SnapshotMetaError> {
-    if bytes.len() < 4 {
-        return Err(SnapshotMetaError);
-    }
-    let count = bytes.get_u32_le() as usize;
-    if bytes.len() < count.saturating_mul(8) {
-        return Err(SnapshotMetaError);
-    }
-    Ok((0..count).map(|_| MemberId(bytes.get_u64_le())).collect())
-}
-
 #[cfg(test)]
 mod tests {
+    use quorate_ids::MemberId;
+
     use super::*;
 
     #[test]

@@ -96,15 +96,11 @@ impl PeerBook {
 
 fn encode(known: &BTreeMap<MemberId, Incarnation>) -> Vec<u8> {
     let mut out = Vec::new();
-    out.extend(MAGIC.to_le_bytes());
-    out.extend(VERSION.to_le_bytes());
-    out.extend((known.len() as u32).to_le_bytes());
     for (member, incarnation) in known {
         out.extend(member.0.to_le_bytes());
         out.extend(incarnation.0.to_le_bytes());
     }
-    out.extend(crc32c::crc32c(&out).to_le_bytes());
-    out
+    small_file::sealed(MAGIC, VERSION, known.len() as u32, &out)
 }
 
 fn decode(bytes: &[u8]) -> io::Result<BTreeMap<MemberId, Incarnation>> {

@@ -179,15 +179,11 @@ pub fn note(disk: &dyn Disk, told: &Told) -> io::Result<()> {
 
 fn encode(told: &Told) -> Vec<u8> {
     let mut out = Vec::new();
-    out.extend(MAGIC.to_le_bytes());
-    out.extend(VERSION.to_le_bytes());
-    out.extend((told.len() as u32).to_le_bytes());
     for (member, level) in told {
         out.extend(member.0.to_le_bytes());
         out.extend(level.0.to_le_bytes());
     }
-    out.extend(crc32c::crc32c(&out).to_le_bytes());
-    out
+    small_file::sealed(MAGIC, VERSION, told.len() as u32, &out)
 }
 
 fn decode(bytes: &[u8]) -> io::Result<Told> {
