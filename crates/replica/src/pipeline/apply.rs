@@ -327,7 +327,7 @@ impl ApplyStage {
         }
         if applies && let Err(reason) = self.apply_some(effort, &mut out) {
             self.failed = true;
-            out.push(Output::Hand(Input::Log(LogInput::Failed { reason })));
+            out.push(LogInput::Failed { reason }.into());
         }
         self.expire(&mut out);
         self.cut_checkpoint(&mut out);
@@ -357,7 +357,7 @@ impl ApplyStage {
         let tight = self.store.front_room() < self.config.checkpoint.front_room_min;
         if tight != self.tight {
             self.tight = tight;
-            out.push(Output::Hand(Input::Log(LogInput::FrontTight(tight))));
+            out.push(LogInput::FrontTight(tight).into());
         }
     }
 
@@ -400,7 +400,7 @@ impl ApplyStage {
     fn expire(&mut self, out: &mut Vec<Output>) {
         let Some(Leading { term, of_models, .. }) = &mut self.leading else { return };
         while let Some((model, command)) = of_models.due(&self.models, *term, self.now, self.wall) {
-            out.push(Output::Hand(Input::Log(LogInput::Expire { term: *term, model, command })));
+            out.push(LogInput::Expire { term: *term, model, command }.into());
         }
     }
 
@@ -454,10 +454,7 @@ impl ApplyStage {
                         self.finish(reply, &pin, &mut answers);
                         if self.applied.0.is_multiple_of(COMPARE_EVERY) {
                             let hash = hash_of(self.config.kinds, &tables, self.snapshot_meta.chain);
-                            out.push(Output::Hand(Input::Log(LogInput::Hashed {
-                                index: self.applied,
-                                hash,
-                            })));
+                            out.push(LogInput::Hashed { index: self.applied, hash }.into());
                         }
                     }
                     Step::More => break,
@@ -483,10 +480,10 @@ impl ApplyStage {
         if planted!(AnswerBeforeVisible) {
             out.append(&mut answers);
         }
-        out.push(Output::Out(Effect::Visible(self.visible())));
+        out.push(Effect::Visible(self.visible()).into());
         out.append(&mut answers);
         self.answer_reads(out);
-        out.push(Output::Hand(Input::Log(LogInput::Applied { index: self.applied })));
+        out.push(LogInput::Applied { index: self.applied }.into());
         self.tell_leaders();
         self.answer_questions(out);
         Ok(())
@@ -551,7 +548,7 @@ impl ApplyStage {
                 Some(reason) => Err(RequestError::Refused { reason }),
                 None => Ok(Applied { index: self.applied, term: self.term, reply, pin: pin.clone() }),
             };
-            answers.push(Output::Out(Effect::Answer { seq, outcome }));
+            answers.push(Effect::Answer { seq, outcome }.into());
         }
     }
 
@@ -611,7 +608,7 @@ impl ApplyStage {
         if let Some(at) = mending.lost {
             let why = format!("segment {:08x} at offset {}: no other member has it", at.segment, at.offset);
             self.failed = true;
-            out.push(Output::Hand(Input::Log(LogInput::Failed { reason: self.needs_unreadable(&why) })));
+            out.push(LogInput::Failed { reason: self.needs_unreadable(&why) }.into());
         } else if self.now >= mending.again {
             mending.again = self.now.plus(MEND_AGAIN_NANOS);
             out.extend(mending.left.iter().map(|&at| Output::Hand(Input::Transfer(TransferInput::Mend(at)))));
@@ -646,11 +643,7 @@ impl ApplyStage {
         self.checkpoint_wanted = false;
         self.checkpoint_in_flight = true;
         self.uncut_bytes = 0;
-        out.push(Output::Hand(Input::Checkpoint(CheckpointInput {
-            frozen,
-            point,
-            membership: self.snapshot_meta.membership.clone(),
-        })));
+        out.push(CheckpointInput { frozen, point, membership: self.snapshot_meta.membership.clone() }.into());
     }
 
     fn install(&mut self, point: SnapshotPoint, generation: u64, out: &mut Vec<Output>) {
@@ -672,9 +665,9 @@ impl ApplyStage {
             Ok(snapshot_meta) => self.snapshot_meta = snapshot_meta,
             Err(reason) => {
                 self.failed = true;
-                out.push(Output::Hand(Input::Log(LogInput::Failed {
-                    reason: format!("a snapshot can't be installed: {reason}"),
-                })));
+                out.push(
+                    LogInput::Failed { reason: format!("a snapshot can't be installed: {reason}") }.into(),
+                );
                 return;
             }
         }
@@ -684,15 +677,12 @@ impl ApplyStage {
         self.checkpointed = point.index;
         self.uncut_bytes = 0;
         self.checkpoint_in_flight = false;
-        out.push(Output::Out(Effect::Visible(self.visible())));
+        out.push(Effect::Visible(self.visible()).into());
         let stamps = (self.snapshot_meta.cluster_time, self.snapshot_meta.wall_time);
         let filled = filled_tables(&self.store.read());
-        out.push(Output::Hand(Input::Log(LogInput::Installed {
-            point,
-            members: self.snapshot_meta.members.clone(),
-            stamps,
-            filled,
-        })));
+        out.push(
+            LogInput::Installed { point, members: self.snapshot_meta.members.clone(), stamps, filled }.into(),
+        );
         self.answer_reads(out);
     }
 }
@@ -710,7 +700,7 @@ fn to_askers(identity: Identity, start: u64, answers: Vec<(Origin, Answer)>) -> 
     let mut others: BTreeMap<(MemberId, u64), Vec<_>> = BTreeMap::new();
     for (Origin { member, start: asker_start, seq }, answer) in answers {
         if member == identity.member && asker_start == start {
-            own.push(Output::Out(Effect::AnswerQuestion { seq, outcome: Ok(answer) }));
+            own.push(Effect::AnswerQuestion { seq, outcome: Ok(answer) }.into());
         } else {
             others.entry((member, asker_start)).or_default().push((seq, answer));
         }

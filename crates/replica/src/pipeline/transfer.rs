@@ -21,7 +21,7 @@ use super::Now;
 use super::mending::{self, Mending, Progress};
 use super::reserve::{Reserve, with_room};
 use crate::frame::{CHUNK_BYTES_MAX, Frame, Lane, SnapshotPoint};
-use crate::pipeline::{ApplyInput, Effect, Input, LogInput, Output};
+use crate::pipeline::{ApplyInput, Effect, LogInput, Output};
 use crate::roster::levels;
 
 /// Chunks that a receiver has asked for and not got.
@@ -283,18 +283,15 @@ impl TransferStage {
 
     fn mended(&mut self, progress: Progress) {
         let Progress { asks, ended } = progress;
-        self.out
-            .extend(asks.into_iter().map(|(to, frame)| {
-                Output::Out(Effect::Send { to, lane: Lane::Bulk, frame: frame.encode() })
-            }));
+        asks.into_iter().for_each(|(to, frame)| self.send(to, frame));
         for (at, outcome) in ended {
-            self.out.push(Output::Out(Effect::Mended { at, outcome }));
-            self.out.push(Output::Hand(Input::Apply(ApplyInput::Mended(at, outcome))));
+            self.out.push(Effect::Mended { at, outcome }.into());
+            self.out.push(ApplyInput::Mended(at, outcome).into());
         }
     }
 
     fn send(&mut self, to: MemberId, frame: Frame) {
-        self.out.push(Output::Out(Effect::Send { to, lane: Lane::Bulk, frame: frame.encode() }));
+        self.out.push(Effect::Send { to, lane: Lane::Bulk, frame: frame.encode() }.into());
     }
 
     fn frame(&mut self, from: MemberId, frame: Frame, now: Monotonic, pace: &mut dyn Pace) {
@@ -370,7 +367,7 @@ impl TransferStage {
                 tracing::warn!(%to, file, offset, %error, "a snapshot's file can't be read; the transfer ends");
                 self.sending.remove(&to);
                 if matches!(error, StoreError::Corrupt { .. }) && self.store.condemn(&file) {
-                    self.out.push(Output::Out(Effect::Condemned { file }));
+                    self.out.push(Effect::Condemned { file }.into());
                 }
                 self.send(to, Frame::SnapshotGone { point });
             }
@@ -428,18 +425,14 @@ impl TransferStage {
     fn wait_for_room(&mut self, bytes: u64, begun: bool, now: Monotonic) {
         let Some(Fetching { from, point, .. }) = self.fetching.take() else { return };
         self.no_room = Some(NoRoom { from, point, bytes, begun, since: now });
-        self.out.push(Output::Hand(Input::Log(LogInput::SnapshotHasNoRoom {
-            point,
-            bytes,
-            room: self.reserve.room(),
-        })));
+        self.out.push(LogInput::SnapshotHasNoRoom { point, bytes, room: self.reserve.room() }.into());
     }
 
     fn look_for_room(&mut self, now: Monotonic) {
         let fits = |wanted: &NoRoom| !wanted.begun && wanted.bytes <= self.reserve.room();
         let ended = |wanted: &mut NoRoom| fits(wanted) || now.since(wanted.since) >= ROOM_AWAITED_NANOS;
         if let Some(NoRoom { from, point, .. }) = self.no_room.take_if(ended) {
-            self.out.push(Output::Hand(Input::Log(LogInput::SnapshotFailed { from, point })));
+            self.out.push(LogInput::SnapshotFailed { from, point }.into());
         }
     }
 
@@ -524,27 +517,20 @@ impl TransferStage {
             Some(Ok(())) => {
                 // Whoever installs it, or not, says so.
                 self.part = Part::Gone;
-                self.out.push(Output::Hand(Input::Log(LogInput::SnapshotFetched {
-                    from,
-                    point,
-                    generation,
-                })));
+                self.out.push(LogInput::SnapshotFetched { from, point, generation }.into());
             }
             Some(Err(error)) => {
                 tracing::warn!(%error, "a snapshot did not verify; it is thrown away");
                 self.obsolete.push(generation);
-                self.out.push(Output::Hand(Input::Log(LogInput::SnapshotFailed { from, point })));
+                self.out.push(LogInput::SnapshotFailed { from, point }.into());
             }
-            None => self.out.push(Output::Hand(Input::Log(LogInput::SnapshotFailed { from, point }))),
+            None => self.out.push(LogInput::SnapshotFailed { from, point }.into()),
         }
     }
 
     fn give_up(&mut self) {
-        if let Some(fetching) = self.fetching.take() {
-            self.out.push(Output::Hand(Input::Log(LogInput::SnapshotFailed {
-                from: fetching.from,
-                point: fetching.point,
-            })));
+        if let Some(Fetching { from, point, .. }) = self.fetching.take() {
+            self.out.push(LogInput::SnapshotFailed { from, point }.into());
         }
     }
 }

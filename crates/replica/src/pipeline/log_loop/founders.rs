@@ -4,7 +4,7 @@ use super::*;
 use crate::frame::Lane;
 use crate::joining::Offer;
 use crate::membership::Member;
-use crate::pipeline::{Effect, Output};
+use crate::pipeline::Effect;
 use crate::roster::founders::LOST_ITS_DISK;
 
 impl LogLoop {
@@ -91,9 +91,9 @@ impl LogLoop {
         if is_joined && member.incarnation != Incarnation::ZERO && !member.is_joining {
             let members = self.roster.to_tell().members;
             let offer = Offer { cluster: me.cluster, member: by, incarnation: member.incarnation, members };
-            self.out.push(Output::Out(Effect::Invite { urls: member.peer_urls.clone(), offer }));
+            self.out.push(Effect::Invite { urls: member.peer_urls.clone(), offer }.into());
         }
-        self.out.push(Output::Out(Effect::AskMembers(vec![member])));
+        self.out.push(Effect::AskMembers(vec![member]).into());
     }
 
     /// A member that is not known here says who the members are. Its word is taken where nobody is left who could be asked:

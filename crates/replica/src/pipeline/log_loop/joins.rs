@@ -5,7 +5,7 @@
 
 use super::*;
 use crate::joining::{AbsorbRefusal, Introduction, Offer, Question, Reply};
-use crate::pipeline::{Effect, Output};
+use crate::pipeline::Effect;
 use crate::roster::joins::{Care, has_caught_up, step_towards};
 
 /// The log of a founding holds an empty entry for each start and a few publications; a longer one is not looked through.
@@ -91,7 +91,7 @@ impl LogLoop {
                         incarnation: learner.incarnation,
                         members: self.roster.members.clone(),
                     };
-                    self.out.push(Output::Out(Effect::Invite { urls: learner.peer_urls, offer }));
+                    self.out.push(Effect::Invite { urls: learner.peer_urls, offer }.into());
                 }
                 Care::Undo => {
                     tracing::warn!(member = %id, name = learner.name, "a newcomer never came; it is removed again");
@@ -143,7 +143,7 @@ impl LogLoop {
                 Reply::Later { reason: "this question is not for the log loop".to_owned() }
             }
         };
-        self.out.push(Output::Out(Effect::JoinReply { ask, reply }));
+        self.out.push(Effect::JoinReply { ask, reply }.into());
     }
 
     fn introduction(&self, hosts: bool) -> Introduction {
@@ -243,11 +243,11 @@ impl LogLoop {
             Ok(()) => {
                 self.given_up = true;
                 self.give_up_requests(&RequestError::Moving);
-                self.out.push(Output::Out(Effect::GiveUp { ask, offer }));
+                self.out.push(Effect::GiveUp { ask, offer }.into());
             }
             Err(refusal) => {
                 tracing::warn!(%refusal, "the own cluster is not given up");
-                self.out.push(Output::Out(Effect::JoinReply { ask, reply: Reply::Refused(refusal.into()) }));
+                self.out.push(Effect::JoinReply { ask, reply: Reply::Refused(refusal.into()) }.into());
             }
         }
     }

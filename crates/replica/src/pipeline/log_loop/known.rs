@@ -1,15 +1,15 @@
 //! Who the others are: their incarnations in the log, unknown peers, and leaving the cluster.
 
 use super::*;
-use crate::pipeline::{Effect, Input, Output, TransferInput};
+use crate::pipeline::{Effect, TransferInput};
 
 impl LogLoop {
     /// Says who the members are: to the outside, and to the stage that exchanges snapshots with them.
     pub(super) fn say_members(&mut self, members: Arc<MemberList>) {
         let me = self.config.identity.member;
         let peers = members.iter().map(|member| member.id).filter(|id| *id != me).collect();
-        self.out.push(Output::Out(Effect::Members(members)));
-        self.out.push(Output::Hand(Input::Transfer(TransferInput::Peers(peers))));
+        self.out.push(Effect::Members(members).into());
+        self.out.push(TransferInput::Peers(peers).into());
     }
 
     /// This list is durable here as committed: what it says of removed members is true after any crash.
@@ -17,7 +17,7 @@ impl LogLoop {
         self.roster.kept = members.clone();
         let me = self.config.identity.member;
         members.iter().filter(|member| member.id != me).for_each(|member| self.introduce_to(member.id));
-        self.out.push(Output::Out(Effect::MembersKept(members)));
+        self.out.push(Effect::MembersKept(members).into());
     }
 
     /// As the leader: puts the incarnations of members that were met into the log, for those that never met them.
@@ -46,7 +46,7 @@ impl LogLoop {
             return;
         }
         tracing::info!(%member, "a member that is not known here yet; asking those that are");
-        self.out.push(Output::Out(Effect::AskMembers(self.roster.others().cloned().collect())));
+        self.out.push(Effect::AskMembers(self.roster.others().cloned().collect()).into());
     }
 
     pub(super) fn members_told(&mut self, by: MemberId, members: &MemberList) {
@@ -80,7 +80,7 @@ impl LogLoop {
     pub(super) fn tell_guests(&mut self) {
         let guests = self.roster.unknown_peers.guests();
         tracing::info!(guests = ?guests.iter().map(|guest| guest.id).collect::<Vec<_>>(), "let in before the list names them");
-        self.out.push(Output::Out(Effect::Guests(guests)));
+        self.out.push(Effect::Guests(guests).into());
     }
 
     // ---- leaving ----
@@ -106,7 +106,7 @@ impl LogLoop {
         let Some(leaving) = &mut self.roster.leaving else { return };
         let others = leaving.ask(now.monotonic, self.config.election_timeout_nanos / 2);
         if !others.is_empty() {
-            self.out.push(Output::Out(Effect::AskMembers(others)));
+            self.out.push(Effect::AskMembers(others).into());
         }
     }
 
@@ -118,7 +118,7 @@ impl LogLoop {
         }
         let others: Vec<_> = self.roster.others().cloned().collect();
         if !others.is_empty() {
-            self.out.push(Output::Out(Effect::AskMembers(others)));
+            self.out.push(Effect::AskMembers(others).into());
         }
     }
 
@@ -126,7 +126,7 @@ impl LogLoop {
         let over = self.roster.leaving.as_ref().is_some_and(Leaving::is_over);
         if (over || planted!(LeaveAtOnce)) && !self.roster.removed {
             self.roster.removed = true;
-            self.out.push(Output::Out(Effect::Removed));
+            self.out.push(Effect::Removed.into());
         }
     }
 }

@@ -4,7 +4,7 @@ use quorate_models::ModelId;
 
 use super::*;
 use crate::frame::Lane;
-use crate::pipeline::{Input, Output, TransferInput};
+use crate::pipeline::TransferInput;
 use crate::roster::levels::{Fitness, TOO_OLD};
 
 /// How often a member says its level to the others, in election timeouts.
@@ -21,7 +21,7 @@ impl LogLoop {
     fn keep_levels(&mut self, news: bool) {
         if news {
             let told = self.levels.told_by_all().clone();
-            self.out.push(Output::Hand(Input::Transfer(TransferInput::NoteLevels(told))));
+            self.out.push(TransferInput::NoteLevels(told).into());
         }
     }
 

@@ -48,7 +48,7 @@ use crate::pipeline::proposals::{Proposals, Request};
 use crate::pipeline::reads::Reads;
 use crate::pipeline::replay::Replay;
 use crate::pipeline::traffic::Traffic;
-use crate::pipeline::{ApplyInput, Effect, Input, LogInput, Output};
+use crate::pipeline::{ApplyInput, Effect, LogInput, Output};
 use crate::pipeline::{Asked, Committed, LogBatch, Now, Verdict};
 use crate::request::{MembershipRefusal, RequestError, Status};
 use crate::roster::Roster;
@@ -263,11 +263,10 @@ impl LogLoop {
             out: Vec::new(),
         };
         this.say_members(this.roster.kept.clone());
-        this.out.push(Output::Out(Effect::MembersKept(this.roster.kept.clone())));
+        this.out.push(Effect::MembersKept(this.roster.kept.clone()).into());
         this.leave_if_removed();
         if this.is_observed() {
-            this.out
-                .push(Output::Out(Effect::Event(Event::Consensus(Observation::Follower { leader: None }))));
+            this.out.push(Effect::Event(Event::Consensus(Observation::Follower { leader: None })).into());
         }
         this.ask_founders(now);
         this.start_early();
@@ -327,9 +326,9 @@ impl LogLoop {
             LogInput::ReadLog { seq, from, entries_max } => self.read_log(seq, from, entries_max),
             LogInput::Statistics { seq } => {
                 let statistics = self.statistics(now);
-                self.out.push(Output::Out(Effect::AnswerStatistics { seq, statistics }));
+                self.out.push(Effect::AnswerStatistics { seq, statistics }.into());
             }
-            LogInput::Checkpoint => self.out.push(Output::Hand(Input::Apply(ApplyInput::CheckpointNow))),
+            LogInput::Checkpoint => self.out.push(ApplyInput::CheckpointNow.into()),
             LogInput::Frame { from, frame } => self.frame(from, frame, now),
             LogInput::Reachable { peer } => self.reachable(peer, now),
             LogInput::ShutOut { by } => self.shut_out(by, now),
@@ -468,7 +467,7 @@ impl LogLoop {
             assert!(said.applied >= self.said.applied, "what is applied stays so");
             assert!(said.replayed || !self.said.replayed, "the log is replayed once");
             self.said = said.clone();
-            self.out.push(Output::Out(Effect::Status(said)));
+            self.out.push(Effect::Status(said).into());
         }
     }
 }

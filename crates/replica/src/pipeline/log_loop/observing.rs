@@ -3,7 +3,7 @@
 use super::*;
 use crate::event::{Event, Peer};
 use crate::log_view::{LogContent, LogEntry, LogView};
-use crate::pipeline::{Effect, Output};
+use crate::pipeline::Effect;
 
 /// Bytes of entries in one answer about the log, about.
 const LOG_VIEW_BYTES_MAX: usize = 1 << 20;
@@ -14,7 +14,7 @@ impl LogLoop {
     }
 
     fn tell(&mut self, event: Event) {
-        self.out.push(Output::Out(Effect::Event(event)));
+        self.out.push(Effect::Event(event).into());
     }
 
     fn peer(&self, id: MemberId) -> Peer {
@@ -121,7 +121,7 @@ impl LogLoop {
             committed: self.committed,
             entries: entries.iter().map(log_entry).collect(),
         };
-        self.out.push(Output::Out(Effect::AnswerLog { seq, view }));
+        self.out.push(Effect::AnswerLog { seq, view }.into());
     }
 }
 

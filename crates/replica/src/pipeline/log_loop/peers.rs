@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::frame::Lane;
-use crate::pipeline::{Effect, Input, Output, TransferInput};
+use crate::pipeline::{Effect, Output, TransferInput};
 
 impl LogLoop {
     pub(super) fn frame(&mut self, from: MemberId, frame: Bytes, now: Now) {
@@ -36,11 +36,7 @@ impl LogLoop {
                 }
             }
             Frame::SnapshotStatus { point, installed } => {
-                self.out.push(Output::Hand(Input::Transfer(TransferInput::Close {
-                    to: from,
-                    point,
-                    installed,
-                })));
+                self.out.push(TransferInput::Close { to: from, point, installed }.into());
                 self.consensus.report_snapshot(from, installed);
             }
             Frame::Space(space) => self.peer_space(from, space, now),
@@ -78,7 +74,7 @@ impl LogLoop {
                 if matches!(frame, Frame::SnapshotOpen { .. } | Frame::ChunkRequest { .. }) {
                     self.offers.heard(from, now.monotonic);
                 }
-                self.out.push(Output::Hand(Input::Transfer(TransferInput::Frame { from, frame })));
+                self.out.push(TransferInput::Frame { from, frame }.into());
             }
             Frame::Members { list, .. } => match MemberList::decode(&list) {
                 Ok(told) => self.introduced(from, &told, now),
@@ -148,7 +144,7 @@ impl LogLoop {
             Ok(()) => {}
             Err(StepError::CommitBeyondLog { commit, last }) if !planted!(OverlookAmnesia) => {
                 let amnesia = Amnesia { acknowledged: commit, end: last };
-                self.out.push(Output::Out(Effect::Amnesia(amnesia)));
+                self.out.push(Effect::Amnesia(amnesia).into());
                 self.fail(amnesia.to_string());
             }
             Err(error) => tracing::debug!(%error, "a consensus message was refused"),
@@ -214,7 +210,7 @@ impl LogLoop {
     }
 
     pub(super) fn send(&mut self, to: MemberId, lane: Lane, frame: &Frame) {
-        self.out.push(Output::Out(Effect::Send { to, lane, frame: frame.encode() }));
+        self.out.push(Effect::Send { to, lane, frame: frame.encode() }.into());
     }
 
     pub(super) fn send_messages(&mut self, messages: Vec<Message>, now: Now) {
@@ -245,7 +241,7 @@ impl LogLoop {
         self.traffic.sent(message, frame.len(), now.monotonic);
         // An append without entries that overtook one with entries would be rejected, and they would be sent again.
         let lane = if message.kind() == MessageKind::Append { Lane::Entries } else { Lane::Control };
-        self.out.push(Output::Out(Effect::Send { to: message.to(), lane, frame }));
+        self.out.push(Effect::Send { to: message.to(), lane, frame }.into());
     }
 
     // ---- comparing tables ----

@@ -1,7 +1,7 @@
 //! What consensus wants made durable, sent and applied.
 
 use super::*;
-use crate::pipeline::{ApplyInput, Effect, Input, Output, TransferInput};
+use crate::pipeline::{ApplyInput, Effect, TransferInput};
 
 impl LogLoop {
     pub(super) fn drain_consensus(&mut self, now: Now) {
@@ -45,7 +45,7 @@ impl LogLoop {
                 self.round_answered(token, index);
             }
             if !ready.snapshots_wanted.is_empty() {
-                self.out.push(Output::Hand(Input::Apply(ApplyInput::CheckpointNow)));
+                self.out.push(ApplyInput::CheckpointNow.into());
             }
             if self.failed.is_some() {
                 return;
@@ -54,7 +54,7 @@ impl LogLoop {
         }
         if let Some((point, generation)) = self.fetched.take() {
             tracing::info!(index = %point.index, "a fetched snapshot is not needed any more");
-            self.out.push(Output::Hand(Input::Transfer(TransferInput::Discard { generation })));
+            self.out.push(TransferInput::Discard { generation }.into());
         }
     }
 
@@ -78,7 +78,7 @@ impl LogLoop {
         self.batch_needs_write = false;
         let after = std::mem::take(&mut self.after);
         self.in_flight = Some(InFlight { number: self.batches, since: now.monotonic, after });
-        self.out.push(Output::Hand(Input::Writer(batch)));
+        self.out.push(batch.into());
     }
 
     /// A commit index alone may ride with the next batch: losing it in a crash loses nothing.
@@ -99,7 +99,7 @@ impl LogLoop {
             self.keep(members);
         }
         if let Some((point, generation)) = after.install {
-            self.out.push(Output::Hand(Input::Apply(ApplyInput::Install { point, generation })));
+            self.out.push(ApplyInput::Install { point, generation }.into());
         }
     }
 
@@ -121,11 +121,11 @@ impl LogLoop {
             self.lead_time(term, now);
             self.roster.joins.leads(Some(now.monotonic));
             self.roster.noted.clear();
-            self.out.push(Output::Hand(Input::Apply(ApplyInput::Lead { term })));
+            self.out.push(ApplyInput::Lead { term }.into());
         } else {
             self.expiries.clear();
             self.roster.joins.leads(None);
-            self.out.push(Output::Hand(Input::Apply(ApplyInput::Follow)));
+            self.out.push(ApplyInput::Follow.into());
         }
         self.reads.give_up_round(None);
         self.flight = Flight::new(self.config.linger_nanos);
@@ -182,7 +182,7 @@ impl LogLoop {
                 }
             }
         }
-        self.out.push(Output::Hand(Input::Apply(ApplyInput::Entries(committed))));
+        self.out.push(ApplyInput::Entries(committed).into());
     }
 
     /// Settles the request behind a committed entry and judges a membership request.
@@ -247,7 +247,7 @@ impl LogLoop {
 
     pub(super) fn give_up_requests(&mut self, error: &RequestError) {
         for seq in self.proposals.give_up_all() {
-            self.out.push(Output::Out(Effect::Answer { seq, outcome: Err(error.clone()) }));
+            self.out.push(Effect::Answer { seq, outcome: Err(error.clone()) }.into());
         }
         for read in self.reads.give_up_all() {
             self.refuse_read(read, error.clone());

@@ -4,7 +4,7 @@ use quorate_models::keys;
 
 use super::*;
 use crate::frame::Lane;
-use crate::pipeline::{ApplyInput, Effect, Input, Output};
+use crate::pipeline::{ApplyInput, Effect};
 use crate::roster::levels::Fitness;
 use crate::roster::quorums::{self, Voter};
 
@@ -22,7 +22,7 @@ impl LogLoop {
                 (!self.proposals.accept(seq, request, now.monotonic)).then_some(RequestError::Overloaded)
             });
         if let Some(error) = refusal {
-            self.out.push(Output::Out(Effect::Answer { seq, outcome: Err(error) }));
+            self.out.push(Effect::Answer { seq, outcome: Err(error) }.into());
         }
     }
 
@@ -36,7 +36,7 @@ impl LogLoop {
                 Some(_) => RequestError::Overloaded,
                 None => RequestError::NoLeader,
             };
-            self.out.push(Output::Out(Effect::Answer { seq, outcome: Err(error) }));
+            self.out.push(Effect::Answer { seq, outcome: Err(error) }.into());
         }
     }
 
@@ -44,12 +44,12 @@ impl LogLoop {
         match read {
             Confirm::Read { seq } if planted!(SkipReadRound) => {
                 let read = ApplyInput::Reads { seqs: vec![seq], index: self.applied };
-                return self.out.push(Output::Hand(Input::Apply(read)));
+                return self.out.push(read.into());
             }
             Confirm::Question(asked) if planted!(ConfirmLeaseAlone) && self.leads() => {
                 let term = self.consensus.leadership().2;
                 let questions = ApplyInput::Questions { asked: vec![asked], index: self.applied, term };
-                return self.out.push(Output::Hand(Input::Apply(questions)));
+                return self.out.push(questions.into());
             }
             _ => {}
         }
@@ -63,11 +63,9 @@ impl LogLoop {
 
     pub(super) fn refuse_read(&mut self, read: Confirm, error: RequestError) {
         match read {
-            Confirm::Read { seq } => {
-                self.out.push(Output::Out(Effect::AnswerRead { seq, outcome: Err(error) }))
-            }
+            Confirm::Read { seq } => self.out.push(Effect::AnswerRead { seq, outcome: Err(error) }.into()),
             Confirm::Question(Asked { asker, .. }) if asker.member == self.config.identity.member => {
-                self.out.push(Output::Out(Effect::AnswerQuestion { seq: asker.seq, outcome: Err(error) }));
+                self.out.push(Effect::AnswerQuestion { seq: asker.seq, outcome: Err(error) }.into());
             }
             // A peer's question: it asks again.
             Confirm::Question(_) => {}
@@ -162,7 +160,7 @@ impl LogLoop {
 
     pub(super) fn refuse(&mut self, seq: u64, error: RequestError) {
         if self.proposals.settle(seq) {
-            self.out.push(Output::Out(Effect::Answer { seq, outcome: Err(error) }));
+            self.out.push(Effect::Answer { seq, outcome: Err(error) }.into());
         }
     }
 
@@ -322,15 +320,13 @@ impl LogLoop {
             }
         }
         if !seqs.is_empty() {
-            self.out.push(Output::Hand(Input::Apply(ApplyInput::Reads { seqs, index })));
+            self.out.push(ApplyInput::Reads { seqs, index }.into());
         }
         if asked.is_empty() {
             return;
         }
         match leader {
-            _ if role == Role::Leader => {
-                self.out.push(Output::Hand(Input::Apply(ApplyInput::Questions { asked, index, term })))
-            }
+            _ if role == Role::Leader => self.out.push(ApplyInput::Questions { asked, index, term }.into()),
             Some(leader) => {
                 let mine = asked.iter().filter(|asked| asked.asker.member == self.config.identity.member);
                 let asked =

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::frame::Lane;
-use crate::pipeline::{Effect, Input, Output, TransferInput};
+use crate::pipeline::{Effect, TransferInput};
 
 impl LogLoop {
     pub(super) fn checkpointed(&mut self, point: SnapshotPoint, membership: Membership) {
@@ -36,7 +36,7 @@ impl LogLoop {
         let same = self.fetching.as_ref().is_some_and(|known| known.from == from && known.point == point);
         if !same {
             tracing::debug!(%from, index = %point.index, "a snapshot is offered");
-            self.out.push(Output::Hand(Input::Transfer(TransferInput::Fetch { from, point })));
+            self.out.push(TransferInput::Fetch { from, point }.into());
         }
         self.fetching = Some(Fetching { from, point, message });
     }
@@ -44,12 +44,12 @@ impl LogLoop {
     pub(super) fn snapshot_fetched(&mut self, from: MemberId, point: SnapshotPoint, generation: u64) {
         let wanted = self.fetching.take_if(|known| known.from == from && known.point == point);
         let Some(wanted) = wanted else {
-            self.out.push(Output::Hand(Input::Transfer(TransferInput::Discard { generation })));
+            self.out.push(TransferInput::Discard { generation }.into());
             return;
         };
         if point.index <= self.committed {
             // The log caught up meanwhile. The sender must hear of it: until then it sends nothing else.
-            self.out.push(Output::Hand(Input::Transfer(TransferInput::Discard { generation })));
+            self.out.push(TransferInput::Discard { generation }.into());
             self.step_message(wanted.message);
             self.send(from, Lane::Control, &Frame::SnapshotStatus { point, installed: true });
             return;
@@ -81,7 +81,7 @@ impl LogLoop {
         self.replay.replaced_by(point.index);
         self.installing = Some(generation);
         for seq in self.proposals.give_up_sent() {
-            self.out.push(Output::Out(Effect::Answer { seq, outcome: Err(RequestError::LeaderChanged) }));
+            self.out.push(Effect::Answer { seq, outcome: Err(RequestError::LeaderChanged) }.into());
         }
     }
 
@@ -89,7 +89,7 @@ impl LogLoop {
         assert!(self.applied <= point.index, "a snapshot takes nothing back");
         assert!(point.index <= self.committed, "a snapshot holds only what is committed");
         if let Some(generation) = self.installing.take() {
-            self.out.push(Output::Hand(Input::Transfer(TransferInput::Installed { generation })));
+            self.out.push(TransferInput::Installed { generation }.into());
         }
         self.comparison.clear();
         self.roster.members = members;

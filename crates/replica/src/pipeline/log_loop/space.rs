@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::frame::{Lane, Space};
-use crate::pipeline::{ApplyInput, Input, Output};
+use crate::pipeline::ApplyInput;
 
 /// A member that is not heard of for so many election timeouts has said nothing.
 const HEARD_TIMEOUTS_MAX: u64 = 3;
@@ -122,7 +122,7 @@ impl LogLoop {
         let due = now.monotonic.since(asked) >= FREE_EVERY_NANOS && self.applied > index;
         if due && (self.space.own().is_full() || (self.leads() && self.full_members().next().is_some())) {
             self.space.freeing = (self.applied, now.monotonic);
-            self.out.push(Output::Hand(Input::Apply(ApplyInput::CheckpointNow)));
+            self.out.push(ApplyInput::CheckpointNow.into());
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::frame::Lane;
-use crate::pipeline::{Effect, Output};
+use crate::pipeline::Effect;
 
 impl LogLoop {
     pub(super) fn tick(&mut self, now: Now) {
@@ -122,7 +122,7 @@ impl LogLoop {
         if !self.leads() {
             self.transfer_since = None;
             if self.stopping {
-                self.out.push(Output::Out(Effect::MayStop));
+                self.out.push(Effect::MayStop.into());
             }
             return;
         }
@@ -148,7 +148,7 @@ impl LogLoop {
                 tracing::info!(%to, stopping = self.stopping, full, "handing leadership on");
                 self.hand_over_to(to, now);
             }
-            None if self.stopping => self.out.push(Output::Out(Effect::MayStop)),
+            None if self.stopping => self.out.push(Effect::MayStop.into()),
             None => {}
         }
     }
