@@ -500,13 +500,9 @@ impl Consensus {
             last_index: LogIndex(raft.raft_log.last_index()),
             first_index: LogIndex(self.node.store().first_index().unwrap_or(0)),
             log_bytes: self.log_bytes(),
-            uncommitted_bytes: raft.uncommitted_size(),
             committed_in_term: raft.state == StateRole::Leader && raft.commit_to_current_term(),
             transferring_to: raft.lead_transferee.map(MemberId),
-            reads_pending: raft.pending_read_count(),
             readies_unpersisted: self.outstanding.len(),
-            sync_pending_ticks: self.outstanding.oldest_sync_tick().map(|since| self.ticks - since),
-            election_elapsed_ticks: raft.election_elapsed,
             election_timeout_ticks: self.election_timeout_ticks,
             progress: self.progress(),
         }
@@ -517,7 +513,6 @@ impl Consensus {
         if raft.state != StateRole::Leader {
             return BTreeMap::new();
         }
-        let membership = self.membership();
         let others = raft.prs().iter().filter(|(id, _)| **id != raft.id);
         others
             .map(|(id, pr)| {
@@ -531,9 +526,6 @@ impl Consensus {
                         raft::ProgressState::Snapshot => ReplicationState::Snapshot,
                     },
                     recent_active: pr.recent_active,
-                    pending_snapshot: (pr.pending_snapshot != 0).then_some(LogIndex(pr.pending_snapshot)),
-                    paused: pr.is_paused(),
-                    learner: membership.is_learner(id),
                 };
                 (id, progress)
             })

@@ -28,12 +28,6 @@ pub enum MessageKind {
 }
 
 impl MessageKind {
-    /// Whether messages of this kind may be large and so travel apart from votes, heartbeats, acks and reads.
-    #[must_use]
-    pub fn is_bulk(self) -> bool {
-        matches!(self, Self::Append | Self::Snapshot)
-    }
-
     pub(crate) fn from_raft(kind: eraftpb::MessageType) -> Option<Self> {
         use eraftpb::MessageType as Raft;
         Some(match kind {
@@ -122,7 +116,7 @@ impl Message {
         Term(self.raft.term)
     }
 
-    /// What it is for; see [`MessageKind::is_bulk`] for choosing a connection.
+    /// What it is for.
     #[must_use]
     pub fn kind(&self) -> MessageKind {
         self.kind

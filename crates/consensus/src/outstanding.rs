@@ -17,7 +17,6 @@ pub(crate) struct Unpersisted {
     pub(crate) changes_log: bool,
     pub(crate) snapshot: Option<LogIndex>,
     pub(crate) must_sync: bool,
-    pub(crate) since_tick: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -76,10 +75,5 @@ impl Outstanding {
 
     pub(crate) fn len(&self) -> usize {
         self.readies.len()
-    }
-
-    /// The tick at which the oldest ready that needs a sync was handed out.
-    pub(crate) fn oldest_sync_tick(&self) -> Option<u64> {
-        self.readies.iter().find(|ready| ready.must_sync).map(|ready| ready.since_tick)
     }
 }

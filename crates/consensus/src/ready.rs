@@ -77,7 +77,6 @@ impl Consensus {
             changes_log: snapshot.is_some() || !raft_entries.is_empty(),
             snapshot: snapshot.as_ref().map(|point| point.index),
             must_sync,
-            since_tick: self.ticks,
         });
         let mut messages = raft_ready.take_messages();
         messages.append(&mut raft_ready.take_persisted_messages());

@@ -48,11 +48,6 @@ pub struct Progress {
     pub state: ReplicationState,
     /// It was heard from since the last check for a majority.
     pub recent_active: bool,
-    /// The index of the snapshot that was offered and neither confirmed nor reported as failed.
-    pub pending_snapshot: Option<LogIndex>,
-    /// Nothing more is sent until it answers.
-    pub paused: bool,
-    pub learner: bool,
 }
 
 /// A member's state at one moment.
@@ -73,20 +68,12 @@ pub struct Status {
     pub first_index: LogIndex,
     /// Bytes that the log takes in memory.
     pub log_bytes: usize,
-    /// Bytes proposed by this leader and not yet handed out as committed.
-    pub uncommitted_bytes: usize,
     /// Whether this leader has committed an entry of its own term: from then on it answers reads.
     pub committed_in_term: bool,
     /// The member that leadership is being handed to.
     pub transferring_to: Option<MemberId>,
-    pub reads_pending: usize,
     /// Readies handed out and not yet reported as persisted.
     pub readies_unpersisted: usize,
-    /// Ticks since the oldest ready that needs a sync was handed out: a slow disk shows here. A leader applies only what
-    /// it has persisted itself, so it should hand on leadership before this reaches half an election timeout.
-    pub sync_pending_ticks: Option<u64>,
-    /// Ticks since a leader was last heard of (or, as leader, since the last check for a majority).
-    pub election_elapsed_ticks: usize,
     /// The timeout that the seed gave for the present wait.
     pub election_timeout_ticks: usize,
     /// As leader: the others.

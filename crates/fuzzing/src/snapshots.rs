@@ -83,7 +83,7 @@ fn receive(disk: &MemoryDisk, manifest: &[u8], files: &[File], draws: &mut Draws
         let chunk = Chunk { offset, crc: crc32c::crc32c(&part), bytes: part };
         incoming.write_chunk(&file.name.clone(), &chunk, &mut Unpaced).ok()?;
     }
-    incoming.finish(&mut Unpaced).ok()
+    incoming.finish().ok()
 }
 
 /// Makes the checksums of whole files right in the manifest, as far as it can be parsed; `docs/formats/store.md` has the

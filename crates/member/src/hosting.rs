@@ -4,9 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_ids::{MemberId, Monotonic, WallTime};
-use quorate_replica::joining::{
-    Admission, Admitted, Came, Introduction, JoinError, Newcomer, Patience, Question, Reply, View, Wanted,
-};
+use quorate_replica::joining::{Admission, Admitted, Came, JoinError, Newcomer, Patience, View, Wanted};
 use quorate_replica::membership::{Member, MembershipRequest};
 use quorate_replica::pipeline::Now;
 use quorate_replica::{MembershipRefusal, RequestError};
@@ -112,16 +110,6 @@ impl Handle {
     pub fn is_settled(&self, id: MemberId) -> bool {
         let members = self.members();
         members.iter().any(|member| member.id == id && !member.wants_vote && !member.is_joining)
-    }
-
-    /// What the member at `peer_url` says of itself, whatever cluster it is of.
-    pub async fn introduction(&self, peer_url: &str) -> Result<Introduction, JoinError> {
-        let unreachable = |reason: String| JoinError::Unreachable { url: peer_url.to_owned(), reason };
-        match ask(peer_url, self.shared.connector.as_deref(), &Question::Who).await {
-            Ok(Reply::Me(me)) => Ok(me),
-            Ok(_) => Err(unreachable("it answered something else".to_owned())),
-            Err(error) => Err(unreachable(error.to_string())),
-        }
     }
 }
 

@@ -319,21 +319,6 @@ impl MemberList {
     }
 }
 
-impl MembershipRequest {
-    /// True for a change of who votes or receives the log: consensus must take part in it.
-    #[must_use]
-    pub fn changes_consensus(&self) -> bool {
-        matches!(
-            self,
-            Self::Add { .. }
-                | Self::Remove { .. }
-                | Self::Promote { .. }
-                | Self::Demote { .. }
-                | Self::Join { .. }
-        )
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

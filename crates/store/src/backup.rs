@@ -103,7 +103,7 @@ impl Backup {
         let adopted = Manifest { identity, meta, ..self.manifest.clone() };
         let mut incoming = Incoming::begin(disk, identity, generation, &adopted.encode())?;
         self.each_chunk(|name, chunk| incoming.write_chunk(name, chunk, &mut Unpaced))?;
-        Ok(incoming.finish(&mut Unpaced)?)
+        Ok(incoming.finish()?)
     }
 
     fn each_chunk(

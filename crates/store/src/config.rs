@@ -83,9 +83,6 @@ impl Default for StoreConfig {
 pub trait Pace {
     /// `bytes` were written and synced; `direct` is false where the file system refused O_DIRECT.
     fn wrote(&mut self, bytes: usize, direct: bool);
-
-    /// `bytes` were read in the background.
-    fn read(&mut self, _bytes: usize) {}
 }
 
 /// As fast as the disk allows.

@@ -126,14 +126,14 @@ impl Export {
     }
 
     /// Reads a whole file and compares it with the manifest: a receiver would refuse a damaged one at its end.
-    pub fn verify(&self, name: &str, pace: &mut dyn Pace) -> Result<(), StoreError> {
+    pub fn verify(&self, name: &str) -> Result<(), StoreError> {
         let file = kinds(&self.manifest).map(|kind| kind.file()).find(|file| file.name == name);
         let Some(file) = file else { return Err(StoreError::NoSuchFile { name: name.to_owned() }) };
         let path = format!("{}/{name}", generation_folder(self.manifest.generation));
         if crate::mutants::planted!(SkipSnapshotCheck) {
             return Ok(());
         }
-        check_whole(self.disk.as_ref(), &path, &file, pace)
+        check_whole(self.disk.as_ref(), &path, &file)
     }
 
     fn reader(&self, path: &str) -> std::io::Result<Arc<dyn File>> {
@@ -224,11 +224,6 @@ impl Incoming {
         Ok(Self { disk, manifest, folder, missing, receiving: None })
     }
 
-    #[must_use]
-    pub fn meta(&self) -> &CheckpointMeta {
-        &self.manifest.meta
-    }
-
     /// Files that are not complete yet, and from which offset on the first of them is wanted. In this order.
     #[must_use]
     pub fn missing(&self) -> (u64, Vec<ExportFile>) {
@@ -284,16 +279,16 @@ impl Incoming {
 
     /// Reads everything back, checks it, and makes it a store: [`Store::replace_with`] can take it from then on.
     /// A damaged file is dropped and missing again.
-    pub fn finish(&mut self, pace: &mut dyn Pace) -> Result<(), IncomingError> {
+    pub fn finish(&mut self) -> Result<(), IncomingError> {
         if !self.missing.is_empty() {
             return Err(IncomingError::Incomplete { files: self.missing.len() });
         }
         for kind in kinds(&self.manifest).filter(|_| !crate::mutants::planted!(SkipSnapshotCheck)) {
             let file = kind.file();
             let path = format!("{}/{}", self.folder, file.name);
-            let checked = check_whole(self.disk.as_ref(), &path, &file, pace).and_then(|()| match kind {
+            let checked = check_whole(self.disk.as_ref(), &path, &file).and_then(|()| match kind {
                 Kind::Run(info) => check_run(self.disk.as_ref(), &path, info),
-                Kind::Segment(number, info) => self.check_segment(number, info, pace),
+                Kind::Segment(number, info) => self.check_segment(number, info),
             });
             match checked {
                 Ok(()) => {}
@@ -311,7 +306,7 @@ impl Incoming {
         Ok(())
     }
 
-    fn check_segment(&self, number: u32, info: SegmentInfo, pace: &mut dyn Pace) -> Result<(), StoreError> {
+    fn check_segment(&self, number: u32, info: SegmentInfo) -> Result<(), StoreError> {
         let source = SegmentSource::new(self.disk.clone(), self.manifest.identity, self.manifest.generation);
         let file = source.existing(number, info.salt);
         let damaged = |offset: u32, what| StoreError::corrupt(&file.path, offset.into(), what);
@@ -324,7 +319,6 @@ impl Incoming {
         let (mut offset, mut records) = (SEGMENT_BLOCK_BYTES, 0);
         while offset < info.len {
             let window = scan.read_window(offset, PIECE_BYTES)?;
-            pace.read(window.bytes.len());
             for &record in &window.records {
                 let (at, head, body) = window.record(record, offset, info.salt);
                 if !head.fits(body) {
@@ -348,12 +342,7 @@ impl Incoming {
 }
 
 /// The file has the checksum that the manifest says.
-fn check_whole(
-    disk: &dyn Disk,
-    path: &str,
-    file: &ExportFile,
-    pace: &mut dyn Pace,
-) -> Result<(), StoreError> {
+fn check_whole(disk: &dyn Disk, path: &str, file: &ExportFile) -> Result<(), StoreError> {
     let reader =
         disk.open(path, Mode { read_only: true, ..Mode::default() }).map_err(|e| StoreError::io(path, e))?;
     let mut piece = vec![0; PIECE_BYTES];
@@ -362,7 +351,6 @@ fn check_whole(
         let len = ((file.len - offset) as usize).min(PIECE_BYTES);
         reader.read_at(&mut piece[..len], offset).map_err(|e| StoreError::reading(path, offset, e))?;
         crc = crc32c::crc32c_append(crc, &piece[..len]);
-        pace.read(len);
         offset += len as u64;
     }
     if crc != file.crc {

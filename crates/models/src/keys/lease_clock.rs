@@ -42,11 +42,6 @@ impl LeaseClock {
     }
 
     #[must_use]
-    pub fn len(&self) -> usize {
-        self.leases.len()
-    }
-
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.leases.is_empty()
     }

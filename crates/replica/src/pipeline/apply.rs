@@ -231,11 +231,6 @@ impl ApplyStage {
     }
 
     #[must_use]
-    pub fn store(&self) -> &Store {
-        &self.store
-    }
-
-    #[must_use]
     pub fn revision(&self) -> Revision {
         self.models.revision()
     }

@@ -298,10 +298,10 @@ impl TransferStage {
         match frame {
             Frame::SnapshotOpen { point } => self.open(from, point, now),
             Frame::ChunkRequest { point, file, offset, len } => {
-                self.serve(from, point, file, (offset, len), now, pace)
+                self.serve(from, point, file, (offset, len), now)
             }
             Frame::SnapshotManifest { point, manifest } if self.awaits(from, point) => {
-                self.begin(&manifest, now, pace)
+                self.begin(&manifest, now)
             }
             Frame::Chunk { point, file, offset, bytes } if self.awaits(from, point) => {
                 self.take_chunk(&file, offset, bytes, now, pace);
@@ -347,7 +347,6 @@ impl TransferStage {
         file: String,
         (offset, len): (u64, u32),
         now: Monotonic,
-        pace: &mut dyn Pace,
     ) {
         let Some(sending) = self.sending.get_mut(&to).filter(|sending| sending.point == point) else {
             self.send(to, Frame::SnapshotGone { point });
@@ -360,7 +359,7 @@ impl TransferStage {
         let len = (len as usize).min(CHUNK_BYTES_MAX);
         // A damaged file would be refused at its end, after all of it was sent. What is read here is in the page cache
         // when its chunks are asked for.
-        let sound = if offset == 0 { sending.export.verify(&file, pace) } else { Ok(()) };
+        let sound = if offset == 0 { sending.export.verify(&file) } else { Ok(()) };
         match sound.and_then(|()| sending.export.read_chunk(&file, offset, len)) {
             Ok(chunk) => self.send(to, Frame::Chunk { point, file, offset, bytes: chunk.bytes }),
             Err(error) => {
@@ -388,7 +387,7 @@ impl TransferStage {
         self.send(from, Frame::SnapshotOpen { point });
     }
 
-    fn begin(&mut self, manifest: &[u8], now: Monotonic, pace: &mut dyn Pace) {
+    fn begin(&mut self, manifest: &[u8], now: Monotonic) {
         let generation = self.generation + 1;
         if self.fetching.as_ref().is_none_or(|fetching| fetching.incoming.is_some()) {
             return;
@@ -408,7 +407,7 @@ impl TransferStage {
                 fetching.incoming = Some(incoming);
                 fetching.progress = now;
                 if complete {
-                    self.finish(now, pace);
+                    self.finish(now);
                 } else {
                     self.ask(now);
                 }
@@ -488,7 +487,7 @@ impl TransferStage {
         fetching.progress = now;
         fetching.under_way = fetching.under_way.saturating_sub(1);
         if incoming.missing().1.is_empty() {
-            self.finish(now, pace);
+            self.finish(now);
         } else if fetching.under_way == 0 {
             self.ask(now);
         }
@@ -500,13 +499,13 @@ impl TransferStage {
         self.wait_for_room(bytes, true, now);
     }
 
-    fn finish(&mut self, now: Monotonic, pace: &mut dyn Pace) {
+    fn finish(&mut self, now: Monotonic) {
         let Some(fetching) = &mut self.fetching else { return };
         let (from, point) = (fetching.from, fetching.point);
         let generation = self.generation + 1;
         let verified = fetching.incoming.as_mut().map(|incoming| {
             let give = || self.reserve.give_but_the_last();
-            with_room(|| incoming.finish(pace), IncomingError::is_no_space, give)
+            with_room(|| incoming.finish(), IncomingError::is_no_space, give)
         });
         if matches!(&verified, Some(Err(error)) if error.is_no_space()) {
             self.ran_out_of_room(0, now);

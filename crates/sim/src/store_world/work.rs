@@ -171,7 +171,7 @@ impl StoreWorld {
         let Receiving { export, incoming, resumed, .. } = receiving;
         let (offset, missing) = incoming.missing();
         let result = match missing.first() {
-            None => incoming.finish(&mut Unpaced).map(|()| true),
+            None => incoming.finish().map(|()| true),
             Some(file) => export
                 .read_chunk(&file.name, offset, 30_000)
                 .map_err(IncomingError::from)

@@ -130,7 +130,7 @@ fn a_flipped_bit_of_a_segment_is_never_served_nor_installed() {
             let mut incoming =
                 Incoming::begin(Arc::new(MemoryDisk::new()), identity(2), 0, &export.manifest())
                     .expect("a begin");
-            let refused = send(&export, &mut incoming).and_then(|()| incoming.finish(&mut Unpaced));
+            let refused = send(&export, &mut incoming).and_then(|()| incoming.finish());
             assert!(refused.is_err(), "byte {offset} was installed");
         }
         flip(&disk, &path, offset);
@@ -191,7 +191,7 @@ fn a_damaged_file_that_nobody_reads_is_noticed_by_its_sender_and_written_anew() 
         let name = path.rsplit('/').next().expect("a name");
         flip(&disk, path, 2);
         let export = subject.store.export();
-        match export.verify(name, &mut Unpaced) {
+        match export.verify(name) {
             Err(StoreError::Corrupt { path: named, .. }) => assert_eq!(named, *path),
             other => panic!("{path}: {other:?}"),
         }
@@ -204,7 +204,7 @@ fn a_damaged_file_that_nobody_reads_is_noticed_by_its_sender_and_written_anew() 
         let target = MemoryDisk::new();
         let mut incoming =
             Incoming::begin(Arc::new(target.clone()), identity(2), 0, &export.manifest()).expect("a begin");
-        send(&export, &mut incoming).and_then(|()| incoming.finish(&mut Unpaced)).expect("a sound snapshot");
+        send(&export, &mut incoming).and_then(|()| incoming.finish()).expect("a sound snapshot");
         let (store, _) = Store::open(Arc::new(target), cold(), identity(2), 0).expect("an open");
         check(&store, &subject.expected);
         subject.check();

@@ -55,7 +55,7 @@ fn moved(from: &Store, disk: &Arc<dyn Disk>, generation: u64) {
     let export = from.export();
     let mut incoming =
         Incoming::begin(disk.clone(), identity(1), generation, &export.manifest()).expect("a begin");
-    send(&export, &mut incoming).and_then(|()| incoming.finish(&mut Unpaced)).expect("a transfer");
+    send(&export, &mut incoming).and_then(|()| incoming.finish()).expect("a transfer");
 }
 
 fn run(steps: Vec<Step>) {

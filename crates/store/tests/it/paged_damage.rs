@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk, Mode};
-use quorate_store::{BodyError, FoldStep, RewriteStep, Store, StoreConfig, Unpaced, generation_folder};
+use quorate_store::{BodyError, FoldStep, RewriteStep, Store, StoreConfig, generation_folder};
 
 use crate::paged_support::{EVENTS, Events, check, cold_leaf, config, mend};
 use crate::support::{body, identity};
@@ -158,8 +158,7 @@ fn a_damaged_leaf_is_found_by_a_check_of_all_that_is_stored() {
     };
     flip(&disk, at.segment, u64::from(at.offset) + 300);
     let export = ours.store.export();
-    let damaged =
-        export.files().iter().filter(|file| export.verify(&file.name, &mut Unpaced).is_err()).count();
+    let damaged = export.files().iter().filter(|file| export.verify(&file.name).is_err()).count();
     assert_eq!(damaged, 1);
     assert!(ours.store.verify(EVENTS, b"", 10_000).is_err(), "its rows can't be checked");
 }

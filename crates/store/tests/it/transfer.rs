@@ -89,7 +89,7 @@ fn a_snapshot_is_installed_while_its_sender_writes_rewrites_and_checkpoints() {
     }
     sender.checkpoint();
     send(&export, &mut incoming).expect("a transfer");
-    incoming.finish(&mut Unpaced).expect("a finish");
+    incoming.finish().expect("a finish");
     drop(export);
     sender.check();
 
@@ -128,11 +128,11 @@ fn a_transfer_resumes_after_a_restart_of_the_receiver() {
 
     let mut incoming = Incoming::begin(disk.clone(), identity(2), 1, &export.manifest()).expect("a begin");
     assert_eq!(incoming.missing(), (0, all[3..].to_vec()));
-    assert!(matches!(incoming.finish(&mut Unpaced), Err(IncomingError::Incomplete { .. })));
+    assert!(matches!(incoming.finish(), Err(IncomingError::Incomplete { .. })));
     let unfinished = Store::open(disk.clone(), small(), identity(2), 1).map(|_| ());
     assert!(matches!(unfinished, Err(OpenError::Missing { .. })));
     send(&export, &mut incoming).expect("the rest");
-    incoming.finish(&mut Unpaced).expect("a finish");
+    incoming.finish().expect("a finish");
     let (store, _) = Store::open(disk.clone(), small(), identity(2), 1).expect("an open");
     check(&store, &sender.expected);
     let again = Incoming::begin(disk, identity(2), 1, &export.manifest()).map(|_| ());
@@ -147,7 +147,7 @@ fn what_was_received_and_never_used_is_removed_while_readers_read() {
     let receiver = Store::create(disk.clone(), small(), identity(2), 1).expect("a store");
     let mut incoming = Incoming::begin(disk.clone(), identity(2), 2, &export.manifest()).expect("a begin");
     send(&export, &mut incoming).expect("a transfer");
-    incoming.finish(&mut Unpaced).expect("a finish");
+    incoming.finish().expect("a finish");
     let _reader = receiver.pin();
     assert!(receiver.remove_generation(2).expect("a removal"), "no reader can hold anything of it");
     assert!(disk.list(&generation_folder(2)).expect("a listing").is_empty());
