@@ -53,23 +53,6 @@ pub enum DecodeError {
     Membership(#[from] MembershipError),
 }
 
-fn code(kind: MessageKind) -> u8 {
-    match kind {
-        MessageKind::Append => 1,
-        MessageKind::AppendResponse => 2,
-        MessageKind::RequestVote => 3,
-        MessageKind::RequestVoteResponse => 4,
-        MessageKind::RequestPreVote => 5,
-        MessageKind::RequestPreVoteResponse => 6,
-        MessageKind::Snapshot => 7,
-        MessageKind::Heartbeat => 8,
-        MessageKind::HeartbeatResponse => 9,
-        MessageKind::TimeoutNow => 10,
-        MessageKind::ReadIndex => 11,
-        MessageKind::ReadIndexResponse => 12,
-    }
-}
-
 fn from_code(code: u8) -> Result<MessageKind, DecodeError> {
     Ok(match code {
         1 => MessageKind::Append,
@@ -98,7 +81,7 @@ fn put_varint(out: &mut Vec<u8>, mut number: u64) {
 
 /// Appends the encoding of `m`, a message of kind `of`, to `out`.
 pub(crate) fn encode(of: MessageKind, m: &eraftpb::Message, out: &mut Vec<u8>) {
-    out.extend_from_slice(&[FORMAT_VERSION, code(of)]);
+    out.extend_from_slice(&[FORMAT_VERSION, of as u8]);
     out.extend_from_slice(&m.from.to_le_bytes());
     out.extend_from_slice(&m.to.to_le_bytes());
     put_varint(out, m.term);

@@ -8,36 +8,28 @@ use quorate_ids::{LogIndex, MemberId, Term};
 use raft::eraftpb;
 
 /// What an entry is for.
+/// The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
     /// A new leader's first entry; its data is empty.
-    Empty,
+    Empty = 0,
     /// A command; its data is not empty.
-    Command,
+    Command = 1,
     /// A change of membership; its data decodes as [`crate::MembershipEntry`].
-    Membership,
+    Membership = 2,
 }
 
 impl EntryKind {
     /// The byte that stands for this kind in messages and may stand for it in a log.
     #[must_use]
     pub fn code(self) -> u8 {
-        match self {
-            Self::Empty => 0,
-            Self::Command => 1,
-            Self::Membership => 2,
-        }
+        self as u8
     }
 
     /// The kind that a byte stands for.
     #[must_use]
     pub fn from_code(code: u8) -> Option<Self> {
-        match code {
-            0 => Some(Self::Empty),
-            1 => Some(Self::Command),
-            2 => Some(Self::Membership),
-            _ => None,
-        }
+        [Self::Empty, Self::Command, Self::Membership].into_iter().find(|kind| kind.code() == code)
     }
 
     /// Whether data of `len` bytes may belong to an entry of this kind.

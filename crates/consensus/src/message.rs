@@ -11,20 +11,21 @@ use crate::entry::{Entry, payload};
 use crate::membership::SnapshotPoint;
 
 /// What a message is for.
+/// The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MessageKind {
-    Append,
-    AppendResponse,
-    RequestVote,
-    RequestVoteResponse,
-    RequestPreVote,
-    RequestPreVoteResponse,
-    Snapshot,
-    Heartbeat,
-    HeartbeatResponse,
-    TimeoutNow,
-    ReadIndex,
-    ReadIndexResponse,
+    Append = 1,
+    AppendResponse = 2,
+    RequestVote = 3,
+    RequestVoteResponse = 4,
+    RequestPreVote = 5,
+    RequestPreVoteResponse = 6,
+    Snapshot = 7,
+    Heartbeat = 8,
+    HeartbeatResponse = 9,
+    TimeoutNow = 10,
+    ReadIndex = 11,
+    ReadIndexResponse = 12,
 }
 
 impl MessageKind {

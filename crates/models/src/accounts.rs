@@ -57,11 +57,12 @@ impl User {
 }
 
 /// What a permission allows.
+/// The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    Read,
-    Write,
-    ReadWrite,
+    Read = 0,
+    Write = 1,
+    ReadWrite = 2,
 }
 
 impl Access {
@@ -75,16 +76,8 @@ impl Access {
         self != Self::Read
     }
 
-    pub(crate) fn code(self) -> u8 {
-        match self {
-            Self::Read => 0,
-            Self::Write => 1,
-            Self::ReadWrite => 2,
-        }
-    }
-
     pub(crate) fn of_code(code: u8) -> Option<Self> {
-        [Self::Read, Self::Write, Self::ReadWrite].into_iter().find(|access| access.code() == code)
+        [Self::Read, Self::Write, Self::ReadWrite].into_iter().find(|access| *access as u8 == code)
     }
 }
 
@@ -250,7 +243,7 @@ pub(crate) fn change(tables: &mut Tables, change: &UsersChange) -> Option<UsersS
             remove_below(tables, USERS, &record_key(PERMISSION, &role.name));
             for permission in &role.permissions {
                 let key = permission_key(&role.name, permission);
-                tables.put(USERS, &key, &[permission.access.code()], None);
+                tables.put(USERS, &key, &[permission.access as u8], None);
             }
         }
         UsersChange::RemoveRole(name) => {

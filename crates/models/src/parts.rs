@@ -76,6 +76,14 @@ impl<'a, E: From<Unreadable>> Input<'a, E> {
         Ok(flags)
     }
 
+    /// The one of `all`, which stand in the order of their numbers from 0, whose number the next byte is.
+    pub fn one_of<T: Copy>(&mut self, all: &[T], what: &'static str) -> Result<T, E> {
+        let number = self.byte(what)?;
+        all.get(usize::from(number))
+            .copied()
+            .ok_or(Unreadable::Meaningless { what, value: number.into() }.into())
+    }
+
     pub fn varint(&mut self, what: &'static str) -> Result<u64, E> {
         self.reader.varint().ok_or(Unreadable::Short { what }.into())
     }

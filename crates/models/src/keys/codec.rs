@@ -206,18 +206,7 @@ fn encode_delete(out: &mut Vec<u8>, delete: &DeleteRange) {
 }
 
 fn encode_range(out: &mut Vec<u8>, query: &RangeQuery) {
-    let order = match query.sort_order {
-        SortOrder::None => 0,
-        SortOrder::Ascend => 1,
-        SortOrder::Descend => 2,
-    };
-    let target = match query.sort_target {
-        SortTarget::Key => 0,
-        SortTarget::Version => 1,
-        SortTarget::Create => 2,
-        SortTarget::Mod => 3,
-        SortTarget::Value => 4,
-    };
+    let (order, target) = (query.sort_order as u8, query.sort_target as u8);
     out.extend_from_slice(&[u8::from(query.keys_only) | u8::from(query.count_only) << 1, order, target]);
     put_varint(out, query.limit);
     for revision in [
@@ -234,13 +223,7 @@ fn encode_range(out: &mut Vec<u8>, query: &RangeQuery) {
 }
 
 fn encode_compare(out: &mut Vec<u8>, compare: &Compare) {
-    let op = match compare.op {
-        CompareOp::Equal => 0,
-        CompareOp::Greater => 1,
-        CompareOp::Less => 2,
-        CompareOp::NotEqual => 3,
-    };
-    out.push(op);
+    out.push(compare.op as u8);
     match &compare.target {
         CompareTarget::Version(number) => encode_target(out, 0, *number),
         CompareTarget::Create(number) => encode_target(out, 1, *number),
@@ -399,21 +382,11 @@ impl Input<'_> {
     }
 
     fn range(&mut self) -> Result<RangeQuery, DecodeError> {
+        use SortTarget::{Create, Key, Mod, Value, Version};
         let flags = self.flags(3, "a range's flags")?;
-        let sort_order = match self.byte("a sort order")? {
-            0 => SortOrder::None,
-            1 => SortOrder::Ascend,
-            2 => SortOrder::Descend,
-            value => return Err(DecodeError::Meaningless { what: "a sort order", value: u64::from(value) }),
-        };
-        let sort_target = match self.byte("a sort target")? {
-            0 => SortTarget::Key,
-            1 => SortTarget::Version,
-            2 => SortTarget::Create,
-            3 => SortTarget::Mod,
-            4 => SortTarget::Value,
-            value => return Err(DecodeError::Meaningless { what: "a sort target", value: u64::from(value) }),
-        };
+        let sort_order =
+            self.one_of(&[SortOrder::None, SortOrder::Ascend, SortOrder::Descend], "a sort order")?;
+        let sort_target = self.one_of(&[Key, Version, Create, Mod, Value], "a sort target")?;
         let limit = self.varint("a limit")?;
         let revision = self.revision()?;
         let min_mod_revision = self.revision()?;
@@ -437,18 +410,8 @@ impl Input<'_> {
     }
 
     fn compare(&mut self) -> Result<Compare, DecodeError> {
-        let op = match self.byte("a compare's operator")? {
-            0 => CompareOp::Equal,
-            1 => CompareOp::Greater,
-            2 => CompareOp::Less,
-            3 => CompareOp::NotEqual,
-            value => {
-                return Err(DecodeError::Meaningless {
-                    what: "a compare's operator",
-                    value: u64::from(value),
-                });
-            }
-        };
+        use CompareOp::{Equal, Greater, Less, NotEqual};
+        let op = self.one_of(&[Equal, Greater, Less, NotEqual], "a compare's operator")?;
         let what = "a compare's target";
         let target = match self.byte(what)? {
             0 => CompareTarget::Version(self.signed(what)?),

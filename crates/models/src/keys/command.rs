@@ -185,22 +185,24 @@ pub struct Move {
     pub count: Option<u64>,
 }
 
+/// The numbers are part of the format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortOrder {
     #[default]
-    None,
-    Ascend,
-    Descend,
+    None = 0,
+    Ascend = 1,
+    Descend = 2,
 }
 
+/// The numbers are part of the format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortTarget {
     #[default]
-    Key,
-    Version,
-    Create,
-    Mod,
-    Value,
+    Key = 0,
+    Version = 1,
+    Create = 2,
+    Mod = 3,
+    Value = 4,
 }
 
 /// A read. Fields mean what etcd's RangeRequest says.
@@ -249,12 +251,13 @@ pub enum Op {
     Txn(Box<Txn>),
 }
 
+/// The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompareOp {
-    Equal,
-    Greater,
-    Less,
-    NotEqual,
+    Equal = 0,
+    Greater = 1,
+    Less = 2,
+    NotEqual = 3,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -97,10 +97,7 @@ pub fn encode(command: &Command) -> Bytes {
         }
         Command::CreateInOrder { write, style } => {
             start(kind::CREATE_IN_ORDER);
-            out.push(match style {
-                NameStyle::Plain => 0,
-                NameStyle::Padded => 1,
-            });
+            out.push(*style as u8);
             encode_write(&mut out, write);
         }
         Command::Update(write) => {
@@ -271,12 +268,7 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
         kind::SET => Command::Set(input.write()?),
         kind::CREATE => Command::Create(input.write()?),
         kind::CREATE_IN_ORDER => {
-            let what = "a style of names";
-            let style = match input.byte(what)? {
-                0 => NameStyle::Plain,
-                1 => NameStyle::Padded,
-                value => return Err(DecodeError::Meaningless { what, value: u64::from(value) }),
-            };
+            let style = input.one_of(&[NameStyle::Plain, NameStyle::Padded], "a style of names")?;
             Command::CreateInOrder { write: input.write()?, style }
         }
         kind::UPDATE => Command::Update(input.write()?),

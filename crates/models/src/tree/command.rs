@@ -152,12 +152,13 @@ pub struct Conditions {
 }
 
 /// How [`Command::CreateInOrder`] writes the index.
+/// The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameStyle {
     /// `6`, as etcd before 2.2.
-    Plain,
+    Plain = 0,
     /// `00000000000000000006`, 20 digits, as etcd since 2.2.
-    Padded,
+    Padded = 1,
 }
 
 impl NameStyle {

@@ -49,7 +49,7 @@ pub(super) fn encode_change(out: &mut Vec<u8>, change: &UsersChange) {
             named(out, PUT_ROLE, &role.name);
             put_varint(out, role.permissions.len() as u64);
             for permission in &role.permissions {
-                out.push(permission.access.code());
+                out.push(permission.access as u8);
                 put_bytes(out, &permission.key);
                 put_bytes(out, &permission.end);
             }
@@ -116,9 +116,7 @@ impl Input<'_> {
 
     fn permission(&mut self) -> Result<Permission, DecodeError> {
         let what = "a permission";
-        let code = self.byte(what)?;
-        let access =
-            Access::of_code(code).ok_or(DecodeError::Meaningless { what, value: u64::from(code) })?;
+        let access = self.one_of(&[Access::Read, Access::Write, Access::ReadWrite], what)?;
         let key = self.bounded(PERMISSION_KEY_BYTES_MAX, what)?;
         Ok(Permission { access, key, end: self.bounded(PERMISSION_KEY_BYTES_MAX, what)? })
     }
