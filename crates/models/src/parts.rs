@@ -41,6 +41,35 @@ pub(crate) enum Unreadable {
     Meaningless { what: &'static str, value: u64 },
 }
 
+/// Makes the `DecodeError` of a model: what can be wrong with any command, and then the variants given.
+macro_rules! decode_error {
+    ($model:literal, { $($own:tt)* }) => {
+        /// Why bytes are no command of this model.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+        pub enum DecodeError {
+            #[error("a {} command ends in the middle of {what}", $model)]
+            Short { what: &'static str },
+            #[error("a {} command has {len} bytes behind its end", $model)]
+            Trailing { len: usize },
+            #[error("{} command kind {kind} version {version} is unknown; this member is too old for its cluster", $model)]
+            Unknown { kind: u8, version: u8 },
+            #[error("a {} command has the value {value} for {what}, which means nothing", $model)]
+            Meaningless { what: &'static str, value: u64 },
+            $($own)*
+        }
+
+        impl From<$crate::parts::Unreadable> for DecodeError {
+            fn from(unreadable: $crate::parts::Unreadable) -> Self {
+                match unreadable {
+                    $crate::parts::Unreadable::Short { what } => Self::Short { what },
+                    $crate::parts::Unreadable::Meaningless { what, value } => Self::Meaningless { what, value },
+                }
+            }
+        }
+    };
+}
+pub(crate) use decode_error;
+
 /// A command's bytes, read from the front. `E` is the error of the model that reads.
 pub(crate) struct Input<'a, E> {
     bytes: &'a Bytes,

@@ -13,13 +13,11 @@ use super::command::{
     ImportedPut, Move, Op, Put, RangeEnd, RangeQuery, SortOrder, SortTarget, Txn,
 };
 use crate::Authority;
-use crate::parts::{self, Unreadable, put_bytes};
+use crate::parts::{self, put_bytes};
 use crate::varint::{put_varint, unzigzag, zigzag};
 
 /// Transactions nest at most this deep. (protobuf's own bound on messages allows about 50.)
 pub const TXN_DEPTH_MAX: usize = 64;
-
-pub use users::carried;
 
 const VERSION: u8 = 1;
 
@@ -41,29 +39,10 @@ pub(super) mod kind {
     pub const CHANGE_USERS: u8 = 12;
 }
 
-/// Why bytes are not a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeError {
-    #[error("a keys command ends in the middle of {what}")]
-    Short { what: &'static str },
-    #[error("a keys command has {len} bytes behind its end")]
-    Trailing { len: usize },
-    #[error("keys command kind {kind} version {version} is unknown; this member is too old for its cluster")]
-    Unknown { kind: u8, version: u8 },
-    #[error("a keys command has the value {value} for {what}, which means nothing")]
-    Meaningless { what: &'static str, value: u64 },
+parts::decode_error!("keys", {
     #[error("a transaction nests deeper than {TXN_DEPTH_MAX}")]
     TooDeep,
-}
-
-impl From<Unreadable> for DecodeError {
-    fn from(unreadable: Unreadable) -> Self {
-        match unreadable {
-            Unreadable::Short { what } => Self::Short { what },
-            Unreadable::Meaningless { what, value } => Self::Meaningless { what, value },
-        }
-    }
-}
+});
 
 type Input<'a> = parts::Input<'a, DecodeError>;
 

@@ -28,7 +28,7 @@ mod users;
 pub mod watch;
 
 pub use apply::Keys;
-pub use codec::{DecodeError, TXN_DEPTH_MAX, carried, decode, encode, encode_for};
+pub use codec::{DecodeError, TXN_DEPTH_MAX, decode, encode, encode_for};
 pub use command::{
     Command, Compare, CompareOp, CompareTarget, DeleteRange, IMPORTED_PER_COMMAND_MAX, Import,
     ImportedChange, ImportedLease, ImportedPut, Move, Op, Put, RangeEnd, RangeQuery, SortOrder, SortTarget,

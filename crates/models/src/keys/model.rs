@@ -47,7 +47,7 @@ impl Model for Keys {
     }
 
     fn carried(command: &Bytes) -> Option<(u8, u8)> {
-        super::carried(command)
+        crate::parts::carried(command, kind::AUTHORISED)
     }
 
     fn takes_space(command: &Command) -> bool {

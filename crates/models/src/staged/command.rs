@@ -5,7 +5,7 @@ use quorate_ids::LogIndex;
 
 use super::PIECE_BYTES;
 use crate::ModelId;
-use crate::parts::{self, Unreadable, put_bytes};
+use crate::parts::{self, put_bytes};
 use crate::varint::put_varint;
 
 const VERSION: u8 = 1;
@@ -48,29 +48,7 @@ pub struct Commit {
     pub head: Bytes,
 }
 
-/// Why bytes are not a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeError {
-    #[error("a staging command ends in the middle of {what}")]
-    Short { what: &'static str },
-    #[error("a staging command has {len} bytes behind its end")]
-    Trailing { len: usize },
-    #[error(
-        "staging command kind {kind} version {version} is unknown; this member is too old for its cluster"
-    )]
-    Unknown { kind: u8, version: u8 },
-    #[error("a staging command has the value {value} for {what}, which means nothing")]
-    Meaningless { what: &'static str, value: u64 },
-}
-
-impl From<Unreadable> for DecodeError {
-    fn from(unreadable: Unreadable) -> Self {
-        match unreadable {
-            Unreadable::Short { what } => Self::Short { what },
-            Unreadable::Meaningless { what, value } => Self::Meaningless { what, value },
-        }
-    }
-}
+parts::decode_error!("staging", {});
 
 /// Encodes a command.
 #[must_use]

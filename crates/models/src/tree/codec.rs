@@ -13,7 +13,7 @@ use super::auth::{
 use super::command::{Command, Conditions, IMPORTED_PER_COMMAND_MAX, ImportedNode, NameStyle, Write};
 use super::path::Path;
 use super::rows::bit;
-use crate::parts::{self, Unreadable, put_bytes, put_optional, put_text};
+use crate::parts::{self, put_bytes, put_optional, put_text};
 use crate::varint::put_varint;
 
 const VERSION: u8 = 1;
@@ -55,29 +55,10 @@ const DELETE_RECURSIVE: u8 = 2;
 const NODE_DIR: u8 = 1;
 const NODE_EXPIRES: u8 = 2;
 
-/// Why bytes are not a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeError {
-    #[error("a tree command ends in the middle of {what}")]
-    Short { what: &'static str },
-    #[error("a tree command has {len} bytes behind its end")]
-    Trailing { len: usize },
-    #[error("tree command kind {kind} version {version} is unknown; this member is too old for its cluster")]
-    Unknown { kind: u8, version: u8 },
-    #[error("a tree command has the value {value} for {what}, which means nothing")]
-    Meaningless { what: &'static str, value: u64 },
+parts::decode_error!("tree", {
     #[error("a tree command names a path of {len} bytes that is not in normal form")]
     Path { len: usize },
-}
-
-impl From<Unreadable> for DecodeError {
-    fn from(unreadable: Unreadable) -> Self {
-        match unreadable {
-            Unreadable::Short { what } => Self::Short { what },
-            Unreadable::Meaningless { what, value } => Self::Meaningless { what, value },
-        }
-    }
-}
+});
 
 type Input<'a> = parts::Input<'a, DecodeError>;
 
@@ -310,12 +291,6 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
         0 => Ok(command),
         len => Err(DecodeError::Trailing { len }),
     }
-}
-
-/// Kind and version of the command that a command on somebody's behalf carries; `None` where it carries none.
-#[must_use]
-pub fn carried(command: &Bytes) -> Option<(u8, u8)> {
-    parts::carried(command, kind::AUTHORISED)
 }
 
 impl Input<'_> {

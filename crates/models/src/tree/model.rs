@@ -46,7 +46,7 @@ impl Model for Tree {
     }
 
     fn carried(command: &Bytes) -> Option<(u8, u8)> {
-        super::carried(command)
+        crate::parts::carried(command, kind::AUTHORISED)
     }
 
     fn takes_space(command: &Command) -> bool {

@@ -1,14 +1,12 @@
 //! Commands on somebody's behalf, and changes of users and roles.
 
-use bytes::Bytes;
-
 use super::{DecodeError, Input, VERSION, kind};
 use crate::accounts::{
     Access, FULL_NAME_BYTES_MAX, PERMISSION_KEY_BYTES_MAX, Permission, Role, SECRET_BYTES_MAX, User,
     UsersChange,
 };
 use crate::keys::command::Command;
-use crate::parts::{self, put_bytes, put_optional, put_text};
+use crate::parts::{put_bytes, put_optional, put_text};
 use crate::varint::put_varint;
 use crate::{AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AuthRevision};
 
@@ -61,12 +59,6 @@ pub(super) fn encode_change(out: &mut Vec<u8>, change: &UsersChange) {
         }
         UsersChange::Disable => out.push(DISABLE),
     }
-}
-
-/// Kind and version of the command that a command on somebody's behalf carries; `None` where it carries none.
-#[must_use]
-pub fn carried(command: &Bytes) -> Option<(u8, u8)> {
-    parts::carried(command, kind::AUTHORISED)
 }
 
 impl Input<'_> {
