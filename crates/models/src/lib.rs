@@ -21,6 +21,7 @@ mod model;
 pub mod mutants;
 mod parts;
 mod records;
+mod scans;
 pub mod staged;
 pub mod streams;
 pub mod tree;

@@ -8,8 +8,6 @@
 //! Invariants: nothing at or above the target revision goes, nor what a reader at the target still sees; no read and
 //! no hashed table shows how far a pass is.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use quorate_ids::Revision;
 use quorate_store::Tables;
@@ -18,6 +16,7 @@ use super::apply::Keys;
 use super::reply::EventKind;
 use super::rows::{HistoryRow, KeyRow, Rev, history_key, long_key, read_rev};
 use crate::keys::tables::{GRAVEYARD, HISTORY, HISTORY_KEYS, KEYS, KEYS_LOCAL};
+use crate::scans;
 use crate::varint::{Reader, put_varint};
 
 const LOCAL_PASS: &[u8] = b"p";
@@ -105,17 +104,14 @@ impl Keys {
 }
 
 fn look(tables: &Tables, next: Rev, target: u64, budget: usize) -> Vec<Seen> {
-    let mut seen = Vec::new();
     let beyond = u64::from(crate::mutants::planted!(CompactTooFar));
     let end = Rev { main: target + 1 + beyond, sub: 0 }.key();
-    tables.scan(HISTORY, &next.key(), Some(&end), &mut |key, entry| {
+    scans::take(tables, HISTORY, (&next.key(), Some(&end)), budget, |key, entry| {
         let rev = Rev::of_key(key);
         let row = HistoryRow::read(rev, entry.row);
         let key = history_key(tables, rev, &row);
-        seen.push(Seen { rev, kind: row.kind, previous: row.previous, key });
-        if seen.len() == budget { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    });
-    seen
+        Seen { rev, kind: row.kind, previous: row.previous, key }
+    })
 }
 
 fn forget(tables: &mut Tables, change: &Seen, target: u64) {

@@ -3,8 +3,6 @@
 //!
 //! Invariant: LEASE_KEYS has (lease, key) exactly where the row of KEYS names that lease, and the lease exists.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use quorate_ids::{ClusterTime, Term};
 use quorate_store::Tables;
@@ -15,7 +13,7 @@ use super::reply::{KeysError, Reply};
 use super::rows::KeyRow;
 use crate::keys::tables::{ALARMS, KEYS, LEASE_KEYS, LEASES};
 use crate::varint::{Reader, put_varint, unzigzag, zigzag};
-use crate::{Cursor, SLICE_RECORDS_MAX, Step};
+use crate::{Cursor, SLICE_RECORDS_MAX, Step, scans};
 
 const LEASE_KEY_BYTES: usize = 8;
 
@@ -77,32 +75,18 @@ pub fn lease(tables: &Tables, id: i64) -> Option<Lease> {
 /// Up to `budget` leases after `after` (`None`: from the first), in the order of their ids as unsigned numbers.
 #[must_use]
 pub fn leases(tables: &Tables, after: Option<i64>, budget: usize) -> Vec<Lease> {
-    let mut found = Vec::new();
     let from = after.map_or(Vec::new(), |id| super::query::after(&lease_row_key(id)));
-    tables.scan(LEASES, &from, None, &mut |key, entry| {
-        if found.len() == budget {
-            return ControlFlow::Break(());
-        }
-        found.push(read_lease(key, entry.row));
-        ControlFlow::Continue(())
-    });
-    found
+    scans::take(tables, LEASES, (&from, None), budget, |key, entry| read_lease(key, entry.row))
 }
 
 /// Up to `budget` keys attached to a lease after `after` (`None`: from the first), in order.
 #[must_use]
 pub fn lease_keys(tables: &Tables, id: i64, after: Option<&[u8]>, budget: usize) -> Vec<Bytes> {
-    let mut found = Vec::new();
     let from = after.map_or(lease_row_key(id).to_vec(), |key| super::query::after(&attached_key(id, key)));
     let to = attached_end(id);
-    tables.scan(LEASE_KEYS, &from, to.as_ref().map(|to| &to[..]), &mut |key, _| {
-        if found.len() == budget {
-            return ControlFlow::Break(());
-        }
-        found.push(Bytes::copy_from_slice(&key[LEASE_KEY_BYTES..]));
-        ControlFlow::Continue(())
-    });
-    found
+    scans::take(tables, LEASE_KEYS, (&from, to.as_ref().map(|to| &to[..])), budget, |key, _| {
+        Bytes::copy_from_slice(&key[LEASE_KEY_BYTES..])
+    })
 }
 
 /// What a lease counts for, in bytes of data: it has no record, and costs its holder's memory all the same.
@@ -123,13 +107,10 @@ pub fn data_bytes(tables: &Tables) -> u64 {
 /// The alarms that are raised: (member, alarm), by member.
 #[must_use]
 pub fn alarms(tables: &Tables) -> Vec<(u64, u8)> {
-    let mut found = Vec::new();
-    tables.scan(ALARMS, &[], None, &mut |key, _| {
+    scans::take(tables, ALARMS, (&[], None), usize::MAX, |key, _| {
         let (member, alarm) = key.split_at(8);
-        found.push((u64::from_be_bytes(member.try_into().expect("a key of ALARMS has 9 bytes")), alarm[0]));
-        ControlFlow::Continue(())
-    });
-    found
+        (u64::from_be_bytes(member.try_into().expect("a key of ALARMS has 9 bytes")), alarm[0])
+    })
 }
 
 impl Keys {

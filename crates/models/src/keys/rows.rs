@@ -11,6 +11,7 @@ use quorate_store::{KEY_BYTES_MAX, Tables};
 
 use super::reply::{EventKind, KeyMeta};
 use crate::keys::tables::{HISTORY_KEYS, KEYS_META};
+use crate::scans;
 use crate::varint::{Reader, put_varint, unzigzag, zigzag};
 
 /// A user's key is at most this long: a row of HISTORY_KEYS names it behind a revision.
@@ -236,12 +237,9 @@ pub(super) fn history_key(tables: &Tables, rev: Rev, row: &HistoryRow<'_>) -> By
     if let Some(key) = row.key {
         return Bytes::copy_from_slice(key);
     }
-    let mut found = None;
-    tables.scan(HISTORY_KEYS, &rev.key(), Some(&rev.next().key()), &mut |key, _| {
-        found = Some(Bytes::copy_from_slice(&key[REV_BYTES..]));
-        std::ops::ControlFlow::Break(())
-    });
-    found.expect("a long key has a row of HISTORY_KEYS")
+    let (from, to) = (rev.key(), rev.next().key());
+    scans::first(tables, HISTORY_KEYS, (&from, Some(&to)), |key, _| Bytes::copy_from_slice(&key[REV_BYTES..]))
+        .expect("a long key has a row of HISTORY_KEYS")
 }
 
 /// A change that a row names: of a tombstone in GRAVEYARD, of the last import in KEYS_META.

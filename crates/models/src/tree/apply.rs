@@ -25,7 +25,7 @@ use super::{history, import};
 use crate::mutants::planted;
 use crate::tree::tables::{TREE, TREE_DEADLINES};
 use crate::varint::{Reader, put_varint};
-use crate::{Cursor, SLICE_RECORDS_MAX, Stamps, Step};
+use crate::{Cursor, SLICE_RECORDS_MAX, Stamps, Step, scans};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
@@ -447,9 +447,9 @@ impl Tree {
                 return Step::Done(Reply::Expired { index: self.index(), nodes: expired });
             };
             let entry = tables.get(TREE, &key).expect("a deadline belongs to a node");
-            let (row, body) = (NodeRow::read(entry.row), entry.body);
             let path = path_of(tables, DirId::of_key(&key)).child_known(&key[8..]);
-            self.remove(tables, Action::Expire, &path, &Found { key, row, body }, stamps);
+            let found = Found::of(key, entry);
+            self.remove(tables, Action::Expire, &path, &found, stamps);
             self.statistics.expire_count += 1;
             write_statistics(tables, &mut self.statistics, &mut self.scratch);
             expired += 1;
@@ -559,14 +559,11 @@ fn next_deadline(tables: &Tables, state: &State) -> Option<ClusterTime> {
 
 /// The first node to expire: when, and its key in TREE.
 fn first_deadline(tables: &Tables) -> Option<(ClusterTime, Vec<u8>)> {
-    let mut first = None;
-    tables.scan(TREE_DEADLINES, &[], None, &mut |key, _| {
+    scans::first(tables, TREE_DEADLINES, (&[], None), |key, _| {
         let (deadline, node) = key.split_at(8);
         let deadline = u64::from_be_bytes(deadline.try_into().expect("a deadline has 8 bytes"));
-        first = Some((ClusterTime(deadline), node.to_vec()));
-        std::ops::ControlFlow::Break(())
-    });
-    first
+        (ClusterTime(deadline), node.to_vec())
+    })
 }
 
 fn is_due(deadline: ClusterTime, time: ClusterTime) -> bool {

@@ -5,7 +5,6 @@
 //! TREE_VALUES points at it. What is cut off the tree is reachable for nobody from that moment on; its rows go later,
 //! within the same command.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,6 +18,7 @@ use super::rows::{
     DirId, EventRow, Lifetime, NodeRow, PreviousRow, State, ValueState, after_number, deadline_key,
     event_key, node_key, read_event_key, write_parent,
 };
+use crate::scans;
 use crate::tree::tables::{TREE, TREE_DEADLINES, TREE_DIRS, TREE_EVENTS, TREE_ORPHANS, TREE_VALUES};
 
 /// What is written into a node.
@@ -197,24 +197,14 @@ fn orphan(tables: &mut Tables, dir: DirId, name: &[u8]) {
 /// Removes what was cut off, up to `budget` nodes; whether all of it is gone.
 pub(super) fn clean(tables: &mut Tables, scratch: &mut Vec<u8>, budget: &mut usize) -> bool {
     loop {
-        let mut first = None;
-        tables.scan(TREE_ORPHANS, &[], None, &mut |key, _| {
-            first = Some(DirId::of_key(key));
-            ControlFlow::Break(())
-        });
+        let first = scans::first(tables, TREE_ORPHANS, (&[], None), |key, _| DirId::of_key(key));
         let Some(dir) = first else { return true };
         if *budget == 0 {
             return false;
         }
         let end = after_number(dir.0);
-        let mut children = Vec::new();
-        tables.scan(TREE, &dir.key(), end.as_ref().map(|end| &end[..]), &mut |key, entry| {
-            if children.len() == *budget {
-                return ControlFlow::Break(());
-            }
-            children.push(Found { key: key.to_vec(), row: NodeRow::read(entry.row), body: entry.body });
-            ControlFlow::Continue(())
-        });
+        let range = (&dir.key()[..], end.as_ref().map(|end| &end[..]));
+        let children = scans::take(tables, TREE, range, *budget, |key, entry| Found::of(key.to_vec(), entry));
         *budget -= children.len();
         children.iter().for_each(|child| drop_orphan(tables, scratch, child));
         if is_empty_dir(tables, dir) {
@@ -256,11 +246,10 @@ pub(super) fn trim(tables: &mut Tables, state: &mut State, budget: &mut usize) -
 }
 
 fn forget(tables: &mut Tables, index: u64) {
-    let mut found = None;
     let end = after_number(index);
-    tables.scan(TREE_EVENTS, &index.to_be_bytes(), end.as_ref().map(|end| &end[..]), &mut |key, entry| {
-        found = Some((key.to_vec(), EventRow::read(index, entry.row)));
-        ControlFlow::Break(())
+    let range = (&index.to_be_bytes()[..], end.as_ref().map(|end| &end[..]));
+    let found = scans::first(tables, TREE_EVENTS, range, |key, entry| {
+        (key.to_vec(), EventRow::read(index, entry.row))
     });
     // The indexes that the tree began after have no events.
     let Some((key, row)) = found else { return };

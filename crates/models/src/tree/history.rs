@@ -13,6 +13,7 @@ use super::path::Path;
 use super::reply::{Event, Node, TreeError, Value};
 use super::rows::{EventRow, State, after_number, read_event_key};
 use super::watch::Watch;
+use crate::scans;
 use crate::tree::tables::TREE_EVENTS;
 
 /// The first index of which history would still know an event; greater than the current one only where there is none.
@@ -25,27 +26,15 @@ pub fn history_start(tables: &Tables) -> TreeIndex {
 #[must_use]
 pub fn event(tables: &Tables, index: TreeIndex) -> Option<Event> {
     let end = after_number(index.0);
-    let mut found = None;
-    let from = index.0.to_be_bytes();
-    tables.scan(TREE_EVENTS, &from, end.as_ref().map(|end| &end[..]), &mut |key, entry| {
-        found = Some(past_event(tables, key, entry.row));
-        ControlFlow::Break(())
-    });
-    found
+    let range = (&index.0.to_be_bytes()[..], end.as_ref().map(|end| &end[..]));
+    scans::first(tables, TREE_EVENTS, range, |key, entry| past_event(tables, key, entry.row))
 }
 
 /// Up to `budget` events from the index `from` on, in order.
 pub fn events(tables: &Tables, from: TreeIndex, budget: usize) -> Result<Vec<Event>, TreeError> {
     check_start(tables, from)?;
-    let mut found = Vec::new();
-    tables.scan(TREE_EVENTS, &from.0.to_be_bytes(), None, &mut |key, entry| {
-        if found.len() == budget {
-            return ControlFlow::Break(());
-        }
-        found.push(past_event(tables, key, entry.row));
-        ControlFlow::Continue(())
-    });
-    Ok(found)
+    let range = (&from.0.to_be_bytes()[..], None);
+    Ok(scans::take(tables, TREE_EVENTS, range, budget, |key, entry| past_event(tables, key, entry.row)))
 }
 
 /// What a look for a watch's first event came to.

@@ -6,7 +6,6 @@
 //! that history does not have.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 
 use quorate_ids::{ClusterTime, WallTime};
 use quorate_store::{BODY_BYTES_MAX, Owners, Tables};
@@ -17,8 +16,8 @@ use super::nodes::find;
 use super::path::Path;
 use super::reply::ImportFault;
 use super::rows::{DirId, Lifetime, NodeRow, ValueState, node_key, write_parent};
-use crate::Stamps;
 use crate::tree::tables::{TREE_DIRS, TREE_VALUES};
+use crate::{Stamps, scans};
 
 /// Whether these nodes can be imported after those that were.
 pub(super) fn check(tables: &Tables, nodes: &[ImportedNode]) -> Result<(), ImportFault> {
@@ -103,14 +102,7 @@ impl Change<'_> {
 
 /// Lets go of the values' second owner, up to `budget` of them; whether all are gone.
 pub(super) fn forget_values(tables: &mut Tables, budget: &mut usize) -> bool {
-    let mut keys = Vec::new();
-    tables.scan(TREE_VALUES, &[], None, &mut |key, _| {
-        if keys.len() == *budget {
-            return ControlFlow::Break(());
-        }
-        keys.push(key.to_vec());
-        ControlFlow::Continue(())
-    });
+    let keys = scans::take(tables, TREE_VALUES, (&[], None), *budget, |key, _| key.to_vec());
     *budget -= keys.len();
     for key in &keys {
         tables.remove(TREE_VALUES, key);

@@ -1,13 +1,12 @@
 //! Finding nodes in the tables.
 
-use std::ops::ControlFlow;
-
 use quorate_ids::TreeIndex;
-use quorate_store::{Body, Location, Tables};
+use quorate_store::{Body, Entry, Location, Tables};
 
 use super::path::Path;
 use super::reply::{Node, TreeError, Value};
 use super::rows::{DirId, NodeRow, after_number, node_key, read_parent};
+use crate::scans;
 use crate::tree::tables::{TREE, TREE_DIRS};
 
 /// A node, and the key under which TREE has it.
@@ -19,6 +18,10 @@ pub(super) struct Found {
 }
 
 impl Found {
+    pub(super) fn of(key: Vec<u8>, entry: Entry<'_>) -> Self {
+        Self { key, row: NodeRow::read(entry.row), body: entry.body }
+    }
+
     pub(super) fn node(&self, tables: &Tables, path: Path) -> Node {
         let value = if self.row.dir.is_some() { Value::Absent } else { value_at(tables, self.body) };
         node_of(path, &self.row, value)
@@ -52,9 +55,7 @@ pub(super) fn root_row() -> NodeRow {
 
 pub(super) fn look_up(tables: &Tables, dir: DirId, name: &[u8]) -> Option<Found> {
     let key = node_key(dir, name);
-    let entry = tables.get(TREE, &key)?;
-    let (row, body) = (NodeRow::read(entry.row), entry.body);
-    Some(Found { key, row, body })
+    tables.get(TREE, &key).map(|entry| Found::of(key, entry))
 }
 
 /// The node at `path`. The root has an empty key.
@@ -90,11 +91,9 @@ pub(super) fn path_of(tables: &Tables, dir: DirId) -> Path {
     let mut at = dir;
     while at != DirId::ROOT {
         let end = after_number(at.0);
-        let mut found = None;
-        tables.scan(TREE_DIRS, &at.key(), end.as_ref().map(|end| &end[..]), &mut |key, entry| {
-            found = Some((key[8..].to_vec(), read_parent(entry.row)));
-            ControlFlow::Break(())
-        });
+        let range = (&at.key()[..], end.as_ref().map(|end| &end[..]));
+        let found =
+            scans::first(tables, TREE_DIRS, range, |key, entry| (key[8..].to_vec(), read_parent(entry.row)));
         let (name, parent) = found.expect("a directory has a row of TREE_DIRS");
         names.push(name);
         at = parent;
