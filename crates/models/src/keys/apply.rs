@@ -24,7 +24,7 @@ use super::reply::{Event, KeyValue, KeysError, OpReply, Reply, TxnReply};
 use super::rows::{
     Rev, compacted_revision, current_revision, importing, set_compacted_revision, set_current_revision,
 };
-use super::txn::{Blocked, flatten, nest_replies};
+use super::txn::{Blocked, choose_path, flatten, nest_replies};
 use super::watch::{REVISION_EVENTS_BYTES_MAX, RevisionEvents, event_bytes};
 use crate::accounts::{Asked, users_state};
 use crate::varint::{Reader, put_varint};
@@ -191,61 +191,33 @@ impl Keys {
         }
         let position = self.resume(stamps.index, cursor);
         let command = command.bare();
-        match position {
-            None => match command {
-                Command::ChangeUsers { change, .. } => Step::Done(self.change_users(tables, change)),
-                Command::Authorised { .. } => {
-                    unreachable!("a command on somebody's behalf carries a bare one")
-                }
-                Command::Put(put) => self.run(tables, command, &[Leaf::Put(put)], cursor, None),
-                Command::DeleteRange(delete) => {
-                    self.run(tables, command, &[Leaf::Delete(delete)], cursor, None)
-                }
-                Command::Txn(txn) => match self.choose_path(tables, txn, &cursor.loaded) {
-                    Ok(path) => {
-                        let mut position = Position::start(self.revision);
-                        position.path = path;
-                        self.run_txn(tables, command, cursor, position, true)
-                    }
-                    Err(blocked) => self.blocked(blocked),
-                },
-                Command::Move(_) => self.run_move(tables, command, cursor, None),
-                Command::Compact { revision } => Step::Done(self.compact(tables, *revision)),
-                Command::LeaseGrant { id, ttl_seconds } => {
-                    Step::Done(self.grant(tables, *id, *ttl_seconds, stamps.cluster_time))
-                }
-                Command::LeaseRevoke { .. } | Command::LeaseExpire { .. } => {
-                    let position = Position::start(self.revision);
-                    self.end_leases(tables, command, stamps.term, position, cursor)
-                }
-                Command::Import(import) => Step::Done(self.import(tables, import, stamps.cluster_time)),
-                Command::EndImport { revision, compacted } => {
-                    Step::Done(self.end_import(tables, *revision, *compacted))
-                }
-                Command::Alarm { activate, member, alarm } => {
-                    Step::Done(self.alarm(tables, *activate, *member, *alarm))
-                }
-            },
-            Some(position) => match command {
-                Command::Put(put) => self.run(tables, command, &[Leaf::Put(put)], cursor, Some(position)),
-                Command::DeleteRange(delete) => {
-                    self.run(tables, command, &[Leaf::Delete(delete)], cursor, Some(position))
-                }
-                Command::Txn(_) => self.run_txn(tables, command, cursor, position, false),
-                Command::Move(_) => self.run_move(tables, command, cursor, Some(position)),
-                Command::LeaseRevoke { .. } | Command::LeaseExpire { .. } => {
-                    self.end_leases(tables, command, stamps.term, position, cursor)
-                }
-                Command::Compact { .. }
-                | Command::LeaseGrant { .. }
-                | Command::Import(_)
-                | Command::EndImport { .. }
-                | Command::Alarm { .. }
-                | Command::Authorised { .. }
-                | Command::ChangeUsers { .. } => {
-                    unreachable!("these commands have one slice")
-                }
-            },
+        match command {
+            Command::Put(put) => self.run(tables, command, &[Leaf::Put(put)], cursor, position),
+            Command::DeleteRange(delete) => {
+                self.run(tables, command, &[Leaf::Delete(delete)], cursor, position)
+            }
+            Command::Txn(_) => self.run_txn(tables, command, cursor, position),
+            Command::Move(_) => self.run_move(tables, command, cursor, position),
+            Command::LeaseRevoke { .. } | Command::LeaseExpire { .. } => {
+                let position = position.unwrap_or_else(|| Position::start(self.revision));
+                self.end_leases(tables, command, stamps.term, position, cursor)
+            }
+            _ if position.is_some() => unreachable!("the other commands have one slice"),
+            Command::ChangeUsers { change, .. } => Step::Done(self.change_users(tables, change)),
+            Command::Authorised { .. } => {
+                unreachable!("a command on somebody's behalf carries a bare one")
+            }
+            Command::Compact { revision } => Step::Done(self.compact(tables, *revision)),
+            Command::LeaseGrant { id, ttl_seconds } => {
+                Step::Done(self.grant(tables, *id, *ttl_seconds, stamps.cluster_time))
+            }
+            Command::Import(import) => Step::Done(self.import(tables, import, stamps.cluster_time)),
+            Command::EndImport { revision, compacted } => {
+                Step::Done(self.end_import(tables, *revision, *compacted))
+            }
+            Command::Alarm { activate, member, alarm } => {
+                Step::Done(self.alarm(tables, *activate, *member, *alarm))
+            }
         }
     }
 
@@ -288,10 +260,14 @@ impl Keys {
         tables: &mut Tables,
         command: &Command,
         cursor: &mut Cursor,
-        position: Position,
-        first: bool,
+        position: Option<Position>,
     ) -> Step<Reply> {
         let Command::Txn(txn) = command else { unreachable!("called for transactions alone") };
+        let first = position.is_none();
+        let mut position = position.unwrap_or_else(|| Position::start(self.revision));
+        if first && let Err(blocked) = choose_path(tables, txn, &cursor.loaded, &mut position.path) {
+            return self.blocked(blocked);
+        }
         let mut leaves = Vec::new();
         flatten(txn, &mut position.path.iter().copied(), &mut leaves);
         if first && let Err(blocked) = self.check(tables, &leaves) {

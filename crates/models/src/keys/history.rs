@@ -9,9 +9,9 @@ use quorate_ids::Revision;
 use quorate_store::{BodyError, Store, Tables};
 
 use super::command::RangeQuery;
-use super::query::{check_compacted, load_value, range, value_at};
+use super::query::{check_compacted, load_value, range, unreadable, value_at, value_in};
 use super::reply::{Event, EventKind, KeyMeta, KeyValue, KeysError, Value};
-use super::rows::{HistoryRow, Rev, compacted_revision, current_revision, history_key, value_of_body};
+use super::rows::{HistoryRow, Rev, compacted_revision, current_revision, history_key};
 use super::watch::RevisionEvents;
 use crate::keys::tables::HISTORY;
 
@@ -124,12 +124,8 @@ pub fn load_previous(store: &Store, event: &Event) -> Result<Option<KeyValue>, K
         _ if previous.meta.mod_revision == event.kv.meta.mod_revision => {}
         Value::At(at) => match store.load(*at) {
             Err(BodyError::Gone { .. }) => {}
-            Err(error) => return Err(KeysError::Unreadable { reason: error.to_string() }),
-            Ok(body) => {
-                let (_, value) = value_of_body(&body)
-                    .map_err(|error| KeysError::Unreadable { reason: error.to_string() })?;
-                return here(previous, value);
-            }
+            Err(error) => return Err(unreadable(error)),
+            Ok(body) => return here(previous, value_in(&body)?),
         },
         value => return here(previous, load_value(store, value)?),
     }

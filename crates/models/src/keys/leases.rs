@@ -31,10 +31,7 @@ fn lease_row_key(id: i64) -> [u8; LEASE_KEY_BYTES] {
 }
 
 fn attached_key(id: i64, key: &[u8]) -> Vec<u8> {
-    let mut attached = Vec::with_capacity(LEASE_KEY_BYTES + key.len());
-    attached.extend_from_slice(&lease_row_key(id));
-    attached.extend_from_slice(key);
-    attached
+    [&lease_row_key(id), key].concat()
 }
 
 /// The end of a lease's rows in LEASE_KEYS; `None`: the table's end.

@@ -381,14 +381,14 @@ pub(super) fn dig_up(tables: &mut Tables, key: &[u8]) -> Option<Rev> {
 
 /// A value that [`Keys::need`] made sure of.
 pub(super) fn value_in_memory(tables: &Tables, at: Location, loaded: &Loaded) -> Option<Bytes> {
-    let body = match loaded.get(&at) {
-        Some(body) => body.clone(),
-        None => match tables.body(at) {
-            Body::Ready(body) => body,
-            Body::Cold => return None,
-        },
-    };
-    value_of_body(&body).ok().map(|(_, value)| value)
+    value_of_body(&body_in_memory(tables, at, loaded)?).ok().map(|(_, value)| value)
+}
+
+pub(super) fn body_in_memory(tables: &Tables, at: Location, loaded: &Loaded) -> Option<Bytes> {
+    loaded.get(&at).cloned().or_else(|| match tables.body(at) {
+        Body::Ready(body) => Some(body),
+        Body::Cold => None,
+    })
 }
 
 /// Makes sure that `loaded` has a body, or says that it must be loaded.

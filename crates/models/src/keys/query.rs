@@ -208,8 +208,7 @@ pub fn range_slice(
     let slice = Slice { tables, query, at, bounds: Bounds::new(&query.key, &query.end), budget };
     match resume.phase {
         Phase::Walk if query.count_only => slice.start_count(resume),
-        Phase::Walk => slice.walk(resume),
-        Phase::WalkToCount => slice.walk(resume),
+        Phase::Walk | Phase::WalkToCount => slice.walk(resume),
         Phase::Changes { next, last } => slice.count_changes(resume, next, last),
         Phase::Done => {}
     }
@@ -595,10 +594,15 @@ pub fn load_value(store: &Store, value: &Value) -> Result<Bytes, KeysError> {
     match value {
         Value::Here(bytes) => Ok(bytes.clone()),
         Value::Absent => Ok(Bytes::new()),
-        Value::At(location) => {
-            let unreadable = |reason: String| KeysError::Unreadable { reason };
-            let body = store.load(*location).map_err(|error| unreadable(error.to_string()))?;
-            value_of_body(&body).map(|(_, value)| value).map_err(|error| unreadable(error.to_string()))
-        }
+        Value::At(location) => value_in(&store.load(*location).map_err(unreadable)?),
     }
+}
+
+/// The value in a version's body.
+pub(super) fn value_in(body: &Bytes) -> Result<Bytes, KeysError> {
+    value_of_body(body).map(|(_, value)| value).map_err(unreadable)
+}
+
+pub(super) fn unreadable(error: impl ToString) -> KeysError {
+    KeysError::Unreadable { reason: error.to_string() }
 }

@@ -13,9 +13,9 @@ use quorate_store::{Location, Tables};
 
 use super::command::{Compare, CompareTarget, Op, RangeEnd, RangeQuery, Txn};
 use super::ops::{Leaf, Loaded};
-use super::query::{Progress, RangeResume, finish_range, range_slice, resolve_revision};
+use super::query::{Progress, RangeResume, finish_range, range_slice, resolve_revision, value_in};
 use super::reply::{KeyValue, KeysError, OpReply, TxnReply, Value};
-use super::rows::{current_revision, value_of_body};
+use super::rows::current_revision;
 use super::txn::{
     NESTED_TXNS_MAX, branch, flatten, holds_for_nothing, holds_for_number, nest_replies, satisfies,
 };
@@ -177,20 +177,14 @@ impl<'a> ReadTxn<'a> {
         }
         while let Some(kv) = self.queued.front() {
             self.compare_found_any = true;
-            let ordering = match &compare.target {
+            let holds = match &compare.target {
                 CompareTarget::Value(wanted) => match self.value(&kv.value)? {
-                    Some(value) => value.cmp(wanted),
+                    Some(value) => satisfies(compare.op, value.cmp(wanted)),
                     None => return Ok(Judged::Unknown(ReadStep::Need(self.missing()))),
                 },
-                target => {
-                    if holds_for_number(compare.op, &kv.meta, target) {
-                        self.queued.pop_front();
-                        continue;
-                    }
-                    return Ok(Judged::Fails);
-                }
+                target => holds_for_number(compare.op, &kv.meta, target),
             };
-            if !satisfies(compare.op, ordering) {
+            if !holds {
                 return Ok(Judged::Fails);
             }
             self.queued.pop_front();
@@ -208,15 +202,7 @@ impl<'a> ReadTxn<'a> {
         Ok(match value {
             Value::Here(bytes) => Some(bytes.clone()),
             Value::Absent => Some(Bytes::new()),
-            Value::At(at) => match self.loaded.get(at) {
-                Some(body) => {
-                    let parsed = value_of_body(body);
-                    let (_, value) =
-                        parsed.map_err(|error| KeysError::Unreadable { reason: error.to_string() })?;
-                    Some(value)
-                }
-                None => None,
-            },
+            Value::At(at) => self.loaded.get(at).map(value_in).transpose()?,
         })
     }
 
@@ -269,12 +255,7 @@ impl<'a> ReadTxn<'a> {
         for kv in &mut self.resume.kvs {
             let Value::At(at) = kv.value else { continue };
             match self.loaded.remove(&at) {
-                Some(body) => {
-                    let parsed = value_of_body(&body);
-                    let (_, value) =
-                        parsed.map_err(|error| KeysError::Unreadable { reason: error.to_string() })?;
-                    kv.value = Value::Here(value);
-                }
+                Some(body) => kv.value = Value::Here(value_in(&body)?),
                 None if need.len() < budget => need.push(at),
                 None => {}
             }

@@ -226,10 +226,7 @@ impl<'a> HistoryRow<'a> {
 
 /// The key of HISTORY_KEYS that names a long user key.
 pub(super) fn long_key(rev: Rev, key: &[u8]) -> Vec<u8> {
-    let mut long = Vec::with_capacity(REV_BYTES + key.len());
-    long.extend_from_slice(&rev.key());
-    long.extend_from_slice(key);
-    long
+    [&rev.key(), key].concat()
 }
 
 /// The user's key of a change, wherever it stands.

@@ -7,9 +7,8 @@ use std::ops::ControlFlow;
 
 use quorate_store::{Location, Tables};
 
-use super::apply::Keys;
 use super::command::{Compare, CompareOp, CompareTarget, Op, Txn};
-use super::ops::{Leaf, Loaded, NEED_BODIES_MAX, have_body};
+use super::ops::{Leaf, Loaded, NEED_BODIES_MAX, body_in_memory};
 use super::query::Bounds;
 use super::reply::{KeyMeta, KeysError, OpReply, TxnReply};
 use super::rows::{KeyRow, value_of_body};
@@ -24,21 +23,13 @@ pub(super) enum Blocked {
     Refused(KeysError),
 }
 
-impl Keys {
-    /// Which branch each transaction takes, outermost first, in the order in which they run.
-    pub(super) fn choose_path(
-        &self,
-        tables: &Tables,
-        txn: &Txn,
-        loaded: &Loaded,
-    ) -> Result<Vec<bool>, Blocked> {
-        let mut path = Vec::new();
-        choose(tables, txn, loaded, &mut path)?;
-        Ok(path)
-    }
-}
-
-fn choose(tables: &Tables, txn: &Txn, loaded: &Loaded, path: &mut Vec<bool>) -> Result<(), Blocked> {
+/// Which branch each transaction takes, outermost first, in the order in which they run.
+pub(super) fn choose_path(
+    tables: &Tables,
+    txn: &Txn,
+    loaded: &Loaded,
+    path: &mut Vec<bool>,
+) -> Result<(), Blocked> {
     if path.len() > NESTED_TXNS_MAX {
         return Err(Blocked::Refused(KeysError::TooManyNested { max: NESTED_TXNS_MAX }));
     }
@@ -46,7 +37,7 @@ fn choose(tables: &Tables, txn: &Txn, loaded: &Loaded, path: &mut Vec<bool>) -> 
     path.push(succeeded);
     for op in branch(txn, succeeded) {
         if let Op::Txn(nested) = op {
-            choose(tables, nested, loaded, path)?;
+            choose_path(tables, nested, loaded, path)?;
         }
     }
     Ok(())
@@ -74,16 +65,10 @@ fn compare_holds(tables: &Tables, compare: &Compare, loaded: &Loaded, need: &mut
     tables.scan(KEYS, &bounds.from, bounds.to.as_deref(), &mut |_, entry| {
         any = true;
         let row = KeyRow::read(entry.row);
-        let ordering = match &compare.target {
+        all = match &compare.target {
             CompareTarget::Value(wanted) => {
                 let at = entry.body.expect("a version has a body");
-                let mut here = Loaded::new();
-                let body = loaded.get(&at).cloned().or_else(|| {
-                    let mut cold = Vec::new();
-                    have_body(tables, at, &mut here, &mut cold);
-                    here.remove(&at)
-                });
-                let Some(body) = body else {
+                let Some(body) = body_in_memory(tables, at, loaded) else {
                     need.push(at);
                     return if need.len() < NEED_BODIES_MAX {
                         ControlFlow::Continue(())
@@ -92,14 +77,11 @@ fn compare_holds(tables: &Tables, compare: &Compare, loaded: &Loaded, need: &mut
                     };
                 };
                 // A body that is none holds no value: the store's checksums rule that out.
-                value_of_body(&body).map(|(_, value)| value.cmp(wanted)).expect("a version's body parses")
+                let (_, value) = value_of_body(&body).expect("a version's body parses");
+                satisfies(compare.op, value.cmp(wanted))
             }
-            target => {
-                all = holds_for_number(compare.op, &row.meta(), target);
-                return if all { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
-            }
+            target => holds_for_number(compare.op, &row.meta(), target),
         };
-        all = satisfies(compare.op, ordering);
         if all { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     if any { all } else { holds_for_nothing(compare) }
@@ -115,19 +97,14 @@ pub(super) fn holds_for_nothing(compare: &Compare) -> bool {
 
 /// Whether a version fulfils a compare of anything but its value.
 pub(super) fn holds_for_number(op: CompareOp, meta: &KeyMeta, target: &CompareTarget) -> bool {
-    let (has, wanted) = number(meta, target);
-    satisfies(op, has.cmp(&wanted))
-}
-
-/// What a version has for a target, and what is wanted.
-fn number(meta: &KeyMeta, target: &CompareTarget) -> (i64, i64) {
-    match target {
+    let (has, wanted) = match target {
         CompareTarget::Version(wanted) => (meta.version as i64, *wanted),
         CompareTarget::Create(wanted) => (meta.create_revision.0 as i64, *wanted),
         CompareTarget::Mod(wanted) => (meta.mod_revision.0 as i64, *wanted),
         CompareTarget::Lease(wanted) => (meta.lease, *wanted),
         CompareTarget::Value(_) => unreachable!("values are compared as bytes"),
-    }
+    };
+    satisfies(op, has.cmp(&wanted))
 }
 
 pub(super) fn satisfies(op: CompareOp, ordering: std::cmp::Ordering) -> bool {

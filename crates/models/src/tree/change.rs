@@ -50,13 +50,19 @@ impl Change<'_> {
     }
 
     fn make_directory(&mut self, parent: DirId, name: &[u8], lifetime: Option<Lifetime>) -> DirId {
+        let dir = self.number_directory(parent, name);
+        let index = self.index();
+        let row = NodeRow { created: index, modified: index, dir: Some(dir), lifetime };
+        self.put_row(&node_key(parent, name), &row, None);
+        dir
+    }
+
+    /// Gives a new directory its number, and notes where it hangs.
+    pub(super) fn number_directory(&mut self, parent: DirId, name: &[u8]) -> DirId {
         let dir = DirId(self.state.next_dir);
         self.state.next_dir += 1;
         write_parent(parent, self.scratch);
         self.tables.put(TREE_DIRS, &node_key(dir, name), self.scratch, None);
-        let index = self.index();
-        let row = NodeRow { created: index, modified: index, dir: Some(dir), lifetime };
-        self.put_row(&node_key(parent, name), &row, None);
         dir
     }
 
@@ -66,6 +72,18 @@ impl Change<'_> {
         }
         row.write(self.scratch);
         self.tables.put(TREE, key, self.scratch, body);
+    }
+
+    /// Writes a file's row and, unless it is empty, its value.
+    pub(super) fn put_file(&mut self, key: &[u8], row: &NodeRow, value: &[u8]) {
+        let body = (!value.is_empty()).then(|| {
+            let made_by = row.modified.to_be_bytes();
+            let owners = Owners { first: (TREE, key), second: Some((TREE_VALUES, &made_by)) };
+            let body = self.tables.append(owners, &[value]);
+            self.put_value(row.modified, ValueState::Current, body);
+            body
+        });
+        self.put_row(key, row, body);
     }
 
     fn drop_deadline(&mut self, key: &[u8], row: &NodeRow) {
@@ -97,14 +115,7 @@ impl Change<'_> {
             }
             Content::File(value) => {
                 let row = NodeRow { created: created.unwrap_or(index), modified: index, dir: None, lifetime };
-                let body = (!value.is_empty()).then(|| {
-                    let made_by = index.to_be_bytes();
-                    let owners = Owners { first: (TREE, &key), second: Some((TREE_VALUES, &made_by)) };
-                    let body = self.tables.append(owners, &[value]);
-                    self.put_value(index, ValueState::Current, body);
-                    body
-                });
-                self.put_row(&key, &row, body);
+                self.put_file(&key, &row, value);
             }
         }
     }
@@ -115,7 +126,7 @@ impl Change<'_> {
         self.put_row(&found.key, &NodeRow { lifetime, ..found.row }, found.body);
     }
 
-    pub(super) fn put_value(&mut self, made_by: u64, state: ValueState, body: Location) {
+    fn put_value(&mut self, made_by: u64, state: ValueState, body: Location) {
         state.write(self.scratch);
         self.tables.put(TREE_VALUES, &made_by.to_be_bytes(), self.scratch, Some(body));
     }

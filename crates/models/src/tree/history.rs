@@ -9,7 +9,6 @@ use quorate_ids::TreeIndex;
 use quorate_store::Tables;
 
 use super::change::value_made_by;
-use super::path::Path;
 use super::reply::{Event, Node, TreeError, Value};
 use super::rows::{EventRow, State, after_number, read_event_key};
 use super::watch::Watch;
@@ -87,26 +86,14 @@ fn past_event(tables: &Tables, key: &[u8], row: &[u8]) -> Event {
     let (index, path) = read_event_key(key);
     let row = EventRow::read(index, row);
     let value = if row.dir || row.action.deletes() { Value::Absent } else { value_made_by(tables, index) };
-    let node = node(path.clone(), row.dir, value, row.created, index, row.expiration);
+    let (created, modified) = (TreeIndex(row.created), TreeIndex(index));
+    let node =
+        Node { path: path.clone(), dir: row.dir, value, created, modified, expiration: row.expiration };
     let previous = row.previous.map(|previous| {
         let value = if previous.dir { Value::Absent } else { value_made_by(tables, previous.modified) };
-        node_before(path, &previous, value)
+        let (created, modified) = (TreeIndex(previous.created), TreeIndex(previous.modified));
+        Node { path, dir: previous.dir, value, created, modified, expiration: previous.expiration }
     });
     let (action, wall_time, refresh) = (row.action, row.wall_time, row.refresh);
     Event { action, index: TreeIndex(index), node, previous, wall_time, refresh }
-}
-
-fn node_before(path: Path, previous: &super::rows::PreviousRow, value: Value) -> Node {
-    node(path, previous.dir, value, previous.created, previous.modified, previous.expiration)
-}
-
-fn node(
-    path: Path,
-    dir: bool,
-    value: Value,
-    created: u64,
-    modified: u64,
-    expiration: Option<quorate_ids::WallTime>,
-) -> Node {
-    Node { path, dir, value, created: TreeIndex(created), modified: TreeIndex(modified), expiration }
 }

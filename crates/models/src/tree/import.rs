@@ -8,15 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_ids::{ClusterTime, WallTime};
-use quorate_store::{BODY_BYTES_MAX, Owners, Tables};
+use quorate_store::{BODY_BYTES_MAX, Tables};
 
 use super::change::Change;
 use super::command::ImportedNode;
 use super::nodes::find;
 use super::path::Path;
 use super::reply::ImportFault;
-use super::rows::{DirId, Lifetime, NodeRow, ValueState, node_key, write_parent};
-use crate::tree::tables::{TREE_DIRS, TREE_VALUES};
+use super::rows::{Lifetime, NodeRow, node_key};
+use crate::tree::tables::TREE_VALUES;
 use crate::{Stamps, scans};
 
 /// Whether these nodes can be imported after those that were.
@@ -78,23 +78,10 @@ impl Change<'_> {
         let row = NodeRow { created, modified, dir: None, lifetime };
         match &node.value {
             None => {
-                let dir = DirId(self.state.next_dir);
-                self.state.next_dir += 1;
-                write_parent(parent, self.scratch);
-                self.tables.put(TREE_DIRS, &node_key(dir, node.path.name()), self.scratch, None);
+                let dir = self.number_directory(parent, node.path.name());
                 self.put_row(&key, &NodeRow { dir: Some(dir), ..row }, None);
             }
-            Some(value) if value.is_empty() => self.put_row(&key, &row, None),
-            Some(value) => {
-                let made_by = modified.to_be_bytes();
-                let owners = Owners {
-                    first: (crate::tree::tables::TREE, &key),
-                    second: Some((TREE_VALUES, &made_by)),
-                };
-                let body = self.tables.append(owners, &[value]);
-                self.put_value(modified, ValueState::Current, body);
-                self.put_row(&key, &row, Some(body));
-            }
+            Some(value) => self.put_file(&key, &row, value),
         }
         self.state.importing = self.state.importing.max(Some(modified));
     }

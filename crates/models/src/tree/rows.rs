@@ -37,10 +37,7 @@ impl DirId {
 
 /// The key of a node in TREE, and of a directory in TREE_DIRS: a number, then a name.
 pub(super) fn node_key(dir: DirId, name: &[u8]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(8 + name.len());
-    key.extend_from_slice(&dir.key());
-    key.extend_from_slice(name);
-    key
+    [&dir.key()[..], name].concat()
 }
 
 /// The first key after all that start with this number; `None`: no number is greater.
@@ -187,10 +184,7 @@ impl EventRow {
 
 /// The key of TREE_EVENTS: index, then path.
 pub(super) fn event_key(index: u64, path: &Path) -> Vec<u8> {
-    let mut key = Vec::with_capacity(8 + path.as_bytes().len());
-    key.extend_from_slice(&index.to_be_bytes());
-    key.extend_from_slice(path.as_bytes());
-    key
+    [&index.to_be_bytes()[..], path.as_bytes()].concat()
 }
 
 pub(super) fn read_event_key(key: &[u8]) -> (u64, Path) {
@@ -235,10 +229,7 @@ impl ValueState {
 
 /// The key of TREE_DEADLINES: when, then the node's key.
 pub(super) fn deadline_key(deadline: ClusterTime, node: &[u8]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(8 + node.len());
-    key.extend_from_slice(&deadline.0.to_be_bytes());
-    key.extend_from_slice(node);
-    key
+    [&deadline.0.to_be_bytes()[..], node].concat()
 }
 
 /// A row of TREE_DIRS: the directory that a directory is in.
@@ -332,35 +323,20 @@ pub(super) fn write_statistics(tables: &mut Tables, statistics: &mut Statistics,
 
 /// In the order of the row.
 fn counters(statistics: &mut Statistics) -> [&mut u64; 13] {
-    let Statistics {
-        set_success,
-        set_fail,
-        create_success,
-        create_fail,
-        update_success,
-        update_fail,
-        compare_and_swap_success,
-        compare_and_swap_fail,
-        delete_success,
-        delete_fail,
-        compare_and_delete_success,
-        compare_and_delete_fail,
-        expire_count,
-    } = statistics;
     [
-        set_success,
-        set_fail,
-        create_success,
-        create_fail,
-        update_success,
-        update_fail,
-        compare_and_swap_success,
-        compare_and_swap_fail,
-        delete_success,
-        delete_fail,
-        compare_and_delete_success,
-        compare_and_delete_fail,
-        expire_count,
+        &mut statistics.set_success,
+        &mut statistics.set_fail,
+        &mut statistics.create_success,
+        &mut statistics.create_fail,
+        &mut statistics.update_success,
+        &mut statistics.update_fail,
+        &mut statistics.compare_and_swap_success,
+        &mut statistics.compare_and_swap_fail,
+        &mut statistics.delete_success,
+        &mut statistics.delete_fail,
+        &mut statistics.compare_and_delete_success,
+        &mut statistics.compare_and_delete_fail,
+        &mut statistics.expire_count,
     ]
 }
 
