@@ -62,6 +62,7 @@ pub struct Durable {
 }
 
 /// What the one background writer of a store holds. Its lock is taken before that of the tables.
+#[derive(Default)]
 pub(crate) struct Keeper {
     pub(crate) generation: u64,
     pub(crate) run_next: u64,
@@ -85,17 +86,7 @@ pub(crate) enum Obsolete {
 
 impl Keeper {
     pub(crate) fn new(manifest: &Manifest) -> Self {
-        Self {
-            generation: manifest.generation,
-            run_next: manifest.run_next,
-            failed: false,
-            merging: None,
-            obsolete: Vec::new(),
-            rewriting: None,
-            reindexing: None,
-            folding: None,
-            folded_to: BTreeMap::new(),
-        }
+        Self { generation: manifest.generation, run_next: manifest.run_next, ..Self::default() }
     }
 
     /// Does background work, unless some before it failed for good; notes it if this does.

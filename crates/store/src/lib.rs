@@ -97,6 +97,16 @@ pub struct Owners<'a> {
     pub second: Option<(TableId, &'a [u8])>,
 }
 
+impl<'a> Owners<'a> {
+    fn iter(self) -> impl Iterator<Item = (TableId, &'a [u8])> {
+        std::iter::once(self.first).chain(self.second)
+    }
+
+    fn contains(self, table: TableId, key: &[u8]) -> bool {
+        self.iter().any(|owner| owner == (table, key))
+    }
+}
+
 /// The tables of one member, shared between the apply stage, readers and background work. Clones share them.
 #[derive(Clone)]
 pub struct Store {

@@ -1,19 +1,16 @@
 //! Mending: a damaged record is replaced by a peer's copy.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
 use crate::paged::mending::is_question;
 use crate::paged::{Cold, Loaded, Row};
-use crate::read::{Found, RecordAt, lost};
+use crate::read::{Found, RecordAt};
 use crate::record::{FetchedRecord, decode_head};
-use crate::rows::known;
+use crate::rows::{known, scan_some};
 use crate::{BodyError, Location, Stamp, Store, TableId, Tables};
 
 /// Places of mended records that are remembered.
 const MOVED_MAX: usize = 4096;
-/// Rows looked at in one hold of the read lock.
-const ROWS_PER_LOCK: usize = 256;
 
 /// Why a peer's copy was not taken.
 #[derive(Debug, thiserror::Error)]
@@ -57,31 +54,11 @@ impl Store {
         // The record may be moved between the two looks: it stays readable where it was.
         let _pin = self.pin();
         let Some(Row { row, body: Some(at) }) = self.look(table, key)? else { return Ok(None) };
-        let (head, body, row) = {
-            let tables = self.read();
-            let row = row.to_vec();
-            match tables.find(at) {
-                Found::Gone => return Err(BodyError::Gone { segment: at.segment }),
-                Found::Lost => return Err(lost(at)),
-                Found::Here(body) => {
-                    let inward = tables.place(at).expect("found in memory");
-                    let head = tables.resident_head(inward).expect("its body is in memory, so is its head");
-                    (Ok((head, tables.salt(inward))), body, row)
-                }
-                Found::OnDisk(record) => (Err(record), bytes::Bytes::new(), row),
-            }
-        };
-        let fetched = match head {
-            Ok((head, place)) => {
-                let head = decode_head(&head, place.0, place.1).expect("what is in memory was encoded here");
-                fetched(&head, body, row)
-            }
-            Err(record) => {
-                let read = record.read()?;
-                fetched(&read.head(), read.body(), row)
-            }
-        };
-        let wanted = stamp.is_none_or(|stamp| stamp == fetched.stamp) && fetched.is_owned_by(table, key);
+        let fetched = self.with_head(at, |head, body| {
+            fetched(head.expect("a segment in memory is known"), body, row.to_vec())
+        })?;
+        let wanted =
+            stamp.is_none_or(|stamp| stamp == fetched.stamp) && fetched.owners().contains(table, key);
         Ok(wanted.then_some(fetched))
     }
 
@@ -106,8 +83,7 @@ impl Store {
         let bytes = record.read_head()?;
         let head =
             decode_head(&bytes, record.file.salt(), record.at.offset).expect("checked when it was read");
-        let owners = [Some(head.owners.first), head.owners.second].into_iter().flatten();
-        let owners: Vec<_> = owners.filter(|&owner| points(owner, record.at)).collect();
+        let owners: Vec<_> = head.owners.iter().filter(|&owner| points(owner, record.at)).collect();
         let tables = self.read();
         let owners = owners.into_iter().map(|(table, key)| (table, tables.asked_for(table, key))).collect();
         Some(Wanted { owners, stamp: Some(head.stamp) })
@@ -163,7 +139,7 @@ impl Store {
         at: Location,
         good: &FetchedRecord,
     ) -> Result<Option<Location>, MendError> {
-        if !good.is_owned_by(table, key) {
+        if !good.owners().contains(table, key) {
             return Err(MendError::OtherOwner);
         }
         if is_question(table, key) {
@@ -237,7 +213,7 @@ impl Tables {
         let Some(inward) = self.place(at) else { return Ok(Ok(None)) };
         let owners = good.owners();
         let mut pointing = Vec::new();
-        for owner in [Some(owners.first), owners.second].into_iter().flatten() {
+        for owner in owners.iter() {
             if self.points_at(owner.0, owner.1, inward, loaded)? {
                 pointing.push(owner);
             }
@@ -274,38 +250,11 @@ impl Tables {
         from: &mut Vec<u8>,
         visit: &mut dyn FnMut(TableId, &[u8], Location),
     ) -> bool {
-        let Some((&current, rows)) = self.rows.range(*table..).next() else { return true };
-        if current != *table {
-            *table = current;
-            from.clear();
-        }
-        let mut left = ROWS_PER_LOCK;
-        let mut next = None;
-        rows.scan(from, None, &mut |key, body, _| {
-            if left == 0 {
-                next = Some(key.to_vec());
-                return ControlFlow::Break(());
-            }
-            left -= 1;
+        scan_some(&self.rows, table, from, &mut |table, key, body, _| {
             if let Some(at) = body {
-                visit(current, key, at);
+                visit(table, key, at);
             }
-            ControlFlow::Continue(())
-        });
-        match (next, current.0.checked_add(1)) {
-            (Some(key), _) => *from = key,
-            (None, Some(after)) => {
-                *table = TableId(after);
-                from.clear();
-            }
-            (None, None) => return true,
-        }
-        false
-    }
-
-    /// Salt and offset: what a head's checksum is seeded with.
-    pub(crate) fn salt(&self, at: Location) -> (u32, u32) {
-        (self.segments.get(&at.segment).expect("a segment in memory is known").file.salt(), at.offset)
+        })
     }
 }
 

@@ -147,7 +147,7 @@ impl RecordAt {
 }
 
 /// What is said of a body whose place is lost: a peer has it, as it has that of a damaged record.
-pub(crate) fn lost(at: Location) -> BodyError {
+fn lost(at: Location) -> BodyError {
     let what = "the leaf that said where it lies was damaged";
     BodyError::Corrupt { segment: at.segment, offset: at.offset, what, name: None }
 }
@@ -190,6 +190,31 @@ impl Store {
             Some(Found::OnDisk(record)) => record.read().map(|record| record.body()),
             Some(Found::Lost) => Err(lost(at)),
             Some(Found::Gone) => Err(BodyError::Gone { segment: at.segment }),
+        }
+    }
+
+    /// What `read` makes of a record's head and body, from memory or from the disk. There is no head where the body is still
+    /// in memory and its segment is gone.
+    pub(crate) fn with_head<T>(
+        &self,
+        at: Location,
+        read: impl FnOnce(Option<&Head<'_>>, Bytes) -> T,
+    ) -> Result<T, BodyError> {
+        let tables = self.read();
+        match tables.find(at) {
+            Found::Here(body) => {
+                let inward = tables.place(at).expect("found in memory");
+                let Some(segment) = tables.segments.get(&inward.segment) else { return Ok(read(None, body)) };
+                let head = tables.resident_head(inward).expect("its body is in memory, so is its head");
+                let head = decode_head(&head, segment.file.salt(), inward.offset);
+                Ok(read(Some(&head.expect("what is in memory was encoded here")), body))
+            }
+            Found::OnDisk(record) => {
+                drop(tables);
+                record.read().map(|record| read(Some(&record.head()), record.body()))
+            }
+            Found::Lost => Err(lost(at)),
+            Found::Gone => Err(BodyError::Gone { segment: at.segment }),
         }
     }
 

@@ -136,9 +136,4 @@ impl FetchedRecord {
             second: self.second.as_ref().map(|(table, key)| (*table, key.as_slice())),
         }
     }
-
-    pub(crate) fn is_owned_by(&self, table: TableId, key: &[u8]) -> bool {
-        let owners = self.owners();
-        owners.first == (table, key) || owners.second == Some((table, key))
-    }
 }

@@ -265,7 +265,7 @@ impl Store {
             if let Ok(read) = record.read() {
                 let (head, body) = (read.head(), read.body());
                 read_bytes += body.len() as u64;
-                if head.is_owner(table, &key) {
+                if head.owners.contains(table, &key) {
                     moved_bytes += self.move_found(rewriting, &head, &body, record.at, &mut loaded);
                     continue;
                 }
@@ -339,12 +339,6 @@ impl Rewriting {
     }
 }
 
-impl Head<'_> {
-    fn is_owner(&self, table: TableId, key: &[u8]) -> bool {
-        self.owners.first == (table, key) || self.owners.second == Some((table, key))
-    }
-}
-
 impl Tables {
     /// The segment that is most worth rewriting, if one is.
     fn rewriting(&self, unmended: &BTreeSet<u32>, condemned: &BTreeSet<u32>) -> Option<Rewriting> {
@@ -396,7 +390,7 @@ impl Tables {
     }
 
     fn is_owned(&self, head: &Head<'_>, at: Location, loaded: &Loaded) -> Result<bool, Cold> {
-        for (table, key) in [Some(head.owners.first), head.owners.second].into_iter().flatten() {
+        for (table, key) in head.owners.iter() {
             if self.points_at(table, key, at, loaded)? {
                 return Ok(true);
             }
@@ -414,7 +408,7 @@ impl Tables {
         loaded: &Loaded,
     ) -> Result<usize, Cold> {
         let mut pointing = Vec::new();
-        for (table, key) in [Some(head.owners.first), head.owners.second].into_iter().flatten() {
+        for (table, key) in head.owners.iter() {
             if self.points_at(table, key, at, loaded)? {
                 pointing.push((table, key));
             }
@@ -433,8 +427,8 @@ impl Tables {
     /// Where the record is in memory still, what moving it came to.
     fn move_resident(&mut self, at: Location, loaded: &Loaded) -> Option<Result<usize, Cold>> {
         let (head, body) = self.resident_head(at).zip(self.resident_body(at))?;
-        let (salt, offset) = self.salt(at);
-        let head = decode_head(&head, salt, offset).expect("what is in memory was encoded here");
+        let salt = self.segments.get(&at.segment).expect("a segment in memory is known").file.salt();
+        let head = decode_head(&head, salt, at.offset).expect("what is in memory was encoded here");
         Some(self.move_record(&head, &body, at, loaded))
     }
 

@@ -1,12 +1,13 @@
 //! One table's rows: an ordered map from key to *value*, where a value is the location of the body (if any) followed
 //! by the row's own bytes. Run files hold the same value bytes.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use crate::fields::{Fields, put_varint};
 use crate::hash::row_hash;
 use crate::ordered::{Builder, Ordered};
-use crate::{Location, ROW_BYTES_MAX};
+use crate::{Location, ROW_BYTES_MAX, TableId};
 
 const NO_BODY: u8 = 0;
 const WITH_BODY: u8 = 1;
@@ -100,6 +101,43 @@ impl Rows {
             visit(key, body, row)
         });
     }
+}
+
+/// Rows that background work looks at in one hold of the tables' lock.
+pub(crate) const ROWS_PER_LOCK: usize = 256;
+
+/// Visits the next [`ROWS_PER_LOCK`] rows at most of a pass over all tables, and moves `table` and `from` on. True: it is over.
+pub(crate) fn scan_some(
+    all: &BTreeMap<TableId, Rows>,
+    table: &mut TableId,
+    from: &mut Vec<u8>,
+    visit: &mut impl FnMut(TableId, &[u8], Option<Location>, &[u8]),
+) -> bool {
+    let Some((&current, rows)) = all.range(*table..).next() else { return true };
+    if current != *table {
+        *table = current;
+        from.clear();
+    }
+    let mut left = ROWS_PER_LOCK;
+    let mut next = None;
+    rows.scan(from, None, &mut |key, body, row| {
+        if left == 0 {
+            next = Some(key.to_vec());
+            return ControlFlow::Break(());
+        }
+        left -= 1;
+        visit(current, key, body, row);
+        ControlFlow::Continue(())
+    });
+    match (next, current.0.checked_add(1)) {
+        (Some(key), _) => *from = key,
+        (None, Some(after)) => {
+            *table = TableId(after);
+            from.clear();
+        }
+        (None, None) => return true,
+    }
+    false
 }
 
 /// Builds [`Rows`] in bulk from ascending keys.

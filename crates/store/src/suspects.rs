@@ -15,6 +15,7 @@ use std::sync::{MutexGuard, PoisonError};
 
 use crate::checkpoint::Keeper;
 use crate::config::{run_name, segment_name};
+use crate::rows::{ROWS_PER_LOCK, encode_value, scan_some};
 use crate::{MergeStep, Store, StoreError, TableId, Tables};
 
 /// What is known to be damaged. Held for an instant, with no other lock taken under it.
@@ -38,8 +39,6 @@ pub(crate) struct Reindexing {
 
 /// Rows that one step puts among the changes.
 const ROWS_PER_STEP: usize = 64 * ROWS_PER_LOCK;
-/// Rows put among the changes in one hold of the write lock.
-const ROWS_PER_LOCK: usize = 256;
 
 impl Store {
     pub(crate) fn suspects(&self) -> MutexGuard<'_, Suspects> {
@@ -122,33 +121,9 @@ impl Store {
 impl Tables {
     /// Puts the next rows among the changes, as they are; true behind the last row.
     fn put_again(&mut self, reindexing: &mut Reindexing) -> bool {
-        let Reindexing { table, key: from, .. } = reindexing;
-        let Some((&current, rows)) = self.rows.range(*table..).next() else { return true };
-        if current != *table {
-            *table = current;
-            from.clear();
-        }
-        let (changes, value) = (&mut self.front.changes, &mut self.value);
-        let mut left = ROWS_PER_LOCK;
-        let mut next = None;
-        rows.scan(from, None, &mut |key, body, row| {
-            if left == 0 {
-                next = Some(key.to_vec());
-                return std::ops::ControlFlow::Break(());
-            }
-            left -= 1;
-            crate::rows::encode_value(value, body, row);
-            changes.push(current, key, Some(value));
-            std::ops::ControlFlow::Continue(())
-        });
-        match (next, current.0.checked_add(1)) {
-            (Some(key), _) => *from = key,
-            (None, Some(after)) => {
-                *table = TableId(after);
-                from.clear();
-            }
-            (None, None) => return true,
-        }
-        false
+        scan_some(&self.rows, &mut reindexing.table, &mut reindexing.key, &mut |table, key, body, row| {
+            encode_value(&mut self.value, body, row);
+            self.front.changes.push(table, key, Some(&self.value));
+        })
     }
 }

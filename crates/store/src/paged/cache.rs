@@ -24,6 +24,7 @@ struct Slot {
     held: bool,
 }
 
+#[derive(Default)]
 pub(crate) struct LeafCache {
     bytes_max: u64,
     bytes: u64,
@@ -37,14 +38,7 @@ pub(crate) struct LeafCache {
 
 impl LeafCache {
     pub(crate) fn new(bytes_max: u64) -> Self {
-        Self {
-            bytes_max,
-            bytes: 0,
-            slots: BTreeMap::new(),
-            queue: VecDeque::new(),
-            held: VecDeque::new(),
-            lost: BTreeMap::new(),
-        }
+        Self { bytes_max, ..Self::default() }
     }
 
     pub(crate) fn bytes(&self) -> u64 {

@@ -8,9 +8,7 @@ use bytes::Bytes;
 
 use super::leaf::Leaf;
 use super::read::Cold;
-use super::{DIRECTORY, LEAF, Loaded, Row, Spot};
-use crate::read::{Found, lost};
-use crate::record::decode_head;
+use super::{Loaded, Row, Spot};
 use crate::{BodyError, Entry, Location, Store, TableId, Tables};
 
 /// A record's first owner, and its body. Nobody owns what lies in a segment that was removed; it may be in memory still.
@@ -105,27 +103,9 @@ impl Store {
 
     /// A record's body and its first owner.
     fn owned_body(&self, at: Location) -> Result<OwnedBody, BodyError> {
-        let found = {
-            let tables = self.read();
-            match tables.find(at) {
-                Found::Here(body) => {
-                    let inward = tables.place(at).expect("found in memory");
-                    if !tables.segments.contains_key(&inward.segment) {
-                        return Ok((None, body));
-                    }
-                    let head = tables.resident_head(inward).expect("its body is in memory, so is its head");
-                    let (salt, offset) = tables.salt(inward);
-                    let head = decode_head(&head, salt, offset).expect("what is in memory was encoded here");
-                    return Ok((Some((head.owners.first.0, head.owners.first.1.to_vec())), body));
-                }
-                Found::OnDisk(record) => record,
-                Found::Lost => return Err(lost(at)),
-                Found::Gone => return Err(BodyError::Gone { segment: at.segment }),
-            }
-        };
-        let read = found.read()?;
-        let head = read.head();
-        Ok((Some((head.owners.first.0, head.owners.first.1.to_vec())), read.body()))
+        self.with_head(at, |head, body| {
+            (head.map(|head| (head.owners.first.0, head.owners.first.1.to_vec())), body)
+        })
     }
 
     /// [`Self::load`] where there are paged tables: a leaf is kept for the command that asks for it.
@@ -146,20 +126,11 @@ impl Store {
     ) -> Result<Option<(Location, Arc<Leaf>)>, BodyError> {
         let Some((table, key)) = owner else { return Ok(None) };
         let tables = self.read();
-        let base = TableId(table.0 & !DIRECTORY);
-        if table.0 & DIRECTORY == 0 || !tables.is_paged(base) || key.first() != Some(&LEAF) {
-            return Ok(None);
-        }
         let Some(inward) = tables.place(at) else { return Ok(None) };
-        let spot = tables.leaf_of(base, &key[1..]).filter(|spot| spot.at == inward);
-        let Some(spot) = spot else { return Ok(None) };
+        let spot = tables.spot_of(table, &key).filter(|(_, spot)| spot.at == inward);
+        let Some((_, spot)) = spot else { return Ok(None) };
         // A copy of its own: else it would keep what was read along with it in memory.
-        let leaf = Leaf::decode(Bytes::copy_from_slice(body)).filter(|leaf| spot.fits(leaf));
-        let Some(leaf) = leaf else {
-            let what = "the leaf there is not the one that the index means";
-            return Err(BodyError::Corrupt { segment: at.segment, offset: at.offset, what, name: None });
-        };
-        let leaf = Arc::new(leaf);
+        let leaf = leaf_in(Bytes::copy_from_slice(body), &spot, at)?;
         tables.leaves().insert(inward, leaf.clone(), held);
         Ok(Some((inward, leaf)))
     }
@@ -174,9 +145,14 @@ impl Store {
             tables.outward(Some(spot.at)).expect("given")
         };
         let (_, body) = self.owned_body(at)?;
-        let leaf = Leaf::decode(body).filter(|leaf| spot.fits(leaf)).map(Arc::new);
-        let what = "the leaf there is not the one that the index means";
-        let corrupt = || BodyError::Corrupt { segment: at.segment, offset: at.offset, what, name: None };
-        leaf.ok_or_else(corrupt)
+        leaf_in(body, spot, at)
     }
+}
+
+/// The leaf in the body that was read at `at`, if it is the one that `spot` means.
+fn leaf_in(body: Bytes, spot: &Spot, at: Location) -> Result<Arc<Leaf>, BodyError> {
+    let leaf = Leaf::decode(body).filter(|leaf| spot.fits(leaf)).map(Arc::new);
+    let what = "the leaf there is not the one that the index means";
+    let corrupt = || BodyError::Corrupt { segment: at.segment, offset: at.offset, what, name: None };
+    leaf.ok_or_else(corrupt)
 }
