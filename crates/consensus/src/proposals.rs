@@ -109,7 +109,11 @@ impl Consensus {
         let mut entry = raft_entry(EntryKind::Membership, 0, 0, data);
         entry.data = raft_change.into();
         let first = LogIndex(self.node.raft.raft_log.last_index()).next();
-        self.append_proposed(vec![entry]);
+        let mut message = eraftpb::Message { from: self.config.id.0, ..Default::default() };
+        message.set_msg_type(eraftpb::MessageType::MsgPropose);
+        message.set_entries(vec![entry].into());
+        // Every reason to refuse was checked before: leader, no transfer, a member, within the bound of uncommitted bytes.
+        self.node.raft.step(message).expect("a checked proposal is taken");
         assert_eq!(self.node.raft.pending_conf_index, first.0, "the change is in the log as such");
         Ok((first, Term(self.node.raft.term)))
     }
@@ -129,13 +133,5 @@ impl Consensus {
             Some(to) => Err(ProposeError::Transferring { to: MemberId(to) }),
             None => Ok(()),
         }
-    }
-
-    fn append_proposed(&mut self, entries: Vec<eraftpb::Entry>) {
-        let mut message = eraftpb::Message { from: self.config.id.0, ..Default::default() };
-        message.set_msg_type(eraftpb::MessageType::MsgPropose);
-        message.set_entries(entries.into());
-        // Every reason to refuse was checked before: leader, no transfer, a member, within the bound of uncommitted bytes.
-        self.node.raft.step(message).expect("a checked proposal is taken");
     }
 }

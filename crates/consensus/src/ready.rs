@@ -3,7 +3,7 @@
 use quorate_ids::{LogIndex, MemberId, Term};
 
 use crate::consensus::Consensus;
-use crate::entry::{Entry, HardState, member};
+use crate::entry::{Entry, HardState};
 use crate::membership::SnapshotPoint;
 use crate::message::{Message, MessageKind};
 use crate::outstanding::Unpersisted;
@@ -150,12 +150,8 @@ impl Consensus {
     }
 
     fn role_change(&mut self) -> Option<RoleChange> {
-        let raft = &self.node.raft;
-        let now = RoleChange {
-            role: Role::from_raft(raft.state),
-            leader: member(raft.leader_id),
-            term: Term(raft.term),
-        };
+        let (role, leader, term) = self.leadership();
+        let now = RoleChange { role, leader, term };
         (self.reported_role.replace(now) != Some(now)).then_some(now)
     }
 

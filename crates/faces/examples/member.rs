@@ -48,7 +48,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("serving on {:?}", serving.addrs());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        while running.publish(name, &client_urls).await.is_err() {}
+        while running.handle().publish(name, &client_urls).await.is_err() {}
         let mut stopped = running.stopped();
         let _ = stopped.wait_for(Option::is_some).await;
     });

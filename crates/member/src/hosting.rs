@@ -1,17 +1,15 @@
 //! The host's side over sockets: what an [`Admission`] wants done, done.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use quorate_ids::{MemberId, Monotonic, WallTime};
+use quorate_ids::MemberId;
 use quorate_replica::joining::{Admission, Admitted, Came, JoinError, Newcomer, Patience, View, Wanted};
 use quorate_replica::membership::{Member, MembershipRequest};
-use quorate_replica::pipeline::Now;
 use quorate_replica::{MembershipRefusal, RequestError};
-use tokio::time::Instant;
 
 use crate::handle::{Handle, Shared};
-use crate::shell::ask;
+use crate::shell::{Clock, ask, nanos};
 
 /// Counts an admission for as long as it is in hand: a member that hosts one joins nobody else meanwhile.
 struct Hosting<'a>(&'a Shared);
@@ -29,10 +27,6 @@ impl Drop for Hosting<'_> {
     }
 }
 
-fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
-}
-
 impl Handle {
     /// Admits a newcomer that has no cluster yet: returns once it is a member, a learner at first, that may start.
     /// Any member takes it. Where an earlier incarnation holds its name and does not answer any more, that one is
@@ -40,10 +34,10 @@ impl Handle {
     ///
     /// Takes the time of a request at most, and so long that a holder of the name that has just died is known as dead.
     pub async fn join(&self, newcomer: &Newcomer) -> Result<Admitted, JoinError> {
-        let begun = Instant::now();
+        let clock = Clock::start();
         let members = self.members();
-        let (admission, wanted) = Admission::of(newcomer, self.patience(), self.view(&members, begun));
-        self.carry_out(admission, wanted, begun).await
+        let (admission, wanted) = Admission::of(newcomer, self.patience(), self.view(&members, clock));
+        self.carry_out(admission, wanted, clock).await
     }
 
     /// Admits the member that runs at `peer_url` under the name `name` and leads a cluster of its own: it gives that up
@@ -52,17 +46,17 @@ impl Handle {
     ///
     /// Returns once the newcomer has durably moved; see [`Self::is_settled`] for when it votes.
     pub async fn absorb(&self, name: &str, peer_url: &str, wants_vote: bool) -> Result<Admitted, JoinError> {
-        let begun = Instant::now();
+        let clock = Clock::start();
         let (admission, wanted) =
-            Admission::absorbing(name, peer_url, wants_vote, self.patience(), now(begun));
-        self.carry_out(admission, wanted, begun).await
+            Admission::absorbing(name, peer_url, wants_vote, self.patience(), clock.now());
+        self.carry_out(admission, wanted, clock).await
     }
 
     async fn carry_out(
         &self,
         mut admission: Admission,
         mut wanted: Wanted,
-        begun: Instant,
+        clock: Clock,
     ) -> Result<Admitted, JoinError> {
         let _hosting = Hosting::begin(&self.shared);
         loop {
@@ -80,7 +74,7 @@ impl Handle {
                 Wanted::Done(outcome) => return outcome,
             };
             let members = self.members();
-            wanted = admission.came(came, self.view(&members, begun));
+            wanted = admission.came(came, self.view(&members, clock));
         }
     }
 
@@ -91,9 +85,9 @@ impl Handle {
         }
     }
 
-    fn view<'a>(&self, members: &'a [Member], begun: Instant) -> View<'a> {
+    fn view<'a>(&self, members: &'a [Member], clock: Clock) -> View<'a> {
         let is_open = self.shared.admits.is_open(&self.store().read());
-        View { me: self.identity(), members, now: now(begun), admits: self.shared.admits, is_open }
+        View { me: self.identity(), members, now: clock.now(), admits: self.shared.admits, is_open }
     }
 
     /// Removes the member with this name. Answers as [`Self::change_membership`] does; a name that no member has is
@@ -111,10 +105,4 @@ impl Handle {
         let members = self.members();
         members.iter().any(|member| member.id == id && !member.wants_vote && !member.is_joining)
     }
-}
-
-/// The time for an admission that began then.
-fn now(begun: Instant) -> Now {
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Now { monotonic: Monotonic(nanos(begun.elapsed())), wall: WallTime(nanos(wall)) }
 }

@@ -596,7 +596,7 @@ pub(crate) async fn three_of(face: impl Fn(String) -> Config) -> Vec<Machine> {
     for (number, machine) in machines.iter().enumerate() {
         let url = [format!("http://{}", machine.addr)];
         let running = machine.running();
-        until("published", async || running.publish(&name(number), &url).await.is_ok()).await;
+        until("published", async || running.handle().publish(&name(number), &url).await.is_ok()).await;
     }
     for machine in &machines {
         until("each knows all addresses", async || machine.running().handle().read_index().await.is_ok())

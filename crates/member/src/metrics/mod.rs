@@ -32,7 +32,9 @@ pub struct Metrics {
     pub records_lost: IntCounter,
     pub files_condemned: IntCounter,
     backup_sent_at: IntGauge,
-    snapshot_saved_seconds: Histogram,
+    pub(crate) snapshot_saved_seconds: Histogram,
+    pub(crate) snapshots_sent: peers::Snapshots,
+    pub(crate) snapshots_received: peers::Snapshots,
     wal_fsync_seconds: Histogram,
     wal_write_seconds: Histogram,
     wal_written_bytes: IntGauge,
@@ -136,6 +138,8 @@ impl Metrics {
             wal_written_bytes: gauge("etcd_disk_wal_write_bytes_total", "Bytes of records in the log."),
             applied: applied::Applied::new(&registry),
             peers: peers::Peers::new(&registry),
+            snapshots_sent: peers::Snapshots::new(&registry, "send", "To"),
+            snapshots_received: peers::Snapshots::new(&registry, "receive", "From"),
             registry,
         }
     }

@@ -8,7 +8,7 @@ use quorate_ids::MemberId;
 use super::{Metrics, doubling, histograms, register};
 
 /// A snapshot's way in one direction, by the peer at its other end.
-pub(super) struct Snapshots {
+pub(crate) struct Snapshots {
     successes: IntCounterVec,
     failures: IntCounterVec,
     under_way: IntGaugeVec,
@@ -16,7 +16,7 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
-    fn new(registry: &Registry, verb: &str, label: &str) -> Self {
+    pub fn new(registry: &Registry, verb: &str, label: &str) -> Self {
         const BUCKETS: (f64, usize) = (0.1, 10);
         let opts = |what: &str, help: &str| {
             Opts::new(format!("etcd_network_snapshot_{verb}_{what}"), format!("Snapshots to {verb}: {help}."))
@@ -33,11 +33,11 @@ impl Snapshots {
         }
     }
 
-    fn begun(&self, peer: MemberId) {
+    pub fn begun(&self, peer: MemberId) {
         self.under_way.with_label_values(&[&peer.to_string()]).inc();
     }
 
-    fn ended(&self, peer: MemberId, took: Duration, well: bool) {
+    pub fn ended(&self, peer: MemberId, took: Duration, well: bool) {
         let peer = peer.to_string();
         self.under_way.with_label_values(&[&peer]).dec();
         if well {
@@ -61,8 +61,6 @@ pub(super) struct Peers {
     disconnected: IntCounterVec,
     sent_frames: IntCounterVec,
     received_frames: IntCounter,
-    snapshots_sent: Snapshots,
-    snapshots_received: Snapshots,
 }
 
 impl Peers {
@@ -116,8 +114,6 @@ impl Peers {
                 registry,
                 IntCounter::new("quorate_peer_received_frames_total", "Frames from all peers."),
             ),
-            snapshots_sent: Snapshots::new(registry, "send", "To"),
-            snapshots_received: Snapshots::new(registry, "receive", "From"),
         }
     }
 }
@@ -178,24 +174,5 @@ impl Metrics {
         let labels = [&local.to_string(), &peer.to_string()];
         self.peers.active.with_label_values(&labels).set(0);
         self.peers.disconnected.with_label_values(&labels).inc();
-    }
-
-    pub(crate) fn snapshot_send_begun(&self, to: MemberId) {
-        self.peers.snapshots_sent.begun(to);
-    }
-
-    pub(crate) fn snapshot_send_ended(&self, to: MemberId, took: Duration, well: bool) {
-        self.peers.snapshots_sent.ended(to, took, well);
-    }
-
-    pub(crate) fn snapshot_receive_begun(&self, from: MemberId) {
-        self.peers.snapshots_received.begun(from);
-    }
-
-    pub(crate) fn snapshot_receive_ended(&self, from: MemberId, took: Duration, well: bool) {
-        self.peers.snapshots_received.ended(from, took, well);
-        if well {
-            self.snapshot_saved_seconds.observe(took.as_secs_f64());
-        }
     }
 }

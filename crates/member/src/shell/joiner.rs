@@ -26,7 +26,7 @@ fn on_own_thread<T: Send>(ask: impl FnOnce(tokio::runtime::Runtime) -> T + Send)
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|source| StartError::Io { what: "joining".to_owned(), source })?;
+        .map_err(StartError::io("joining"))?;
     Ok(std::thread::scope(|scope| {
         let asking = scope.spawn(with_callers_log(|| ask(runtime)));
         asking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -56,7 +56,7 @@ pub fn ask_to_join(
 
 async fn ask_each(config: &Config, join: &JoinConfig, newcomer: Newcomer) -> Result<Offer, StartError> {
     let begun = Instant::now();
-    let since = |duration: Duration| Monotonic(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
+    let since = |duration: Duration| Monotonic(super::nanos(duration));
     let (mut asking, mut wants) = Asking::begin(newcomer, &join.peers, since(join.patience));
     loop {
         wants = match wants {

@@ -40,4 +40,5 @@ pub(crate) use pool::Pool;
 pub use running::{Running, Stopped};
 pub use seeding::{FoundError, Founders, found_from, found_with};
 pub use start::{StartError, has_data, start};
+pub(crate) use threads::{Clock, nanos};
 pub(crate) use transport::ask;

@@ -63,15 +63,6 @@ impl Running {
         self.stopped.clone()
     }
 
-    /// Makes this member known under its name and client URLs, if the list says otherwise. Call it once it is ready.
-    pub async fn publish(
-        &self,
-        name: &str,
-        client_urls: &[String],
-    ) -> Result<(), quorate_replica::RequestError> {
-        self.handle.publish(name, client_urls).await
-    }
-
     /// Goes on in the cluster that this member moved to ([`Stopped::Absorbed`]), behind the same peer ports and on the
     /// same disk. Its [`Handle`] is a new one; requests to the old one end with an error. Blocks for the disk.
     pub fn resume(mut self) -> Result<Self, StartError> {

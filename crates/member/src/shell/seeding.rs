@@ -51,16 +51,16 @@ pub fn found_with<E: From<FoundError>>(
     founders: Founders,
     commands: &mut dyn Iterator<Item = Result<(ModelId, Bytes), E>>,
 ) -> Result<(), E> {
-    let (wal_disk, disk, _lock) = disks(config).map_err(FoundError::from)?;
+    let disks = disks(config).map_err(FoundError::from)?;
     let open_config = open_config(config);
-    if holds_data(&wal_disk, &disk, &open_config.wal).map_err(FoundError::from)? {
+    if holds_data(&disks, &open_config.wal).map_err(FoundError::from)? {
         return Err(FoundError::Taken.into());
     }
     let founding = founders.founding();
     let mut refused = None;
     // What ends the commands is told as it is.
     let mut commands = commands.map_while(|command| command.map_err(|error| refused = Some(error)).ok());
-    let seeded = seed(&wal_disk, &disk, &open_config, &founding, &mut commands);
+    let seeded = seed(&disks.wal, &disks.data, &open_config, &founding, &mut commands);
     match refused {
         Some(error) => Err(error),
         None => seeded.map_err(|error| FoundError::from(error).into()),
@@ -69,12 +69,12 @@ pub fn found_with<E: From<FoundError>>(
 
 /// As [`found_with`], for a founder that begins with all that a backup has.
 pub fn found_from(config: &Config, founders: Founders, backup: Backup) -> Result<(), FoundError> {
-    let (wal_disk, disk, _lock) = disks(config)?;
+    let disks = disks(config)?;
     let open_config = open_config(config);
-    if holds_data(&wal_disk, &disk, &open_config.wal)? {
+    if holds_data(&disks, &open_config.wal)? {
         return Err(FoundError::Taken);
     }
-    Ok(seed_from(&wal_disk, &disk, &open_config, &founders.founding(), backup)?)
+    Ok(seed_from(&disks.wal, &disks.data, &open_config, &founders.founding(), backup)?)
 }
 
 #[cfg(test)]
@@ -122,9 +122,10 @@ mod tests {
         let begun = [1, 2, 3].map(|me| {
             let config = config();
             found_with(&config, founders(me), &mut commands(300, false)).expect("founded");
-            let (wal_disk, disk, _) = disks(&config).expect("in memory");
+            let disks = disks(&config).expect("in memory");
             let (feeds, now) = (Feeds::new(1 << 20), Now::default());
-            let stages = open(&wal_disk, &disk, open_config(&config), None, feeds, now).expect("it opens");
+            let stages =
+                open(&disks.wal, &disks.data, open_config(&config), None, feeds, now).expect("it opens");
             assert_eq!(stages.identity.member, MemberId(me));
             let hashes: Vec<u128> = table_hashes(&stages.store.read(), |_| true).collect();
             let apply = &stages.apply;

@@ -35,14 +35,17 @@ impl SnapshotWatch {
     pub fn turn_ended(&mut self, stage: &TransferStage, metrics: &Metrics) {
         let now = Instant::now();
         let (begun, ended) = changes(&mut self.sending, stage.receivers(), now);
-        begun.into_iter().for_each(|to| metrics.snapshot_send_begun(to));
+        begun.into_iter().for_each(|to| metrics.snapshots_sent.begun(to));
         for (to, since) in ended {
-            metrics.snapshot_send_ended(to, now - since, self.taken.contains(&to));
+            metrics.snapshots_sent.ended(to, now - since, self.taken.contains(&to));
         }
         let (begun, ended) = changes(&mut self.receiving, stage.sender().into_iter(), now);
-        begun.into_iter().for_each(|from| metrics.snapshot_receive_begun(from));
+        begun.into_iter().for_each(|from| metrics.snapshots_received.begun(from));
         for (from, since) in ended {
-            metrics.snapshot_receive_ended(from, now - since, self.fetched.contains(&from));
+            metrics.snapshots_received.ended(from, now - since, self.fetched.contains(&from));
+            if self.fetched.contains(&from) {
+                metrics.snapshot_saved_seconds.observe((now - since).as_secs_f64());
+            }
         }
         self.taken.clear();
         self.fetched.clear();

@@ -31,7 +31,7 @@ use super::running::Running;
 use super::threads::{self, Clock, Links};
 use super::timed_disk::TimedDisk;
 use super::transport::{self, Transport};
-use super::{applying, background, joiner};
+use super::{applying, background, joiner, nanos};
 use crate::config::{Config, InitialState, JoinConfig};
 use crate::handle::{Handle, Shared};
 use crate::large::Turns;
@@ -82,20 +82,24 @@ pub enum StartError {
     NothingToForce,
 }
 
+impl StartError {
+    pub(super) fn io(what: &str) -> impl FnOnce(std::io::Error) -> Self {
+        move |source| Self::Io { what: what.to_owned(), source }
+    }
+}
+
 /// What a member needs for a start, and again for each that follows behind the same ports.
 pub struct Base {
     config: Config,
     listeners: Vec<transport::Bound>,
-    wal_disk: Arc<dyn Disk>,
-    disk: Arc<dyn Disk>,
-    _lock: Option<FolderLock>,
+    disks: Disks,
 }
 
 /// Starts a member: binds its peer listeners, opens its data, starts its threads. Returns before a leader is known.
 /// It may block for the disk, and for peers where it has to join a cluster.
 pub fn start(mut config: Config) -> Result<Running, StartError> {
     let listeners = transport::bind(&config.listen_peer, &config.peer_tls)
-        .map_err(|source| StartError::Io { what: "the peer port is not available".to_owned(), source })?;
+        .map_err(StartError::io("the peer port is not available"))?;
     if config.advertise_peer_urls.is_empty() {
         config.advertise_peer_urls = listeners.iter().map(transport::Bound::url).collect();
     }
@@ -103,91 +107,74 @@ pub fn start(mut config: Config) -> Result<Running, StartError> {
         let own = config.advertise_peer_urls.iter().map(|url| (config.name.clone(), url.clone()));
         config.initial_cluster = own.collect();
     }
-    let (wal_disk, disk, lock) = disks(&config)?;
-    if config.force_new_cluster && !holds_data(&wal_disk, &disk, &open_config(&config).wal)? {
+    let disks = disks(&config)?;
+    if config.force_new_cluster && !holds_data(&disks, &open_config(&config).wal)? {
         return Err(StartError::NothingToForce);
     }
     if config.give_up_data {
         tracing::warn!("giving up this member's log and store, as asked: it returns as a new incarnation");
-        give_up_data(&config, &wal_disk, &disk)?;
+        give_up_data(&config, &disks)?;
     }
     if let Some(join) = &config.join {
-        join_by_request(&config, join, &wal_disk, &disk)?;
+        join_by_request(&config, join, &disks)?;
     }
-    start_on(Base { config, listeners, wal_disk, disk, _lock: lock })
+    start_on(Base { config, listeners, disks })
 }
 
 /// Opens the data and starts the threads.
 pub fn start_on(base: Base) -> Result<Running, StartError> {
-    let Base { config, wal_disk, disk, .. } = &base;
+    let Base { config, disks, .. } = &base;
     let clock = Clock::start();
     let feeds = Feeds::new(config.feed_bytes_max);
     let open_config = open_config(config);
-    let existed = holds_data(wal_disk, disk, &open_config.wal)?;
-    let founding = founding(config, wal_disk, disk, &open_config)?;
+    let existed = holds_data(disks, &open_config.wal)?;
+    let founding = founding(config, disks, &open_config)?;
     let metrics = Arc::new(Metrics::new());
-    let is_one_disk = Arc::ptr_eq(wal_disk, disk);
+    let is_one_disk = Arc::ptr_eq(&disks.wal, &disks.data);
     let disk: Arc<dyn Disk> =
-        Arc::new(TimedDisk::new(disk.clone(), open_config.wal.folder.clone(), metrics.clone()));
+        Arc::new(TimedDisk::new(disks.data.clone(), open_config.wal.folder.clone(), metrics.clone()));
     // One disk has to stay one: as two it would have two reserves in one file.
-    let wal_disk = if is_one_disk { &disk } else { wal_disk };
+    let wal_disk = if is_one_disk { &disk } else { &disks.wal };
     let stages = open(wal_disk, &disk, open_config, founding.as_ref(), feeds.clone(), clock.now())?;
     check_owner(config, &stages)?;
     tell_initial(config, existed, &stages);
     tell_tail(&stages);
-    let book = PeerBook::open(disk.clone())
-        .map_err(|source| StartError::Io { what: "the peer book".to_owned(), source })?;
+    let book = PeerBook::open(disk.clone()).map_err(StartError::io("the peer book"))?;
     run(base, stages, book, feeds, clock, metrics)
 }
 
 /// Whether a member started with these settings finds data of its own, or of the cluster that it is about to join. Else
 /// its start will be its first.
 pub fn has_data(config: &Config) -> Result<bool, StartError> {
-    let (wal_disk, disk, _lock) = disks(config)?;
-    holds_data(&wal_disk, &disk, &open_config(config).wal)
+    let disks = disks(config)?;
+    holds_data(&disks, &open_config(config).wal)
 }
 
 /// Whether the folder has a member's data, or is about to begin some.
-pub(super) fn holds_data(
-    wal_disk: &Arc<dyn Disk>,
-    disk: &Arc<dyn Disk>,
-    wal: &quorate_wal::Config,
-) -> Result<bool, StartError> {
-    let log = Wal::exists(wal_disk.as_ref(), wal)
-        .map_err(|source| StartError::Io { what: "the log's folder".to_owned(), source })?;
-    Ok(log || pending_move(disk.as_ref()).map_err(OpenError::Joining)?.is_some())
+pub(super) fn holds_data(disks: &Disks, wal: &quorate_wal::Config) -> Result<bool, StartError> {
+    let log = Wal::exists(disks.wal.as_ref(), wal).map_err(StartError::io("the log's folder"))?;
+    Ok(log || pending_move(disks.data.as_ref()).map_err(OpenError::Joining)?.is_some())
 }
 
 /// A member without data asks to be admitted, and notes what it was told before anything else. One that was removed
 /// while it was away comes back as a newcomer, where that is wished for.
-fn join_by_request(
-    config: &Config,
-    join: &JoinConfig,
-    wal_disk: &Arc<dyn Disk>,
-    disk: &Arc<dyn Disk>,
-) -> Result<(), StartError> {
+fn join_by_request(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<(), StartError> {
     let open_config = open_config(config);
-    if holds_data(wal_disk, disk, &open_config.wal)? {
-        if !join.rejoin_if_removed || !was_removed(config, join, wal_disk, disk)? {
+    if holds_data(disks, &open_config.wal)? {
+        if !join.rejoin_if_removed || !was_removed(config, join, disks)? {
             return Ok(());
         }
         tracing::warn!("this member was removed from its cluster; it joins again as a newcomer");
-        give_up_data(config, wal_disk, disk)?;
+        give_up_data(config, disks)?;
     }
     let offer = joiner::ask_to_join(config, join, Incarnation(random_u64()))?;
-    move_to(disk.as_ref(), &offer)
-        .map_err(|source| StartError::Io { what: "noting the cluster to join".to_owned(), source })
+    move_to(disks.data.as_ref(), &offer).map_err(StartError::io("noting the cluster to join"))
 }
 
-fn was_removed(
-    config: &Config,
-    join: &JoinConfig,
-    wal_disk: &Arc<dyn Disk>,
-    disk: &Arc<dyn Disk>,
-) -> Result<bool, StartError> {
+fn was_removed(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<bool, StartError> {
     let feeds = Feeds::new(config.feed_bytes_max);
     let now = Clock::start().now();
-    let stages = open(wal_disk, disk, open_config(config), None, feeds, now)?;
+    let stages = open(&disks.wal, &disks.data, open_config(config), None, feeds, now)?;
     let me = stages.identity;
     if stages.members.was_removed(me.member) {
         return Ok(true);
@@ -196,12 +183,17 @@ fn was_removed(
     joiner::peers_say_removed(config, join, me)
 }
 
-type Disks = (Arc<dyn Disk>, Arc<dyn Disk>, Option<FolderLock>);
+/// Where the log lies and where all else does, which may be one disk, and the lock on the data folder.
+pub(super) struct Disks {
+    pub wal: Arc<dyn Disk>,
+    pub data: Arc<dyn Disk>,
+    _lock: Option<FolderLock>,
+}
 
 pub(super) fn disks(config: &Config) -> Result<Disks, StartError> {
     let Some(data_dir) = &config.data_dir else {
         let disk: Arc<dyn Disk> = Arc::new(config.memory.clone().unwrap_or_default());
-        return Ok((disk.clone(), disk, None));
+        return Ok(Disks { wal: disk.clone(), data: disk, _lock: None });
     };
     let real = |path: &PathBuf| -> Result<Arc<dyn Disk>, StartError> {
         let disk = RealDisk::new(path)
@@ -217,13 +209,12 @@ pub(super) fn disks(config: &Config) -> Result<Disks, StartError> {
     let disk = real(data_dir)?;
     let lock = FolderLock::take(data_dir)?;
     let wal_disk = config.wal_dir.as_ref().map_or_else(|| Ok(disk.clone()), real)?;
-    Ok((wal_disk, disk, Some(lock)))
+    Ok(Disks { wal: wal_disk, data: disk, _lock: Some(lock) })
 }
 
 pub(super) fn open_config(config: &Config) -> OpenConfig {
     const TICKS_PER_HEARTBEAT: u32 = 1;
     let tick = config.heartbeat_interval;
-    let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     let election_ticks = (config.election_timeout.as_nanos() / tick.as_nanos().max(1)).max(2);
     let start = random_u64();
     let placeholder = Identity {
@@ -310,10 +301,10 @@ fn front_room_of_pieces(config: &Config) -> u64 {
 }
 
 /// Removes the log and every generation of the store; the peer book stays.
-fn give_up_data(config: &Config, wal_disk: &Arc<dyn Disk>, disk: &Arc<dyn Disk>) -> Result<(), StartError> {
-    Wal::remove(wal_disk.clone(), open_config(config).wal).map_err(OpenError::from)?;
-    complete_move(disk.as_ref()).map_err(OpenError::Joining)?;
-    amnesia::forget(disk.as_ref()).map_err(OpenError::AmnesiaFile)?;
+fn give_up_data(config: &Config, disks: &Disks) -> Result<(), StartError> {
+    Wal::remove(disks.wal.clone(), open_config(config).wal).map_err(OpenError::from)?;
+    complete_move(disks.data.as_ref()).map_err(OpenError::Joining)?;
+    amnesia::forget(disks.data.as_ref()).map_err(OpenError::AmnesiaFile)?;
     let Some(data_dir) = &config.data_dir else { return Ok(()) };
     let failed = |source| StartError::Io { what: format!("giving up {}", data_dir.display()), source };
     for entry in std::fs::read_dir(data_dir).map_err(failed)? {
@@ -355,20 +346,14 @@ fn tell_initial(config: &Config, existed: bool, stages: &Stages) {
 }
 
 /// What an empty folder becomes; `None` where there is data, or where there is nothing to go by.
-fn founding(
-    config: &Config,
-    wal_disk: &Arc<dyn Disk>,
-    disk: &Arc<dyn Disk>,
-    open: &OpenConfig,
-) -> Result<Option<Founding>, StartError> {
-    let exists = holds_data(wal_disk, disk, &open.wal)?;
+fn founding(config: &Config, disks: &Disks, open: &OpenConfig) -> Result<Option<Founding>, StartError> {
+    let exists = holds_data(disks, &open.wal)?;
     let incarnation = Incarnation(random_u64());
     if config.initial_state == InitialState::Existing {
         if !exists {
             // Noted before anything is begun: a crash on the way leaves a folder that goes on from there.
             let offer = joiner::ask_who_we_are(config, incarnation)?;
-            move_to(disk.as_ref(), &offer)
-                .map_err(|source| StartError::Io { what: "noting the cluster to join".to_owned(), source })?;
+            move_to(disks.data.as_ref(), &offer).map_err(StartError::io("noting the cluster to join"))?;
         }
         return Ok(None);
     }
@@ -436,19 +421,15 @@ fn run(
     clock: Clock,
     metrics: Arc<Metrics>,
 ) -> Result<Running, StartError> {
-    let io = |what: &str| {
-        let what = what.to_owned();
-        move |source| StartError::Io { what, source }
-    };
     let config = &base.config;
     let listeners: Vec<transport::Bound> = base
         .listeners
         .iter()
         .map(transport::Bound::again)
         .collect::<Result<_, _>>()
-        .map_err(io("the peer port"))?;
+        .map_err(StartError::io("the peer port"))?;
     let peer_places = listeners.iter().map(|bound| bound.place.clone()).collect();
-    let log = Arc::new(LogQueue::new().map_err(io("making the log loop's timer"))?);
+    let log = Arc::new(LogQueue::new().map_err(StartError::io("making the log loop's timer"))?);
     let tls = config.peer_tls.connector.clone();
     let http = config.peer_http.clone();
     let met = book.all();
@@ -461,7 +442,7 @@ fn run(
         log.clone(),
         metrics.clone(),
     )
-    .map_err(io("starting the peer thread"))?;
+    .map_err(StartError::io("starting the peer thread"))?;
     for (member, incarnation) in met {
         log.inbox.report(LogInput::Met { member, incarnation });
     }
@@ -473,7 +454,8 @@ fn run(
         feeds,
         metrics,
         log,
-        pool: Pool::start("quorate-read", READ_THREADS).map_err(io("starting the read threads"))?,
+        pool: Pool::start("quorate-read", READ_THREADS)
+            .map_err(StartError::io("starting the read threads"))?,
         transfer: Arc::new(Inbox::new(INBOX_MAX)),
         sequence: AtomicU64::new(1),
         waiting: Mutex::default(),
@@ -493,7 +475,7 @@ fn run(
         connector: config.peer_tls.connector.clone(),
         hosting: AtomicUsize::new(0),
         passes: transport.passes(),
-        data_disk: config.data_dir.is_some().then(|| base.disk.clone()),
+        data_disk: config.data_dir.is_some().then(|| base.disks.data.clone()),
     });
     transport.serve_newcomers(Handle { shared: shared.clone() });
     shared.visible.send_replace(stages.apply.visible());
@@ -514,7 +496,7 @@ fn run(
         background_bytes_per_second: config.background_bytes_per_second,
         slow_apply: config.slow_apply,
         pressure: Pressure::new(config.store.front_bytes_max, front_room_min(config)),
-        disk: base.disk.clone(),
+        disk: base.disks.data.clone(),
         observer: config.observer.clone(),
     });
     let Stages { log_loop, log_writer, apply, checkpoint, transfer, .. } = stages;
@@ -527,7 +509,7 @@ fn run(
         stop_patience: 2 * config.election_timeout + Duration::from_millis(500),
         again: None,
     };
-    let failed = || io("starting a member thread");
+    let failed = || StartError::io("starting a member thread");
     running.threads.extend([
         threads::spawn("quorate-wal", &links, move |l| threads::run_writer(l, log_writer))
             .map_err(failed())?,

@@ -96,7 +96,8 @@ fn member(wal_disk: Arc<dyn Disk>, disk: Arc<dyn Disk>) -> Running {
         transport::bind(&[Place::Tcp(([127, 0, 0, 1], 0).into())], &config.peer_tls).expect("a free port");
     config.advertise_peer_urls = listeners.iter().map(transport::Bound::url).collect();
     config.initial_cluster = vec![(config.name.clone(), config.advertise_peer_urls[0].clone())];
-    start_on(Base { config, listeners, wal_disk, disk, _lock: None }).expect("it starts")
+    start_on(Base { config, listeners, disks: Disks { wal: wal_disk, data: disk, _lock: None } })
+        .expect("it starts")
 }
 
 async fn write(handle: &Handle) -> Result<(), RequestError> {

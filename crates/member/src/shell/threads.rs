@@ -78,7 +78,6 @@ impl Clock {
     pub fn now(&self) -> Now {
         let elapsed = self.zero.elapsed() + Duration::from_secs(1);
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         Now { monotonic: Monotonic(nanos(elapsed)), wall: WallTime(nanos(wall)) }
     }
 
@@ -86,6 +85,10 @@ impl Clock {
     pub fn until(&self, at: Monotonic) -> Duration {
         Duration::from_nanos(at.since(self.now().monotonic))
     }
+}
+
+pub fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
 impl Links {

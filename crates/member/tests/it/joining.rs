@@ -105,7 +105,7 @@ fn a_member_that_holds_only_its_founding_is_absorbed_behind_its_ports() {
     run(async {
         leads(&host.handle()).await;
         node.handle().read_index().await.expect("it leads its own");
-        node.publish("n2", &["http://127.0.0.1:1".to_owned()]).await.expect("published");
+        node.handle().publish("n2", &["http://127.0.0.1:1".to_owned()]).await.expect("published");
         let incarnation = node.handle().identity().incarnation;
         let admitted = host.handle().absorb("n2", &url(b), true).await.expect("absorbed");
         assert_eq!(admitted.members.len(), 2);

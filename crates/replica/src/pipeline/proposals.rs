@@ -37,7 +37,7 @@ struct Pending {
 }
 
 /// The proposals of this member's clients that have no outcome yet.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Proposals {
     pending: BTreeMap<u64, Pending>,
     waiting: VecDeque<u64>,
@@ -50,14 +50,7 @@ pub struct Proposals {
 impl Proposals {
     #[must_use]
     pub fn new(count_max: usize, bytes_max: usize) -> Self {
-        Self {
-            pending: BTreeMap::new(),
-            waiting: VecDeque::new(),
-            bytes: 0,
-            count_max,
-            bytes_max,
-            committed_term: Term::ZERO,
-        }
+        Self { count_max, bytes_max, ..Self::default() }
     }
 
     /// Takes a request in; false where the queue is full.

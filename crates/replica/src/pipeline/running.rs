@@ -1,11 +1,10 @@
 //! The entry that is being applied, from its bytes to its last slice.
 
 use bytes::Bytes;
-use quorate_consensus::{EntryKind, MembershipEntry};
 use quorate_models::staged::Whole;
 use quorate_models::{Command, Cursor, ModelId};
 
-use super::Committed;
+use super::{Committed, envelope_of};
 use crate::envelope::Envelope;
 
 pub(super) struct Running {
@@ -21,14 +20,7 @@ pub(super) struct Running {
 impl Running {
     pub fn start(committed: Committed) -> Result<Self, String> {
         let said = |error: &dyn std::fmt::Display| unusable(&committed, error);
-        let envelope = match committed.entry.kind {
-            EntryKind::Empty => None,
-            EntryKind::Command => Some(Envelope::decode(&committed.entry.data).map_err(|e| said(&e))?),
-            EntryKind::Membership => {
-                let entry = MembershipEntry::decode(&committed.entry.data).map_err(|e| said(&e))?;
-                Some(Envelope::decode(&entry.context).map_err(|e| said(&e))?)
-            }
-        };
+        let envelope = envelope_of(&committed.entry).transpose().map_err(|e| said(&e))?;
         let command = match &envelope {
             Some(envelope) if envelope.model != ModelId::MEMBER => {
                 Some(Command::decode(envelope.model, &envelope.command).map_err(|e| said(&e))?)

@@ -24,15 +24,6 @@ pub struct Tally {
     pub leases_renewed: u64,
 }
 
-/// Operations of one command.
-#[derive(Clone, Copy, Default)]
-struct Ops {
-    puts: u64,
-    put_bytes: u64,
-    deletes: u64,
-    ranges: u64,
-}
-
 impl Tally {
     pub(crate) fn clear(&mut self) {
         let Self { mut commands, mut granted_seconds, .. } = std::mem::take(self);
@@ -59,26 +50,24 @@ impl Tally {
         let command = command.bare();
         let carried_out = !matches!(reply, Reply::Refused { .. } | Reply::Outdated { .. });
         self.commands.push((kind_of(command), carried_out));
-        let mut ops = Ops::default();
+        let before = self.operations();
         match (command, reply) {
             _ if !carried_out => {}
-            (Command::Put(put), _) => ops.put(&put.key, &put.value),
-            (Command::DeleteRange(_), _) => ops.deletes = 1,
-            (Command::Txn(txn), Reply::Txn(reply)) => ops.txn(txn, reply),
+            (Command::Put(put), _) => self.put(&put.key, &put.value),
+            (Command::DeleteRange(_), _) => self.deletes += 1,
+            (Command::Txn(txn), Reply::Txn(reply)) => self.txn(txn, reply),
             (_, Reply::LeaseGrant { ttl_seconds, .. }) => self.granted_seconds.push(*ttl_seconds),
             (_, Reply::LeaseRevoke { .. }) => self.leases_revoked += 1,
             (_, Reply::LeaseExpire { expired, .. }) => self.leases_expired += expired.len() as u64,
             _ => {}
         }
-        self.puts += ops.puts;
-        self.put_bytes += ops.put_bytes;
-        self.deletes += ops.deletes;
-        self.ranges += ops.ranges;
-        self.txns += u64::from(ops.puts + ops.deletes + ops.ranges > 1);
+        self.txns += u64::from(self.operations() - before > 1);
     }
-}
 
-impl Ops {
+    fn operations(&self) -> u64 {
+        self.puts + self.deletes + self.ranges
+    }
+
     fn put(&mut self, key: &[u8], value: &[u8]) {
         self.puts += 1;
         self.put_bytes += (key.len() + value.len()) as u64;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use quorate_ids::MemberId;
 use quorate_replica::frame::{FRAME_HEADER_BYTES, Frame, Hello};
 use quorate_replica::pipeline::LogInput;
@@ -111,12 +111,6 @@ async fn accepted(stream: Socket, tls: Option<&Acceptor>) -> Result<Stream<Socke
     }
 }
 
-/// What a connection begins with.
-enum First {
-    Hello(Hello),
-    JoinQuestion(Bytes),
-}
-
 /// A member that showed who it is.
 struct Proven {
     stream: Stream<Socket>,
@@ -181,19 +175,12 @@ async fn prove(
         (http.0)(HttpConnection { stream, first: buffer.freeze(), from }).await;
         return Ok(None);
     }
-    let first = in_time(async {
-        match Frame::decode(read_first(&mut stream, &mut buffer).await?)? {
-            Frame::Hello(hello) => Ok(First::Hello(hello)),
-            Frame::JoinQuestion(question) => Ok(First::JoinQuestion(question)),
-            _ => Err(LinkError::Refusing("a connection that starts without a handshake".to_owned())),
-        }
-    })
-    .await?;
-    let hello = match first {
-        First::Hello(hello) => hello,
-        First::JoinQuestion(question) => {
+    let hello = match Frame::decode(in_time(read_first(&mut stream, &mut buffer)).await?)? {
+        Frame::Hello(hello) => hello,
+        Frame::JoinQuestion(question) => {
             return questions::answer(state, stream, &question).await.map(|()| None);
         }
+        _ => return Err(LinkError::Refusing("a connection that starts without a handshake".to_owned())),
     };
     if hello.cluster.0 == 0 {
         return questions::tell_members(state, stream).await.map(|()| None);
