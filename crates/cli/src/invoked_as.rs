@@ -80,7 +80,7 @@ fn names(arguments: &[String]) -> impl Iterator<Item = &str> {
 }
 
 fn is_variable_of_0_4_alone(variable: &str) -> bool {
-    table::FLAGS.iter().any(|flag| flag.variables.contains(&variable))
+    table::FLAGS.iter().any(|flag| flag.variables().iter().any(|known| known == variable))
         && !flags::all().any(|flag| flag.variable() == variable)
 }
 

@@ -15,6 +15,7 @@ pub mod etcd2;
 pub mod eventstore;
 mod go_flags;
 mod go_values;
+mod help;
 mod notice;
 pub mod server;
 pub mod traces;

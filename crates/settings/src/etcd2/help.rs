@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use super::table::{ALIASES, Effect, FLAGS, Flag};
+use crate::help::wrapped;
 
 /// What stands above the flags.
 pub const INTRODUCTION: &str = "\
@@ -20,9 +21,6 @@ Example: a cluster of two
 /etc/etcd/etcd.conf, the file of -config, the environment and the flags; a later one of these wins.
 ";
 
-const WIDTH: usize = 110;
-const INDENT: usize = 6;
-
 /// The page.
 #[must_use]
 pub fn page() -> String {
@@ -35,7 +33,7 @@ pub fn page() -> String {
         };
         let _ = writeln!(page, "  -{}{placeholder}{default}", flag.name);
         let mut text = text_of(flag);
-        if let Some(variable) = flag.variables.last() {
+        if let Some(variable) = flag.variables().last() {
             let _ = write!(text, " {variable}.");
         }
         wrapped(&mut page, &text);
@@ -53,20 +51,6 @@ pub fn text_of(flag: &Flag) -> String {
         Effect::Used => flag.help.to_owned(),
         Effect::Nothing(why) => format!("{} Accepted without effect: {why}.", flag.help),
     }
-}
-
-fn wrapped(page: &mut String, text: &str) {
-    let mut length = 0;
-    for word in text.split_whitespace() {
-        if length > 0 && INDENT + length + 1 + word.len() > WIDTH {
-            page.push('\n');
-            length = 0;
-        }
-        let before = if length == 0 { INDENT } else { 1 };
-        let _ = write!(page, "{:before$}{word}", "");
-        length += word.len() + usize::from(length > 0);
-    }
-    page.push('\n');
 }
 
 #[cfg(test)]

@@ -39,8 +39,6 @@ pub enum Effect {
 pub struct Flag {
     pub name: &'static str,
     pub kind: Kind,
-    /// Its environment variables, the one that counts most last.
-    pub variables: &'static [&'static str],
     /// Its key in the configuration file, with the section before a dot; empty: none.
     pub key: &'static str,
     pub default: &'static str,
@@ -51,17 +49,30 @@ pub struct Flag {
 const fn flag(
     name: &'static str,
     kind: Kind,
-    variables: &'static [&'static str],
+
     key: &'static str,
     default: &'static str,
     help: &'static str,
 ) -> Flag {
-    Flag { name, kind, variables, key, default, effect: Effect::Used, help }
+    Flag { name, kind, key, default, effect: Effect::Used, help }
 }
 
-const fn without(mut flag: Flag, why: &'static str) -> Flag {
-    flag.effect = Effect::Nothing(why);
-    flag
+impl Flag {
+    const fn ignored(self, why: &'static str) -> Self {
+        Self { effect: Effect::Nothing(why), ..self }
+    }
+
+    /// Its environment variables, the one that counts most last. They are named after its key.
+    #[must_use]
+    pub fn variables(&self) -> Vec<String> {
+        let own = format!("ETCD_{}", self.key.to_uppercase().replace('.', "_"));
+        match self.key {
+            "" => Vec::new(),
+            "cors" => vec!["ETCD_CORS_ORIGINS".to_owned(), own],
+            "snapshot_count" => vec![own, "ETCD_SNAPSHOTCOUNT".to_owned()],
+            _ => vec![own],
+        }
+    }
 }
 
 const NO_PROFILES: &str = "there is no profiler in it; the metrics of 'quorate server' tell where time goes";
@@ -69,36 +80,26 @@ const NO_PROFILES: &str = "there is no profiler in it; the metrics of 'quorate s
 use Kind::{Bool, Count, List, Seconds, Text};
 
 pub const FLAGS: &[Flag] = &[
-    flag("name", Text, &["ETCD_NAME"], "name", "", "The machine's name; the host's, if not given."),
+    flag("name", Text, "name", "", "The machine's name; the host's, if not given."),
     flag(
         "data-dir",
         Text,
-        &["ETCD_DATA_DIR"],
         "data_dir",
         "",
         "Folder of the machine's log and data; <name>.etcd, if not given.",
     ),
-    flag("addr", Text, &["ETCD_ADDR"], "addr", "127.0.0.1:4001", "HOST:PORT by which clients reach it."),
+    flag("addr", Text, "addr", "127.0.0.1:4001", "HOST:PORT by which clients reach it."),
     flag(
         "bind-addr",
         Text,
-        &["ETCD_BIND_ADDR"],
         "bind_addr",
         "",
         "HOST:PORT to listen on for clients; every address, if not given. A host alone takes the port of -addr.",
     ),
-    flag(
-        "peer-addr",
-        Text,
-        &["ETCD_PEER_ADDR"],
-        "peer.addr",
-        "127.0.0.1:7001",
-        "HOST:PORT by which the other machines reach it.",
-    ),
+    flag("peer-addr", Text, "peer.addr", "127.0.0.1:7001", "HOST:PORT by which the other machines reach it."),
     flag(
         "peer-bind-addr",
         Text,
-        &["ETCD_PEER_BIND_ADDR"],
         "peer.bind_addr",
         "",
         "HOST:PORT to listen on for the other machines. A host alone takes the port of -peer-addr.",
@@ -106,23 +107,14 @@ pub const FLAGS: &[Flag] = &[
     flag(
         "peers",
         List,
-        &["ETCD_PEERS"],
         "peers",
         "",
         "Peer addresses of machines of the cluster to join. One that answers is enough.",
     ),
-    flag(
-        "peers-file",
-        Text,
-        &["ETCD_PEERS_FILE"],
-        "peers_file",
-        "",
-        "File with such addresses; it replaces -peers.",
-    ),
+    flag("peers-file", Text, "peers_file", "", "File with such addresses; it replaces -peers."),
     flag(
         "discovery",
         Text,
-        &["ETCD_DISCOVERY"],
         "discovery",
         "",
         "URL at a discovery service where the machines of a new cluster find each other.",
@@ -130,81 +122,44 @@ pub const FLAGS: &[Flag] = &[
     flag(
         "ca-file",
         Text,
-        &["ETCD_CA_FILE"],
         "ca_file",
         "",
         "CA that clients' certificates are checked with. Given, clients have to show one.",
     ),
-    flag("cert-file", Text, &["ETCD_CERT_FILE"], "cert_file", "", "Certificate for clients."),
-    flag("key-file", Text, &["ETCD_KEY_FILE"], "key_file", "", "Its key."),
+    flag("cert-file", Text, "cert_file", "", "Certificate for clients."),
+    flag("key-file", Text, "key_file", "", "Its key."),
     flag(
         "peer-ca-file",
         Text,
-        &["ETCD_PEER_CA_FILE"],
         "peer.ca_file",
         "",
         "CA that the other machines' certificates are checked with, in both directions.",
     ),
-    flag(
-        "peer-cert-file",
-        Text,
-        &["ETCD_PEER_CERT_FILE"],
-        "peer.cert_file",
-        "",
-        "Certificate between machines, for both directions.",
-    ),
-    flag("peer-key-file", Text, &["ETCD_PEER_KEY_FILE"], "peer.key_file", "", "Its key."),
-    flag(
-        "cors",
-        List,
-        &["ETCD_CORS_ORIGINS", "ETCD_CORS"],
-        "cors",
-        "",
-        "Origins whose pages may call the client port.",
-    ),
+    flag("peer-cert-file", Text, "peer.cert_file", "", "Certificate between machines, for both directions."),
+    flag("peer-key-file", Text, "peer.key_file", "", "Its key."),
+    flag("cors", List, "cors", "", "Origins whose pages may call the client port."),
     flag(
         "max-retry-attempts",
         Count,
-        &["ETCD_MAX_RETRY_ATTEMPTS"],
         "max_retry_attempts",
         "3",
         "How often the peers are tried before joining is given up.",
     ),
-    flag(
-        "retry-interval",
-        Seconds,
-        &["ETCD_RETRY_INTERVAL"],
-        "retry_interval",
-        "10",
-        "Seconds between two tries.",
-    ),
+    flag("retry-interval", Seconds, "retry_interval", "10", "Seconds between two tries."),
     flag(
         "snapshot-count",
         Count,
-        &["ETCD_SNAPSHOT_COUNT", "ETCD_SNAPSHOTCOUNT"],
         "snapshot_count",
         "10000",
         "Log entries after which a checkpoint is written.",
     ),
-    without(
-        flag("snapshot", Bool, &["ETCD_SNAPSHOT"], "snapshot", "true", "Write snapshots."),
-        "checkpoints are always written, beside the running service",
-    ),
-    without(
-        flag(
-            "max-result-buffer",
-            Count,
-            &["ETCD_MAX_RESULT_BUFFER"],
-            "max_result_buffer",
-            "1024",
-            "Size of a result buffer.",
-        ),
-        "etcd 0.4 did not use it either",
-    ),
+    flag("snapshot", Bool, "snapshot", "true", "Write snapshots.")
+        .ignored("checkpoints are always written, beside the running service"),
+    flag("max-result-buffer", Count, "max_result_buffer", "1024", "Size of a result buffer.")
+        .ignored("etcd 0.4 did not use it either"),
     flag(
         "peer-heartbeat-interval",
         Count,
-        &["ETCD_PEER_HEARTBEAT_INTERVAL"],
         "peer.heartbeat_interval",
         "50",
         "Milliseconds between the leader's heartbeats; lowered to a fifth of the election timeout.",
@@ -212,7 +167,6 @@ pub const FLAGS: &[Flag] = &[
     flag(
         "peer-election-timeout",
         Count,
-        &["ETCD_PEER_ELECTION_TIMEOUT"],
         "peer.election_timeout",
         "500",
         "Milliseconds without a leader after which a machine stands for election.",
@@ -220,7 +174,6 @@ pub const FLAGS: &[Flag] = &[
     flag(
         "cluster-active-size",
         Count,
-        &["ETCD_CLUSTER_ACTIVE_SIZE"],
         "cluster.active_size",
         "9",
         "Machines that vote. Counts where the machine founds a cluster; afterwards /v2/admin/config has it.",
@@ -228,7 +181,6 @@ pub const FLAGS: &[Flag] = &[
     flag(
         "cluster-remove-delay",
         Seconds,
-        &["ETCD_CLUSTER_REMOVE_DELAY"],
         "cluster.remove_delay",
         "1800",
         "Seconds after which a silent machine may be replaced. Counts where a cluster is founded.",
@@ -236,16 +188,14 @@ pub const FLAGS: &[Flag] = &[
     flag(
         "cluster-sync-interval",
         Seconds,
-        &["ETCD_CLUSTER_SYNC_INTERVAL"],
         "cluster.sync_interval",
         "5",
         "Seconds between two looks of a standby at the cluster. Counts where a cluster is founded.",
     ),
-    flag("console", Text, &["ETCD_CONSOLE"], "console", "", crate::CONSOLE_HELP),
+    flag("console", Text, "console", "", crate::CONSOLE_HELP),
     flag(
         "closed",
         Bool,
-        &["ETCD_CLOSED"],
         "closed",
         "false",
         "Admit no machine, and take no changes of the cluster on the peer port. For when all machines are there. etcd 0.4 \
@@ -254,7 +204,6 @@ pub const FLAGS: &[Flag] = &[
     flag(
         "forward",
         Bool,
-        &["ETCD_FORWARD"],
         "forward",
         "false",
         "Pass clients' requests on to the leader instead of telling them where it is. etcd 0.4 does not have it.",
@@ -262,7 +211,6 @@ pub const FLAGS: &[Flag] = &[
     flag(
         "history-window",
         Count,
-        &["ETCD_HISTORY_WINDOW"],
         "history_window",
         "0",
         "Events that the cluster keeps for watchers that begin in the past; 0 leaves it as it is: 1000, in a new \
@@ -271,50 +219,25 @@ pub const FLAGS: &[Flag] = &[
     flag(
         "http-read-timeout",
         Seconds,
-        &["ETCD_HTTP_READ_TIMEOUT"],
         "http_read_timeout",
         "300",
         "Seconds that a client may take to send a request.",
     ),
-    without(
-        flag(
-            "http-write-timeout",
-            Seconds,
-            &["ETCD_HTTP_WRITE_TIMEOUT"],
-            "http_write_timeout",
-            "300",
-            "Seconds that an answer may take.",
-        ),
-        "a watch may wait as long as its client does",
-    ),
-    without(
-        flag("trace", Text, &["ETCD_TRACE"], "trace", "", "Serve /debug/metrics and profiles."),
-        NO_PROFILES,
-    ),
-    without(
-        flag("graphite-host", Text, &["ETCD_GRAPHITE_HOST"], "graphite_host", "", "Send metrics there."),
-        "metrics are not pushed anywhere",
-    ),
-    without(
-        flag("cpuprofile", Text, &["ETCD_CPU_PROFILE_FILE"], "cpu_profile_file", "", "Write a profile."),
-        NO_PROFILES,
-    ),
-    flag("config", Text, &[], "", "", "Configuration file in TOML, read after /etc/etcd/etcd.conf."),
-    flag("f", Bool, &[], "", "false", "Start afresh: what the data folder holds is removed."),
-    flag("force", Bool, &[], "", "false", "The same."),
-    flag("v", Bool, &["ETCD_VERBOSE"], "verbose", "false", "Log details."),
-    flag("vv", Bool, &["ETCD_VERY_VERBOSE"], "very_verbose", "false", "The same."),
-    flag(
-        "vvv",
-        Bool,
-        &["ETCD_VERY_VERY_VERBOSE"],
-        "very_very_verbose",
-        "false",
-        "The same; there is no finer level.",
-    ),
-    flag("version", Bool, &[], "", "false", "Print the version."),
-    flag("help", Bool, &[], "", "false", "Print this page."),
-    flag("h", Bool, &[], "", "false", "Print this page."),
+    flag("http-write-timeout", Seconds, "http_write_timeout", "300", "Seconds that an answer may take.")
+        .ignored("a watch may wait as long as its client does"),
+    flag("trace", Text, "trace", "", "Serve /debug/metrics and profiles.").ignored(NO_PROFILES),
+    flag("graphite-host", Text, "graphite_host", "", "Send metrics there.")
+        .ignored("metrics are not pushed anywhere"),
+    flag("cpuprofile", Text, "cpu_profile_file", "", "Write a profile.").ignored(NO_PROFILES),
+    flag("config", Text, "", "", "Configuration file in TOML, read after /etc/etcd/etcd.conf."),
+    flag("f", Bool, "", "false", "Start afresh: what the data folder holds is removed."),
+    flag("force", Bool, "", "false", "The same."),
+    flag("v", Bool, "verbose", "false", "Log details."),
+    flag("vv", Bool, "very_verbose", "false", "The same."),
+    flag("vvv", Bool, "very_very_verbose", "false", "The same; there is no finer level."),
+    flag("version", Bool, "", "false", "Print the version."),
+    flag("help", Bool, "", "false", "Print this page."),
+    flag("h", Bool, "", "false", "Print this page."),
 ];
 
 /// Older names, and the flags that they stand for.
@@ -366,14 +289,14 @@ mod tests {
     fn names_variables_and_keys_are_unique_and_aliases_lead_somewhere() {
         let mut seen = BTreeSet::new();
         for flag in FLAGS {
-            assert!(seen.insert(flag.name), "-{} is there twice", flag.name);
-            for variable in flag.variables {
-                assert!(seen.insert(variable), "{variable} is there twice");
+            assert!(seen.insert(flag.name.to_owned()), "-{} is there twice", flag.name);
+            for variable in flag.variables() {
+                assert!(seen.insert(variable.clone()), "{variable} is there twice");
             }
             assert!(!flag.help.is_empty());
         }
         for (old, now) in ALIASES {
-            assert!(seen.insert(old), "-{old} is there twice");
+            assert!(seen.insert((*old).to_owned()), "-{old} is there twice");
             assert_eq!(find(old).map(|flag| flag.name), Some(*now));
         }
     }

@@ -103,13 +103,13 @@ impl Values {
             .filter(|(name, text)| name.starts_with("ETCD_") && !text.is_empty())
             .collect();
         for flag in FLAGS {
-            for variable in flag.variables {
-                let Some(text) = variables.get(*variable) else { continue };
+            for variable in flag.variables() {
+                let Some(text) = variables.get(&variable) else { continue };
                 // Of a variable, anything but "0" and "false" is true.
                 let text = match flag.kind {
                     Kind::Bool => (!matches!(text.as_str(), "0" | "false")).to_string(),
                     kind => checked(kind, text).map_err(|reason| ValueError::Variable {
-                        variable: (*variable).to_owned(),
+                        variable,
                         text: text.clone(),
                         reason,
                     })?,
@@ -117,7 +117,7 @@ impl Values {
                 self.given.insert(flag.name, text);
             }
         }
-        let known = |name: &String| FLAGS.iter().any(|flag| flag.variables.contains(&name.as_str()));
+        let known = |name: &String| FLAGS.iter().any(|flag| flag.variables().contains(name));
         for unknown in variables.keys().filter(|name| !known(name)) {
             self.warn(format!("unrecognized environment variable {unknown}"));
         }

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use super::{Flag, Group, Status, all};
+use crate::help::wrapped;
 
 /// What a misused command line is answered with.
 pub const USAGE_HINT: &str = "Run 'quorate server --help' for the flags.";
@@ -26,9 +27,6 @@ wins. Each flag can also come from the environment: ETCD_ and its name in capita
 ETCD_DATA_DIR. A flag wins over its variable; a configuration file replaces both.
 ";
 
-const WIDTH: usize = 110;
-const INDENT: usize = 6;
-
 /// The page.
 #[must_use]
 pub fn page() -> String {
@@ -49,9 +47,7 @@ fn describe(page: &mut String, flag: &Flag) {
         default => format!(" (default {default})"),
     };
     let _ = writeln!(page, "  --{}{}{default}", flag.name, flag.kind.placeholder());
-    for line in wrap(&text_of(flag)) {
-        let _ = writeln!(page, "{:INDENT$}{line}", "");
-    }
+    wrapped(page, &text_of(flag));
 }
 
 /// What a flag does here.
@@ -63,22 +59,6 @@ pub fn text_of(flag: &Flag) -> String {
         Status::Ignored(why) => format!("{} Accepted without effect: {why}.", flag.help),
         Status::Renamed(now) => format!("Older name of --{now}."),
     }
-}
-
-fn wrap(text: &str) -> Vec<String> {
-    let mut lines = vec![String::new()];
-    for word in text.split_whitespace() {
-        let line = lines.last_mut().expect("never empty");
-        if !line.is_empty() && INDENT + line.len() + 1 + word.len() > WIDTH {
-            lines.push(word.to_owned());
-        } else {
-            if !line.is_empty() {
-                line.push(' ');
-            }
-            line.push_str(word);
-        }
-    }
-    lines
 }
 
 #[cfg(test)]

@@ -65,6 +65,11 @@ impl Group {
         Self::Legacy,
     ];
 
+    /// A flag of this group that does what its help says.
+    const fn flag(self, name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
+        Flag { group: self, name, kind, default, status: Status::Supported, help }
+    }
+
     #[must_use]
     pub const fn title(self) -> &'static str {
         match self {
@@ -169,15 +174,14 @@ pub struct Flag {
 }
 
 impl Flag {
-    const fn new(
-        group: Group,
-        name: &'static str,
-        kind: Kind,
-        default: &'static str,
-        status: Status,
-        help: &'static str,
-    ) -> Self {
-        Self { group, name, kind, default, status, help }
+    /// Accepted without effect, for this reason.
+    const fn ignored(self, why: &'static str) -> Self {
+        Self { status: Status::Ignored(why), ..self }
+    }
+
+    /// Not supported, for this reason.
+    const fn refused(self, why: &'static str) -> Self {
+        Self { status: Status::Refused(why), ..self }
     }
 
     /// The environment variable of this flag: `ETCD_...`, or `QUORATE_...` for our own.
