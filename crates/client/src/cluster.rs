@@ -44,9 +44,8 @@ impl Client {
     /// Removes a member for good.
     pub async fn member_remove(&self, id: u64) -> Result<MemberUpdated, Error> {
         let request = pb::MemberRemoveRequest { id };
-        let answer: Result<pb::MemberRemoveResponse, Error> =
-            unary!(self, Plan::WRITE, ClusterClient, member_remove, request);
-        answer.map(|pb::MemberRemoveResponse { header, members }| MemberUpdated { header, members })
+        let answer = unary!(self, Plan::WRITE, ClusterClient, member_remove, request)?;
+        Ok(MemberUpdated { header: answer.header, members: answer.members })
     }
 
     /// Changes the peer URLs of a member.
@@ -57,16 +56,14 @@ impl Client {
     ) -> Result<MemberUpdated, Error> {
         let peer_ur_ls = peer_urls.into_iter().map(Into::into).collect();
         let request = pb::MemberUpdateRequest { id, peer_ur_ls };
-        let answer: Result<pb::MemberUpdateResponse, Error> =
-            unary!(self, Plan::WRITE, ClusterClient, member_update, request);
-        answer.map(|pb::MemberUpdateResponse { header, members }| MemberUpdated { header, members })
+        let answer = unary!(self, Plan::WRITE, ClusterClient, member_update, request)?;
+        Ok(MemberUpdated { header: answer.header, members: answer.members })
     }
 
     /// Makes a learner that has caught up a voter.
     pub async fn member_promote(&self, id: u64) -> Result<MemberUpdated, Error> {
         let request = pb::MemberPromoteRequest { id };
-        let answer: Result<pb::MemberPromoteResponse, Error> =
-            unary!(self, Plan::WRITE, ClusterClient, member_promote, request);
-        answer.map(|pb::MemberPromoteResponse { header, members }| MemberUpdated { header, members })
+        let answer = unary!(self, Plan::WRITE, ClusterClient, member_promote, request)?;
+        Ok(MemberUpdated { header: answer.header, members: answer.members })
     }
 }

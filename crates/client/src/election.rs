@@ -144,25 +144,9 @@ impl Observation {
                             self.leader = Some(Led { watch, events: VecDeque::new() });
                             return Ok(leader);
                         }
-                        None => self.wait_for_candidate(from.no_deletes()).await?,
+                        None => self.client.wait_for_event(candidates(&self.name), from.no_deletes()).await?,
                     }
                 }
-            }
-        }
-    }
-
-    async fn wait_for_candidate(&self, from: WatchOptions) -> Result<(), Error> {
-        let mut watch = match self.client.watch(candidates(&self.name), from).await {
-            Ok(watch) => watch,
-            // What was missed is seen by looking again.
-            Err(error) if error.kind() == ErrorKind::Compacted => return Ok(()),
-            Err(error) => return Err(error),
-        };
-        loop {
-            match watch.next().await {
-                Some(Ok(response)) if response.is_progress() => {}
-                Some(Err(error)) if error.kind() != ErrorKind::Compacted => return Err(error),
-                _ => return Ok(()),
             }
         }
     }

@@ -214,17 +214,7 @@ impl Client {
     pub async fn range(&self, keys: impl Into<Keys>, options: RangeOptions) -> Result<RangeResponse, Error> {
         let request = options.request(keys.into());
         let plan = if request.serializable { Plan::LOCAL_READ } else { Plan::READ };
-        self.call(plan, |connection| {
-            let request = request.clone();
-            let origin = connection.origin.clone();
-            async move {
-                KvClient::with_origin(connection, origin)
-                    .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                    .range(request)
-                    .await
-            }
-        })
-        .await
+        unary!(self, plan, KvClient, range, request)
     }
 
     /// Writes a key.

@@ -14,7 +14,7 @@ use crate::keep_alive::{KeepAlive, LeaseLost};
 use crate::keys::Keys;
 use crate::kv::{RangeOptions, SortBy};
 use crate::txn::{Compare, Is, Op, OpResponse, Txn};
-use crate::watch::{EventKind, WatchOptions};
+use crate::watch::WatchOptions;
 
 /// Why a lock is no longer held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -122,24 +122,7 @@ impl Client {
 
     /// Waits until a key is deleted, from a revision on. It may return without: look again.
     async fn wait_for_delete(&self, key: &[u8], from: i64) -> Result<(), Error> {
-        let options = WatchOptions::new().start_revision(from).no_puts();
-        let mut watch = match self.watch(key, options).await {
-            Ok(watch) => watch,
-            Err(error) if error.kind() == ErrorKind::Compacted => return Ok(()),
-            Err(error) => return Err(error),
-        };
-        while let Some(response) = watch.next().await {
-            match response {
-                Ok(response) if response.events.iter().any(|event| event.kind == EventKind::Delete) => {
-                    return Ok(());
-                }
-                Ok(_) => {}
-                // What was missed is seen by looking again.
-                Err(error) if error.kind() == ErrorKind::Compacted => return Ok(()),
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
+        self.wait_for_event(Keys::one(key), WatchOptions::new().start_revision(from).no_puts()).await
     }
 
     /// Waits until the key that `revision` created is gone.

@@ -82,9 +82,7 @@ impl Client {
     pub async fn defragment(&self, endpoint: &str) -> Result<(), Error> {
         let request = pb::DefragmentRequest {};
         let client = self.at(endpoint)?;
-        let answer: Result<pb::DefragmentResponse, Error> =
-            unary!(client, Plan::LOCAL_READ, MaintenanceClient, defragment, request);
-        answer.map(drop)
+        unary!(client, Plan::LOCAL_READ, MaintenanceClient, defragment, request).map(drop)
     }
 
     /// The alarms that are on.
@@ -117,9 +115,7 @@ impl Client {
         let leader = self.leader_endpoint().await?;
         let request = pb::MoveLeaderRequest { target_id: to };
         let client = self.at(&leader)?;
-        let answer: Result<pb::MoveLeaderResponse, Error> =
-            unary!(client, Plan::WRITE, MaintenanceClient, move_leader, request);
-        answer.map(drop)
+        unary!(client, Plan::WRITE, MaintenanceClient, move_leader, request).map(drop)
     }
 
     /// An endpoint at which the leader answers.

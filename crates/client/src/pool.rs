@@ -109,15 +109,17 @@ impl Pool {
         tls: Option<ClientTls>,
         connect_timeout: Duration,
     ) -> Result<Self, Error> {
-        let tls_default = tls.is_some();
-        let members = members(endpoints, tls_default, &[])?;
-        Ok(Self {
+        Ok(Self::of(members(endpoints, tls.is_some(), &[])?, tls, connect_timeout))
+    }
+
+    fn of(members: Members, tls: Option<ClientTls>, connect_timeout: Duration) -> Self {
+        Self {
             current: RwLock::new(Arc::new(members)),
+            tls_default: tls.is_some(),
             tls: tls.unwrap_or_default(),
-            tls_default,
             connect_timeout,
             credentials: None,
-        })
+        }
     }
 
     /// The same, for who shows these.
@@ -130,25 +132,13 @@ impl Pool {
         let members =
             self.current().members.iter().map(|member| Member::new(member.endpoint.clone())).collect();
         let members = Members { members, preferred: AtomicUsize::new(0) };
-        Self {
-            current: RwLock::new(Arc::new(members)),
-            tls: self.tls.clone(),
-            tls_default: self.tls_default,
-            connect_timeout: self.connect_timeout,
-            credentials: None,
-        }
+        Self::of(members, self.tls_default.then(|| self.tls.clone()), self.connect_timeout)
     }
 
     /// One member, without settings of TLS.
     pub fn of_one(endpoint: Endpoint, connect_timeout: Duration) -> Self {
         let members = Members { members: vec![Member::new(endpoint)], preferred: AtomicUsize::new(0) };
-        Self {
-            current: RwLock::new(Arc::new(members)),
-            tls: ClientTls::default(),
-            tls_default: false,
-            connect_timeout,
-            credentials: None,
-        }
+        Self::of(members, None, connect_timeout)
     }
 
     /// The endpoint in use that was given as `text`.

@@ -229,7 +229,6 @@ impl Client {
     /// For transactions of which the caller knows that a second time changes nothing.
     pub(crate) async fn txn_planned(&self, txn: Txn, plan: Plan) -> Result<TxnResponse, Error> {
         let request = txn.request;
-        let answer: Result<pb::TxnResponse, Error> = unary!(self, plan, KvClient, txn, request);
-        TxnResponse::read(answer?)
+        TxnResponse::read(unary!(self, plan, KvClient, txn, request)?)
     }
 }

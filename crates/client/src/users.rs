@@ -49,21 +49,20 @@ pub struct RoleGetResponse {
 
 /// Makes a call of which only the header says anything.
 macro_rules! change {
-    ($self:expr, $method:ident, $request:expr, $response:ident) => {{
+    ($self:expr, $method:ident, $request:expr) => {{
         let request = $request;
-        let answer: Result<pb::$response, Error> = unary!($self, Plan::WRITE, AuthClient, $method, request);
-        answer.map(|answer| answer.header)
+        unary!($self, Plan::WRITE, AuthClient, $method, request).map(|answer| answer.header)
     }};
 }
 
 impl Client {
     /// From now on the cluster asks its clients who they are. There has to be a user `root` with the role `root`.
     pub async fn auth_enable(&self) -> Result<Option<ResponseHeader>, Error> {
-        change!(self, auth_enable, pb::AuthEnableRequest {}, AuthEnableResponse)
+        change!(self, auth_enable, pb::AuthEnableRequest {})
     }
 
     pub async fn auth_disable(&self) -> Result<Option<ResponseHeader>, Error> {
-        change!(self, auth_disable, pb::AuthDisableRequest {}, AuthDisableResponse)
+        change!(self, auth_disable, pb::AuthDisableRequest {})
     }
 
     /// Whether clients are asked who they are, and how often users and roles have changed.
@@ -84,12 +83,12 @@ impl Client {
             options: Some(authpb::UserAddOptions { no_password: password.is_none() }),
             hashed_password: String::new(),
         };
-        change!(self, user_add, request, AuthUserAddResponse)
+        change!(self, user_add, request)
     }
 
     pub async fn user_delete(&self, name: &str) -> Result<Option<ResponseHeader>, Error> {
         let request = pb::AuthUserDeleteRequest { name: name.to_owned() };
-        change!(self, user_delete, request, AuthUserDeleteResponse)
+        change!(self, user_delete, request)
     }
 
     /// The roles of a user.
@@ -110,38 +109,32 @@ impl Client {
     ) -> Result<Option<ResponseHeader>, Error> {
         let (name, password) = (name.to_owned(), password.to_owned());
         let request = pb::AuthUserChangePasswordRequest { name, password, hashed_password: String::new() };
-        change!(self, user_change_password, request, AuthUserChangePasswordResponse)
+        change!(self, user_change_password, request)
     }
 
     pub async fn user_grant_role(&self, user: &str, role: &str) -> Result<Option<ResponseHeader>, Error> {
         let request = pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
-        change!(self, user_grant_role, request, AuthUserGrantRoleResponse)
+        change!(self, user_grant_role, request)
     }
 
     pub async fn user_revoke_role(&self, user: &str, role: &str) -> Result<Option<ResponseHeader>, Error> {
         let request = pb::AuthUserRevokeRoleRequest { name: user.to_owned(), role: role.to_owned() };
-        change!(self, user_revoke_role, request, AuthUserRevokeRoleResponse)
+        change!(self, user_revoke_role, request)
     }
 
     pub async fn role_add(&self, name: &str) -> Result<Option<ResponseHeader>, Error> {
-        change!(self, role_add, pb::AuthRoleAddRequest { name: name.to_owned() }, AuthRoleAddResponse)
+        change!(self, role_add, pb::AuthRoleAddRequest { name: name.to_owned() })
     }
 
     pub async fn role_delete(&self, role: &str) -> Result<Option<ResponseHeader>, Error> {
-        change!(
-            self,
-            role_delete,
-            pb::AuthRoleDeleteRequest { role: role.to_owned() },
-            AuthRoleDeleteResponse
-        )
+        change!(self, role_delete, pb::AuthRoleDeleteRequest { role: role.to_owned() })
     }
 
     /// What a role allows.
     pub async fn role_get(&self, role: &str) -> Result<RoleGetResponse, Error> {
         let request = pb::AuthRoleGetRequest { role: role.to_owned() };
-        let answer: Result<pb::AuthRoleGetResponse, Error> =
-            unary!(self, Plan::READ, AuthClient, role_get, request);
-        answer.map(|role| RoleGetResponse {
+        let role = unary!(self, Plan::READ, AuthClient, role_get, request)?;
+        Ok(RoleGetResponse {
             header: role.header,
             permissions: role.perm.into_iter().map(Permission::from).collect(),
         })
@@ -168,7 +161,7 @@ impl Client {
         let Keys { key, range_end } = keys;
         let perm = Some(authpb::Permission { perm_type: perm_type.into(), key, range_end });
         let request = pb::AuthRoleGrantPermissionRequest { name: role.to_owned(), perm };
-        change!(self, role_grant_permission, request, AuthRoleGrantPermissionResponse)
+        change!(self, role_grant_permission, request)
     }
 
     /// Takes back what was granted for exactly these keys.
@@ -179,6 +172,6 @@ impl Client {
     ) -> Result<Option<ResponseHeader>, Error> {
         let Keys { key, range_end } = keys;
         let request = pb::AuthRoleRevokePermissionRequest { role: role.to_owned(), key, range_end };
-        change!(self, role_revoke_permission, request, AuthRoleRevokePermissionResponse)
+        change!(self, role_revoke_permission, request)
     }
 }

@@ -171,6 +171,23 @@ impl Client {
         tokio::spawn(watcher.run(link, sender, asked));
         Ok(Watch { responses, progress })
     }
+
+    /// Returns at the first event, or where history is compacted that may have had one.
+    pub(crate) async fn wait_for_event(&self, keys: Keys, options: WatchOptions) -> Result<(), Error> {
+        let mut watch = match self.watch(keys, options).await {
+            Ok(watch) => watch,
+            // What was missed is seen by looking again.
+            Err(error) if error.kind() == ErrorKind::Compacted => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        loop {
+            match watch.next().await {
+                Some(Ok(response)) if response.is_progress() => {}
+                Some(Err(error)) if error.kind() != ErrorKind::Compacted => return Err(error),
+                _ => return Ok(()),
+            }
+        }
+    }
 }
 
 /// The watch on one member.

@@ -150,9 +150,9 @@ impl ServerCertVerifier for AllowedServers {
 }
 
 /// Takes any server that holds the key of the certificate that it shows. Only for peers whose certificates are made at
-/// start: there is nothing to check those against.
+/// start, where there is nothing to check those against, and for clients that are told to trust anyone.
 #[derive(Debug)]
-pub(crate) struct Anyone {
+pub struct Anyone {
     pub provider: Arc<CryptoProvider>,
 }
 

@@ -32,6 +32,7 @@ use rustls::crypto::CryptoProvider;
 
 pub use accept::{Acceptor, common_names_in, common_names_of};
 pub use address::AddressError;
+pub use allowed::Anyone;
 pub use connect::{Connector, taking_own};
 pub use error::{HandshakeError, TlsError};
 pub use made::SelfSigned;
