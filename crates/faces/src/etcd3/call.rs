@@ -11,13 +11,13 @@ use quorate_member::Handle;
 use quorate_models::asks_users;
 use tokio::sync::mpsc;
 
-use super::access::{Call, Demand, Need};
+use super::access::{Call, Need};
 use super::answers::RangeAnswer;
 use super::errors::{
     Code, DEADLINE_EXCEEDED, INVALID_CLIENT_API_VERSION, MEMBERS_OF_V2, NO_LEADER, NOT_SUPPORTED_FOR_LEARNER,
     STOPPED, Status, TIMED_OUT, USER_EMPTY, not_supported,
 };
-use super::methods::{Kind, Method, at_path};
+use super::methods::{Demand, Kind, Method, Retry, at_path};
 use super::metrics::Started;
 use super::pauses::Pauses;
 use super::{Thread, kv, slow, watch};
@@ -167,31 +167,9 @@ async fn stream(
 /// takes `DEADLINE_EXCEEDED` then as a reason to ask another member, whatever it asked for: a write would be done twice. So
 /// writes get what etcd gives them, after which nobody asks again.
 fn late(method: Method) -> Status {
-    match method {
-        Method::Put
-        | Method::Txn
-        | Method::DeleteRange
-        | Method::Compact
-        | Method::LeaseGrant
-        | Method::LeaseRevoke
-        | Method::MemberAdd
-        | Method::MemberRemove
-        | Method::MemberUpdate
-        | Method::MemberPromote
-        | Method::Alarm
-        | Method::MoveLeader
-        | Method::AuthEnable
-        | Method::AuthDisable
-        | Method::UserAdd
-        | Method::UserDelete
-        | Method::UserChangePassword
-        | Method::UserGrantRole
-        | Method::UserRevokeRole
-        | Method::RoleAdd
-        | Method::RoleDelete
-        | Method::RoleGrantPermission
-        | Method::RoleRevokePermission => TIMED_OUT,
-        _ => DEADLINE_EXCEEDED,
+    match method.entry().retry {
+        Retry::Once => TIMED_OUT,
+        Retry::Again => DEADLINE_EXCEEDED,
     }
 }
 
@@ -315,7 +293,7 @@ impl Thread {
 impl Call<'_> {
     /// Whether the caller may make such calls at all.
     async fn admit_user(&self, method: Method) -> Result<(), Status> {
-        let need = match Demand::of(method) {
+        let need = match method.entry().demand {
             Demand::Nothing | Demand::EachRequest => return Ok(()),
             Demand::GoodToken => {
                 return match self.authorise(&Need::AnyUser).await {

@@ -11,79 +11,52 @@ const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 /// What stands behind the answer of a call that went well.
 pub(super) static WENT_WELL: (HeaderName, HeaderValue) = (GRPC_STATUS, HeaderValue::from_static("0"));
 
-/// gRPC's codes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Code {
-    Ok = 0,
-    Canceled = 1,
-    Unknown = 2,
-    InvalidArgument = 3,
-    DeadlineExceeded = 4,
-    NotFound = 5,
-    AlreadyExists = 6,
-    PermissionDenied = 7,
-    ResourceExhausted = 8,
-    FailedPrecondition = 9,
-    Aborted = 10,
-    OutOfRange = 11,
-    Unimplemented = 12,
-    Internal = 13,
-    Unavailable = 14,
-    DataLoss = 15,
-    Unauthenticated = 16,
+macro_rules! codes {
+    ($($code:ident = $number:literal $name:literal,)*) => {
+        /// gRPC's codes.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[repr(u8)]
+        pub enum Code {
+            $($code = $number,)*
+        }
+
+        impl Code {
+            fn from_number(number: usize) -> Option<Self> {
+                match number {
+                    $($number => Some(Self::$code),)*
+                    _ => None,
+                }
+            }
+
+            /// The name that servers in Go give it, in metrics and logs.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Self::$code => $name,)*
+                }
+            }
+        }
+    };
 }
 
-impl Code {
-    const ALL: [Self; 17] = [
-        Self::Ok,
-        Self::Canceled,
-        Self::Unknown,
-        Self::InvalidArgument,
-        Self::DeadlineExceeded,
-        Self::NotFound,
-        Self::AlreadyExists,
-        Self::PermissionDenied,
-        Self::ResourceExhausted,
-        Self::FailedPrecondition,
-        Self::Aborted,
-        Self::OutOfRange,
-        Self::Unimplemented,
-        Self::Internal,
-        Self::Unavailable,
-        Self::DataLoss,
-        Self::Unauthenticated,
-    ];
-
-    /// The code of this number; `None`: gRPC has none.
-    #[must_use]
-    pub fn from_number(number: usize) -> Option<Self> {
-        Self::ALL.get(number).copied()
-    }
-
-    /// The name that servers in Go give it, in metrics and logs.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Ok => "OK",
-            Self::Canceled => "Canceled",
-            Self::Unknown => "Unknown",
-            Self::InvalidArgument => "InvalidArgument",
-            Self::DeadlineExceeded => "DeadlineExceeded",
-            Self::NotFound => "NotFound",
-            Self::AlreadyExists => "AlreadyExists",
-            Self::PermissionDenied => "PermissionDenied",
-            Self::ResourceExhausted => "ResourceExhausted",
-            Self::FailedPrecondition => "FailedPrecondition",
-            Self::Aborted => "Aborted",
-            Self::OutOfRange => "OutOfRange",
-            Self::Unimplemented => "Unimplemented",
-            Self::Internal => "Internal",
-            Self::Unavailable => "Unavailable",
-            Self::DataLoss => "DataLoss",
-            Self::Unauthenticated => "Unauthenticated",
-        }
-    }
+codes! {
+    Ok = 0 "OK",
+    Canceled = 1 "Canceled",
+    Unknown = 2 "Unknown",
+    InvalidArgument = 3 "InvalidArgument",
+    DeadlineExceeded = 4 "DeadlineExceeded",
+    NotFound = 5 "NotFound",
+    AlreadyExists = 6 "AlreadyExists",
+    PermissionDenied = 7 "PermissionDenied",
+    ResourceExhausted = 8 "ResourceExhausted",
+    FailedPrecondition = 9 "FailedPrecondition",
+    Aborted = 10 "Aborted",
+    OutOfRange = 11 "OutOfRange",
+    Unimplemented = 12 "Unimplemented",
+    Internal = 13 "Internal",
+    Unavailable = 14 "Unavailable",
+    DataLoss = 15 "DataLoss",
+    Unauthenticated = 16 "Unauthenticated",
 }
 
 /// How a call ended, other than well.

@@ -4,7 +4,6 @@
 //! the revision of the records that allowed it, and the log refuses a command that names an older one; nobody is turned
 //! away for records that this member has not caught up with.
 
-mod demands;
 mod jwt;
 mod rights;
 mod tokens;
@@ -22,7 +21,6 @@ use quorate_models::keys::{self, Command, Keys, RangeEnd, Txn, lease_keys};
 use quorate_models::{AuthRevision, Authority};
 use quorate_replica::RequestError;
 
-pub(super) use self::demands::Demand;
 pub use self::jwt::{Algorithm as JwtAlgorithm, Jwt, JwtError, JwtSettings};
 pub(super) use self::rights::{ROOT, Rights};
 use self::tokens::Tokens;

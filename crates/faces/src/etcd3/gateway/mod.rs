@@ -6,7 +6,6 @@
 //! `{"result":...}` a line.
 
 mod json;
-mod paths;
 mod socket;
 
 use std::fmt::Display;
@@ -25,7 +24,7 @@ use self::json::{Requests, Types};
 use super::Thread;
 use super::call::{self, CallBody};
 use super::errors::{Code, Status};
-use super::methods::{Kind, Method};
+use super::methods::{Kind, Method, at_gateway_path};
 use crate::grpc;
 use crate::listener::websocket::{self, Sockets};
 use crate::listener::{Body, ClientNames, FromConsole, JSON, Outgoing, RequestBody, Taken, outgoing, reply};
@@ -47,13 +46,13 @@ pub struct Gateway {
 impl Gateway {
     /// What a request with this body at this path asks for, as a message; `None`: there is no such path.
     pub fn request(&self, path: &str, body: &[u8]) -> Option<Result<Bytes, Status>> {
-        let types = self.types(paths::method_at(path)?);
+        let types = self.types(at_gateway_path(path)?);
         Some(json::message(types.input, body).map(|message| message.encode_to_vec().into()))
     }
 
     /// A body that asks for what `message` does at this path.
     pub fn body(&self, path: &str, message: Bytes) -> Option<Result<Vec<u8>, Status>> {
-        Some(json::text(self.types(paths::method_at(path)?).input, message))
+        Some(json::text(self.types(at_gateway_path(path)?).input, message))
     }
 
     fn types(&self, method: Method) -> Types {
@@ -87,7 +86,7 @@ where
     B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Display,
 {
-    let Some(method) = paths::method_at(request.uri().path()) else {
+    let Some(method) = at_gateway_path(request.uri().path()) else {
         return Err(Status::new(Code::NotFound, "Not Found"));
     };
     if request.method() != Verb::POST {

@@ -11,7 +11,7 @@ use prometheus::{
 };
 
 use super::add;
-use crate::etcd3::methods::{Kind, METHODS, Method, at_path};
+use crate::etcd3::methods::{Entry, Kind, METHODS, Method};
 
 /// Versions that clients say they have: they may say anything, and each makes time series.
 const CLIENT_VERSIONS_MAX: usize = 32;
@@ -19,35 +19,16 @@ const CLIENT_VERSIONS_MAX: usize = 32;
 const UNKNOWN_VERSION: &str = "unknown";
 
 /// What etcd calls the requests of a method in its metrics; `None` where it measures none.
-fn kind_of(method: Method) -> Option<&'static str> {
-    Some(match method {
-        Method::Range => "Range",
-        Method::Put => "Put",
-        Method::DeleteRange => "DeleteRange",
-        Method::Txn => "Txn",
-        Method::Compact => "Compaction",
-        Method::LeaseGrant => "LeaseGrant",
-        Method::LeaseRevoke => "LeaseRevoke",
-        Method::Alarm => "Alarm",
-        Method::AuthEnable => "AuthEnable",
-        Method::AuthDisable => "AuthDisable",
-        Method::AuthStatus => "AuthStatus",
-        Method::Authenticate => "Authenticate",
-        Method::UserAdd => "AuthUserAdd",
-        Method::UserGet => "AuthUserGet",
-        Method::UserList => "AuthUserList",
-        Method::UserDelete => "AuthUserDelete",
-        Method::UserChangePassword => "AuthUserChangePassword",
-        Method::UserGrantRole => "AuthUserGrantRole",
-        Method::UserRevokeRole => "AuthUserRevokeRole",
-        Method::RoleAdd => "AuthRoleAdd",
-        Method::RoleGet => "AuthRoleGet",
-        Method::RoleList => "AuthRoleList",
-        Method::RoleDelete => "AuthRoleDelete",
-        Method::RoleGrantPermission => "AuthRoleGrantPermission",
-        Method::RoleRevokePermission => "AuthRoleRevokePermission",
-        _ => return None,
-    })
+fn kind_of(entry: &Entry) -> Option<String> {
+    match entry.name {
+        name @ ("Range" | "Put" | "DeleteRange" | "Txn" | "LeaseGrant" | "LeaseRevoke" | "Alarm") => {
+            Some(name.to_owned())
+        }
+        "Compact" => Some("Compaction".to_owned()),
+        _ if entry.service != "etcdserverpb.Auth" => None,
+        name if name.starts_with("Auth") => Some(name.to_owned()),
+        name => Some(format!("Auth{name}")),
+    }
 }
 
 /// Requests that ended one way or the other, by how long they took.
@@ -115,12 +96,9 @@ impl Requests {
         let ranges =
             options("etcd_server_range_duration_seconds", "How long ranges took to read.", 0.0001, 20);
         let ranges = add(registry, HistogramVec::new(ranges, &["success"]));
-        let outcomes = |path: &str| {
-            let kind = kind_of(at_path(path).expect("it is in the table"))?;
-            Some(Outcomes::new(&seconds, &[kind]))
-        };
+        let outcomes = |entry| Some(Outcomes::new(&seconds, &[kind_of(entry)?.as_str()]));
         Self {
-            by_method: METHODS.iter().map(|entry| outcomes(entry.path)).collect(),
+            by_method: METHODS.iter().map(outcomes).collect(),
             read_only_txns: Outcomes::new(&seconds, &["ReadonlyTxn"]),
             ranges: Outcomes::new(&ranges, &[]),
             clients: counters(
