@@ -1,15 +1,12 @@
 //! One gRPC call: from its headers to its status.
 
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use ::http::{HeaderMap, Request, Response};
 use bytes::Bytes;
-use http_body::Frame;
 use quorate_member::Handle;
 use quorate_models::asks_users;
-use tokio::sync::mpsc;
 
 use super::access::{Call, Need};
 use super::answers::RangeAnswer;
@@ -22,7 +19,7 @@ use super::metrics::Started;
 use super::pauses::Pauses;
 use super::{Thread, kv, slow, watch};
 use crate::grpc::{self, Messages};
-use crate::listener::{Body, Outgoing, RequestBody, RequestBroken, Taken, outgoing};
+use crate::listener::{Body, Outgoing, RequestBody, Taken, outgoing};
 
 /// Answers up to this length are put together before they go; larger ones go piece by piece.
 const WHOLE_BYTES_MAX: usize = 256 * 1024;
@@ -33,30 +30,6 @@ const PIECES_QUEUED_BYTES_MAX: usize = 256 * 1024;
 const LARGE_ANSWER_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(300);
 /// What gRPC clients take at most.
 const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
-
-/// Where a call's messages come from.
-pub enum CallBody {
-    Client(RequestBody),
-    /// Framed messages that the JSON gateway makes.
-    Gateway(mpsc::Receiver<Bytes>),
-}
-
-impl http_body::Body for CallBody {
-    type Data = Bytes;
-    type Error = RequestBroken;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, RequestBroken>>> {
-        match self.get_mut() {
-            Self::Client(body) => Pin::new(body).poll_frame(context),
-            Self::Gateway(messages) => {
-                messages.poll_recv(context).map(|framed| Some(Ok(Frame::data(framed?))))
-            }
-        }
-    }
-}
 
 /// What a unary call came to.
 pub enum Answer {
@@ -78,7 +51,7 @@ impl Answer {
 }
 
 /// Answers a call.
-pub async fn answer(thread: Arc<Thread>, request: Request<CallBody>) -> Response<Body> {
+pub async fn answer(thread: Arc<Thread>, request: Request<RequestBody>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let path = head.uri.path();
     let Some(method) = at_path(path) else {
@@ -144,7 +117,7 @@ async fn stream(
     thread: Arc<Thread>,
     method: Method,
     head: ::http::request::Parts,
-    messages: Messages<CallBody>,
+    messages: Messages<RequestBody>,
     mut started: Started,
 ) -> Response<Body> {
     let needs_leader = needs_leader(&head.headers);
@@ -251,7 +224,7 @@ fn needs_leader(headers: &HeaderMap) -> bool {
 async fn unary(
     thread: &Call<'_>,
     method: Method,
-    mut messages: Messages<CallBody>,
+    mut messages: Messages<RequestBody>,
     started: &mut Started,
 ) -> Result<Answer, Status> {
     let message = messages.only_within(thread.shared.config.request_timeout).await?;

@@ -12,7 +12,7 @@ use quorate_wire::v3electionpb as pb;
 use super::Thread;
 use super::access::Call;
 use super::answers;
-use super::call::{Answer, CallBody};
+use super::call::Answer;
 use super::errors::{
     Code, ELECTION_NO_LEADER, ELECTION_NOT_LEADER, MISSING_LEADER_KEY, NOT_SUPPORTED_FOR_LEARNER, STOPPED,
     Status,
@@ -21,7 +21,7 @@ use super::kv::unexpected;
 use super::metrics::Started;
 use super::queues::{Name, delete, if_created, put};
 use crate::grpc::{self, Messages};
-use crate::listener::{Body, Outgoing, outgoing};
+use crate::listener::{Body, Outgoing, RequestBody, outgoing};
 
 /// Proclamations that wait for one client; a slower one gets the newest.
 const QUEUED_BYTES_MAX: usize = 64 * 1024;
@@ -141,7 +141,7 @@ fn revision_of(leader: &pb::LeaderKey) -> Revision {
 pub(super) async fn observe(
     thread: Arc<Thread>,
     head: Parts,
-    mut messages: Messages<CallBody>,
+    mut messages: Messages<RequestBody>,
     mut started: Started,
 ) -> Response<Body> {
     let request = async {

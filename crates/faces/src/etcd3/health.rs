@@ -7,11 +7,11 @@ use quorate_wire::health as pb;
 use quorate_wire::health::health_check_response::ServingStatus;
 
 use super::Thread;
-use super::call::{Answer, CallBody};
+use super::call::Answer;
 use super::errors::{Code, STOPPED, Status};
 use super::metrics::Started;
 use crate::grpc::{self, Messages};
-use crate::listener::{Body, outgoing};
+use crate::listener::{Body, RequestBody, outgoing};
 
 const UNKNOWN_SERVICE: Status = Status::new(Code::NotFound, "unknown service");
 /// Queued for one client that does not read.
@@ -42,7 +42,7 @@ impl Thread {
 /// Tells the status, and each change of it.
 pub(super) async fn watch(
     thread: Arc<Thread>,
-    mut messages: Messages<CallBody>,
+    mut messages: Messages<RequestBody>,
     mut started: Started,
 ) -> Response<Body> {
     let message = messages.only().await;

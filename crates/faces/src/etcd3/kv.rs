@@ -15,14 +15,14 @@ use quorate_wire::etcdserverpb as pb;
 
 use super::access::{Call, Need};
 use super::answers::{self, RangeAnswer};
-use super::call::{Answer, CallBody, end_stream};
+use super::call::{Answer, end_stream};
 use super::errors::{Code, NOT_SUPPORTED_FOR_LEARNER, Status, made_but};
 use super::methods::Method;
 use super::metrics::Started;
 use super::pauses::Pauses;
 use super::{Thread, requests};
 use crate::grpc::{self, Messages};
-use crate::listener::{Body, Outgoing, outgoing};
+use crate::listener::{Body, Outgoing, RequestBody, outgoing};
 
 /// Keys in the first message of a streamed range; each next one doubles while messages stay small.
 const STREAM_KEYS_FIRST: u64 = 10;
@@ -259,7 +259,7 @@ impl Call<'_> {
 pub(super) async fn range_stream(
     thread: Arc<Thread>,
     head: Parts,
-    mut messages: Messages<CallBody>,
+    mut messages: Messages<RequestBody>,
     mut started: Started,
 ) -> Response<Body> {
     let query = async {

@@ -16,12 +16,12 @@ use quorate_wire::etcdserverpb as pb;
 
 use super::Thread;
 use super::access::{Call, Need, Rights};
-use super::call::{Answer, CallBody, end_stream};
+use super::call::{Answer, end_stream};
 use super::errors::{Code, LEASE_TTL_TOO_LARGE, PERMISSION_DENIED, STOPPED, Status};
 use super::kv::unexpected;
 use super::metrics::Started;
 use crate::grpc::{self, Messages};
-use crate::listener::{Body, Taken, outgoing};
+use crate::listener::{Body, RequestBody, Taken, outgoing};
 
 /// What etcd allows at most, in seconds.
 const TTL_SECONDS_MAX: i64 = 9_000_000_000;
@@ -197,7 +197,7 @@ impl Call<'_> {
 pub(super) fn serve_keep_alives(
     thread: Arc<Thread>,
     head: Parts,
-    mut messages: Messages<CallBody>,
+    mut messages: Messages<RequestBody>,
     mut started: Started,
 ) -> Response<Body> {
     let (outgoing, body) = outgoing();
@@ -229,7 +229,7 @@ pub(super) fn serve_keep_alives(
 
 /// Waits for a keep-alive and takes those that have come with it. None: the client sends no more.
 async fn next_keep_alives(
-    messages: &mut Messages<CallBody>,
+    messages: &mut Messages<RequestBody>,
     started: &mut Started,
 ) -> Result<Vec<i64>, Status> {
     let mut ids = Vec::new();

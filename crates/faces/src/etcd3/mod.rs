@@ -228,7 +228,7 @@ impl ThreadFace for OnThread {
     fn call(&self, request: Request<RequestBody>) -> Answering {
         let thread = Arc::clone(&self.0);
         if grpc::is_grpc(request.headers()) {
-            Box::pin(call::answer(thread, request.map(call::CallBody::Client)))
+            Box::pin(call::answer(thread, request))
         } else {
             Box::pin(http::answer(thread, request))
         }

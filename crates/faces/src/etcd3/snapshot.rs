@@ -31,13 +31,13 @@ use quorate_wire::etcdserverpb as pb;
 use sha2::{Digest, Sha256};
 
 use super::answers::{put_key_value, version_len};
-use super::call::{CallBody, end_stream};
+use super::call::end_stream;
 use super::errors::{Code, STOPPED, Status};
 use super::metrics::Started;
 use super::pauses::Pauses;
 use super::{ETCD_CLUSTER_VERSION, Thread, user_records};
 use crate::grpc::{self, Messages};
-use crate::listener::{Body, Outgoing, outgoing};
+use crate::listener::{Body, Outgoing, RequestBody, outgoing};
 
 /// Of the file in one message.
 const BLOB_BYTES: usize = 64 << 10;
@@ -49,7 +49,7 @@ const SCANS_MAX: usize = 10;
 /// Answers a call.
 pub(super) async fn serve(
     thread: Arc<Thread>,
-    mut messages: Messages<CallBody>,
+    mut messages: Messages<RequestBody>,
     mut started: Started,
 ) -> Response<Body> {
     let asked = async {

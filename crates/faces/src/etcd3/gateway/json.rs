@@ -10,7 +10,7 @@ use serde_json::Deserializer;
 
 use super::super::errors::{Code, Status};
 use crate::grpc;
-use crate::listener::Share;
+use crate::listener::{RequestBody, Share};
 
 /// What a method takes and gives.
 pub struct Types {
@@ -53,8 +53,8 @@ fn senseless(error: &serde_json::Error) -> Status {
 }
 
 /// The messages in a request's body, framed as gRPC has them: one JSON value each, with or without white space between.
-pub struct Requests<B> {
-    body: B,
+pub struct Requests {
+    body: RequestBody,
     kind: MessageDescriptor,
     /// More than one may come, each to be taken as soon as it is there.
     many: bool,
@@ -65,12 +65,14 @@ pub struct Requests<B> {
     ended: bool,
 }
 
-impl<B> Requests<B>
-where
-    B: http_body::Body<Data = Bytes> + Unpin,
-    B::Error: Display,
-{
-    pub fn new(body: B, kind: MessageDescriptor, many: bool, bytes_max: usize, share: Share) -> Self {
+impl Requests {
+    pub fn new(
+        body: RequestBody,
+        kind: MessageDescriptor,
+        many: bool,
+        bytes_max: usize,
+        share: Share,
+    ) -> Self {
         Self { body, kind, many, bytes_max, buffer: BytesMut::new(), share, ended: false }
     }
 

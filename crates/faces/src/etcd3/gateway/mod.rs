@@ -8,7 +8,6 @@
 mod json;
 mod socket;
 
-use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
 use ::http::header::CONTENT_TYPE;
@@ -22,7 +21,7 @@ use tokio::sync::mpsc;
 
 use self::json::{Requests, Types};
 use super::Thread;
-use super::call::{self, CallBody};
+use super::call;
 use super::errors::{Code, Status};
 use super::methods::{Kind, Method, at_gateway_path};
 use crate::grpc;
@@ -81,11 +80,11 @@ pub(super) async fn answer(thread: Arc<Thread>, request: Request<RequestBody>) -
 }
 
 /// `goes_on`: the body stays open while the call is answered, whatever it is; its first message is taken as it comes.
-async fn respond<B>(thread: Arc<Thread>, request: Request<B>, goes_on: bool) -> Result<Response<Body>, Status>
-where
-    B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
-    B::Error: Display,
-{
+async fn respond(
+    thread: Arc<Thread>,
+    request: Request<RequestBody>,
+    goes_on: bool,
+) -> Result<Response<Body>, Status> {
     let Some(method) = at_gateway_path(request.uri().path()) else {
         return Err(Status::new(Code::NotFound, "Not Found"));
     };
@@ -115,7 +114,7 @@ where
     debug_assert!(sent.is_ok(), "the channel is empty and open");
     let sender = (kind == Kind::Bidi).then_some(sender);
     let mut further = Further { requests, sender, waiting: None };
-    let response = call::answer(Arc::clone(&thread), head.map(|()| CallBody::Gateway(receiver))).await;
+    let response = call::answer(Arc::clone(&thread), head.map(|()| RequestBody::Handed(receiver))).await;
     let mut answers = Answers::new(thread, response);
 
     // The first answer may be to a later request than the first.
@@ -218,19 +217,15 @@ impl Answers {
 }
 
 /// The requests of a call behind its first.
-struct Further<B> {
-    requests: Requests<B>,
+struct Further {
+    requests: Requests,
     /// Where they go; `None`: there are no more, or the call takes none.
     sender: Option<mpsc::Sender<Bytes>>,
     /// One that the call has not taken yet.
     waiting: Option<Bytes>,
 }
 
-impl<B> Further<B>
-where
-    B: http_body::Body<Data = Bytes> + Unpin,
-    B::Error: Display,
-{
+impl Further {
     /// Hands requests to the call as it takes them. Ends only where one can't be understood; may be cancelled at any time and
     /// begun again.
     async fn pass_on(&mut self) -> Status {
@@ -254,18 +249,14 @@ where
 }
 
 /// A call whose answers go to the client as they come.
-struct Streaming<B> {
+struct Streaming {
     output: prost_reflect::MessageDescriptor,
-    further: Further<B>,
+    further: Further,
     answers: Answers,
     outgoing: Outgoing,
 }
 
-impl<B> Streaming<B>
-where
-    B: http_body::Body<Data = Bytes> + Unpin,
-    B::Error: Display,
-{
+impl Streaming {
     async fn run(mut self, first: Answer) {
         match self.stream(first).await {
             Ok(()) => self.outgoing.close(),

@@ -2,33 +2,29 @@
 //!
 //! Browsers can't set headers on a WebSocket, so a token comes as its protocol: `Bearer, TOKEN`; or in the cookie `token`.
 
-use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use ::http::header::{AUTHORIZATION, COOKIE, HeaderValue, SEC_WEBSOCKET_PROTOCOL};
 use ::http::{HeaderMap, Request, Response};
 use bytes::Bytes;
-use http_body::Frame;
 use http_body_util::BodyExt as _;
 use tokio::sync::mpsc;
 
 use super::super::Thread;
 use super::json;
-use crate::listener::Body;
 use crate::listener::websocket::{FromClient, ToClient};
+use crate::listener::{Body, RequestBody};
 
 const BEARER: &str = "Bearer";
 
 /// Says yes to a WebSocket, and serves it.
-pub(super) fn accept<B: Send + 'static>(thread: Arc<Thread>, request: Request<B>) -> Response<Body> {
+pub(super) fn accept(thread: Arc<Thread>, request: Request<RequestBody>) -> Response<Body> {
     let headers = request.headers();
     let protocol =
         headers.get(SEC_WEBSOCKET_PROTOCOL).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let shows_token = protocol.starts_with(BEARER);
     let (sender, messages) = mpsc::channel(1);
-    let mut call = Request::new(Messages(messages));
+    let mut call = Request::new(RequestBody::Handed(messages));
     *call.method_mut() = ::http::Method::POST;
     *call.uri_mut() = request.uri().clone();
     if let Some(token) = token(protocol, headers) {
@@ -52,25 +48,10 @@ fn token(protocol: &str, headers: &HeaderMap) -> Option<HeaderValue> {
     HeaderValue::from_str(&format!("{BEARER} {token}")).ok()
 }
 
-/// The requests of a socket, as a body.
-struct Messages(mpsc::Receiver<Bytes>);
-
-impl http_body::Body for Messages {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.0.poll_recv(context).map(|message| message.map(|message| Ok(Frame::data(message))))
-    }
-}
-
 /// Ends with the call, or when the client is gone. The client's messages go to `requests`.
 async fn serve(
     thread: Arc<Thread>,
-    call: Request<Messages>,
+    call: Request<RequestBody>,
     requests: mpsc::Sender<Bytes>,
     mut from_client: FromClient,
     to_client: ToClient,

@@ -20,12 +20,11 @@ use quorate_wire::etcdserverpb as pb;
 
 use super::Thread;
 use super::access::{Call, Need};
-use super::call::CallBody;
 use super::errors::{Code, NO_LEADER, STOPPED, Status, WATCH_COMPACTED, WATCH_EMPTY_RANGE};
 use super::metrics::Started;
 use super::requests::range_end;
 use crate::grpc::{self, Messages};
-use crate::listener::{Body, Outgoing, outgoing};
+use crate::listener::{Body, Outgoing, RequestBody, outgoing};
 
 pub use hub::Hub;
 use hub::{Create, Reader, StreamId};
@@ -37,7 +36,7 @@ const LOOKS_WITHOUT_LEADER_MAX: u32 = 3;
 pub fn serve(
     thread: Arc<Thread>,
     head: Parts,
-    messages: Messages<CallBody>,
+    messages: Messages<RequestBody>,
     started: Started,
     needs_leader: bool,
 ) -> Response<Body> {
@@ -58,7 +57,7 @@ struct Serving {
     thread: Arc<Thread>,
     head: Parts,
     outgoing: Arc<Outgoing>,
-    messages: Messages<CallBody>,
+    messages: Messages<RequestBody>,
     started: Started,
     stream: StreamId,
 }
