@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::parameters::Parameters;
 use super::{Answer, Shared};
+use crate::etcd3::lease;
 
 /// Keys in one answer, if not asked for fewer, and at most; and about how many bytes of them.
 const KEYS_DEFAULT: u64 = 1000;
@@ -153,11 +154,11 @@ impl Shared {
 
     /// A lease: its id, and how many seconds it got.
     pub(super) async fn lease_for(&self, seconds: u64) -> Result<(i64, i64), Answer> {
-        let millis = self.config.election_timeout.as_millis() * 3 / 2;
-        let seconds_min = i64::try_from(millis.div_ceil(1000)).unwrap_or(i64::MAX);
+        let seconds_min = lease::ttl_seconds_min(self.config.election_timeout);
         let ttl_seconds = i64::try_from(seconds).unwrap_or(i64::MAX).max(seconds_min);
         for _ in 0..LEASE_TRIES_MAX {
-            let grant = keys::encode(&Command::LeaseGrant { id: self.next_lease_id(), ttl_seconds });
+            let grant =
+                keys::encode(&Command::LeaseGrant { id: lease::next_id(&self.lease_ids), ttl_seconds });
             match self.handle.propose::<Keys>(grant).await?.reply {
                 Reply::LeaseGrant { id, ttl_seconds, .. } => return Ok((id, ttl_seconds)),
                 Reply::Refused { error: KeysError::LeaseExists { .. }, .. } => {}

@@ -17,7 +17,7 @@ mod members;
 mod parameters;
 mod snapshot;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -89,7 +89,7 @@ impl Balsa {
     pub fn new(handle: Handle, config: Config) -> Self {
         // Far from those of etcd3's face on the same member, which begins to count in the same moment.
         const OWN_RANGE: u64 = 1 << 47;
-        let lease_ids = AtomicU64::new(crate::etcd3::first_lease_id(handle.identity().member) ^ OWN_RANGE);
+        let lease_ids = AtomicU64::new(crate::etcd3::lease::first_id(handle.identity().member) ^ OWN_RANGE);
         let round_began = Mutex::new(None);
         Self { shared: Arc::new(Shared { handle, config, lease_ids, round_began }) }
     }
@@ -289,15 +289,6 @@ impl Shared {
         match tokio::time::timeout(BODY_TIMEOUT, whole(body, bytes_max, share)).await {
             Ok(read) => read.map_err(Answer::from),
             Err(_) => Err(Answer::error(StatusCode::REQUEST_TIMEOUT, "the body did not come in time")),
-        }
-    }
-
-    fn next_lease_id(&self) -> i64 {
-        loop {
-            let id = self.lease_ids.fetch_add(1, Ordering::Relaxed) & (i64::MAX as u64);
-            if id != 0 {
-                return id as i64;
-            }
         }
     }
 }

@@ -69,21 +69,16 @@ pub async fn answer(thread: Arc<Thread>, request: Request<RequestBody>) -> Respo
     let client_version = head.headers.get("client-api-version").and_then(|version| version.to_str().ok());
     thread.shared.metrics.requests.called(method.entry().kind, client_version);
     if let Err(status) = thread.admit(method, &head.headers) {
-        started.end(status.code);
-        return grpc::response_status(&status);
+        return started.refuse(&status);
     }
     let config = &thread.shared.config;
     let messages = Messages::new(body, config.message_bytes_max(), config.bodies.share());
     let time = match grpc::timeout(&head.headers) {
         Ok(time) => time,
-        Err(status) => {
-            started.end(status.code);
-            return grpc::response_status(&status);
-        }
+        Err(status) => return started.refuse(&status),
     };
     if let Err(status) = (Call { thread: &thread, head: &head }).admit_user(method).await {
-        started.end(status.code);
-        return grpc::response_status(&status);
+        return started.refuse(&status);
     }
     match method.entry().kind {
         Kind::Unary => {
@@ -130,8 +125,7 @@ async fn stream(
         Method::RangeStream => kv::range_stream(thread, head, messages, started).await,
         _ => {
             let status = not_supported(method.entry().path);
-            started.end(status.code);
-            grpc::response_status(&status)
+            started.refuse(&status)
         }
     }
 }
@@ -158,10 +152,7 @@ fn respond(thread: &Arc<Thread>, answer: Result<Answer, Status>, mut started: St
             tokio::spawn(send_range(thread.handle().clone(), range, outgoing, started));
             grpc::response(body)
         }
-        Err(status) => {
-            started.end(status.code);
-            grpc::response_status(&status)
-        }
+        Err(status) => started.refuse(&status),
     }
 }
 

@@ -14,8 +14,8 @@ use super::access::Call;
 use super::answers;
 use super::call::Answer;
 use super::errors::{
-    Code, ELECTION_NO_LEADER, ELECTION_NOT_LEADER, MISSING_LEADER_KEY, NOT_SUPPORTED_FOR_LEARNER, STOPPED,
-    Status,
+    CANCELED, ELECTION_NO_LEADER, ELECTION_NOT_LEADER, MISSING_LEADER_KEY, NOT_SUPPORTED_FOR_LEARNER,
+    STOPPED, Status,
 };
 use super::kv::unexpected;
 use super::metrics::Started;
@@ -126,7 +126,7 @@ impl Call<'_> {
             }
             drop(pin);
             if !outgoing.below(QUEUED_BYTES_MAX).await {
-                return Err(Status::new(Code::Canceled, "context canceled"));
+                return Err(CANCELED);
             }
             change.await;
         }
@@ -156,10 +156,7 @@ pub(super) async fn observe(
     .await;
     let request = match request {
         Ok(request) => request,
-        Err(status) => {
-            started.end(status.code);
-            return grpc::response_status(&status);
-        }
+        Err(status) => return started.refuse(&status),
     };
     let (outgoing, body) = outgoing();
     tokio::spawn(async move {
@@ -168,9 +165,9 @@ pub(super) async fn observe(
         let ended = tokio::select! {
             ended = call.observe(&name, &outgoing, &mut started) => ended,
             () = thread.stopping.begun() => Err(STOPPED),
-            () = outgoing.gone() => Err(Status::new(Code::Canceled, "context canceled")),
+            () = outgoing.gone() => Err(CANCELED),
         };
-        let status = ended.err().unwrap_or(Status::new(Code::Canceled, "context canceled"));
+        let status = ended.err().unwrap_or(CANCELED);
         started.end(status.code);
         outgoing.finish(grpc::trailers(&status));
     });

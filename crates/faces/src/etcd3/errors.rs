@@ -109,6 +109,7 @@ statuses! {
     ELECTION_NOT_LEADER = Unknown "election: not leader";
     ELECTION_NO_LEADER = Unknown "election: no leader";
     MISSING_LEADER_KEY = Unknown "\"leader\" field must be provided";
+    CANCELED = Canceled "context canceled";
     DEADLINE_EXCEEDED = DeadlineExceeded "context deadline exceeded";
 }
 

@@ -50,10 +50,7 @@ pub(super) async fn watch(
     let request = message.and_then(grpc::decode::<pb::HealthCheckRequest>);
     let request = match request {
         Ok(request) => request,
-        Err(status) => {
-            started.end(status.code);
-            return grpc::response_status(&status);
-        }
+        Err(status) => return started.refuse(&status),
     };
     started.received(bytes);
     let (outgoing, body) = outgoing();

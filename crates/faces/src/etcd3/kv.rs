@@ -16,7 +16,7 @@ use quorate_wire::etcdserverpb as pb;
 use super::access::{Call, Need};
 use super::answers::{self, RangeAnswer};
 use super::call::{Answer, end_stream};
-use super::errors::{Code, NOT_SUPPORTED_FOR_LEARNER, Status, made_but};
+use super::errors::{CANCELED, Code, NOT_SUPPORTED_FOR_LEARNER, Status, made_but};
 use super::methods::Method;
 use super::metrics::Started;
 use super::pauses::Pauses;
@@ -288,10 +288,7 @@ pub(super) async fn range_stream(
             });
             grpc::response(body)
         }
-        Err(status) => {
-            started.end(status.code);
-            grpc::response_status(&status)
-        }
+        Err(status) => started.refuse(&status),
     }
 }
 
@@ -397,7 +394,7 @@ impl Stream<'_> {
         }
         self.started.sent(message.len());
         if !self.outgoing.push(message) || !self.outgoing.below(STREAM_QUEUED_BYTES_MAX).await {
-            return Err(Status::new(Code::Canceled, "context canceled"));
+            return Err(CANCELED);
         }
         Ok(())
     }

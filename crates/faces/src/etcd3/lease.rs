@@ -1,8 +1,8 @@
 //! Service Lease.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ::http::Response;
 use ::http::request::Parts;
@@ -17,7 +17,7 @@ use quorate_wire::etcdserverpb as pb;
 use super::Thread;
 use super::access::{Call, Need, Rights};
 use super::call::{Answer, end_stream};
-use super::errors::{Code, LEASE_TTL_TOO_LARGE, PERMISSION_DENIED, STOPPED, Status};
+use super::errors::{CANCELED, LEASE_TTL_TOO_LARGE, PERMISSION_DENIED, STOPPED, Status};
 use super::kv::unexpected;
 use super::metrics::Started;
 use crate::grpc::{self, Messages};
@@ -43,29 +43,30 @@ pub(crate) fn first_id(member: MemberId) -> u64 {
     member.0 << (MILLIS_BITS + COUNT_BITS) | millis << COUNT_BITS
 }
 
-impl Call<'_> {
-    /// The shortest time that a lease may have: one and a half election timeouts, rounded up.
-    fn ttl_seconds_min(&self) -> i64 {
-        let millis = self.shared.config.election_timeout.as_millis() * 3 / 2;
-        i64::try_from(millis.div_ceil(1000)).unwrap_or(i64::MAX)
-    }
-
-    pub(super) fn next_lease_id(&self) -> i64 {
-        loop {
-            let id = self.shared.lease_ids.fetch_add(1, Ordering::Relaxed) & (i64::MAX as u64);
-            if id != 0 {
-                return id as i64;
-            }
+/// The next id of those that `ids` counts: above zero.
+pub(crate) fn next_id(ids: &AtomicU64) -> i64 {
+    loop {
+        let id = ids.fetch_add(1, Ordering::Relaxed) & (i64::MAX as u64);
+        if id != 0 {
+            return id as i64;
         }
     }
+}
 
+/// The shortest time that a lease may have: one and a half election timeouts, rounded up.
+pub(crate) fn ttl_seconds_min(election_timeout: Duration) -> i64 {
+    let millis = election_timeout.as_millis() * 3 / 2;
+    i64::try_from(millis.div_ceil(1000)).unwrap_or(i64::MAX)
+}
+
+impl Call<'_> {
     pub(super) async fn lease_grant(&self, request: &pb::LeaseGrantRequest) -> Result<Answer, Status> {
         if request.ttl > TTL_SECONDS_MAX {
             return Err(LEASE_TTL_TOO_LARGE);
         }
         self.check_space()?;
-        let id = if request.id == 0 { self.next_lease_id() } else { request.id };
-        let ttl_seconds = request.ttl.max(self.ttl_seconds_min());
+        let id = if request.id == 0 { next_id(&self.shared.lease_ids) } else { request.id };
+        let ttl_seconds = request.ttl.max(ttl_seconds_min(self.shared.config.election_timeout));
         match self.propose(&Command::LeaseGrant { id, ttl_seconds }).await? {
             Reply::LeaseGrant { revision, id, ttl_seconds } => {
                 let header = Some(self.header(revision));
@@ -215,12 +216,12 @@ pub(super) fn serve_keep_alives(
                     outgoing.push(message);
                 }
             }
-            Err(Status::new(Code::Canceled, "context canceled"))
+            Err(CANCELED)
         };
         let ended: Result<(), Status> = tokio::select! {
             ended = serve => ended,
             () = thread.stopping.begun() => Err(STOPPED),
-            () = outgoing.gone() => Err(Status::new(Code::Canceled, "context canceled")),
+            () = outgoing.gone() => Err(CANCELED),
         };
         end_stream(&outgoing, &mut started, ended);
     });

@@ -4,6 +4,7 @@
 
 mod requests;
 
+use http::Response;
 use prometheus::{
     Encoder, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
     Registry, TextEncoder,
@@ -18,6 +19,7 @@ use super::methods::{METHODS, Method};
 use super::process_metrics::Process;
 use super::{Config, ETCD_CLUSTER_VERSION, ETCD_VERSION, traces};
 use crate::grpc;
+use crate::listener::Body;
 
 struct OfMethod {
     started: IntCounter,
@@ -35,8 +37,8 @@ pub struct Metrics {
     handled: IntCounterVec,
     stream_failures: IntCounterVec,
     pub requests: Requests,
-    watchers: IntGauge,
-    watch_streams: IntGauge,
+    pub watchers: IntGauge,
+    pub watch_streams: IntGauge,
     events: IntCounter,
     keys: IntGauge,
     readers: IntGauge,
@@ -44,7 +46,7 @@ pub struct Metrics {
     alarms: IntGaugeVec,
     current_revision: IntGauge,
     compact_revision: IntGauge,
-    slow_watchers: IntGauge,
+    pub slow_watchers: IntGauge,
     db_total_bytes: IntGauge,
     db_live_bytes: IntGauge,
     health_successes: IntCounter,
@@ -194,34 +196,10 @@ impl Metrics {
         }
     }
 
-    pub fn watcher_started(&self) {
-        self.watchers.inc();
-    }
-
-    pub fn watcher_ended(&self) {
-        self.watchers.dec();
-    }
-
-    pub fn watch_stream_opened(&self) {
-        self.watch_streams.inc();
-    }
-
-    pub fn watch_stream_closed(&self) {
-        self.watch_streams.dec();
-    }
-
     pub fn watch_sent(&self, sent: &Sent) {
         self.methods[Method::Watch as usize].sent.inc_by(sent.messages);
         self.sent_bytes.inc_by(sent.bytes);
         self.events.inc_by(sent.events);
-    }
-
-    pub fn watcher_parked(&self) {
-        self.slow_watchers.inc();
-    }
-
-    pub fn watcher_resumed(&self) {
-        self.slow_watchers.dec();
     }
 
     pub fn count_health(&self, healthy: bool) {
@@ -308,6 +286,12 @@ impl Started {
         if status.code != Code::Canceled {
             self.stream_failures.with_label_values(&["receive", api]).inc();
         }
+    }
+
+    /// Ends the call before anything was sent; the answer that says why.
+    pub fn refuse(&mut self, status: &grpc::Status) -> Response<Body> {
+        self.end(status.code);
+        grpc::response_status(status)
     }
 
     pub fn end(&mut self, code: Code) {

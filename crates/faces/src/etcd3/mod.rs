@@ -17,7 +17,7 @@ pub mod gateway;
 mod health;
 mod http;
 mod kv;
-mod lease;
+pub(crate) mod lease;
 mod locks;
 mod maintenance;
 mod methods;
@@ -53,7 +53,6 @@ use crate::listener::{Answering, Api, BodyBudget, Budget, Face, RequestBody, Sto
 
 pub use access::{Config as AccessConfig, Jwt, JwtAlgorithm, JwtError, JwtSettings};
 pub use auto_compaction::AutoCompaction;
-pub(crate) use lease::first_id as first_lease_id;
 pub(crate) use maintenance::alarm_name;
 pub use observation::Observation;
 pub use quota::QUOTA_BYTES_DEFAULT;

@@ -133,7 +133,7 @@ impl Call<'_> {
         if lease != 0 {
             return Ok(lease);
         }
-        let id = self.next_lease_id();
+        let id = super::lease::next_id(&self.shared.lease_ids);
         match self.propose(&Command::LeaseGrant { id, ttl_seconds: SESSION_TTL_SECONDS }).await? {
             Reply::LeaseGrant { id, .. } => Ok(id),
             other => Err(unexpected(&other)),

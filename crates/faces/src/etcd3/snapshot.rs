@@ -32,7 +32,7 @@ use sha2::{Digest, Sha256};
 
 use super::answers::{put_key_value, version_len};
 use super::call::end_stream;
-use super::errors::{Code, STOPPED, Status};
+use super::errors::{CANCELED, Code, STOPPED, Status};
 use super::metrics::Started;
 use super::pauses::Pauses;
 use super::{ETCD_CLUSTER_VERSION, Thread, user_records};
@@ -58,8 +58,7 @@ pub(super) async fn serve(
         grpc::decode::<pb::SnapshotRequest>(message)
     };
     if let Err(status) = asked.await {
-        started.end(status.code);
-        return grpc::response_status(&status);
+        return started.refuse(&status);
     }
     let (outgoing, body) = outgoing();
     tokio::spawn(async move {
@@ -306,14 +305,14 @@ impl File<'_> {
         });
         self.started.sent(message.len());
         if !self.outgoing.push(message) {
-            return Err(Status::new(Code::Canceled, "context canceled"));
+            return Err(CANCELED);
         }
         match tokio::time::timeout(STALLED_TIME_MAX, self.outgoing.below(QUEUED_BYTES_MAX)).await {
             Ok(true) => {
                 self.pauses.take().await;
                 Ok(())
             }
-            Ok(false) => Err(Status::new(Code::Canceled, "context canceled")),
+            Ok(false) => Err(CANCELED),
             Err(_) => Err(Status::new(
                 Code::DeadlineExceeded,
                 "the client took nothing of the snapshot for a minute",

@@ -133,7 +133,7 @@ impl Hub {
             parked: Arc::new(Notify::new()),
         };
         state.streams.insert(id, stream);
-        self.shared.metrics.watch_stream_opened();
+        self.shared.metrics.watch_streams.inc();
         id
     }
 
@@ -143,10 +143,10 @@ impl Hub {
         state.progress_wanted.remove(&id);
         let Some(stream) = state.streams.remove(&id) else { return };
         for place in stream.watchers.into_values() {
-            self.shared.metrics.watcher_ended();
+            self.shared.metrics.watchers.dec();
             self.forget(&mut state.set, &mut state.targets, place);
         }
-        self.shared.metrics.watch_stream_closed();
+        self.shared.metrics.watch_streams.dec();
     }
 
     fn forget(&self, set: &mut WatchSet, targets: &mut HashMap<WatchId, Target>, place: Place) {
@@ -155,7 +155,7 @@ impl Hub {
                 set.remove(watch);
                 targets.remove(&watch);
             }
-            Place::Parked(_) => self.shared.metrics.watcher_resumed(),
+            Place::Parked(_) => self.shared.metrics.slow_watchers.dec(),
         }
     }
 
@@ -189,14 +189,7 @@ impl Hub {
     pub fn refuse(&self, id: StreamId, reason: &str) {
         let state = self.lock();
         let Some(stream) = state.streams.get(&id) else { return };
-        let response = pb::WatchResponse {
-            watch_id: NO_WATCH_ID,
-            created: true,
-            canceled: true,
-            cancel_reason: reason.to_owned(),
-            ..Default::default()
-        };
-        self.answer(stream, self.newest(), response);
+        self.answer(stream, self.newest(), refused(reason));
     }
 
     pub fn create(&self, id: StreamId, create: Create) {
@@ -212,14 +205,7 @@ impl Hub {
         };
         let newest = self.newest();
         if let Some(reason) = refusal {
-            let response = pb::WatchResponse {
-                watch_id: NO_WATCH_ID,
-                created: true,
-                canceled: true,
-                cancel_reason: reason.to_owned(),
-                ..Default::default()
-            };
-            return self.answer(stream, newest, response);
+            return self.answer(stream, newest, refused(reason));
         }
         let mut watch_id = create.watch_id;
         if watch_id == 0 {
@@ -252,7 +238,7 @@ impl Hub {
         if let Some(reader) = create.reader {
             stream.readers.insert(watch_id, reader);
         }
-        self.shared.metrics.watcher_started();
+        self.shared.metrics.watchers.inc();
         self.answer(stream, newest, pb::WatchResponse { watch_id, created: true, ..Default::default() });
         self.wake.notify_one();
     }
@@ -267,7 +253,7 @@ impl Hub {
         let Some(place) = stream.watchers.remove(&watch_id) else { return };
         stream.readers.remove(&watch_id);
         self.forget(&mut state.set, &mut state.targets, place);
-        self.shared.metrics.watcher_ended();
+        self.shared.metrics.watchers.dec();
         let response = pb::WatchResponse { watch_id, canceled: true, cancel_reason, ..Default::default() };
         self.answer(stream, self.newest(), response);
     }
@@ -315,7 +301,7 @@ impl Hub {
                 let watch = state.set.add(watcher);
                 state.targets.insert(watch, target);
                 *place = Place::Watching(watch);
-                self.shared.metrics.watcher_resumed();
+                self.shared.metrics.slow_watchers.dec();
             }
         }
         self.wake.notify_one();
@@ -421,7 +407,7 @@ impl Hub {
             let Some(stream) = state.streams.get_mut(&target.stream) else { continue };
             stream.watchers.remove(&target.watch_id);
             stream.readers.remove(&target.watch_id);
-            self.shared.metrics.watcher_ended();
+            self.shared.metrics.watchers.dec();
             let response = pb::WatchResponse {
                 watch_id: target.watch_id,
                 canceled: true,
@@ -484,7 +470,7 @@ impl Hub {
             watcher.next_revision = share.first_revision();
             stream.watchers.insert(target.watch_id, Place::Parked(Box::new((watcher, target))));
             stream.parked.notify_one();
-            self.shared.metrics.watcher_parked();
+            self.shared.metrics.slow_watchers.inc();
             return;
         }
         if queued >= queue_bytes_max.saturating_mul(QUEUE_OVERFLOW) {
@@ -551,5 +537,16 @@ impl Hub {
                 self.answer(stream, reached, pb::WatchResponse { watch_id, ..Default::default() });
             }
         }
+    }
+}
+
+/// The answer to a watcher that is not made.
+fn refused(reason: &str) -> pb::WatchResponse {
+    pb::WatchResponse {
+        watch_id: NO_WATCH_ID,
+        created: true,
+        canceled: true,
+        cancel_reason: reason.to_owned(),
+        ..Default::default()
     }
 }

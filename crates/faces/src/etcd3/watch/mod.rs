@@ -20,7 +20,7 @@ use quorate_wire::etcdserverpb as pb;
 
 use super::Thread;
 use super::access::{Call, Need};
-use super::errors::{Code, NO_LEADER, STOPPED, Status, WATCH_COMPACTED, WATCH_EMPTY_RANGE};
+use super::errors::{CANCELED, NO_LEADER, STOPPED, Status, WATCH_COMPACTED, WATCH_EMPTY_RANGE};
 use super::metrics::Started;
 use super::requests::range_end;
 use crate::grpc::{self, Messages};
@@ -94,11 +94,11 @@ impl Serving {
                 }
                 below = self.outgoing.below(queue_bytes_max), if !listens => {
                     if !below {
-                        return Err(canceled());
+                        return Err(CANCELED);
                     }
                 }
                 () = &mut stopping => return Err(STOPPED),
-                () = self.outgoing.gone() => return Err(canceled()),
+                () = self.outgoing.gone() => return Err(CANCELED),
                 () = parked.notified() => {
                     // Goes on from history once the client has taken half of what waits for it.
                     let below = tokio::select! {
@@ -106,7 +106,7 @@ impl Serving {
                         () = &mut stopping => return Err(STOPPED),
                     };
                     if !below {
-                        return Err(canceled());
+                        return Err(CANCELED);
                     }
                     self.thread.hub.resume(self.stream);
                 }
@@ -158,10 +158,6 @@ impl Serving {
             Err(status) => self.thread.hub.refuse(self.stream, &status.in_words()),
         }
     }
-}
-
-fn canceled() -> Status {
-    Status::new(Code::Canceled, "context canceled")
 }
 
 /// Whether no key is in a watcher's range.
