@@ -17,6 +17,7 @@ use quorate_bolt::read::{Database, FileSource, Walk};
 use quorate_bolt::snapshot;
 use quorate_wire::authpb;
 use quorate_wire::etcdserverpb::{CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest};
+use quorate_wire::mvccpb::KeyValue;
 
 use crate::error::{Error, Fault};
 use crate::etcd2::{in_use, wal};
@@ -69,20 +70,6 @@ pub struct Keys {
     pub owner: Option<Owner>,
     /// What a person should know of what is not among them, a sentence each.
     pub notes: Vec<String>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct KeyValue {
-    #[prost(bytes = "bytes", tag = "1")]
-    key: Bytes,
-    #[prost(int64, tag = "2")]
-    create: i64,
-    #[prost(int64, tag = "4")]
-    version: i64,
-    #[prost(bytes = "bytes", tag = "5")]
-    value: Bytes,
-    #[prost(int64, tag = "6")]
-    lease: i64,
 }
 
 /// An entry of the log, as far as it tells whether it changed what the database has. A request of the v2 API is none of these.
@@ -279,7 +266,8 @@ impl Keys {
         let put = if place.is_delete {
             None
         } else {
-            let (create, version) = (number("a revision", kv.create)?, number("a version", kv.version)?);
+            let (create, version) =
+                (number("a revision", kv.create_revision)?, number("a version", kv.version)?);
             Some(Version { create, version, lease: kv.lease, value: kv.value })
         };
         Ok(Some(Change { revision: place.main, sub, key: kv.key, put }))

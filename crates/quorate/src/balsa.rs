@@ -3,7 +3,6 @@
 //! It is a [`Server`] like any other, with balsa's face, and a console that tells people what goes on.
 
 use std::fs::File;
-use std::hash::{BuildHasher as _, Hasher as _};
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -214,9 +213,7 @@ fn founding_token(volume: &Path) -> std::io::Result<String> {
         Err(error) => return Err(error),
     }
     quorate_member::private_folder(volume)?;
-    // The standard library's hasher keys come from the operating system's generator.
-    let random = || std::collections::hash_map::RandomState::new().build_hasher().finish();
-    let token = format!("{:016x}{:016x}", random(), random());
+    let token = format!("{:032x}", quorate_tls::random());
     let new = volume.join(format!("{TOKEN_FILE}.new"));
     let mut file = File::create(&new)?;
     file.write_all(token.as_bytes())?;

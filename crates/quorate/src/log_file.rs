@@ -38,8 +38,8 @@ pub enum RotationError {
     NotOneFile,
 }
 
-/// etcd's names, with its defaults.
-#[derive(Deserialize)]
+/// etcd's names; 0 stands for its default.
+#[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Given {
     maxsize: u64,
@@ -47,12 +47,6 @@ struct Given {
     maxbackups: usize,
     localtime: bool,
     compress: bool,
-}
-
-impl Default for Given {
-    fn default() -> Self {
-        Self { maxsize: MEGABYTES_DEFAULT, maxage: 0, maxbackups: 0, localtime: false, compress: false }
-    }
 }
 
 impl Rotation {

@@ -6,13 +6,13 @@
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper::header::{CONTENT_TYPE, HeaderMap, TE};
 use hyper::{Method, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use prost::Message as _;
+use quorate_faces::grpc::framed;
 use quorate_faces::traces::{Ended, Traces, Value as AttributeValue, attribute, traces};
 use quorate_member::with_callers_log;
 use quorate_wire::otlp::{ExportTraceServiceRequest, Resource, ResourceSpans, Scope, ScopeSpans, Span};
@@ -178,17 +178,12 @@ impl Collector {
             self.connection = Some(sender);
         }
         let sender = self.connection.as_mut().expect("it was just made");
-        let len = message.encoded_len();
-        let mut body = BytesMut::with_capacity(5 + len);
-        body.put_u8(0);
-        body.put_u32(u32::try_from(len).map_err(|_| "too many spans for a message".to_owned())?);
-        message.encode_raw(&mut body);
         let request = Request::builder()
             .method(Method::POST)
             .uri(format!("http://{}{PATH}", self.address))
             .header(CONTENT_TYPE, "application/grpc")
             .header(TE, "trailers")
-            .body(Full::new(body.freeze()))
+            .body(Full::new(framed(message)))
             .map_err(|error| said(&error))?;
         let response = sender.send_request(request).await.map_err(|error| said(&error))?;
         if !response.status().is_success() {

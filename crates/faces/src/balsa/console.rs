@@ -4,8 +4,9 @@
 //! (names, keys) are quoted where they could pass for something else; no line has a second one in it.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
+use jiff::Timestamp;
 use quorate_member::Events;
 use quorate_replica::Event;
 use quorate_replica::event::{MembershipChange, Observation, Peer};
@@ -47,9 +48,7 @@ impl Console {
 
     /// A line with date and time.
     pub fn log(&self, text: &str) {
-        let Civil { year, month, day, hour, minute, second, .. } = Civil::now();
-        let text = one_line(text);
-        self.sink.log(&format!("{year:04}/{month:02}/{day:02} {hour:02}:{minute:02}:{second:02} {text}"));
+        self.sink.log(&format!("{} {}", Timestamp::now().strftime("%Y/%m/%d %H:%M:%S"), one_line(text)));
     }
 
     /// A line with the seconds since the start, and where in the program it comes from.
@@ -75,7 +74,7 @@ impl Console {
                 continue;
             }
             let (level, text) = self.line(&event);
-            let at = Civil::now().with_millis();
+            let at = with_millis(Timestamp::now());
             self.sink.log(&format!("{at} [{level}] raft: {text}"));
         }
     }
@@ -214,49 +213,9 @@ fn one_line(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
-/// A moment as people write it, in universal time.
-#[derive(Debug, PartialEq, Eq)]
-struct Civil {
-    year: u64,
-    month: u64,
-    day: u64,
-    hour: u64,
-    minute: u64,
-    second: u64,
-    milli: u32,
-}
-
-impl Civil {
-    fn now() -> Self {
-        Self::of(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
-    }
-
-    fn of(since_1970: Duration) -> Self {
-        const DAYS_PER_ERA: u64 = 146_097;
-        const DAYS_TO_1970: u64 = 719_468;
-        let seconds = since_1970.as_secs();
-        // Years that begin in March: the day that a leap year adds is the last one.
-        let days = seconds / 86_400 + DAYS_TO_1970;
-        let (era, day_of_era) = (days / DAYS_PER_ERA, days % DAYS_PER_ERA);
-        let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let month_from_march = (5 * day_of_year + 2) / 153;
-        let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-        Self {
-            year: era * 400 + year_of_era + u64::from(month <= 2),
-            month,
-            day: day_of_year - (153 * month_from_march + 2) / 5 + 1,
-            hour: seconds / 3600 % 24,
-            minute: seconds / 60 % 60,
-            second: seconds % 60,
-            milli: since_1970.subsec_millis(),
-        }
-    }
-
-    fn with_millis(&self) -> String {
-        let Self { year, month, day, hour, minute, second, milli } = self;
-        format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}+0000")
-    }
+/// A moment in UTC, as raft's lines begin with it.
+fn with_millis(at: Timestamp) -> String {
+    format!("{}.{:03}+0000", at.strftime("%Y-%m-%dT%H:%M:%S"), at.as_millisecond() % 1000)
 }
 
 #[cfg(test)]
@@ -415,10 +374,12 @@ mod tests {
 
     #[test]
     fn moments_are_told_as_people_write_them() {
-        let at = |seconds: u64, millis: u64| Civil::of(Duration::from_millis(seconds * 1000 + millis));
-        assert_eq!(at(0, 0).with_millis(), "1970-01-01T00:00:00.000+0000");
-        assert_eq!(at(1_612_249_288, 7).with_millis(), "2021-02-02T07:01:28.007+0000");
-        assert_eq!(at(951_782_400, 0).with_millis(), "2000-02-29T00:00:00.000+0000");
-        assert_eq!(at(4_107_542_399, 999).with_millis(), "2100-02-28T23:59:59.999+0000");
+        let at = |seconds: i64, millis: i64| {
+            with_millis(Timestamp::from_millisecond(seconds * 1000 + millis).expect("a moment"))
+        };
+        assert_eq!(at(0, 0), "1970-01-01T00:00:00.000+0000");
+        assert_eq!(at(1_612_249_288, 7), "2021-02-02T07:01:28.007+0000");
+        assert_eq!(at(951_782_400, 0), "2000-02-29T00:00:00.000+0000");
+        assert_eq!(at(4_107_542_399, 999), "2100-02-28T23:59:59.999+0000");
     }
 }

@@ -3,11 +3,14 @@
 use std::borrow::Cow;
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 
 use crate::listener::BodyFault;
 
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+/// What is escaped in a message, beside all that is not ASCII.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 /// What stands behind the answer of a call that went well.
 pub(super) static WENT_WELL: (HeaderName, HeaderValue) = (GRPC_STATUS, HeaderValue::from_static("0"));
 
@@ -92,7 +95,8 @@ impl From<BodyFault> for Status {
 #[must_use]
 pub fn status_of(headers: &HeaderMap) -> Option<Result<(), Status>> {
     let code = headers.get(GRPC_STATUS)?.to_str().ok()?.parse().ok().and_then(Code::from_number);
-    let text = headers.get(GRPC_MESSAGE).map_or(String::new(), |text| percent_decoded(text.as_bytes()));
+    let text = headers.get(GRPC_MESSAGE).map(HeaderValue::as_bytes).unwrap_or_default();
+    let text = percent_decode(text).decode_utf8_lossy().into_owned();
     Some(match code {
         Some(Code::Ok) => Ok(()),
         code => Err(Status::with(code.unwrap_or(Code::Unknown), text)),
@@ -118,44 +122,10 @@ pub fn trailers(status: &Status) -> HeaderMap {
 pub(super) fn put_status(headers: &mut HeaderMap, status: &Status) {
     headers.insert(GRPC_STATUS, HeaderValue::from(status.code as u16));
     if !status.message.is_empty()
-        && let Ok(text) = HeaderValue::from_bytes(percent_encoded(&status.message).as_bytes())
+        && let Ok(text) = HeaderValue::from_str(&utf8_percent_encode(&status.message, ESCAPED).to_string())
     {
         headers.insert(GRPC_MESSAGE, text);
     }
-}
-
-/// A text as `grpc-message` carries it: printable ASCII, the rest and `%` as `%XX`.
-fn percent_encoded(text: &str) -> String {
-    use std::fmt::Write;
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if (b' '..=b'~').contains(&byte) && byte != b'%' {
-            out.push(char::from(byte));
-        } else {
-            let _ = write!(out, "%{byte:02X}");
-        }
-    }
-    out
-}
-
-/// What [`percent_encoded`] was given. What it can't have written stays as it is.
-fn percent_decoded(text: &[u8]) -> String {
-    let mut out = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((first, behind)) = rest.split_first() {
-        let digits = behind.get(..2).filter(|_| *first == b'%').and_then(|two| std::str::from_utf8(two).ok());
-        match digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => {
-                out.push(byte);
-                rest = &behind[2..];
-            }
-            None => {
-                out.push(*first);
-                rest = behind;
-            }
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
 }
 
 #[cfg(test)]

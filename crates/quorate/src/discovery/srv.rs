@@ -124,7 +124,8 @@ enum Failure {
 }
 
 async fn ask(server: SocketAddr, name: &str) -> Result<Vec<Record>, Failure> {
-    let id = random_id();
+    // Nobody can guess it who does not see the question.
+    let id = quorate_tls::random() as u16;
     let mut question = Packet::new_query(id);
     question.set_flags(PacketFlag::RECURSION_DESIRED);
     let asked = Name::new(name).map_err(|_| Failure::Name)?;
@@ -172,13 +173,6 @@ fn records_in(packet: &Packet<'_>) -> Result<Vec<Record>, Failure> {
     // Servers answer in an order that changes.
     records.sort_by(|a, b| (a.priority, &a.host, a.port).cmp(&(b.priority, &b.host, b.port)));
     Ok(records)
-}
-
-/// Nobody can guess it who does not see the question.
-fn random_id() -> u16 {
-    use std::hash::{BuildHasher as _, Hasher as _};
-    let drawn = std::hash::RandomState::new().build_hasher().finish();
-    u16::from_be_bytes([drawn.to_be_bytes()[0], drawn.to_be_bytes()[1]])
 }
 
 #[cfg(test)]

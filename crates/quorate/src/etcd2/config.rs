@@ -227,9 +227,7 @@ const STANDBYS_MAX: usize = 64;
 
 /// Sets clusters apart that are founded at the same addresses, one after the other. It only counts at a founding.
 fn random_token() -> String {
-    use std::hash::{BuildHasher, Hasher};
-    // The standard library's hasher keys come from the operating system's generator.
-    format!("{:016x}", std::collections::hash_map::RandomState::new().build_hasher().finish())
+    format!("{:016x}", quorate_tls::random() as u64)
 }
 
 fn check_files(prefix: &'static str, files: &TlsFiles) -> Result<(), ConfigError> {

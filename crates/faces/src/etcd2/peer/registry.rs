@@ -5,6 +5,7 @@
 //! second try takes an index.
 
 use bytes::Bytes;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate_ids::TreeIndex;
 use quorate_member::Handle;
 use quorate_models::tree::{self, Command, Conditions, Get, Path, Reply, Tree, TreeError, Write};
@@ -180,14 +181,8 @@ pub fn is_ours(value: &str) -> bool {
 /// `text` as a form or a query holds it.
 #[must_use]
 pub fn percent_encoded(text: &str) -> String {
-    let mut out = String::with_capacity(text.len() + 16);
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => out.push(char::from(byte)),
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[cfg(test)]
