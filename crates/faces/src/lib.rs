@@ -14,6 +14,7 @@ pub mod console;
 pub mod etcd2;
 pub mod etcd3;
 pub mod eventstore;
+mod forms;
 pub mod grpc;
 mod http_status;
 pub mod listener;

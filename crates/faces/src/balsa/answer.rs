@@ -80,15 +80,9 @@ impl Answer {
 
     /// Only the leader does this; `leader` is its HTTP address, where it is known.
     pub(super) fn not_leader(leader: Option<&str>) -> Self {
-        let Some(leader) = leader else {
-            return Self::json(
-                StatusCode::MISDIRECTED_REQUEST,
-                &json!({ "error": "not the leader", "leader": null }),
-            );
-        };
         let value = json!({ "error": "not the leader", "leader": leader });
         let mut answer = Self::json(StatusCode::MISDIRECTED_REQUEST, &value);
-        if let Ok(location) = HeaderValue::from_str(leader) {
+        if let Some(Ok(location)) = leader.map(HeaderValue::from_str) {
             answer.headers.push((LOCATION, location));
         }
         answer

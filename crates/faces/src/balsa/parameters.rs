@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use http::header::CONTENT_TYPE;
 use http::{HeaderMap, StatusCode};
 
 use super::Answer;
+use crate::forms::{media_type, pairs, unescape};
 
 const FORM: &str = "application/x-www-form-urlencoded";
 /// Names that one request may have.
@@ -19,19 +19,14 @@ pub(super) struct Parameters {
     holds_form: bool,
 }
 
-fn media_type(headers: &HeaderMap) -> Option<String> {
-    let text = headers.get(CONTENT_TYPE)?.to_str().ok()?;
-    Some(text.split(';').next().unwrap_or("").trim().to_ascii_lowercase())
-}
-
 pub(super) fn has_form(headers: &HeaderMap) -> bool {
-    media_type(headers).is_some_and(|kind| kind == FORM)
+    media_type(headers) == FORM
 }
 
 /// Whether the body is a form; a kind of form that is not read is refused, not passed over.
 pub(super) fn is_form(headers: &HeaderMap) -> Result<bool, Answer> {
     match media_type(headers) {
-        Some(kind) if kind.starts_with("multipart/") => Err(Answer::error(
+        kind if kind.starts_with("multipart/") => Err(Answer::error(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             format!("a body of {kind} is not read: send parameters in the query, or as {FORM}"),
         )),
@@ -42,11 +37,7 @@ pub(super) fn is_form(headers: &HeaderMap) -> Result<bool, Answer> {
 impl Parameters {
     /// Adds what a query or a form holds.
     pub fn add(&mut self, text: &[u8]) -> Result<(), Answer> {
-        for pair in text.split(|byte| *byte == b'&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = match pair.iter().position(|byte| *byte == b'=') {
-                Some(at) => (&pair[..at], &pair[at + 1..]),
-                None => (pair, &pair[..0]),
-            };
+        for (name, value) in pairs(text) {
             let name = String::from_utf8(decode(name)?)
                 .map_err(|_| Answer::bad_request("the name of a parameter is not UTF-8"))?;
             let value = decode(value)?;
@@ -160,22 +151,7 @@ fn duration_of(text: &str) -> Option<Duration> {
 
 /// Undoes percent encoding; `+` is a space.
 fn decode(text: &[u8]) -> Result<Vec<u8>, Answer> {
-    let malformed = || Answer::bad_request("a '%' is not followed by two hexadecimal digits");
-    let digit = |byte: Option<&u8>| byte.and_then(|byte| char::from(*byte).to_digit(16));
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut rest = text.iter();
-    while let Some(byte) = rest.next() {
-        decoded.push(match byte {
-            b'+' => b' ',
-            b'%' => {
-                let (high, low) = (digit(rest.next()), digit(rest.next()));
-                let (high, low) = high.zip(low).ok_or_else(malformed)?;
-                u8::try_from(high * 16 + low).map_err(|_| malformed())?
-            }
-            other => *other,
-        });
-    }
-    Ok(decoded)
+    unescape(text, true).map_err(|_| Answer::bad_request("a '%' is not followed by two hexadecimal digits"))
 }
 
 #[cfg(test)]

@@ -5,12 +5,12 @@
 
 use std::borrow::Cow;
 
-use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use http::header::{HeaderName, HeaderValue};
 use http::{Response, StatusCode};
 use quorate_replica::RequestError;
 
 use super::{Dialect, json};
-use crate::listener::{Body, JSON, TEXT};
+use crate::listener::{Body, JSON, TEXT, reply};
 
 pub const KEY_NOT_FOUND: u16 = 100;
 pub const COMPARE_FAILED: u16 = 101;
@@ -133,13 +133,11 @@ impl Error {
 
     #[must_use]
     pub fn response(&self, dialect: Dialect) -> Response<Body> {
-        let mut response = Response::new(Body::whole(format!("{}\n", self.body()).into()));
-        *response.status_mut() = self.status();
         let kind = match dialect {
             Dialect::V04 => TEXT,
             Dialect::V2 => JSON,
         };
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+        let mut response = reply(self.status(), kind, self.body() + "\n");
         response.headers_mut().insert(HeaderName::from_static("x-etcd-index"), HeaderValue::from(self.index));
         response
     }
@@ -215,7 +213,7 @@ mod tests {
         {
             let response = error.response(dialect);
             assert_eq!(response.status(), StatusCode::FORBIDDEN);
-            assert_eq!(response.headers()[CONTENT_TYPE], kind);
+            assert_eq!(response.headers()[http::header::CONTENT_TYPE], kind);
             assert_eq!(response.headers()["x-etcd-index"], "7");
         }
     }

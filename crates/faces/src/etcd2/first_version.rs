@@ -1,21 +1,14 @@
 //! `/v1`: the first version of the protocol, which old clients still speak.
 
-use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Method, Response, request};
+use http::{Method, request};
 use quorate_models::tree;
 
 use super::errors::{Error, INDEX_NOT_A_NUMBER, RAFT_INTERNAL, VALUE_REQUIRED};
 use super::form::Form;
 use super::json::first_version;
 use super::params::{Change, Conditions, New, ttl_04, unsigned};
-use super::{Answer, Dialect, Thread, is_read, keys};
-use crate::listener::{Body, TEXT, not_found};
-
-fn answer(text: String) -> Response<Body> {
-    let mut response = Response::new(Body::whole(text.into()));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(TEXT));
-    response
-}
+use super::{Answer, Dialect, Thread, is_read, keys, text};
+use crate::listener::not_found;
 
 /// What a form asks for.
 fn change(method: &Method, form: &Form) -> Result<Change, Error> {
@@ -43,7 +36,7 @@ impl Thread {
     ) -> Answer {
         if is_read(&head.method) {
             let read = self.read(path, false).await?;
-            return Ok(answer(first_version(&read.event, Some(read.index.0))));
+            return Ok(text(first_version(&read.event, Some(read.index.0))));
         }
         if ![Method::PUT, Method::POST, Method::DELETE].contains(&head.method) {
             return Ok(not_found());
@@ -53,7 +46,7 @@ impl Thread {
             return Ok(redirect);
         }
         let event = self.change(&keys::command(Dialect::V04, path, change)).await?.reply;
-        let mut response = answer(first_version(&keys::shown(Dialect::V04, &event), None));
+        let mut response = text(first_version(&keys::shown(Dialect::V04, &event), None));
         self.leader_headers(response.headers_mut()).await;
         Ok(response)
     }
@@ -66,16 +59,13 @@ impl Thread {
     ) -> Answer {
         let mut index = 0;
         if method == Method::POST {
-            let text = form.text("index");
-            index = Some(&*text)
-                .filter(|text| !text.is_empty())
-                .and_then(unsigned)
+            index = unsigned(&form.text("index"))
                 .ok_or_else(|| Error::new(INDEX_NOT_A_NUMBER, "Watch From Index").at(self.index()))?;
         } else if !is_read(method) {
             return Ok(not_found());
         }
         let event = self.await_event(tree::Watch { path, recursive: false }, index).await?;
-        Ok(answer(first_version(&keys::shown(Dialect::V04, &event), Some(self.index()))))
+        Ok(text(first_version(&keys::shown(Dialect::V04, &event), Some(self.index()))))
     }
 }
 

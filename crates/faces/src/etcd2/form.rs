@@ -4,11 +4,11 @@
 //! counts; nothing of a form that can't be read is used.
 
 use bytes::Bytes;
-use http::header::CONTENT_TYPE;
 use http::{Method, request};
 
 use super::errors::{Error, INVALID_FORM, RAFT_INTERNAL};
 use crate::HttpStatus as _;
+use crate::forms::{BadEscape, media_type, pairs, unescape};
 use crate::listener::{self, BodyFault, Share};
 
 /// The parameters, in order.
@@ -20,11 +20,7 @@ pub struct Form {
 impl Form {
     /// Reads `name=value` pairs that are separated by `&` and escaped as in URLs, behind those that are there already.
     pub fn read(&mut self, text: &[u8]) -> Result<(), Error> {
-        for pair in text.split(|byte| *byte == b'&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = match pair.iter().position(|byte| *byte == b'=') {
-                Some(at) => (&pair[..at], &pair[at + 1..]),
-                None => (pair, &b""[..]),
-            };
+        for (name, value) in pairs(text) {
             self.pairs.push((unescape(name, true)?, unescape(value, true)?));
         }
         Ok(())
@@ -49,27 +45,10 @@ impl Form {
     }
 }
 
-/// Undoes the escapes of a URL; in forms a plus is a space.
-pub fn unescape(text: &[u8], plus_is_space: bool) -> Result<Vec<u8>, Error> {
-    let mut out = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let [first, behind @ ..] = rest {
-        rest = behind;
-        match first {
-            b'%' => {
-                let digit = |at: usize| behind.get(at).and_then(|byte| char::from(*byte).to_digit(16));
-                let (Some(high), Some(low)) = (digit(0), digit(1)) else {
-                    let shown = String::from_utf8_lossy(&behind[..behind.len().min(2)]).into_owned();
-                    return Err(Error::new(INVALID_FORM, format!("invalid URL escape \"%{shown}\"")));
-                };
-                out.push((high * 16 + low) as u8);
-                rest = &behind[2..];
-            }
-            b'+' if plus_is_space => out.push(b' '),
-            byte => out.push(*byte),
-        }
+impl From<BadEscape> for Error {
+    fn from(BadEscape(shown): BadEscape) -> Self {
+        Self::new(INVALID_FORM, format!("invalid URL escape \"%{shown}\""))
     }
-    Ok(out)
 }
 
 /// Reads the parameters of a request. A body counts with PUT and POST alone, as it does for all servers of this
@@ -84,8 +63,7 @@ where
     if head.method == Method::PUT || head.method == Method::POST {
         let body = whole(body, bytes_max, share).await?;
         if !body.is_empty() {
-            let kind = head.headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or("");
-            let kind = kind.split(';').next().unwrap_or("").trim().to_ascii_lowercase();
+            let kind = media_type(&head.headers);
             if kind != "application/x-www-form-urlencoded" {
                 let cause = format!(
                     "the body has the content type \"{kind}\"; send application/x-www-form-urlencoded"
@@ -144,7 +122,7 @@ mod tests {
     fn head(method: Method, uri: &str, kind: Option<&str>) -> request::Parts {
         let mut builder = http::Request::builder().method(method).uri(uri);
         if let Some(kind) = kind {
-            builder = builder.header(CONTENT_TYPE, kind);
+            builder = builder.header(http::header::CONTENT_TYPE, kind);
         }
         builder.body(()).expect("a request").into_parts().0
     }

@@ -27,6 +27,18 @@ pub fn string(out: &mut String, text: &[u8]) {
     out.push('"');
 }
 
+/// A text as [`string`] writes it.
+pub fn quoted(text: impl AsRef<str>) -> String {
+    let mut out = String::new();
+    string(&mut out, text.as_ref().as_bytes());
+    out
+}
+
+/// An array of items that are JSON already.
+pub fn array(items: impl IntoIterator<Item = String>) -> String {
+    format!("[{}]", Vec::from_iter(items).join(","))
+}
+
 /// A node as it is shown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Method, Response, StatusCode};
+use http::{Method, Response, StatusCode};
 use quorate_models::tree;
 use tokio::time::Instant;
 
@@ -216,9 +215,7 @@ impl Thread {
         // From here on it has its whole time.
         self.change(&renew).await?;
         withdrawn.keep();
-        let mut response = text(index.to_string());
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(TEXT));
-        Ok(response)
+        Ok(text(index.to_string()))
     }
 
     /// Waits until a claim is the first, and keeps it alive meanwhile. A message: why it never will be.

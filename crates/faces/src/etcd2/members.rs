@@ -2,29 +2,21 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use http::header::CONTENT_TYPE;
 use http::{Method, Response, StatusCode, request};
 use quorate_ids::MemberId;
 use quorate_replica::membership::member_id;
 use quorate_replica::{Member, MembershipRefusal, MembershipRequest, RequestError};
 
-use super::auth::Need;
+use super::auth::{Need, Refused};
+use super::json::{array, quoted};
 use super::routes::said;
-use super::{Thread, form, json, set};
+use super::{Thread, form};
 use crate::HttpStatus as _;
+use crate::forms::media_type;
 use crate::listener::{Body, JSON, RequestBody, Share, TEXT, not_allowed, reply};
 
 /// A request that changes members is at most this long.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
-
-/// Why a request is refused: a status and what is said.
-struct Refused(StatusCode, String);
-
-impl Refused {
-    fn bad(message: impl Into<String>) -> Self {
-        Self(StatusCode::BAD_REQUEST, message.into())
-    }
-}
 
 impl From<RequestError> for Refused {
     fn from(error: RequestError) -> Self {
@@ -50,24 +42,9 @@ impl From<RequestError> for Refused {
 }
 
 fn write(member: &Member) -> String {
-    let strings = |out: &mut String, texts: &[String]| {
-        out.push('[');
-        for (at, text) in texts.iter().enumerate() {
-            if at > 0 {
-                out.push(',');
-            }
-            json::string(out, text.as_bytes());
-        }
-        out.push(']');
-    };
-    let mut out = format!("{{\"id\":\"{}\",\"name\":", member.id);
-    json::string(&mut out, member.name.as_bytes());
-    out.push_str(",\"peerURLs\":");
-    strings(&mut out, &member.peer_urls);
-    out.push_str(",\"clientURLs\":");
-    strings(&mut out, &member.client_urls);
-    out.push('}');
-    out
+    let (id, name) = (member.id, quoted(&member.name));
+    let [peer, client] = [&member.peer_urls, &member.client_urls].map(|urls| array(urls.iter().map(quoted)));
+    format!(r#"{{"id":"{id}","name":{name},"peerURLs":{peer},"clientURLs":{client}}}"#)
 }
 
 impl Thread {
@@ -83,7 +60,7 @@ impl Thread {
                 "this cluster asks clients of the v3 API who they are: its root changes the members there";
             return said(StatusCode::FORBIDDEN, why);
         }
-        let mut response = match head.method {
+        let response = match head.method {
             Method::GET => self.list_members(below),
             // What stands below does not count, as in etcd.
             Method::POST => self.add_member(head, body).await,
@@ -94,8 +71,7 @@ impl Thread {
             _ => return not_allowed("GET,POST,DELETE,PUT"),
         }
         .unwrap_or_else(|Refused(status, message)| said(status, &message));
-        set(response.headers_mut(), "x-etcd-cluster-id", &self.handle().identity().cluster.to_string());
-        response
+        self.of_cluster(response)
     }
 
     fn list_members(&self, below: &str) -> Result<Response<Body>, Refused> {
@@ -161,16 +137,13 @@ impl Thread {
 
 /// The peer URLs of a request, checked and sorted.
 async fn peer_urls(head: &request::Parts, body: RequestBody, share: &Share) -> Result<Vec<String>, Refused> {
-    let kind = head.headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or("");
-    let kind = kind.split(';').next().unwrap_or("").trim().to_ascii_lowercase();
+    let kind = media_type(&head.headers);
     if kind != JSON {
         let message = format!("Bad Content-Type {kind}, accept application/json");
         return Err(Refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
-    let body = form::whole(body, REQUEST_BYTES_MAX, share)
-        .await
-        .map_err(|error| Refused(error.status(), error.cause.into()))?;
-    read_peer_urls(&body).map_err(Refused::bad)
+    let body = form::whole(body, REQUEST_BYTES_MAX, share).await?;
+    read_peer_urls(&body).map_err(|why| Refused(StatusCode::BAD_REQUEST, why))
 }
 
 fn read_peer_urls(body: &[u8]) -> Result<Vec<String>, String> {

@@ -179,7 +179,7 @@ fn put_04(form: &Form) -> Result<Change, Error> {
 fn conditions_04(form: &Form, cause: &'static str) -> Result<Conditions, Error> {
     let mut conditions = Conditions::default();
     if form.has("prevIndex") {
-        let index = unsigned_some(&form.text("prevIndex"));
+        let index = unsigned(&form.text("prevIndex"));
         let index = index.ok_or_else(|| Error::new(INDEX_NOT_A_NUMBER, cause))?;
         conditions.index = (index > 0).then_some(index);
     }
@@ -192,10 +192,6 @@ fn conditions_04(form: &Form, cause: &'static str) -> Result<Conditions, Error> 
     Ok(conditions)
 }
 
-fn unsigned_some(text: &str) -> Option<u64> {
-    if text.is_empty() { None } else { unsigned(text) }
-}
-
 /// The parameters of 2.x that have to be read before it is known which count.
 struct Read2<'a>(&'a Form);
 
@@ -204,8 +200,7 @@ impl Read2<'_> {
         if !self.0.has(name) {
             return Ok(0);
         }
-        unsigned_some(&self.0.text(name))
-            .ok_or_else(|| Error::new(code, format!("invalid value for \"{name}\"")))
+        unsigned(&self.0.text(name)).ok_or_else(|| Error::new(code, format!("invalid value for \"{name}\"")))
     }
 
     fn flag(&self, name: &str) -> Result<bool, Error> {

@@ -7,9 +7,11 @@ use http::{Method, Response, StatusCode, request};
 
 use super::auth::Need;
 use super::errors::{Error, INVALID_FORM};
-use super::form::{self, Form, unescape};
+use super::form::{self, Form};
+use super::json::quoted;
 use super::params::{self, Wish};
-use super::{Answer, Dialect, Thread, VERSION_04, is_read, json, keys, set, text};
+use super::{Answer, Dialect, Thread, VERSION_04, is_read, keys, set, text};
+use crate::forms::unescape;
 use crate::listener::{Body, JSON, RequestBody, Share, TEXT, not_allowed, not_found, reply};
 
 /// What a form's escapes may add to a command, and what stands beside the value.
@@ -18,10 +20,7 @@ const FORM_EXTRA_BYTES: usize = 64 * 1024;
 
 /// A failure in the form that 2.x has beside the keys.
 pub(super) fn said(status: StatusCode, message: &str) -> Response<Body> {
-    let mut body = String::from("{\"message\":");
-    json::string(&mut body, message.as_bytes());
-    body.push('}');
-    reply(status, JSON, body)
+    reply(status, JSON, format!(r#"{{"message":{}}}"#, quoted(message)))
 }
 
 /// What of a path lies below `prefix`, which has no slash at its end.
@@ -91,7 +90,7 @@ impl Thread {
     }
 
     pub(super) async fn route_04(self: &Arc<Self>, head: &request::Parts, body: RequestBody) -> Answer {
-        let path = unescape(head.uri.path().as_bytes(), false).map_err(|error| self.placed(error))?;
+        let path = unescape(head.uri.path().as_bytes(), false).map_err(|bad| self.placed(bad.into()))?;
         let method = &head.method;
         if let Some(key) = below(&path, "/v2/keys") {
             let known = [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];

@@ -8,18 +8,13 @@ use quorate_models::tree;
 use quorate_replica::{AppendStatistics, Flow, FollowerStatistics};
 
 use super::errors::{Error, RAFT_INTERNAL};
+use super::json::quoted;
 use super::routes::said;
-use super::{Answer, Dialect, Thread, go_time, json};
+use super::{Answer, Dialect, Thread, go_time};
 use crate::listener::{Body, JSON, TEXT, reply};
 
 pub(super) fn unix_nanos(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |time| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX))
-}
-
-fn quoted(text: &str) -> String {
-    let mut out = String::new();
-    json::string(&mut out, text.as_bytes());
-    out
 }
 
 /// The fields of one direction. As theirs, a rate is left out where there is none.
@@ -69,7 +64,7 @@ impl Thread {
         let name = quoted(&self.shared.config.name);
         let leader = status.leader.map(|id| (id, self.shared.leadership.look(id)));
         let uptime = leader.map_or(0, |(_, (since, _))| since.elapsed().as_nanos());
-        let uptime = quoted(&go_time::duration(uptime));
+        let uptime = quoted(go_time::duration(uptime));
         let own = self.handle().identity().member;
         let appends = self.appends().await?;
         let counts = flow("recv", &appends.received) + &flow("send", &appends.sent);

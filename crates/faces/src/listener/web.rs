@@ -5,7 +5,6 @@
 //! its own host is made to lead there (DNS rebinding, CVE-2018-5702). The names that are allowed keep it out; with TLS the
 //! certificate does.
 
-use bytes::Bytes;
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE,
     HOST, ORIGIN,
@@ -13,7 +12,7 @@ use http::header::{
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use quorate_member::Seldom;
 
-use super::Body;
+use super::{Body, TEXT, reply};
 
 const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
 const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
@@ -53,10 +52,7 @@ impl WebRules {
                     "refused a request that calls this member by a name that host-whitelist does not have"
                 );
             }
-            let mut refusal = Response::new(Body::whole(Bytes::from(misdirected(host))));
-            *refusal.status_mut() = StatusCode::MISDIRECTED_REQUEST;
-            refusal.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-            return Some(refusal);
+            return Some(reply(StatusCode::MISDIRECTED_REQUEST, TEXT, misdirected(host)));
         }
         // Browsers ask so before they let a page call, and load balancers to see whether anybody is there.
         (request.method() == Method::OPTIONS).then(|| Response::new(Body::empty()))

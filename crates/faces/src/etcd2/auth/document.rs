@@ -6,7 +6,7 @@
 use quorate_models::tree::{Role, User};
 use serde_json::Value;
 
-use super::super::json;
+use super::super::json::{array, quoted};
 
 /// What a role may do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,6 +18,11 @@ pub struct Permissions {
 impl Permissions {
     pub fn is_empty(&self) -> bool {
         [&self.read, &self.write].into_iter().all(|list| list.as_ref().is_none_or(Vec::is_empty))
+    }
+
+    fn json(&self) -> String {
+        let (read, write) = (shown_list(self.read.as_deref()), shown_list(self.write.as_deref()));
+        format!(r#"{{"kv":{{"read":{read},"write":{write}}}}}"#)
     }
 }
 
@@ -94,18 +99,15 @@ impl RoleDocument {
         })
     }
 
-    pub fn write(&self, out: &mut String) {
-        out.push_str("{\"role\":");
-        json::string(out, self.role.as_bytes());
-        out.push_str(",\"permissions\":");
-        write_permissions(out, &self.permissions);
+    pub fn json(&self) -> String {
+        let mut fields =
+            format!(r#""role":{},"permissions":{}"#, quoted(&self.role), self.permissions.json());
         for (name, asked) in [("grant", &self.grant), ("revoke", &self.revoke)] {
             if let Some(asked) = asked {
-                out.push_str(&format!(",\"{name}\":"));
-                write_permissions(out, asked);
+                fields += &format!(r#","{name}":{}"#, asked.json());
             }
         }
-        out.push('}');
+        format!("{{{fields}}}")
     }
 }
 
@@ -130,53 +132,23 @@ impl UserDocument {
     }
 }
 
-fn write_list(out: &mut String, items: Option<&[String]>) {
-    let Some(items) = items else { return out.push_str("null") };
-    out.push('[');
-    for (at, item) in items.iter().enumerate() {
-        if at > 0 {
-            out.push(',');
-        }
-        json::string(out, item.as_bytes());
-    }
-    out.push(']');
-}
-
-fn write_permissions(out: &mut String, permissions: &Permissions) {
-    out.push_str("{\"kv\":{\"read\":");
-    write_list(out, permissions.read.as_deref());
-    out.push_str(",\"write\":");
-    write_list(out, permissions.write.as_deref());
-    out.push_str("}}");
+fn shown_list(items: Option<&[String]>) -> String {
+    items.map_or_else(|| "null".to_owned(), |items| array(items.iter().map(quoted)))
 }
 
 /// A user as the answer to a change tells it: with the names of its roles.
 pub fn changed_user(user: &User) -> String {
-    let mut out = String::from("{\"user\":");
-    json::string(&mut out, user.name.as_bytes());
-    out.push_str(",\"roles\":");
-    write_list(&mut out, user.roles.as_deref());
-    out.push_str("}\n");
-    out
+    format!(r#"{{"user":{},"roles":{}}}"#, quoted(&user.name), shown_list(user.roles.as_deref())) + "\n"
 }
 
 /// A user as it is shown: with its roles as wholes.
-pub fn shown_user(out: &mut String, name: &str, roles: Vec<Role>) {
-    out.push_str("{\"user\":");
-    json::string(out, name.as_bytes());
-    if !roles.is_empty() {
-        out.push_str(",\"roles\":");
-        shown_roles(out, roles);
-    }
-    out.push('}');
+pub fn shown_user(name: &str, roles: Vec<Role>) -> String {
+    let roles = if roles.is_empty() { String::new() } else { format!(r#","roles":{}"#, shown_roles(roles)) };
+    format!(r#"{{"user":{}{roles}}}"#, quoted(name))
 }
 
-pub fn shown_roles(out: &mut String, roles: Vec<Role>) {
-    for (at, role) in roles.into_iter().enumerate() {
-        out.push(if at == 0 { '[' } else { ',' });
-        RoleDocument::from(role).write(out);
-    }
-    out.push(']');
+pub fn shown_roles(roles: Vec<Role>) -> String {
+    array(roles.into_iter().map(|role| RoleDocument::from(role).json()))
 }
 
 #[cfg(test)]
@@ -198,10 +170,8 @@ mod tests {
             revoke: None,
         };
         assert_eq!(read, expected);
-        let mut out = String::new();
-        read.write(&mut out);
         assert_eq!(
-            out,
+            read.json(),
             r#"{"role":"r","permissions":{"kv":{"read":["/a*"],"write":[]}},"grant":{"kv":{"read":null,"write":["/w"]}}}"#
         );
     }
@@ -221,9 +191,7 @@ mod tests {
 
     #[test]
     fn a_user_without_roles_shows_none() {
-        let mut out = String::new();
-        shown_user(&mut out, "u", Vec::new());
-        assert_eq!(out, r#"{"user":"u"}"#);
+        assert_eq!(shown_user("u", Vec::new()), r#"{"user":"u"}"#);
         let user = User { name: "u".to_owned(), password: "secret".to_owned(), roles: None };
         assert_eq!(changed_user(&user), "{\"user\":\"u\",\"roles\":null}\n");
     }

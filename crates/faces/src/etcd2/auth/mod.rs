@@ -12,8 +12,9 @@ use quorate_models::tree::{self, AuthChange, Role, User};
 
 pub(super) use self::access::{Denied, Need, TRIES_MAX};
 use self::document::{RoleDocument, UserDocument};
-use self::rules::Refused;
+pub(super) use self::rules::Refused;
 use super::errors::Error;
+use super::json::array;
 use super::routes::said;
 use super::{Thread, form};
 use crate::listener::{Body, JSON, RequestBody, not_allowed, not_found, reply};
@@ -125,47 +126,38 @@ impl Thread {
         let missing = |what: &str, name: &str| {
             Refused::new(StatusCode::NOT_FOUND, format!("auth: {what} {name} does not exist."))
         };
-        let mut out = String::new();
-        match subject {
-            Subject::Enable => {
-                out.push_str(&format!("{{\"enabled\":{}}}", tree::auth_state(&tables).enabled));
-            }
+        let told = match subject {
+            Subject::Enable => format!(r#"{{"enabled":{}}}"#, tree::auth_state(&tables).enabled),
             Subject::Role(name) => {
-                let role = stored(name).ok_or_else(|| missing("Role", name))?;
-                RoleDocument::from(role).write(&mut out);
+                RoleDocument::from(stored(name).ok_or_else(|| missing("Role", name))?).json()
             }
             Subject::Roles => {
                 let mut names = tree::role_names(&tables);
                 names.push(rules::ROOT.to_owned());
                 names.sort();
-                out.push_str("{\"roles\":");
-                document::shown_roles(&mut out, names.iter().filter_map(|name| stored(name)).collect());
-                out.push('}');
+                let roles = names.iter().filter_map(|name| stored(name)).collect();
+                format!(r#"{{"roles":{}}}"#, document::shown_roles(roles))
             }
             Subject::User(name) => {
                 let user = tree::user(&tables, name).ok_or_else(|| missing("User", name))?;
                 let names = rules::with_root_role(user).roles.unwrap_or_default();
                 let roles: Result<Vec<Role>, Refused> =
                     names.iter().map(|name| stored(name).ok_or_else(|| missing("Role", name))).collect();
-                document::shown_user(&mut out, name, roles?);
+                document::shown_user(name, roles?)
             }
             Subject::Users => {
                 let names = tree::user_names(&tables);
-                out.push_str(if names.is_empty() { "{\"users\":null" } else { "{\"users\":[" });
-                for (at, name) in names.iter().enumerate() {
-                    if at > 0 {
-                        out.push(',');
-                    }
+                let users = names.iter().map(|name| {
                     let user = tree::user(&tables, name).map(rules::with_root_role).unwrap_or_default();
                     // A role that is not there (any more) grants nothing, and is not shown.
                     let roles = user.roles.iter().flatten().filter_map(|role| stored(role)).collect();
-                    document::shown_user(&mut out, name, roles);
-                }
-                out.push_str(if names.is_empty() { "}" } else { "]}" });
+                    document::shown_user(name, roles)
+                });
+                let users = if names.is_empty() { "null".to_owned() } else { array(users) };
+                format!(r#"{{"users":{users}}}"#)
             }
-        }
-        out.push('\n');
-        Ok(out)
+        };
+        Ok(told + "\n")
     }
 
     // ---- what is to change ----
@@ -269,14 +261,12 @@ impl Thread {
             Asked::Role(asked) => {
                 let (new, status) = rules::role(tree::role(&tables, &asked.role), asked)?;
                 rules::check_role(&new)?;
-                let mut text = String::new();
-                if status == StatusCode::CREATED {
-                    asked.write(&mut text);
+                let text = if status == StatusCode::CREATED {
+                    asked.json()
                 } else {
-                    RoleDocument::from(new.clone()).write(&mut text);
-                }
-                text.push('\n');
-                (AuthChange::PutRole(new), status, text)
+                    RoleDocument::from(new.clone()).json()
+                };
+                (AuthChange::PutRole(new), status, text + "\n")
             }
         })
     }
