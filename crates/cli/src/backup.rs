@@ -33,17 +33,15 @@ pub struct Backup {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    let asked = match ctl::parse::<Backup>("quorate backup", arguments) {
-        Ok(asked) => asked,
-        Err(status) => return status,
-    };
-    let mut part = asked.file.clone().into_os_string();
-    part.push(".part");
-    let saved = save(&asked, part.as_ref());
-    if saved.is_err() {
-        let _ = std::fs::remove_file(&part);
-    }
-    ctl::finish(saved)
+    ctl::command("quorate backup", arguments, |asked: Backup| {
+        let mut part = asked.file.clone().into_os_string();
+        part.push(".part");
+        let saved = save(&asked, part.as_ref());
+        if saved.is_err() {
+            let _ = std::fs::remove_file(&part);
+        }
+        saved
+    })
 }
 
 fn save(asked: &Backup, part: &Path) -> anyhow::Result<ExitCode> {

@@ -104,13 +104,7 @@ impl Sink for Terminal {
 }
 
 fn run(environment: &Environment) -> anyhow::Result<ExitCode> {
-    let outputs = vec!["stderr".to_owned()];
-    logging::install(&logging::Settings {
-        level: environment.log_level,
-        format: Format::Console,
-        outputs,
-        rotation: None,
-    })?;
+    logging::install(&logging::on_stderr(environment.log_level, Format::Console))?;
     process::raise_open_files();
     memory::give_back();
     process::runtime()?.block_on(async {

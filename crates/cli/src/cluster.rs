@@ -30,11 +30,7 @@ enum Command {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    let cluster = match ctl::parse::<Cluster>("quorate cluster", arguments) {
-        Ok(cluster) => cluster,
-        Err(status) => return status,
-    };
-    ctl::finish(run(&cluster))
+    ctl::command("quorate cluster", arguments, |cluster| run(&cluster))
 }
 
 fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {

@@ -47,31 +47,27 @@ pub struct Man {
 
 /// Runs `quorate completions`.
 pub fn completions(arguments: &[String]) -> ExitCode {
-    let Completions { shell } = match ctl::parse("quorate completions", arguments) {
-        Ok(completions) => completions,
-        Err(status) => return status,
-    };
-    let shell = match shell {
-        ShellName::Bash => Shell::Bash,
-        ShellName::Zsh => Shell::Zsh,
-        ShellName::Fish => Shell::Fish,
-    };
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut tree(), "quorate", &mut script);
-    ctl::finish(ctl::write(&script).map(|()| ExitCode::SUCCESS))
+    ctl::command("quorate completions", arguments, |Completions { shell }| {
+        let shell = match shell {
+            ShellName::Bash => Shell::Bash,
+            ShellName::Zsh => Shell::Zsh,
+            ShellName::Fish => Shell::Fish,
+        };
+        let mut script = Vec::new();
+        clap_complete::generate(shell, &mut tree(), "quorate", &mut script);
+        ctl::write(&script).map(|()| ExitCode::SUCCESS)
+    })
 }
 
 /// Runs `quorate man`.
 pub fn man(arguments: &[String]) -> ExitCode {
-    let Man { command, dir } = match ctl::parse("quorate man", arguments) {
-        Ok(man) => man,
-        Err(status) => return status,
-    };
-    let outcome = match dir {
-        Some(dir) => write_pages(&dir),
-        None => page(&command).and_then(|page| ctl::write(&page)),
-    };
-    ctl::finish(outcome.map(|()| ExitCode::SUCCESS))
+    ctl::command("quorate man", arguments, |Man { command, dir }| {
+        let outcome = match dir {
+            Some(dir) => write_pages(&dir),
+            None => page(&command).and_then(|page| ctl::write(&page)),
+        };
+        outcome.map(|()| ExitCode::SUCCESS)
+    })
 }
 
 fn write_pages(dir: &Path) -> anyhow::Result<()> {

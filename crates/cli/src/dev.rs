@@ -133,12 +133,7 @@ fn port_base(text: &str) -> Result<u16, String> {
 }
 
 fn run(options: &Options) -> anyhow::Result<ExitCode> {
-    logging::install(&logging::Settings {
-        level: options.level,
-        format: Format::Console,
-        outputs: vec!["stderr".to_owned()],
-        rotation: None,
-    })?;
+    logging::install(&logging::on_stderr(options.level, Format::Console))?;
     let table: Vec<Ports> = (0..MEMBERS).filter_map(|number| ports(options.port_base, number)).collect();
     check_free(&table, options.port_base)?;
     std::fs::create_dir_all(&options.data_dir).with_context(|| {

@@ -1,9 +1,15 @@
 //! The process's log. This is the only place that installs one for the whole process; libraries only emit events.
 
 pub use quorate::logging::{Format, Settings};
+use tracing::level_filters::LevelFilter;
 
 /// Installs the process's log.
 pub fn install(settings: &Settings) -> anyhow::Result<()> {
     let log = quorate::logging::dispatch(settings)?;
     tracing::dispatcher::set_global_default(log).map_err(|_| anyhow::anyhow!("a log is installed already"))
+}
+
+/// A log on standard error alone.
+pub fn on_stderr(level: LevelFilter, format: Format) -> Settings {
+    Settings { level, format, outputs: vec!["stderr".to_owned()], rotation: None }
 }

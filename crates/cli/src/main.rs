@@ -85,8 +85,12 @@ fn main() -> ExitCode {
         Some(name) if eventstore::NAMES.contains(&name) => return eventstore::main(&arguments),
         _ => {}
     }
-    if let Some(status) = of_etcd(program.as_deref(), &arguments) {
-        return status;
+    // The commands of etcd that run no member.
+    if let [command, rest @ ..] = &arguments[..]
+        && matches!(command.as_str(), "gateway" | "grpc-proxy")
+        && invoked_as::is_etcd(program.as_deref())
+    {
+        return run(command, rest);
     }
     if let Some(chosen) = invoked_as::chosen(program.as_deref(), &arguments, &process::variables().collect())
     {
@@ -102,6 +106,10 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+    run(command, rest)
+}
+
+fn run(command: &str, rest: &[String]) -> ExitCode {
     match command {
         "server" => server::main(rest, None),
         "etcd2" => etcd2::main(rest, None),
@@ -125,17 +133,6 @@ fn main() -> ExitCode {
     }
 }
 
-/// The commands of etcd's server, where the binary is called by its name.
-fn of_etcd(program: Option<&std::ffi::OsStr>, arguments: &[String]) -> Option<ExitCode> {
-    let (command, rest) = arguments.split_first()?;
-    match command.as_str() {
-        _ if !invoked_as::is_etcd(program) => None,
-        "gateway" => Some(gateway::main(rest)),
-        "grpc-proxy" => Some(no_grpc_proxy()),
-        _ => None,
-    }
-}
-
 fn no_grpc_proxy() -> ExitCode {
     eprintln!("quorate: {}", gateway::NO_GRPC_PROXY);
     ExitCode::FAILURE
@@ -149,16 +146,10 @@ fn help(topics: &[String]) -> ExitCode {
         Some("balsa") => print::text(balsa::USAGE),
         Some("eventstore") => print::text(&settings::eventstore::page()),
         Some("dev") => print::text(dev::USAGE),
-        Some("colonies") => colonies::main(&asking_for_help(topics)),
-        Some("ctl") => ctl::main(&asking_for_help(topics)),
-        Some("doctor") => doctor::main(&asking_for_help(topics)),
-        Some("gateway") => gateway::main(&asking_for_help(topics)),
-        Some("cluster") => cluster::main(&asking_for_help(topics)),
-        Some("migrate") => migrate::main(&asking_for_help(topics)),
-        Some("backup") => backup::main(&asking_for_help(topics)),
-        Some("restore") => restore::main(&asking_for_help(topics)),
-        Some("completions") => command_tree::completions(&asking_for_help(topics)),
-        Some("man") => command_tree::man(&asking_for_help(topics)),
+        Some(
+            command @ ("colonies" | "ctl" | "doctor" | "gateway" | "cluster" | "migrate" | "backup"
+            | "restore" | "completions" | "man"),
+        ) => run(command, &asking_for_help(topics)),
         Some(other) => misused(&format!("there is no help on {other:?}")),
     }
 }

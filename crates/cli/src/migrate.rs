@@ -87,11 +87,7 @@ enum Api {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    let migrate = match ctl::parse::<Migrate>("quorate migrate", arguments) {
-        Ok(migrate) => migrate,
-        Err(status) => return status,
-    };
-    ctl::finish(match &migrate.system {
+    ctl::command("quorate migrate", arguments, |migrate: Migrate| match &migrate.system {
         Some(System::Colonies(colonies)) => colonies.run(),
         Some(System::Eventstore(eventstore)) => eventstore.run(),
         None => run(&migrate),

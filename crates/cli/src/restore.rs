@@ -73,11 +73,7 @@ pub struct Restore {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    let restore = match ctl::parse::<Restore>("quorate restore", arguments) {
-        Ok(restore) => restore,
-        Err(status) => return status,
-    };
-    ctl::finish(run(&restore))
+    ctl::command("quorate restore", arguments, |restore| run(&restore))
 }
 
 /// Makes the folder, and says how to start a member with it.

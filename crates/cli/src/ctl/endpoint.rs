@@ -41,7 +41,7 @@ pub struct All {
 
 impl All {
     /// The endpoints to ask.
-    pub async fn endpoints(&self, client: &Client) -> anyhow::Result<Vec<String>> {
+    async fn endpoints(&self, client: &Client) -> anyhow::Result<Vec<String>> {
         if !self.cluster {
             return Ok(client.endpoints());
         }
@@ -51,6 +51,17 @@ impl All {
             bail!("the members announce no client URLs");
         }
         Ok(urls)
+    }
+
+    /// Asks all of them at once; each endpoint with its answer.
+    pub async fn ask<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        client: &Client,
+        ask: impl Fn(Client, String) -> F,
+    ) -> anyhow::Result<Vec<(String, T)>> {
+        let endpoints = self.endpoints(client).await?;
+        let answers = each(endpoints.clone(), |endpoint| ask(client.clone(), endpoint)).await;
+        Ok(endpoints.into_iter().zip(answers).collect())
     }
 }
 
@@ -75,29 +86,16 @@ impl Endpoint {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
         match self {
             Self::Status(all) => {
-                let endpoints = all.endpoints(client).await?;
-                let ask = |endpoint: String| {
-                    let client = client.clone();
-                    async move {
-                        let answer = client.status(&endpoint).await;
-                        (endpoint, answer)
-                    }
-                };
-                let answers = successes("status", each(endpoints, ask).await);
+                let ask = |client: Client, endpoint: String| async move { client.status(&endpoint).await };
+                let answers = successes("status", all.ask(client, ask).await?);
                 print_status(&answers.found, out)?;
                 answers.complete()
             }
-            Self::Health(all) => health(all.endpoints(client).await?, client, out).await,
+            Self::Health(all) => health(&all, client, out).await,
             Self::Hashkv { rev, all } => {
-                let endpoints = all.endpoints(client).await?;
-                let ask = |endpoint: String| {
-                    let client = client.clone();
-                    async move {
-                        let answer = client.hash_kv(&endpoint, rev).await;
-                        (endpoint, answer)
-                    }
-                };
-                let answers = successes("hash", each(endpoints, ask).await);
+                let ask =
+                    |client: Client, endpoint: String| async move { client.hash_kv(&endpoint, rev).await };
+                let answers = successes("hash", all.ask(client, ask).await?);
                 print_hashes(&answers.found, out)?;
                 answers.complete()
             }
@@ -189,8 +187,8 @@ fn print_status(answers: &[(String, StatusResponse)], out: &mut Printer) -> anyh
                 .collect();
             out.json(&all.into())
         }
-        Output::Table => {
-            let mut table = Table::new(&[
+        Output::Table | Output::Simple => {
+            let heads = [
                 "ENDPOINT",
                 "ID",
                 "VERSION",
@@ -207,14 +205,12 @@ fn print_status(answers: &[(String, StatusResponse)], out: &mut Printer) -> anyh
                 "ERRORS",
                 "DOWNGRADE TARGET VERSION",
                 "DOWNGRADE ENABLED",
-            ]);
-            answers.iter().for_each(|answer| table.row(columns(answer)));
-            out.table(&table)
+            ];
+            out.rows(heads, answers.iter().map(columns))
         }
         Output::Fields => {
             out.fields(|fields| answers.iter().for_each(|(endpoint, status)| fields.status(endpoint, status)))
         }
-        Output::Simple => answers.iter().try_for_each(|answer| out.line(columns(answer).join(", "))),
     }
 }
 
@@ -222,8 +218,7 @@ fn print_hashes(answers: &[(String, HashKvResponse)], out: &mut Printer) -> anyh
     match out.output() {
         Output::Json => {
             let one = |(endpoint, answer): &(String, HashKvResponse)| {
-                let hash = Object::new()
-                    .some("header", json::header(answer.header.as_ref()))
+                let hash = json::with_header(answer.header.as_ref())
                     .some("hash", answer.hash)
                     .some("compact_revision", answer.compact_revision)
                     .some("hash_revision", answer.hash_revision)
@@ -232,19 +227,15 @@ fn print_hashes(answers: &[(String, HashKvResponse)], out: &mut Printer) -> anyh
             };
             out.json(&answers.iter().map(one).collect::<Vec<_>>().into())
         }
-        Output::Table => {
-            let mut table = Table::new(&["ENDPOINT", "HASH", "HASH REVISION"]);
-            for (endpoint, answer) in answers {
-                table.row([endpoint.clone(), answer.hash.to_string(), answer.hash_revision.to_string()]);
-            }
-            out.table(&table)
+        Output::Table | Output::Simple => {
+            let rows = answers.iter().map(|(endpoint, answer)| {
+                [endpoint.clone(), answer.hash.to_string(), answer.hash_revision.to_string()]
+            });
+            out.rows(["ENDPOINT", "HASH", "HASH REVISION"], rows)
         }
         Output::Fields => {
             out.fields(|fields| answers.iter().for_each(|(endpoint, answer)| fields.hash(endpoint, answer)))
         }
-        Output::Simple => answers.iter().try_for_each(|(endpoint, answer)| {
-            out.line(format!("{endpoint}, {}, {}", answer.hash, answer.hash_revision))
-        }),
     }
 }
 
@@ -265,16 +256,12 @@ async fn probe(client: &Client, endpoint: &str) -> Result<(), String> {
     Err(format!("Active Alarm(s): {}", names.join(", ")))
 }
 
-async fn health(endpoints: Vec<String>, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-    let ask = |endpoint: String| {
-        let client = client.clone();
-        async move {
-            let start = Instant::now();
-            let outcome = probe(&client, &endpoint).await;
-            (endpoint, (outcome, start.elapsed()))
-        }
+async fn health(all: &All, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
+    let ask = |client: Client, endpoint: String| async move {
+        let start = Instant::now();
+        (probe(&client, &endpoint).await, start.elapsed())
     };
-    let answers = each(endpoints, ask).await;
+    let answers = all.ask(client, ask).await?;
     match out.output() {
         Output::Json => {
             let one = |(endpoint, (outcome, took)): &(String, (Result<(), String>, _))| {

@@ -116,9 +116,7 @@ impl Fields {
     }
 
     pub fn time_to_live(&mut self, answer: &LeaseTimeToLiveResponse) {
-        self.header(answer.header.as_ref());
-        self.lease("ID", answer.id);
-        self.field("TTL", answer.ttl);
+        self.lease_with_ttl(answer.header.as_ref(), answer.id, answer.ttl);
         self.field("GrantedTTL", answer.granted_ttl);
         answer.keys.iter().for_each(|key| self.quoted("Key", key));
     }

@@ -46,8 +46,9 @@ pub fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-pub fn header(header: Option<&ResponseHeader>) -> Value {
-    if header.is_none() { Value::Null } else { with_header_fields(header).end() }
+/// An object that begins with the header of an answer, if it has one.
+pub fn with_header(of: Option<&ResponseHeader>) -> Object {
+    Object::new().some("header", of.is_some().then(|| with_header_fields(of).end()))
 }
 
 /// An answer that has its header's fields among its own, as etcdctl shows those of leases.
@@ -62,11 +63,6 @@ pub fn with_header_fields(of: Option<&ResponseHeader>) -> Object {
     }
 }
 
-/// An answer of which only the header says anything.
-pub fn only_header(of: Option<&ResponseHeader>) -> Value {
-    Object::new().some("header", header(of)).end()
-}
-
 pub fn key_value(kv: &KeyValue) -> Value {
     Object::new()
         .some("key", base64(&kv.key))
@@ -79,8 +75,7 @@ pub fn key_value(kv: &KeyValue) -> Value {
 }
 
 pub fn range(answer: &RangeResponse) -> Value {
-    Object::new()
-        .some("header", header(answer.header.as_ref()))
+    with_header(answer.header.as_ref())
         .some("kvs", answer.kvs.iter().map(key_value).collect::<Vec<_>>())
         .some("more", answer.more)
         .some("count", answer.count)
@@ -88,15 +83,11 @@ pub fn range(answer: &RangeResponse) -> Value {
 }
 
 pub fn put(answer: &PutResponse) -> Value {
-    Object::new()
-        .some("header", header(answer.header.as_ref()))
-        .some("prev_kv", answer.prev_kv.as_ref().map(key_value))
-        .end()
+    with_header(answer.header.as_ref()).some("prev_kv", answer.prev_kv.as_ref().map(key_value)).end()
 }
 
 pub fn delete(answer: &DeleteRangeResponse) -> Value {
-    Object::new()
-        .some("header", header(answer.header.as_ref()))
+    with_header(answer.header.as_ref())
         .some("deleted", answer.deleted)
         .some("prev_kvs", answer.prev_kvs.iter().map(key_value).collect::<Vec<_>>())
         .end()
@@ -112,8 +103,7 @@ pub fn txn(answer: &TxnResponse) -> Value {
         };
         json!({ "Response": { name: inner } })
     };
-    Object::new()
-        .some("header", header(answer.header.as_ref()))
+    with_header(answer.header.as_ref())
         .some("succeeded", answer.succeeded)
         .some("responses", answer.responses.iter().map(response).collect::<Vec<_>>())
         .end()
@@ -145,12 +135,11 @@ pub fn member(member: &Member) -> Value {
 }
 
 pub fn members(of: Option<&ResponseHeader>, members: &[Member]) -> Object {
-    Object::new().some("header", header(of)).some("members", members.iter().map(member).collect::<Vec<_>>())
+    with_header(of).some("members", members.iter().map(member).collect::<Vec<_>>())
 }
 
 pub fn status(answer: &StatusResponse) -> Value {
-    Object::new()
-        .some("header", header(answer.header.as_ref()))
+    with_header(answer.header.as_ref())
         .some("version", answer.version.as_str())
         .some("dbSize", answer.db_size)
         .some("leader", answer.leader)

@@ -7,7 +7,6 @@ use serde_json::json;
 
 use super::json;
 use super::printer::{Output, Printer};
-use super::table::Table;
 
 /// A lease's id as it is given: hexadecimal.
 pub fn id(text: &str) -> Result<i64, String> {
@@ -120,11 +119,7 @@ async fn list(client: &Client, out: &mut Printer) -> anyhow::Result<()> {
             out.json(&json::with_header_fields(answer.header.as_ref()).always("leases", leases).end())
         }
         Output::Fields => out.fields(|fields| fields.leases(&answer)),
-        Output::Table => {
-            let mut table = Table::new(&["LEASE"]);
-            answer.leases.iter().for_each(|lease| table.row([shown(lease.id)]));
-            out.table(&table)
-        }
+        Output::Table => out.rows(["LEASE"], answer.leases.iter().map(|lease| [shown(lease.id)])),
         Output::Simple => {
             out.line(format!("found {} leases", answer.leases.len()))?;
             answer.leases.iter().try_for_each(|lease| out.line(shown(lease.id)))

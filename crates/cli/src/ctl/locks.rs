@@ -9,7 +9,6 @@ use serde_json::json;
 use super::json;
 use super::lease;
 use super::printer::{Output, Printer};
-use super::table::Table;
 
 #[derive(Debug, Subcommand)]
 pub enum LockAction {
@@ -41,16 +40,7 @@ fn show(locks: &[LockState], out: &mut Printer) -> anyhow::Result<()> {
     if out.output() == Output::Json {
         return out.json(&json!({ "locks": locks.iter().map(as_json).collect::<Vec<_>>() }));
     }
-    let mut table = Table::new(&["NAME", "OWNER", "LEASE", "TOKEN", "SECONDS LEFT", "WAITING"]);
-    for lock in locks {
-        let cells = cells(lock);
-        if out.output() == Output::Table {
-            table.row(cells);
-        } else {
-            out.line(cells.join(", "))?;
-        }
-    }
-    if out.output() == Output::Table { out.table(&table) } else { Ok(()) }
+    out.rows(["NAME", "OWNER", "LEASE", "TOKEN", "SECONDS LEFT", "WAITING"], locks.iter().map(cells))
 }
 
 fn cells(lock: &LockState) -> [String; 6] {

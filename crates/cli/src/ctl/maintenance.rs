@@ -4,8 +4,8 @@ use clap::{Args, Subcommand};
 use quorate::client::{Alarm as Kind, AlarmMember, AlarmResponse, Client};
 use serde_json::json;
 
-use super::endpoint::{All, each};
-use super::json::{self, Object};
+use super::endpoint::All;
+use super::json;
 use super::printer::{Output, Printer};
 use super::table::Table;
 
@@ -62,7 +62,7 @@ fn print(answer: &AlarmResponse, out: &mut Printer) -> anyhow::Result<()> {
                 .iter()
                 .map(|alarm| json!({ "memberID": alarm.member_id, "alarm": alarm.alarm }))
                 .collect();
-            let json = Object::new().some("header", json::header(answer.header.as_ref()));
+            let json = json::with_header(answer.header.as_ref());
             out.json(&json.some("alarms", all).end())
         }
         Output::Fields => out.fields(|fields| fields.alarms(answer.header.as_ref(), alarms)),
@@ -90,15 +90,8 @@ pub struct Defrag {
 
 impl Defrag {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-        let endpoints = self.all.endpoints(client).await?;
-        let ask = |endpoint: String| {
-            let client = client.clone();
-            async move {
-                let answer = client.defragment(&endpoint).await;
-                (endpoint, answer)
-            }
-        };
-        let answers = each(endpoints, ask).await;
+        let ask = |client: Client, endpoint: String| async move { client.defragment(&endpoint).await };
+        let answers = self.all.ask(client, ask).await?;
         let asked = answers.len();
         let mut failed = 0;
         for (endpoint, answer) in answers {

@@ -7,7 +7,6 @@ use serde_json::json;
 
 use super::json;
 use super::printer::{Output, Printer};
-use super::table::Table;
 
 /// A member's id as it is given: hexadecimal.
 fn id(text: &str) -> Result<u64, String> {
@@ -93,12 +92,10 @@ async fn list(client: &Client, out: &mut Printer) -> anyhow::Result<()> {
     match out.output() {
         Output::Json => out.json(&json::members(answer.header.as_ref(), &answer.members).end()),
         Output::Fields => out.fields(|fields| fields.members(&answer)),
-        Output::Table => {
-            let mut table = Table::new(&["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"]);
-            answer.members.iter().for_each(|member| table.row(columns(member)));
-            out.table(&table)
+        Output::Table | Output::Simple => {
+            let heads = ["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
+            out.rows(heads, answer.members.iter().map(columns))
         }
-        Output::Simple => answer.members.iter().try_for_each(|member| out.line(columns(member).join(", "))),
     }
 }
 

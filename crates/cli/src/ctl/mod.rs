@@ -115,9 +115,7 @@ impl Command {
             _ => false,
         }
     }
-}
 
-impl Command {
     /// Whether its answer is shown with `--output fields`: where etcdctl shows it.
     fn has_fields(&self) -> bool {
         match self {
@@ -132,11 +130,7 @@ impl Command {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    let ctl = match parse::<Ctl>("quorate ctl", arguments) {
-        Ok(ctl) => ctl,
-        Err(status) => return status,
-    };
-    finish(run(ctl))
+    command("quorate ctl", arguments, run)
 }
 
 /// Reads a command line; where that ends the command, with help or with what is wrong, its exit status.
@@ -148,8 +142,16 @@ pub fn parse<T: Parser>(name: &str, arguments: &[String]) -> Result<T, ExitCode>
     })
 }
 
-/// The exit status of a command, once its error has been told.
-pub fn finish(outcome: anyhow::Result<ExitCode>) -> ExitCode {
+/// Reads a command line and runs it. The exit status, once an error has been told.
+pub fn command<T: Parser>(
+    name: &str,
+    arguments: &[String],
+    run: impl FnOnce(T) -> anyhow::Result<ExitCode>,
+) -> ExitCode {
+    parse(name, arguments).map_or_else(|status| status, |asked| finish(run(asked)))
+}
+
+fn finish(outcome: anyhow::Result<ExitCode>) -> ExitCode {
     match outcome {
         Ok(status) => status,
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,

@@ -81,14 +81,9 @@ impl Printer {
         self.output
     }
 
-    /// Writes bytes as they are.
-    pub fn bytes(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
-        write(bytes)
-    }
-
     /// Writes a line.
     pub fn line(&mut self, line: impl AsRef<str>) -> anyhow::Result<()> {
-        self.bytes(format!("{}\n", line.as_ref()).as_bytes())
+        write(format!("{}\n", line.as_ref()).as_bytes())
     }
 
     /// Writes a JSON value on a line of its own.
@@ -98,21 +93,35 @@ impl Printer {
 
     /// Writes a table.
     pub fn table(&mut self, table: &Table) -> anyhow::Result<()> {
-        self.bytes(table.to_string().as_bytes())
+        write(table.to_string().as_bytes())
+    }
+
+    /// Rows as a table where that is asked for; else a line for each, with commas between its cells.
+    pub fn rows<const N: usize>(
+        &mut self,
+        heads: [&str; N],
+        rows: impl IntoIterator<Item = [String; N]>,
+    ) -> anyhow::Result<()> {
+        if self.output != Output::Table {
+            return rows.into_iter().try_for_each(|row| self.line(row.join(", ")));
+        }
+        let mut table = Table::new(&heads);
+        rows.into_iter().for_each(|row| table.row(row));
+        self.table(&table)
     }
 
     /// Writes the fields of an answer.
     pub fn fields(&mut self, fill: impl FnOnce(&mut Fields)) -> anyhow::Result<()> {
         let mut fields = Fields::new(self.hex);
         fill(&mut fields);
-        self.bytes(fields.end().as_bytes())
+        write(fields.end().as_bytes())
     }
 
     /// Writes what was done, where the answer has nothing but its header.
     pub fn done(&mut self, line: impl AsRef<str>, header: Option<&ResponseHeader>) -> anyhow::Result<()> {
         match self.output {
             Output::Fields => self.fields(|fields| fields.header(header)),
-            Output::Json => self.json(&json::only_header(header)),
+            Output::Json => self.json(&json::with_header(header).end()),
             Output::Simple | Output::Table => self.line(line),
         }
     }
@@ -141,14 +150,14 @@ impl Printer {
         let mut text = Vec::with_capacity(kv.key.len() + kv.value.len() + 2);
         self.field(&kv.key, &mut text);
         self.field(&kv.value, &mut text);
-        self.bytes(&text)
+        write(&text)
     }
 
     /// Writes the line of a value.
     pub fn value(&mut self, kv: &KeyValue) -> anyhow::Result<()> {
         let mut text = Vec::with_capacity(kv.value.len() + 1);
         self.field(&kv.value, &mut text);
-        self.bytes(&text)
+        write(&text)
     }
 }
 

@@ -12,7 +12,6 @@ use quorate_bolt::snapshot::{self, Status};
 use serde_json::json;
 
 use super::printer::{Output, Printer};
-use super::table::Table;
 use crate::restore::{self, Restore};
 
 #[derive(Debug, Subcommand)]
@@ -94,12 +93,7 @@ fn print(status: Status, out: &mut Printer) -> anyhow::Result<()> {
         Output::Json => {
             out.json(&json!({ "hash": hash, "revision": revision, "totalKey": keys, "totalSize": bytes }))
         }
-        Output::Table => {
-            let mut table = Table::new(&["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"]);
-            table.row(row);
-            out.table(&table)
-        }
-        Output::Simple | Output::Fields => out.line(row.join(", ")),
+        _ => out.rows(["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"], [row]),
     }
 }
 

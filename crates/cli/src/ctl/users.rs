@@ -52,7 +52,7 @@ impl Auth {
             Self::Status => {
                 let AuthStatusResponse { header, enabled, auth_revision } = client.auth_status().await?;
                 let text = format!("Authentication Status: {enabled}\nAuthRevision: {auth_revision}");
-                let json = Object::new().some("header", json::header(header.as_ref()));
+                let json = json::with_header(header.as_ref());
                 out.either(text, &json.some("enabled", enabled).some("authRevision", auth_revision).end())
             }
         }
@@ -147,7 +147,7 @@ impl User {
                     return with_roles(&name, &answer.roles, client, out).await;
                 }
                 let shown: String = answer.roles.iter().map(|role| format!(" {role}")).collect();
-                let json = Object::new().some("header", json::header(answer.header.as_ref()));
+                let json = json::with_header(answer.header.as_ref());
                 out.either(format!("User: {name}\nRoles:{shown}"), &json.some("roles", answer.roles).end())
             }
             Self::List => {
@@ -187,7 +187,7 @@ fn list(
     out: &mut Printer,
 ) -> anyhow::Result<()> {
     match out.output() {
-        Output::Json => out.json(&Object::new().some("header", json::header(header)).some(what, names).end()),
+        Output::Json => out.json(&json::with_header(header).some(what, names).end()),
         Output::Fields => out.fields(|fields| fields.roles(header, &names)),
         _ => names.iter().try_for_each(|name| out.line(name)),
     }
@@ -294,7 +294,7 @@ fn print_role(name: &str, answer: &RoleGetResponse, out: &mut Printer) -> anyhow
     match out.output() {
         Output::Fields => out.fields(|fields| fields.role(answer)),
         Output::Json => {
-            let json = Object::new().some("header", json::header(answer.header.as_ref()));
+            let json = json::with_header(answer.header.as_ref());
             out.json(&json.some("perm", permissions.iter().map(described).collect::<Vec<_>>()).end())
         }
         Output::Simple | Output::Table => out.line(shown(name, permissions)),

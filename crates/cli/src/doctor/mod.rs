@@ -119,10 +119,7 @@ impl Findings {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    match ctl::parse::<Doctor>("quorate doctor", arguments) {
-        Ok(doctor) => ctl::finish(run(&doctor)),
-        Err(status) => status,
-    }
+    ctl::command("quorate doctor", arguments, |doctor| run(&doctor))
 }
 
 fn run(doctor: &Doctor) -> anyhow::Result<ExitCode> {

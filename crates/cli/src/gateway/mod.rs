@@ -71,21 +71,11 @@ struct Start {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    let Gateway { command: Command::Start(start) } = match ctl::parse("quorate gateway", arguments) {
-        Ok(gateway) => gateway,
-        Err(status) => return status,
-    };
-    ctl::finish(run(&start))
+    ctl::command("quorate gateway", arguments, |Gateway { command: Command::Start(start) }| run(&start))
 }
 
 fn run(start: &Start) -> anyhow::Result<ExitCode> {
-    let outputs = vec!["default".to_owned()];
-    logging::install(&logging::Settings {
-        level: LevelFilter::INFO,
-        format: Format::Json,
-        outputs,
-        rotation: None,
-    })?;
+    logging::install(&logging::on_stderr(LevelFilter::INFO, Format::Json))?;
     process::raise_open_files();
     process::runtime()?.block_on(async {
         let mut signals = StopSignals::install()?;
