@@ -113,14 +113,8 @@ impl Config {
         self.check_times_and_sizes()?;
         let listen_client = parse_all("listen-client-urls", &self.listen_client_urls)?;
         let listen_peer = parse_all("listen-peer-urls", &self.listen_peer_urls)?;
-        let advertise_client = match &self.advertise_client_urls {
-            Some(urls) => Some(advertised("advertise-client-urls", urls)?),
-            None => None,
-        };
-        let advertise_peer = match &self.advertise_peer_urls {
-            Some(urls) => Some(advertised("initial-advertise-peer-urls", urls)?),
-            None => None,
-        };
+        let advertise_client = advertised("advertise-client-urls", self.advertise_client_urls.as_deref())?;
+        let advertise_peer = advertised("initial-advertise-peer-urls", self.advertise_peer_urls.as_deref())?;
         let cluster = match self.initial_cluster.as_deref().filter(|text| !text.trim().is_empty()) {
             _ if !self.founding_peer_urls.is_empty() => Some(cluster::unnamed(&self.founding_peer_urls)?),
             Some(text) => Some(cluster::parse(text)?),
@@ -317,7 +311,8 @@ fn parse_all(setting: &'static str, texts: &[String]) -> Result<Vec<Url>, Config
     Ok(urls)
 }
 
-fn advertised(setting: &'static str, texts: &[String]) -> Result<Vec<Url>, ConfigError> {
+fn advertised(setting: &'static str, texts: Option<&[String]>) -> Result<Option<Vec<Url>>, ConfigError> {
+    let Some(texts) = texts else { return Ok(None) };
     let urls = parse_all(setting, texts)?;
     for url in &urls {
         url.check_advertised().map_err(|reason| ConfigError::Url {
@@ -326,7 +321,7 @@ fn advertised(setting: &'static str, texts: &[String]) -> Result<Vec<Url>, Confi
             reason,
         })?;
     }
-    Ok(urls)
+    Ok(Some(urls))
 }
 
 fn join(urls: &[Url]) -> String {

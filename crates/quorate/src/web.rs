@@ -89,14 +89,9 @@ impl Ask {
 
     /// Puts one field of a form.
     pub fn put_form(url: impl Into<String>, name: &str, value: &str) -> Self {
-        Self {
-            method: Method::PUT,
-            url: url.into(),
-            content_type: "application/x-www-form-urlencoded",
-            body: format!("{name}={}", percent_encoded(value)).into(),
-            proxy: String::new(),
-            proven_name: None,
-        }
+        let body = format!("{name}={}", percent_encoded(value)).into();
+        let content_type = "application/x-www-form-urlencoded";
+        Self { method: Method::PUT, content_type, body, ..Self::get(url) }
     }
 
     pub fn put_json(url: impl Into<String>, body: String) -> Self {

@@ -15,18 +15,14 @@ pub fn int(text: &str) -> Result<i64, String> {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
-    let magnitude = i128::from(magnitude(digits)?);
+    let magnitude = i128::from(uint(digits)?);
     i64::try_from(if negative { -magnitude } else { magnitude })
         .map_err(|_| "the number is out of range".to_owned())
 }
 
 /// An unsigned number in the notation of [`int`], without a sign.
 pub fn uint(text: &str) -> Result<u64, String> {
-    magnitude(text)
-}
-
-fn magnitude(digits: &str) -> Result<u64, String> {
-    let lower = digits.to_ascii_lowercase();
+    let lower = text.to_ascii_lowercase();
     let (radix, body) = match lower.get(..2) {
         Some("0x") => (16, &lower[2..]),
         Some("0o") => (8, &lower[2..]),

@@ -1,6 +1,7 @@
 //! Certificates made at start: self-signed, kept in a folder, found again at the next start.
 
 use std::io::Write as _;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -84,9 +85,7 @@ pub(crate) fn in_folder(
         reason: format!("in {}: {error}", folder.display()),
     };
     // It may be the first thing in a data folder.
-    let mut folders = std::fs::DirBuilder::new();
-    std::os::unix::fs::DirBuilderExt::mode(folders.recursive(true), 0o700);
-    folders.create(folder).map_err(failed)?;
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
     // The key first: a crash in between leaves a key without a certificate, which the next start replaces.
     write(&key, &made.key_pem, 0o600).map_err(failed)?;
     write(&cert, &made.cert_pem, 0o644).map_err(failed)?;
@@ -98,13 +97,7 @@ pub(crate) fn in_folder(
 fn write(path: &Path, text: &str, mode: u32) -> std::io::Result<()> {
     let beside = path.with_extension("new");
     let _ = std::fs::remove_file(&beside);
-    let mut options = std::fs::OpenOptions::new();
-    options.write(true).create_new(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
-    #[cfg(not(unix))]
-    let _ = mode;
-    let mut file = options.open(&beside)?;
+    let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     std::fs::rename(beside, path)

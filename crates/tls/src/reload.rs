@@ -2,6 +2,7 @@
 //!
 //! Invariant: a value that was made once is replaced only by one that could be made as well.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -78,11 +79,7 @@ fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
         .iter()
         .map(|file| {
             let meta = std::fs::metadata(file).ok()?;
-            #[cfg(unix)]
-            let inode = std::os::unix::fs::MetadataExt::ino(&meta);
-            #[cfg(not(unix))]
-            let inode = 0;
-            Some((meta.modified().ok()?, meta.len(), inode))
+            Some((meta.modified().ok()?, meta.len(), meta.ino()))
         })
         .collect()
 }

@@ -183,7 +183,7 @@ impl Settings {
             (&self.client_cert_file, "client-cert-file", &self.client_key_file, "client-key-file"),
         ] {
             let half = |given: &str, missing: &str| {
-                Err(TlsError::Half { given: self.name(port, given), missing: self.name(port, missing) })
+                Err(TlsError::Half { given: port.setting(given), missing: port.setting(missing) })
             };
             match (cert, key) {
                 (Some(_), None) => return half(cert_name, key_name),
@@ -196,12 +196,10 @@ impl Settings {
             return Err(TlsError::VersionsCrossed { min: min.to_string(), max: max.to_string() });
         }
         ciphers::limited_by(self)?;
+        let no_ca = |demanding| TlsError::NoCa { demanding, missing: port.setting("trusted-ca-file") };
         if self.crl_file.is_some() {
             if !self.demands_certificates() {
-                return Err(TlsError::NoCa {
-                    demanding: port.crl().to_owned(),
-                    missing: port.setting("trusted-ca-file"),
-                });
+                return Err(no_ca(port.crl().to_owned()));
             }
             accept::client_verifier(port, self)?;
         }
@@ -209,10 +207,7 @@ impl Settings {
             return Err(TlsError::Validity);
         }
         if self.client_cert_auth && self.cert_file.is_some() && self.trusted_ca_file.is_none() {
-            return Err(TlsError::NoCa {
-                demanding: port.demanding(),
-                missing: port.setting("trusted-ca-file"),
-            });
+            return Err(no_ca(port.demanding()));
         }
         if !self.allowed_common_names.is_empty() && !self.allowed_hostnames.is_empty() {
             return Err(TlsError::Exclusive {
@@ -222,10 +217,7 @@ impl Settings {
         }
         for (names, what) in [(&self.allowed_common_names, "cn"), (&self.allowed_hostnames, "hostname")] {
             if !names.is_empty() && !self.demands_certificates() {
-                return Err(TlsError::NoCa {
-                    demanding: port.cert_names(what),
-                    missing: port.setting("trusted-ca-file"),
-                });
+                return Err(no_ca(port.cert_names(what)));
             }
         }
         if let Some(path) = &self.trusted_ca_file {
@@ -235,10 +227,6 @@ impl Settings {
             identity.load()?;
         }
         Ok(())
-    }
-
-    fn name(&self, port: Port, name: &str) -> String {
-        port.setting(name)
     }
 
     fn own_files(&self, port: Port) -> Option<Identity> {

@@ -53,7 +53,7 @@ impl Served {
                 self.closed(peer, "speaks TLS; this port is plain text (http://)");
                 return;
             }
-            return self.serve(speaks, Rewound::new(bytes, stream), peer).await;
+            return self.serve(speaks, Rewound::new(bytes, stream), peer, None).await;
         };
         if speaks != Speaks::Tls {
             self.closed(peer, "speaks plain text; this port has TLS (https://)");
@@ -66,7 +66,7 @@ impl Served {
         let names = quorate_tls::common_names_of(&stream);
         let names = (!names.is_empty()).then(|| ClientNames(names.into()));
         let Some((speaks, bytes)) = self.first(&mut stream, peer).await else { return };
-        self.serve_client(speaks, Rewound::new(bytes, stream), peer, names).await;
+        self.serve(speaks, Rewound::new(bytes, stream), peer, names).await;
     }
 
     /// Serves a connection of a port that has a protocol of its own.
@@ -112,7 +112,7 @@ impl Served {
     /// Serves a connection from within the process, which has neither TLS nor a socket.
     pub(super) async fn run_local(self, mut stream: DuplexStream) {
         let Some((speaks, bytes)) = self.first(&mut stream, Caller::InProcess).await else { return };
-        self.serve(speaks, Rewound::new(bytes, stream), Caller::InProcess).await;
+        self.serve(speaks, Rewound::new(bytes, stream), Caller::InProcess, None).await;
     }
 
     /// What the stream speaks, and the bytes that said so. `None`: it did not say in time, or there is a stop.
@@ -135,16 +135,8 @@ impl Served {
         }
     }
 
-    /// Serves a stream of which it is known what it speaks.
-    pub(super) async fn serve<S>(self, speaks: Speaks, stream: S, peer: Caller)
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
-        self.serve_client(speaks, stream, peer, None).await;
-    }
-
-    /// The same for a client whose certificate has these names.
-    async fn serve_client<S>(self, speaks: Speaks, stream: S, peer: Caller, names: Option<ClientNames>)
+    /// Serves a stream of which it is known what it speaks. `names`: those in the client's certificate.
+    pub(super) async fn serve<S>(self, speaks: Speaks, stream: S, peer: Caller, names: Option<ClientNames>)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {

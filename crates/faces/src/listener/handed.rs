@@ -47,7 +47,7 @@ impl Handed {
             stopping: self.stop.subscribe(),
             port: None,
         };
-        served.serve(Speaks::Http1, Rewound::new(first, stream), peer).await;
+        served.serve(Speaks::Http1, Rewound::new(first, stream), peer, None).await;
     }
 
     /// Lets open requests finish and takes no more.

@@ -135,7 +135,6 @@ pub struct ListenConfig {
     /// How long [`Serving::stop`] lets requests finish.
     pub stop_timeout: Duration,
     pub reuse_port: bool,
-    pub reuse_address: bool,
     /// Where traces of requests go; `None`: nothing is traced.
     pub traces: Option<crate::traces::Traces>,
     /// What whoever connects could have written to the log.
@@ -166,7 +165,6 @@ impl ListenConfig {
             keepalive_timeout: Duration::from_secs(20),
             stop_timeout: Duration::from_secs(7),
             reuse_port: false,
-            reuse_address: true,
             traces: None,
             seldom: Arc::default(),
         }

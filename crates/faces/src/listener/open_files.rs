@@ -3,12 +3,13 @@
 //! Invariant: clients' connections alone never take the last file descriptor: the log, the store, the other members and
 //! whatever else runs in this process keep a share.
 
+use rustix::io::Errno;
+
 /// What is kept for everything but clients' connections, where the limit allows that much.
 const KEPT: usize = 512;
 
 /// Connections for which there is room.
 pub(super) fn connections_max() -> usize {
-    #[cfg(unix)]
     if let Some(limit) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
         return room(usize::try_from(limit).unwrap_or(usize::MAX));
     }
@@ -21,17 +22,7 @@ fn room(open_files_max: usize) -> usize {
 
 /// Whether a call failed because no file descriptor was left.
 pub(super) fn none_left(error: &std::io::Error) -> bool {
-    #[cfg(unix)]
-    {
-        let number = error.raw_os_error();
-        number == Some(rustix::io::Errno::MFILE.raw_os_error())
-            || number == Some(rustix::io::Errno::NFILE.raw_os_error())
-    }
-    #[cfg(not(unix))]
-    {
-        let _ = error;
-        false
-    }
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 #[cfg(test)]

@@ -81,7 +81,7 @@ impl Bound {
 fn tcp(addr: SocketAddr, config: &ListenConfig) -> io::Result<TcpListener> {
     use socket2::{Domain, Protocol, Socket, Type};
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_reuse_address(config.reuse_address)?;
+    socket.set_reuse_address(true)?;
     if config.reuse_port {
         socket.set_reuse_port(true)?;
     }

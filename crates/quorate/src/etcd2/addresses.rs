@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 
+use crate::Url;
+
 /// Why a text is no address. Settings are named as the flags are.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
@@ -63,11 +65,7 @@ impl Address {
     }
 
     pub fn url(&self, tls: bool) -> String {
-        let scheme = if tls { "https" } else { "http" };
-        match self.host.contains(':') {
-            true => format!("{scheme}://[{}]:{}", self.host, self.port),
-            false => format!("{scheme}://{}:{}", self.host, self.port),
-        }
+        Url::Tcp { tls, host: self.host.clone(), port: self.port }.to_string()
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate::AutoCompaction;
 
-use super::{Kind, Value};
+use crate::go_values;
 
 /// A retention that can't be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,13 +38,9 @@ pub(super) fn rule(mode: &str, retention: &str) -> Result<AutoCompaction, Retent
     if by_revision {
         return Err(refused("must be a number of revisions"));
     }
-    match Kind::Duration.parse(retention).map_err(|reason| refused(&reason))? {
-        Value::Duration(0) => Ok(AutoCompaction::Off),
-        Value::Duration(nanos) => {
-            let nanos = u64::try_from(nanos).map_err(|_| refused("must not be negative"))?;
-            Ok(AutoCompaction::OlderThan(Duration::from_nanos(nanos)))
-        }
-        other => unreachable!("a length of time is none but {other:?}"),
+    match go_values::length_of_time(retention).map_err(|reason| refused(&reason))? {
+        Duration::ZERO => Ok(AutoCompaction::Off),
+        age => Ok(AutoCompaction::OlderThan(age)),
     }
 }
 
