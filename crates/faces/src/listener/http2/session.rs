@@ -46,6 +46,8 @@ const UNSENT_BYTES_MAX: usize = 4 << 20;
 pub(super) const OUT_BYTES_MAX: usize = 128 << 10;
 /// Streams for which there is room in the lists of a connection that has none.
 const LISTS_REST_MAX: usize = 16;
+/// Answered streams whose requests may still end by themselves; further ones are reset.
+const DRAINING_MAX: usize = 16;
 /// What the ping asks whose answer says that all requests from before a stop have come.
 const LEAVING_PING: [u8; 8] = *b"leaving!";
 const ALIVE_PING: [u8; 8] = *b"alive?!?";
@@ -118,6 +120,8 @@ pub(super) struct Session {
     /// Streams that have something to send, each once.
     senders: VecDeque<u32>,
     woken: Vec<u32>,
+    /// Answered while a short rest of the request was on its way, which is thrown away.
+    draining: VecDeque<u32>,
     /// The newest stream.
     last: u32,
     block: Option<Block>,
@@ -159,6 +163,7 @@ impl Session {
             begun: VecDeque::new(),
             senders: VecDeque::new(),
             woken: Vec::new(),
+            draining: VecDeque::new(),
             last: 0,
             block: None,
             greeted: false,
@@ -222,6 +227,7 @@ impl Session {
                 if stream > self.last {
                     return wrong("a stream that never was is reset");
                 }
+                self.draining.retain(|id| *id != stream);
                 self.remove(stream);
                 Ok(())
             }
@@ -250,7 +256,12 @@ impl Session {
             if frame.stream > self.last {
                 return Err(Fault::Connection(Reason::Protocol, "data came before its request"));
             }
-            return Err(Fault::Stream(frame.stream, Reason::StreamClosed));
+            let place = self.draining.iter().position(|id| *id == frame.stream);
+            let place = place.ok_or(Fault::Stream(frame.stream, Reason::StreamClosed))?;
+            if frame.has(END_STREAM) {
+                self.draining.remove(place);
+            }
+            return Ok(());
         };
         if !stream.arriving {
             return Err(Fault::Stream(frame.stream, Reason::StreamClosed));
@@ -547,9 +558,15 @@ impl Session {
 
     /// An answer is out.
     fn finish(&mut self, id: u32) {
-        if self.streams.get(&id).is_some_and(|stream| stream.arriving) {
-            // The rest of the request is not wanted.
-            frames::put_reset(&mut self.out, id, Reason::None);
+        if let Some(stream) = self.streams.get(&id).filter(|stream| stream.arriving) {
+            // The rest of the request is not wanted. But curl 7.88 drops the answer at a reset: who can end without one gets none.
+            let can_end =
+                stream.missing_bytes.is_some_and(|bytes| i128::from(bytes) <= i128::from(stream.window_in));
+            if can_end && self.draining.len() < DRAINING_MAX {
+                self.draining.push_back(id);
+            } else {
+                frames::put_reset(&mut self.out, id, Reason::None);
+            }
         }
         self.remove(id);
     }

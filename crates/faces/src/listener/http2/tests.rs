@@ -138,6 +138,31 @@ fn calls_that_are_cancelled_together_are_dropped_and_the_others_go_on() {
 }
 
 #[test]
+fn an_answer_that_is_ahead_of_a_short_body_has_no_reset_behind_it() {
+    let mut session = session(&Arc::default(), &BodyBudget::default());
+    let (mut sent, mut streams) = (Vec::new(), (1..).step_by(2));
+    put_greeting(&mut sent, &[]);
+    let mut resets = |length: &str, follows: bool| {
+        let stream = streams.next().expect("endless");
+        // POST, http, /, and a content-length.
+        let block = [&[0x83, 0x86, 0x84, 0x0f, 0x0d, length.len() as u8], length.as_bytes()].concat();
+        frames::put_head(&mut sent, block.len(), HEADERS, frames::END_HEADERS, stream);
+        session.receive(&[std::mem::take(&mut sent), block].concat()).expect("a request");
+        session.run();
+        if follows {
+            put_data(&mut sent, stream, b"{}", true);
+            session.receive(&std::mem::take(&mut sent)).expect("its body");
+        }
+        let out = put_out(&mut session);
+        assert!(out.contains(&(HEADERS, 5, stream)), "the answer is whole: {out:?}");
+        count(&out, RST_STREAM)
+    };
+    assert_eq!((0..100).map(|_| resets("2", true)).sum::<usize>(), 0);
+    assert_eq!(resets("1000000000", false), 1, "it would wait for a window");
+    assert_eq!((0..100).map(|_| resets("2", false)).sum::<usize>(), 84, "few are remembered");
+}
+
+#[test]
 fn headers_without_an_end_are_cut_off() {
     for part in [&[0u8; 0][..], &[0x82; 16_000]] {
         let mut session = session(&Arc::default(), &BodyBudget::default());
