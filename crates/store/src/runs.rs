@@ -139,6 +139,13 @@ impl Store {
         self.sweep(keeper)
     }
 
+    /// How many runs there are beyond [`StoreConfig::runs_max`].
+    #[must_use]
+    pub fn excess_runs(&self) -> usize {
+        let runs = self.runs();
+        runs.saturating_sub(self.read().config.runs_max)
+    }
+
     /// How many runs an open would read now.
     #[must_use]
     pub fn runs(&self) -> usize {

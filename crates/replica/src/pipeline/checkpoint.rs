@@ -16,6 +16,9 @@ use crate::pipeline::{ApplyInput, LogInput, Output, TransferInput};
 
 /// Index entries that one step of merging runs touches.
 const MERGE_ENTRIES_PER_STEP: u64 = 16 * 1024;
+/// For each run too many a checkpoint takes such a step itself, for under steady writes the background may never have the time.
+/// It takes these at most, which is several times what it adds.
+const MERGE_STEPS_TO_CATCH_UP: usize = 64;
 /// Bytes of records that one step of rewriting a segment touches.
 const REWRITE_BYTES_PER_STEP: usize = 256 * 1024;
 /// So many such steps are taken at once while the segments are mostly dead: together they read twice what a front holds at most,
@@ -123,6 +126,7 @@ impl CheckpointStage {
                 out.push(ApplyInput::CheckpointDone(Some(point.index)).into());
                 out.push(LogInput::StoreNoSpace(false).into());
                 out.push(LogInput::Checkpointed { point, membership }.into());
+                out.extend(self.keep_runs_few(pace).err().map(|error| failed("merging runs", &error)));
             }
             Err(StoreError::NoSpace { .. }) => {
                 self.stuck = Some(input);
@@ -186,20 +190,7 @@ impl CheckpointStage {
 
     fn look_after_files(&mut self, pace: &mut dyn Pace) -> Result<bool, StoreError> {
         self.look_for_space();
-        let merged = match self.merge(pace) {
-            Ok(step) => step == MergeStep::More,
-            Err(StoreError::NoSpace { .. }) => {
-                self.merge_blocked = true;
-                false
-            }
-            Err(error @ StoreError::Corrupt { .. }) => {
-                tracing::warn!(%error, "a part of the index on disk is damaged; all of it is written anew");
-                self.store.condemn_index();
-                true
-            }
-            Err(error) => return Err(error),
-        };
-        let merged = merged | (self.store.reindex_step()? == MergeStep::More);
+        let merged = self.merge(pace)? | (self.store.reindex_step()? == MergeStep::More);
         let folded = self.fold()?;
         let mut rewritten = self.rewrite()?;
         for _ in 1..REWRITE_STEPS_TO_CATCH_UP {
@@ -250,11 +241,34 @@ impl CheckpointStage {
         }
     }
 
-    fn merge(&mut self, pace: &mut dyn Pace) -> Result<MergeStep, StoreError> {
-        if self.merge_blocked {
-            return Ok(MergeStep::Idle);
+    /// A start reads all runs, and a snapshot has them.
+    fn keep_runs_few(&mut self, pace: &mut dyn Pace) -> Result<(), StoreError> {
+        for _ in 0..self.store.excess_runs().min(MERGE_STEPS_TO_CATCH_UP) {
+            if !self.merge(pace)? {
+                break;
+            }
         }
-        self.store.merge_step(MERGE_ENTRIES_PER_STEP, pace)
+        Ok(())
+    }
+
+    /// True if there is more to do for the index.
+    fn merge(&mut self, pace: &mut dyn Pace) -> Result<bool, StoreError> {
+        if self.merge_blocked {
+            return Ok(false);
+        }
+        match self.store.merge_step(MERGE_ENTRIES_PER_STEP, pace) {
+            Ok(step) => Ok(step == MergeStep::More),
+            Err(StoreError::NoSpace { .. }) => {
+                self.merge_blocked = true;
+                Ok(false)
+            }
+            Err(error @ StoreError::Corrupt { .. }) => {
+                tracing::warn!(%error, "a part of the index on disk is damaged; all of it is written anew");
+                self.store.condemn_index();
+                Ok(true)
+            }
+            Err(error) => Err(error),
+        }
     }
 }
 

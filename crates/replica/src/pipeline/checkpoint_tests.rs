@@ -1,6 +1,6 @@
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterId, Incarnation, MemberId, Term};
-use quorate_store::{CheckpointMeta, Identity, Owners, StoreConfig, TableId, Unpaced};
+use quorate_store::{CheckpointMeta, Identity, Owners, StoreConfig, TableId, Tables, Unpaced};
 
 use super::*;
 use crate::pipeline::{CheckpointInput, Input, LogInput, Output};
@@ -10,12 +10,16 @@ const PIECES: u64 = 3;
 
 /// A checkpoint of a body of so many bytes.
 fn checkpoint_of(store: &Store, body_bytes: usize) -> CheckpointInput {
-    let point = SnapshotPoint { index: LogIndex(1), term: Term(1) };
     let mut tables = store.write();
-    tables.begin(point.index);
+    tables.begin(LogIndex(1));
     let body =
         tables.append(Owners { first: (TableId(0x10), b"key"), second: None }, &[&vec![7; body_bytes]]);
     tables.put(TableId(0x10), b"key", b"row", Some(body));
+    frozen_at(&mut tables, 1)
+}
+
+fn frozen_at(tables: &mut Tables, index: u64) -> CheckpointInput {
+    let point = SnapshotPoint { index: LogIndex(index), term: Term(1) };
     let meta = CheckpointMeta { applied_index: point.index, applied_term: point.term, ..Default::default() };
     let frozen = tables.freeze(meta).expect("no front is frozen");
     CheckpointInput { frozen, point, membership: Membership::default() }
@@ -78,13 +82,8 @@ fn values_that_are_overwritten_all_the_time_take_twice_their_size_and_a_constant
             tables.put(table, &key, b"row", Some(at));
             old.into_iter().for_each(|old| tables.retire(old));
         }
-        let point = SnapshotPoint { index: LogIndex(index), term: Term(1) };
-        let meta =
-            CheckpointMeta { applied_index: point.index, applied_term: point.term, ..Default::default() };
-        let frozen = tables.freeze(meta).expect("no front is frozen");
+        let (input, mut told) = (frozen_at(&mut tables, index), Vec::new());
         drop(tables);
-        let (input, mut told) =
-            (CheckpointInput { frozen, point, membership: Membership::default() }, Vec::new());
         stage.step(input, &mut Unpaced, &mut told);
         assert!(is_durable(&told), "{told:?}");
         stage.background(&mut Unpaced, &mut told);
@@ -94,4 +93,27 @@ fn values_that_are_overwritten_all_the_time_take_twice_their_size_and_a_constant
     }
     let live = KEYS * BODY_BYTES as u64;
     assert!(most < 2 * live + (8 << 20), "{most} bytes on disk for {live} that are needed");
+}
+
+#[test]
+fn runs_stay_few_where_the_background_never_has_its_turn() {
+    const ROWS: u64 = MERGE_ENTRIES_PER_STEP;
+    let (store, reserve) = (Store::in_memory(), Reserve::open(Arc::new(MemoryDisk::new()), 0, 1, 0));
+    let mut stage = CheckpointStage::new(store.clone(), reserve.clone(), reserve);
+    for index in 1..=60 {
+        let mut tables = store.write();
+        tables.begin(LogIndex(index));
+        for key in index * ROWS..(index + 1) * ROWS {
+            tables.put(TableId(0x10), &key.to_be_bytes(), b"", None);
+        }
+        let (input, mut told) = (frozen_at(&mut tables, index), Vec::new());
+        drop(tables);
+        stage.step(input, &mut Unpaced, &mut told);
+        assert!(is_durable(&told), "{told:?}");
+        assert!(
+            store.runs() <= 2 * StoreConfig::default().runs_max,
+            "{} runs after {index} checkpoints",
+            store.runs()
+        );
+    }
 }

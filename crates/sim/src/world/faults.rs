@@ -46,6 +46,8 @@ impl World {
                 front_bytes_max: settings.front_bytes_max,
                 segment_bytes_max: settings.segment_bytes_max,
                 body_cache_bytes: settings.body_cache_bytes,
+                // With so few, checkpoints merge runs themselves.
+                runs_max: if self.options.seed % 18 == 7 { 1 } else { 16 },
                 ..quorate_store::StoreConfig::default()
             },
             consensus,
