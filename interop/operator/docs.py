@@ -365,6 +365,7 @@ def colonies_example(page):
 @page_of("examples/balsa/README.md")
 def balsa_example(page):
     sh(f"cp {ROOT}/examples/balsa/*.sh .")
+    page.run("cargo build", 1)
     page.run("ln -s", fill={"../../target/release/quorate": "$(command -v quorate)"})
     page.run("startn1.sh")
     page.wait("for n in 0 1 2; do curl localhost:800$n/readyz; done")
