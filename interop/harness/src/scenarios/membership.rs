@@ -196,20 +196,20 @@ pub fn remove_unstarted(tools: &Tools, cluster: &Cluster, through: usize) -> any
     let endpoint = &cluster.members[through].client;
     wait_until("the newcomer that never came is removed", || {
         let Ok(list) = listed(tools, endpoint) else { return false };
-        let Some(line) = list.lines().find(|line| line.contains(UNSTARTED)) else { return true };
-        let id = line.split(", ").next().unwrap_or_default();
-        let _ = tools.etcdctl(endpoint, &["member", "remove", id]);
+        let Some(newcomer) = unstarted(&list) else { return true };
+        let _ = tools.etcdctl(endpoint, &["member", "remove", &newcomer.id]);
         false
     })
 }
 
+fn unstarted(list: &[Listed]) -> Option<&Listed> {
+    list.iter().find(|member| member.peer_url == UNSTARTED)
+}
+
 /// The members as `--initial-cluster` wants them; who was not started has no name yet but in `newcomer`, by its address.
 fn initial_cluster(tools: &Tools, endpoint: &str, newcomer: (&str, &str)) -> anyhow::Result<String> {
-    let list = listed(tools, endpoint)?;
-    let pairs = list.lines().filter_map(|line| {
-        let fields: Vec<&str> = line.split(", ").collect();
-        let (name, peer) = (*fields.get(2)?, *fields.get(3)?);
-        Some(format!("{}={peer}", if peer == newcomer.1 { newcomer.0 } else { name }))
+    let pairs = listed(tools, endpoint)?.into_iter().map(|Listed { name, peer_url, .. }| {
+        format!("{}={peer_url}", if peer_url == newcomer.1 { newcomer.0 } else { &name })
     });
     Ok(pairs.collect::<Vec<_>>().join(","))
 }
@@ -217,19 +217,49 @@ fn initial_cluster(tools: &Tools, endpoint: &str, newcomer: (&str, &str)) -> any
 /// The id of a started member, as etcdctl lists it.
 fn id_of(tools: &Tools, endpoint: &str, name: &str) -> anyhow::Result<String> {
     let list = listed(tools, endpoint)?;
-    list.lines()
-        .map(|line| line.split(", ").collect::<Vec<_>>())
-        .find(|fields| fields.get(2) == Some(&name))
-        .map(|fields| fields[0].to_owned())
-        .with_context(|| format!("{name} is not listed: {list}"))
+    let member = list.iter().find(|member| member.name == name);
+    Ok(member.with_context(|| format!("{name} is not listed: {list:?}"))?.id.clone())
 }
 
-/// The list of members, a line each. While leaders change an answer may be long in coming.
-fn listed(tools: &Tools, endpoint: &str) -> anyhow::Result<String> {
+/// A line of `etcdctl member list`.
+#[derive(Debug)]
+struct Listed {
+    id: String,
+    name: String,
+    peer_url: String,
+}
+
+impl Listed {
+    fn all_in(text: &str) -> Vec<Self> {
+        let member = |line: &str| match line.split(", ").collect::<Vec<_>>()[..] {
+            [id, _status, name, peer_url, ..] => {
+                Some(Self { id: id.to_owned(), name: name.to_owned(), peer_url: peer_url.to_owned() })
+            }
+            _ => None,
+        };
+        text.lines().filter_map(member).collect()
+    }
+}
+
+/// The members. While leaders change an answer may be long in coming.
+fn listed(tools: &Tools, endpoint: &str) -> anyhow::Result<Vec<Listed>> {
     let mut told = Err(anyhow::anyhow!("not asked"));
     let waited = wait_until("the list of members", || {
         told = tools.etcdctl(endpoint, &["member", "list"]);
         told.is_ok()
     });
-    waited.and(told)
+    waited.and(told).map(|text| Listed::all_in(&text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_whose_port_begins_like_that_of_the_newcomer_is_not_taken_for_it() {
+        let started = "1a, started, m1, http://127.0.0.1:15698, http://127.0.0.1:15704, false\n";
+        assert!(unstarted(&Listed::all_in(started)).is_none());
+        let both = Listed::all_in(&format!("{started}2b, unstarted, , {UNSTARTED}, , true\n"));
+        assert_eq!(unstarted(&both).map(|member| member.id.as_str()), Some("2b"));
+    }
 }
