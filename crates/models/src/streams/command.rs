@@ -145,7 +145,7 @@ pub struct Limits {
 
 impl Limits {
     /// More goes by itself: with time, or as new events come.
-    pub(super) fn lapse(&self) -> bool {
+    pub(super) fn expire_events(&self) -> bool {
         self.max_count > 0 || self.max_age_secs > 0
     }
 }
@@ -179,7 +179,7 @@ pub enum Reply {
         next: Option<Bytes>,
         events: u64,
         /// Some streams give events up as time goes by.
-        lapses: bool,
+        expires: bool,
     },
     /// Nothing was changed: other accounts than those of the revision `current` allowed it.
     Outdated {

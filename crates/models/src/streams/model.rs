@@ -91,7 +91,7 @@ impl Model for Streams {
             Command::Upload(upload) => done(self.uploads.apply(tables, upload, stamps)),
             Command::Import(import) => Step::Done(Appending::new(tables, stamps).import(import)),
             Command::Reclaim { term, from } if *term == stamps.term => done(reclaim(tables, from, stamps)),
-            Command::Reclaim { .. } => Step::Done(Reply::Reclaimed { next: None, events: 0, lapses: false }),
+            Command::Reclaim { .. } => Step::Done(Reply::Reclaimed { next: None, events: 0, expires: false }),
             Command::Authorised { .. } => unreachable!("a command on somebody's behalf carries a bare one"),
         }
     }

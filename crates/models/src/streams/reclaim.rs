@@ -44,7 +44,7 @@ struct Gone {
 /// Looks at streams from the name `from` on. Nothing is changed where a leaf has to be loaded first.
 pub(super) fn reclaim(tables: &mut Tables, from: &[u8], stamps: &Stamps) -> Result<Reply, Cold> {
     if stamps.wall_time.0 < super::import_progress(tables).awaited_until {
-        return Ok(Reply::Reclaimed { next: None, events: 0, lapses: true });
+        return Ok(Reply::Reclaimed { next: None, events: 0, expires: true });
     }
     let (mut seen, mut next) = (0, None);
     let mut limited: Vec<(Bytes, StreamRow)> = Vec::new();
@@ -60,9 +60,9 @@ pub(super) fn reclaim(tables: &mut Tables, from: &[u8], stamps: &Stamps) -> Resu
         }
         ControlFlow::Continue(())
     });
-    let (mut left, mut lapses, mut all) = (EVENTS_PER_COMMAND, false, Vec::new());
+    let (mut left, mut expires, mut all) = (EVENTS_PER_COMMAND, false, Vec::new());
     for (stream, row) in limited {
-        lapses |= row.limits.lapse();
+        expires |= row.limits.expire_events();
         let from = freed(tables, &stream);
         let until = hidden_until(tables, &row, from, left, stamps)?;
         if until > from {
@@ -77,7 +77,7 @@ pub(super) fn reclaim(tables: &mut Tables, from: &[u8], stamps: &Stamps) -> Resu
     }
     let events = EVENTS_PER_COMMAND - left;
     all.into_iter().for_each(|gone| give_up(tables, gone));
-    Ok(Reply::Reclaimed { next, events, lapses })
+    Ok(Reply::Reclaimed { next, events, expires })
 }
 
 /// The first event from `from` on that can be read, or that is too far away for this command.
@@ -135,7 +135,7 @@ pub(super) struct Sweep {
     /// Something was said of streams since then.
     again: bool,
     /// Of streams that were looked at, more goes by itself.
-    lapses: bool,
+    expires: bool,
     /// Events since it was planned, and their bytes.
     events: usize,
     bytes: u64,
@@ -148,7 +148,7 @@ const STEP_PAUSE_NANOS: u64 = NANOS_PER_SECOND / 100;
 /// A command that was not heard of for so long got lost.
 const LOST_NANOS: u64 = 30 * NANOS_PER_SECOND;
 /// Events get old without anybody's doing.
-const LAPSE_PAUSE_NANOS: u64 = 600 * NANOS_PER_SECOND;
+const EXPIRY_PAUSE_NANOS: u64 = 600 * NANOS_PER_SECOND;
 /// So many new events may have pushed out as many old ones.
 const EVENTS_BETWEEN: usize = 10_000;
 const BYTES_BETWEEN: u64 = 32 << 20;
@@ -189,15 +189,15 @@ impl Sweep {
                 self.bytes += pieces.iter().map(|piece| piece.bytes.len() as u64).sum::<u64>();
             }
             (Command::Tombstone { .. } | Command::Import(_), Reply::Done { .. }) => self.wake(now),
-            (Command::Reclaim { term, .. }, Reply::Reclaimed { next, lapses, .. }) if *term == leads_in => {
-                self.lapses |= *lapses;
+            (Command::Reclaim { term, .. }, Reply::Reclaimed { next, expires, .. }) if *term == leads_in => {
+                self.expires |= *expires;
                 match next {
                     Some(next) => {
                         self.from = next.clone();
                         self.at = Some(now.plus(STEP_PAUSE_NANOS));
                     }
                     None if self.again => self.plan(now.plus(BEGIN_PAUSE_NANOS)),
-                    None if self.lapses => self.plan(now.plus(LAPSE_PAUSE_NANOS)),
+                    None if self.expires => self.plan(now.plus(EXPIRY_PAUSE_NANOS)),
                     None => *self = Self::default(),
                 }
             }
@@ -221,8 +221,8 @@ impl Sweep {
 mod tests {
     use super::*;
 
-    fn reclaimed(next: Option<&'static str>, lapses: bool) -> Reply {
-        Reply::Reclaimed { next: next.map(|next| Bytes::from_static(next.as_bytes())), events: 0, lapses }
+    fn reclaimed(next: Option<&'static str>, expires: bool) -> Reply {
+        Reply::Reclaimed { next: next.map(|next| Bytes::from_static(next.as_bytes())), events: 0, expires }
     }
 
     /// Begins the sweep that is due, and answers each of its commands.
@@ -237,11 +237,11 @@ mod tests {
     }
 
     #[test]
-    fn streams_whose_events_lapse_are_looked_at_again_wherever_they_lie() {
+    fn streams_whose_events_expire_are_looked_at_again_wherever_they_lie() {
         let mut sweep = Sweep::default();
         sweep.wake(Monotonic(0));
         let ended = run(&mut sweep, &[reclaimed(Some("b"), true), reclaimed(None, false)]);
-        assert_eq!(sweep.next_deadline(), Some(ended.plus(LAPSE_PAUSE_NANOS)));
+        assert_eq!(sweep.next_deadline(), Some(ended.plus(EXPIRY_PAUSE_NANOS)));
         // Whoever deletes meanwhile does not wait for that.
         sweep.wake(ended);
         assert_eq!(sweep.next_deadline(), Some(ended.plus(BEGIN_PAUSE_NANOS)));

@@ -56,7 +56,7 @@ fn what_old_metadata_hide_is_kept_until_the_import_has_ended() {
     };
     let reclaim = Command::Reclaim { term: Term(0), from: name("") };
     machine.apply(&import(0, false, (0..9).map(|revision| imported("a", revision)).chain([keeping(0, 1)])));
-    assert!(matches!(machine.apply(&reclaim), Reply::Reclaimed { events: 0, lapses: true, .. }));
+    assert!(matches!(machine.apply(&reclaim), Reply::Reclaimed { events: 0, expires: true, .. }));
     machine.apply(&import(1, true, [keeping(1, 7)]));
     assert!(matches!(machine.apply(&reclaim), Reply::Reclaimed { events: 2, .. }));
 }

@@ -104,7 +104,7 @@ impl Streams {
             Command::Upload(upload) => self.upload(upload, stamps),
             Command::Import(import) => self.import(import),
             Command::Reclaim { term, from } if *term == stamps.term => self.reclaim(from),
-            Command::Reclaim { .. } => Reply::Reclaimed { next: None, events: 0, lapses: false },
+            Command::Reclaim { .. } => Reply::Reclaimed { next: None, events: 0, expires: false },
             Command::Group(_) => unreachable!("groups have a reference of their own"),
             Command::Authorised { .. } => unreachable!("it is taken bare"),
         }
@@ -203,18 +203,18 @@ impl Streams {
 
     fn reclaim(&mut self, from: &Bytes) -> Reply {
         if self.now < self.awaited_until {
-            return Reply::Reclaimed { next: None, events: 0, lapses: true };
+            return Reply::Reclaimed { next: None, events: 0, expires: true };
         }
         let names = self.streams.keys().chain(self.lists.keys()).filter(|name| *name >= from);
         let names: std::collections::BTreeSet<Bytes> = names.cloned().collect();
         let mut next = names.iter().nth(STREAMS_PER_COMMAND).cloned();
-        let (mut left, mut lapses) = (EVENTS_PER_COMMAND, false);
+        let (mut left, mut expires) = (EVENTS_PER_COMMAND, false);
         for name in names.into_iter().take(STREAMS_PER_COMMAND) {
             let Some(stream) = self.streams.get_mut(&name).filter(|stream| !stream.events.is_empty()) else {
                 continue;
             };
             let (count, limits) = (stream.events.len() as u64, stream.limits);
-            lapses |= limits.max_age_secs > 0 || limits.max_count > 0;
+            expires |= limits.max_age_secs > 0 || limits.max_count > 0;
             let is_gone = |at: u64| {
                 let is_old = stream.created[at as usize] + limits.max_age_secs * 1_000_000_000 < self.now;
                 stream.tombstoned
@@ -237,7 +237,7 @@ impl Streams {
                 break;
             }
         }
-        Reply::Reclaimed { next, events: EVENTS_PER_COMMAND - left, lapses }
+        Reply::Reclaimed { next, events: EVENTS_PER_COMMAND - left, expires }
     }
 
     /// Behind the last event of a stream, a list, or all.
