@@ -8,11 +8,17 @@ pub use quorate::faces::etcd3::ETCD_VERSION;
 pub fn text() -> String {
     format!(
         "etcd Version: {ETCD_VERSION}\nGit SHA: none (this is Quorate)\nGo Version: none (written in Rust)\n\
-         Go OS/Arch: {}/{}\nQuorate Version: {}",
+         Go OS/Arch: {}/{}\n{}",
         std::env::consts::OS,
         go_architecture(std::env::consts::ARCH),
-        env!("CARGO_PKG_VERSION"),
+        own(),
     )
+}
+
+/// That last line alone, for the commands that do not stand in for etcd.
+#[must_use]
+pub fn own() -> String {
+    format!("Quorate Version: {}", env!("CARGO_PKG_VERSION"))
 }
 
 /// Go's name of a processor architecture.

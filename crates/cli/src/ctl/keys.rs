@@ -80,6 +80,18 @@ pub struct Get {
     /// As of this revision; 0: the newest.
     #[arg(long, default_value_t = 0)]
     rev: i64,
+    /// Only keys that were last changed at this revision or later.
+    #[arg(long, default_value_t = 0)]
+    min_mod_rev: i64,
+    /// Or at this one or earlier; 0: any.
+    #[arg(long, default_value_t = 0)]
+    max_mod_rev: i64,
+    /// Only keys that were made at this revision or later.
+    #[arg(long, default_value_t = 0)]
+    min_create_rev: i64,
+    /// Or at this one or earlier; 0: any.
+    #[arg(long, default_value_t = 0)]
+    max_create_rev: i64,
     /// Whether the answer has to hold all that was acknowledged before.
     #[arg(long, default_value = "l", ignore_case = true)]
     consistency: Consistency,
@@ -96,7 +108,11 @@ pub struct Get {
 
 impl Get {
     fn options(&self) -> RangeOptions {
-        let mut options = RangeOptions::new().limit(self.limit).revision(self.rev);
+        let mut options = RangeOptions::new()
+            .limit(self.limit)
+            .revision(self.rev)
+            .mod_revisions(self.min_mod_rev, self.max_mod_rev)
+            .create_revisions(self.min_create_rev, self.max_create_rev);
         if self.order.is_some() || self.sort_by.is_some() {
             let by = match self.sort_by.unwrap_or(Target::Key) {
                 Target::Create => SortBy::CreateRevision,

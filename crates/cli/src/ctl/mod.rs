@@ -22,6 +22,7 @@ mod watch;
 
 use std::process::ExitCode;
 
+use clap::error::{ContextKind, ErrorKind};
 use clap::{Parser, Subcommand};
 
 pub use connection::{Connection, Settings, environment};
@@ -135,11 +136,29 @@ pub fn main(arguments: &[String]) -> ExitCode {
 
 /// Reads a command line; where that ends the command, with help or with what is wrong, its exit status.
 pub fn parse<T: Parser>(name: &str, arguments: &[String]) -> Result<T, ExitCode> {
-    let all = std::iter::once(name).chain(arguments.iter().map(String::as_str));
-    T::try_parse_from(all).map_err(|error| {
+    let words = std::iter::once(name).chain(arguments.iter().map(String::as_str));
+    parse_as_go_does(words.collect()).map_err(|error| {
         let _ = error.print();
         u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from)
     })
+}
+
+/// Scripts for programs in Go write a switch as `--prefix=true` or `--prefix=false`, too.
+fn parse_as_go_does<T: Parser>(mut words: Vec<&str>) -> Result<T, clap::Error> {
+    loop {
+        let error = match T::try_parse_from(&words) {
+            Err(error) if error.kind() == ErrorKind::TooManyValues => error,
+            outcome => return outcome,
+        };
+        let told = |what| error.get(what).map(ToString::to_string).unwrap_or_default();
+        let (switch, value) = (told(ContextKind::InvalidArg), told(ContextKind::InvalidValue));
+        let place = words.iter().position(|word| word.split_once('=') == Some((&switch, &value)));
+        match (place, value.parse()) {
+            (Some(place), Ok(true)) => words[place] = &words[place][..switch.len()],
+            (Some(place), Ok(false)) => drop(words.remove(place)),
+            _ => return Err(error),
+        }
+    }
 }
 
 /// Reads a command line and runs it. The exit status, once an error has been told.
@@ -170,10 +189,7 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 /// etcdctl's lines, which scripts look at, then the program's own.
 fn version() -> String {
     let api = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(api, _)| api);
-    format!(
-        "etcdctl version: {ETCD_VERSION}\nAPI version: {api}\nQuorate Version: {}\n",
-        env!("CARGO_PKG_VERSION")
-    )
+    format!("etcdctl version: {ETCD_VERSION}\nAPI version: {api}\n{}\n", crate::version::own())
 }
 
 fn run(ctl: Ctl) -> anyhow::Result<ExitCode> {
@@ -229,7 +245,15 @@ mod tests {
     }
 
     fn read(line: &str) -> Result<Ctl, clap::Error> {
-        Ctl::try_parse_from(line.split(' '))
+        parse_as_go_does(line.split(' ').collect())
+    }
+
+    #[test]
+    fn a_switch_may_say_true_or_false() {
+        let meant = |line| format!("{:?}", read(line).expect(line));
+        assert_eq!(meant("ctl get k --prefix=true --keys-only=false"), meant("ctl get k --prefix"));
+        assert!(meant("ctl put k -- --prev-kv=true").contains("--prev-kv=true"));
+        assert!(read("ctl get k --prefix=perhaps").is_err());
     }
 
     #[test]
@@ -262,6 +286,8 @@ mod tests {
             "ctl snapshot status f.db -w table",
             "ctl --user root:pw auth enable",
             "ctl user add u:pw --user root --password x",
+            "ctl user add u --interactive=false",
+            "ctl get k --min-mod-rev 3 --max-create-rev 9",
             "ctl user grant-role u r",
             "ctl role grant-permission r readwrite k/ --prefix",
             "ctl role revoke-permission r a b",

@@ -65,6 +65,9 @@ pub struct NewPassword {
     /// The password; without it, it is read from standard input.
     #[arg(long, value_name = "PASSWORD")]
     new_user_password: Option<String>,
+    /// With false, a terminal is not asked for it.
+    #[arg(long, default_value_t = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set)]
+    interactive: bool,
 }
 
 impl NewPassword {
@@ -72,7 +75,7 @@ impl NewPassword {
         if let Some(password) = self.new_user_password {
             return Ok(password);
         }
-        if std::io::stdin().is_terminal() {
+        if self.interactive && std::io::stdin().is_terminal() {
             eprintln!("Password (shown as it is typed):");
         }
         let mut line = String::new();
