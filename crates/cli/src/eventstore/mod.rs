@@ -11,7 +11,6 @@ use quorate::Server;
 use quorate::eventstore::{self, Settings};
 use quorate_settings::eventstore::{Command, Start, page, read};
 use quorate_settings::{Notice, Severity};
-use tracing::level_filters::LevelFilter;
 use tracing::{error, info, warn};
 
 pub use self::migrate::Migrate;
@@ -35,7 +34,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
     };
     let mut start = match read(arguments, process::variables(), &read_file) {
         Ok(Command::Help) => return print::text(&page()),
-        Ok(Command::Version) => return print::line(&crate::version::text()),
+        Ok(Command::Version) => return print::line(&crate::version::own()),
         Ok(Command::WhatIf(text)) => return print::text(&text),
         Ok(Command::Start(start)) => start,
         Err(problem) => {
@@ -52,16 +51,6 @@ pub fn main(arguments: &[String]) -> ExitCode {
     }
 }
 
-fn level(text: &str) -> LevelFilter {
-    match text.to_ascii_lowercase().as_str() {
-        "verbose" => LevelFilter::TRACE,
-        "debug" => LevelFilter::DEBUG,
-        "warning" => LevelFilter::WARN,
-        "error" | "fatal" => LevelFilter::ERROR,
-        _ => LevelFilter::INFO,
-    }
-}
-
 fn install_log(start: &Start) -> anyhow::Result<()> {
     let mut outputs = vec!["stdout".to_owned()];
     if let Some(folder) = &start.log_folder {
@@ -70,7 +59,7 @@ fn install_log(start: &Start) -> anyhow::Result<()> {
         outputs.push(Path::new(folder).join(LOG_FILE).display().to_string());
     }
     logging::install(&logging::Settings {
-        level: level(&start.log_level),
+        level: start.log_level,
         format: Format::Console,
         outputs,
         rotation: None,

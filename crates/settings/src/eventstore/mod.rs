@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::eventstore::{Certificates, FirstAccounts, Network, Projections, Seeds, Settings};
+use tracing::level_filters::LevelFilter;
 
 use self::table::{Effect, Kind, ROWS, Row};
 use crate::{Notice, Severity};
@@ -55,7 +56,7 @@ pub enum Command {
 #[derive(Clone, Debug)]
 pub struct Start {
     pub settings: Settings,
-    pub log_level: String,
+    pub log_level: LevelFilter,
     pub log_folder: Option<PathBuf>,
     pub notices: Vec<Notice>,
 }
@@ -99,10 +100,12 @@ pub fn read(
                 rest.next_if(|next| !next.starts_with('-')).map_or("true", |next| next).to_owned()
             }
             // Some of these are switches.
-            None if matches!(row.effect, Effect::Refused(_)) => rest.next().cloned().unwrap_or_default(),
+            None if matches!(row.effect, Effect::Refused(_)) => {
+                rest.next_if(|next| !next.starts_with('-')).cloned().unwrap_or_default()
+            }
             None => rest.next().cloned().ok_or_else(|| format!("{argument} needs a value"))?,
         };
-        flags.push((row, value));
+        flags.push((argument.split('=').next().unwrap_or(argument).to_owned(), row, value));
     }
     let mut values = Values::default();
     let mut from_environment = Vec::new();
@@ -110,19 +113,15 @@ pub fn read(
         let upper = name.to_ascii_uppercase();
         let Some(rest) = PREFIXES.iter().find_map(|prefix| upper.strip_prefix(prefix)) else { continue };
         match find(rest).filter(|_| !value.is_empty()) {
-            Some(row) => from_environment.push((name, row, value)),
+            Some(row) => from_environment.push((format!("the variable {name}"), row, value)),
             // The settings of parts that this program does not have have two underscores.
             None if value.is_empty() => {}
             None => values.warn(format!("the variable {name} is not known here")),
         }
     }
-    let named = flags.iter().rev().find(|(row, _)| row.names[0] == "Config").map(|(_, value)| value.clone());
-    let named = named.or_else(|| {
-        from_environment
-            .iter()
-            .find(|(_, row, _)| row.names[0] == "Config")
-            .map(|(_, _, value)| value.clone())
-    });
+    // Each with the name under which it was given: a row has several.
+    let given: Vec<_> = from_environment.into_iter().chain(flags).collect();
+    let named = given.iter().rfind(|(_, row, _)| row.names[0] == "Config").map(|(_, _, value)| value.clone());
     for path in named.as_deref().into_iter().chain(SYSTEM_FILES.into_iter().filter(|_| named.is_none())) {
         match read_file(path)? {
             Some(text) => values.file(path, &text, &mut unknown)?,
@@ -130,11 +129,8 @@ pub fn read(
             None => {}
         }
     }
-    for (name, row, value) in from_environment {
-        values.set(row, value, &format!("the variable {name}"))?;
-    }
-    for (row, value) in flags {
-        values.set(row, value, &flag(row.names[0]))?;
+    for (by, row, value) in given {
+        values.set(row, value, &by)?;
     }
     if !unknown.is_empty() {
         let text = format!("options that are not known here: {}", unknown.join(", "));
@@ -143,10 +139,8 @@ pub fn read(
         }
         values.warn(text);
     }
-    if values.bool("WhatIf") {
-        return Ok(Command::WhatIf(values.page()));
-    }
-    values.start().map(|start| Command::Start(Box::new(start)))
+    let start = values.start()?;
+    Ok(if values.bool("WhatIf") { Command::WhatIf(values.page()) } else { Command::Start(Box::new(start)) })
 }
 
 fn truth(text: &str) -> Option<bool> {
@@ -269,6 +263,19 @@ impl Values {
         }
     }
 
+    fn log_level(&self) -> Result<LevelFilter, String> {
+        match folded(self.text("LogLevel")).as_str() {
+            "verbose" => Ok(LevelFilter::TRACE),
+            "debug" => Ok(LevelFilter::DEBUG),
+            "information" | "default" => Ok(LevelFilter::INFO),
+            "warning" => Ok(LevelFilter::WARN),
+            "error" | "fatal" => Ok(LevelFilter::ERROR),
+            other => Err(format!(
+                "--log-level: {other:?} is not Verbose, Debug, Information, Warning, Error or Fatal"
+            )),
+        }
+    }
+
     /// What is used, each with its value.
     fn page(&self) -> String {
         let used = ROWS
@@ -364,7 +371,7 @@ impl Values {
         Ok(seeds)
     }
 
-    fn start(mut self) -> Result<Start, String> {
+    fn start(&mut self) -> Result<Start, String> {
         let port = |given: Option<u16>| given.unwrap_or_default();
         let cluster_size: usize = self.number("ClusterSize")?.unwrap_or(1);
         let seeds = self.seeds(cluster_size)?;
@@ -411,9 +418,9 @@ impl Values {
         };
         Ok(Start {
             settings,
-            log_level: self.text("LogLevel").to_owned(),
-            log_folder: self.path("Log"),
-            notices: self.notices,
+            log_level: self.log_level()?,
+            log_folder: self.path("Log").filter(|_| !self.bool("DisableLogFile")),
+            notices: self.notices.clone(),
         })
     }
 }
@@ -518,11 +525,23 @@ mod tests {
             ("--ext-ip 0.0.0.0", "--ext-ip: nobody can be told 0.0.0.0: --ext-host-advertise-as says"),
             ("--config g", "the file g of --config is not there"),
             ("node", "\"node\" is no option"),
+            ("--node-port x", "--node-port: \"x\" is not a number"),
+            ("--dev --node-port 1", "--dev: 'quorate dev' starts"),
+            ("--log-level loud", "--log-level: \"loud\" is not Verbose"),
+            ("--what-if --cluster-size 0", "--cluster-size: a cluster has at least one node"),
         ] {
             let error = run(line, &[], None).expect_err(line);
             assert!(error.starts_with(expected), "{line}: {error}");
         }
         assert!(run("--fly away --allow-unknown-options", &[], None).is_ok());
+    }
+
+    #[test]
+    fn what_has_no_effect_is_told_by_the_name_that_was_given() {
+        let start = started("--insecure --disable-http-caching --log here --disable-log-file", &[], None);
+        let [notice] = &start.notices[..] else { panic!("{:?}", start.notices) };
+        assert!(notice.text.starts_with("--disable-http-caching has no effect"), "{notice:?}");
+        assert_eq!(start.log_folder, None);
     }
 
     #[test]
