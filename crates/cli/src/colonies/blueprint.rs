@@ -9,8 +9,8 @@ use quorate_colonies::{Key, objects};
 use serde_json::{Value, json};
 use tracing::info;
 
+use super::executor::APPROVED;
 use super::session::{At, Session, Signer, Ways, colony, read_json};
-use crate::ctl;
 
 /// What somebody wants to be there, looked after by executors.
 #[derive(Debug, Args)]
@@ -26,6 +26,7 @@ pub struct Blueprint {
 
 #[derive(Debug, Args)]
 struct Named {
+    /// Its name.
     #[arg(long)]
     name: String,
 }
@@ -46,6 +47,7 @@ enum Command {
     Add(Spec),
     /// All blueprints, or those of a kind.
     Ls {
+        /// Only those of this kind.
         #[arg(long, default_value = "")]
         kind: String,
     },
@@ -78,6 +80,7 @@ enum Command {
     History {
         #[command(flatten)]
         one: Named,
+        /// So many changes at most.
         #[arg(short, long, default_value_t = 20)]
         limit: i64,
         /// All of this generation.
@@ -88,6 +91,7 @@ enum Command {
     Log {
         #[command(flatten)]
         one: Named,
+        /// So many at most.
         #[arg(short, long, default_value_t = 100)]
         count: usize,
         /// Go on until stopped.
@@ -130,7 +134,7 @@ impl Blueprint {
             Command::Definition(_) => unreachable!("taken before"),
             Command::Add(Spec { spec }) => {
                 let message = json!({ "blueprint": in_colony(read_json(&spec)?, &colony) });
-                let added: Value = session.ask("addblueprintmsg", &key, message).await?;
+                let added: Value = session.make("addblueprintmsg", &key, message).await?;
                 info!(Name = added["metadata"]["name"].as_str().unwrap_or_default(), "Blueprint added");
                 Ok(())
             }
@@ -158,7 +162,7 @@ impl Blueprint {
             Command::Set { one, key: field, value } => {
                 let mut blueprint = get(&session, &key, named(&one.name)).await?;
                 let path = format!("/spec/{}", field.replace('.', "/"));
-                let value = serde_json::from_str(&value).unwrap_or(Value::String(value));
+                let value = in_place_of(blueprint.pointer(&path), value);
                 match blueprint.pointer_mut(&path) {
                     Some(place) => *place = value,
                     None => {
@@ -181,7 +185,7 @@ impl Blueprint {
             Command::Reconcile { one, force } => {
                 let mut message = named(&one.name);
                 message["force"] = force.into();
-                let process: objects::Process = session.ask("reconcileblueprintmsg", &key, message).await?;
+                let process: objects::Process = session.make("reconcileblueprintmsg", &key, message).await?;
                 info!(ProcessId = process.processid, "Reconciliation submitted");
                 Ok(())
             }
@@ -235,8 +239,6 @@ struct Look<'a> {
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// What a server gives in one answer at most.
 const CRONS_MAX: i64 = 100;
-/// An executor's state in which it takes work.
-const APPROVED: i64 = 1;
 
 impl<'a> Look<'a> {
     async fn new(session: &'a Session, key: &'a Key, colony: &'a str) -> anyhow::Result<Self> {
@@ -282,9 +284,9 @@ impl<'a> Look<'a> {
             since = logs.last().map_or(since, |log| log.timestamp);
             latest = false;
             let line = |log: &objects::Log| {
-                format!("{} {}: {}\n", quorate_colonies::time(log.timestamp), log.executorname, log.message)
+                format!("{} {}: {}", quorate_colonies::time(log.timestamp), log.executorname, log.message)
             };
-            ctl::write(logs[surplus..].iter().map(line).collect::<String>().as_bytes())?;
+            self.session.logs(&logs[surplus..], line)?;
             if !follow {
                 return Ok(());
             }
@@ -293,7 +295,7 @@ impl<'a> Look<'a> {
     }
 
     async fn doctor(&self, blueprints: &[Value], fix: bool) -> anyhow::Result<()> {
-        let (mut table, mut wrong) = (ctl::Table::new(&["BLUEPRINT", "CHECK", "RESULT"]), 0);
+        let (mut found, mut wrong) = (Vec::new(), 0);
         for blueprint in blueprints {
             let name = blueprint["metadata"]["name"].as_str().unwrap_or_default().to_owned();
             for (check, result) in self.checks(blueprint) {
@@ -310,10 +312,12 @@ impl<'a> Look<'a> {
                         ill.to_string()
                     }
                 };
-                table.row([name.clone(), check.to_owned(), told]);
+                found.push(Finding { blueprint: name.clone(), check, result: told });
             }
         }
-        ctl::write(table.to_string().as_bytes())?;
+        self.session.rows(&found, &["BLUEPRINT", "CHECK", "RESULT"], |one| {
+            vec![one.blueprint.clone(), one.check.to_owned(), one.result.clone()]
+        })?;
         anyhow::ensure!(wrong == 0, "{wrong} things keep blueprints from being looked after");
         Ok(())
     }
@@ -342,6 +346,13 @@ impl<'a> Look<'a> {
     }
 }
 
+#[derive(serde::Serialize)]
+struct Finding {
+    blueprint: String,
+    check: &'static str,
+    result: String,
+}
+
 /// What keeps a blueprint from being looked after.
 #[derive(Debug, thiserror::Error)]
 enum Ill {
@@ -355,6 +366,12 @@ enum Ill {
 
 async fn get(session: &Session, key: &Key, message: Value) -> anyhow::Result<Value> {
     session.ask("getblueprintmsg", key, message).await
+}
+
+/// JSON where `given` is some, or else a text. A text stays one: 1.20 is no number where the version 1.10 stood.
+fn in_place_of(old: Option<&Value>, given: String) -> Value {
+    let fits = |new: &Value| new.is_string() || !old.is_some_and(Value::is_string);
+    serde_json::from_str(&given).ok().filter(fits).unwrap_or(Value::String(given))
 }
 
 /// Files need not say in which colony they are used.
@@ -371,7 +388,7 @@ impl Definition {
         match self {
             Self::Add(Spec { spec }) => {
                 let message = json!({ "blueprintdefinition": in_colony(read_json(&spec)?, colony) });
-                session.tell("addblueprintdefinitionmsg", &key, message).await?;
+                session.make::<Value>("addblueprintdefinitionmsg", &key, message).await?;
                 info!("Blueprint definition added");
                 Ok(())
             }
@@ -400,5 +417,20 @@ impl Definition {
                 Ok(())
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_that_is_a_text_stays_one() {
+        let set = |old: Option<Value>, given: &str| in_place_of(old.as_ref(), given.to_owned());
+        assert_eq!(set(Some(json!("1.10")), "1.20"), json!("1.20"));
+        assert_eq!(set(Some(json!("1.10")), "\"1.20\""), json!("1.20"));
+        assert_eq!(set(Some(json!(1)), "2"), json!(2));
+        assert_eq!(set(None, "true"), json!(true));
+        assert_eq!(set(None, "word"), json!("word"));
     }
 }

@@ -13,6 +13,7 @@ use super::session::{At, Session, Signer, Ways};
 pub struct Channel {
     #[command(flatten)]
     at: At,
+    /// The key that signs, in place of that of the environment.
     #[arg(long, global = true)]
     prvkey: Option<String>,
     #[command(subcommand)]
@@ -21,6 +22,7 @@ pub struct Channel {
 
 #[derive(Debug, Args)]
 struct Which {
+    /// Id of the process.
     #[arg(short, long)]
     processid: String,
     /// One of the "channels" of its specification.
@@ -34,6 +36,7 @@ enum Command {
     Append {
         #[command(flatten)]
         which: Which,
+        /// What is said.
         #[arg(short, long)]
         msg: String,
         /// The sender's own count.

@@ -45,6 +45,11 @@ impl Client {
                 outcome => return outcome,
             }
         }
+        if self.servers.len() == 1 {
+            bail!(
+                "{failed}. With several servers in --host or COLONIES_SERVER_HOST, as A:50080,B:50081, the next one is asked"
+            );
+        }
         Err(failed)
     }
 

@@ -23,6 +23,7 @@ pub struct Cluster {
 enum Command {
     /// All servers, and who leads.
     Info {
+        /// The key of the servers' owner, in place of COLONIES_SERVER_PRVKEY.
         #[arg(long)]
         serverprvkey: Option<String>,
     },

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use quorate_colonies::objects;
-use serde_json::json;
+use serde_json::{Value, json};
 use tracing::info;
 
 use super::session::{At, Session, Signer, Ways, colony};
@@ -20,22 +20,28 @@ pub struct Colony {
 enum ColonyCommand {
     /// Add a colony; the id is that of its owner's key.
     Add {
+        /// Its name.
         #[arg(long)]
         name: String,
+        /// Id of the colony's key.
         #[arg(long)]
         colonyid: Option<String>,
+        /// The key of the servers' owner, in place of COLONIES_SERVER_PRVKEY.
         #[arg(long)]
         serverprvkey: Option<String>,
     },
     /// Remove a colony with all that it has.
     Remove {
+        /// Its name.
         #[arg(long)]
         name: String,
+        /// The key of the servers' owner, in place of COLONIES_SERVER_PRVKEY.
         #[arg(long)]
         serverprvkey: Option<String>,
     },
     /// All colonies.
     Ls {
+        /// The key of the servers' owner, in place of COLONIES_SERVER_PRVKEY.
         #[arg(long)]
         serverprvkey: Option<String>,
     },
@@ -43,13 +49,16 @@ enum ColonyCommand {
     Stats,
     /// Exit with 0 if a colony exists, and this key belongs to it.
     Check {
+        /// Its name.
         #[arg(long)]
         name: Option<String>,
+        /// The key that signs, in place of that of the environment.
         #[arg(long)]
         prvkey: Option<String>,
     },
     /// Give a colony another owner's id.
     Chid {
+        /// Id of the colony's key.
         #[arg(long)]
         colonyid: String,
     },
@@ -67,7 +76,7 @@ impl Colony {
                     None => super::security::id_of(&session.key(None, Signer::Colony)?),
                 };
                 let colony = json!({ "colonyid": id, "name": name });
-                session.tell("addcolonymsg", &key, json!({ "colony": colony })).await?;
+                session.make::<Value>("addcolonymsg", &key, json!({ "colony": colony })).await?;
                 info!(ColonyID = id, ColonyName = name, "Colony added");
                 Ok(())
             }
@@ -119,14 +128,19 @@ pub struct User {
 enum UserCommand {
     /// Add a user; the id is that of the user's key.
     Add {
+        /// Its name.
         #[arg(long)]
         name: String,
+        /// Id of the user's key.
         #[arg(long)]
         userid: String,
+        /// The user's address.
         #[arg(long, default_value = "")]
         email: String,
+        /// The user's number.
         #[arg(long, default_value = "")]
         phone: String,
+        /// The colony's key, in place of COLONIES_COLONY_PRVKEY.
         #[arg(long)]
         colonyprvkey: Option<String>,
     },
@@ -134,16 +148,19 @@ enum UserCommand {
     Ls,
     /// One user.
     Get {
+        /// Its name.
         #[arg(long)]
         name: String,
     },
     /// Remove a user.
     Remove {
+        /// Its name.
         #[arg(long)]
         name: String,
     },
     /// Sign with another key from now on.
     Chid {
+        /// Id of the user's key.
         #[arg(long)]
         userid: String,
     },
@@ -156,7 +173,7 @@ impl User {
             UserCommand::Add { name, userid, email, phone, colonyprvkey } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
                 let user = objects::User { colonyname: colony, userid, name, email, phone };
-                session.tell("addusermsg", &key, json!({ "user": user })).await?;
+                session.make::<Value>("addusermsg", &key, json!({ "user": user })).await?;
                 info!(Name = user.name, UserId = user.userid, "User added");
                 Ok(())
             }
@@ -204,14 +221,19 @@ pub struct Location {
 enum LocationCommand {
     /// Add a location.
     Add {
+        /// Its name.
         #[arg(long)]
         name: String,
+        /// A description.
         #[arg(long, default_value = "")]
         desc: String,
+        /// Longitude, in degrees.
         #[arg(long, default_value_t = 0.0, allow_negative_numbers = true)]
         long: f64,
+        /// Latitude, in degrees.
         #[arg(long, default_value_t = 0.0, allow_negative_numbers = true)]
         lat: f64,
+        /// The colony's key, in place of COLONIES_COLONY_PRVKEY.
         #[arg(long)]
         colonyprvkey: Option<String>,
     },
@@ -219,13 +241,16 @@ enum LocationCommand {
     Ls,
     /// One location.
     Get {
+        /// Its name.
         #[arg(long)]
         name: String,
     },
     /// Remove a location.
     Remove {
+        /// Its name.
         #[arg(long)]
         name: String,
+        /// The colony's key, in place of COLONIES_COLONY_PRVKEY.
         #[arg(long)]
         colonyprvkey: Option<String>,
     },
@@ -238,7 +263,7 @@ impl Location {
             LocationCommand::Add { name, desc, long, lat, colonyprvkey } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
                 let location = json!({ "name": name, "colonyname": colony, "description": desc, "long": long, "lat": lat });
-                session.tell("addlocationmsg", &key, json!({ "location": location })).await?;
+                session.make::<Value>("addlocationmsg", &key, json!({ "location": location })).await?;
                 info!(Name = name, "Location added");
                 Ok(())
             }

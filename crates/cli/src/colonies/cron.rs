@@ -24,6 +24,7 @@ pub struct Cron {
 enum Command {
     /// Add a cron.
     Add {
+        /// Its name.
         #[arg(long)]
         name: String,
         /// A file with a list of specifications of functions.
@@ -44,6 +45,7 @@ enum Command {
     },
     /// All crons.
     Ls {
+        /// So many at most.
         #[arg(long, default_value_t = 100)]
         count: i64,
     },
@@ -57,6 +59,7 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct One {
+    /// Id of the cron.
     #[arg(long)]
     cronid: String,
 }
@@ -67,8 +70,8 @@ impl Cron {
         let key = session.key(None, Signer::Member)?;
         match self.command {
             Command::Add { name, spec, cron, interval, random, waitprevious } => {
-                if cron.is_none() && interval.is_none_or(|interval| interval < 0) {
-                    bail!("when? Give --cron or --interval");
+                if cron.is_some() == interval.is_some_and(|interval| interval >= 0) {
+                    bail!("when? Give either --cron or --interval");
                 }
                 let new = objects::Cron {
                     colonyname: colony(None)?,
@@ -80,7 +83,7 @@ impl Cron {
                     workflowspec: serde_json::to_string(&read_workflow(&spec)?)?,
                     ..objects::Cron::default()
                 };
-                let added: objects::Cron = session.ask("addcronmsg", &key, json!({ "cron": new })).await?;
+                let added: objects::Cron = session.make("addcronmsg", &key, json!({ "cron": new })).await?;
                 info!(CronID = added.cronid, NextRun = added.nextrun, "Cron added");
                 Ok(())
             }

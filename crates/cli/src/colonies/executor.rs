@@ -1,6 +1,7 @@
 //! Executors, and the functions that they run.
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
@@ -8,11 +9,16 @@ use clap::{Args, Subcommand};
 use quorate_colonies::objects::{self, FunctionSpec};
 use quorate_colonies::{Key, folded};
 use serde_json::{Value, json};
+use tempfile::NamedTempFile;
 use tracing::info;
 
 use super::process::{finished, follow};
 use super::security::id_of;
 use super::session::{At, Session, Signer, Ways, colony, read_json, variable};
+
+/// States of executors: one that takes work, and one that is gone.
+pub(super) const APPROVED: i64 = 1;
+const UNREGISTERED: i64 = 3;
 
 /// Programs that take processes and run them.
 #[derive(Debug, Args)]
@@ -25,6 +31,7 @@ pub struct Executor {
 
 #[derive(Debug, Args)]
 struct New {
+    /// Name of the executor.
     #[arg(long)]
     name: Option<String>,
     /// Which processes it takes.
@@ -36,6 +43,7 @@ struct New {
     /// Let it take work at once.
     #[arg(long)]
     approve: bool,
+    /// The colony's key, in place of COLONIES_COLONY_PRVKEY.
     #[arg(long)]
     colonyprvkey: Option<String>,
 }
@@ -46,6 +54,7 @@ enum Command {
     Add {
         #[command(flatten)]
         new: New,
+        /// Id of the executor's key.
         #[arg(long)]
         executorid: Option<String>,
     },
@@ -65,10 +74,13 @@ enum Command {
         /// Those that are gone, too.
         #[arg(long)]
         all: bool,
+        /// All fields of each.
         #[arg(long)]
         full: bool,
+        /// Only those of this type.
         #[arg(long = "type")]
         kind: Option<String>,
+        /// Only those at this location.
         #[arg(long)]
         location: Option<String>,
         /// Part of the name.
@@ -77,68 +89,82 @@ enum Command {
     },
     /// One executor.
     Get {
+        /// Name of the executor.
         #[arg(long)]
         name: String,
     },
     /// Let an executor take work.
     Approve {
+        /// Name of the executor.
         #[arg(long)]
         name: String,
+        /// The colony's key, in place of COLONIES_COLONY_PRVKEY.
         #[arg(long)]
         colonyprvkey: Option<String>,
     },
     /// Let an executor take no work.
     Reject {
+        /// Name of the executor.
         #[arg(long)]
         name: String,
+        /// The colony's key, in place of COLONIES_COLONY_PRVKEY.
         #[arg(long)]
         colonyprvkey: Option<String>,
     },
     /// Remove an executor; what it runs waits again.
     Remove {
+        /// Name of the executor.
         #[arg(long)]
         name: String,
+        /// The colony's key, in place of COLONIES_COLONY_PRVKEY.
         #[arg(long)]
         colonyprvkey: Option<String>,
     },
     /// Sign with another key from now on.
     Chid {
+        /// Id of the executor's key.
         #[arg(long)]
         executorid: String,
     },
 }
 
 impl New {
-    async fn add(self, session: &Session, id: String) -> anyhow::Result<()> {
+    /// `is_added` is called as soon as the executor is there.
+    async fn add(
+        self,
+        session: &Session,
+        id: String,
+        is_added: impl FnOnce() -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let key = session.key(self.colonyprvkey.as_deref(), Signer::Colony)?;
         let mut executor: objects::Executor = match &self.spec {
             Some(spec) => serde_json::from_value(folded(read_json(spec)?, &[]))?,
             None => objects::Executor::default(),
         };
-        let given = |flag: Option<String>, name: &str| flag.or_else(|| variable(name));
-        if let Some(name) =
-            given(self.name, "COLONIES_EXECUTOR_NAME").filter(|_| executor.executorname.is_empty())
-        {
-            executor.executorname = name;
-        }
-        if let Some(kind) =
-            given(self.kind, "COLONIES_EXECUTOR_TYPE").filter(|_| executor.executortype.is_empty())
-        {
-            executor.executortype = kind;
-        }
-        if executor.executorname.is_empty() || executor.executortype.is_empty() {
-            bail!("an executor needs --name and --type, or a --spec that has both");
-        }
+        let chosen = |flag: Option<String>, of_file: String, name: &str| {
+            let given = flag.or(Some(of_file)).filter(|text| !text.is_empty()).or_else(|| variable(name));
+            given.context("an executor needs --name and --type, or a --spec that has both")
+        };
+        executor.executorname = chosen(self.name, executor.executorname, "COLONIES_EXECUTOR_NAME")?;
+        executor.executortype = chosen(self.kind, executor.executortype, "COLONIES_EXECUTOR_TYPE")?;
         executor.executorid = id;
         executor.colonyname = colony(None)?;
-        let added: objects::Executor =
+        let mut added: objects::Executor =
             session.ask("addexecutormsg", &key, json!({ "executor": executor })).await?;
+        is_added()?;
         if self.approve {
             judge(session, &key, "approveexecutormsg", &added.executorname).await?;
+            added.state = APPROVED;
         }
         info!(ExecutorName = added.executorname, ExecutorID = added.executorid, "Executor added");
-        Ok(())
+        session.either(&added, "")
     }
+}
+
+fn state_of(executor: &objects::Executor) -> String {
+    let names = ["Pending", "Approved", "Rejected", "Unregistered"];
+    let name = usize::try_from(executor.state).ok().and_then(|place| names.get(place));
+    name.map_or_else(|| executor.state.to_string(), |&name| name.to_owned())
 }
 
 async fn judge(session: &Session, key: &Key, kind: &str, name: &str) -> anyhow::Result<()> {
@@ -155,17 +181,20 @@ impl Executor {
                     Some(id) => id,
                     None => id_of(&session.key(None, Signer::Member)?),
                 };
-                new.add(&session, id).await
+                new.add(&session, id, || Ok(())).await
             }
             Command::Create { new, keypath, idpath } => {
                 let key = Key::generate()?;
-                write_private(&keypath, &key.reveal())?;
-                std::fs::write(&idpath, id_of(&key))
-                    .with_context(|| format!("cannot write {}", idpath.display()))?;
-                new.add(&session, id_of(&key)).await
+                // What is in those files may be the key of an executor of this name: it goes only once the new one is added.
+                let draft = drafted(&keypath, &key.reveal())?;
+                let keep = || {
+                    draft.persist(&keypath).with_context(|| format!("cannot write {}", keypath.display()))?;
+                    std::fs::write(&idpath, id_of(&key))
+                        .with_context(|| format!("cannot write {}", idpath.display()))
+                };
+                new.add(&session, id_of(&key), keep).await
             }
             Command::Ls { all, full, kind, location, filter } => {
-                const UNREGISTERED: i64 = 3;
                 let key = session.key(None, Signer::Member)?;
                 let message = json!({ "colonyname": colony(None)? });
                 let mut executors: Vec<objects::Executor> =
@@ -176,17 +205,15 @@ impl Executor {
                         && location.as_ref().is_none_or(|location| *location == one.locationname)
                         && filter.as_ref().is_none_or(|filter| one.executorname.contains(filter))
                 });
-                if full {
-                    return executors.iter().try_for_each(|executor| session.one(executor));
+                if full && !session.json {
+                    return executors.iter().try_for_each(|one| session.one_in_state(one, state_of(one)));
                 }
                 session.rows(&executors, &["NAME", "TYPE", "LOCATION", "STATE", "LAST HEARD FROM"], |one| {
-                    let state = ["Pending", "Approved", "Rejected", "Unregistered"];
-                    let state = usize::try_from(one.state).ok().and_then(|place| state.get(place));
                     vec![
                         one.executorname.clone(),
                         one.executortype.clone(),
                         one.locationname.clone(),
-                        state.map_or_else(|| one.state.to_string(), |&state| state.to_owned()),
+                        state_of(one),
                         one.lastheardfromtime.clone(),
                     ]
                 })
@@ -194,7 +221,8 @@ impl Executor {
             Command::Get { name } => {
                 let key = session.key(None, Signer::Member)?;
                 let message = json!({ "colonyname": colony(None)?, "executorname": name });
-                session.one(&session.ask::<objects::Executor>("getexecutormsg", &key, message).await?)
+                let executor = session.ask("getexecutormsg", &key, message).await?;
+                session.one_in_state(&executor, state_of(&executor))
             }
             Command::Approve { name, colonyprvkey } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
@@ -225,13 +253,14 @@ impl Executor {
     }
 }
 
-/// A file that nobody else can read.
-fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
-    use std::io::Write as _;
-    use std::os::unix::fs::OpenOptionsExt as _;
-    let file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
-    let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
-    written.with_context(|| format!("cannot write {}", path.display()))
+/// A file beside `path`, for its owner alone, that takes its place once it is kept.
+fn drafted(path: &Path, text: &str) -> anyhow::Result<NamedTempFile> {
+    let draft = || {
+        let mut file = NamedTempFile::new_in(std::path::absolute(path)?.parent().unwrap_or(path))?;
+        file.write_all(text.as_bytes())?;
+        file.as_file().sync_all().map(|()| file)
+    };
+    draft().with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// Functions: run them, and say which an executor has.
@@ -258,8 +287,10 @@ struct Then {
     /// Make the snapshots that the specification mounts, of their labels as they are now.
     #[arg(long)]
     snapshot: bool,
+    /// A label, by which lists of processes find it.
     #[arg(long)]
     label: Option<String>,
+    /// The key that signs, in place of that of the environment.
     #[arg(long)]
     prvkey: Option<String>,
 }
@@ -268,8 +299,10 @@ struct Then {
 enum FunctionCommand {
     /// Run a function.
     Exec {
+        /// Name of the function.
         #[arg(long)]
         func: String,
+        /// Its arguments, separated by commas.
         #[arg(long, value_delimiter = ',')]
         args: Vec<String>,
         /// NAME:VALUE, separated by commas.
@@ -282,12 +315,18 @@ enum FunctionCommand {
         #[arg(long)]
         targettype: Option<String>,
         /// Name of the one executor that may.
-        #[arg(long = "targetname", visible_alias = "targetid")]
+        #[arg(long)]
         targetname: Option<String>,
+        /// Or its id.
+        #[arg(long, conflicts_with = "targetname")]
+        targetid: Option<String>,
+        /// Seconds that it may wait for an executor; -1: any.
         #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
         maxwaittime: i64,
+        /// Seconds that it may run; -1: any.
         #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
         maxexectime: i64,
+        /// How often it is given out again once that time is over; -1: any number of times.
         #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
         maxretries: i64,
         #[command(flatten)]
@@ -295,6 +334,7 @@ enum FunctionCommand {
     },
     /// Run what a file with a specification says.
     Submit {
+        /// A file with the specification as JSON.
         #[arg(long)]
         spec: PathBuf,
         #[command(flatten)]
@@ -305,13 +345,16 @@ enum FunctionCommand {
         /// The executor.
         #[arg(long)]
         name: Option<String>,
+        /// Name of the function.
         #[arg(long)]
         func: String,
+        /// The key that signs, in place of that of the environment.
         #[arg(long)]
         prvkey: Option<String>,
     },
     /// Say that an executor has it no more.
     Remove {
+        /// Id of the function, as 'function ls' shows it.
         #[arg(long)]
         functionid: String,
     },
@@ -328,6 +371,18 @@ fn pairs(all: &[String], between: char, flag: &str) -> anyhow::Result<BTreeMap<S
     all.iter().map(pair).collect()
 }
 
+/// Processes name their executors. Scripts give `--targetid` such a name, too: what is no id is taken for one.
+async fn name_of(session: &Session, then: &Then, id: String) -> anyhow::Result<String> {
+    if hex::decode_to_slice(&id, &mut [0; 32]).is_err() {
+        return Ok(id);
+    }
+    let key = session.key(then.prvkey.as_deref(), Signer::Member)?;
+    let message = json!({ "colonyname": colony(None)?, "executorid": id });
+    let executor: objects::Executor =
+        session.ask("getexecutorbyidmsg", &key, message).await.context("--targetid")?;
+    Ok(executor.executorname)
+}
+
 impl Function {
     pub async fn run(self, ways: &Ways) -> anyhow::Result<()> {
         let session = Session::new(&self.at, ways)?;
@@ -339,6 +394,7 @@ impl Function {
                 env,
                 targettype,
                 targetname,
+                targetid,
                 maxwaittime,
                 maxexectime,
                 maxretries,
@@ -358,7 +414,10 @@ impl Function {
                     spec.kwargs.insert(name, value.into());
                 }
                 spec.conditions.executortype = targettype.context("which executors? Give --targettype")?;
-                spec.conditions.executornames = targetname.into_iter().collect();
+                spec.conditions.executornames = match targetid {
+                    Some(id) => vec![name_of(&session, &then, id).await?],
+                    None => targetname.into_iter().collect(),
+                };
                 submit(&session, spec, then).await
             }
             FunctionCommand::Submit { spec, then } => {
@@ -372,7 +431,7 @@ impl Function {
                 let name = name.context("which executor? Give --name")?;
                 let function = json!({ "executorname": name, "colonyname": colony(None)?, "funcname": func });
                 let added: objects::Function =
-                    session.ask("addfunctionmsg", &key, json!({ "fun": function })).await?;
+                    session.make("addfunctionmsg", &key, json!({ "fun": function })).await?;
                 info!(FunctionID = added.functionid, "Function registered");
                 Ok(())
             }
@@ -423,7 +482,7 @@ async fn submit(session: &Session, mut spec: FunctionSpec, then: Then) -> anyhow
         follow(session, &key, &process.processid, 0).await?;
     }
     if then.wait || then.out || then.follow {
-        finished(session, &key, &process.processid, then.out).await?;
+        return finished(session, &key, &process.processid, then.out).await;
     }
-    Ok(())
+    session.either(&process, "")
 }

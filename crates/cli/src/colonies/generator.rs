@@ -15,6 +15,7 @@ use super::workflow::read_workflow;
 pub struct Generator {
     #[command(flatten)]
     at: At,
+    /// The key that signs, in place of that of the environment.
     #[arg(long, global = true)]
     prvkey: Option<String>,
     #[command(subcommand)]
@@ -25,6 +26,7 @@ pub struct Generator {
 enum Command {
     /// Add a generator.
     Add {
+        /// Its name.
         #[arg(long)]
         name: String,
         /// A file with a list of specifications of functions.
@@ -41,11 +43,13 @@ enum Command {
     Pack {
         #[command(flatten)]
         one: One,
+        /// One argument for the generator's workflow.
         #[arg(long)]
         arg: String,
     },
     /// All generators.
     Ls {
+        /// So many at most.
         #[arg(long, default_value_t = 100)]
         count: i64,
     },
@@ -57,6 +61,7 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct One {
+    /// Id of the generator.
     #[arg(long)]
     generatorid: String,
 }
@@ -76,7 +81,7 @@ impl Generator {
                     ..objects::Generator::default()
                 };
                 let added: objects::Generator =
-                    session.ask("addgeneratormsg", &key, json!({ "generator": new })).await?;
+                    session.make("addgeneratormsg", &key, json!({ "generator": new })).await?;
                 info!(GeneratorID = added.generatorid, "Generator added");
                 Ok(())
             }

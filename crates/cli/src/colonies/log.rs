@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use super::process::{LOGS_MAX, LOOK_AGAIN, One, follow};
 use super::session::{At, Session, Signer, Ways, colony};
-use crate::ctl;
 
 /// What executors write down.
 #[derive(Debug, Args)]
@@ -23,18 +22,22 @@ enum LogCommand {
     Add {
         #[command(flatten)]
         one: One,
+        /// What is said.
         #[arg(short, long)]
         msg: String,
     },
     /// The logs of a process, or of an executor.
     Get {
+        /// Id of the process.
         #[arg(short, long, default_value = "")]
         processid: String,
+        /// Name of the executor.
         #[arg(short, long, default_value = "")]
         executorname: String,
         /// Only what came after, in nanoseconds since 1970.
         #[arg(long, default_value_t = 0)]
         since: u64,
+        /// So many at most.
         #[arg(long, default_value_t = 100)]
         count: usize,
         /// All of them, until the process ends; of an executor, until stopped.
@@ -49,10 +52,13 @@ enum LogCommand {
     },
     /// Logs of the whole colony that hold a text.
     Search {
+        /// What is looked for.
         #[arg(short, long)]
         text: String,
+        /// So many days back.
         #[arg(short, long, default_value_t = 1)]
         days: u32,
+        /// So many at most.
         #[arg(long, default_value_t = 20)]
         count: usize,
         /// Show the logs around each.
@@ -81,10 +87,9 @@ impl Log {
             }
             LogCommand::Get { executorname, mut since, follow: true, .. } => loop {
                 let message = json!({ "executorname": executorname, "since": since, "count": LOGS_MAX });
-                for log in ask(&session, "getlogsmsg", message).await? {
-                    ctl::write(format!("{}\n", log.message).as_bytes())?;
-                    since = log.timestamp;
-                }
+                let logs = ask(&session, "getlogsmsg", message).await?;
+                session.logs(&logs, |log| log.message.clone())?;
+                since = logs.last().map_or(since, |log| log.timestamp);
                 tokio::time::sleep(LOOK_AGAIN).await;
             },
             LogCommand::Get { processid, executorname, since, count, latest, first, .. } => {
@@ -99,6 +104,7 @@ impl Log {
                 if !print {
                     return show(&session, &found);
                 }
+                let mut around = Vec::new();
                 for log in found {
                     let since = log.timestamp.saturating_sub(u64::from(seconds) * 1_000_000_000 + 1);
                     let (of, which) = if log.processid.is_empty() {
@@ -106,13 +112,13 @@ impl Log {
                     } else {
                         ("processid", log.processid)
                     };
-                    show(
-                        &session,
-                        &ask(&session, "getlogsmsg", json!({ of: which, "since": since, "count": count }))
-                            .await?,
-                    )?;
+                    let message = json!({ of: which, "since": since, "count": count });
+                    around.push(ask(&session, "getlogsmsg", message).await?);
                 }
-                Ok(())
+                if session.json {
+                    return session.one(&around);
+                }
+                around.iter().try_for_each(|logs| show(&session, logs))
             }
         }
     }

@@ -39,7 +39,7 @@ pub use trial::Trial;
 
 /// Run servers of Colonies, and look after colonies, their executors and what these run.
 #[derive(Debug, Parser)]
-#[command(name = "colonies", bin_name = "colonies", disable_help_subcommand = true)]
+#[command(name = "colonies", bin_name = "colonies")]
 #[command(
     after_help = "Who asks, and whom, comes from the environment where no flag says so: COLONIES_SERVER_HOST, COLONIES_SERVER_PORT, \
     COLONIES_TLS, COLONIES_COLONY_NAME, COLONIES_PRVKEY, COLONIES_COLONY_PRVKEY, COLONIES_SERVER_PRVKEY."
@@ -133,10 +133,13 @@ fn run(command: Command, ways: &Ways) -> anyhow::Result<ExitCode> {
             Command::Fs(files) => files.run(ways).await,
             Command::Blueprint(blueprint) => blueprint.run(ways).await,
             Command::Monitor(monitor) => monitor.run(ways).await,
-            Command::Security(security) => security.run(),
+            Command::Security(security) => security.run(ways),
             Command::Database(database) => database.run(),
-            Command::Config => security::config(),
-            Command::Version => ctl::write(format!("{}\n", version::text()).as_bytes()),
+            Command::Config => security::config(ways),
+            Command::Version => {
+                let version = serde_json::json!({ "version": env!("CARGO_PKG_VERSION") });
+                session::either(ways.json, &version, version::own() + "\n")
+            }
         }
     });
     done.map(|()| ExitCode::SUCCESS)
@@ -151,6 +154,17 @@ mod tests {
     #[test]
     fn the_definition_of_the_command_line_is_sound() {
         Colonies::command().debug_assert();
+    }
+
+    #[test]
+    fn help_says_what_each_option_is() {
+        let mut commands = vec![Colonies::command()];
+        while let Some(command) = commands.pop() {
+            for option in command.get_arguments().filter(|option| !option.is_hide_set()) {
+                assert!(option.get_help().is_some(), "{} of {}", option.get_id(), command.get_name());
+            }
+            commands.extend(command.get_subcommands().cloned());
+        }
     }
 
     #[test]

@@ -45,6 +45,7 @@ pub struct Monitor {
 enum Command {
     /// Answer GET /metrics on COLONIES_MONITOR_PORT (21120). The servers are asked every COLONIES_MONITOR_INTERVAL seconds (1) at most.
     Start {
+        /// The key of the servers' owner, in place of COLONIES_SERVER_PRVKEY.
         #[arg(long)]
         serverprvkey: Option<String>,
     },

@@ -11,12 +11,11 @@ use tracing::info;
 
 use super::security::id_of;
 use super::session::{At, Session, Signer, Ways, colony, state_text};
-use crate::ctl;
 
 /// Between two looks at a process that is waited for.
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(250);
-/// Processes that are looked through for one's own.
-const RUNNING_MAX: i64 = 100;
+/// So far back one's own processes are looked for: a hundred years.
+const EVER_SECS: u64 = 100 * 365 * 24 * 60 * 60;
 /// Logs in one answer.
 pub(super) const LOGS_MAX: usize = 500;
 
@@ -31,17 +30,22 @@ pub struct Process {
 
 #[derive(Debug, Args)]
 struct Which {
+    /// So many at most.
     #[arg(long, default_value_t = 20)]
     count: i64,
     /// Print ids alone.
     #[arg(short, long)]
     ids: bool,
+    /// Only those for this type of executors.
     #[arg(long, default_value = "")]
     executortype: String,
+    /// Only those with this label.
     #[arg(long, default_value = "")]
     label: String,
+    /// Only those that the user or executor of this name submitted.
     #[arg(long, default_value = "")]
     initiator: String,
+    /// The key that signs, in place of that of the environment.
     #[arg(long)]
     prvkey: Option<String>,
 }
@@ -52,14 +56,17 @@ struct Own {
     /// Not needed where this key's executor runs one alone.
     #[arg(short, long)]
     processid: Option<String>,
+    /// The key that signs, in place of that of the environment.
     #[arg(long)]
     prvkey: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct One {
+    /// Id of the process.
     #[arg(short, long)]
     processid: String,
+    /// The key that signs, in place of that of the environment.
     #[arg(long)]
     prvkey: Option<String>,
 }
@@ -90,12 +97,16 @@ enum Command {
     Remove(One),
     /// Remove all processes, or those in a state.
     Removeall {
+        /// Only those that wait.
         #[arg(long)]
         waiting: bool,
+        /// Only those that succeeded.
         #[arg(long)]
         successful: bool,
+        /// Only those that failed.
         #[arg(long)]
         failed: bool,
+        /// Only those that were cancelled.
         #[arg(long)]
         cancelled: bool,
     },
@@ -104,6 +115,7 @@ enum Command {
         /// Seconds to wait for one.
         #[arg(long, default_value_t = 10, allow_negative_numbers = true)]
         timeout: i64,
+        /// The key that signs, in place of that of the environment.
         #[arg(long)]
         prvkey: Option<String>,
     },
@@ -111,6 +123,7 @@ enum Command {
     Close {
         #[command(flatten)]
         own: Own,
+        /// Its output, separated by commas.
         #[arg(long, value_delimiter = ',')]
         out: Vec<String>,
     },
@@ -118,6 +131,7 @@ enum Command {
     Fail {
         #[command(flatten)]
         own: Own,
+        /// What went wrong, separated by commas.
         #[arg(long, value_delimiter = ',')]
         errors: Vec<String>,
     },
@@ -131,8 +145,10 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct Owner {
+    /// The colony, in place of COLONIES_COLONY_NAME.
     #[arg(long)]
     colonyname: Option<String>,
+    /// The key that signs, in place of that of the environment.
     #[arg(long)]
     prvkey: Option<String>,
 }
@@ -148,7 +164,11 @@ impl Process {
             Command::Psc(which) => list(&session, which, state::CANCELLED).await,
             Command::Get { one, out } => {
                 let process = get(&session, &one.key(&session)?, &one.processid).await?;
-                if out { print_output(&process) } else { session.one(&process) }
+                if out {
+                    print_output(&session, &process)
+                } else {
+                    session.one_in_state(&process, state_text(process.state))
+                }
             }
             Command::Cancel(one) => one.tell(&session, "cancelprocessmsg", json!({}), "cancelled").await,
             Command::Remove(one) => one.tell(&session, "removeprocessmsg", json!({}), "removed").await,
@@ -163,9 +183,9 @@ impl Process {
             Command::Assign { timeout, prvkey } => {
                 let key = session.key(prvkey.as_deref(), Signer::Member)?;
                 let message = json!({ "colonyname": colony(None)?, "timeout": timeout });
-                let process: objects::Process = session.ask("assignprocessmsg", &key, message).await?;
+                let process: objects::Process = session.make("assignprocessmsg", &key, message).await?;
                 info!(ProcessId = process.processid, "Assigned process");
-                if session.json { session.one(&process) } else { Ok(()) }
+                Ok(())
             }
             Command::Close { own, out } => {
                 let one = own.found(&session).await?;
@@ -219,10 +239,13 @@ impl Own {
             return Ok(One { processid, prvkey });
         }
         let key = session.key(prvkey.as_deref(), Signer::Member)?;
-        let message = json!({ "colonyname": colony(None)?, "count": RUNNING_MAX, "state": state::RUNNING });
-        let mut running: Vec<objects::Process> = session.ask("getprocessesmsg", &key, message).await?;
-        let own = id_of(&key);
-        running.retain(|process| process.assignedexecutorid == own);
+        let message = json!({
+            "colonyname": colony(None)?,
+            "executorid": id_of(&key),
+            "seconds": EVER_SECS,
+            "state": state::RUNNING,
+        });
+        let mut running: Vec<objects::Process> = session.ask("getprocesshistmsg", &key, message).await?;
         match running.pop() {
             Some(process) if running.is_empty() => Ok(One { processid: process.processid, prvkey }),
             Some(_) => bail!("which one? This key's executor runs several; say --processid"),
@@ -263,8 +286,8 @@ async fn list(session: &Session, which: Which, state: i64) -> anyhow::Result<()>
     });
     let processes: Vec<objects::Process> = session.ask("getprocessesmsg", &key, message).await?;
     if which.ids {
-        let ids: String = processes.iter().map(|process| format!("{}\n", process.processid)).collect();
-        return ctl::write(ids.as_bytes());
+        let ids: Vec<&str> = processes.iter().map(|process| process.processid.as_str()).collect();
+        return session.either(&ids, ids.iter().map(|id| format!("{id}\n")).collect::<String>());
     }
     let heads = ["FUNCTION", "ARGS", "EXECUTOR TYPE", "INITIATOR", "LABEL", "TIME", "PROCESSID"];
     session.rows(&processes, &heads, |one| {
@@ -295,9 +318,9 @@ async fn get(session: &Session, key: &Key, id: &str) -> anyhow::Result<objects::
     session.ask("getprocessmsg", key, json!({ "processid": id })).await
 }
 
-fn print_output(process: &objects::Process) -> anyhow::Result<()> {
+fn print_output(session: &Session, process: &objects::Process) -> anyhow::Result<()> {
     let out: Vec<String> = process.out.iter().map(plain).collect();
-    ctl::write(format!("{}\n", out.join(" ")).as_bytes())
+    session.either(&process.out, out.join(" ") + "\n")
 }
 
 /// Waits for the end of a process. A failure is the command's, too.
@@ -308,7 +331,7 @@ pub async fn finished(session: &Session, key: &Key, id: &str, output: bool) -> a
             state::WAITING | state::RUNNING => tokio::time::sleep(LOOK_AGAIN).await,
             state::SUCCESS => {
                 info!(ProcessId = id, "Process finished successfully");
-                return if output { print_output(&process) } else { Ok(()) };
+                return if output { print_output(session, &process) } else { session.either(&process, "") };
             }
             other => {
                 bail!("the process {id} {}: {}", state_text(other).to_lowercase(), process.errors.join("; "))
@@ -324,8 +347,7 @@ pub async fn follow(session: &Session, key: &Key, id: &str, mut since: u64) -> a
         let message = json!({ "processid": id, "count": LOGS_MAX, "since": since });
         let logs: Vec<objects::Log> = session.ask("getlogsmsg", key, message).await?;
         since = logs.last().map_or(since, |log| log.timestamp);
-        let text: String = logs.iter().map(|log| format!("{}\n", log.message)).collect();
-        ctl::write(text.as_bytes())?;
+        session.logs(&logs, |log| log.message.clone())?;
         if is_over && logs.len() < LOGS_MAX {
             return Ok(());
         }
@@ -350,13 +372,16 @@ enum AttributeCommand {
     Add {
         #[command(flatten)]
         one: One,
+        /// Name of the attribute.
         #[arg(long)]
         key: String,
+        /// Its value.
         #[arg(long)]
         value: String,
     },
     /// One attribute.
     Get {
+        /// Id of the attribute.
         #[arg(long)]
         attributeid: String,
     },

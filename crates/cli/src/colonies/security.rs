@@ -2,9 +2,10 @@
 
 use clap::{Args, Subcommand};
 use quorate_colonies::{Key, KeyError};
+use serde_json::json;
 use tracing::info;
 
-use super::session::variable;
+use super::session::{Ways, either, variable};
 use crate::ctl;
 
 /// Make keys, and see whose they are.
@@ -14,6 +15,7 @@ pub enum Security {
     Generate,
     /// Print the id that a private key stands for.
     Id {
+        /// The private key.
         #[arg(long)]
         prvkey: String,
     },
@@ -25,16 +27,21 @@ pub fn id_of(key: &Key) -> String {
 }
 
 impl Security {
-    pub fn run(self) -> anyhow::Result<()> {
+    pub fn run(self, ways: &Ways) -> anyhow::Result<()> {
         match self {
             Self::Generate => {
                 let key = Key::generate()?;
-                ctl::write(format!("PrvKey {}\nId     {}\n", key.reveal(), id_of(&key)).as_bytes())
+                let (prvkey, id) = (key.reveal(), id_of(&key));
+                either(
+                    ways.json,
+                    &json!({ "prvkey": prvkey, "id": id }),
+                    format!("PrvKey {prvkey}\nId     {id}\n"),
+                )
             }
             Self::Id { prvkey } => {
                 let key: Key =
                     prvkey.parse().map_err(|error: KeyError| anyhow::anyhow!("--prvkey: {error}"))?;
-                ctl::write(format!("{}\n", id_of(&key)).as_bytes())
+                either(ways.json, &json!({ "id": id_of(&key) }), id_of(&key) + "\n")
             }
         }
     }
@@ -52,12 +59,16 @@ pub enum Database {
 /// Accepted, and without effect.
 #[derive(Debug, Args)]
 pub struct Given {
+    /// Accepted and not needed.
     #[arg(long)]
     dbhost: Option<String>,
+    /// Accepted and not needed.
     #[arg(long)]
     dbport: Option<String>,
+    /// Accepted and not needed.
     #[arg(long)]
     dbuser: Option<String>,
+    /// Accepted and not needed.
     #[arg(long)]
     dbpassword: Option<String>,
 }
@@ -98,8 +109,8 @@ const VARIABLES: [&str; 15] = [
 ];
 
 /// Prints what is set.
-pub fn config() -> anyhow::Result<()> {
-    let mut table = ctl::Table::new(&["VARIABLE", "VALUE"]);
+pub fn config(ways: &Ways) -> anyhow::Result<()> {
+    let (mut table, mut set) = (ctl::Table::new(&["VARIABLE", "VALUE"]), json!({}));
     for name in VARIABLES {
         let value = match variable(name) {
             None => "(not set)".to_owned(),
@@ -109,7 +120,8 @@ pub fn config() -> anyhow::Result<()> {
             },
             Some(text) => text,
         };
+        set[name] = variable(name).map(|_| value.as_str()).into();
         table.row([name.to_owned(), value]);
     }
-    ctl::write(table.to_string().as_bytes())
+    either(ways.json, &set, table)
 }

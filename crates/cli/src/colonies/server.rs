@@ -11,7 +11,7 @@ use serde_json::json;
 use tracing::{error, info, warn};
 
 use super::postgres::{Database, history};
-use super::session::{At, Session, Signer, Ways, variable};
+use super::session::{At, Session, Signer, Ways, switch, variable};
 use crate::memory;
 use crate::process::{self, StopSignals};
 
@@ -26,6 +26,7 @@ pub enum Server {
     Stats {
         #[command(flatten)]
         at: At,
+        /// The key of the servers' owner, in place of COLONIES_SERVER_PRVKEY.
         #[arg(long)]
         serverprvkey: Option<String>,
     },
@@ -35,6 +36,7 @@ pub enum Server {
     Chid {
         #[command(flatten)]
         at: At,
+        /// Id of the owner's new key.
         #[arg(long)]
         serverid: String,
     },
@@ -112,7 +114,7 @@ impl Start {
         let has_history = self.store == Some(Store::Postgres);
         if has_history {
             self.database.check()?;
-            if variable("COLONIES_DB_TIMESCALEDB").as_deref() == Some("true") {
+            if switch("COLONIES_DB_TIMESCALEDB")? == Some(true) {
                 warn!("COLONIES_DB_TIMESCALEDB: a hypertable that is there is used, but none is made");
             }
         } else if self.database.is_named() && variable("COLONIES_DB_HOST").is_none() {
@@ -208,9 +210,10 @@ impl Server {
                 session.one(&serde_json::from_value::<ServerInfo>(info)?)
             }
             Self::Alive(at) => {
-                Session::new(&at, ways)?.client.call("versionmsg", None, json!({})).await?;
+                let session = Session::new(&at, ways)?;
+                let version = session.client.call("versionmsg", None, json!({})).await?;
                 info!("Colonies server is alive");
-                Ok(())
+                session.either(&version, "")
             }
             Self::Stats { at, serverprvkey } => {
                 let session = Session::new(&at, ways)?;

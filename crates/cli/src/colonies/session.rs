@@ -1,11 +1,13 @@
 //! What commands share: where the servers are, who asks, and how answers are shown.
 
+use std::fmt::Display;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
 use clap::Args;
 use quorate::client::ClientTls;
 use quorate_colonies::Key;
+use quorate_colonies::objects::Log;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -14,15 +16,16 @@ use super::client::{Address, Client};
 use crate::ctl::{Table, write};
 
 const PORT_DEFAULT: u16 = 50080;
+const SHARED: &str = "Options of all commands";
 
 /// Where the servers are.
 #[derive(Clone, Debug, Default, Args)]
 pub struct At {
     /// Server, or several separated by commas, each with a port of its own if need be; the first that can be reached is asked.
-    #[arg(long, global = true, value_name = "HOST[:PORT],...")]
+    #[arg(long, global = true, help_heading = SHARED, value_name = "HOST[:PORT],...")]
     pub host: Option<String>,
     /// Port of the server's API.
-    #[arg(long, global = true, allow_negative_numbers = true)]
+    #[arg(long, global = true, help_heading = SHARED, allow_negative_numbers = true)]
     pub port: Option<i32>,
 }
 
@@ -30,22 +33,28 @@ pub struct At {
 #[derive(Clone, Debug, Default, Args)]
 pub struct Ways {
     /// Say more on standard error.
-    #[arg(short, long, global = true)]
+    #[arg(short, long, global = true, help_heading = SHARED)]
     pub verbose: bool,
     /// Without TLS.
-    #[arg(long, global = true)]
+    #[arg(long, global = true, help_heading = SHARED)]
     pub insecure: bool,
     /// With TLS, trust whoever answers.
-    #[arg(long = "skip-tls-verify", global = true)]
+    #[arg(long = "skip-tls-verify", global = true, help_heading = SHARED)]
     pub skip_tls_verify: bool,
-    /// Print JSON.
-    #[arg(long, global = true)]
+    /// Print what is asked for, or was made, as JSON; logs that are followed, one line of it each.
+    #[arg(long, global = true, help_heading = SHARED)]
     pub json: bool,
 }
 
 /// A variable that is set to something.
 pub fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|text| !text.is_empty())
+}
+
+/// A variable that is `true` or `false`. Anything else is an error: what was meant to turn TLS on must not leave it off.
+pub fn switch(name: &str) -> anyhow::Result<Option<bool>> {
+    let read = |text: String| text.parse().map_err(|_| anyhow!("{name}: {text:?} is neither true nor false"));
+    variable(name).map(read).transpose()
 }
 
 /// TLS that trusts anyone, or else the CAs of `SSL_CERT_FILE` or of the system.
@@ -98,7 +107,7 @@ impl Session {
             at.host.clone().or_else(|| first_of(&["COLONIES_SERVER_HOST", "COLONIES_SERVER_HTTP_HOST"]));
         let host = host.unwrap_or_else(|| "localhost".to_owned());
         let servers = host.split(',').map(|one| address(one, port.unwrap_or(PORT_DEFAULT))).collect();
-        let tls = first_of(&["COLONIES_TLS", "COLONIES_SERVER_TLS"]).map(|text| text == "true");
+        let tls = switch("COLONIES_TLS")?.or(switch("COLONIES_SERVER_TLS")?);
         let has_tls = !ways.insecure && tls.unwrap_or(false);
         Ok(Self {
             client: Client { servers, tls: has_tls.then(|| trusting(ways.skip_tls_verify)).transpose()? },
@@ -111,7 +120,10 @@ impl Session {
         let variables = signer.variables();
         let text = given.map(str::to_owned).or_else(|| first_of(variables));
         let text = text.with_context(|| format!("whose key signs this? Set {}", variables.join(" or ")))?;
-        text.trim().parse().map_err(|error| anyhow!("{}: {error}", variables[0]))
+        let from = variables.iter().find(|name| given.is_none() && variable(name).is_some());
+        text.trim()
+            .parse()
+            .map_err(|error| anyhow!("{}: {error}", from.unwrap_or(&"the key on the command line")))
     }
 
     /// Calls as somebody, and reads what comes back.
@@ -120,6 +132,18 @@ impl Session {
         // Lists that are empty may come as null.
         let answer = if answer.is_null() { Value::Array(Vec::new()) } else { answer };
         serde_json::from_value(answer).context("the server's answer makes no sense")
+    }
+
+    /// The same for a call that makes something, which `--json` prints.
+    pub async fn make<T: DeserializeOwned + Serialize>(
+        &self,
+        kind: &str,
+        key: &Key,
+        message: Value,
+    ) -> anyhow::Result<T> {
+        let made = self.ask(kind, key, message).await?;
+        self.either(&made, "")?;
+        Ok(made)
     }
 
     /// Calls as somebody where no more than the success matters.
@@ -134,28 +158,47 @@ impl Session {
         heads: &[&str],
         row: impl Fn(&T) -> Vec<String>,
     ) -> anyhow::Result<()> {
-        if self.json {
-            return self.shown(&all);
-        }
         let mut table = Table::new(heads);
         all.iter().for_each(|one| table.row(row(one)));
-        write(table.to_string().as_bytes())
+        self.either(&all, table)
     }
 
     /// Prints the fields of one thing below each other, or JSON.
     pub fn one<T: Serialize>(&self, thing: &T) -> anyhow::Result<()> {
-        if self.json {
-            return self.shown(thing);
-        }
-        let value = serde_json::to_value(thing)?;
-        let mut table = Table::new(&["FIELD", "VALUE"]);
-        fields("", &value, &mut table);
-        write(table.to_string().as_bytes())
+        self.either(thing, fields_of(&serde_json::to_value(thing)?))
     }
 
-    fn shown<T: Serialize>(&self, thing: &T) -> anyhow::Result<()> {
-        write(format!("{}\n", serde_json::to_string_pretty(thing)?).as_bytes())
+    /// The same, and people see its `state` by that name.
+    pub fn one_in_state<T: Serialize>(&self, thing: &T, state: String) -> anyhow::Result<()> {
+        let mut value = serde_json::to_value(thing)?;
+        value["state"] = state.into();
+        self.either(thing, fields_of(&value))
     }
+
+    /// Prints `thing` as JSON, or `text`.
+    pub fn either<T: Serialize>(&self, thing: &T, text: impl Display) -> anyhow::Result<()> {
+        either(self.json, thing, text)
+    }
+
+    /// Prints logs that come bit by bit, a line each.
+    pub fn logs(&self, logs: &[Log], line: impl Fn(&Log) -> String) -> anyhow::Result<()> {
+        logs.iter().try_for_each(|log| {
+            let line = if self.json { serde_json::to_string(log)? } else { line(log) };
+            write(format!("{line}\n").as_bytes())
+        })
+    }
+}
+
+/// Prints `thing` as JSON where that is asked for, or else `text`.
+pub fn either<T: Serialize>(json: bool, thing: &T, text: impl Display) -> anyhow::Result<()> {
+    let text = if json { serde_json::to_string_pretty(thing)? + "\n" } else { text.to_string() };
+    write(text.as_bytes())
+}
+
+fn fields_of(value: &Value) -> Table {
+    let mut table = Table::new(&["FIELD", "VALUE"]);
+    fields("", value, &mut table);
+    table
 }
 
 /// What is within an object gets its name before its own.

@@ -23,16 +23,20 @@ pub struct Workflow {
 
 #[derive(Debug, Args)]
 struct Which {
+    /// So many at most.
     #[arg(long, default_value_t = 20)]
     count: i64,
+    /// The key that signs, in place of that of the environment.
     #[arg(long)]
     prvkey: Option<String>,
 }
 
 #[derive(Debug, Args)]
 struct One {
+    /// Id of the workflow.
     #[arg(long)]
     workflowid: String,
+    /// The key that signs, in place of that of the environment.
     #[arg(long)]
     prvkey: Option<String>,
 }
@@ -41,11 +45,13 @@ struct One {
 enum Command {
     /// Start a workflow: a file with a list of specifications of functions.
     Submit {
+        /// A file with a list of specifications of functions.
         #[arg(long)]
         spec: PathBuf,
         /// Wait for its end.
         #[arg(long)]
         wait: bool,
+        /// The key that signs, in place of that of the environment.
         #[arg(long)]
         prvkey: Option<String>,
     },
@@ -70,12 +76,16 @@ enum Command {
         /// That of the colony's owner.
         #[arg(long)]
         prvkey: Option<String>,
+        /// Only those that wait.
         #[arg(long)]
         waiting: bool,
+        /// Only those that succeeded.
         #[arg(long)]
         successful: bool,
+        /// Only those that failed.
         #[arg(long)]
         failed: bool,
+        /// Only those that were cancelled.
         #[arg(long)]
         cancelled: bool,
     },
@@ -106,16 +116,16 @@ impl Workflow {
             Command::Submit { spec, wait, prvkey } => {
                 let key = session.key(prvkey.as_deref(), Signer::Member)?;
                 let message = json!({ "spec": read_workflow(&spec)? });
-                let graph: objects::ProcessGraph =
+                let mut graph: objects::ProcessGraph =
                     session.ask("submitworkflowspecmsg", &key, message).await?;
                 info!(WorkflowID = graph.processgraphid, "Workflow submitted");
-                let mut state = graph.state;
-                while wait && state < state::SUCCESS {
+                while wait && graph.state < state::SUCCESS {
                     tokio::time::sleep(std::time::Duration::from_millis(250)).await;
-                    state = get(&session, &key, &graph.processgraphid).await?.state;
+                    graph = get(&session, &key, &graph.processgraphid).await?;
                 }
-                if wait && state != state::SUCCESS {
-                    anyhow::bail!("the workflow {}", state_text(state).to_lowercase());
+                session.either(&graph, "")?;
+                if wait && graph.state != state::SUCCESS {
+                    anyhow::bail!("the workflow {}", state_text(graph.state).to_lowercase());
                 }
                 Ok(())
             }

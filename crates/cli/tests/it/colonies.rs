@@ -1,6 +1,7 @@
-//! What keeps strangers out of servers of Colonies: certificates on the ports beside the API, and nonces.
+//! Servers of Colonies as processes, and their command line.
 
-use std::process::Command;
+use std::path::Path;
+use std::process::{Command, Output};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -77,4 +78,78 @@ fn two_servers_demand_certificates_and_take_a_call_once() {
     let line = format!("colonies server chid --serverid {id} --host 127.0.0.1 --port {strict}");
     let output = quorate(&line.split(' ').collect::<Vec<_>>(), &variables);
     assert!(output.status.success(), "the command line sends nonces: {output:?}");
+}
+
+/// A cluster of `quorate dev`, and the variables by which commands reach its colony.
+struct Trial {
+    _dev: Process,
+    variables: Vec<(String, String)>,
+}
+
+impl Trial {
+    fn start(folder: &Path) -> Self {
+        let mut command = Command::new(binary());
+        command
+            .args(["dev", "--port-base", &free_ports(26).to_string(), "--data-dir"])
+            .arg(folder)
+            .env_clear();
+        let mut dev = Process::start(&mut command, &folder.join("log")).expect("started");
+        dev.wait_for_output("Ctrl-C stops it").expect("it welcomes");
+        let text = std::fs::read_to_string(folder.join("colonies.env")).expect("written");
+        let pairs = text.lines().filter_map(|line| line.strip_prefix("export ")?.split_once('='));
+        let variables = pairs.map(|(name, value)| (name.to_owned(), value.trim_matches('"').to_owned()));
+        Self { _dev: dev, variables: variables.collect() }
+    }
+
+    fn run(&self, line: &str, more: &[(&str, &str)]) -> Output {
+        let variables = self.variables.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let words: Vec<&str> = std::iter::once("colonies").chain(line.split(' ')).collect();
+        quorate(&words, &variables.chain(more.iter().copied()).collect::<Vec<_>>())
+    }
+
+    fn json(&self, line: &str) -> Value {
+        let output = self.run(&format!("{line} --json"), &[]);
+        assert!(output.status.success(), "{line}: {output:?}");
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{line}: {error}: {output:?}"))
+    }
+
+    fn refuses(&self, line: &str, more: &[(&str, &str)], why: &str) {
+        let output = self.run(line, more);
+        assert!(
+            !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(why),
+            "{line}: {output:?}"
+        );
+    }
+}
+
+#[test]
+fn scripts_read_json_and_lose_no_key_by_a_command_that_fails() {
+    let (_guard, folder) = scratch();
+    let trial = Trial::start(&folder);
+    let [keypath, idpath, spec] = ["key", "id", "spec"].map(|name| folder.join(name).display().to_string());
+    std::fs::write(&spec, r#"{"executorname": "of-the-file", "executortype": "t"}"#).expect("written");
+    let create =
+        format!("executor create --spec {spec} --name e --approve --keypath {keypath} --idpath {idpath}");
+    let executor = trial.json(&create);
+    assert_eq!((&executor["executorname"], &executor["executortype"]), (&json!("e"), &json!("t")));
+    trial.refuses(&create, &[], "already exists");
+    let [key, id] = [&keypath, &idpath].map(|path| std::fs::read_to_string(path).expect("kept"));
+    assert_eq!(executor["executorid"], id);
+    assert_eq!(trial.json(&format!("security id --prvkey {key}"))["id"], id);
+
+    let process =
+        trial.json(&format!("function exec --func f --targettype t --targetid {id}"))["processid"].take();
+    assert_eq!(trial.json("process psw --ids"), json!([process]));
+    assert_eq!(trial.json(&format!("process assign --prvkey {key}"))["processid"], process);
+    assert!(trial.run(&format!("process close --out done --prvkey {key}"), &[]).status.success());
+    assert_eq!(
+        trial.json(&format!("process get --out -p {}", process.as_str().expect("an id"))),
+        json!(["done"])
+    );
+    for line in ["executor ls --full", "security generate", "server alive", "config", "version"] {
+        trial.json(line);
+    }
+
+    trial.refuses("server alive", &[("COLONIES_TLS", "TRUE")], "neither true nor false");
+    trial.refuses(&format!("cron add --name c --spec {spec} --cron @daily --interval 5"), &[], "either");
 }

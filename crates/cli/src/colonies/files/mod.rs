@@ -30,10 +30,13 @@ pub struct Fs {
 
 #[derive(Debug, Args)]
 struct File {
+    /// Id of one revision of the file.
     #[arg(short = 'i', long, default_value = "")]
     fileid: String,
+    /// The label, such as /data.
     #[arg(short, long, default_value = "")]
     label: String,
+    /// Name of the file within its label.
     #[arg(short, long, default_value = "")]
     name: String,
 }
@@ -92,6 +95,7 @@ enum Command {
     Label(Label),
     /// The newest files of a label.
     Ls {
+        /// The label, such as /data.
         #[arg(short, long)]
         label: String,
     },
@@ -110,6 +114,7 @@ enum Label {
     Ls,
     /// Remove the files of a label and of those below it, with their content.
     Remove {
+        /// The label, such as /data.
         #[arg(short, long)]
         label: String,
         /// Do not ask.
@@ -122,8 +127,10 @@ enum Label {
 enum Snapshot {
     /// Keep which files a label has now.
     Create {
+        /// The label, such as /data.
         #[arg(short, long)]
         label: String,
+        /// Name of the snapshot.
         #[arg(short = 'n', long)]
         snapshotname: String,
     },
@@ -147,8 +154,10 @@ enum Snapshot {
 
 #[derive(Debug, Args)]
 struct Named {
+    /// Id of the snapshot.
     #[arg(short = 'i', long, default_value = "")]
     snapshotid: String,
+    /// Name of the snapshot.
     #[arg(short = 'n', long, default_value = "")]
     snapshotname: String,
 }

@@ -13,7 +13,7 @@ use rusty_s3::actions::CreateMultipartUpload;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 
 use crate::colonies::client::{Address, request};
-use crate::colonies::session::{trusting, variable};
+use crate::colonies::session::{switch, trusting, variable};
 
 /// What is longer goes in parts of this size, or larger ones where they would be too many. One part is in memory.
 const PART_BYTES: u64 = 16 << 20;
@@ -35,9 +35,9 @@ impl Store {
             variable(name)
                 .with_context(|| format!("what is in files lies in a store that speaks S3: set {name}"))
         };
-        let is_on = |name| variable(name).as_deref() == Some("true");
+        let is_on = |name| switch(name).map(Option::unwrap_or_default);
         let endpoint = needed("AWS_S3_ENDPOINT")?;
-        let tls = is_on("AWS_S3_TLS").then(|| trusting(is_on("AWS_S3_SKIPVERIFY"))).transpose()?;
+        let tls = is_on("AWS_S3_TLS")?.then(|| trusting(is_on("AWS_S3_SKIPVERIFY")?)).transpose()?;
         let url = format!("{}://{endpoint}", if tls.is_some() { "https" } else { "http" });
         let url = url.parse().ok().filter(|_| !endpoint.contains('/'));
         let url = url.with_context(|| format!("AWS_S3_ENDPOINT: {endpoint:?} is no HOST or HOST:PORT"))?;

@@ -35,6 +35,7 @@ pub struct Database {
     dbhost: String,
     /// Its port
     // Read once it is needed: in Kubernetes a service called colonies-db sets the variable to a URL.
+    /// Port of PostgreSQL.
     #[arg(long, env = "COLONIES_DB_PORT", default_value = "5432")]
     dbport: String,
     /// Its name
