@@ -17,6 +17,7 @@ pub mod eventstore;
 mod forms;
 pub mod grpc;
 mod http_status;
+mod json;
 pub mod listener;
 mod overview;
 mod passwords;

@@ -110,8 +110,10 @@ async fn serve(settings: &Settings) -> anyhow::Result<ExitCode> {
     };
     signals.stop_with(node.shutdown()).await;
     if stopped.removed {
-        info!(
-            "another node took this one's place, or it was removed; started again without data, it joins as a new one"
+        warn!(
+            "this node was removed: by an operator, by one that took its place, or by one that was started with \
+             --force-new-cluster. With an empty --db it joins as a new one; keep the old folder until you have seen that the \
+             cluster lacks nothing"
         );
         return Ok(ExitCode::SUCCESS);
     }

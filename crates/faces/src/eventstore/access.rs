@@ -16,11 +16,11 @@ use quorate_models::accounts::{self, Asked};
 use quorate_models::streams::{Command, Reply, stream};
 use quorate_models::{AuthRevision, Authority};
 use quorate_store::Tables;
-use serde_json::Value;
 
 use super::metadata::governed;
 use super::refused::{NOT_READY, Refused, TOO_BUSY, UNAUTHENTICATED};
 use super::{Call, Shared};
+use crate::json;
 use crate::listener::ClientNames;
 use crate::passwords::basic;
 
@@ -148,11 +148,21 @@ pub(super) enum Need {
 struct Acl([Option<Vec<String>>; 5]);
 
 impl Acl {
-    fn read(said: &Value) -> Self {
-        Self(Right::ALL.map(|(_, key)| match said.get(key)? {
-            Value::String(name) => Some(vec![name.clone()]),
-            Value::Array(names) => Some(names.iter().filter_map(Value::as_str).map(str::to_owned).collect()),
-            _ => None,
+    /// What is said under `name`. What is there and can't be understood lets nobody in but administrators.
+    fn read(data: &[u8], name: &str) -> Self {
+        let closed = || Self(Right::ALL.map(|_| Some(Vec::new())));
+        let Some(fields) = json::fields(data) else {
+            let is_named = data.windows(name.len()).any(|part| part == name.as_bytes());
+            return if is_named { closed() } else { Self::default() };
+        };
+        let Some(said) = fields.get(name).map(|said| said.get()).filter(|said| *said != "null") else {
+            return Self::default();
+        };
+        let Some(rights) = json::fields(said.as_bytes()) else { return closed() };
+        Self(Right::ALL.map(|(_, key)| {
+            let names = rights.get(key)?.get();
+            let one = serde_json::from_str(names).map(|name| Some(vec![name]));
+            one.or_else(|_| serde_json::from_str(names)).unwrap_or(Some(Vec::new()))
         }))
     }
 
@@ -171,11 +181,10 @@ struct Said {
 
 impl Said {
     fn read(data: &[u8]) -> Self {
-        let said: Value = serde_json::from_slice(data).unwrap_or_default();
         Self {
-            own: Acl::read(&said["$acl"]),
-            of_users: Acl::read(&said["$userStreamAcl"]),
-            of_system: Acl::read(&said["$systemStreamAcl"]),
+            own: Acl::read(data, "$acl"),
+            of_users: Acl::read(data, "$userStreamAcl"),
+            of_system: Acl::read(data, "$systemStreamAcl"),
         }
     }
 }
@@ -330,6 +339,13 @@ impl Shared {
 }
 
 impl Call {
+    /// It does not say who it is, where all have to: whatever it asks is refused, and is not worth decoding.
+    pub(super) fn may_do_nothing(&self) -> bool {
+        self.caller.judged == Judged::ByAccounts
+            && self.caller.name.is_none()
+            && !self.config.anonymous_streams
+    }
+
     /// Whether the caller may do all this.
     pub(super) async fn allow(&self, needs: &[Need]) -> Result<(), Refused> {
         // This node may have heard of newer accounts since it was told who calls, as it caught up for a read.
@@ -412,6 +428,18 @@ mod tests {
             assert_eq!(allows(right, caller), expected, "{right:?} {caller:?}");
         }
         assert!(said.own.of(Right::Read).is_some_and(|names| nobody.is_among(names, true)));
+    }
+
+    #[test]
+    fn a_list_that_is_not_understood_lets_nobody_in() {
+        let readers = |data: &str| Said::read(data.as_bytes()).own.of(Right::Read).map(<[String]>::to_vec);
+        assert_eq!(readers(r#"{"odd": 1e999, "$acl": {"$r": "ann"}}"#), Some(vec!["ann".to_owned()]));
+        for closed in [r#"{"$acl": {"$r": 5}}"#, r#"{"$acl": "ann"}"#, r#"{"$acl": {"$r": "ann"},"#] {
+            assert_eq!(readers(closed), Some(Vec::new()), "{closed}");
+        }
+        for silent in ["", "no JSON", r#"{"$acl": null}"#, r#"{"$acl": {"$r": null}}"#] {
+            assert_eq!(readers(silent), None, "{silent}");
+        }
     }
 
     #[test]

@@ -14,6 +14,8 @@ use super::refused::Refused;
 const WINDOW_DEFAULT: u32 = 32;
 /// Memory that one expression may take.
 const REGEX_BYTES_MAX: usize = 1 << 20;
+/// Its text: reading it may take thousands of times as much, before that bound is looked at.
+const REGEX_TEXT_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Debug)]
 enum Text {
@@ -100,6 +102,12 @@ impl Text {
         if !expression.prefix.is_empty() {
             return Ok(Self::Prefixes(expression.prefix));
         }
+        if expression.regex.len() > REGEX_TEXT_BYTES_MAX {
+            let why = format!(
+                "a filter's expression has {REGEX_TEXT_BYTES_MAX} bytes at most; a list of prefixes may be longer"
+            );
+            return Err(Refused::invalid(why));
+        }
         let compiled = |text: &str| {
             let regex = RegexBuilder::new(text).size_limit(REGEX_BYTES_MAX).build();
             regex.map_err(|error| {
@@ -167,7 +175,7 @@ mod tests {
     fn other_expressions_are_as_they_are_and_absurd_ones_refused() {
         let plain = filter(r"^[^\$].*").expect("it is understood");
         assert!(plain.takes(b"", "a") && !plain.takes(b"", "$a"));
-        for bad in ["(", "a(?!b)", r"(\w{1000}){1000}"] {
+        for bad in ["(", "a(?!b)", r"(\w{1000}){1000}", &"()".repeat(REGEX_TEXT_BYTES_MAX)] {
             assert!(filter(bad).is_err(), "{bad}");
         }
     }

@@ -91,6 +91,9 @@ impl Shared {
         }
         let request = Request::from_parts(head, body);
         let call = Call { shared: self, caller };
+        if call.may_do_nothing() {
+            return unauthorised();
+        }
         let first = request.uri().path().split('/').nth(1).unwrap_or_default().to_owned();
         let answer = match (first.as_str(), request.method()) {
             ("streams", _) => Ok(call.atom(request).await),

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use quorate_models::streams::{DELETED, Event, Expected, Limits, StreamRow, Write, of_stream, stream};
-use serde_json::{Map, Value};
+use serde_json::value::to_raw_value;
 
 use super::Shared;
 use super::record::Content;
 use super::refused::Refused;
+use crate::json;
 
 const TYPE: &str = "$metadata";
 const BEFORE: &str = "$tb";
@@ -18,8 +19,8 @@ pub(super) fn governed(name: &str) -> Option<&str> {
 
 /// What an event says of the stream that it is about. What makes no sense limits nothing.
 pub(super) fn limits(content: &Content) -> Limits {
-    let said: Map<String, Value> = serde_json::from_slice(&content.data).unwrap_or_default();
-    let number = |name: &str| said.get(name).and_then(Value::as_u64).unwrap_or(0);
+    let said = json::fields(&content.data).unwrap_or_default();
+    let number = |name: &str| said.get(name).and_then(|number| number.get().parse().ok()).unwrap_or(0);
     Limits {
         before: number(BEFORE).min(DELETED),
         max_count: number("$maxCount"),
@@ -49,10 +50,10 @@ impl Shared {
             Some(known) => self.last_content(known).await?,
             None => None,
         };
-        let mut said: Map<String, Value> =
-            content.and_then(|content| serde_json::from_slice(&content.data).ok()).unwrap_or_default();
-        said.insert(BEFORE.to_owned(), before.into());
-        let data = Bytes::from(Value::Object(said).to_string());
+        let before = to_raw_value(&before).expect("a number can be written");
+        let mut said = content.as_ref().and_then(|content| json::fields(&content.data)).unwrap_or_default();
+        said.insert(BEFORE.to_owned(), &before);
+        let data = Bytes::from(serde_json::to_vec(&said).expect("what was read can be written"));
         let content = Content { is_json: true, kind: TYPE.into(), custom: Bytes::new(), data };
         let id = quorate_tls::random().to_be_bytes();
         Ok(Write {

@@ -264,7 +264,9 @@ impl Shared {
             Ok(caller) => Arc::new(caller),
             Err(refused) => return refused.response(),
         };
-        let bytes_max = self.config.append_bytes_max.saturating_mul(2).max(MESSAGE_BYTES_MIN);
+        let has_events = ["Append", "Import"].iter().any(|word| head.uri.path().contains(word));
+        let of_events = if has_events { self.config.append_bytes_max.saturating_mul(2) } else { 0 };
+        let bytes_max = of_events.max(MESSAGE_BYTES_MIN);
         let messages = Messages::new(body, bytes_max, self.config.bodies.share());
         Call { shared: self, caller }.answer(&head, messages, stopping).await
     }
@@ -309,6 +311,7 @@ impl Call {
         let path = head.uri.path();
         let of = |service: &str| path.strip_prefix(service);
         let unary = match path {
+            _ if self.may_do_nothing() => Err(Refused::access_denied()),
             "/event_store.client.streams.Streams/Read" => return self.read(messages, stopping).await,
             "/event_store.client.streams.Streams/BatchAppend" => {
                 return self.append_batches(messages, stopping);

@@ -157,8 +157,7 @@ fn lists_of(stream: &str, content: &Content) -> Vec<Bytes> {
         lists.push(format!("$et-{}", content.kind()));
     }
     if !content.custom.is_empty()
-        && let Ok(custom) = serde_json::from_slice::<HashMap<String, serde_json::Value>>(&content.custom)
-        && let Some(correlation) = custom.get(CORRELATION).and_then(|id| id.as_str())
+        && let Some(correlation) = crate::json::field::<String>(&content.custom, CORRELATION)
     {
         lists.push(format!("$bc-{correlation}"));
     }

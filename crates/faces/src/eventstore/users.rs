@@ -286,7 +286,7 @@ impl Call {
             if body.is_empty() {
                 return Ok(Asked::default());
             }
-            serde_json::from_slice(&body)
+            crate::json::in_any_case(&body)
                 .map_err(|error| Refused::invalid(format!("the body is no user in JSON: {error}")))
         };
         let wanted = |login: String, asked: &Asked| Wanted {
@@ -339,13 +339,17 @@ fn is_admin(caller: &Caller) -> bool {
 
 /// What a request of HTTP says of a user.
 #[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[serde(default)]
 struct Asked {
+    #[serde(rename = "loginname")]
     login_name: String,
+    #[serde(rename = "fullname")]
     full_name: String,
     groups: Vec<String>,
     password: String,
+    #[serde(rename = "currentpassword")]
     current_password: String,
+    #[serde(rename = "newpassword")]
     new_password: String,
 }
 

@@ -6,12 +6,15 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http_body::Body as HttpBody;
 use http_body_util::BodyExt;
 use prost::Message;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 use super::{Code, Status};
 use crate::listener::Share;
 
 /// What stands before each message: a flag and its length.
 pub const PREFIX_BYTES: usize = 5;
+/// Of a message, each element of its lists counted: two bytes of one may be hundreds once they are decoded.
+const FIELDS_MAX: usize = 1 << 17;
 
 /// A message behind its prefix.
 #[must_use]
@@ -31,8 +34,23 @@ pub fn put_prefix(out: &mut impl BufMut, len: usize) {
 
 /// Decodes a message.
 pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
+    if has_too_many_fields(&bytes) {
+        let text = format!("grpc: the message has more than {FIELDS_MAX} fields");
+        return Err(Status::with(Code::ResourceExhausted, text));
+    }
     M::decode(bytes)
         .map_err(|error| Status::with(Code::Internal, format!("grpc: error unmarshalling request: {error}")))
+}
+
+/// What can't be read has not: the decoder says what is wrong with it.
+fn has_too_many_fields(mut message: &[u8]) -> bool {
+    // A field takes two bytes at least.
+    let is_long = message.len() > 2 * FIELDS_MAX;
+    let mut pass_over = || {
+        let (tag, kind) = decode_key(&mut message)?;
+        skip_field(kind, tag, &mut message, DecodeContext::default())
+    };
+    is_long && (0..=FIELDS_MAX).all(|_| pass_over().is_ok())
 }
 
 /// The messages of a request, one after the other.
@@ -166,6 +184,21 @@ mod tests {
     use crate::listener::BodyBudget;
 
     const MAX: usize = 100;
+
+    #[test]
+    fn a_message_of_very_many_empty_parts_is_not_decoded() {
+        use quorate_wire::eventstore::streams::BatchAppendReq;
+        let of = |events| {
+            framed(&BatchAppendReq {
+                proposed_messages: vec![Default::default(); events],
+                ..Default::default()
+            })
+        };
+        let decoded = |events| {
+            decode::<BatchAppendReq>(of(events).slice(PREFIX_BYTES..)).map(drop).map_err(|status| status.code)
+        };
+        assert_eq!((decoded(FIELDS_MAX), decoded(FIELDS_MAX + 1)), (Ok(()), Err(Code::ResourceExhausted)));
+    }
 
     fn block_on<F: Future>(future: F) -> F::Output {
         tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(future)

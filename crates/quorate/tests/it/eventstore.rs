@@ -59,12 +59,15 @@ async fn users_and_lists_of_rights_decide_who_reads_and_writes() {
     assert!(own.contains("\"fullName\": \"Ann A.\"") && own.contains("writers"), "{own}");
     assert_eq!(status("GET /users/bob", "ann:a", ""), 401, "others are nobody's business");
 
+    assert_eq!(status("PUT /users/ann", ADMIN, r#"{"FullName": "Ann B.", "Groups": ["writers"]}"#), 200);
+    assert!(ask("GET /users/ann", ADMIN, "").1.contains("Ann B."), "names of fields are known in any case");
+
     // Ordinary streams are open to all users, unless their metadata say otherwise.
     assert_eq!(
         (status("POST /streams/a", "ann:a", "1"), status("POST /streams/a", "bob:a", "2")),
         (201, 201)
     );
-    let acl = r#"{"$acl": {"$w": "writers", "$d": []}}"#;
+    let acl = r#"{"$acl": {"$w": "writers", "$d": []}, "odd": 1e999}"#;
     assert_eq!(status("POST /streams/a/metadata", "bob:a", acl), 201);
     let tried = ["ann:a", "bob:a", ADMIN].map(|user| status("POST /streams/a", user, "3"));
     assert_eq!(tried, [201, 401, 201]);

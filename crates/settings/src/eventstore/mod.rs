@@ -286,7 +286,7 @@ impl Values {
             let by = if self.given.contains_key(row.names[0]) { "" } else { "  (default)" };
             let is_secret = row.names[0].ends_with("Password");
             let value = if is_secret { "******" } else { self.text(row.names[0]) };
-            page.push_str(&format!("{:<24}{value}{by}\n", row.names[0]));
+            page.push_str(&format!("{:<23} {value}{by}\n", row.names[0]));
         }
         for notice in &self.notices {
             page.push_str(&format!("{}\n", notice.text));
@@ -346,8 +346,17 @@ impl Values {
             return Err(format!("--gossip-seed: {bad:?} is no HOST:PORT"));
         }
         let domain = self.given("ClusterDns").filter(|_| self.bool("DiscoverViaDns"));
-        let seeds = match domain {
-            _ if cluster_size == 1 && !is_read_only => None,
+        let seeds = match domain.clone() {
+            _ if cluster_size == 1 && !is_read_only => {
+                let names_others = !listed.is_empty() || domain.is_some();
+                if names_others && !self.given.contains_key("ClusterSize") {
+                    return Err("--gossip-seed and --cluster-dns need --cluster-size: without it this node would found a cluster of its own".to_owned());
+                }
+                if names_others {
+                    self.warn("with --cluster-size 1 no other node is looked for: --gossip-seed and --cluster-dns have no effect".to_owned());
+                }
+                None
+            }
             _ if !listed.is_empty() => Some(Seeds::Listed(listed)),
             Some(name) => {
                 Some(Seeds::Domain { name, port: self.number("ClusterGossipPort")?.unwrap_or_default() })
@@ -525,6 +534,7 @@ mod tests {
             ("--ext-ip 0.0.0.0", "--ext-ip: nobody can be told 0.0.0.0: --ext-host-advertise-as says"),
             ("--config g", "the file g of --config is not there"),
             ("node", "\"node\" is no option"),
+            ("--gossip-seed a:1", "--gossip-seed and --cluster-dns need --cluster-size"),
             ("--node-port x", "--node-port: \"x\" is not a number"),
             ("--dev --node-port 1", "--dev: 'quorate dev' starts"),
             ("--log-level loud", "--log-level: \"loud\" is not Verbose"),

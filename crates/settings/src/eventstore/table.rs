@@ -401,6 +401,10 @@ pub(super) static ROWS: &[Row] = &[
         "all ports have TLS where there are certificates: --int-tcp-port and --ext-tcp-port, too",
     ),
     refused(
+        &["GiveUpData"],
+        "start the node with an empty --db: it joins as a new one, and gets its data from the others",
+    ),
+    refused(
         &["Dev"],
         "'quorate dev' starts a cluster to try things out with; a node alone needs --mem-db and nothing else",
     ),

@@ -10,6 +10,7 @@ use serde_json::Deserializer;
 
 use super::super::errors::{Code, Status};
 use crate::grpc;
+use crate::json::Nesting;
 use crate::listener::{RequestBody, Share};
 
 /// What a method takes and gives.
@@ -60,6 +61,8 @@ pub struct Requests {
     many: bool,
     bytes_max: usize,
     buffer: BytesMut,
+    /// So many of its bytes were followed, and that is where they lead.
+    followed: (usize, Nesting),
     /// The memory that the buffer takes.
     share: Share,
     ended: bool,
@@ -73,14 +76,22 @@ impl Requests {
         bytes_max: usize,
         share: Share,
     ) -> Self {
-        Self { body, kind, many, bytes_max, buffer: BytesMut::new(), share, ended: false }
+        Self {
+            body,
+            kind,
+            many,
+            bytes_max,
+            buffer: BytesMut::new(),
+            followed: Default::default(),
+            share,
+            ended: false,
+        }
     }
 
     /// The next message; `None`: there are no more.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            // A long value that comes in pieces is looked through once, if it is the only one.
-            if (self.many || self.ended)
+            if (self.ended || (self.many && self.is_worth_reading()))
                 && let Some(message) = self.take()?
             {
                 self.share.give_back();
@@ -107,6 +118,13 @@ impl Requests {
         }
     }
 
+    /// A long value that comes in pieces is read once, at its end. What is wrong with a short one is told at once.
+    fn is_worth_reading(&mut self) -> bool {
+        const SHORT_BYTES: usize = 1024;
+        let from = std::mem::replace(&mut self.followed.0, self.buffer.len());
+        self.followed.1.may_end_in(&self.buffer[from..]) || self.buffer.len() <= SHORT_BYTES
+    }
+
     /// Takes a value that is there as a whole.
     fn take(&mut self) -> Result<Option<Bytes>, Status> {
         let mut values = Deserializer::from_slice(&self.buffer).into_iter::<IgnoredAny>();
@@ -118,6 +136,7 @@ impl Requests {
         };
         let message = message(self.kind.clone(), &self.buffer[..end])?;
         self.buffer.advance(end);
+        self.followed = Default::default();
         Ok(Some(grpc::framed(&message)))
     }
 }

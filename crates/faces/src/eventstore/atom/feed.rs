@@ -192,8 +192,7 @@ fn entry(base: &str, event: &RecordedEvent) -> Value {
 
 /// A text of JSON, for people.
 fn pretty(data: &[u8]) -> String {
-    let parsed = serde_json::from_slice::<Value>(data).ok();
-    let text = parsed.and_then(|value| serde_json::to_string_pretty(&value).ok());
+    let text = super::tree(data).and_then(|value| serde_json::to_string_pretty(&value).ok());
     text.unwrap_or_else(|| String::from_utf8_lossy(data).into_owned())
 }
 

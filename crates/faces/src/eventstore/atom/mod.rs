@@ -489,9 +489,15 @@ fn unexpected(actual: i64) -> Response<Body> {
     response
 }
 
+/// `None`: it is no JSON, or would take too much memory.
+fn tree(data: &[u8]) -> Option<Value> {
+    const TREE_BYTES_MAX: usize = 128 << 20;
+    (crate::json::tree_bytes(data) <= TREE_BYTES_MAX).then(|| serde_json::from_slice(data).ok())?
+}
+
 /// What a text of JSON says; text that is none stays text.
 fn json_or_text(data: &[u8]) -> Value {
-    serde_json::from_slice(data).unwrap_or_else(|_| String::from_utf8_lossy(data).into_owned().into())
+    tree(data).unwrap_or_else(|| String::from_utf8_lossy(data).into_owned().into())
 }
 
 impl From<Status> for Fault {

@@ -114,9 +114,7 @@ impl Settings {
         if body.trim_ascii().is_empty() {
             return Ok(Self::default());
         }
-        let given: serde_json::Map<String, Value> = serde_json::from_slice(body).map_err(wrong)?;
-        let lower = given.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value));
-        serde_json::from_value(Value::Object(lower.collect())).map_err(wrong)
+        crate::json::in_any_case(body).map_err(wrong)
     }
 
     fn of(self, group: &GroupName) -> tcp::ChangeGroup {

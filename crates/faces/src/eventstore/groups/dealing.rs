@@ -105,10 +105,9 @@ impl Dealer {
 /// What events are pinned by.
 fn pin(strategy: Strategy, own: &[u8], content: &Content) -> Vec<u8> {
     if strategy == Strategy::PinnedByCorrelation
-        && let Ok(custom) = serde_json::from_slice::<serde_json::Value>(&content.custom)
-        && let Some(correlation) = custom.get(CORRELATION).and_then(serde_json::Value::as_str)
+        && let Some(correlation) = crate::json::field::<String>(&content.custom, CORRELATION)
     {
-        return correlation.as_bytes().to_vec();
+        return correlation.into_bytes();
     }
     own.to_vec()
 }

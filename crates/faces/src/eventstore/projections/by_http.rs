@@ -28,9 +28,10 @@ POST /projection/NAME/command/enable|disable|abort|reset
 
 /// What else is said there tunes checkpoints, of which each batch has one here.
 #[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
 struct Config {
+    #[serde(rename = "emitenabled")]
     emit_enabled: Option<bool>,
+    #[serde(rename = "trackemittedstreams")]
     track_emitted_streams: Option<bool>,
 }
 
@@ -124,8 +125,8 @@ impl Call {
                 Change::Update { query, emits: switch(&head, "emit")?, tracks: None }
             }
             ("PUT", "config") => {
-                let config: Config =
-                    serde_json::from_str(&self.text_of(&head, body).await?).map_err(|error| {
+                let config: Config = crate::json::in_any_case(self.text_of(&head, body).await?.as_bytes())
+                    .map_err(|error| {
                         Refused::invalid(format!("the body is no configuration in JSON: {error}"))
                     })?;
                 Change::Update {

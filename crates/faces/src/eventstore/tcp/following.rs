@@ -156,7 +156,8 @@ impl Talk {
     }
 
     pub(super) async fn subscribe(&self, call: Call, id: &Id, body: Bytes) -> Result<(), Refused> {
-        let request: tcp::SubscribeToStream = read(body)?;
+        let mut request: tcp::SubscribeToStream = read(body)?;
+        request.filter.take_if(|_| call.may_do_nothing());
         let (name, wants_checkpoints) = (request.event_stream_id.clone(), request.checkpoint_interval() > 0);
         let (messages, ended) = self.begin(id, grpc::framed(&subscription(request)?));
         let answer = call.read(messages, self.stopping.clone()).await;

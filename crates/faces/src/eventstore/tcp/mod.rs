@@ -28,7 +28,7 @@ use quorate_wire::eventstore::tcp::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
-use super::access::{ADMINS, Claim};
+use super::access::{ADMINS, Claim, Need, Right};
 use super::appending::{Appended, Batch, check_name, expected_of, number_of_revision};
 use super::record::{Proposed, shown_id};
 use super::refused::Refused;
@@ -154,7 +154,8 @@ fn expected(number: i64) -> Result<Expected, Refused> {
 }
 
 fn read<M: Message + Default>(body: Bytes) -> Result<M, Refused> {
-    M::decode(body).map_err(|error| Refused::invalid(format!("the message can't be read: {error}")))
+    crate::grpc::decode(body)
+        .map_err(|status| Refused::invalid(format!("the message can't be read: {}", status.message)))
 }
 
 /// What became of a write that was refused.
@@ -422,6 +423,21 @@ impl Talk {
                 check_name(&request.event_stream_id)?;
                 let expected = expected(request.expected_version)?;
                 let stream = request.event_stream_id;
+                // Before it may have anything held.
+                if let Err(refused) = call.allow(&[Need::Stream(Right::Write, stream.clone())]).await {
+                    if refused.status.code != Code::PermissionDenied {
+                        return Err(refused);
+                    }
+                    let (result, message) =
+                        (result_of(&refused) as i32, Some(refused.status.message.into_owned()));
+                    self.tell(
+                        command + 1,
+                        id,
+                        &TransactionStartCompleted { transaction_id: -1, result, message },
+                    )
+                    .await;
+                    return Ok(());
+                }
                 let transaction =
                     Transaction { stream, expected, batch: Batch::default(), shares: Vec::new() };
                 let transaction_id = self.shared.operations.transactions.fetch_add(1, Ordering::Relaxed);

@@ -259,7 +259,8 @@ impl Talk {
             require_leader,
         };
         let window = request.max_search_window();
-        let filter = Filter::read(filter_options(request.filter, 1)?)?;
+        let options = filter_options(request.filter, 1)?;
+        let filter = if call.may_do_nothing() { Filter::none() } else { Filter::read(options)? };
         let done = self.all(call, plain, backwards, (&filter, window)).await?;
         let next = done.next_commit_position;
         let is_denied = done.error.is_some();
