@@ -22,6 +22,7 @@ use quorate_tls::Settings as TlsSettings;
 
 pub use quorate_faces::colonies::{Census, History, HistoryError, Nonces, Page, ServerPorts, Terms};
 
+use crate::InitialState;
 use crate::config::Config;
 use crate::plan::ConfigError;
 use crate::ports::FacePort;
@@ -48,6 +49,12 @@ pub struct Settings {
     pub peer_port: u16,
     /// All servers of the cluster, this one among them; none: this one alone.
     pub servers: Vec<ServerPorts>,
+    /// Whether a server without data founds the cluster with the others, or was added to one that runs.
+    pub initial_state: InitialState,
+    /// See [`Config::force_new_cluster`].
+    pub force_new_cluster: bool,
+    /// See [`Config::give_up_data`].
+    pub give_up_data: bool,
     /// With a certificate, the API has TLS.
     pub tls: TlsSettings,
     /// With a certificate, the ports for etcd's clients and for the other servers have TLS.
@@ -86,6 +93,9 @@ impl Settings {
             client_port: 2379,
             peer_port: 2380,
             servers: Vec::new(),
+            initial_state: InitialState::New,
+            force_new_cluster: false,
+            give_up_data: false,
             tls: TlsSettings::default(),
             etcd_tls: TlsSettings::default(),
             nonces: Nonces::default(),
@@ -128,6 +138,9 @@ impl Settings {
             .listen_client_urls([url(&self.host, self.client_port)])
             .listen_peer_urls([url(&self.host, self.peer_port)])
             .initial_cluster_token("colonies")
+            .initial_state(self.initial_state)
+            .force_new_cluster(self.force_new_cluster)
+            .give_up_data(self.give_up_data)
             .console(&self.console)
             .traces(self.traces.clone())
             .request_bytes_max(self.request_bytes_max)

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate::TlsSettings;
 use quorate::colonies::{Nonces, ServerPorts, Settings, Terms};
+use quorate::{InitialState, TlsSettings};
 
 /// The flags as they were given.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,6 +15,10 @@ pub struct Flags {
     pub client_port: u16,
     pub peer_port: u16,
     pub initial_cluster: Vec<String>,
+    /// The server was added to a cluster that runs.
+    pub joins: bool,
+    pub force_new_cluster: bool,
+    pub give_up_data: bool,
     pub data_dir: Option<PathBuf>,
     pub insecure: bool,
     pub tls_cert: Option<PathBuf>,
@@ -76,6 +80,9 @@ pub fn read(flags: &Flags, variable: &dyn Fn(&str) -> Option<String>) -> Result<
     } else if !settings.servers.iter().any(|server| server.name == flags.name) {
         return Err(format!("--initial-cluster does not name this server, --etcdname {}", flags.name));
     }
+    settings.initial_state = if flags.joins { InitialState::Existing } else { InitialState::New };
+    settings.force_new_cluster = flags.force_new_cluster;
+    settings.give_up_data = flags.give_up_data;
     settings.tls = tls(flags, &given)?;
     settings.etcd_tls = etcd_tls(flags)?;
     settings.nonces = match given("COLONIES_NONCES").as_deref() {

@@ -17,6 +17,8 @@ use tokio::net::TcpStream;
 use crate::http::send;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// For a server to say that it is there, where another one could be asked.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 /// Where a server is.
@@ -38,19 +40,22 @@ pub struct Client {
 impl Client {
     /// Calls, and returns what the answer says. Each field of `message` is one of the call's.
     pub async fn call(&self, kind: &str, key: Option<&Key>, message: Value) -> anyhow::Result<Value> {
-        let mut failed = anyhow!("no server is named");
-        for server in &self.servers {
-            match self.call_at(server, kind, key, &message).await {
-                Err(error) if error.downcast_ref::<Unreachable>().is_some() => failed = error,
-                outcome => return outcome,
+        let (last, others) = self.servers.split_last().context("no server is named")?;
+        for server in others {
+            // One that is frozen takes connections; and a call that was sent to it can't be sent to another.
+            let asked = json!({});
+            let answers =
+                tokio::time::timeout(PROBE_TIMEOUT, self.call_at(server, "versionmsg", None, &asked));
+            if matches!(answers.await, Ok(Ok(_))) {
+                return self.call_at(server, kind, key, &message).await;
             }
         }
-        if self.servers.len() == 1 {
-            bail!(
-                "{failed}. With several servers in --host or COLONIES_SERVER_HOST, as A:50080,B:50081, the next one is asked"
-            );
+        match self.call_at(last, kind, key, &message).await {
+            Err(error) if others.is_empty() && error.is::<Unreachable>() => bail!(
+                "{error}. With several servers in --host or COLONIES_SERVER_HOST, as A:50080,B:50081, the next one is asked"
+            ),
+            outcome => outcome,
         }
-        Err(failed)
     }
 
     /// The same of one server.

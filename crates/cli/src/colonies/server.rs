@@ -65,6 +65,15 @@ pub struct Start {
     /// All servers: NAME=HOST:ETCDPEERPORT:RELAYPORT:APIPORT, separated by commas.
     #[arg(long = "initial-cluster", value_delimiter = ',')]
     initial_cluster: Vec<String>,
+    /// 'existing' for a server without data that 'quorate ctl member add' has added to a cluster that runs.
+    #[arg(long = "initial-cluster-state", default_value = "new", value_parser = ["new", "existing"])]
+    initial_cluster_state: String,
+    /// Once, after a majority was lost for good: remove all other servers, and go on with this one's data.
+    #[arg(long = "force-new-cluster")]
+    force_new_cluster: bool,
+    /// Start without this server's data where they are damaged.
+    #[arg(long = "give-up-data")]
+    give_up_data: bool,
     /// Folder for data; each server has one of its own in it.
     #[arg(long)]
     etcddatadir: Option<PathBuf>,
@@ -132,6 +141,9 @@ impl Start {
             client_port: self.etcdclientport,
             peer_port: self.etcdpeerport,
             initial_cluster: self.initial_cluster,
+            joins: self.initial_cluster_state == "existing",
+            force_new_cluster: self.force_new_cluster,
+            give_up_data: self.give_up_data,
             data_dir: self.etcddatadir,
             insecure: ways.insecure,
             tls_cert: self.tlscert,

@@ -18,6 +18,14 @@ pub(super) struct Call {
     pub message: Message,
 }
 
+impl Call {
+    pub fn only_reads(&self) -> bool {
+        ["get", "search", "resolve", "subscribe", "channelread"]
+            .iter()
+            .any(|verb| self.kind.starts_with(verb))
+    }
+}
+
 pub(super) type Answer = Result<Reply, Refused>;
 
 impl Shared {
@@ -160,7 +168,14 @@ impl Shared {
         Ok(self.handle.read_index().await.map(drop)?)
     }
 
+    /// A body that goes into the answer.
     pub(super) async fn load(&self, at: Location) -> Result<Bytes, Refused> {
+        self.count_loaded(at.len as usize)?;
+        self.look_at(at).await
+    }
+
+    /// A body that is not kept.
+    pub(super) async fn look_at(&self, at: Location) -> Result<Bytes, Refused> {
         let loaded = self.handle.load(at).await;
         loaded.map_err(|error| Refused::new(500, format!("what is asked for can't be read: {error}")))
     }

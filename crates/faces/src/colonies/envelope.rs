@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE,
     HeaderValue,
@@ -16,7 +17,8 @@ use super::call::Call;
 use super::message::Message;
 use super::refused::Refused;
 use super::signers::Signers;
-use crate::listener::Body;
+use crate::json::tree_bytes;
+use crate::listener::{Body, Share};
 
 /// Calls that anybody may make.
 const UNSIGNED: [&str; 2] = ["versionmsg", "getserverinfomsg"];
@@ -77,8 +79,14 @@ pub(super) fn text(outcome: &Result<Reply, Refused>) -> String {
     }
 }
 
-/// A call out of its envelope, with who signed it.
-pub(super) fn open(body: &[u8], signers: &Signers) -> Result<Call, Refused> {
+/// Anybody can sign, so what is made of a text counts in the memory for bodies before it is made.
+async fn make_room(text: &[u8], share: &Share) -> Result<(), Refused> {
+    share.grow_to(tree_bytes(text)).await.map_err(|fault| Refused::new(503, fault.to_string()))
+}
+
+/// A call out of its envelope, with who signed it. Its memory is counted in `share`.
+pub(super) async fn open(body: &[u8], signers: &Signers, share: &Share) -> Result<Call, Refused> {
+    make_room(body, share).await?;
     let unreadable =
         |error: serde_json::Error| Refused::bad_request(format!("the request is no JSON: {error}"));
     let envelope: Value = serde_json::from_slice(body).map_err(unreadable)?;
@@ -97,6 +105,7 @@ pub(super) fn open(body: &[u8], signers: &Signers) -> Result<Call, Refused> {
     let payload = STANDARD
         .decode(payload.trim())
         .map_err(|error| Refused::bad_request(format!("the payload is no base64: {error}")))?;
+    make_room(&payload, share).await?;
     let message: Value = serde_json::from_slice(&payload)
         .map_err(|error| Refused::bad_request(format!("the payload is no JSON: {error}")))?;
     let free: &[&str] = match kind.as_str() {
@@ -113,12 +122,16 @@ pub(super) fn open(body: &[u8], signers: &Signers) -> Result<Call, Refused> {
     Ok(Call { kind, by, message })
 }
 
-pub(super) fn response(outcome: Result<Reply, Refused>) -> Response<Body> {
-    let status = outcome.as_ref().map_or_else(|refused| refused.status, |_| 200);
-    plain(StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), text(&outcome))
+pub(super) fn answer(text: Bytes) -> Response<Body> {
+    plain(StatusCode::OK, text)
 }
 
-fn plain(status: StatusCode, text: String) -> Response<Body> {
+pub(super) fn refusal(refused: &Refused) -> Response<Body> {
+    let status = StatusCode::from_u16(refused.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    plain(status, text(&Err(refused.clone())))
+}
+
+fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
     let mut response = Response::new(Body::whole(text.into()));
     *response.status_mut() = status;
     let headers = response.headers_mut();

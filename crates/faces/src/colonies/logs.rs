@@ -127,8 +127,9 @@ impl Shared {
             if shown.len() as i64 >= count {
                 break;
             }
-            let message = self.load_text(log.message).await?;
+            let message = String::from_utf8_lossy(&self.look_at(log.message).await?).into_owned();
             if message.contains(text) {
+                self.count_loaded(message.len())?;
                 shown.push(self.show_log(log, message));
             }
         }

@@ -7,6 +7,7 @@
 //! waits for work waits here, so that a change of leader loses nobody; a signature or a private key is in no log and no error.
 
 mod admin;
+mod answers;
 mod blueprints;
 mod call;
 mod channels;
@@ -34,13 +35,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::{Method, Request, Response};
 use quorate_member::Handle;
 use quorate_models::jobs::{self, Refusal};
 
 use crate::listener::websocket::{self, Sockets};
 use crate::listener::{
-    Answering, Api, Body, BodyBudget, Face, RequestBody, SpanName, Stopping, ThreadFace, whole,
+    Answering, Api, Body, BodyBudget, Budget, Face, RequestBody, Share, SpanName, Stopping, ThreadFace, whole,
 };
 
 pub use founding::{FoundingError, Terms, found};
@@ -118,6 +120,7 @@ struct Shared {
     lobby: Lobby,
     signers: signers::Signers,
     sockets: Sockets,
+    answers: Budget,
     /// One thread hands out what happens.
     has_host: AtomicBool,
     /// The cluster has an owner, which it keeps.
@@ -127,6 +130,12 @@ struct Shared {
 impl Colonies {
     #[must_use]
     pub fn new(handle: Handle, config: Config) -> Self {
+        if !config.timezone.is_empty() && jiff::tz::TimeZone::get(&config.timezone).is_err() {
+            tracing::warn!(
+                TZ = config.timezone,
+                "there is no such time zone: this server refuses crons with an expression"
+            );
+        }
         let lobby = Lobby::default();
         Self {
             shared: Arc::new(Shared {
@@ -135,6 +144,7 @@ impl Colonies {
                 lobby,
                 signers: signers::Signers::default(),
                 sockets: Sockets::default(),
+                answers: Budget::new(answers::ANSWER_BYTES_MAX),
                 has_host: AtomicBool::new(false),
                 is_founded: AtomicBool::new(false),
             }),
@@ -182,13 +192,12 @@ impl Shared {
             (_, "/health") => {
                 return self
                     .check_founded()
-                    .map_or_else(|refused| envelope::response(Err(refused)), |()| envelope::healthy());
+                    .map_or_else(|refused| envelope::refusal(&refused), |()| envelope::healthy());
             }
             (_, "/pubsub") if websocket::is_asked_for(request.headers()) => {
-                let (shared, bytes_max) =
-                    (Arc::clone(&self), self.config.request_bytes_max.saturating_mul(2));
+                let shared = Arc::clone(&self);
                 let serve = move |from, to| pubsub::serve(shared, from, to);
-                return self.sockets.accept(request, None, bytes_max, serve);
+                return self.sockets.accept(request, None, pubsub::MESSAGE_BYTES_MAX, serve);
             }
             _ => return envelope::not_found(),
         }
@@ -200,10 +209,8 @@ impl Shared {
             Ok(read) => read.map_err(|fault| Refused::bad_request(fault.to_string())),
             Err(_) => Err(Refused::new(408, "the request did not come in time")),
         };
-        match read {
-            Ok(body) => envelope::response(self.open(&body, span).await),
-            Err(refused) => envelope::response(Err(refused)),
-        }
+        let answer = async { self.open(&read?, &share, span).await };
+        answer.await.map_or_else(|refused| envelope::refusal(&refused), envelope::answer)
     }
 
     /// Until a cluster has an owner it knows nobody, and serves nobody.
@@ -216,20 +223,30 @@ impl Shared {
         if is_founded { Ok(()) } else { Err(Failure::Refused(Refusal::NoOwner).into()) }
     }
 
-    async fn admit(&self, body: &[u8]) -> Result<call::Call, Refused> {
-        let call = envelope::open(body, &self.signers)?;
+    async fn admit(&self, body: &[u8], share: &Share) -> Result<call::Call, Refused> {
+        let call = envelope::open(body, &self.signers, share).await?;
         self.check_founded()?;
         self.refuse_replay(&call).await?;
         Ok(call)
     }
 
-    async fn open(self: &Arc<Self>, body: &[u8], span: Option<SpanName>) -> Result<Reply, Refused> {
-        let call = self.admit(body).await?;
+    async fn open(
+        self: &Arc<Self>,
+        body: &[u8],
+        share: &Share,
+        span: Option<SpanName>,
+    ) -> Result<Bytes, Refused> {
+        let call = self.admit(body, share).await?;
         if let Some(SpanName(name)) = span {
             name.get_or_init(|| format!("colonies/{}", call.kind));
         }
         self.heard_of(&call).await;
         let kind = call.kind.clone();
-        self.carry_out(call).await.map(|reply| reply.of_kind(kind))
+        let text = |reply: Reply| Bytes::from(envelope::text(&Ok(reply.of_kind(kind))));
+        if !call.only_reads() {
+            return self.carry_out(call).await.map(text);
+        }
+        let text = text(answers::counting(Box::pin(self.carry_out(call))).await?);
+        Ok(self.answers.take(text.len())?.holding(text))
     }
 }

@@ -19,6 +19,8 @@ use super::processes::state_of;
 use super::refused::Refused;
 use crate::listener::websocket::{ClientGone, FromClient, ToClient};
 
+/// A message names a few things, and no more.
+pub(super) const MESSAGE_BYTES_MAX: usize = 8 << 10;
 /// Subscriptions of one socket.
 const SUBSCRIPTIONS_MAX: usize = 100;
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
@@ -61,13 +63,22 @@ pub(super) async fn serve(shared: Arc<Shared>, mut from: FromClient, to: ToClien
     let answering = async {
         let mut subscriptions = JoinSet::new();
         loop {
-            tokio::select! {
-                Some(message) = messages.recv() => {
-                    let open = subscriptions.len();
-                    let (shared, to) = (Arc::clone(&shared), to.clone());
-                    subscriptions.spawn(async move { subscribe(&shared, &message, open, &to).await });
-                }
-                Some(ended) = subscriptions.join_next() => if !matches!(ended, Ok(true)) { return }
+            let refused = tokio::select! {
+                Some(message) = messages.recv() => match admit(&shared, &message, subscriptions.len()).await {
+                    Ok(call) => {
+                        subscriptions.spawn(subscribe(Arc::clone(&shared), call, to.clone()));
+                        continue;
+                    }
+                    Err(refused) => refused,
+                },
+                Some(ended) = subscriptions.join_next() => match ended {
+                    Ok(Err(End::Refused(refused))) => refused,
+                    _ => return,
+                },
+            };
+            // Who does not take his refusals is not read on.
+            if to.text(envelope::text(&Err(refused)).as_bytes()).await.is_err() {
+                return;
             }
         }
     };
@@ -77,23 +88,20 @@ pub(super) async fn serve(shared: Arc<Shared>, mut from: FromClient, to: ToClien
     }
 }
 
-/// True where the socket may go on.
-async fn subscribe(shared: &Arc<Shared>, message: &[u8], open: usize, to: &ToClient) -> bool {
-    let outcome = match shared.admit(message).await {
-        Ok(_) if open >= SUBSCRIPTIONS_MAX => {
-            Err(Refused::new(429, format!("at most {SUBSCRIPTIONS_MAX} subscriptions are possible")).into())
-        }
-        Ok(call) => match call.kind.as_str() {
-            OF_PROCESS => shared.follow_process(&call, to).await,
-            "subscribeprocessesmsg" => shared.follow_processes(&call, to).await,
-            "subscribechannelmsg" => shared.follow_channel(&call, to).await,
-            other => Err(Refused::new(403, format!("{other:?} is no subscription")).into()),
-        },
-        Err(refused) => Err(refused.into()),
-    };
-    match outcome {
-        Err(End::Refused(refused)) => to.text(envelope::text(&Err(refused)).as_bytes()).await.is_ok(),
-        Ok(()) | Err(End::Over) => false,
+async fn admit(shared: &Shared, message: &[u8], open: usize) -> Result<Call, Refused> {
+    let call = shared.admit(message, &shared.config.bodies.share()).await?;
+    if open >= SUBSCRIPTIONS_MAX {
+        return Err(Refused::new(429, format!("at most {SUBSCRIPTIONS_MAX} subscriptions are possible")));
+    }
+    Ok(call)
+}
+
+async fn subscribe(shared: Arc<Shared>, call: Call, to: ToClient) -> Result<(), End> {
+    match call.kind.as_str() {
+        OF_PROCESS => shared.follow_process(&call, &to).await,
+        "subscribeprocessesmsg" => shared.follow_processes(&call, &to).await,
+        "subscribechannelmsg" => shared.follow_channel(&call, &to).await,
+        other => Err(Refused::new(403, format!("{other:?} is no subscription")).into()),
     }
 }
 
@@ -125,7 +133,14 @@ impl<'a> Following<'a> {
 }
 
 impl Shared {
-    async fn send_process(&self, process: Number, to: &ToClient) -> Result<(), End> {
+    /// A subscriber may have lost its place in the colony since it subscribed.
+    fn may_still_see(&self, call: &Call, process: Number) -> Result<(), Refused> {
+        let process = jobs::process_of(&self.handle.store().read(), process);
+        process.map_or(Ok(()), |process| self.member(call.by, &self.name_of(process.colony), true).map(drop))
+    }
+
+    async fn send_process(&self, call: &Call, process: Number, to: &ToClient) -> Result<(), End> {
+        self.may_still_see(call, process)?;
         if let Some(process) = self.show_process(process).await? {
             let reply = Reply::json(&process).of_kind(OF_PROCESS.to_owned());
             to.text(envelope::text(&Ok(reply)).as_bytes()).await?;
@@ -145,7 +160,7 @@ impl Shared {
         };
         let mut told = is_there()?;
         if told {
-            self.send_process(number, to).await?;
+            self.send_process(call, number, to).await?;
         }
         loop {
             let is_there = match following.next().await?.as_deref() {
@@ -158,7 +173,7 @@ impl Shared {
                 Some(_) => continue,
             };
             if is_there && !told {
-                self.send_process(number, to).await?;
+                self.send_process(call, number, to).await?;
             }
             told = is_there;
         }
@@ -178,7 +193,7 @@ impl Shared {
                 && *of == executor_type
                 && *state == wanted
             {
-                self.send_process(*process, to).await?;
+                self.send_process(call, *process, to).await?;
             }
         }
     }
@@ -217,6 +232,7 @@ impl Shared {
     ) -> Result<u64, End> {
         let mut sent = 0;
         loop {
+            self.may_still_see(call, process)?;
             let entries = self.show_entries(process, channel, after + sent, ENTRIES_MAX).await?;
             if entries.is_empty() {
                 return Ok(sent);

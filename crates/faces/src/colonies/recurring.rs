@@ -19,7 +19,7 @@ use super::specs;
 
 /// Arguments that a generator may collect.
 const TRIGGER_MAX: i64 = 10_000;
-/// They are handed on as one: so long may all of them be together, in bytes.
+/// Each first process of its workflow gets a copy of them all: so long may these copies be together, in bytes.
 const ARGUMENTS_BYTES_MAX: usize = 64 << 20;
 /// How often servers looked for what is due, in milliseconds, which is still shown. Here nothing waits for a look.
 const CHECKER_PERIOD: i64 = 1000;
@@ -55,12 +55,19 @@ impl Shared {
         Ok((schedule, next.0))
     }
 
+    /// The log judges this too; but a stranger's workflows and cron lines are not worth reading.
+    async fn may_plan(&self, call: &Call, colony: &Name) -> Result<(), Refused> {
+        self.fresh().await?;
+        self.member(call.by, colony, true).map(drop)
+    }
+
     pub(super) async fn add_cron(&self, call: &Call) -> Answer {
         let cron: objects::Cron = call
             .message
             .object("cron")?
             .ok_or_else(|| Refused::bad_request("Failed to add cron, msg.Cron is nil"))?;
         let colony = name("colonyname", &cron.colonyname)?;
+        self.may_plan(call, &colony).await?;
         let starts = specs::recurring(&cron.workflowspec, &colony)?;
         let (schedule, next) = self.schedule(&cron)?;
         let new = NewCron {
@@ -168,6 +175,7 @@ impl Shared {
             .message
             .object("generator")?
             .ok_or_else(|| Refused::bad_request("Failed to add generator, msg.Generator is nil"))?;
+        self.may_plan(call, &name("colonyname", &generator.colonyname)?).await?;
         let new = new_generator(&generator)?;
         let colony = new.colony.clone();
         let number = self.make(call.by, Action::AddGenerator(new)).await?;
@@ -227,20 +235,31 @@ impl Shared {
         Ok(Reply::json(&shown))
     }
 
+    async fn check_argument(&self, call: &Call, bytes: usize) -> Result<(), Refused> {
+        let missing = "Failed to increment generator, generator is nil";
+        let (_, found) = self.members_own::<jobs::Generator>(call, "generatorid", missing).await?;
+        let roots = match found.body {
+            Some(body) => Recurring::read(&self.look_at(body).await?).roots(),
+            None => 1,
+        };
+        let collects = found.is.trigger.max(1);
+        let bytes_max = ARGUMENTS_BYTES_MAX / collects as usize / roots;
+        if bytes > bytes_max {
+            return Err(Refused::bad_request(format!(
+                "the argument has {bytes} bytes; a generator that hands {collects} of them to {roots} processes takes at \
+                 most {bytes_max} each"
+            )));
+        }
+        Ok(())
+    }
+
     pub(super) async fn pack(&self, call: &Call) -> Answer {
         let generator = self.numbered(call.message.text("generatorid"));
         let argument = serde_json::to_string(call.message.text("arg")).expect("a text can be written");
-        if argument.len() > ARGUMENTS_BYTES_MAX / TRIGGER_MAX as usize {
-            let missing = "Failed to increment generator, generator is nil";
-            let (_, found) = self.members_own::<jobs::Generator>(call, "generatorid", missing).await?;
-            let (collects, bytes) = (found.is.trigger.max(1), argument.len());
-            let bytes_max = ARGUMENTS_BYTES_MAX / collects as usize;
-            if bytes > bytes_max {
-                return Err(Refused::bad_request(format!(
-                    "the argument has {bytes} bytes; a generator that starts with {collects} of them takes at most \
-                     {bytes_max} each"
-                )));
-            }
+        let known = jobs::get::<jobs::Generator>(&self.handle.store().read(), generator);
+        let collects = known.map_or(TRIGGER_MAX as usize, |found| found.is.trigger.max(1) as usize);
+        if argument.len() > ARGUMENTS_BYTES_MAX / collects / jobs::GRAPH_PROCESSES_MAX {
+            self.check_argument(call, argument.len()).await?;
         }
         let packed = self.act(call.by, Action::Pack { generator, argument }).await;
         packed.map_err(|failure| {

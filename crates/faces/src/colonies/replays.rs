@@ -48,10 +48,6 @@ pub enum Nonces {
     All,
 }
 
-fn only_reads(kind: &str) -> bool {
-    ["get", "search", "resolve", "subscribe", "channelread"].iter().any(|verb| kind.starts_with(verb))
-}
-
 impl Shared {
     /// Refuses a call that was seen before, is too old to tell, or lacks a nonce that it must have.
     pub(super) async fn refuse_replay(&self, call: &Call) -> Result<(), Refused> {
@@ -61,7 +57,7 @@ impl Shared {
             Nonces::Admin => ADMINISTRATIVE.contains(&kind),
             Nonces::All => true,
         };
-        if call.by == Identity::default() || (!is_demanded && (nonce.is_empty() || only_reads(kind))) {
+        if call.by == Identity::default() || (!is_demanded && (nonce.is_empty() || call.only_reads())) {
             return Ok(());
         }
         if nonce.is_empty() {
@@ -77,7 +73,7 @@ impl Shared {
             );
             return Err(Refused::new(403, format!("The message was issued at {issued}, {why}")));
         }
-        if only_reads(kind) || !self.keeps_nonce(call.by, is_demanded).await? {
+        if call.only_reads() || !self.keeps_nonce(call.by, is_demanded).await? {
             return Ok(());
         }
         let mut attempt = Attempt::default();

@@ -109,12 +109,13 @@ impl Shared {
         };
         let Some(gathered) = gathered else { return Ok(None) };
         let submitted = Submitted::read(&self.load(gathered.body).await?);
-        let mut input = submitted.input.clone();
+        let mut inputs = vec![submitted.input.clone()];
         for at in &gathered.handed_on {
             if let Outcome::Success { out } = Outcome::read(&self.load(*at).await?) {
-                input = jobs::joined([input.as_str(), out.as_str()]);
+                inputs.push(out);
             }
         }
+        let input = jobs::joined(inputs.iter().map(String::as_str));
         let (mut out, mut errors) = (String::new(), String::new());
         if let Some(at) = gathered.outcome {
             match Outcome::read(&self.load(at).await?) {
@@ -222,7 +223,7 @@ impl Shared {
         let by = GraphBody::read(&self.load(body).await?);
         let mut nodes = HashMap::new();
         for mut member in members.clone() {
-            let submitted = Submitted::read(&self.load(member.body).await?);
+            let submitted = Submitted::read(&self.look_at(member.body).await?);
             member.label = named(&submitted.spec);
             nodes.insert(member.number, member);
         }

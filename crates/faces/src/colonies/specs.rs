@@ -1,6 +1,6 @@
 //! Specifications of functions and workflows: as clients write them, and as the model has to know them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use quorate_colonies::objects::{FunctionSpec, WorkflowSpec};
 use quorate_colonies::{cpu_millis, cpu_text, memory_bytes, memory_text};
@@ -90,7 +90,10 @@ pub(super) fn jobs(workflow: WorkflowSpec) -> Result<Vec<Job>, Refused> {
         spec.conditions.colonyname.clone_from(&colonyname);
         let parents: Option<Vec<u32>> =
             spec.conditions.dependencies.iter().map(|parent| places.get(parent).copied()).collect();
-        let parents = parents.ok_or_else(|| Refused::bad_request(unknown))?;
+        let (mut parents, mut named) =
+            (parents.ok_or_else(|| Refused::bad_request(unknown))?, HashSet::new());
+        // What is named again would hand its output on again.
+        parents.retain(|parent| named.insert(*parent));
         jobs.push(Job { parents, ..job(spec)? });
     }
     if has_cycle(&jobs) {
@@ -151,7 +154,7 @@ mod tests {
 
     #[test]
     fn workflows_that_can_never_end_are_refused() {
-        let made = jobs(workflow(&[("c", &["a", "b"]), ("a", &[]), ("b", &["a"])])).expect("a workflow");
+        let made = jobs(workflow(&[("c", &["a", "b", "a"]), ("a", &[]), ("b", &["a"])])).expect("a workflow");
         assert_eq!(
             made.iter().map(|job| job.parents.clone()).collect::<Vec<_>>(),
             [vec![1, 2], vec![], vec![1]]

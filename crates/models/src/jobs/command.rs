@@ -110,6 +110,12 @@ pub struct Recurring {
 }
 
 impl Recurring {
+    /// How many of its processes depend on no other, and so get what the workflow begins with; one at least.
+    #[must_use]
+    pub fn roots(&self) -> usize {
+        self.jobs.iter().filter(|job| job.parents.is_empty()).count().max(1)
+    }
+
     /// As the model has written it.
     #[must_use]
     pub fn read(body: &[u8]) -> Self {

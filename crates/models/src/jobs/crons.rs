@@ -117,10 +117,10 @@ impl Turn<'_> {
     fn start_cron(&mut self, cron: &Found<Cron>, next: u64) -> Result<(), Stop> {
         let leaves = cron.is.previous.map(|graph| self.leaves(graph)).unwrap_or_default();
         let outcomes = leaves.iter().filter_map(|leaf| self.tables.get(JOBS_OUTCOMES, &leaf.key())?.body);
-        let outcomes = rows::fitting(outcomes, rows::HANDED_ON_BYTES_MAX);
-        let bodies = self.bodies(outcomes.chain(cron.body))?;
-        let (starts, outcomes) = bodies.split_last().expect("a cron has a body");
-        let starts: Recurring = rows::read(starts);
+        let starts = Recurring::read(self.bodies(cron.body)?.first().expect("a cron has a body"));
+        // Each root gets a copy.
+        let outcomes =
+            self.bodies(rows::fitting(outcomes, rows::HANDED_ON_BYTES_MAX / starts.roots() as u64))?;
         let outs: Vec<String> = outcomes.iter().filter_map(|body| out_of(body)).collect();
         let input = joined(outs.iter().map(String::as_str));
         let by = Initiator { id: cron.is.by, name: cron.is.by_name.clone() };

@@ -5,8 +5,9 @@
 
 use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
-use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use jiff::civil::DateTime;
+use jiff::tz::{AmbiguousOffset, TimeZone};
+use jiff::{Timestamp, ZonedDateTime};
 use quorate_ids::WallTime;
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +58,9 @@ impl Schedule {
         let never = || ScheduleError::Never(self.expression.clone());
         let time =
             Timestamp::from_nanosecond(i128::from(time.0)).map_err(|_| never())?.to_zoned_datetime(timezone);
-        let next = self.parsed(expression)?.find_next_occurrence(&time, false).map_err(|_| never())?;
+        let cron = self.parsed(expression)?;
+        first_that_exists(&cron, &time).ok_or_else(never)?;
+        let next = cron.find_next_occurrence(&time, false).map_err(|_| never())?;
         u64::try_from(next.timestamp().as_nanosecond()).map(WallTime).map_err(|_| never())
     }
 
@@ -82,6 +85,24 @@ impl Schedule {
     fn invalid(&self, error: &dyn std::error::Error) -> ScheduleError {
         ScheduleError::Expression { expression: self.expression.clone(), reason: error.to_string() }
     }
+}
+
+/// The first time of a line that the clocks of a zone do not skip. The library tries each second that they skip, in each of
+/// thousands of years, so a line that meets nothing else for some years is not given to it.
+fn first_that_exists(cron: &Cron, after: &ZonedDateTime) -> Option<DateTime> {
+    const GAPS_MAX: usize = 4;
+    let (zone, mut after) = (after.time_zone(), after.datetime());
+    for _ in 0..GAPS_MAX {
+        let next =
+            cron.find_next_occurrence(&after.to_zoned_datetime(TimeZone::UTC).ok()?, false).ok()?.datetime();
+        let in_zone = zone.to_ambiguous_timestamp(next);
+        if !matches!(in_zone.offset(), AmbiguousOffset::Gap { .. }) {
+            return Some(next);
+        }
+        let jump = zone.following(in_zone.earlier().ok()?).next()?;
+        after = jump.offset().to_datetime(jump.timestamp() - jiff::SignedDuration::from_secs(1));
+    }
+    None
 }
 
 /// A number that looks random, of one that does not (splitmix64).
@@ -140,6 +161,15 @@ mod tests {
             Err(ScheduleError::Timezone(_))
         ));
         assert!(matches!(next("0 0 0 31 2 *", "", "2026-12-21T12:00:00Z"), Err(ScheduleError::Never(_))));
+    }
+
+    #[test]
+    fn a_line_whose_times_the_clocks_always_skip_never_comes() {
+        let after = "2027-03-27T12:00:00Z";
+        assert!(matches!(next("0 30 2 25-31 3 +0", "Europe/Berlin", after), Err(ScheduleError::Never(_))));
+        assert!(matches!(next("* * 2 25-31 3 +0", "Europe/Berlin", after), Err(ScheduleError::Never(_))));
+        assert_eq!(next("* * 2 * * *", "Europe/Berlin", after).as_deref(), Ok("2027-03-29T00:00:00Z"));
+        assert_eq!(next("0 30 2 * * *", "Europe/Berlin", after).as_deref(), Ok("2027-03-28T01:00:00Z"));
     }
 
     #[test]

@@ -78,6 +78,22 @@ fn a_cron_waits_for_the_workflow_before_and_hands_its_output_on() {
 }
 
 #[test]
+fn a_cron_hands_on_no_more_than_all_its_roots_together_may_hold() {
+    let mut machine = Machine::new(1);
+    let starts = Recurring { text: "{}".to_owned(), jobs: vec![job("worker"); 1000] };
+    machine.made(USER, Action::AddCron(NewCron { starts, ..cron(10, false) }));
+    machine.pass(11);
+    for out in ["[1]".to_owned(), format!("[\"{}\"]", "x".repeat(1 << 20))] {
+        let process = machine.assign(0).expect("it waits");
+        machine.succeed(0, process, &out);
+    }
+    machine.checkpoint();
+    machine.pass(10);
+    let next = members_of_graph(&machine.store.read(), graphs(&machine)[1])[0];
+    assert_eq!(submitted(&machine, next).input, "[1]");
+}
+
+#[test]
 fn a_generator_starts_with_what_was_packed() {
     let mut machine = Machine::new(1);
     let starts = Recurring { text: "{}".to_owned(), jobs: vec![job("worker")] };
