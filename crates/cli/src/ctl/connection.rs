@@ -74,12 +74,12 @@ pub fn variable(
 }
 
 /// Settings that are complete.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     endpoints: Vec<String>,
     pub tls: Option<ClientTls>,
     /// Name and password.
-    user: Option<(String, String)>,
+    pub user: Option<(String, String)>,
     pub dial_timeout: Duration,
     pub command_timeout: Duration,
 }

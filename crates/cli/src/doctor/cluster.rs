@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate::client::{Client, ClientTls, Member, StatusResponse};
+use quorate::client::{Client, Member, StatusResponse};
 
 use super::Findings;
 use super::Severity::{self, Problem, Warning};
@@ -16,36 +16,41 @@ use crate::print::causes;
 const LAG_ENTRIES_MAX: u64 = 5000;
 const USED_SHARE_MAX: f64 = 0.8;
 const CLOCK_OFF_MAX: Duration = Duration::from_secs(2);
+/// A history that is written is a tenth of a second behind.
+const HISTORY_SECONDS_MAX: f64 = 30.0;
+pub(super) const DISK_IS_FULL: &str = "the disk is full";
 const NO_QUORUM: &str =
     "start the members that are down; if they are lost, see 'When a majority is lost' in docs/operations.md";
 
 /// A member, and what it said or why it did not.
-struct Seen {
-    member: Member,
-    status: anyhow::Result<StatusResponse>,
-    metrics: anyhow::Result<Metrics>,
+pub(super) struct Seen {
+    pub member: Member,
+    pub status: anyhow::Result<StatusResponse>,
+    pub metrics: anyhow::Result<Metrics>,
 }
 
 pub(super) async fn examine(settings: &Settings) -> anyhow::Result<Findings> {
     let client = settings.client()?;
     let mut findings = Findings::default();
-    let tls = settings.tls.clone().unwrap_or_default();
     let members = match client.member_list_local().await {
         Ok(list) => list.members,
         Err(error) => {
-            // Without a leader nobody can sign in.
-            if judge_endpoints(&client, settings, &mut findings).await {
+            let scheme = if settings.tls.is_some() { "https" } else { "http" };
+            let url = |at: String| if at.contains("://") { at } else { format!("{scheme}://{at}") };
+            let urls: Vec<String> = client.endpoints().into_iter().map(url).collect();
+            if let Some(nodes) = super::nodes::ask(&urls, settings).await {
+                judge_nodes(&nodes, &mut findings);
+            } else if judge_endpoints(urls, settings, &mut findings).await {
+                // Without a leader nobody can sign in.
                 findings.add(Problem, "quorum", "no leader is known".to_owned(), NO_QUORUM);
             } else {
-                let advice =
-                    "--endpoints names ports for etcd's clients, which may want --cacert, --cert or --user";
+                let advice = "--endpoints names ports for etcd's or Event Store's clients, which may want --cacert, --cert or --user";
                 findings.add(Problem, "members", error.to_string(), advice);
             }
             return Ok(findings);
         }
     };
-    let mut seen =
-        ctl::each(members, |member| ask(client.clone(), tls.clone(), settings.command_timeout, member)).await;
+    let mut seen = ctl::each(members, |member| ask(client.clone(), settings.clone(), member)).await;
     seen.sort_by_key(Seen::name);
     let refusal = client.member_list().await.err();
     let said = refusal.as_ref().map_or("a majority follows a leader".to_owned(), ToString::to_string);
@@ -54,13 +59,20 @@ pub(super) async fn examine(settings: &Settings) -> anyhow::Result<Findings> {
     Ok(findings)
 }
 
+fn judge_nodes(all: &[Seen], findings: &mut Findings) {
+    let voters = || all.iter().filter(|seen| !seen.member.is_learner);
+    let following = voters().flat_map(|seen| &seen.status).filter(|status| status.leader != 0).count();
+    let said = format!("{following} of {} say that they know a leader", voters().count());
+    let advice = "start the nodes that are down; status 401 asks for --user of one in $ops";
+    findings.add(Problem.when(2 * following <= voters().count()), "quorum", said, advice);
+    judge(all, findings);
+}
+
 /// Names the endpoints that show not even their metrics. True where others do, and none of those knows a leader.
-async fn judge_endpoints(client: &Client, settings: &Settings, findings: &mut Findings) -> bool {
-    let scheme = if settings.tls.is_some() { "https" } else { "http" };
-    let answers = ctl::each(client.endpoints(), |endpoint| {
-        let url = if endpoint.contains("://") { endpoint } else { format!("{scheme}://{endpoint}") };
-        let (tls, patience) = (settings.tls.clone().unwrap_or_default(), settings.command_timeout);
-        async move { metrics(&url, tls, patience).await.map_err(|error| error.context(url)) }
+async fn judge_endpoints(urls: Vec<String>, settings: &Settings, findings: &mut Findings) -> bool {
+    let answers = ctl::each(urls, |url| {
+        let settings = settings.clone();
+        async move { Metrics::fetch(&url, "/metrics", &settings).await.map_err(|error| error.context(url)) }
     });
     let mut leaders = Vec::new();
     for answer in answers.await {
@@ -74,14 +86,10 @@ async fn judge_endpoints(client: &Client, settings: &Settings, findings: &mut Fi
     leaders.contains(&0.0) && !leaders.contains(&1.0)
 }
 
-async fn metrics(url: &str, tls: ClientTls, patience: Duration) -> anyhow::Result<Metrics> {
-    let fetched = tokio::time::timeout(patience, Metrics::fetch(url, tls)).await;
-    fetched.unwrap_or_else(|_| anyhow::bail!("no answer within {patience:?}"))
-}
-
-async fn ask(client: Client, tls: ClientTls, patience: Duration, member: Member) -> Seen {
+async fn ask(client: Client, settings: Settings, member: Member) -> Seen {
     let url = member.client_ur_ls.first().map_or("", String::as_str);
-    let (status, metrics) = tokio::join!(status(&client, &member), metrics(url, tls, patience));
+    let (status, metrics) =
+        tokio::join!(status(&client, &member), Metrics::fetch(url, "/metrics", &settings));
     Seen { member, status, metrics }
 }
 
@@ -103,8 +111,7 @@ fn judge(all: &[Seen], findings: &mut Findings) {
         match &seen.status {
             Ok(status) => judge_status(&name, status, newest.unwrap_or_default(), findings),
             Err(error) => {
-                let advice =
-                    "start it and read its log; if it is gone for good, 'quorate ctl member remove' it";
+                let advice = "start it and read its log; if it is gone for good, remove it ('quorate ctl member remove', or DELETE /admin/node/HOST:PORT)";
                 findings.add(Problem, "member", format!("{name}: {}", causes(error)), advice);
                 continue;
             }
@@ -162,7 +169,9 @@ fn judge_status(name: &str, status: &StatusResponse, newest: u64, findings: &mut
     );
     for error in &status.errors {
         let advice = match error.as_str() {
-            "the disk is full" => super::FULL_DISK,
+            DISK_IS_FULL => super::FULL_DISK,
+            // That is no alarm, and is told of the quorum or of its ports.
+            "etcdserver: no leader" => continue,
             _ => "its log says why; once the cause of an alarm is gone, run 'quorate ctl alarm disarm'",
         };
         findings.add(Problem, "alarm", format!("{name}: {error}"), advice);
@@ -212,6 +221,11 @@ fn judge_metrics(name: &str, metrics: &Metrics, findings: &mut Findings) {
         let seen = format!("{name} has {open} of {most}");
         findings.add(Warning, "open files", seen, "raise its limit (ulimit -n, LimitNOFILE)");
     }
+    if let Some(waited) = metrics.value("quorate_colonies_history_backlog_age_seconds") {
+        let seen = format!("{name}: what has ended waits for PostgreSQL since {waited} s");
+        let advice = "see to the database; the leader's log says what it answered";
+        findings.add(Warning.when(waited > HISTORY_SECONDS_MAX), "history", seen, advice);
+    }
     for (severity, what) in [(Warning, "mended"), (Problem, "lost")] {
         let count = metrics.value(&format!("quorate_store_records_{what}_total")).unwrap_or_default();
         if count > 0.0 {
@@ -235,7 +249,7 @@ mod tests {
             (1..=3).map(|peer| format!("etcd_network_active_peers{{Local=\"{id}\",Remote=\"{peer}\"}} 1\n"));
         let text = peers.collect::<String>()
             + "quorate_build_info{version=\"1\"} 1\nquorate_store_records_lost_total 0\n\
-               process_open_fds 10\nprocess_max_fds 100\n\
+               process_open_fds 10\nprocess_max_fds 100\nquorate_colonies_history_backlog_age_seconds 0\n\
                etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.004\"} 995\n\
                etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.064\"} 1000\n";
         Seen {
@@ -267,6 +281,7 @@ mod tests {
             ("} 995", "} 980", "syncs"),
             ("version=\"1\"", "version=\"2\"", "versions"),
             ("Remote=\"2\"} 1", "Remote=\"2\"} 0", "port"),
+            ("age_seconds 0", "age_seconds 99", "history"),
             ("lost_total 0", "lost_total 1", "disk"),
             ("open_fds 10", "open_fds 90", "open files"),
         ] {

@@ -3,11 +3,13 @@
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, anyhow};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{Request, Uri, header};
-use quorate::client::ClientTls;
 use tokio::net::TcpStream;
 
+use crate::ctl::Settings;
 use crate::http::send;
 
 const PAGE_BYTES_MAX: usize = 16 << 20;
@@ -22,11 +24,24 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    pub async fn fetch(url: &str, tls: ClientTls) -> anyhow::Result<Self> {
+    /// What is at `path`, which is mostly `/metrics`.
+    pub async fn fetch(url: &str, path: &str, settings: &Settings) -> anyhow::Result<Self> {
+        let patience = settings.command_timeout;
+        let fetched = tokio::time::timeout(patience, Self::get(url, path, settings)).await;
+        fetched.unwrap_or_else(|_| anyhow::bail!("no answer within {patience:?}"))
+    }
+
+    async fn get(url: &str, path: &str, settings: &Settings) -> anyhow::Result<Self> {
         let uri: Uri = url.parse()?;
         let authority = uri.authority().context("it names no host")?;
-        let request =
-            Request::get("/metrics").header(header::HOST, authority.as_str()).body(Full::default())?;
+        let mut request = Request::get(path).header(header::HOST, authority.as_str());
+        if let Some((name, password)) = &settings.user {
+            request = request.header(
+                header::AUTHORIZATION,
+                format!("Basic {}", STANDARD.encode(format!("{name}:{password}"))),
+            );
+        }
+        let (request, tls) = (request.body(Full::default())?, settings.tls.clone().unwrap_or_default());
         let stream = TcpStream::connect(authority.as_str()).await?;
         let asked = SystemTime::now();
         let (certificate_ends, response) = if uri.scheme_str() == Some("https") {

@@ -5,6 +5,7 @@
 mod cluster;
 mod machine;
 mod metrics;
+mod nodes;
 
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
@@ -39,7 +40,7 @@ pub struct Doctor {
 enum Command {
     /// This machine: speed of syncs, free space, open files, ports, certificates, backups.
     Machine(machine::Machine),
-    /// All members, by their ports for etcd's clients: quorum, hosts, lag, quota, syncs, clocks, certificates, versions.
+    /// All members, by their ports for etcd's or Event Store's clients: quorum, hosts, lag, quota, syncs, clocks, certificates, versions.
     Cluster(Connection),
 }
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use quorate::migrate::BACKUP_MAGIC;
-use quorate_interop::{Ca, Cluster};
+use quorate_interop::{Ca, Cluster, Process, free_ports, wait_until};
 use serde_json::Value;
 
 use super::{binary, quorate, scratch};
@@ -65,5 +65,29 @@ fn members_that_die_are_found_and_then_the_lost_majority() {
             "{findings:?}"
         );
         assert_eq!(status, Some(1));
+    }
+}
+
+#[test]
+fn nodes_for_events_are_examined_by_their_gossip_and_metrics() {
+    let ((_guard, folder), base) = (scratch(), free_ports(6));
+    let mut nodes = Vec::from([base, base + 2, base + 4].map(|port| {
+        let seeds = format!("127.0.0.1:{base},127.0.0.1:{},127.0.0.1:{}", base + 2, base + 4);
+        let line = format!(
+            "eventstore --mem-db --disable-tls --node-port {port} --replication-port {} --cluster-size 3 --gossip-seed {seeds}",
+            port + 1
+        );
+        let mut command = std::process::Command::new(binary());
+        Process::start(command.args(line.split(' ')).env_clear(), &folder.join(port.to_string())).expect("started")
+    }));
+    nodes.iter_mut().for_each(|node| node.wait_for_output("ready to serve").expect("in time"));
+    let endpoint = format!("--endpoints=127.0.0.1:{base}");
+    let examine = || doctor(&["cluster", &endpoint, "--user=ops:changeit", "--command-timeout=60s"]).1;
+    wait_until("all are well", || count(&examine(), "ok member") == 3).expect("in time");
+    for (dead, quorum) in [(1, "ok quorum"), (2, "problem quorum")] {
+        nodes.pop();
+        let is_told =
+            |findings: Vec<String>| findings[0] == quorum && count(&findings, "problem member") == dead;
+        wait_until(quorum, || is_told(examine())).expect("in time");
     }
 }
