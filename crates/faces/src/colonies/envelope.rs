@@ -81,7 +81,11 @@ pub(super) fn text(outcome: &Result<Reply, Refused>) -> String {
 
 /// Anybody can sign, so what is made of a text counts in the memory for bodies before it is made.
 async fn make_room(text: &[u8], share: &Share) -> Result<(), Refused> {
-    share.grow_to(tree_bytes(text)).await.map_err(|fault| Refused::new(503, fault.to_string()))
+    const WAITED_FOR_BYTES_MAX: usize = 1 << 20;
+    let bytes = tree_bytes(text);
+    let made =
+        if bytes > WAITED_FOR_BYTES_MAX { share.try_grow_to(bytes) } else { share.grow_to(bytes).await };
+    made.map_err(|fault| Refused::new(503, fault.to_string()))
 }
 
 /// A call out of its envelope, with who signed it. Its memory is counted in `share`.

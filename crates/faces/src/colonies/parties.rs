@@ -31,7 +31,8 @@ impl Shared {
         at: Option<Location>,
     ) -> Result<T, Refused> {
         let Some(at) = at else { return Ok(T::default()) };
-        let body = self.load(at).await?;
+        let body = self.look_at(at).await?;
+        self.count_loaded(crate::json::tree_bytes(&body))?;
         // Written by another version, at worst: the rest of the thing is still to be seen.
         Ok(serde_json::from_slice(&body).unwrap_or_default())
     }

@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_models::jobs::{self, Event, Happened, Name, Number, State};
+use serde::Serialize;
 use tokio::sync::{broadcast, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Shared;
+use super::answers::counting;
 use super::call::Call;
 use super::envelope::{self, Reply};
 use super::processes::state_of;
@@ -141,11 +143,16 @@ impl Shared {
 
     async fn send_process(&self, call: &Call, process: Number, to: &ToClient) -> Result<(), End> {
         self.may_still_see(call, process)?;
-        if let Some(process) = self.show_process(process).await? {
-            let reply = Reply::json(&process).of_kind(OF_PROCESS.to_owned());
-            to.text(envelope::text(&Ok(reply)).as_bytes()).await?;
-        }
-        Ok(())
+        let Some(process) = counting(self.show_process(process)).await? else { return Ok(()) };
+        self.send(process, OF_PROCESS, to).await
+    }
+
+    /// What waits for a slow subscriber counts among the answers.
+    async fn send(&self, shown: impl Serialize, kind: &str, to: &ToClient) -> Result<(), End> {
+        let text = envelope::text(&Ok(Reply::json(&shown).of_kind(kind.to_owned())));
+        drop(shown);
+        let _held = self.answers.take(text.len()).map_err(Refused::from)?;
+        Ok(to.text(text.as_bytes()).await?)
     }
 
     /// Tells when a process is in a state, and each time that it comes to it again.
@@ -212,8 +219,7 @@ impl Shared {
                     Ok(Some(event)) if !is_said(&event) => {}
                     Ok(_) => break,
                     Err(end) => {
-                        let nothing = Reply::json(&[0_u8; 0]).of_kind(call.kind.clone());
-                        to.text(envelope::text(&Ok(nothing)).as_bytes()).await?;
+                        self.send([0_u8; 0], &call.kind, to).await?;
                         return Err(end);
                     }
                 }
@@ -233,13 +239,12 @@ impl Shared {
         let mut sent = 0;
         loop {
             self.may_still_see(call, process)?;
-            let entries = self.show_entries(process, channel, after + sent, ENTRIES_MAX).await?;
+            let entries = counting(self.show_entries(process, channel, after + sent, ENTRIES_MAX)).await?;
             if entries.is_empty() {
                 return Ok(sent);
             }
             sent += entries.len() as u64;
-            let reply = Reply::json(&entries).of_kind(call.kind.clone());
-            to.text(envelope::text(&Ok(reply)).as_bytes()).await?;
+            self.send(entries, &call.kind, to).await?;
         }
     }
 }

@@ -4,6 +4,8 @@ use serde_json::{Map, Value};
 
 /// What is looked at within each other.
 const DEPTH_MAX: usize = 32;
+/// Values that are compared and bytes of names that are put together, in all: long lists times long enums would hold a thread up.
+const STEPS_MAX: usize = 4_000_000;
 
 /// Checks the fields that a schema names; others may be anything.
 pub(super) fn check(spec: &Map<String, Value>, schema: &Value) -> Result<(), String> {
@@ -13,21 +15,37 @@ pub(super) fn check(spec: &Map<String, Value>, schema: &Value) -> Result<(), Str
             return Err(format!("required field '{field}' is missing"));
         }
     }
-    fields(spec, &schema["properties"], "", 0)
+    fields(spec, &schema["properties"], "", 0, &mut 0)
 }
 
-fn fields(spec: &Map<String, Value>, properties: &Value, above: &str, depth: usize) -> Result<(), String> {
+fn fields(
+    spec: &Map<String, Value>,
+    properties: &Value,
+    above: &str,
+    depth: usize,
+    steps: &mut usize,
+) -> Result<(), String> {
     for (field, value) in spec {
         if let Some(property) = properties.get(field) {
-            check_field(&format!("{above}{field}"), value, property, depth)?;
+            check_field(&format!("{above}{field}"), value, property, depth, steps)?;
         }
     }
     Ok(())
 }
 
-fn check_field(field: &str, value: &Value, property: &Value, depth: usize) -> Result<(), String> {
+fn check_field(
+    field: &str,
+    value: &Value,
+    property: &Value,
+    depth: usize,
+    steps: &mut usize,
+) -> Result<(), String> {
     if depth > DEPTH_MAX {
         return Err(format!("field '{field}' lies too deep"));
+    }
+    *steps += field.len() + property["enum"].as_array().map_or(0, Vec::len);
+    if *steps > STEPS_MAX {
+        return Err("the blueprint is too large to be checked by its definition".to_owned());
     }
     let (article, kind) = match property["type"].as_str() {
         Some("string") if !value.is_string() => ("a", "string"),
@@ -46,10 +64,10 @@ fn check_field(field: &str, value: &Value, property: &Value, depth: usize) -> Re
         return Err(format!("field '{field}' must be one of {}, got {value}", property["enum"]));
     }
     for (place, item) in value.as_array().into_iter().flatten().enumerate() {
-        check_field(&format!("{field}[{place}]"), item, &property["items"], depth + 1)?;
+        check_field(&format!("{field}[{place}]"), item, &property["items"], depth + 1, steps)?;
     }
     match value.as_object() {
-        Some(object) => fields(object, &property["properties"], &format!("{field}."), depth + 1),
+        Some(object) => fields(object, &property["properties"], &format!("{field}."), depth + 1, steps),
         None => Ok(()),
     }
 }
@@ -79,5 +97,13 @@ mod tests {
         assert_eq!(fault(json!({ "image": "", "ports": [1, "x"] })), "field 'ports[1]' must be a number");
         assert_eq!(fault(json!({ "image": "", "in": { "x": 1 } })), "field 'in.x' must be a boolean");
         assert!(fault(json!({ "image": "", "mode": "c" })).starts_with("field 'mode' must be one of"));
+    }
+
+    #[test]
+    fn a_long_list_is_not_compared_with_a_long_enum() {
+        let many = vec![1; 3000];
+        let schema = json!({ "properties": { "list": { "items": { "enum": many } } } });
+        let checked = check(json!({ "list": many }).as_object().expect("an object"), &schema);
+        assert!(checked.is_err_and(|why| why.contains("too large")));
     }
 }

@@ -32,8 +32,9 @@ const EVERYBODY: &str = "$all";
 
 /// How often accounts that change while they are looked at are looked at again.
 const TRIES: usize = 16;
-/// Streams of which it is remembered what is said of them.
-const SAID_MAX: usize = 10_000;
+/// What is said of streams is remembered up to so many bytes of text; each stream counts as a tenth of a KiB at least.
+const SAID_BYTES_MAX: usize = 2 << 20;
+const SAID_BYTES_MIN: usize = 100;
 
 /// What stands between a caller and everything that can be done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -171,6 +172,11 @@ impl Acl {
     }
 }
 
+/// Whether the metadata of a stream say who may do what, or seem to.
+pub(super) fn has_acl(data: &[u8]) -> bool {
+    Acl::read(data, "$acl") != Acl::default()
+}
+
 /// What the last event of a stream says of rights.
 #[derive(Clone, Debug, Default)]
 struct Said {
@@ -191,7 +197,13 @@ impl Said {
 
 /// What is said of streams, by their names, each with the number of events that it was read at.
 #[derive(Default)]
-pub(super) struct KnownAcls(Mutex<HashMap<String, (u64, Arc<Said>)>>);
+pub(super) struct KnownAcls(Mutex<Known>);
+
+#[derive(Default)]
+struct Known {
+    by_name: HashMap<String, (u64, Arc<Said>)>,
+    bytes: usize,
+}
 
 /// What a client says of itself.
 pub(super) enum Claim {
@@ -289,16 +301,17 @@ impl Shared {
             return Ok(Arc::default());
         };
         let known = || self.acls.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, said)) = known().get(name).filter(|(count, _)| *count == row.count) {
+        if let Some((_, said)) = known().by_name.get(name).filter(|(count, _)| *count == row.count) {
             return Ok(Arc::clone(said));
         }
-        let said = self.last_content(&row).await?.map(|content| Said::read(&content.data));
-        let said = Arc::new(said.unwrap_or_default());
+        let data = self.last_content(&row).await?.map(|content| content.data).unwrap_or_default();
+        let (said, bytes) = (Arc::new(Said::read(&data)), data.len().max(SAID_BYTES_MIN));
         let mut known = known();
-        if known.len() >= SAID_MAX {
-            known.clear();
+        if known.bytes + bytes > SAID_BYTES_MAX {
+            *known = Known::default();
         }
-        known.insert(name.to_owned(), (row.count, Arc::clone(&said)));
+        known.bytes += bytes;
+        known.by_name.insert(name.to_owned(), (row.count, Arc::clone(&said)));
         Ok(said)
     }
 

@@ -5,6 +5,7 @@ use quorate_models::streams::{DELETED, Event, Expected, Limits, StreamRow, Write
 use serde_json::value::to_raw_value;
 
 use super::Shared;
+use super::access::has_acl;
 use super::record::Content;
 use super::refused::Refused;
 use crate::json;
@@ -53,6 +54,11 @@ impl Shared {
         let before = to_raw_value(&before).expect("a number can be written");
         let mut said = content.as_ref().and_then(|content| json::fields(&content.data)).unwrap_or_default();
         said.insert(BEFORE.to_owned(), &before);
+        // A list of rights that is no object lets nobody in, as one does that can't be read at all.
+        let closed = to_raw_value("unreadable").expect("a text can be written");
+        if content.as_ref().is_some_and(|content| has_acl(&content.data)) {
+            said.entry("$acl".to_owned()).or_insert(&closed);
+        }
         let data = Bytes::from(serde_json::to_vec(&said).expect("what was read can be written"));
         let content = Content { is_json: true, kind: TYPE.into(), custom: Bytes::new(), data };
         let id = quorate_tls::random().to_be_bytes();

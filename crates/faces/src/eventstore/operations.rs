@@ -3,7 +3,6 @@
 //! Space comes back by itself, indexes need no merging and groups no restart: such calls succeed, since what they ask for is so.
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicI64;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -40,9 +39,6 @@ pub(super) const OPERATES: [Need; 1] = [Need::Group(OPERATORS)];
 pub(super) struct Operations {
     /// The scavenge that was asked for last, by the id that it was told.
     scavenge: Mutex<Option<String>>,
-
-    /// The number that a transaction of the older protocol gets next.
-    pub transactions: AtomicI64,
 }
 
 fn scavenge(id: String, result: ScavengeResult) -> ScavengeResp {

@@ -163,6 +163,10 @@ impl Call {
             return Ok(None);
         }
         let (stream, content) = self.content(&found).await?;
+        // An entry of a list is an event of another stream, which has rights and limits of its own.
+        if row.is_list && !self.is_shown(&stream, &found).await? {
+            return Ok(None);
+        }
         Ok(Some((found, stream, content)))
     }
 }

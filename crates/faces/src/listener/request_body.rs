@@ -138,12 +138,20 @@ impl Share {
             Some(more) => more,
             None => self.wait_for(bytes).await?,
         };
+        self.keep(more);
+        Ok(())
+    }
+
+    fn keep(&self, more: OwnedSemaphorePermit) {
         let mut taken = self.lock();
         match taken.as_mut() {
             Some(taken) => taken.merge(more),
             None => *taken = Some(more),
         }
-        Ok(())
+    }
+
+    fn bytes(&self) -> usize {
+        self.lock().as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
     }
 
     async fn wait_for(&self, bytes: usize) -> Result<OwnedSemaphorePermit, BodyFault> {
@@ -161,8 +169,22 @@ impl Share {
 
     /// Sees to it that the share is of `bytes` at least.
     pub(crate) async fn grow_to(&self, bytes: usize) -> Result<(), BodyFault> {
-        let held = self.lock().as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let held = self.bytes();
         if bytes > held { self.take(bytes - held).await } else { Ok(()) }
+    }
+
+    /// The same, if there is room at once: who waits for much keeps all waiting that come after it.
+    pub(crate) fn try_grow_to(&self, bytes: usize) -> Result<(), BodyFault> {
+        let more = self.budget.try_take(bytes.saturating_sub(self.bytes()));
+        self.keep(more.ok_or(BodyFault::NoRoom { bytes_max: self.budget.bytes_max })?);
+        Ok(())
+    }
+
+    /// Gives back what it has beyond `bytes`.
+    pub(crate) fn shrink_to(&self, bytes: usize) {
+        if let Some(taken) = self.lock().as_mut() {
+            drop(taken.split(taken.num_permits().saturating_sub(bytes)));
+        }
     }
 
     /// Gives all of it back: the request goes on with nothing that counts.

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use quorate::eventstore::{self, FirstAccounts, Settings};
 use quorate_interop::wait_until;
 
-/// The status and the body of an answer. `user`: a name and a password; empty: it does not say who it is.
+/// The status and the body of an answer. `user`: a name and a password; empty: it does not say who it is. A body with an `@` is a link.
 fn ask(addr: SocketAddr, request: &str, user: &str, body: &str) -> (u16, String) {
     use base64::Engine as _;
     let own = match user {
@@ -18,7 +18,9 @@ fn ask(addr: SocketAddr, request: &str, user: &str, body: &str) -> (u16, String)
     };
     let mut stream = TcpStream::connect(addr).expect("connected");
     let len = body.len();
-    let head = "Content-Type: application/json\r\nES-EventType: T";
+    let kind = if body.contains('@') { "$>" } else { "T" };
+    let format = if kind == "T" { "json" } else { "octet-stream" };
+    let head = format!("Content-Type: application/{format}\r\nES-EventType: {kind}\r\nES-LongPoll: 600");
     write!(stream, "{request} HTTP/1.0\r\n{own}{head}\r\nContent-Length: {len}\r\n\r\n{body}").expect("sent");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).expect("an answer");
@@ -78,6 +80,21 @@ async fn users_and_lists_of_rights_decide_who_reads_and_writes() {
     let read = ["GET /streams/a", "GET /streams/$all"]
         .map(|request| ["ann:a", "bob:a"].map(|user| status(request, user, "")));
     assert_eq!(read, [[401, 200], [200, 401]]);
+
+    // Neither a link into a list nor a wait that began earlier leads to what a stream's own rights keep.
+    assert_eq!(status("POST /streams/$ce-order/metadata", ADMIN, r#"{"$acl": {"$r": "others"}}"#), 201);
+    assert_eq!(status("POST /streams/order-1", ADMIN, r#""secret""#), 201);
+    assert_eq!(status("POST /streams/links", "bob:a", "0@$ce-order"), 201);
+    let linked = || ask("GET /streams/links?embed=body", "bob:a", "").1.contains("secret");
+    assert!(linked());
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| status("GET /streams/order-1/1/forward/1", "bob:a", ""));
+        assert!(linked());
+        assert_eq!(status("POST /streams/order-1/metadata", ADMIN, r#"{"$acl": {"$r": []}}"#), 201);
+        assert_eq!(status("POST /streams/order-1", ADMIN, "2"), 201);
+        assert_eq!(waiting.join().expect("no panic"), 401);
+    });
+    assert!(!linked());
 
     // Passwords change, users are kept out, and one administrator is always left.
     let change = r#"{"currentPassword": "a", "newPassword": "b"}"#;

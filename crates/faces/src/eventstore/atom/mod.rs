@@ -347,6 +347,10 @@ impl Call {
                 Err(_) => break feed,
             }
         };
+        if !wait.is_zero() {
+            // Rights may have been taken away while it waited.
+            self.allow(&[Need::Stream(Right::Read, stream.clone())]).await?;
+        }
         let tag = feed.tag(shape);
         let is_known =
             request.headers().get(IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes());

@@ -11,13 +11,12 @@ mod packages;
 mod reading;
 
 use std::collections::HashMap;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use prost::Message;
 use quorate_models::streams::Expected;
 use quorate_wire::eventstore::tcp::{
@@ -48,6 +47,10 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Beside the events of a package.
 const BESIDE_EVENTS_BYTES: usize = 64 << 10;
 const TRANSACTIONS_MAX: usize = 100;
+/// As many as a number of JavaScript tells apart.
+const TRANSACTION_IDS: u128 = 1 << 53;
+/// Of a message that brings no events.
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 /// The commands, by their numbers. An answer has the next one.
 mod command {
@@ -186,23 +189,27 @@ impl Talk {
             let bytes_max = self.shared.config.append_bytes_max.saturating_add(BESIDE_EVENTS_BYTES);
             let share = self.shared.config.bodies.share();
             let (mut buffer, mut jobs) = (BytesMut::new(), FuturesUnordered::new());
+            // Of the packages that are being answered.
+            let mut held_bytes = 0;
             let (mut heartbeat, mut heard) = (tokio::time::interval(HEARTBEAT), tokio::time::Instant::now());
             loop {
                 tokio::select! {
-                    read = reader.read_buf(&mut buffer), if jobs.len() < JOBS_MAX => {
+                    read = reader.read_buf(&mut buffer), if jobs.len() < JOBS_MAX && held_bytes < bytes_max => {
                         if read? == 0 {
                             return Ok(());
                         }
                         heard = tokio::time::Instant::now();
                         while let Some(package) = take(&mut buffer, bytes_max)? {
-                            jobs.push(self.answer(package));
+                            let bytes = package.body.len();
+                            held_bytes += bytes;
+                            jobs.push(self.answer(package).map(move |()| bytes));
                         }
-                        match buffer.is_empty() {
-                            true => share.give_back(),
-                            false => share.grow_to(buffer.len()).await?,
-                        }
+                        share.grow_to(held_bytes + buffer.len()).await?;
                     }
-                    Some(()) = jobs.next(), if !jobs.is_empty() => {}
+                    Some(bytes) = jobs.next(), if !jobs.is_empty() => {
+                        held_bytes -= bytes;
+                        share.shrink_to(held_bytes + buffer.len());
+                    }
                     _ = heartbeat.tick() => {
                         if heard.elapsed() > SILENCE_MAX {
                             return Err("it was silent for too long".into());
@@ -228,6 +235,12 @@ impl Talk {
 
     async fn answer(&self, package: Package) {
         let Package { command, id, login, body } = package;
+        if body.len() > MESSAGE_BYTES_MAX
+            && !matches!(command, command::WRITE_EVENTS | command::TRANSACTION_WRITE)
+        {
+            let why = format!("a message without events has {MESSAGE_BYTES_MAX} bytes at most");
+            return self.refuse(&id, &Refused::invalid(why)).await;
+        }
         match command {
             command::HEARTBEAT_REQUEST | command::PING => return self.tell(command + 1, &id, &()).await,
             command::IDENTIFY => {
@@ -440,7 +453,8 @@ impl Talk {
                 }
                 let transaction =
                     Transaction { stream, expected, batch: Batch::default(), shares: Vec::new() };
-                let transaction_id = self.shared.operations.transactions.fetch_add(1, Ordering::Relaxed);
+                // Not counted: a client that has reconnected goes on with the ids that another node, or an earlier run, gave it.
+                let transaction_id = (quorate_tls::random() % TRANSACTION_IDS) as i64;
                 {
                     let mut transactions = self.transactions();
                     if transactions.len() == TRANSACTIONS_MAX {
