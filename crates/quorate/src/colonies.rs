@@ -20,7 +20,7 @@ use quorate_faces::colonies::{self as face, Colonies, FoundingError, found};
 use quorate_member::Handle;
 use quorate_tls::Settings as TlsSettings;
 
-pub use quorate_faces::colonies::{Census, History, HistoryError, Nonces, Page, ServerPorts, Terms};
+pub use quorate_faces::colonies::{Census, History, HistoryError, Mark, Nonces, Page, ServerPorts, Terms};
 
 use crate::InitialState;
 use crate::config::Config;

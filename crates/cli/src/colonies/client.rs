@@ -18,7 +18,7 @@ use crate::http::send;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For a server to say that it is there, where another one could be asked.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 /// Where a server is.

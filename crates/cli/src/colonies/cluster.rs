@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::json;
 use tracing::info;
 
-use super::client::Address;
+use super::client::{Address, PROBE_TIMEOUT};
 use super::session::{At, Session, Signer, Ways};
 use crate::ctl;
 
@@ -47,13 +47,17 @@ impl Cluster {
             let (client, key, node) = (session.client.clone(), key.clone(), seen.nodes[place].clone());
             async move {
                 let at = Address { host: node.host, port: node.apiport };
-                let own = client.call_at(&at, "getclustermsg", Some(&key), &json!({})).await.ok()?;
-                own["applied"].as_u64()
+                let asked = json!({});
+                let own = tokio::time::timeout(
+                    PROBE_TIMEOUT,
+                    client.call_at(&at, "getclustermsg", Some(&key), &asked),
+                );
+                serde_json::from_value::<Seen>(own.await.ok()?.ok()?).ok()
             }
         };
-        let applied: Vec<Option<u64>> = ctl::each(0..seen.nodes.len(), ask).await;
-        let most = applied.iter().flatten().copied().max().unwrap_or(0);
-        let row = |(node, applied): (&Node, &Option<u64>)| Row {
+        let answers: Vec<Option<Seen>> = ctl::each(0..seen.nodes.len(), ask).await;
+        let most = answers.iter().flatten().map(|own| own.applied).max().unwrap_or(0);
+        let row = |(node, own): (&Node, &Option<Seen>)| Row {
             name: node.name.clone(),
             host: node.host.clone(),
             apiport: node.apiport,
@@ -61,10 +65,10 @@ impl Cluster {
             etcdpeerport: node.peerport,
             relayport: node.relayport,
             leader: !seen.leader.name.is_empty() && seen.leader.name == node.name,
-            serving: applied.is_some(),
-            lag: applied.map(|applied| most - applied),
+            serving: own.as_ref().is_some_and(|own| !own.leader.name.is_empty()),
+            lag: own.as_ref().map(|own| most - own.applied),
         };
-        let mut rows: Vec<Row> = seen.nodes.iter().zip(&applied).map(row).collect();
+        let mut rows: Vec<Row> = seen.nodes.iter().zip(&answers).map(row).collect();
         rows.sort_by(|one, other| one.name.cmp(&other.name));
         let heads = [
             "NAME",
@@ -86,7 +90,13 @@ impl Cluster {
                 row.etcdpeerport.to_string(),
                 row.relayport.to_string(),
                 if row.leader { "True" } else { "False" }.to_owned(),
-                if row.serving { "serving" } else { "no answer" }.to_owned(),
+                match row {
+                    Row { serving: true, .. } => "serving",
+                    Row { lag: Some(_), .. } => "no leader",
+                    Row { apiport: 0, .. } => "port unknown",
+                    _ => "no answer",
+                }
+                .to_owned(),
                 row.lag.map(|lag| lag.to_string()).unwrap_or_default(),
             ]
         })

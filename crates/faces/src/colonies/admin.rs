@@ -63,9 +63,12 @@ impl Shared {
 
     fn node(&self, member: &quorate_replica::Member) -> Node {
         let given = self.config.servers.iter().find(|server| server.name == member.name);
-        let ports = given
-            .cloned()
-            .unwrap_or_else(|| ServerPorts { name: member.name.clone(), ..ServerPorts::default() });
+        // It was added since this server was started.
+        let ports = given.cloned().unwrap_or_else(|| {
+            let url = member.peer_urls.first().and_then(|url| url.parse::<http::Uri>().ok());
+            let host = url.as_ref().and_then(http::Uri::host).unwrap_or_default().to_owned();
+            ServerPorts { name: member.name.clone(), host, ..ServerPorts::default() }
+        });
         let port_of = |urls: &[String]| {
             urls.first()
                 .and_then(|url| url.rsplit(':').next()?.trim_end_matches('/').parse().ok())

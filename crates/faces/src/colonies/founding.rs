@@ -83,7 +83,19 @@ pub async fn found(handle: &Handle, terms: &Terms) -> Result<(), FoundingError> 
         act(handle, Identity::default(), Action::Configure(settings)).await?;
     }
     set_policy(handle, terms).await?;
-    set_space(handle, terms.history_bytes_max).await
+    set_space(handle, terms.history_bytes_max).await?;
+    number_by_time(handle).await
+}
+
+async fn number_by_time(handle: &Handle) -> Result<(), FoundingError> {
+    if jobs::numbers_by_time(&handle.store().read()) {
+        return Ok(());
+    }
+    match act(handle, Identity::default(), Action::NumberByTime).await {
+        // The server that is upgraded last says it again.
+        Err(FoundingError::Request(RequestError::TooNew)) => Ok(()),
+        outcome => outcome,
+    }
 }
 
 async fn set_space(handle: &Handle, bytes_max: u64) -> Result<(), FoundingError> {

@@ -32,11 +32,29 @@ impl From<Refused> for HistoryError {
     }
 }
 
+/// How far a history is written: the last entry that it has.
+///
+/// A cluster that is restored, or goes on with a member that lagged, gives positions out again; but at a later time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Mark {
+    pub position: u64,
+    /// Nanoseconds of wall time. `None`: a writer of an older version did not keep it.
+    pub at: Option<u64>,
+}
+
+impl Mark {
+    fn covers(self, entry: &Unwritten) -> bool {
+        (entry.at, entry.position) <= (self.at.unwrap_or(entry.at), self.position)
+    }
+}
+
 /// Entries of the backlog. What a client has removed meanwhile is not among them.
 #[derive(Clone, Debug, Default)]
 pub struct Page {
-    /// The position of the last one.
+    /// The position of the last one that was looked at.
     pub through: u64,
+    /// How far the history is with this page.
+    pub mark: Mark,
     /// Entries before the first one that the backlog has no more.
     pub missed: u64,
     pub processes: Vec<objects::Process>,
@@ -56,19 +74,23 @@ pub struct Census {
 pub struct History {
     shared: Arc<Shared>,
     waiting: IntGauge,
+    waited: IntGauge,
 }
 
 impl History {
     #[must_use]
     pub fn new(handle: Handle) -> Self {
-        let waiting = IntGauge::new(
-            "quorate_colonies_history_backlog",
-            "Entries that wait to be written to the history.",
-        );
-        let waiting = waiting.expect("the name is valid");
-        // Of two readers at one member the first is shown.
-        drop(handle.metrics().registry.register(Box::new(waiting.clone())));
-        Self { shared: Colonies::new(handle, Config::default()).shared, waiting }
+        let [waiting, waited] = [
+            ("quorate_colonies_history_backlog", "Entries that wait to be written to the history."),
+            ("quorate_colonies_history_backlog_age_seconds", "How long the oldest of them has waited."),
+        ]
+        .map(|(name, help)| {
+            let gauge = IntGauge::new(name, help).expect("the name is valid");
+            // Of two readers at one member the first is shown.
+            drop(handle.metrics().registry.register(Box::new(gauge.clone())));
+            gauge
+        });
+        Self { shared: Colonies::new(handle, Config::default()).shared, waiting, waited }
     }
 
     /// What tells this cluster's positions from those of any other.
@@ -86,28 +108,40 @@ impl History {
 
     /// How many entries wait; the member's metrics say so from now on.
     pub fn measure(&self) -> u64 {
-        let waiting = self.shared.handle.store().read().len(JOBS_BACKLOG);
+        let tables = self.shared.handle.store().read();
+        let (waiting, oldest) = (tables.len(JOBS_BACKLOG), jobs::backlog(&tables, 0, 1).pop());
+        let nanos = oldest.map_or(0, |oldest| super::recurring::now().saturating_sub(oldest.at));
+        self.waited.set((nanos / 1_000_000_000).cast_signed());
         self.waiting.set(i64::try_from(waiting).unwrap_or(i64::MAX));
         waiting
     }
 
-    /// The entries after a position.
-    pub async fn page(&self, after: u64) -> Result<Page, HistoryError> {
+    /// The oldest entries that wait, but for those that the history has by `mark`.
+    pub async fn page(&self, mark: Mark) -> Result<Page, HistoryError> {
         self.shared.fresh().await?;
-        let (entries, last) = {
+        let (entries, through, last) = {
             let tables = self.shared.handle.store().read();
-            (jobs::backlog(&tables, after, PAGE_ENTRIES_MAX), jobs::last_position(&tables))
+            (
+                jobs::backlog(&tables, 0, PAGE_ENTRIES_MAX),
+                jobs::written_position(&tables),
+                jobs::last_position(&tables),
+            )
         };
-        if after > last {
+        if mark.at.is_none() && mark.position > last {
             return Err(HistoryError(format!(
-                "the history is at position {after}, and the cluster only at {last}: was it started from older folders?"
+                "the history is at position {}, and the cluster only at {last}: if it was started from older data, delete its \
+                 row of quorate_history and start the leader again",
+                mark.position
             )));
         }
-        let through = entries.first().map_or(last, |first| first.position - 1);
-        let (mut page, mut bytes) = (Page { through, missed: through - after, ..Page::default() }, 0);
+        let missed = entries.first().map_or(0, |_| through.saturating_sub(mark.position));
+        let (mut page, mut bytes) = (Page { through, mark, missed, ..Page::default() }, 0);
         for entry in entries {
-            bytes += self.add(&mut page, entry).await?;
             page.through = entry.position;
+            if !mark.covers(&entry) {
+                bytes += self.add(&mut page, entry).await?;
+                page.mark = Mark { position: entry.position, at: Some(entry.at) };
+            }
             if bytes > PAGE_BYTES {
                 break;
             }
@@ -179,5 +213,20 @@ impl Shared {
             while jobs::written_position(&store.read()) < last && visible.changed().await.is_ok() {}
         };
         drop(tokio::time::timeout(REMOVAL_PATIENCE, following).await);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_position_that_is_given_out_again_later_is_not_taken_for_written() {
+        let entry = |position, at| Unwritten { position, at, what: Ended::Process(Number(1)) };
+        let mark = Mark { position: 12, at: Some(100) };
+        assert!(mark.covers(&entry(5, 90)) && mark.covers(&entry(12, 100)));
+        assert!(!mark.covers(&entry(13, 100)) && !mark.covers(&entry(6, 101)));
+        let of_older = Mark { at: None, ..mark };
+        assert!(of_older.covers(&entry(12, 101)) && !of_older.covers(&entry(13, 90)));
     }
 }

@@ -46,7 +46,7 @@ use crate::listener::{
 };
 
 pub use founding::{FoundingError, Terms, found};
-pub use history::{Census, History, HistoryError, Page};
+pub use history::{Census, History, HistoryError, Mark, Page};
 pub use replays::Nonces;
 
 pub(crate) use admin::all_colonies;

@@ -11,6 +11,8 @@ pub(super) const KIND: u8 = 1;
 pub(super) const UPKEEP: u8 = 2;
 /// The kind of those for space and nonces.
 pub(super) const GUARDS: u8 = 3;
+/// The kind of the one that has numbers follow the clock.
+pub(super) const NUMBERING: u8 = 4;
 const VERSION: u8 = 1;
 
 /// Why bytes are no command of this model.
@@ -32,6 +34,7 @@ fn kind_of(action: &Action) -> u8 {
     match action {
         Action::SetPolicy(_) | Action::Written { .. } | Action::Renew | Action::Import(_) => UPKEEP,
         Action::SetSpace { .. } | Action::UseNonce(_) => GUARDS,
+        Action::NumberByTime => NUMBERING,
         _ => KIND,
     }
 }
@@ -44,7 +47,7 @@ pub fn encode(command: &Command) -> Bytes {
 
 pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
     match bytes.get(..2) {
-        Some(&[KIND | UPKEEP | GUARDS, VERSION]) => {}
+        Some(&[KIND | UPKEEP | GUARDS | NUMBERING, VERSION]) => {}
         Some(&[kind, version]) => return Err(DecodeError::Unknown { kind, version }),
         _ => return Err(DecodeError::Unreadable),
     }
@@ -102,7 +105,7 @@ mod tests {
             assert!(decode(&bytes.slice(..len)).is_err(), "{len}");
         }
         assert_eq!(decode(&[&bytes[..], b"x"].concat().into()), Err(DecodeError::Unreadable));
-        assert_eq!(decode(&vec![4, 1, 0].into()), Err(DecodeError::Unknown { kind: 4, version: 1 }));
+        assert_eq!(decode(&vec![5, 1, 0].into()), Err(DecodeError::Unknown { kind: 5, version: 1 }));
     }
 
     #[test]

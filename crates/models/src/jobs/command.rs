@@ -398,6 +398,9 @@ pub enum Action {
         bytes_max: u64,
     },
     UseNonce(Nonce),
+
+    /// From now on numbers keep up with the wall clock, so that none is given out again after data were lost.
+    NumberByTime,
 }
 
 impl Action {
@@ -434,6 +437,7 @@ impl Action {
                 | Self::Renew
                 | Self::SetSpace { .. }
                 | Self::UseNonce(_)
+                | Self::NumberByTime
         )
     }
 

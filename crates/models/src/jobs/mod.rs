@@ -37,6 +37,7 @@ mod leases;
 mod logs;
 mod model;
 mod nonces;
+mod numbering;
 mod objects;
 mod parties;
 mod policy;
@@ -74,6 +75,7 @@ pub use leases::busy_executors;
 pub use logs::{Log, LogQuery, LogsOf, log, logs};
 pub use model::Jobs;
 pub use nonces::{Nonce, is_known};
+pub use numbering::{number_at, numbers_by_time};
 pub use objects::{Found, Object, What, find, get, list, number_of_objects};
 pub use parties::{
     Blueprint, Change, Colony, Cron, Definition, Executor, ExecutorState, File, Function, Generator,

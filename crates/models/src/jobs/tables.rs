@@ -3,7 +3,7 @@
 use quorate_store::TableId;
 
 use super::Jobs;
-use super::codec::{GUARDS, KIND, UPKEEP};
+use super::codec::{GUARDS, KIND, NUMBERING, UPKEEP};
 use crate::{Model, Table};
 
 /// Who owns the cluster, its salt and settings, and the next number.
@@ -54,6 +54,8 @@ pub const JOBS_SPACE: TableId = TableId(0x65);
 pub const JOBS_ATTEMPTS: TableId = TableId(0x66);
 /// Nonces of recent calls, by time.
 pub const JOBS_NONCES: TableId = TableId(0x67);
+/// One empty row, once numbers keep up with the clock.
+pub const JOBS_NUMBERING: TableId = TableId(0x68);
 
 const fn table(id: TableId) -> Table {
     Table::compared(id, Jobs::ID).filled_by(KIND)
@@ -84,4 +86,5 @@ pub(super) const TABLES: &[Table] = &[
     table(JOBS_SPACE).filled_by(GUARDS),
     table(JOBS_ATTEMPTS).filled_by(GUARDS),
     table(JOBS_NONCES).filled_by(GUARDS),
+    table(JOBS_NUMBERING).filled_by(NUMBERING),
 ];

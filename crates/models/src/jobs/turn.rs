@@ -159,6 +159,7 @@ impl<'a> Turn<'a> {
             Action::Import(batch) => self.import(batch),
             Action::SetSpace { bytes_max } => self.set_space(*bytes_max),
             Action::UseNonce(nonce) => self.use_nonce(nonce),
+            Action::NumberByTime => self.number_by_time(),
         }
     }
 
@@ -174,11 +175,6 @@ impl<'a> Turn<'a> {
 
     pub fn now(&self) -> u64 {
         self.stamps.wall_time.0
-    }
-
-    pub fn next_number(&mut self) -> Number {
-        self.meta.next += 1;
-        Number(self.meta.next)
     }
 
     /// Counts a record that is removed; a slice ends where it has removed enough.

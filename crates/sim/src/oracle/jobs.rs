@@ -77,6 +77,7 @@ pub struct JobsCounts {
 /// The reference implementation of the jobs model.
 #[derive(Clone, Debug, Default)]
 pub struct JobsOracle {
+    numbers_by_time: bool,
     last: u64,
     has_owner: bool,
     colony: Option<Identity>,
@@ -115,6 +116,9 @@ impl JobsOracle {
     }
 
     fn next(&mut self) -> Number {
+        if self.numbers_by_time {
+            self.last = self.last.max(quorate_models::jobs::number_at(quorate_ids::WallTime(self.now)).0);
+        }
         self.last += 1;
         Number(self.last)
     }
@@ -239,6 +243,7 @@ impl JobsOracle {
                     self.sweeps.insert(stamps.cluster_time.0 + FIRST_SWEEP_NANOS);
                 }
             }
+            Action::NumberByTime => self.numbers_by_time = true,
             Action::UseNonce(nonce) => {
                 if self.nonces.get(&nonce.issued).is_some_and(|attempt| *attempt != nonce.attempt) {
                     return Err(Refusal::Replayed);

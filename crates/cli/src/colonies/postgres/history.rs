@@ -6,7 +6,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
-use quorate::colonies::{History, Page};
+use quorate::colonies::{History, Mark, Page};
 use quorate_colonies::time;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -113,6 +113,14 @@ async fn prepare(client: &mut Client, cluster: &str) -> anyhow::Result<()> {
         let create = "CREATE TABLE quorate_history (cluster text PRIMARY KEY, position bigint NOT NULL)";
         transaction.batch_execute(create).await?;
     }
+    // Older versions move the position alone: a time counts for the position that it was written with.
+    let has_times =
+        "SELECT FROM pg_attribute WHERE attrelid = 'quorate_history'::regclass AND attname = 'time_nanos'";
+    if transaction.query_opt(has_times, &[]).await?.is_none() {
+        transaction
+            .batch_execute("ALTER TABLE quorate_history ADD time_nanos bigint, ADD time_position bigint")
+            .await?;
+    }
     transaction
         .execute("INSERT INTO quorate_history VALUES ($1, 0) ON CONFLICT DO NOTHING", &[&cluster])
         .await?;
@@ -121,9 +129,12 @@ async fn prepare(client: &mut Client, cluster: &str) -> anyhow::Result<()> {
 
 async fn write_page(client: &mut Client, history: &History) -> anyhow::Result<()> {
     let (transaction, cluster) = (begin(client).await?, history.cluster());
-    let lock = "SELECT position FROM quorate_history WHERE cluster = $1 FOR UPDATE";
-    let position: i64 = transaction.query_one(lock, &[&cluster]).await?.try_get(0)?;
-    let Page { through, missed, processes, graphs, logs } = history.page(position.try_into()?).await?;
+    let lock = "SELECT position, CASE WHEN time_position = position THEN time_nanos END FROM quorate_history \
+                WHERE cluster = $1 FOR UPDATE";
+    let row = transaction.query_one(lock, &[&cluster]).await?;
+    let (position, at): (i64, Option<i64>) = (row.try_get(0)?, row.try_get(1)?);
+    let mark = Mark { position: position.try_into()?, at: at.map(i64::cast_unsigned) };
+    let Page { through, mark, missed, processes, graphs, logs } = history.page(mark).await?;
     if !processes.is_empty() {
         // A process that was imported while it was open has left some here, under other ids.
         let ids: Vec<&String> = processes
@@ -141,8 +152,11 @@ async fn write_page(client: &mut Client, history: &History) -> anyhow::Result<()
     insert(&transaction, &ATTRIBUTES, attributes).await?;
     insert(&transaction, &GRAPHS, graphs.iter().map(|graph| json!(graph)).collect()).await?;
     insert(&transaction, &LOGS, logs.iter().map(|log| added(log, &time(log.timestamp))).collect()).await?;
-    let advance = "UPDATE quorate_history SET position = $2 WHERE cluster = $1";
-    transaction.execute(advance, &[&cluster, &i64::try_from(through)?]).await?;
+    let advance =
+        "UPDATE quorate_history SET position = $2, time_position = $2, time_nanos = $3 WHERE cluster = $1";
+    transaction
+        .execute(advance, &[&cluster, &i64::try_from(mark.position)?, &mark.at.map(u64::cast_signed)])
+        .await?;
     transaction.commit().await?;
     if missed > 0 {
         warn!(

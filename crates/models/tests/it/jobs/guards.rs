@@ -117,3 +117,15 @@ fn a_nonce_is_used_once_and_kept_no_longer_than_needed() {
         [true, true, true, false]
     );
 }
+
+#[test]
+fn a_cluster_that_lost_its_last_commands_gives_none_of_their_numbers_out_again() {
+    let [mut whole, mut restored] = [Machine::new(1), Machine::new(1)];
+    for machine in [&mut whole, &mut restored] {
+        machine.done(SERVER, Action::NumberByTime);
+    }
+    let lost = [(); 3].map(|()| whole.submit(job("worker")));
+    assert!(lost.is_sorted_by(|one, next| one < next));
+    restored.pass(1);
+    assert!(restored.submit(job("worker")) > lost[2]);
+}
