@@ -1,11 +1,12 @@
 //! Files on a real server of S3: what our command line uploads theirs downloads, and the other way round.
 
 use std::fs;
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use quorate_interop::{Process, free_ports, http_get, wait_until};
+use quorate_interop::{Process, free_ports, wait_until};
 use serde_json::json;
 
 use super::{SERVER_KEY, Servers, their_program};
@@ -31,7 +32,8 @@ fn store(tools: &Tools, folder: &Path) -> anyhow::Result<(Process, String)> {
     }
     let (mut process, endpoint) =
         (Process::start(&mut command, &folder.join("log"))?, format!("127.0.0.1:{first}"));
-    wait_until("SeaweedFS", || !process.is_running() || http_get(&endpoint, "/").is_ok())?;
+    // It does not hang up behind an answer, even where it is asked to.
+    wait_until("SeaweedFS", || !process.is_running() || TcpStream::connect(&endpoint).is_ok())?;
     Ok((process, endpoint))
 }
 
