@@ -112,6 +112,22 @@ fn members_that_come_back_after_another_went_on_alone_end_and_change_nothing() {
 }
 
 #[test]
+fn a_member_that_is_behind_does_not_remove_a_majority_that_runs() {
+    let (_guard, folder) = scratch();
+    let mut cluster = Cluster::start(binary(), &folder, 3).expect("members");
+    let [first, second, stale] = &mut cluster.members[..] else { unreachable!("three members") };
+    stale.kill();
+    second.wait_healthy().expect("the two have a leader");
+    ctl(&first.client, &["put", "key", "value"]);
+    stale.start_with(&["--force-new-cluster"]).expect("started");
+    ends_saying(stale, "would remove a majority that runs");
+    stale.start().expect("started");
+    stale.wait_healthy().expect("it serves");
+    assert!(ctl(&stale.client, &["get", "key"]).contains("value"));
+    assert_eq!(ctl(&first.client, &["member", "list"]).lines().count(), 3);
+}
+
+#[test]
 fn there_is_no_new_cluster_without_data() {
     let (_guard, folder) = scratch();
     let mut cluster = Cluster::plan(binary(), &folder, 1, &["--force-new-cluster"]).expect("a plan");

@@ -1,5 +1,6 @@
-//! What a member without data asks a running cluster: who it is (it was added before), or to be admitted.
+//! What a member asks a running cluster before it starts: who it is (it was added before), to be admitted, or how things stand.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use quorate_ids::{Incarnation, Monotonic};
@@ -7,6 +8,8 @@ use quorate_replica::Identity;
 use quorate_replica::joining::{
     Asking, AskingWants, Newcomer, NotAdmitted, Offer, Question, Reply, Told, believed,
 };
+use quorate_replica::membership::MemberList;
+use tokio::task::JoinSet;
 
 use super::log::with_callers_log;
 use super::start::StartError;
@@ -18,8 +21,8 @@ const JOIN_PATIENCE: Duration = Duration::from_secs(30);
 const JOIN_PAUSE: Duration = Duration::from_millis(500);
 /// How long the members may take to hear that this one was added.
 const ADDED_PATIENCE: Duration = Duration::from_secs(2);
-/// How long the peers may take to say that this member was removed while it was away.
-const REMOVED_PATIENCE: Duration = Duration::from_secs(2);
+/// How long a start waits for what a peer knows of a member that has data.
+const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Runs `ask` on a thread with a runtime of its own: the caller may be inside one.
 fn on_own_thread<T: Send>(ask: impl FnOnce(tokio::runtime::Runtime) -> T + Send) -> Result<T, StartError> {
@@ -86,7 +89,7 @@ pub fn peers_say_removed(config: &Config, join: &JoinConfig, me: Identity) -> Re
             for url in join.peers.iter().filter(|url| !own.contains(url)) {
                 let asking =
                     transport::ask_members(std::slice::from_ref(url), config.peer_tls.connector.as_deref());
-                if let Ok(Ok((cluster, members))) = tokio::time::timeout(REMOVED_PATIENCE, asking).await
+                if let Ok(Ok((cluster, members))) = tokio::time::timeout(ANSWER_PATIENCE, asking).await
                     && cluster == me.cluster
                 {
                     return members.was_removed(me.member);
@@ -96,6 +99,29 @@ pub fn peers_say_removed(config: &Config, join: &JoinConfig, me: Identity) -> Re
         });
         runtime.shutdown_background();
         says
+    })
+}
+
+/// What those say of their members who answer soon, at the addresses of `members` and of the initial cluster.
+pub fn ask_all_known(config: &Config, members: &MemberList) -> Result<Vec<Told>, StartError> {
+    let listed = members.iter().flat_map(|member| &member.peer_urls);
+    let urls: BTreeSet<_> = listed.chain(config.initial_cluster.iter().map(|(_, url)| url)).collect();
+    on_own_thread(|runtime| {
+        let mut asked = JoinSet::new();
+        for url in urls.into_iter().filter(|url| !config.advertise_peer_urls.contains(url)) {
+            let (url, tls) = (url.clone(), config.peer_tls.connector.clone());
+            let asking = async move {
+                tokio::time::timeout(
+                    ANSWER_PATIENCE,
+                    transport::ask(&url, tls.as_deref(), &Question::Members),
+                )
+                .await
+            };
+            asked.spawn_on(asking, runtime.handle());
+        }
+        let replies = runtime.block_on(asked.join_all()).into_iter().flatten().flatten();
+        runtime.shutdown_background();
+        replies.filter_map(|reply| if let Reply::Members(told) = reply { Some(told) } else { None }).collect()
     })
 }
 

@@ -11,7 +11,7 @@ use quorate_models::Feeds;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::envelope;
 use quorate_replica::event::{Event, Peer};
-use quorate_replica::joining::JoinRefusal;
+use quorate_replica::joining::{JoinRefusal, is_expected_by_a_majority};
 use quorate_replica::membership::{Member, MemberList, cluster_id, member_id};
 use quorate_replica::opening::{
     Founding, OpenConfig, OpenError, Stages, complete_move, move_to, open, pending_move,
@@ -80,6 +80,11 @@ pub enum StartError {
     InUse,
     #[error("force-new-cluster makes a cluster of a member's data, and this data folder has none")]
     NothingToForce,
+    #[error(
+        "force-new-cluster would remove a majority that runs, with all that only it has: start this member without the flag. If \
+         this member's data is to replace theirs, stop them first"
+    )]
+    MajorityRuns,
 }
 
 impl StartError {
@@ -108,8 +113,8 @@ pub fn start(mut config: Config) -> Result<Running, StartError> {
         config.initial_cluster = own.collect();
     }
     let disks = disks(&config)?;
-    if config.force_new_cluster && !holds_data(&disks, &open_config(&config).wal)? {
-        return Err(StartError::NothingToForce);
+    if config.force_new_cluster {
+        check_majority_is_lost(&config, &disks)?;
     }
     if config.give_up_data {
         tracing::warn!("giving up this member's log and store, as asked: it returns as a new incarnation");
@@ -171,16 +176,29 @@ fn join_by_request(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<
     move_to(disks.data.as_ref(), &offer).map_err(StartError::io("noting the cluster to join"))
 }
 
+/// Whose the data is, and the members of its last checkpoint.
+fn look_into(config: &Config, disks: &Disks) -> Result<(Identity, MemberList), StartError> {
+    let (feeds, now) = (Feeds::new(config.feed_bytes_max), Clock::start().now());
+    let as_it_is = OpenConfig { force_new_cluster: false, ..open_config(config) };
+    let stages = open(&disks.wal, &disks.data, as_it_is, None, feeds, now)?;
+    tell_tail(&stages);
+    Ok((stages.identity, stages.members))
+}
+
 fn was_removed(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<bool, StartError> {
-    let feeds = Feeds::new(config.feed_bytes_max);
-    let now = Clock::start().now();
-    let stages = open(&disks.wal, &disks.data, open_config(config), None, feeds, now)?;
-    let me = stages.identity;
-    if stages.members.was_removed(me.member) {
-        return Ok(true);
+    let (me, members) = look_into(config, disks)?;
+    Ok(members.was_removed(me.member) || joiner::peers_say_removed(config, join, me)?)
+}
+
+/// A guard against a flag given to the wrong member, or left on. A majority that can't be reached is not told from a lost one.
+fn check_majority_is_lost(config: &Config, disks: &Disks) -> Result<(), StartError> {
+    if !holds_data(disks, &open_config(config).wal)? {
+        return Err(StartError::NothingToForce);
     }
-    drop(stages);
-    joiner::peers_say_removed(config, join, me)
+    let (me, members) = look_into(config, disks)?;
+    let answers = joiner::ask_all_known(config, &members)?;
+    let runs = is_expected_by_a_majority(&answers, me, &config.advertise_peer_urls);
+    if runs { Err(StartError::MajorityRuns) } else { Ok(()) }
 }
 
 /// Where the log lies and where all else does, which may be one disk, and the lock on the data folder.

@@ -26,7 +26,7 @@ mod asking;
 mod codec;
 mod vitals;
 
-use quorate_ids::{ClusterId, Incarnation, MemberId};
+use quorate_ids::{ClusterId, Identity, Incarnation, MemberId};
 
 use crate::membership::{Member, MemberList};
 use crate::request::{MembershipRefusal, RequestError};
@@ -240,6 +240,19 @@ pub fn believed<'a>(answers: &'a [Told], peer_urls: &[String]) -> Option<&'a Tol
     (answered > others().count() / 2).then_some(newest)
 }
 
+/// Whether those who answered are a majority of a cluster that expects `me` at one of `peer_urls`. If it went on alone, they
+/// would hear from it there that they were removed.
+#[must_use]
+pub fn is_expected_by_a_majority(answers: &[Told], me: Identity, peer_urls: &[String]) -> bool {
+    let others = || answers.iter().filter(|told| told.cluster == me.cluster && told.by != me.member);
+    others().any(|Told { members, .. }| {
+        let voters = || members.iter().filter(|member| !member.is_learner);
+        let running = voters().filter(|voter| others().any(|told| told.by == voter.id)).count();
+        let is_here = |own: &Member| own.peer_urls.iter().any(|url| peer_urls.contains(url));
+        running > voters().count() / 2 && members.get(me.member).is_some_and(is_here)
+    })
+}
+
 /// Bytes that are no question or answer of this version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this is no question or answer about joining that this version knows")]
@@ -252,6 +265,19 @@ mod tests {
 
     fn told(by: u64, members: &MemberList) -> Told {
         Told { cluster: ClusterId(1), by: MemberId(by), members: members.clone() }
+    }
+
+    #[test]
+    fn a_minority_does_not_hold_up_a_survivor_nor_does_a_majority_a_copy_elsewhere() {
+        let me = Identity { cluster: ClusterId(1), member: MemberId(3), incarnation: Incarnation(1) };
+        let expects = |by: &[u64], me, url: &str| {
+            let answers: Vec<_> = by.iter().map(|by| told(*by, &founders())).collect();
+            is_expected_by_a_majority(&answers, me, &[url.to_owned()])
+        };
+        assert!(expects(&[1, 2], me, "http://m3"));
+        assert!(!expects(&[1, 1, 3], me, "http://m3"));
+        assert!(!expects(&[1, 2], me, "http://elsewhere"));
+        assert!(!expects(&[1, 2], Identity { cluster: ClusterId(2), ..me }, "http://m3"));
     }
 
     fn founders() -> MemberList {
