@@ -1,5 +1,7 @@
 //! Signed calls to a server, or to the next one where it can't be reached.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
@@ -35,13 +37,21 @@ pub struct Client {
     pub servers: Vec<Address>,
     /// `None`: without TLS.
     pub tls: Option<ClientTls>,
+    /// The server to begin with: those that did not answer come last.
+    first: Arc<AtomicUsize>,
 }
 
 impl Client {
+    pub fn new(servers: Vec<Address>, tls: Option<ClientTls>) -> Self {
+        Self { servers, tls, first: Arc::default() }
+    }
+
     /// Calls, and returns what the answer says. Each field of `message` is one of the call's.
     pub async fn call(&self, kind: &str, key: Option<&Key>, message: Value) -> anyhow::Result<Value> {
-        let (last, others) = self.servers.split_last().context("no server is named")?;
-        for server in others {
+        let (first, mut servers) = (self.first.load(Ordering::Relaxed), Vec::from_iter(&self.servers));
+        servers.rotate_left(first);
+        let (last, others) = servers.split_last().context("no server is named")?;
+        for (tried, server) in (1..).zip(others) {
             // One that is frozen takes connections; and a call that was sent to it can't be sent to another.
             let asked = json!({});
             let answers =
@@ -49,6 +59,7 @@ impl Client {
             if matches!(answers.await, Ok(Ok(_))) {
                 return self.call_at(server, kind, key, &message).await;
             }
+            self.first.store((first + tried) % servers.len(), Ordering::Relaxed);
         }
         match self.call_at(last, kind, key, &message).await {
             Err(error) if others.is_empty() && error.is::<Unreachable>() => bail!(
@@ -143,4 +154,38 @@ pub struct Refused {
 struct Unreachable {
     server: String,
     why: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// A server that says `answer` to everybody, and the count of its connections.
+    async fn server(answer: &'static str) -> (Address, Arc<AtomicUsize>) {
+        let (listener, count) =
+            (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<AtomicUsize>::default());
+        let (port, counted) = (listener.local_addr().unwrap().port(), Arc::clone(&count));
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                counted.fetch_add(1, Ordering::Relaxed);
+                while stream.read_u8().await.unwrap() != b'}' {}
+                stream.write_all(answer.as_bytes()).await.unwrap();
+            }
+        });
+        (Address { host: "127.0.0.1".to_owned(), port }, count)
+    }
+
+    #[tokio::test]
+    async fn a_server_that_did_not_answer_is_not_waited_for_at_each_call() {
+        let ((mute, asked), (good, _)) =
+            (server("").await, server("HTTP/1.0 200 OK\r\n\r\n{\"payload\":\"e30=\"}").await);
+        let client = Client::new(vec![mute, good], None);
+        for _ in 0..3 {
+            assert_eq!(client.call("getcoloniesmsg", None, json!({})).await.unwrap(), json!({}));
+        }
+        assert_eq!(asked.load(Ordering::Relaxed), 1);
+    }
 }

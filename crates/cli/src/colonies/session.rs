@@ -110,7 +110,7 @@ impl Session {
         let tls = switch("COLONIES_TLS")?.or(switch("COLONIES_SERVER_TLS")?);
         let has_tls = !ways.insecure && tls.unwrap_or(false);
         Ok(Self {
-            client: Client { servers, tls: has_tls.then(|| trusting(ways.skip_tls_verify)).transpose()? },
+            client: Client::new(servers, has_tls.then(|| trusting(ways.skip_tls_verify)).transpose()?),
             json: ways.json,
         })
     }

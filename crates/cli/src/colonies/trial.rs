@@ -73,7 +73,7 @@ impl Trial {
 
     /// Sees to it that the colony and its executor are there.
     pub async fn settle(&self, port: u16) -> anyhow::Result<()> {
-        let client = Client { servers: vec![Address { host: "127.0.0.1".to_owned(), port }], tls: None };
+        let client = Client::new(vec![Address { host: "127.0.0.1".to_owned(), port }], None);
         let is_there = || client.call("getcolonymsg", Some(&self.executor), json!({ "colonyname": COLONY }));
         if is_there().await.is_ok() {
             return Ok(());

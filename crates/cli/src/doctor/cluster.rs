@@ -72,7 +72,7 @@ fn judge_nodes(all: &[Seen], findings: &mut Findings) {
 async fn judge_endpoints(urls: Vec<String>, settings: &Settings, findings: &mut Findings) -> bool {
     let answers = ctl::each(urls, |url| {
         let settings = settings.clone();
-        async move { Metrics::fetch(&url, "/metrics", &settings).await.map_err(|error| error.context(url)) }
+        async move { Metrics::of_member(&url, &settings).await.map_err(|error| error.context(url)) }
     });
     let mut leaders = Vec::new();
     for answer in answers.await {
@@ -88,8 +88,7 @@ async fn judge_endpoints(urls: Vec<String>, settings: &Settings, findings: &mut 
 
 async fn ask(client: Client, settings: Settings, member: Member) -> Seen {
     let url = member.client_ur_ls.first().map_or("", String::as_str);
-    let (status, metrics) =
-        tokio::join!(status(&client, &member), Metrics::fetch(url, "/metrics", &settings));
+    let (status, metrics) = tokio::join!(status(&client, &member), Metrics::of_member(url, &settings));
     Seen { member, status, metrics }
 }
 

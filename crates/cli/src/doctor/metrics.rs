@@ -24,6 +24,13 @@ pub struct Metrics {
 }
 
 impl Metrics {
+    /// Those of a port for etcd's clients. It asks for no password, and is sent none.
+    pub async fn of_member(url: &str, settings: &Settings) -> anyhow::Result<Self> {
+        let mut settings = settings.clone();
+        settings.user = None;
+        Self::fetch(url, "/metrics", &settings).await
+    }
+
     /// What is at `path`, which is mostly `/metrics`.
     pub async fn fetch(url: &str, path: &str, settings: &Settings) -> anyhow::Result<Self> {
         let patience = settings.command_timeout;
