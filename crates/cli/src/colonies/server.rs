@@ -120,15 +120,16 @@ enum Store {
 
 impl Start {
     pub fn run(self, ways: &Ways) -> anyhow::Result<ExitCode> {
-        let has_history = self.store == Some(Store::Postgres);
-        if has_history {
+        let target = if self.store == Some(Store::Postgres) {
             self.database.check()?;
-            if switch("COLONIES_DB_TIMESCALEDB")? == Some(true) {
-                warn!("COLONIES_DB_TIMESCALEDB: a hypertable that is there is used, but none is made");
+            let is_timescale = switch("COLONIES_DB_TIMESCALEDB")? == Some(true);
+            Some(history::Target { database: self.database, is_timescale })
+        } else {
+            if self.database.is_named() && variable("COLONIES_DB_HOST").is_none() {
+                info!("--db...: no database is used without --store postgres");
             }
-        } else if self.database.is_named() && variable("COLONIES_DB_HOST").is_none() {
-            info!("--db...: no database is used without --store postgres");
-        }
+            None
+        };
         if self.initdb || self.datadir.is_some() || self.dbtype.is_some() {
             info!("--dbtype, --datadir and --initdb are not needed, and change nothing");
         }
@@ -160,11 +161,11 @@ impl Start {
         start.notes.iter().for_each(|note| info!("{note}"));
         process::raise_open_files();
         memory::give_back();
-        process::runtime()?.block_on(serve(&start.settings, has_history.then_some(self.database)))
+        process::runtime()?.block_on(serve(&start.settings, target))
     }
 }
 
-async fn serve(settings: &facade::Settings, database: Option<Database>) -> anyhow::Result<ExitCode> {
+async fn serve(settings: &facade::Settings, target: Option<history::Target>) -> anyhow::Result<ExitCode> {
     let mut signals = StopSignals::install()?;
     let server = facade::Server::start(settings)?;
     info!(Name = settings.name, Port = settings.api_port, "Starting a Colonies server");
@@ -190,8 +191,8 @@ async fn serve(settings: &facade::Settings, database: Option<Database>) -> anyho
         },
         _ = signals.next() => return Ok(signals.stop_with(server.shutdown()).await),
     }
-    if let Some(database) = database {
-        tokio::spawn(history::write(server.history(), database));
+    if let Some(target) = target {
+        tokio::spawn(history::write(server.history(), target));
     }
     if server.member().handle().status().is_leader {
         info!("Colonies server came leader");

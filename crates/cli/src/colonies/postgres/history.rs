@@ -37,17 +37,24 @@ const WRITTEN: [(Table, &[&str]); 7] = [
     (STATISTICS, &[]),
 ];
 
+/// Where the history goes.
+pub struct Target {
+    pub database: Database,
+    /// A table of logs that is made here is a hypertable of TimescaleDB.
+    pub is_timescale: bool,
+}
+
 struct Writer {
     history: History,
-    database: Database,
+    target: Target,
     connection: Option<Connection>,
     /// The minute since 1970 whose statistics were written last.
     counted: u64,
 }
 
 /// Never returns. What fails is said once, and tried again.
-pub async fn write(history: History, database: Database) {
-    let mut writer = Writer { history, database, connection: None, counted: 0 };
+pub async fn write(history: History, target: Target) {
+    let mut writer = Writer { history, target, connection: None, counted: 0 };
     let mut said = None;
     loop {
         let mut pause = if writer.history.measure() < HURRY_ENTRIES { PAUSE } else { Duration::ZERO };
@@ -57,7 +64,7 @@ pub async fn write(history: History, database: Database) {
                 turn.context("PostgreSQL does not answer").flatten().map_err(|error| format!("{error:#}"));
             match &outcome {
                 _ if said.as_ref() == Some(&outcome) => {}
-                Ok(()) => info!("The history is written to {:?}", writer.database),
+                Ok(()) => info!("The history is written to {:?}", writer.target.database),
                 Err(why) => warn!("The history waits in the cluster: {why}"),
             }
             if said.insert(outcome).is_err() {
@@ -75,8 +82,9 @@ impl Writer {
         let client = match &mut self.connection {
             Some(connection) => &mut connection.client,
             none => {
-                let client = &mut none.insert(self.database.connect().await?).client;
-                prepare(client, &self.history.cluster()).await.context("cannot make its tables")?;
+                let client = &mut none.insert(self.target.database.connect().await?).client;
+                let prepared = prepare(client, &self.history.cluster(), self.target.is_timescale).await;
+                prepared.context("cannot make its tables")?;
                 client
             }
         };
@@ -99,13 +107,16 @@ async fn begin(client: &mut Client) -> anyhow::Result<Transaction<'_>> {
 }
 
 /// Tables that are there stay as they are.
-async fn prepare(client: &mut Client, cluster: &str) -> anyhow::Result<()> {
+async fn prepare(client: &mut Client, cluster: &str, is_timescale: bool) -> anyhow::Result<()> {
     let transaction = begin(client).await?;
     for (table, indexes) in &WRITTEN {
         if !has_table(&transaction, table.name).await? {
             transaction.batch_execute(&table.create()).await?;
             for columns in *indexes {
                 transaction.batch_execute(&format!("CREATE INDEX ON {} ({columns})", table.name)).await?;
+            }
+            if is_timescale && table.name == LOGS.name {
+                partition_logs(&transaction).await?;
             }
         }
     }
@@ -125,6 +136,22 @@ async fn prepare(client: &mut Client, cluster: &str) -> anyhow::Result<()> {
         .execute("INSERT INTO quorate_history VALUES ($1, 0) ON CONFLICT DO NOTHING", &[&cluster])
         .await?;
     Ok(transaction.commit().await?)
+}
+
+/// By days, as Colonies has them. Without the extension the history is worth more than its layout.
+async fn partition_logs(transaction: &Transaction<'_>) -> anyhow::Result<()> {
+    if transaction.query_opt("SELECT FROM pg_extension WHERE extname = 'timescaledb'", &[]).await?.is_none() {
+        warn!(
+            "COLONIES_DB_TIMESCALEDB: the database lacks the extension timescaledb; {} is a plain table",
+            LOGS.name
+        );
+        return Ok(());
+    }
+    let partition = format!(
+        "SELECT create_hypertable('{}', 'added', chunk_time_interval => interval '1 day')",
+        LOGS.name
+    );
+    Ok(transaction.batch_execute(&partition).await?)
 }
 
 async fn write_page(client: &mut Client, history: &History) -> anyhow::Result<()> {

@@ -56,6 +56,8 @@ impl<'a> Postgres<'a> {
             ("COLONIES_DB_HOST", "localhost"),
             ("COLONIES_DB_PORT", &self.port),
             ("COLONIES_DB_USER", "postgres"),
+            // This one has no such extension.
+            ("COLONIES_DB_TIMESCALEDB", "true"),
             ("COLONIES_DB_PASSWORD", PASSWORD),
         ];
         all.map(|(name, value)| (name, value.to_owned())).into()
