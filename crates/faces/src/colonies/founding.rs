@@ -3,6 +3,7 @@
 use quorate_member::Handle;
 use quorate_models::jobs::{self, Action, Command, Identity, Jobs, Refusal, Reply, Salt};
 use quorate_replica::RequestError;
+use quorate_store::Tables;
 
 /// Whose a cluster is, and what its servers are started with.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,14 +85,15 @@ pub async fn found(handle: &Handle, terms: &Terms) -> Result<(), FoundingError> 
     }
     set_policy(handle, terms).await?;
     set_space(handle, terms.history_bytes_max).await?;
-    number_by_time(handle).await
+    switch_on(handle, jobs::numbers_by_time, Action::NumberByTime).await?;
+    switch_on(handle, jobs::is_amended, Action::Amend).await
 }
 
-async fn number_by_time(handle: &Handle) -> Result<(), FoundingError> {
-    if jobs::numbers_by_time(&handle.store().read()) {
+async fn switch_on(handle: &Handle, is_on: fn(&Tables) -> bool, action: Action) -> Result<(), FoundingError> {
+    if is_on(&handle.store().read()) {
         return Ok(());
     }
-    match act(handle, Identity::default(), Action::NumberByTime).await {
+    match act(handle, Identity::default(), action).await {
         // The server that is upgraded last says it again.
         Err(FoundingError::Request(RequestError::TooNew)) => Ok(()),
         outcome => outcome,

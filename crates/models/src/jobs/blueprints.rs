@@ -56,6 +56,7 @@ impl Turn<'_> {
 
     pub(super) fn add_blueprint(&mut self, new: &NewBlueprint) -> Done {
         let (colony, by) = self.keeper(&new.colony)?;
+        self.check_room_to_look_after(colony.number, new)?;
         let blueprint = Blueprint {
             colony: colony.number,
             created: self.now(),
@@ -70,6 +71,11 @@ impl Turn<'_> {
         }
         self.look_after(colony.number, new, number, &by);
         Ok(Reply::Made(number))
+    }
+
+    /// A removal is never refused: it starts one process for a blueprint that there was room for.
+    fn check_room_to_look_after(&self, colony: Number, new: &NewBlueprint) -> Result<(), Refusal> {
+        if new.job.is_some() && super::is_amended(self.tables) { self.check_room(colony, 1) } else { Ok(()) }
     }
 
     fn look_after(&mut self, colony: Number, new: &NewBlueprint, number: Number, by: &Initiator) {
@@ -109,6 +115,9 @@ impl Turn<'_> {
             ..new.blueprint.clone()
         };
         let is_new = after.generation != before.is.generation;
+        if is_new {
+            self.check_room_to_look_after(colony.number, new)?;
+        }
         objects::add(self.tables, before.number, &after, new.document.0.as_bytes());
         if is_new {
             self.look_after(colony.number, new, before.number, &by);

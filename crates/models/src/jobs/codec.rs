@@ -13,6 +13,8 @@ pub(super) const UPKEEP: u8 = 2;
 pub(super) const GUARDS: u8 = 3;
 /// The kind of the one that has numbers follow the clock.
 pub(super) const NUMBERING: u8 = 4;
+/// The kind of the one that puts amended rules in force.
+pub(super) const AMENDING: u8 = 5;
 const VERSION: u8 = 1;
 
 /// Why bytes are no command of this model.
@@ -35,6 +37,7 @@ fn kind_of(action: &Action) -> u8 {
         Action::SetPolicy(_) | Action::Written { .. } | Action::Renew | Action::Import(_) => UPKEEP,
         Action::SetSpace { .. } | Action::UseNonce(_) => GUARDS,
         Action::NumberByTime => NUMBERING,
+        Action::Amend => AMENDING,
         _ => KIND,
     }
 }
@@ -47,7 +50,7 @@ pub fn encode(command: &Command) -> Bytes {
 
 pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
     match bytes.get(..2) {
-        Some(&[KIND | UPKEEP | GUARDS | NUMBERING, VERSION]) => {}
+        Some(&[KIND | UPKEEP | GUARDS | NUMBERING | AMENDING, VERSION]) => {}
         Some(&[kind, version]) => return Err(DecodeError::Unknown { kind, version }),
         _ => return Err(DecodeError::Unreadable),
     }
@@ -105,7 +108,7 @@ mod tests {
             assert!(decode(&bytes.slice(..len)).is_err(), "{len}");
         }
         assert_eq!(decode(&[&bytes[..], b"x"].concat().into()), Err(DecodeError::Unreadable));
-        assert_eq!(decode(&vec![5, 1, 0].into()), Err(DecodeError::Unknown { kind: 5, version: 1 }));
+        assert_eq!(decode(&vec![6, 1, 0].into()), Err(DecodeError::Unknown { kind: 6, version: 1 }));
     }
 
     #[test]

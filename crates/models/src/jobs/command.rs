@@ -401,6 +401,8 @@ pub enum Action {
 
     /// From now on numbers keep up with the wall clock, so that none is given out again after data were lost.
     NumberByTime,
+    /// From now on processes and workflows go whole, and blueprints keep to the bound of open processes.
+    Amend,
 }
 
 impl Action {
@@ -438,6 +440,7 @@ impl Action {
                 | Self::SetSpace { .. }
                 | Self::UseNonce(_)
                 | Self::NumberByTime
+                | Self::Amend
         )
     }
 

@@ -15,6 +15,7 @@
 
 mod access;
 mod aliases;
+mod amendments;
 mod attempts;
 mod attributes;
 mod backlog;
@@ -56,6 +57,7 @@ mod workflows;
 
 pub use access::{Denied, Member, colony_owner, member, server_owner};
 pub use aliases::{id_of, imported_as};
+pub use amendments::is_amended;
 pub use attributes::{attribute_id, process_with};
 pub use backlog::{Ended, Unwritten, backlog, last_position, written_position};
 pub use blueprints::reconciling;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_ids::{ClusterTime, WallTime};
 use quorate_store::Tables;
 
-use super::codec::{GUARDS, KIND, NUMBERING, UPKEEP, decode};
+use super::codec::{AMENDING, GUARDS, KIND, NUMBERING, UPKEEP, decode};
 use super::feed::{Event, Feed};
 use super::indexes::{Clock, parse_deadline};
 use super::objects;
@@ -60,6 +60,7 @@ impl Model for Jobs {
         Kind { model: Self::ID, first: UPKEEP, last: UPKEEP, version: 1, since: Level(6) },
         Kind { model: Self::ID, first: GUARDS, last: GUARDS, version: 1, since: Level(7) },
         Kind { model: Self::ID, first: NUMBERING, last: NUMBERING, version: 1, since: Level(9) },
+        Kind { model: Self::ID, first: AMENDING, last: AMENDING, version: 1, since: Level(10) },
     ];
     /// On the heap, so that commands of other models do not carry room for it.
     type Command = Box<Command>;

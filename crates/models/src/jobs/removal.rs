@@ -46,30 +46,43 @@ impl Turn<'_> {
 
     pub(super) fn forget_process(&mut self, number: Number, process: &Process) -> Result<(), Stop> {
         self.spend()?;
-        self.forget_logs_of(number, process.colony)?;
+        self.forget_additions(number, process)?;
+        self.forget_below(JOBS_EDGES, &number.key())?;
         self.weigh_process(number, Way::Out);
-        // Where the slice ends in between, what is left of it counts.
-        self.forget_parts(number).inspect_err(|_| self.weigh_process(number, Way::In))?;
         // The lanes are left by what stands in the targets.
         self.change(number, Some(process), None);
-        self.forget_below(JOBS_TARGETS, &number.key())?;
+        self.at_once(|turn| turn.forget_below(JOBS_TARGETS, &number.key()))?;
         rows::remove(self.tables, JOBS_OUTCOMES, &number.key());
         Ok(())
     }
 
-    fn forget_parts(&mut self, process: Number) -> Result<(), Stop> {
-        self.forget_attributes(process)?;
-        self.forget_below(super::tables::JOBS_CHANNELS, &process.key())?;
-        self.forget_below(JOBS_EDGES, &process.key())
+    /// What was added to a process while it ran, of which there may be any number.
+    fn forget_additions(&mut self, number: Number, process: &Process) -> Result<(), Stop> {
+        self.forget_logs_of(number, process.colony)?;
+        self.weigh_process(number, Way::Out);
+        let forgotten = self.forget_attributes(number);
+        // What is left of it counts.
+        self.weigh_process(number, Way::In);
+        forgotten?;
+        self.forget_below(super::tables::JOBS_CHANNELS, &number.key())
     }
 
     pub(super) fn forget_graph(&mut self, number: Number) -> Result<(), Stop> {
-        for member in edges(self.tables, number, Role::Member) {
-            if let Some(process) = process_of(self.tables, member) {
-                self.forget_process(member, &process)?;
-            }
+        let members = edges(self.tables, number, Role::Member);
+        let each = |turn: &mut Self, forget: fn(&mut Self, Number, &Process) -> Result<(), Stop>| {
+            members.iter().try_for_each(|&member| {
+                process_of(turn.tables, member).map_or(Ok(()), |process| forget(turn, member, &process))
+            })
+        };
+        if super::is_amended(self.tables) {
+            self.spend()?;
+            each(self, Self::forget_additions)?;
         }
-        self.forget_below(JOBS_EDGES, &number.key())?;
+        // Without some of its processes it would be in another state, and be looked for in vain.
+        self.at_once(|turn| {
+            each(turn, Self::forget_process)?;
+            turn.forget_below(JOBS_EDGES, &number.key())
+        })?;
         if let Some(graph) = graph_of(self.tables, number) {
             self.change_graph(number, Some(&graph), None);
         }

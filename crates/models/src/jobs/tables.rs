@@ -3,7 +3,7 @@
 use quorate_store::TableId;
 
 use super::Jobs;
-use super::codec::{GUARDS, KIND, NUMBERING, UPKEEP};
+use super::codec::{AMENDING, GUARDS, KIND, NUMBERING, UPKEEP};
 use crate::{Model, Table};
 
 /// Who owns the cluster, its salt and settings, and the next number.
@@ -56,6 +56,8 @@ pub const JOBS_ATTEMPTS: TableId = TableId(0x66);
 pub const JOBS_NONCES: TableId = TableId(0x67);
 /// One empty row, once numbers keep up with the clock.
 pub const JOBS_NUMBERING: TableId = TableId(0x68);
+/// One empty row, once the amended rules hold.
+pub const JOBS_AMENDMENTS: TableId = TableId(0x69);
 
 const fn table(id: TableId) -> Table {
     Table::compared(id, Jobs::ID).filled_by(KIND)
@@ -87,4 +89,5 @@ pub(super) const TABLES: &[Table] = &[
     table(JOBS_ATTEMPTS).filled_by(GUARDS),
     table(JOBS_NONCES).filled_by(GUARDS),
     table(JOBS_NUMBERING).filled_by(NUMBERING),
+    table(JOBS_AMENDMENTS).filled_by(AMENDING),
 ];

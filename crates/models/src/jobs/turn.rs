@@ -160,6 +160,7 @@ impl<'a> Turn<'a> {
             Action::SetSpace { bytes_max } => self.set_space(*bytes_max),
             Action::UseNonce(nonce) => self.use_nonce(nonce),
             Action::NumberByTime => self.number_by_time(),
+            Action::Amend => self.amend(),
         }
     }
 
@@ -181,6 +182,17 @@ impl<'a> Turn<'a> {
     pub fn spend(&mut self) -> Result<(), Stop> {
         self.left = self.left.checked_sub(1).ok_or(Stop::More)?;
         Ok(())
+    }
+
+    /// Removes what one command could make, and what must not be left half: the slice ends behind it at the earliest.
+    pub fn at_once(&mut self, remove: impl FnOnce(&mut Self) -> Result<(), Stop>) -> Result<(), Stop> {
+        if !super::is_amended(self.tables) {
+            return remove(self);
+        }
+        let left = std::mem::replace(&mut self.left, usize::MAX);
+        let removed = remove(self);
+        self.left = left.saturating_sub(usize::MAX - self.left);
+        removed
     }
 
     /// A process, and the member of its colony that the caller is.

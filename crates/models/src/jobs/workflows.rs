@@ -186,7 +186,9 @@ impl Turn<'_> {
 
     fn replace_parent(&mut self, of: Number, before: Number, after: Number) {
         let place = edges(self.tables, of, Role::Parent).iter().position(|parent| *parent == before);
-        let place = place.expect("a child knows its parents");
-        self.put_edge(of, Role::Parent, place as u32, after);
+        // Before the amendments a removal could leave half of a workflow.
+        if let Some(place) = place {
+            self.put_edge(of, Role::Parent, place as u32, after);
+        }
     }
 }

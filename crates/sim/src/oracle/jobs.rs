@@ -244,6 +244,8 @@ impl JobsOracle {
                 }
             }
             Action::NumberByTime => self.numbers_by_time = true,
+            // The same answers, whatever a slice is.
+            Action::Amend => {}
             Action::UseNonce(nonce) => {
                 if self.nonces.get(&nonce.issued).is_some_and(|attempt| *attempt != nonce.attempt) {
                     return Err(Refusal::Replayed);

@@ -132,6 +132,7 @@ impl JobsWishes {
             }
             2 => Action::GiveBack { process: self.runs.first().copied().unwrap_or_default(), attempt },
             3 if self.attempts.is_multiple_of(4) => Action::NumberByTime,
+            4 if self.attempts.is_multiple_of(4) => Action::Amend,
             _ => Action::Assign { colony: colony(), attempt, offer: Needs::default() },
         }
     }

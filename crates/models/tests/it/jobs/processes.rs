@@ -1,8 +1,8 @@
 //! Processes: who gets them, how they end, and what is left of them.
 
 use quorate_models::jobs::{
-    Action, Attempt, Denied, Executor, Happened, Identity, Job, Limits, Needs, Number, Outcome, Refusal,
-    Reply, Settings, State, Which,
+    Action, Attempt, Denied, Executor, Happened, Identity, Job, Limits, Needs, NewBlueprint, Number, Outcome,
+    Refusal, Reply, Settings, State, Which,
 };
 
 use super::machine::{COLONY, Machine, OWNER, SERVER, USER, executor, job, name};
@@ -244,6 +244,16 @@ fn a_colony_has_no_more_open_processes_than_it_may() {
     machine.made(USER, graph(1));
     let one_more = Action::Submit { colony: name(COLONY), job: job("worker") };
     assert_eq!(machine.apply(USER, one_more.clone()), Reply::Refused(Refusal::Full(2)));
+    machine.done(SERVER, Action::Amend);
+    let blueprint = NewBlueprint {
+        colony: name(COLONY),
+        blueprint: Default::default(),
+        document: Default::default(),
+        change: Default::default(),
+        cron: None,
+        job: Some(job("worker")),
+    };
+    assert_eq!(machine.apply(USER, Action::AddBlueprint(blueprint)), Reply::Refused(Refusal::Full(2)));
     machine.succeed(0, first, "[]");
     machine.made(USER, one_more);
 }

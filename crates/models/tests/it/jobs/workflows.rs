@@ -1,11 +1,12 @@
 //! Workflows: who waits for whom, and what one that fails means for the others.
 
+use quorate_models::SLICE_RECORDS_MAX;
 use quorate_models::jobs::{
     Action, Child, Job, Number, Refusal, Reply, State, Which, graph_of, members_of_graph,
     parents_and_children,
 };
 
-use super::machine::{COLONY, Machine, OWNER, USER, executor, job, name};
+use super::machine::{COLONY, Machine, OWNER, SERVER, USER, executor, job, name};
 
 fn after(parents: &[u32]) -> Job {
     Job { parents: parents.to_vec(), ..job("worker") }
@@ -100,4 +101,42 @@ fn a_workflow_is_cancelled_and_removed_as_a_whole() {
     machine
         .done(OWNER, Action::RemoveGraphs(Which::All { colony: name(COLONY), state: Some(State::Waiting) }));
     assert_eq!(machine.rows(), rows);
+}
+
+#[test]
+fn nothing_is_left_of_what_takes_more_than_a_slice_to_remove() {
+    let mut machine = Machine::new(1);
+    machine.done(SERVER, Action::Amend);
+    let rows = machine.rows();
+    // The one that fails comes first, and goes first.
+    let chained = (2..1000).map(|place: u32| after(&Vec::from_iter(place.saturating_sub(5).max(1)..place)));
+    let jobs = [after(&[]), job("another")].into_iter().chain(chained).collect();
+    machine.made(USER, Action::SubmitGraph { colony: name(COLONY), jobs });
+    let process = machine.assign(0).expect("the first");
+    for _ in 0..=SLICE_RECORDS_MAX {
+        machine.done(executor(0), Action::AddLog { process, message: "m".into() });
+    }
+    machine.fail(0, process);
+    machine
+        .done(OWNER, Action::RemoveGraphs(Which::All { colony: name(COLONY), state: Some(State::Failed) }));
+    assert_eq!(machine.rows(), rows);
+
+    let executors = (0..=SLICE_RECORDS_MAX).map(|one| name(&format!("{one:04}"))).collect();
+    let process = machine.submit(Job { executors, ..job("worker") });
+    machine.done(USER, Action::RemoveProcesses(Which::One(process)));
+    assert_eq!(machine.rows(), rows);
+}
+
+#[test]
+fn a_child_is_inserted_into_a_workflow_that_an_older_program_left_half() {
+    let mut machine = Machine::new(1);
+    let ballast = (2..999).map(|place: u32| after(&Vec::from_iter(place.saturating_sub(5).max(1)..place)));
+    let jobs = [after(&[]), after(&[999])].into_iter().chain(ballast).chain([after(&[])]).collect();
+    let graph = machine.made(USER, Action::SubmitGraph { colony: name(COLONY), jobs });
+    let [fails, parent] = [(); 2].map(|()| machine.assign(0).expect("a root"));
+    machine.fail(0, fails);
+    machine
+        .done(OWNER, Action::RemoveGraphs(Which::All { colony: name(COLONY), state: Some(State::Failed) }));
+    let child = Child { graph, parent, before: None, insert: true, job: job("worker") };
+    machine.made(executor(0), Action::AddChild(child));
 }
