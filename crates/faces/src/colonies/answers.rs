@@ -10,6 +10,9 @@ use super::refused::Refused;
 use crate::listener::{NoRoom, Taken};
 
 pub(super) const ANSWER_BYTES_MAX: usize = 256 << 20;
+/// What such a part takes with its ids, as an object and as text.
+const PART_BYTES: usize = 768;
+const PARTS_IN_A_TURN: usize = 100;
 
 tokio::task_local! {
     /// Bytes that the call which is being carried out has loaded, and the memory for them.
@@ -28,6 +31,15 @@ pub(super) async fn counting<T>(call: impl Future<Output = T>) -> T {
 }
 
 impl Shared {
+    /// So many attributes, nodes or edges are about to be made: each takes many times what it was loaded from. Others go first where
+    /// they are many.
+    pub(super) async fn count_made(&self, parts: usize) -> Result<(), NoRoom> {
+        if parts > PARTS_IN_A_TURN {
+            tokio::task::yield_now().await;
+        }
+        self.count_loaded(parts * PART_BYTES)
+    }
+
     /// So many more bytes are about to be loaded. Nothing, outside of [`counting`].
     pub(super) fn count_loaded(&self, more: usize) -> Result<(), NoRoom> {
         let count = |loaded: &RefCell<(usize, Option<Taken>)>| {

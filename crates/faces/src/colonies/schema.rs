@@ -33,6 +33,16 @@ fn fields(
     Ok(())
 }
 
+/// The steps of comparing another value with it, at most.
+fn size(value: &Value) -> usize {
+    1 + match value {
+        Value::String(text) => text.len() / 64,
+        Value::Array(items) => items.iter().map(size).sum(),
+        Value::Object(fields) => fields.iter().map(|(name, value)| name.len() / 64 + size(value)).sum(),
+        _ => 0,
+    }
+}
+
 fn check_field(
     field: &str,
     value: &Value,
@@ -43,7 +53,7 @@ fn check_field(
     if depth > DEPTH_MAX {
         return Err(format!("field '{field}' lies too deep"));
     }
-    *steps += field.len() + property["enum"].as_array().map_or(0, Vec::len);
+    *steps += field.len() + property["enum"].as_array().map_or(0, |values| values.len().max(1) * size(value));
     if *steps > STEPS_MAX {
         return Err("the blueprint is too large to be checked by its definition".to_owned());
     }
@@ -102,8 +112,10 @@ mod tests {
     #[test]
     fn a_long_list_is_not_compared_with_a_long_enum() {
         let many = vec![1; 3000];
-        let schema = json!({ "properties": { "list": { "items": { "enum": many } } } });
-        let checked = check(json!({ "list": many }).as_object().expect("an object"), &schema);
-        assert!(checked.is_err_and(|why| why.contains("too large")));
+        for list in [json!(many), json!(vec![&many; 50])] {
+            let schema = json!({ "properties": { "list": { "items": { "enum": list } } } });
+            let checked = check(json!({ "list": list }).as_object().expect("an object"), &schema);
+            assert!(checked.is_err_and(|why| why.contains("too large")));
+        }
     }
 }

@@ -163,24 +163,30 @@ impl Shared {
         gathered: &Gathered,
         submitted: &Submitted,
     ) -> Result<Vec<Attribute>, Refused> {
+        let variables = env_of(&submitted.spec);
+        if variables.is_empty() && gathered.attributes.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.count_made(variables.len() + gathered.attributes.len()).await?;
         let graph = gathered.process.graph.map(|graph| self.id(graph)).unwrap_or_default();
+        let (process, colony) = (self.id(number), self.name_of(gathered.process.colony));
         // Variables are in no table: their ids have to lead to the process by themselves.
         let id = |kind: i64, key: &str| {
-            let id = jobs::attribute_id(self.id(number), key, kind);
+            let id = jobs::attribute_id(&process, key, kind);
             let is_known = jobs::process_with(&self.handle.store().read(), id).is_some();
             if is_known { id } else { Id::tagged(salt, number, format!("{kind}{key}").as_bytes()) }
         };
         let attribute = |kind: i64, key: &str, value: String| Attribute {
             attributeid: id(kind, key).to_string(),
-            targetid: self.id(number),
+            targetid: process.clone(),
             targetprocessgraphid: graph.clone(),
             attributetype: kind,
             key: key.to_owned(),
             value,
-            targetcolonyname: self.name_of(gathered.process.colony).into(),
+            targetcolonyname: colony.to_string(),
             state: gathered.process.state as i64,
         };
-        let mut attributes: Vec<Attribute> = env_of(&submitted.spec)
+        let mut attributes: Vec<Attribute> = variables
             .into_iter()
             .map(|(key, value)| attribute(attribute_type::ENV, &key, value.into_owned()))
             .collect();
@@ -220,6 +226,7 @@ impl Shared {
             let Some((graph, body)) = jobs::graph_and_body(&tables, number) else { return Ok(None) };
             (graph, body, Node::all(&tables, number))
         };
+        self.count_made(members.iter().map(|member| 1 + member.children.len()).sum()).await?;
         let by = GraphBody::read(&self.load(body).await?);
         let mut nodes = HashMap::new();
         for mut member in members.clone() {
@@ -307,7 +314,8 @@ fn drawn(
     members: &[Node],
     nodes: &HashMap<Number, Node>,
 ) -> ProcessGraph {
-    let id = |number: &Number| shared.id(*number);
+    let ids: HashMap<Number, String> = nodes.keys().map(|number| (*number, shared.id(*number))).collect();
+    let id = |number: &Number| ids.get(number).cloned().unwrap_or_else(|| shared.id(*number));
     let roots: Vec<Number> =
         members.iter().filter(|node| node.parents.is_empty()).map(|node| node.number).collect();
     let mut rows: Vec<Vec<&Node>> = Vec::new();

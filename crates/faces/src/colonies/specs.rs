@@ -10,6 +10,16 @@ use super::message::name;
 use super::refused::Refused;
 
 const PRIORITY_MAX: i64 = 50_000;
+/// Each variable of a function is shown as an attribute, each dependency of a workflow as an edge: a hundred times what was sent.
+const VARIABLES_MAX: usize = 10_000;
+const DEPENDENCIES_MAX: usize = 100_000;
+
+fn check_count(whose: &str, count: usize, what: &str, max: usize) -> Result<(), Refused> {
+    if count <= max {
+        return Ok(());
+    }
+    Err(Refused::bad_request(format!("the {whose} has {count} {what}; at most {max} are possible")))
+}
 
 /// Seconds; 0 is as good as no limit.
 fn seconds(secs: &mut i64) -> i32 {
@@ -26,6 +36,7 @@ pub(super) fn job(mut spec: FunctionSpec) -> Result<Job, Refused> {
             "Failed to submit function spec, priority outside range [-{PRIORITY_MAX}, {PRIORITY_MAX}]"
         )));
     }
+    check_count("function", spec.env.len(), "variables", VARIABLES_MAX)?;
     let wrong = |error: quorate_colonies::QuantityError| Refused::bad_request(error.to_string());
     let conditions = &mut spec.conditions;
     let needs = Needs {
@@ -69,12 +80,7 @@ pub(super) fn job(mut spec: FunctionSpec) -> Result<Job, Refused> {
 /// The processes of a workflow, each with the places of those that it depends on.
 pub(super) fn jobs(workflow: WorkflowSpec) -> Result<Vec<Job>, Refused> {
     let WorkflowSpec { colonyname, functionspecs } = workflow;
-    if functionspecs.len() > GRAPH_PROCESSES_MAX {
-        let count = functionspecs.len();
-        return Err(Refused::bad_request(format!(
-            "the workflow has {count} functions; at most {GRAPH_PROCESSES_MAX} are possible"
-        )));
-    }
+    check_count("workflow", functionspecs.len(), "functions", GRAPH_PROCESSES_MAX)?;
     let mut places = HashMap::new();
     for (place, spec) in functionspecs.iter().enumerate() {
         if spec.nodename.is_empty() {
@@ -96,6 +102,12 @@ pub(super) fn jobs(workflow: WorkflowSpec) -> Result<Vec<Job>, Refused> {
         parents.retain(|parent| named.insert(*parent));
         jobs.push(Job { parents, ..job(spec)? });
     }
+    check_count(
+        "workflow",
+        jobs.iter().map(|job| job.parents.len()).sum(),
+        "dependencies",
+        DEPENDENCIES_MAX,
+    )?;
     if has_cycle(&jobs) {
         return Err(Refused::bad_request(
             "Failed to submit workflow, its functions depend on each other in a circle",
@@ -169,6 +181,17 @@ mod tests {
             let refused = jobs(workflow(nodes)).expect_err(why);
             assert!(refused.status == 400 && refused.message.contains(why), "{refused:?}");
         }
+    }
+
+    #[test]
+    fn what_is_shown_a_hundred_times_larger_is_bounded() {
+        let names: Vec<String> = (0..=VARIABLES_MAX).map(|one| one.to_string()).collect();
+        let env = names.iter().map(|name| (name.clone(), String::new())).collect();
+        let refused = job(FunctionSpec { env, ..FunctionSpec::default() }).expect_err("too many");
+        assert!(refused.message.contains("10001 variables"), "{refused:?}");
+        let names: Vec<&str> = names[..450].iter().map(String::as_str).collect();
+        let dense: Vec<_> = names.iter().enumerate().map(|(at, name)| (*name, &names[..at])).collect();
+        assert!(jobs(workflow(&dense)).expect_err("too many").message.contains("101025 dependencies"));
     }
 
     #[test]
