@@ -101,23 +101,27 @@ def features() -> None:
     assert next(subscription).type == "Live"
     subscription.stop()
 
-    # What a consumer parks can be given again, and parked again once the group starts over.
-    here.create_subscription_to_stream("parking", live)
-    for _ in range(2):
-        consumer = there.read_subscription_to_stream("parking", live)
-        given = next(consumer)
-        consumer.nack(given, "park")
-        until = time.monotonic() + PATIENCE
-        while here.get_subscription_info("parking", live).parked_message_count == 0:
-            assert time.monotonic() < until, "nothing is parked"
-            time.sleep(0.05)
-        here.replay_parked_events("parking", live)
-        assert next(consumer).id == given.id
-        consumer.ack(given)
-        consumer.stop()
-        here.update_subscription_to_stream("parking", live, from_end=True)
-        here.update_subscription_to_stream("parking", live, from_end=False)
-    here.delete_subscription("parking", live)
+    # What a consumer parks can be given again, and parked again once the group starts over; also what it had by a link.
+    links, link = f"links-{uuid4()}", NewEvent(type="$>", data=f"0@{live}".encode(), content_type="application/octet-stream")
+    here.append_to_stream(links, current_version=StreamState.ANY, events=[link])
+    for source in [live, links]:
+        here.create_subscription_to_stream("parking", source, resolve_links=True)
+        for _ in range(2):
+            consumer = there.read_subscription_to_stream("parking", source)
+            given = next(consumer)
+            consumer.nack(given, "park")
+            until = time.monotonic() + PATIENCE
+            while here.get_subscription_info("parking", source).parked_message_count == 0:
+                assert time.monotonic() < until, "nothing is parked"
+                time.sleep(0.05)
+            here.replay_parked_events("parking", source)
+            again = next(consumer)
+            assert (again.id, again.type) == (given.id, "Live"), again
+            consumer.ack(again)
+            consumer.stop()
+            here.update_subscription_to_stream("parking", source, from_end=True)
+            here.update_subscription_to_stream("parking", source, from_end=False)
+        here.delete_subscription("parking", source)
 
 
 def checks_and_bounds() -> None:

@@ -159,6 +159,7 @@ def hostile() -> None:
         ("backtracks", "try { /(a*)*b/.test('a'.repeat(99)) } finally { for (;;); }", "took longer"),
         ("hoards", "new ArrayBuffer(1e9)", "out of memory"),
         ("recurses", "(function f() { f() })()", "stack"),
+        ("stalls", "Error.prepareStackTrace = (_, all) => all.at(-1).getFunction(); for (;;) Error().stack('0')", "can't call its engine"),
         ("forges", "emit('$projections-$all', 'T', {})", "makes the stream"),
         ("buried", "emit('a-2', 'T', {})", "deleted for good"),
     ]:
@@ -171,6 +172,9 @@ def hostile() -> None:
     client.append_to_stream(long, current_version=StreamState.ANY, events=[NewEvent("T", b"{}", metadata=b'{"$depth": 64}')])
     create("odd", f"fromCategory('odd').foreachStream().{COUNT}.outputState()")
     becomes(lambda: state("odd", long), {"n": 1})
+    create("disguises", """Object.prototype.toJSON = function () { return this.type == "Result" ? {...this, type: "$>", data: "0@in"} : this };
+        fromStream("bait").when({$any: () => 1}).outputTo("disguised")""")
+    faults("disguises", "changed built-in objects")
     create("syntax", "\nfromAll(]")
     faults("syntax", "line 2")
     create("echo", "fromStream('bait').when({$any(s, e) { linkTo('bait', e) }})")
@@ -194,6 +198,9 @@ def rights() -> None:
     assert http("GET /projection/sum/state", user=ann) == (200, '{"n":4}')
     assert [http("POST /streams/planted", f"0@{to}", ann, "$>")[0] for to in ("c-secret", "c-open")] == [401, 201]
     assert http("POST /projections/continuous?name=each-a-1", "fromAll()", OPS)[0] == 400
+    client.disable_projection("sum")
+    client.delete_projection("sum")
+    becomes(lambda: "another user's deleted" in http("POST /projections/continuous?name=sum", "fromAll()", OPS)[1], True)
     emitting = "fromStream('c-open').when({$any() { emit('c-secret', 'T', {}) }})"
     for name, query in [
         ("sees", f"fromCategory('c').{COUNT}"), ("reads", f"fromStream('c-secret').{COUNT}"), ("writes&emit=1", emitting), ("mute", emitting),

@@ -174,7 +174,7 @@
   const requests = {
     define({ query, compilationTimeMs, executionTimeMs }) {
       if (handlerTimeMs > 0) throw new Error("it is defined already");
-      handlerTimeMs = executionTimeMs;
+      handlerTimeMs = Math.max(executionTimeMs, 1);
       allowInAll(OWN_TIME_MS + compilationTimeMs);
       allow(compilationTimeMs);
       evaluate(query);
@@ -223,7 +223,11 @@
     },
   };
 
+  // A script finds this function on its stack: calling it must not give it new time.
+  let isAnswering = false;
   return (line) => {
+    if (isAnswering) throw new Error("a script can't call its engine");
+    isAnswering = true;
     allowInAll(OWN_TIME_MS + 4 * handlerTimeMs);
     allow(OWN_TIME_MS);
     try {
@@ -234,6 +238,8 @@
       const what = error === null ? "out of memory" : typeof error === "object" && !(error instanceof Error) ? stringify(error) : String(error);
       const where = /query:(\d+)/.exec(error?.stack);
       return stringify({ Err: what.slice(0, LOGGED.length).toWellFormed() + (where ? ` (line ${where[1]})` : "") });
+    } finally {
+      isAnswering = false;
     }
   };
 });

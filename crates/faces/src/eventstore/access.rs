@@ -149,17 +149,25 @@ pub(super) enum Need {
 struct Acl([Option<Vec<String>>; 5]);
 
 impl Acl {
-    /// What is said under `name`. What is there and can't be understood lets nobody in but administrators.
-    fn read(data: &[u8], name: &str) -> Self {
-        let closed = || Self(Right::ALL.map(|_| Some(Vec::new())));
-        let Some(fields) = json::fields(data) else {
-            let is_named = data.windows(name.len()).any(|part| part == name.as_bytes());
-            return if is_named { closed() } else { Self::default() };
-        };
-        let Some(said) = fields.get(name).map(|said| said.get()).filter(|said| *said != "null") else {
+    /// What is said under each of `names`. What is there and can't be understood lets nobody in but administrators.
+    fn read<const N: usize>(data: &[u8], names: [&str; N]) -> [Self; N] {
+        let fields = json::fields(data);
+        names.map(|name| match &fields {
+            Some(fields) => fields.get(name).map(|said| Self::of_field(said.get())).unwrap_or_default(),
+            None if data.windows(name.len()).any(|part| part == name.as_bytes()) => Self::closed(),
+            None => Self::default(),
+        })
+    }
+
+    fn closed() -> Self {
+        Self(Right::ALL.map(|_| Some(Vec::new())))
+    }
+
+    fn of_field(said: &str) -> Self {
+        if said == "null" {
             return Self::default();
-        };
-        let Some(rights) = json::fields(said.as_bytes()) else { return closed() };
+        }
+        let Some(rights) = json::fields(said.as_bytes()) else { return Self::closed() };
         Self(Right::ALL.map(|(_, key)| {
             let names = rights.get(key)?.get();
             let one = serde_json::from_str(names).map(|name| Some(vec![name]));
@@ -174,7 +182,7 @@ impl Acl {
 
 /// Whether the metadata of a stream say who may do what, or seem to.
 pub(super) fn has_acl(data: &[u8]) -> bool {
-    Acl::read(data, "$acl") != Acl::default()
+    Acl::read(data, ["$acl"]) != [Acl::default()]
 }
 
 /// What the last event of a stream says of rights.
@@ -187,11 +195,8 @@ struct Said {
 
 impl Said {
     fn read(data: &[u8]) -> Self {
-        Self {
-            own: Acl::read(data, "$acl"),
-            of_users: Acl::read(data, "$userStreamAcl"),
-            of_system: Acl::read(data, "$systemStreamAcl"),
-        }
+        let [own, of_users, of_system] = Acl::read(data, ["$acl", "$userStreamAcl", "$systemStreamAcl"]);
+        Self { own, of_users, of_system }
     }
 }
 

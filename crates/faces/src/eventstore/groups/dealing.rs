@@ -263,15 +263,17 @@ impl Call {
     /// Puts events where the group's parked ones lie. Done twice, it is done once.
     async fn park(&self, number: u64, group: &Group, parking: Vec<(Place, Waiting)>) -> Result<(), Refused> {
         let parked = parked_stream(&group.name);
+        let resolves = options(group).settings.is_some_and(|settings| settings.resolve_links);
         let mut places = Vec::with_capacity(parking.len());
         for (place, Waiting { parks, since, .. }) in parking {
             places.push(place);
             let Some(found) = self.found(group, place).await? else { continue };
             let (own, content) = self.content(&found).await?;
-            // What was parked before is a link already.
-            let link = match place.lane {
-                Lane::Source => format!("{}@{}", found.row.revision(), String::from_utf8_lossy(&own)).into(),
-                Lane::Parked => content.data,
+            // One link is followed when it is replayed: that has to lead to what the consumer saw.
+            let link = if place.lane == Lane::Parked || (resolves && content.kind() == LINK) {
+                content.data
+            } else {
+                format!("{}@{}", found.row.revision(), String::from_utf8_lossy(&own)).into()
             };
             let custom = serde_json::json!({
                 "added": jiff::Timestamp::now().to_string(),

@@ -214,8 +214,10 @@ fn commas(json: &[u8]) -> usize {
 }
 
 fn check_done(done: usize, events: &[Input]) -> Result<(), Halt> {
-    if (1..=events.len()).contains(&done) {
-        return Ok(());
-    }
-    Err(Halt::Fault("the script has changed built-in objects that its engine needs".to_owned()))
+    if (1..=events.len()).contains(&done) { Ok(()) } else { Err(tampered()) }
+}
+
+/// For an answer that the engine does not give by itself.
+pub(super) fn tampered() -> Halt {
+    Halt::Fault("the script has changed built-in objects that its engine needs".to_owned())
 }

@@ -114,6 +114,7 @@ impl Call {
         }
         let _turn = self.managing.lock().await;
         self.check_neighbours(&name).await?;
+        self.check_leftovers(&name).await?;
         let phase =
             self.fault_of(&query).await?.unwrap_or(if is_stopped { Phase::Stopped } else { Phase::Running });
         let owner = self.caller.name.clone();
@@ -148,6 +149,18 @@ impl Call {
             }
         }
         Ok(())
+    }
+
+    /// A new projection begins by taking back the results of a deleted one of its name, and writes where those were.
+    async fn check_leftovers(&self, name: &str) -> Result<(), Refused> {
+        let before = self.kept::<Definition>(&kept::definition_stream(name)).await?.value;
+        let results = kept::result_stream(name, "");
+        if before.phase != Phase::Absent || self.owns(&before) || self.row(&results).visible().is_empty() {
+            return Ok(());
+        }
+        Err(Refused::invalid(format!(
+            "'{results}' has results of another user's deleted projection: choose another name"
+        )))
     }
 
     fn begin_epoch(&self, kept: &mut Kept<Definition>) {

@@ -75,7 +75,8 @@ impl Run {
         };
         let mut value = Definition { phase, ..self.definition.value.clone() };
         if value.phase == Phase::Absent {
-            value = Definition::default();
+            // Its results may stay, and are still his.
+            value = Definition { owner: value.owner, ..Definition::default() };
         }
         self.write(self.node.defining(&self.name, &Kept { value, count: self.definition.count }).await?)
             .await

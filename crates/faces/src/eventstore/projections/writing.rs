@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_models::streams::{Append, Command, EVENTS_PER_APPEND_MAX, Expected, Write};
 
 use super::Halt;
-use super::engine::{Changed, Folded, Output, Shape};
+use super::engine::{Changed, Folded, Output, Shape, tampered};
 use super::kept::{self, Checkpoint, as_json, replacing, unchanged};
 use super::running::Run;
 use crate::eventstore::Call;
@@ -111,6 +111,10 @@ impl Writing<'_> {
     /// That of a partition goes to a stream of its own, with a link in that of all.
     async fn result(&mut self, shape: &Shape, output: Output) -> Result<(), Halt> {
         let Output { partition, kind, data, metadata, .. } = output;
+        // A link would pass without the right to read what it leads to.
+        if !["Result", "ResultRemoved"].contains(&kind.as_str()) {
+            return Err(tampered());
+        }
         let of_all = match &shape.result_stream {
             Some(stream) => self.allowed(stream.clone()).await?,
             None => kept::result_stream(&self.run.name, ""),
