@@ -7,18 +7,65 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_ids::MemberId;
 
-pub fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
-    out.put_u32_le(u32::try_from(bytes.len()).expect("a field below the frame limit"));
-    out.put_slice(bytes);
-}
+/// Writes fields one behind the other.
+#[derive(Default)]
+pub struct Writer(pub BytesMut);
 
-pub fn put_string(out: &mut BytesMut, text: &str) {
-    put_bytes(out, text.as_bytes());
-}
+impl Writer {
+    /// Bytes as they are, without their length.
+    pub fn raw(&mut self, bytes: &[u8]) -> &mut Self {
+        self.0.put_slice(bytes);
+        self
+    }
 
-pub fn put_strings(out: &mut BytesMut, texts: &[String]) {
-    out.put_u32_le(texts.len() as u32);
-    texts.iter().for_each(|text| put_string(out, text));
+    pub fn u8(&mut self, number: u8) -> &mut Self {
+        self.raw(&[number])
+    }
+
+    pub fn flag(&mut self, is_set: bool) -> &mut Self {
+        self.u8(is_set.into())
+    }
+
+    pub fn u16(&mut self, number: u16) -> &mut Self {
+        self.raw(&number.to_le_bytes())
+    }
+
+    pub fn u32(&mut self, number: u32) -> &mut Self {
+        self.raw(&number.to_le_bytes())
+    }
+
+    pub fn u64(&mut self, number: u64) -> &mut Self {
+        self.raw(&number.to_le_bytes())
+    }
+
+    pub fn u128(&mut self, number: u128) -> &mut Self {
+        self.raw(&number.to_le_bytes())
+    }
+
+    /// Bytes, or a string.
+    pub fn bytes(&mut self, bytes: impl AsRef<[u8]>) -> &mut Self {
+        let bytes = bytes.as_ref();
+        self.u32(u32::try_from(bytes.len()).expect("a field below the frame limit")).raw(bytes)
+    }
+
+    pub fn list<T>(
+        &mut self,
+        items: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
+        item: impl Fn(&mut Self, T) -> &mut Self,
+    ) -> &mut Self {
+        let items = items.into_iter();
+        self.u32(u32::try_from(items.len()).expect("a bounded batch"));
+        items.fold(self, item)
+    }
+
+    pub fn strings(&mut self, texts: &[String]) -> &mut Self {
+        self.list(texts, Self::bytes)
+    }
+
+    /// All that was written.
+    pub fn end(&mut self) -> Bytes {
+        std::mem::take(&mut self.0).freeze()
+    }
 }
 
 /// Reads fields from the front.

@@ -7,14 +7,14 @@ use quorate_models::{Answer, ModelId, Question};
 
 use super::{
     FRAME_BYTES_MAX, FRAME_HEADER_BYTES, ForwardRefusal, Forwarded, ForwardedBody, Frame, FrameError, Hello,
-    SnapshotPoint, Space,
+    Lane, SnapshotPoint, Space,
 };
-use crate::fields::{Reader, put_bytes};
-use crate::frame::Lane;
+use crate::fields::{Reader, Writer};
 use crate::kinds::Level;
 use crate::roster::Pass;
 
 const MAGIC: u32 = 0x5155_4f52; // "QUOR"
+const RAFT: u8 = 3;
 const PASS: u8 = 25;
 
 impl Reader<Bytes, FrameError> {
@@ -23,51 +23,24 @@ impl Reader<Bytes, FrameError> {
     }
 }
 
-fn put_point(out: &mut BytesMut, point: SnapshotPoint) {
-    out.put_u64_le(point.index.0);
-    out.put_u64_le(point.term.0);
+impl Writer {
+    /// The header, with room for length and checksum.
+    fn frame(&mut self, kind: u8) -> &mut Self {
+        self.u64(0).u8(kind).u8(0)
+    }
+
+    fn point(&mut self, point: &SnapshotPoint) -> &mut Self {
+        self.u64(point.index.0).u64(point.term.0)
+    }
 }
 
 impl Frame {
-    fn kind(&self) -> u8 {
-        match self {
-            Self::Hello(_) => 1,
-            Self::Refused { .. } => 2,
-            Self::Raft(_) => 3,
-            Self::Forward { .. } => 4,
-            Self::ForwardRefused { .. } => 5,
-            Self::SnapshotOpen { .. } => 6,
-            Self::SnapshotManifest { .. } => 7,
-            Self::SnapshotGone { .. } => 8,
-            Self::ChunkRequest { .. } => 9,
-            Self::Chunk { .. } => 10,
-            Self::SnapshotStatus { .. } => 11,
-            Self::RecordRequest { .. } => 12,
-            Self::Record { .. } => 13,
-            Self::Hashes { .. } => 14,
-            Self::Members { .. } => 15,
-            Self::Questions { .. } => 16,
-            Self::Answers { .. } => 17,
-            Self::JoinQuestion(_) => 18,
-            Self::JoinAnswer(_) => 19,
-            Self::Transfer { .. } => 20,
-            Self::Level(_) => 21,
-            Self::Space(_) => 22,
-            Self::Spared { .. } => 23,
-            Self::Pass(_) => PASS,
-        }
-    }
-
     /// The whole frame, header included.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(64);
-        out.put_u64_le(0);
-        out.put_u8(self.kind());
-        out.put_u8(0);
-        self.encode_body(&mut out);
-        Self::seal(&mut out);
-        out.freeze()
+        let mut w = Writer(BytesMut::with_capacity(64));
+        Self::seal(&mut self.write(&mut w).0);
+        w.end()
     }
 
     /// What [`Self::Raft`] with the bytes of `message` encodes to, with one copy of its entries.
@@ -75,7 +48,7 @@ impl Frame {
     pub fn encode_raft(message: &quorate_consensus::Message) -> Bytes {
         let mut out = Vec::with_capacity(96 + 16 * message.entries_count() + message.entries_bytes());
         out.put_u64_le(0);
-        out.put_u8(Self::Raft(Bytes::new()).kind());
+        out.put_u8(RAFT);
         out.put_u8(0);
         message.encode(&mut out);
         Self::seal(&mut out);
@@ -90,126 +63,62 @@ impl Frame {
         frame[4..8].copy_from_slice(&crc.to_le_bytes());
     }
 
-    fn encode_body(&self, out: &mut BytesMut) {
+    fn write<'a>(&self, w: &'a mut Writer) -> &'a mut Writer {
         match self {
-            Self::Hello(hello) => {
-                out.put_u32_le(MAGIC);
-                out.put_u16_le(hello.version);
-                out.put_u64_le(hello.cluster.0);
-                out.put_u64_le(hello.member.0);
-                out.put_u64_le(hello.incarnation.0);
-                out.put_u8(hello.lane as u8);
-                out.put_u64_le(hello.to.0);
+            Self::Hello(Hello { version, cluster, member, incarnation, lane, to }) => {
+                w.frame(1).u32(MAGIC).u16(*version);
+                w.u64(cluster.0).u64(member.0).u64(incarnation.0).u8(*lane as u8).u64(to.0)
             }
-            Self::Refused { reason } => put_bytes(out, reason.as_bytes()),
-            Self::Raft(message) | Self::JoinQuestion(message) | Self::JoinAnswer(message) => {
-                out.put_slice(message);
-            }
-            Self::Forward { term, requests } => {
-                out.put_u64_le(term.0);
-                out.put_u32_le(u32::try_from(requests.len()).expect("a bounded batch"));
-                for request in requests {
-                    out.put_u64_le(request.start);
-                    out.put_u64_le(request.seq);
-                    match &request.body {
-                        ForwardedBody::Command { model, command } => {
-                            out.put_u8(0);
-                            out.put_u16_le(model.0);
-                            put_bytes(out, command);
-                        }
-                        ForwardedBody::Membership { request } => {
-                            out.put_u8(1);
-                            put_bytes(out, request);
-                        }
-                    }
+            Self::Refused { reason } => w.frame(2).bytes(reason),
+            Self::Raft(message) => w.frame(RAFT).raw(message),
+            Self::Forward { term, requests } => w.frame(4).u64(term.0).list(requests, |w, request| {
+                w.u64(request.start).u64(request.seq);
+                match &request.body {
+                    ForwardedBody::Command { model, command } => w.u8(0).u16(model.0).bytes(command),
+                    ForwardedBody::Membership { request } => w.u8(1).bytes(request),
                 }
-            }
+            }),
             Self::ForwardRefused { start, term, seqs, reason } => {
-                out.put_u64_le(*start);
-                out.put_u64_le(term.0);
-                out.put_u8(reason.code());
-                out.put_u32_le(u32::try_from(seqs.len()).expect("a bounded batch"));
-                seqs.iter().for_each(|seq| out.put_u64_le(*seq));
+                w.frame(5).u64(*start).u64(term.0).u8(reason.code()).list(seqs, |w, seq| w.u64(*seq))
             }
-            Self::SnapshotOpen { point } | Self::SnapshotGone { point } => put_point(out, *point),
-            Self::SnapshotManifest { point, manifest } => {
-                put_point(out, *point);
-                put_bytes(out, manifest);
-            }
+            Self::SnapshotOpen { point } => w.frame(6).point(point),
+            Self::SnapshotManifest { point, manifest } => w.frame(7).point(point).bytes(manifest),
+            Self::SnapshotGone { point } => w.frame(8).point(point),
             Self::ChunkRequest { point, file, offset, len } => {
-                put_point(out, *point);
-                put_bytes(out, file.as_bytes());
-                out.put_u64_le(*offset);
-                out.put_u32_le(*len);
+                w.frame(9).point(point).bytes(file).u64(*offset).u32(*len)
             }
             Self::Chunk { point, file, offset, bytes } => {
-                put_point(out, *point);
-                put_bytes(out, file.as_bytes());
-                out.put_u64_le(*offset);
-                put_bytes(out, bytes);
+                w.frame(10).point(point).bytes(file).u64(*offset).bytes(bytes)
             }
-            Self::SnapshotStatus { point, installed } => {
-                put_point(out, *point);
-                out.put_u8(u8::from(*installed));
-            }
+            Self::SnapshotStatus { point, installed } => w.frame(11).point(point).flag(*installed),
             Self::RecordRequest { request, table, key, index, place } => {
-                out.put_u64_le(*request);
-                out.put_u8(*table);
-                put_bytes(out, key);
-                out.put_u64_le(index.0);
-                out.put_u32_le(*place);
+                w.frame(12).u64(*request).u8(*table).bytes(key).u64(index.0).u32(*place)
             }
             Self::Record { request, record } => {
-                out.put_u64_le(*request);
-                out.put_u8(u8::from(record.is_some()));
-                put_bytes(out, record.as_deref().unwrap_or_default());
+                w.frame(13).u64(*request).flag(record.is_some()).bytes(record.as_deref().unwrap_or_default())
             }
-            Self::Hashes { index, hash } => {
-                out.put_u64_le(index.0);
-                out.put_u64_le(*hash);
-            }
+            Self::Hashes { index, hash } => w.frame(14).u64(index.0).u64(*hash),
+            Self::Members { cluster, list } => w.frame(15).u64(cluster.0).bytes(list),
             // These two are of leases. Another model that can be asked gets frames of its own.
-            Self::Questions { asked } => {
-                out.put_u32_le(u32::try_from(asked.len()).expect("a bounded batch"));
-                for (start, seq, question) in asked {
-                    let question: Question = *question;
-                    let Question::Keys(LeaseQuestion { lease, renew }) = question;
-                    out.put_u64_le(*start);
-                    out.put_u64_le(*seq);
-                    out.put_i64_le(lease);
-                    out.put_u8(u8::from(renew));
-                }
-            }
+            Self::Questions { asked } => w.frame(16).list(asked, |w, &(start, seq, question)| {
+                let Question::Keys(LeaseQuestion { lease, renew }) = question;
+                w.u64(start).u64(seq).u64(lease as u64).flag(renew)
+            }),
             Self::Answers { start, answers } => {
-                out.put_u64_le(*start);
-                out.put_u32_le(u32::try_from(answers.len()).expect("a bounded batch"));
-                for (seq, answer) in answers {
-                    let answer: Answer = *answer;
-                    let alive = match answer {
-                        Answer::Keys(LeaseAnswer::Alive { ttl_seconds, remaining_nanos }) => {
-                            Some((ttl_seconds, remaining_nanos))
-                        }
-                        Answer::Keys(LeaseAnswer::Missing) => None,
-                    };
-                    out.put_u64_le(*seq);
-                    out.put_u8(u8::from(alive.is_some()));
-                    let (ttl_seconds, remaining_nanos) = alive.unwrap_or_default();
-                    out.put_i64_le(ttl_seconds);
-                    out.put_u64_le(remaining_nanos);
-                }
+                w.frame(17).u64(*start).list(answers, |w, &(seq, answer)| match answer {
+                    Answer::Keys(LeaseAnswer::Alive { ttl_seconds, remaining_nanos }) => {
+                        w.u64(seq).flag(true).u64(ttl_seconds as u64).u64(remaining_nanos)
+                    }
+                    Answer::Keys(LeaseAnswer::Missing) => w.u64(seq).flag(false).u64(0).u64(0),
+                })
             }
-            Self::Members { cluster, list } => {
-                out.put_u64_le(cluster.0);
-                put_bytes(out, list);
-            }
-            Self::Transfer { term, to } => {
-                out.put_u64_le(term.0);
-                out.put_u64_le(to.0);
-            }
-            Self::Level(level) => out.put_u16_le(level.0),
-            Self::Space(space) => out.put_u8(*space as u8),
-            Self::Spared { term } => out.put_u64_le(term.0),
-            Self::Pass(pass) => out.put_u128_le(pass.0),
+            Self::JoinQuestion(question) => w.frame(18).raw(question),
+            Self::JoinAnswer(answer) => w.frame(19).raw(answer),
+            Self::Transfer { term, to } => w.frame(20).u64(term.0).u64(to.0),
+            Self::Level(level) => w.frame(21).u16(level.0),
+            Self::Space(space) => w.frame(22).u8(*space as u8),
+            Self::Spared { term } => w.frame(23).u64(term.0),
+            Self::Pass(pass) => w.frame(PASS).u128(pass.0),
         }
     }
 
@@ -261,7 +170,7 @@ impl Frame {
                 })
             }
             2 => Self::Refused { reason: r.string()? },
-            3 => return Ok(Self::Raft(r.rest)),
+            RAFT => return Ok(Self::Raft(r.rest)),
             18 => return Ok(Self::JoinQuestion(r.rest)),
             19 => return Ok(Self::JoinAnswer(r.rest)),
             4 => {

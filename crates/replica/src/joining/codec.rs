@@ -1,12 +1,12 @@
 //! Questions and answers about joining, as bytes; `docs/formats/peer-frames.md` has the layouts.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use quorate_ids::{ClusterId, Incarnation};
 
 use super::{
     AbsorbRefusal, Introduction, JoinDecodeError, JoinRefusal, Newcomer, Offer, Question, Reply, Told, Vitals,
 };
-use crate::fields::{self, put_bytes, put_string, put_strings};
+use crate::fields::{self, Writer};
 use crate::membership::MemberList;
 use crate::request::MembershipRefusal;
 use crate::roster::Pass;
@@ -17,12 +17,10 @@ const VERSION: u8 = 1;
 pub(super) type Reader<'a> = fields::Reader<&'a [u8], JoinDecodeError>;
 type Decoded<T> = Result<T, JoinDecodeError>;
 
-fn begin(kind: u8) -> BytesMut {
-    let mut out = BytesMut::new();
-    out.put_u32_le(MAGIC);
-    out.put_u8(VERSION);
-    out.put_u8(kind);
-    out
+fn begin(kind: u8) -> Writer {
+    let mut w = Writer::default();
+    w.u32(MAGIC).u8(VERSION).u8(kind);
+    w
 }
 
 fn open<'a>(bytes: &'a [u8]) -> Decoded<(Reader<'a>, u8)> {
@@ -38,34 +36,18 @@ fn list(r: &mut Reader<'_>) -> Decoded<MemberList> {
     MemberList::decode(&r.bytes()?).map_err(|_| JoinDecodeError)
 }
 
-fn put_offer(out: &mut BytesMut, offer: &Offer) {
-    out.put_u64_le(offer.cluster.0);
-    out.put_u64_le(offer.member.0);
-    out.put_u64_le(offer.incarnation.0);
-    put_bytes(out, &offer.members.encode());
-}
-
-fn offer(r: &mut Reader<'_>) -> Decoded<Offer> {
-    Ok(Offer {
-        cluster: ClusterId(r.u64()?),
-        member: r.id()?,
-        incarnation: Incarnation(r.u64()?),
-        members: list(r)?,
-    })
-}
-
 impl Offer {
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        put_offer(&mut out, self);
-        out.freeze()
+        let Self { cluster, member, incarnation, members } = self;
+        Writer::default().u64(cluster.0).u64(member.0).u64(incarnation.0).bytes(members.encode()).end()
     }
 
     pub fn decode(bytes: &[u8]) -> Decoded<Self> {
         let mut r = Reader { rest: bytes, error: JoinDecodeError };
-        let offer = offer(&mut r)?;
-        r.end(offer)
+        let (cluster, member, incarnation) = (ClusterId(r.u64()?), r.id()?, Incarnation(r.u64()?));
+        let members = list(&mut r)?;
+        r.end(Self { cluster, member, incarnation, members })
     }
 }
 
@@ -73,30 +55,21 @@ impl Question {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
-            Self::Who => begin(1),
-            Self::Admit(newcomer) => {
-                let mut out = begin(2);
-                put_string(&mut out, &newcomer.name);
-                out.put_u64_le(newcomer.incarnation.0);
-                put_strings(&mut out, &newcomer.peer_urls);
-                put_strings(&mut out, &newcomer.client_urls);
-                out.put_u8(u8::from(newcomer.wants_vote));
-                out
+            Self::Who => begin(1).end(),
+            Self::Admit(Newcomer { name, incarnation, peer_urls, client_urls, wants_vote }) => {
+                let mut w = begin(2);
+                w.bytes(name)
+                    .u64(incarnation.0)
+                    .strings(peer_urls)
+                    .strings(client_urls)
+                    .flag(*wants_vote)
+                    .end()
             }
-            Self::Absorb(offer) => {
-                let mut out = begin(3);
-                put_offer(&mut out, offer);
-                out
-            }
-            Self::Members => begin(4),
-            Self::IsItYou { by, pass } | Self::HowAreYou { by, pass } => {
-                let mut out = begin(if matches!(self, Self::IsItYou { .. }) { 5 } else { 6 });
-                out.put_u64_le(by.0);
-                out.put_u128_le(pass.0);
-                out
-            }
+            Self::Absorb(offer) => begin(3).raw(&offer.encode()).end(),
+            Self::Members => begin(4).end(),
+            Self::IsItYou { by, pass } => begin(5).u64(by.0).u128(pass.0).end(),
+            Self::HowAreYou { by, pass } => begin(6).u64(by.0).u128(pass.0).end(),
         }
-        .freeze()
     }
 
     pub fn decode(bytes: &[u8]) -> Decoded<Self> {
@@ -110,7 +83,7 @@ impl Question {
                 client_urls: r.strings()?,
                 wants_vote: r.u8()? != 0,
             }),
-            3 => Self::Absorb(offer(&mut r)?),
+            3 => return Offer::decode(r.rest).map(Self::Absorb),
             4 => Self::Members,
             5 => Self::IsItYou { by: r.id()?, pass: Pass(r.u128()?) },
             6 => Self::HowAreYou { by: r.id()?, pass: Pass(r.u128()?) },
@@ -120,23 +93,13 @@ impl Question {
     }
 }
 
-fn put_refusal(out: &mut BytesMut, refusal: &JoinRefusal) {
+fn put_refusal<'a>(w: &'a mut Writer, refusal: &JoinRefusal) -> &'a mut Writer {
     match refusal {
-        JoinRefusal::Nameless => out.put_u8(1),
-        JoinRefusal::WrongName { expected, found } => {
-            out.put_u8(2);
-            put_string(out, expected);
-            put_string(out, found);
-        }
-        JoinRefusal::Itself => out.put_u8(3),
-        JoinRefusal::Cluster(refusal) => {
-            out.put_u8(4);
-            out.put_u8(refusal.code());
-        }
-        JoinRefusal::Newcomer(refusal) => {
-            out.put_u8(5);
-            out.put_u8(*refusal as u8);
-        }
+        JoinRefusal::Nameless => w.u8(1),
+        JoinRefusal::WrongName { expected, found } => w.u8(2).bytes(expected).bytes(found),
+        JoinRefusal::Itself => w.u8(3),
+        JoinRefusal::Cluster(refusal) => w.u8(4).u8(refusal.code()),
+        JoinRefusal::Newcomer(refusal) => w.u8(5).u8(*refusal as u8),
     }
 }
 
@@ -156,53 +119,23 @@ impl Reply {
     pub fn encode(&self) -> Bytes {
         match self {
             Self::Me(me) => {
-                let mut out = begin(1);
-                out.put_u64_le(me.cluster.0);
-                out.put_u64_le(me.member.0);
-                out.put_u64_le(me.incarnation.0);
-                put_string(&mut out, &me.name);
-                put_strings(&mut out, &me.peer_urls);
-                put_strings(&mut out, &me.client_urls);
-                out.put_u8(me.refuses.map_or(0, |refusal| refusal as u8 + 1));
-                out
+                let mut w = begin(1);
+                w.u64(me.cluster.0).u64(me.member.0).u64(me.incarnation.0);
+                w.bytes(&me.name).strings(&me.peer_urls).strings(&me.client_urls);
+                w.u8(me.refuses.map_or(0, |refusal| refusal as u8 + 1)).end()
             }
             Self::Admitted { cluster, member, members } => {
-                let mut out = begin(2);
-                out.put_u64_le(cluster.0);
-                out.put_u64_le(member.0);
-                put_bytes(&mut out, &members.encode());
-                out
+                begin(2).u64(cluster.0).u64(member.0).bytes(members.encode()).end()
             }
-            Self::Absorbed => begin(3),
-            Self::Refused(refusal) => {
-                let mut out = begin(4);
-                put_refusal(&mut out, refusal);
-                out
+            Self::Absorbed => begin(3).end(),
+            Self::Refused(refusal) => put_refusal(&mut begin(4), refusal).end(),
+            Self::Later { reason } => begin(5).bytes(reason).end(),
+            Self::Members(Told { cluster, by, members }) => {
+                begin(6).u64(cluster.0).u64(by.0).bytes(members.encode()).end()
             }
-            Self::Later { reason } => {
-                let mut out = begin(5);
-                put_string(&mut out, reason);
-                out
-            }
-            Self::ItIs(it_is) => {
-                let mut out = begin(7);
-                out.put_u8(u8::from(*it_is));
-                out
-            }
-            Self::Vitals(vitals) => {
-                let mut out = begin(8);
-                vitals.put(&mut out);
-                out
-            }
-            Self::Members(told) => {
-                let mut out = begin(6);
-                out.put_u64_le(told.cluster.0);
-                out.put_u64_le(told.by.0);
-                put_bytes(&mut out, &told.members.encode());
-                out
-            }
+            Self::ItIs(it_is) => begin(7).flag(*it_is).end(),
+            Self::Vitals(vitals) => vitals.put(&mut begin(8)).end(),
         }
-        .freeze()
     }
 
     pub fn decode(bytes: &[u8]) -> Decoded<Self> {

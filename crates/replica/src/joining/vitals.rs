@@ -1,10 +1,8 @@
 //! How a member is, as it tells another one that shows it to people. Nothing is decided by it.
 
-use bytes::{BufMut as _, BytesMut};
-
 use super::JoinDecodeError;
 use super::codec::Reader;
-use crate::fields::put_string;
+use crate::fields::Writer;
 
 /// What counts up does so from the member's start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,14 +25,13 @@ pub struct Vitals {
 }
 
 impl Vitals {
-    pub(super) fn put(&self, out: &mut BytesMut) {
-        put_string(out, &self.version);
-        put_string(out, &self.trouble);
-        let Self { committed, applied, data_bytes, free_bytes, resident_bytes, syncs, sync_micros, .. } =
-            *self;
-        for number in [committed, applied, data_bytes, free_bytes, resident_bytes, syncs, sync_micros] {
-            out.put_u64_le(number);
-        }
+    pub(super) fn put<'a>(&self, w: &'a mut Writer) -> &'a mut Writer {
+        w.bytes(&self.version)
+            .bytes(&self.trouble)
+            .u64(self.committed)
+            .u64(self.applied)
+            .u64(self.data_bytes);
+        w.u64(self.free_bytes).u64(self.resident_bytes).u64(self.syncs).u64(self.sync_micros)
     }
 
     pub(super) fn read(r: &mut Reader<'_>) -> Result<Self, JoinDecodeError> {

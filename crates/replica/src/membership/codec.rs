@@ -1,10 +1,10 @@
 //! Member lists and membership requests as bytes. See `docs/formats/entry.md`.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use quorate_ids::Incarnation;
 
 use super::{Member, MemberList, MembershipDecodeError, MembershipRequest};
-use crate::fields::{Reader, put_string, put_strings};
+use crate::fields::{Reader, Writer};
 
 const LIST_VERSION: u8 = 2;
 const LEARNER: u8 = 1;
@@ -14,25 +14,16 @@ const JOINING: u8 = 4;
 impl MemberList {
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        out.put_u8(LIST_VERSION);
-        out.put_u32_le(self.members.len() as u32);
-        for member in self.members.values() {
-            out.put_u64_le(member.id.0);
-            let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-            out.put_u8(
-                flag(member.is_learner, LEARNER)
-                    | flag(member.wants_vote, WANTS_VOTE)
-                    | flag(member.is_joining, JOINING),
-            );
-            out.put_u64_le(member.incarnation.0);
-            put_string(&mut out, &member.name);
-            put_strings(&mut out, &member.peer_urls);
-            put_strings(&mut out, &member.client_urls);
-        }
-        out.put_u32_le(self.removed.len() as u32);
-        self.removed.iter().for_each(|id| out.put_u64_le(id.0));
-        out.freeze()
+        let flag = |set: bool, flag: u8| if set { flag } else { 0 };
+        let mut w = Writer::default();
+        w.u8(LIST_VERSION).list(self.members.values(), |w, member| {
+            let flags = flag(member.is_learner, LEARNER)
+                | flag(member.wants_vote, WANTS_VOTE)
+                | flag(member.is_joining, JOINING);
+            w.u64(member.id.0).u8(flags).u64(member.incarnation.0);
+            w.bytes(&member.name).strings(&member.peer_urls).strings(&member.client_urls)
+        });
+        w.list(&self.removed, |w, id| w.u64(id.0)).end()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, MembershipDecodeError> {
@@ -70,56 +61,24 @@ impl MemberList {
 impl MembershipRequest {
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        out.put_u8(1);
+        let mut w = Writer::default();
+        w.u8(1);
         match self {
             Self::Add { id, name, peer_urls, is_learner } => {
-                out.put_u8(1);
-                out.put_u64_le(id.0);
-                put_string(&mut out, name);
-                put_strings(&mut out, peer_urls);
-                out.put_u8(u8::from(*is_learner));
+                w.u8(1).u64(id.0).bytes(name).strings(peer_urls).flag(*is_learner)
             }
-            Self::Remove { id } => {
-                out.put_u8(2);
-                out.put_u64_le(id.0);
-            }
-            Self::Update { id, peer_urls } => {
-                out.put_u8(3);
-                out.put_u64_le(id.0);
-                put_strings(&mut out, peer_urls);
-            }
-            Self::Promote { id } => {
-                out.put_u8(4);
-                out.put_u64_le(id.0);
-            }
-            Self::Publish { id, name, client_urls } => {
-                out.put_u8(5);
-                out.put_u64_le(id.0);
-                put_string(&mut out, name);
-                put_strings(&mut out, client_urls);
-            }
+            Self::Remove { id } => w.u8(2).u64(id.0),
+            Self::Update { id, peer_urls } => w.u8(3).u64(id.0).strings(peer_urls),
+            Self::Promote { id } => w.u8(4).u64(id.0),
+            Self::Publish { id, name, client_urls } => w.u8(5).u64(id.0).bytes(name).strings(client_urls),
             Self::Join { id, name, incarnation, peer_urls, client_urls, wants_vote } => {
-                out.put_u8(6);
-                out.put_u64_le(id.0);
-                put_string(&mut out, name);
-                out.put_u64_le(incarnation.0);
-                put_strings(&mut out, peer_urls);
-                put_strings(&mut out, client_urls);
-                out.put_u8(u8::from(*wants_vote));
+                w.u8(6).u64(id.0).bytes(name).u64(incarnation.0);
+                w.strings(peer_urls).strings(client_urls).flag(*wants_vote)
             }
-            Self::Demote { id, silent_nanos } => {
-                out.put_u8(7);
-                out.put_u64_le(id.0);
-                out.put_u64_le(*silent_nanos);
-            }
-            Self::Meet { id, incarnation } => {
-                out.put_u8(8);
-                out.put_u64_le(id.0);
-                out.put_u64_le(incarnation.0);
-            }
+            Self::Demote { id, silent_nanos } => w.u8(7).u64(id.0).u64(*silent_nanos),
+            Self::Meet { id, incarnation } => w.u8(8).u64(id.0).u64(incarnation.0),
         }
-        out.freeze()
+        .end()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, MembershipDecodeError> {

@@ -12,11 +12,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use quorate_ids::{LogIndex, MemberId, Monotonic};
 use quorate_store::{FetchedRecord, Location, Stamp, Store, TableId, Wanted};
 
-use crate::fields::{Reader, put_bytes};
+use crate::fields::{Reader, Writer};
 use crate::frame::Frame;
 
 /// Records that are asked for at a time.
@@ -276,19 +276,13 @@ pub fn answer(store: &Store, request: u64, table: u8, key: &[u8], index: LogInde
 
 /// index u64 | place u32 | first owner: table u8, key | second owner: present u8, table u8, key | row | body.
 fn encode_record(record: &FetchedRecord) -> Bytes {
-    let mut out = BytesMut::with_capacity(record.body.len() + record.row.len() + 128);
-    out.put_u64_le(record.stamp.index.0);
-    out.put_u32_le(record.stamp.place);
-    out.put_u8(record.first.0.0);
-    put_bytes(&mut out, &record.first.1);
-    out.put_u8(u8::from(record.second.is_some()));
+    let mut w = Writer(BytesMut::with_capacity(record.body.len() + record.row.len() + 128));
+    w.u64(record.stamp.index.0).u32(record.stamp.place).u8(record.first.0.0).bytes(&record.first.1);
+    w.flag(record.second.is_some());
     if let Some((table, key)) = &record.second {
-        out.put_u8(table.0);
-        put_bytes(&mut out, key);
+        w.u8(table.0).bytes(key);
     }
-    put_bytes(&mut out, &record.row);
-    put_bytes(&mut out, &record.body);
-    out.freeze()
+    w.bytes(&record.row).bytes(&record.body).end()
 }
 
 fn decode_record(bytes: &Bytes) -> Option<FetchedRecord> {

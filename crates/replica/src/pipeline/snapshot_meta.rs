@@ -3,11 +3,11 @@
 //! Layout, little-endian: version u8 = 1 | cluster time u64 | wall time u64 | chain u64 | voters: count u32, ids u64 |
 //! learners: count u32, ids u64 | member list.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use quorate_consensus::Membership;
 use quorate_ids::{ClusterTime, WallTime};
 
-use crate::fields::Reader;
+use crate::fields::{Reader, Writer};
 use crate::membership::MemberList;
 
 /// The metadata of a checkpoint, beside its tables.
@@ -28,17 +28,12 @@ pub struct SnapshotMetaError;
 impl SnapshotMeta {
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        out.put_u8(1);
-        out.put_u64_le(self.cluster_time.0);
-        out.put_u64_le(self.wall_time.0);
-        out.put_u64_le(self.chain);
+        let mut w = Writer::default();
+        w.u8(1).u64(self.cluster_time.0).u64(self.wall_time.0).u64(self.chain);
         for ids in [&self.membership.voters, &self.membership.learners] {
-            out.put_u32_le(ids.len() as u32);
-            ids.iter().for_each(|id| out.put_u64_le(id.0));
+            w.list(ids, |w, id| w.u64(id.0));
         }
-        out.put_slice(&self.members.encode());
-        out.freeze()
+        w.raw(&self.members.encode()).end()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, SnapshotMetaError> {
