@@ -18,9 +18,6 @@ pub const FORMAT_VERSION: u8 = 1;
 
 /// The context by which the `raft` crate marks a vote request of a leadership transfer.
 const TRANSFER_CONTEXT: &[u8] = raft::CAMPAIGN_TRANSFER;
-const FLAG_REJECT: u8 = 1;
-const FLAG_TRANSFER: u8 = 1;
-const FLAG_READ: u8 = 1;
 /// The fewest bytes that an entry takes: kind, term, length.
 const ENTRY_BYTES_MIN: usize = 3;
 
@@ -53,24 +50,6 @@ pub enum DecodeError {
     Membership(#[from] MembershipError),
 }
 
-fn from_code(code: u8) -> Result<MessageKind, DecodeError> {
-    Ok(match code {
-        1 => MessageKind::Append,
-        2 => MessageKind::AppendResponse,
-        3 => MessageKind::RequestVote,
-        4 => MessageKind::RequestVoteResponse,
-        5 => MessageKind::RequestPreVote,
-        6 => MessageKind::RequestPreVoteResponse,
-        7 => MessageKind::Snapshot,
-        8 => MessageKind::Heartbeat,
-        9 => MessageKind::HeartbeatResponse,
-        10 => MessageKind::TimeoutNow,
-        11 => MessageKind::ReadIndex,
-        12 => MessageKind::ReadIndexResponse,
-        kind => return Err(DecodeError::Kind { kind }),
-    })
-}
-
 fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push((number as u8 & 0x7f) | 0x80);
@@ -88,7 +67,7 @@ pub(crate) fn encode(of: MessageKind, m: &eraftpb::Message, out: &mut Vec<u8>) {
     match of {
         MessageKind::Append => encode_append(m, out),
         MessageKind::AppendResponse => {
-            out.push(if m.reject { FLAG_REJECT } else { 0 });
+            out.push(m.reject.into());
             put_varint(out, m.index);
             put_varint(out, m.commit);
             if m.reject {
@@ -97,14 +76,14 @@ pub(crate) fn encode(of: MessageKind, m: &eraftpb::Message, out: &mut Vec<u8>) {
             }
         }
         MessageKind::RequestVote | MessageKind::RequestPreVote => {
-            out.push(if m.context == TRANSFER_CONTEXT { FLAG_TRANSFER } else { 0 });
+            out.push((m.context == TRANSFER_CONTEXT).into());
             put_varint(out, m.index);
             put_varint(out, m.log_term);
             put_varint(out, m.commit);
             put_varint(out, m.commit_term);
         }
         MessageKind::RequestVoteResponse | MessageKind::RequestPreVoteResponse => {
-            out.push(if m.reject { FLAG_REJECT } else { 0 });
+            out.push(m.reject.into());
             put_varint(out, m.commit);
             put_varint(out, m.commit_term);
         }
@@ -118,7 +97,7 @@ pub(crate) fn encode(of: MessageKind, m: &eraftpb::Message, out: &mut Vec<u8>) {
             }
         }
         MessageKind::Heartbeat | MessageKind::HeartbeatResponse => {
-            out.push(if m.context.is_empty() { 0 } else { FLAG_READ });
+            out.push((!m.context.is_empty()).into());
             put_varint(out, m.commit);
             out.extend_from_slice(&m.context);
         }
@@ -200,9 +179,10 @@ impl Reader<'_> {
         malformed
     }
 
-    fn flags(&mut self, known: u8) -> Result<u8, DecodeError> {
+    /// A byte of flags. No kind has more than one: it rejects, is of a transfer, or has a read's token.
+    fn flag(&mut self) -> Result<bool, DecodeError> {
         let flags = self.byte()?;
-        if flags & !known == 0 { Ok(flags) } else { Err(DecodeError::Flags { flags }) }
+        if flags <= 1 { Ok(flags == 1) } else { Err(DecodeError::Flags { flags }) }
     }
 }
 
@@ -220,9 +200,10 @@ pub(crate) fn decode(bytes: &Bytes) -> Result<(MessageKind, eraftpb::Message), D
     if version != FORMAT_VERSION {
         return Err(DecodeError::Version { version });
     }
-    let of = from_code(reader.byte()?)?;
+    let kind = reader.byte()?;
+    let (of, raft_type) = MessageKind::from_code(kind).ok_or(DecodeError::Kind { kind })?;
     let mut m = eraftpb::Message { from: reader.fixed()?, to: reader.fixed()?, ..Default::default() };
-    m.set_msg_type(of.to_raft());
+    m.set_msg_type(raft_type);
     m.term = reader.varint()?;
     if m.from == 0 || m.to == 0 || m.from == m.to {
         return Err(DecodeError::Members { from: m.from, to: m.to });
@@ -243,7 +224,7 @@ fn decode_body(
     match of {
         MessageKind::Append => decode_append(m, reader)?,
         MessageKind::AppendResponse => {
-            m.reject = reader.flags(FLAG_REJECT)? & FLAG_REJECT != 0;
+            m.reject = reader.flag()?;
             m.index = reader.varint()?;
             m.commit = reader.varint()?;
             if m.reject {
@@ -253,7 +234,7 @@ fn decode_body(
             }
         }
         MessageKind::RequestVote | MessageKind::RequestPreVote => {
-            if reader.flags(FLAG_TRANSFER)? & FLAG_TRANSFER != 0 {
+            if reader.flag()? {
                 m.context = Bytes::from_static(TRANSFER_CONTEXT);
             }
             m.index = reader.varint()?;
@@ -265,13 +246,13 @@ fn decode_body(
             require(m.commit <= m.index && m.commit_term <= m.log_term, "the commit is beyond the log")?;
         }
         MessageKind::RequestVoteResponse | MessageKind::RequestPreVoteResponse => {
-            m.reject = reader.flags(FLAG_REJECT)? & FLAG_REJECT != 0;
+            m.reject = reader.flag()?;
             m.commit = reader.varint()?;
             m.commit_term = reader.varint()?;
         }
         MessageKind::Snapshot => decode_snapshot(m, reader)?,
         MessageKind::Heartbeat | MessageKind::HeartbeatResponse => {
-            let read = reader.flags(FLAG_READ)? & FLAG_READ != 0;
+            let read = reader.flag()?;
             m.commit = reader.varint()?;
             if read {
                 m.context = reader.take(ReadToken::BYTES)?;

@@ -44,8 +44,6 @@ pub struct Config {
     pub seed: u64,
     /// Ask before disturbing: a candidate first finds out whether it could win.
     pub pre_vote: bool,
-    /// A leader that hears from no majority for an election timeout steps down.
-    pub check_quorum: bool,
     /// Note what happens for [`crate::Consensus::take_observations`].
     pub observe: bool,
     /// A deliberate mistake.
@@ -69,7 +67,6 @@ impl Config {
             reads_pending_max: 256,
             seed,
             pre_vote: true,
-            check_quorum: true,
             observe: false,
             #[cfg(feature = "mutants")]
             mutant: Mutant::None,

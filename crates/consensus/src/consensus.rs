@@ -113,7 +113,8 @@ impl Consensus {
             applied: restored.applied.0,
             max_size_per_msg: config.message_bytes_max as u64,
             max_inflight_msgs: config.inflight_messages_max,
-            check_quorum: config.check_quorum,
+            // A leader that hears from no majority for an election timeout steps down.
+            check_quorum: true,
             pre_vote: config.pre_vote,
             batch_append: true,
             max_uncommitted_size: config.uncommitted_bytes_max as u64,
@@ -176,7 +177,7 @@ impl Consensus {
     pub fn step(&mut self, mut message: Message) -> Result<(), StepError> {
         self.validate(&message)?;
         if message.kind() == MessageKind::Append {
-            self.hear_committed(LogIndex(message.raft().commit));
+            self.hear_committed(message.commit());
         }
         if message.kind() == MessageKind::Snapshot && message.term().0 < self.node.raft.term {
             message.readdress(self.node.raft.leader_id, self.node.raft.term);
@@ -193,7 +194,7 @@ impl Consensus {
         let before = self.before(Some(&message));
         let (is_append, entries) = (message.kind() == MessageKind::Append, message.entries_count());
         let answers_before = self.node.raft.msgs.len();
-        let stepped = self.node.step(message.into_raft());
+        let stepped = self.node.step(message.raft);
         if is_append && self.node.raft.msgs.len() == answers_before + 1 {
             self.note_ack(entries == 0);
         }
@@ -216,7 +217,7 @@ impl Consensus {
     fn answer_read(&mut self, question: Message) {
         let raft = &mut self.node.raft;
         assert_eq!(raft.state, StateRole::Leader, "others refuse the question");
-        let mut answer = question.into_raft();
+        let mut answer = question.raft;
         answer.set_msg_type(raft::eraftpb::MessageType::MsgReadIndexResp);
         (answer.to, answer.from) = (answer.from, raft.id);
         (answer.term, answer.index) = (raft.term, raft.raft_log.committed);
@@ -263,7 +264,7 @@ impl Consensus {
             StateRole::Candidate | StateRole::PreCandidate => return ReadOutcome::NoLeader,
         }
         let token = ReadToken { member: self.config.id, number };
-        self.node.read_index(token.to_bytes().to_vec());
+        self.node.read_index(token.to_bytes());
         self.settle();
         ReadOutcome::Started
     }
@@ -519,7 +520,6 @@ impl Consensus {
                 let id = MemberId(*id);
                 let progress = Progress {
                     matched: LogIndex(pr.matched),
-                    next: LogIndex(pr.next_idx),
                     state: match pr.state {
                         raft::ProgressState::Probe => ReplicationState::Probe,
                         raft::ProgressState::Replicate => ReplicationState::Replicate,

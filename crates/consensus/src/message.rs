@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use quorate_ids::{LogIndex, MemberId, Term};
-use raft::eraftpb;
+use raft::eraftpb::{self, MessageType};
 
 use crate::codec::{self, DecodeError};
 use crate::entry::{Entry, payload};
@@ -28,49 +28,27 @@ pub enum MessageKind {
     ReadIndexResponse = 12,
 }
 
-impl MessageKind {
-    pub(crate) fn from_raft(kind: eraftpb::MessageType) -> Option<Self> {
-        use eraftpb::MessageType as Raft;
-        Some(match kind {
-            Raft::MsgAppend => Self::Append,
-            Raft::MsgAppendResponse => Self::AppendResponse,
-            Raft::MsgRequestVote => Self::RequestVote,
-            Raft::MsgRequestVoteResponse => Self::RequestVoteResponse,
-            Raft::MsgRequestPreVote => Self::RequestPreVote,
-            Raft::MsgRequestPreVoteResponse => Self::RequestPreVoteResponse,
-            Raft::MsgSnapshot => Self::Snapshot,
-            Raft::MsgHeartbeat => Self::Heartbeat,
-            Raft::MsgHeartbeatResponse => Self::HeartbeatResponse,
-            Raft::MsgTimeoutNow => Self::TimeoutNow,
-            Raft::MsgReadIndex => Self::ReadIndex,
-            Raft::MsgReadIndexResp => Self::ReadIndexResponse,
-            // Within one process, or forwarded proposals and transfers, which are not ours.
-            Raft::MsgHup
-            | Raft::MsgBeat
-            | Raft::MsgPropose
-            | Raft::MsgUnreachable
-            | Raft::MsgSnapStatus
-            | Raft::MsgCheckQuorum
-            | Raft::MsgTransferLeader => return None,
-        })
-    }
+/// Each kind, and what the `raft` crate calls it. Its other types stay within one process, or are
+/// forwarded proposals and transfers, which are not ours.
+const KINDS: [(MessageKind, MessageType); 12] = [
+    (MessageKind::Append, MessageType::MsgAppend),
+    (MessageKind::AppendResponse, MessageType::MsgAppendResponse),
+    (MessageKind::RequestVote, MessageType::MsgRequestVote),
+    (MessageKind::RequestVoteResponse, MessageType::MsgRequestVoteResponse),
+    (MessageKind::RequestPreVote, MessageType::MsgRequestPreVote),
+    (MessageKind::RequestPreVoteResponse, MessageType::MsgRequestPreVoteResponse),
+    (MessageKind::Snapshot, MessageType::MsgSnapshot),
+    (MessageKind::Heartbeat, MessageType::MsgHeartbeat),
+    (MessageKind::HeartbeatResponse, MessageType::MsgHeartbeatResponse),
+    (MessageKind::TimeoutNow, MessageType::MsgTimeoutNow),
+    (MessageKind::ReadIndex, MessageType::MsgReadIndex),
+    (MessageKind::ReadIndexResponse, MessageType::MsgReadIndexResp),
+];
 
-    pub(crate) fn to_raft(self) -> eraftpb::MessageType {
-        use eraftpb::MessageType as Raft;
-        match self {
-            Self::Append => Raft::MsgAppend,
-            Self::AppendResponse => Raft::MsgAppendResponse,
-            Self::RequestVote => Raft::MsgRequestVote,
-            Self::RequestVoteResponse => Raft::MsgRequestVoteResponse,
-            Self::RequestPreVote => Raft::MsgRequestPreVote,
-            Self::RequestPreVoteResponse => Raft::MsgRequestPreVoteResponse,
-            Self::Snapshot => Raft::MsgSnapshot,
-            Self::Heartbeat => Raft::MsgHeartbeat,
-            Self::HeartbeatResponse => Raft::MsgHeartbeatResponse,
-            Self::TimeoutNow => Raft::MsgTimeoutNow,
-            Self::ReadIndex => Raft::MsgReadIndex,
-            Self::ReadIndexResponse => Raft::MsgReadIndexResp,
-        }
+impl MessageKind {
+    /// The kind with this number, and the `raft` crate's type of it.
+    pub(crate) fn from_code(code: u8) -> Option<(Self, MessageType)> {
+        KINDS.iter().copied().find(|(kind, _)| *kind as u8 == code)
     }
 }
 
@@ -95,7 +73,7 @@ pub enum AppendAnswer {
 #[derive(Clone, PartialEq)]
 pub struct Message {
     kind: MessageKind,
-    raft: eraftpb::Message,
+    pub(crate) raft: eraftpb::Message,
 }
 
 impl Message {
@@ -194,15 +172,8 @@ impl Message {
 
     /// `None` for a kind that never leaves a member.
     pub(crate) fn from_raft(raft: eraftpb::Message) -> Option<Self> {
-        MessageKind::from_raft(raft.get_msg_type()).map(|kind| Self { kind, raft })
-    }
-
-    pub(crate) fn raft(&self) -> &eraftpb::Message {
-        &self.raft
-    }
-
-    pub(crate) fn into_raft(self) -> eraftpb::Message {
-        self.raft
+        let (kind, _) = KINDS.iter().find(|(_, of)| *of == raft.get_msg_type())?;
+        Some(Self { kind: *kind, raft })
     }
 
     /// What a candidate would ask whose log is empty.
@@ -257,7 +228,7 @@ impl std::fmt::Debug for Message {
 /// merges appends of one turn without a bound.)
 pub(crate) fn split_append(mut message: eraftpb::Message, bytes_max: usize) -> Vec<eraftpb::Message> {
     let total: usize = message.entries.iter().map(|entry| payload(entry).len()).sum();
-    if message.get_msg_type() != eraftpb::MessageType::MsgAppend || total <= bytes_max {
+    if message.get_msg_type() != MessageType::MsgAppend || total <= bytes_max {
         return vec![message];
     }
     let entries: Vec<eraftpb::Entry> = message.take_entries().into();
@@ -291,7 +262,7 @@ pub(crate) fn anchored(
     term_of: impl Fn(u64) -> Option<u64>,
 ) -> Option<eraftpb::Message> {
     let Some(first) = message.entries.first().map(|entry| entry.index) else { return Some(message) };
-    if message.get_msg_type() == eraftpb::MessageType::MsgAppend && message.index + 1 != first {
+    if message.get_msg_type() == MessageType::MsgAppend && message.index + 1 != first {
         message.index = first - 1;
         message.log_term = if message.index == 0 { 0 } else { term_of(message.index)? };
     }
@@ -305,7 +276,7 @@ mod tests {
     fn append(index: u64, log_term: u64, entries: &[u64]) -> eraftpb::Message {
         let entry = |index: &u64| eraftpb::Entry { index: *index, term: 2, ..Default::default() };
         let mut message = eraftpb::Message { index, log_term, ..Default::default() };
-        message.set_msg_type(eraftpb::MessageType::MsgAppend);
+        message.set_msg_type(MessageType::MsgAppend);
         message.set_entries(entries.iter().map(entry).collect::<Vec<_>>().into());
         message
     }

@@ -137,7 +137,7 @@ impl Consensus {
         let raft = &self.node.raft;
         let (mut vote, mut follower, mut refusal) = (None, None, None);
         if let Some(message) = message {
-            let m = message.raft();
+            let m = &message.raft;
             match message.kind() {
                 MessageKind::RequestVoteResponse
                     if raft.state == StateRole::Candidate && m.term == raft.term =>

@@ -1,6 +1,5 @@
 //! Read rounds: what a read asks a majority, and who asked.
 
-use bytes::{BufMut, Bytes, BytesMut};
 use quorate_ids::MemberId;
 
 /// What ties an answer to its question: the member that asked, and a number that it never uses again. The leader keeps
@@ -14,19 +13,13 @@ pub struct ReadToken {
 impl ReadToken {
     pub(crate) const BYTES: usize = 16;
 
-    pub(crate) fn to_bytes(self) -> Bytes {
-        let mut bytes = BytesMut::with_capacity(Self::BYTES);
-        bytes.put_u64_le(self.member.0);
-        bytes.put_u64_le(self.number);
-        bytes.freeze()
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
+        [self.member.0.to_le_bytes(), self.number.to_le_bytes()].concat()
     }
 
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (member, number) = (bytes.get(..8)?, bytes.get(8..Self::BYTES)?);
-        (bytes.len() == Self::BYTES).then(|| Self {
-            member: MemberId(u64::from_le_bytes(member.try_into().expect("8 bytes"))),
-            number: u64::from_le_bytes(number.try_into().expect("8 bytes")),
-        })
+        let (&[member, number], []) = bytes.as_chunks() else { return None };
+        Some(Self { member: MemberId(u64::from_le_bytes(member)), number: u64::from_le_bytes(number) })
     }
 }
 

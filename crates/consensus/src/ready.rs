@@ -71,6 +71,11 @@ impl Consensus {
         let raft_entries = raft_ready.take_entries();
         self.node.mut_store().append(&raft_entries);
         let hard_state = raft_ready.hs().map(HardState::from_raft);
+        #[cfg(feature = "mutants")]
+        let hard_state = match self.config.mutant {
+            crate::config::Mutant::ForgetVote => hard_state.map(|state| HardState { vote: None, ..state }),
+            _ => hard_state,
+        };
         self.outstanding.push(Unpersisted {
             number,
             term_and_vote: raft_ready.hs().map(|hs| (hs.term, hs.vote)),
@@ -88,12 +93,8 @@ impl Consensus {
             assert!(last.index.0 <= log.committed, "only what is committed is handed out");
             assert!(last.index.0 <= log.persisted, "only what is durable here is handed out");
         }
-        self.unjudged.extend(
-            committed
-                .iter()
-                .filter(|entry| entry.kind == crate::EntryKind::Membership)
-                .map(|entry| entry.index),
-        );
+        let changes = committed.iter().filter(|entry| entry.kind == crate::EntryKind::Membership);
+        self.unjudged.extend(changes.map(|entry| entry.index));
         let reads = raft_ready
             .take_read_states()
             .into_iter()
@@ -112,7 +113,7 @@ impl Consensus {
             messages,
             persisted_messages,
             entries,
-            hard_state: hard_state.map(|state| self.as_handed_out(state)),
+            hard_state,
             must_sync,
             committed,
             reads,
@@ -153,18 +154,5 @@ impl Consensus {
         let (role, leader, term) = self.leadership();
         let now = RoleChange { role, leader, term };
         (self.reported_role.replace(now) != Some(now)).then_some(now)
-    }
-
-    #[cfg(feature = "mutants")]
-    fn as_handed_out(&self, mut state: HardState) -> HardState {
-        if self.config.mutant == crate::config::Mutant::ForgetVote {
-            state.vote = None;
-        }
-        state
-    }
-
-    #[cfg(not(feature = "mutants"))]
-    fn as_handed_out(&self, state: HardState) -> HardState {
-        state
     }
 }

@@ -10,7 +10,7 @@ use crate::{ENTRY_BYTES_MAX, NUMBER_MAX};
 ///
 /// `compacted` is the point before the first entry: everything up to it lives only in the store. A member of a new
 /// cluster starts from [`Restored::founding`], one that joins an existing cluster from [`Restored::joining`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restored {
     /// The last hard state that is durable.
     pub hard_state: HardState,
@@ -42,13 +42,7 @@ impl Restored {
     /// The start of a member that waits to be sent a snapshot: no members, no log.
     #[must_use]
     pub fn joining() -> Self {
-        Self {
-            hard_state: HardState::default(),
-            membership: Membership::default(),
-            compacted: (LogIndex::ZERO, Term::ZERO),
-            entries: Vec::new(),
-            applied: LogIndex::ZERO,
-        }
+        Self::default()
     }
 
     /// The index of the last entry, or of the compacted point where there is none.

@@ -43,8 +43,6 @@ pub enum ReplicationState {
 pub struct Progress {
     /// The highest index known to be durable there.
     pub matched: LogIndex,
-    /// The next index to send.
-    pub next: LogIndex,
     pub state: ReplicationState,
     /// It was heard from since the last check for a majority.
     pub recent_active: bool,

@@ -1,7 +1,7 @@
 //! Does a message fit this member's state? What the `raft` crate would abort on is refused here, each with its reason.
 
 use quorate_ids::{LogIndex, MemberId, Term};
-use raft::{StateRole, Storage};
+use raft::StateRole;
 
 use crate::consensus::Consensus;
 use crate::entry::payload;
@@ -62,11 +62,13 @@ impl Consensus {
         if message.to() != self.config.id {
             return Err(StepError::NotForMe { to: message.to(), id: self.config.id });
         }
-        let m = message.raft();
+        let m = &message.raft;
         let last = raft.raft_log.last_index();
-        let from_known = raft.prs().get(m.from).is_some();
+        let known = raft.prs().get(m.from).ok_or(StepError::UnknownMember { from: message.from() });
         match message.kind() {
-            MessageKind::Heartbeat => self.validate_heartbeat(message, last),
+            MessageKind::Heartbeat if m.term >= raft.term && m.commit > last => {
+                Err(StepError::CommitBeyondLog { commit: message.commit(), last: LogIndex(last) })
+            }
             MessageKind::Append => {
                 let bytes = self.log_bytes();
                 let more: usize = m.entries.iter().map(|e| payload(e).len() + ENTRY_OVERHEAD_BYTES).sum();
@@ -76,9 +78,7 @@ impl Consensus {
                 Ok(())
             }
             MessageKind::AppendResponse => {
-                let Some(progress) = raft.prs().get(m.from) else {
-                    return Err(StepError::UnknownMember { from: message.from() });
-                };
+                let progress = known?;
                 let leads = raft.state == StateRole::Leader && m.term == raft.term;
                 if leads && m.reject && m.reject_hint < progress.matched {
                     return Err(StepError::AckTakenBack {
@@ -97,45 +97,25 @@ impl Consensus {
                 }
                 Ok(())
             }
-            MessageKind::HeartbeatResponse => {
-                if from_known {
-                    Ok(())
-                } else {
-                    Err(StepError::UnknownMember { from: message.from() })
-                }
-            }
+            MessageKind::HeartbeatResponse => known.map(drop),
             MessageKind::RequestVoteResponse | MessageKind::RequestPreVoteResponse => {
-                if !from_known {
-                    return Err(StepError::UnknownMember { from: message.from() });
-                }
+                known?;
                 // Winning asserts that the log is durable; a real answer comes only after the request left, which
                 // was after that.
-                if !m.reject && raft.state == StateRole::Candidate && !self.is_durable() {
-                    return Err(StepError::CannotStand);
-                }
-                let stands = matches!(raft.state, StateRole::Candidate | StateRole::PreCandidate);
-                if !m.reject && stands && self.lacks_committed() {
-                    return Err(StepError::CannotStand);
-                }
-                if !m.reject && raft.state == StateRole::PreCandidate && !self.may_campaign() {
-                    return Err(StepError::CannotStand);
-                }
-                Ok(())
+                let may_win = match raft.state {
+                    StateRole::Candidate => self.is_durable() && !self.lacks_committed(),
+                    StateRole::PreCandidate => self.may_campaign() && !self.lacks_committed(),
+                    StateRole::Follower | StateRole::Leader => true,
+                };
+                if m.reject || may_win { Ok(()) } else { Err(StepError::CannotStand) }
             }
-            MessageKind::TimeoutNow => {
-                if self.may_campaign() && !self.lacks_committed() {
-                    Ok(())
-                } else {
-                    Err(StepError::CannotStand)
-                }
-            }
+            MessageKind::TimeoutNow if self.may_campaign() && !self.lacks_committed() => Ok(()),
+            MessageKind::TimeoutNow => Err(StepError::CannotStand),
             MessageKind::ReadIndex => {
                 if raft.state != StateRole::Leader {
                     return Err(StepError::NotLeader);
                 }
-                if !from_known {
-                    return Err(StepError::UnknownMember { from: message.from() });
-                }
+                known?;
                 let pending = raft.pending_read_count();
                 if pending >= self.config.reads_pending_max {
                     return Err(StepError::ReadsFull { pending });
@@ -150,16 +130,9 @@ impl Consensus {
                 let (from, end, committed) = (message.from(), LogIndex(m.index), self.heard_committed);
                 Err(StepError::CandidateLacksCommitted { from, end, committed })
             }
-            MessageKind::RequestVote | MessageKind::RequestPreVote | MessageKind::ReadIndexResponse => Ok(()),
+            MessageKind::RequestVote | MessageKind::RequestPreVote => Ok(()),
+            MessageKind::Heartbeat | MessageKind::ReadIndexResponse => Ok(()),
         }
-    }
-
-    fn validate_heartbeat(&self, message: &Message, last: u64) -> Result<(), StepError> {
-        let m = message.raft();
-        if m.term >= self.node.raft.term && m.commit > last {
-            return Err(StepError::CommitBeyondLog { commit: LogIndex(m.commit), last: LogIndex(last) });
-        }
-        Ok(())
     }
 
     fn validate_snapshot(&self, message: &Message) -> Result<(), StepError> {
@@ -201,7 +174,7 @@ impl Consensus {
     /// Whether a candidate's log ends before what this member knows to be committed.
     pub(crate) fn must_refuse(&self, message: &Message) -> bool {
         let stands = matches!(message.kind(), MessageKind::RequestVote | MessageKind::RequestPreVote);
-        stands && message.raft().index < self.heard_committed.0
+        stands && message.raft.index < self.heard_committed.0
     }
 
     /// Whether the log ends before what this member knows to be committed. Then it may stand, which tells it that there is no
@@ -214,11 +187,10 @@ impl Consensus {
     /// from the log then), and a sole voter, which wins at once, only when everything is durable.
     pub(crate) fn may_campaign(&self) -> bool {
         let raft = &self.node.raft;
-        let first_index = self.node.store().first_index().unwrap_or(0);
         raft.promotable()
             && raft.raft_log.unstable_snapshot().is_none()
             && !self.outstanding.snapshot_on_its_way()
-            && raft.raft_log.applied + 1 >= first_index
+            && raft.raft_log.applied >= self.node.store().compacted().0
             && (!raft.prs().is_singleton() || self.is_durable())
     }
 }
