@@ -39,11 +39,6 @@ impl RealDisk {
         Self { syncs: false, ..self }
     }
 
-    #[must_use]
-    pub fn root(&self) -> &Path {
-        &self.root
-    }
-
     fn full(&self, path: &str) -> io::Result<PathBuf> {
         let plain = Path::new(path).components().all(|c| matches!(c, std::path::Component::Normal(_)));
         if !plain {
@@ -65,39 +60,26 @@ impl Disk for RealDisk {
         {
             private_folder(parent)?;
         }
-        let open = |direct: bool| {
-            let mut flags = 0;
-            if mode.sync {
-                flags |= libc::O_DSYNC;
-            }
-            if direct {
-                flags |= libc::O_DIRECT;
-            }
-            fs::OpenOptions::new()
+        let open = |mode: Mode| {
+            let flag = |set: bool, flag| if set { flag } else { 0 };
+            let file = fs::OpenOptions::new()
                 .read(true)
                 .write(!mode.read_only)
                 .create(mode.create)
                 .create_new(mode.create_new)
                 .mode(0o600)
-                .custom_flags(flags)
-                .open(&full)
+                .custom_flags(flag(mode.sync, libc::O_DSYNC) | flag(mode.direct, libc::O_DIRECT))
+                .open(&full)?;
+            io::Result::Ok(RealFile { file, direct: mode.direct, syncs: self.syncs })
         };
-        let (file, direct) = match open(mode.direct) {
-            Ok(file) => (file, mode.direct),
+        Ok(Arc::new(match open(mode) {
             // tmpfs and some network file systems refuse O_DIRECT with EINVAL.
-            Err(e) if mode.direct && e.raw_os_error() == Some(libc::EINVAL) => (
-                fs::OpenOptions::new()
-                    .read(true)
-                    .write(!mode.read_only)
-                    .create(mode.create || mode.create_new)
-                    .mode(0o600)
-                    .custom_flags(if mode.sync { libc::O_DSYNC } else { 0 })
-                    .open(&full)?,
-                false,
-            ),
-            Err(e) => return Err(e),
-        };
-        Ok(Arc::new(RealFile { file, direct, syncs: self.syncs }))
+            Err(e) if mode.direct && e.raw_os_error() == Some(libc::EINVAL) => {
+                let create = mode.create || mode.create_new;
+                open(Mode { direct: false, create, create_new: false, ..mode })?
+            }
+            opened => opened?,
+        }))
     }
 
     fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {

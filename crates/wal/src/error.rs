@@ -66,11 +66,8 @@ pub enum WalError {
 
     /// A write or sync failed, now or earlier: what the file holds is unknown, so this log takes nothing more.
     /// A restart reads back what is there.
-    #[error(
-        "{action} {file} failed ({detail}); what the file holds is unknown, so the log takes no more writes: check \
-         the disk, then restart the member"
-    )]
-    Failed { file: String, action: &'static str, kind: io::ErrorKind, detail: String },
+    #[error(transparent)]
+    Failed(#[from] Failure),
 
     /// An error of the disk before the log was in use, or while a segment was prepared.
     #[error("{action} {file} failed: {source}")]
@@ -89,24 +86,20 @@ impl WalError {
 }
 
 /// The first failed write or sync. Kept, so that every later call answers the same.
-#[derive(Clone, Debug)]
-pub(crate) struct Failure {
-    pub file: String,
-    pub action: &'static str,
-    pub kind: io::ErrorKind,
-    pub detail: String,
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "{action} {file} failed ({detail}); what the file holds is unknown, so the log takes no more writes: check \
+     the disk, then restart the member"
+)]
+pub struct Failure {
+    file: String,
+    action: &'static str,
+    detail: String,
 }
 
 impl Failure {
-    pub fn new(file: &str, action: &'static str, error: &io::Error) -> Self {
-        Self { file: file.to_owned(), action, kind: error.kind(), detail: error.to_string() }
-    }
-}
-
-impl From<Failure> for WalError {
-    fn from(failure: Failure) -> Self {
-        let Failure { file, action, kind, detail } = failure;
-        Self::Failed { file, action, kind, detail }
+    pub(crate) fn new(file: &str, action: &'static str, error: &io::Error) -> Self {
+        Self { file: file.to_owned(), action, detail: error.to_string() }
     }
 }
 

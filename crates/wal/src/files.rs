@@ -5,6 +5,7 @@
 //!   comes. Which place in the log it has says its header, not its name: recycling renames nothing.
 //! - A file is used only after its name is durable.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ const PREPARE_WRITE_BYTES: u64 = 256 << 10;
 /// The folder of one log.
 pub struct Folder {
     disk: Arc<dyn Disk>,
-    config: Config,
+    pub config: Config,
 }
 
 /// What lies in the folder.
@@ -48,8 +49,8 @@ pub struct SegmentFile {
     pub path: String,
     pub len: u64,
     file: Arc<dyn File>,
-    /// Each write is durable when it returns.
-    durable_writes: bool,
+    /// Each write is durable when it returns, and goes past the page cache.
+    pub durable_writes: bool,
     skip_sync: bool,
     /// CRC of the first block as recovery read it first: whoever reads it again must find the same.
     first_block: Option<u32>,
@@ -59,10 +60,6 @@ impl Folder {
     pub fn new(disk: Arc<dyn Disk>, config: Config) -> Result<Self, WalError> {
         check(&config)?;
         Ok(Self { disk, config })
-    }
-
-    pub fn config(&self) -> &Config {
-        &self.config
     }
 
     fn path(&self, number: u64, ending: &str) -> String {
@@ -162,6 +159,15 @@ impl Folder {
         }
     }
 
+    /// Keeps a segment that the log does not need as a spare, or removes it.
+    pub fn recycle(&self, file: SegmentFile, spares: &mut VecDeque<SegmentFile>) -> Result<(), WalError> {
+        if file.len != self.config.segment_size_bytes || spares.len() >= self.config.spare_segments_max {
+            return self.remove(&file.path);
+        }
+        spares.push_back(file);
+        Ok(())
+    }
+
     pub fn remove(&self, path: &str) -> Result<(), WalError> {
         self.disk.remove(path).map_err(WalError::io("removing", path))
     }
@@ -229,11 +235,6 @@ impl SegmentFile {
         assert!(offset + blocks.len() as u64 <= self.len);
         self.file.write_at(blocks, offset).map_err(|e| Failure::new(&self.path, "writing", &e))?;
         if self.durable_writes { Ok(()) } else { self.sync() }
-    }
-
-    /// True where a write is durable when it returns and goes past the page cache.
-    pub fn has_durable_writes(&self) -> bool {
-        self.durable_writes
     }
 
     /// Makes what the file holds durable, also what an earlier process wrote.

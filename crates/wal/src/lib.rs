@@ -33,7 +33,7 @@ use std::fmt;
 use bytes::Bytes;
 use quorate_ids::{LogIndex, MemberId, Term};
 
-pub use error::WalError;
+pub use error::{Failure, WalError};
 pub use format::FORMAT_VERSION;
 #[cfg(feature = "mutants")]
 pub use mutants::Mutant;

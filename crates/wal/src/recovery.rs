@@ -45,16 +45,16 @@ struct Found {
 pub fn recover(folder: Folder, expected: Option<Identity>) -> Result<(Parts, Recovered), WalError> {
     let listing = folder.list()?;
     if listing.segments.is_empty() {
-        return Err(WalError::Missing { folder: folder.config().folder.clone() });
+        return Err(WalError::Missing { folder: folder.config.folder.clone() });
     }
     // A segment that was prepared by a process that died may not have its name on disk yet.
     folder.sync_names()?;
     let found = read_headers(&folder, &listing, expected)?;
-    let broken = found.broken.unwrap_or_else(|| folder.config().folder.clone());
-    let (live, unneeded, last) = choose_live(found.segments, &broken, folder.config())?;
+    let broken = found.broken.unwrap_or_else(|| folder.config.folder.clone());
+    let (live, unneeded, last) = choose_live(found.segments, &broken, &folder.config)?;
     let identity = live[0].header.identity;
     let last_header = &live.last().expect("the last segment is live").header;
-    let mut replay = Replay::new(&live[0].header, last_header, folder.config().clone());
+    let mut replay = Replay::new(&live[0].header, last_header, folder.config.clone());
     let mut live = live.into_iter().peekable();
     while let Some(segment) = live.next() {
         match live.peek() {
@@ -73,12 +73,7 @@ pub fn recover(folder: Folder, expected: Option<Identity>) -> Result<(Parts, Rec
     make_durable(&active.file, &last, replay.end_offset)?;
     let mut spares = VecDeque::new();
     for file in unneeded {
-        let config = folder.config();
-        if file.len == config.segment_size_bytes && spares.len() < config.spare_segments_max {
-            spares.push_back(file);
-        } else {
-            folder.remove(&file.path)?;
-        }
+        folder.recycle(file, &mut spares)?;
     }
     for unfinished in &listing.unfinished {
         folder.remove(&unfinished.path)?;
@@ -99,17 +94,14 @@ fn read_headers(folder: &Folder, listing: &Listing, expected: Option<Identity>) 
         if file.len > SEGMENT_SIZE_BYTES_MAX {
             return Err(WalError::Foreign { file: file.path });
         }
-        match format::decode_header(&file.read_header(folder.config())?) {
+        match format::decode_header(&file.read_header(&folder.config)?) {
             HeaderBlock::Blank => found.headless.push(file),
             HeaderBlock::Broken => {
                 // A crash tears no more than the header that is being written, and a spare with a torn header is the
                 // next to be taken into use.
                 if found.broken.is_some() {
-                    return Err(WalError::damaged(
-                        &file.path,
-                        0,
-                        "its header is not the only unreadable one",
-                    ));
+                    let what = "its header is not the only unreadable one";
+                    return Err(WalError::damaged(&file.path, 0, what));
                 }
                 found.broken = Some(file.path.clone());
                 found.headless.insert(0, file);
@@ -122,11 +114,8 @@ fn read_headers(folder: &Folder, listing: &Listing, expected: Option<Identity>) 
             HeaderBlock::Valid(header) => {
                 let expected = *expected.get_or_insert(header.identity);
                 if header.identity != expected {
-                    return Err(WalError::WrongIdentity {
-                        file: file.path,
-                        expected,
-                        found: header.identity,
-                    });
+                    let found = header.identity;
+                    return Err(WalError::WrongIdentity { file: file.path, expected, found });
                 }
                 check_header(&header, &file)?;
                 found.segments.push(Segment { header, file });
@@ -134,7 +123,7 @@ fn read_headers(folder: &Folder, listing: &Listing, expected: Option<Identity>) 
         }
     }
     match foreign {
-        Some(file) => Err(why_foreign(&file, folder.config(), expected)),
+        Some(file) => Err(why_foreign(&file, &folder.config, expected)),
         None => Ok(found),
     }
 }
@@ -235,6 +224,7 @@ fn content_of<'a>(record: &RawRecord<'a>, file: &str, offset: usize) -> Result<C
 }
 
 /// The walk through the live segments, and what it found so far.
+#[derive(Default)]
 struct Replay {
     config: Config,
     seed: u32,
@@ -261,16 +251,12 @@ impl Replay {
             config,
             seed: format::record_seed(&first.identity),
             last_positions: last.base..last.base + last.segment_size_bytes,
-            stray: None,
             state: first.state,
-            kept: VecDeque::new(),
-            entries: VecDeque::new(),
             generation: first.generation,
             generation_max: first.generation,
             chain_crc: first.chain_crc,
             end_offset: SEGMENT_HEADER_BYTES,
-            tail_records: Vec::new(),
-            torn: false,
+            ..Self::default()
         }
     }
 
@@ -294,11 +280,8 @@ impl Replay {
         // What was released is the one thing that a header can know better than the records before it.
         let expected = State { released_through: next.state.released_through, ..self.state };
         if expected != next.state || next.generation <= self.generation {
-            return Err(WalError::damaged(
-                &path,
-                0,
-                "its records do not add up to what the next segment says",
-            ));
+            let what = "its records do not add up to what the next segment says";
+            return Err(WalError::damaged(&path, 0, what));
         }
         self.state.released_through = next.state.released_through;
         Ok(())
@@ -472,7 +455,7 @@ impl Replay {
 /// Where writes go through the page cache, an earlier process's failed sync may have left pages there that look
 /// written and are not; so the same bytes are written again. So is what was taken from its echo, which stays where it is.
 fn make_durable(active: &SegmentFile, last: &LastBytes, end_offset: usize) -> Result<(), WalError> {
-    let from = if active.has_durable_writes() { last.mended } else { Some(0) };
+    let from = if active.durable_writes { last.mended } else { Some(0) };
     if let Some(from) = from {
         let from = from - from % BLOCK_BYTES;
         active.write(&last.bytes[from..end_offset.next_multiple_of(BLOCK_BYTES)], from as u64)?;

@@ -165,7 +165,7 @@ mod tests {
             base: BASE,
             previous_end: 9000,
             chain_crc: 123,
-            state: State::new(1),
+            state: State { store_generation: 1, ..State::default() },
             first_sequence: 1,
         }
     }

@@ -9,7 +9,7 @@ use crate::{HardState, RestartPoint};
 /// The sum of all records up to some place in the log.
 ///
 /// Invariant: `restart.index <= released_through <= last_index`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct State {
     pub hard_state: HardState,
     pub restart: RestartPoint,
@@ -22,17 +22,6 @@ pub struct State {
 }
 
 impl State {
-    pub fn new(store_generation: u64) -> Self {
-        Self {
-            hard_state: HardState::default(),
-            restart: RestartPoint::default(),
-            store_generation,
-            last_index: LogIndex::ZERO,
-            last_term: Term::ZERO,
-            released_through: LogIndex::ZERO,
-        }
-    }
-
     /// Takes the next record in, or says which index is wrong with it and why.
     pub fn take(&mut self, content: &Content<'_>) -> Result<(), (LogIndex, &'static str)> {
         match *content {

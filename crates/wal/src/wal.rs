@@ -111,14 +111,14 @@ impl Wal {
         let folder = Folder::new(disk, config)?;
         let listing = folder.list()?;
         if !listing.segments.is_empty() {
-            return Err(WalError::Exists { folder: folder.config().folder.clone() });
+            return Err(WalError::Exists { folder: folder.config.folder.clone() });
         }
         for unfinished in &listing.unfinished {
             folder.remove(&unfinished.path)?;
         }
-        let state = State::new(store_generation);
+        let state = State { store_generation, ..State::default() };
         let header = SegmentHeader {
-            segment_size_bytes: folder.config().segment_size_bytes,
+            segment_size_bytes: folder.config.segment_size_bytes,
             identity,
             sequence: 1,
             generation: 1,
@@ -342,7 +342,7 @@ impl Wal {
             return Ok(());
         }
         let mut spare = self.take_unfinished()?;
-        let size = self.folder.config().segment_size_bytes;
+        let size = self.folder.config.segment_size_bytes;
         let piece = (size / PIECES).next_multiple_of(format::BLOCK_BYTES as u64);
         if spare.filled_bytes < self.tail.offset().min(size) {
             // After a start much may be owed.
@@ -368,15 +368,12 @@ impl Wal {
     }
 
     fn check_usable(&self) -> Result<(), WalError> {
-        match &self.failed {
-            Some(failure) => Err(failure.clone().into()),
-            None => Ok(()),
-        }
+        self.failed.clone().map_or(Ok(()), |failure| Err(failure.into()))
     }
 
     /// Refuses a batch that breaks a rule, before anything of it is written. Returns its size in a segment.
     fn check(&self, batch: &[Record]) -> Result<u64, WalError> {
-        let payload_bytes_max = self.folder.config().payload_bytes_max;
+        let payload_bytes_max = self.folder.config.payload_bytes_max;
         let mut after = self.state;
         let mut batch_bytes = 0;
         for record in batch {
@@ -396,7 +393,7 @@ impl Wal {
     /// How many new segments a batch takes that does not fit the active one.
     fn segments_for(&self, batch: &[Record]) -> usize {
         let capacity =
-            self.folder.config().segment_size_bytes - SEGMENT_HEADER_BYTES as u64 - SEGMENT_RESERVE_BYTES;
+            self.folder.config.segment_size_bytes - SEGMENT_HEADER_BYTES as u64 - SEGMENT_RESERVE_BYTES;
         let mut segments = 1;
         let mut used = 0;
         for record in batch {
@@ -473,14 +470,14 @@ impl Wal {
     /// are durable all the same, so it is not the append's error: `has_spare` says so, and whoever needs a segment
     /// next tries again and reports what is wrong.
     fn refill(&mut self) {
-        if self.refill_due && self.folder.config().prepare_spare_in_append {
+        if self.refill_due && self.folder.config.prepare_spare_in_append {
             self.refill_due = false;
             let _ = self.prepare_spare();
         }
     }
 
     fn prepare_spare_where_space_allows(&mut self) -> Result<(), WalError> {
-        let at_once = self.folder.config().prepare_spare_in_append;
+        let at_once = self.folder.config.prepare_spare_in_append;
         match if at_once { self.prepare_spare() } else { self.prepare_spare_in_step() } {
             Err(WalError::NoSpace { .. }) => Ok(()),
             other => other,
@@ -604,13 +601,8 @@ impl Wal {
     fn free_released(&mut self) {
         let said = std::mem::take(&mut self.released_said);
         for file in self.released.drain(..said) {
-            let config = self.folder.config();
-            if file.len == config.segment_size_bytes && self.spares.len() < config.spare_segments_max {
-                self.spares.push_back(file);
-            } else {
-                // A file that cannot be removed is in nobody's way; the next start finds and removes it.
-                let _ = self.folder.remove(&file.path);
-            }
+            // A file that cannot be removed is in nobody's way; the next start finds and removes it.
+            let _ = self.folder.recycle(file, &mut self.spares);
         }
     }
 
