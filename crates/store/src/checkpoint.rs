@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quorate_disk::{AlignedBuf, Disk};
 use quorate_ids::LogIndex;
 
-use crate::config::{PIECE_BYTES, SEGMENT_BLOCK_BYTES, generation_folder, run_name, segment_name};
+use crate::config::{PIECE_BYTES, SEGMENT_BLOCK_BYTES, generation_folder, run_name, run_path, segment_name};
 use crate::front::{Extent, Front};
 use crate::manifest::{Manifest, SegmentInfo, TableInfo};
 use crate::paced::{reserve, write_piece};
@@ -215,7 +215,7 @@ impl Store {
         if frozen.front.changes.is_empty() {
             return Ok(None);
         }
-        let path = format!("{}/{}", generation_folder(frozen.generation), run_name(number));
+        let path = run_path(frozen.generation, number);
         let mut run = RunWriter::create(self.disk(), &path, number)?;
         for change in frozen.front.changes.sorted() {
             run.push(change, pace)?;
@@ -239,14 +239,14 @@ impl Store {
         *durable = Arc::new(next);
         if !gone.is_empty() {
             // An export pins under the same lock: it is older than this epoch, or its manifest is the new one.
-            let epoch = self.pins().obsolete();
+            let epoch = self.shared.pins.obsolete();
             keeper.obsolete.extend(gone.into_iter().map(|file| (epoch, file)));
         }
     }
 
     /// Unlinks what nobody can see any more.
     pub(crate) fn sweep(&self, keeper: &mut Keeper) -> Result<(), StoreError> {
-        let pins = self.pins();
+        let pins = &self.shared.pins;
         let free: Vec<_> = keeper.obsolete.extract_if(.., |(epoch, _)| pins.free(*epoch)).collect();
         if free.is_empty() {
             return Ok(());
@@ -350,5 +350,5 @@ fn write_extent(
         crc = crc32c::crc32c_append(crc, chunk.blocks());
     }
     let records = records + extent.records;
-    Ok(SegmentInfo { salt: file.salt(), len: end, crc, records, weight_total: 0, weight_live: 0 })
+    Ok(SegmentInfo { salt: file.salt, len: end, crc, records, weight_total: 0, weight_live: 0 })
 }

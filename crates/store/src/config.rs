@@ -107,6 +107,10 @@ pub(crate) fn run_name(run: u64) -> String {
     format!("run-{run:016x}")
 }
 
+pub(crate) fn run_path(generation: u64, run: u64) -> String {
+    format!("{}/{}", generation_folder(generation), run_name(run))
+}
+
 /// The next multiple of [`SEGMENT_BLOCK_BYTES`].
 pub(crate) fn padded(offset: u32) -> u32 {
     offset.checked_next_multiple_of(SEGMENT_BLOCK_BYTES).expect("segment offsets stay far below 4 GiB")

@@ -3,24 +3,14 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::{Stamp, TableId};
-
-/// What an intact record header says of a record whose body is damaged.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RecordName {
-    pub table: TableId,
-    pub key: Vec<u8>,
-    pub stamp: Stamp,
-}
-
 /// Why a body could not be read.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum BodyError {
-    /// `name` is known where the record's header is intact. [`crate::Store::mend`] puts a peer's copy in its place.
+    /// [`crate::Store::mend`] puts a peer's copy in its place.
     #[error(
         "segment {segment:08x} at offset {offset}: {what}; the record was not served, fetch it from a peer"
     )]
-    Corrupt { segment: u32, offset: u32, what: &'static str, name: Option<Box<RecordName>> },
+    Corrupt { segment: u32, offset: u32, what: &'static str },
     #[error("segment {segment:08x} is gone; the reader held no pin or was too slow, read again")]
     Gone { segment: u32 },
     #[error("segment {segment:08x} at offset {offset}: {error}")]

@@ -56,7 +56,7 @@ pub use config::{
     BODY_BYTES_MAX, KEY_BYTES_MAX, METADATA_BYTES_MAX, PIECE_BYTES, Pace, ROW_BYTES_MAX, StoreConfig,
     Unpaced, generation_folder,
 };
-pub use error::{BodyError, OpenError, RecordName, StoreError};
+pub use error::{BodyError, OpenError, StoreError};
 use manifest::Manifest;
 pub use mend::{MendError, Verified, Wanted};
 pub use open::Opened;
@@ -209,13 +209,5 @@ impl Store {
 
     fn disk(&self) -> &dyn Disk {
         self.shared.disk.as_ref()
-    }
-
-    fn shared_disk(&self) -> &Arc<dyn Disk> {
-        &self.shared.disk
-    }
-
-    fn pins(&self) -> &Arc<Pins> {
-        &self.shared.pins
     }
 }

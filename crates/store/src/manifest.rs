@@ -46,7 +46,7 @@ pub(crate) struct TableInfo {
     pub(crate) rows: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
     pub(crate) identity: Identity,
     pub(crate) generation: u64,
@@ -65,18 +65,7 @@ pub(crate) struct Manifest {
 
 impl Manifest {
     pub(crate) fn empty(identity: Identity, generation: u64) -> Self {
-        Self {
-            identity,
-            generation,
-            counter: 0,
-            meta: CheckpointMeta::default(),
-            segment_next: 0,
-            run_next: 0,
-            tables: BTreeMap::new(),
-            runs: Vec::new(),
-            segments: BTreeMap::new(),
-            paged: BTreeSet::new(),
-        }
+        Self { identity, generation, ..Self::default() }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -144,11 +133,8 @@ impl Manifest {
         let mut field = || fields.u32().expect("the prefix is long enough");
         let (version, len, crc) = (field(), field(), field());
         if version > MANIFEST_VERSION_PAGED {
-            return Err(OpenError::Version {
-                path: path.to_owned(),
-                found: version,
-                known: MANIFEST_VERSION_PAGED,
-            });
+            let path = path.to_owned();
+            return Err(OpenError::Version { path, found: version, known: MANIFEST_VERSION_PAGED });
         }
         if len as usize != rest.len() || crc32c::crc32c_append(crc32c::crc32c(&prefix[..16]), rest) != crc {
             return Err(damaged("the manifest does not match its checksum"));
@@ -172,13 +158,15 @@ impl Manifest {
         let (applied_index, applied_term) = (LogIndex(fields.u64()?), Term(fields.u64()?));
         let (run_next, segment_next) = (fields.u64()?, fields.u32()?);
         let metadata = Bytes::copy_from_slice(fields.bytes()?);
-        let mut tables = BTreeMap::new();
+        let meta = CheckpointMeta { applied_index, applied_term, metadata };
+        let mut read =
+            Self { identity, generation, counter, meta, segment_next, run_next, ..Self::default() };
         for _ in 0..fields.u32()? {
-            tables.insert(TableId(fields.u8()?), TableInfo { hash: fields.u128()?, rows: fields.u64()? });
+            let table = TableId(fields.u8()?);
+            read.tables.insert(table, TableInfo { hash: fields.u128()?, rows: fields.u64()? });
         }
-        let mut runs = Vec::new();
         for _ in 0..fields.u32()? {
-            runs.push(RunInfo {
+            read.runs.push(RunInfo {
                 number: fields.u64()?,
                 len: fields.u64()?,
                 entries: fields.u64()?,
@@ -186,7 +174,6 @@ impl Manifest {
                 crc: fields.u32()?,
             });
         }
-        let mut segments = BTreeMap::new();
         for _ in 0..fields.u32()? {
             let number = fields.u32()?;
             let segment = SegmentInfo {
@@ -197,27 +184,14 @@ impl Manifest {
                 weight_total: fields.u64()?,
                 weight_live: fields.u64()?,
             };
-            segments.insert(number, segment);
+            read.segments.insert(number, segment);
         }
-        let mut paged = BTreeSet::new();
         if has_paged {
             for _ in 0..fields.u32()? {
-                paged.insert(TableId(fields.u8()?));
+                read.paged.insert(TableId(fields.u8()?));
             }
         }
-        let meta = CheckpointMeta { applied_index, applied_term, metadata };
-        fields.rest().is_empty().then_some(Self {
-            identity,
-            generation,
-            counter,
-            meta,
-            segment_next,
-            run_next,
-            tables,
-            runs,
-            segments,
-            paged,
-        })
+        fields.rest().is_empty().then_some(read)
     }
 
     fn is_sound(&self) -> bool {

@@ -81,8 +81,7 @@ impl Store {
             Found::Here(_) | Found::Gone => return Some(Wanted::default()),
         };
         let bytes = record.read_head()?;
-        let head =
-            decode_head(&bytes, record.file.salt(), record.at.offset).expect("checked when it was read");
+        let head = decode_head(&bytes, record.file.salt, record.at.offset).expect("checked when it was read");
         let owners: Vec<_> = head.owners.iter().filter(|&owner| points(owner, record.at)).collect();
         let tables = self.read();
         let owners = owners.into_iter().map(|(table, key)| (table, tables.asked_for(table, key))).collect();
@@ -154,20 +153,13 @@ impl Store {
             Found::Lost => false,
             Found::Here(_) | Found::Gone => return Ok(None),
         };
-        let mut loaded = Loaded::new();
-        loop {
-            let put = self.write().put_mended((table, key), at, good, is_known, &loaded);
-            match put {
-                Ok(mended) => {
-                    if let Ok(Some((from, _))) = &mended {
-                        self.suspects().unmended.remove(&from.segment);
-                    }
-                    return mended.map(|moved| moved.map(|(_, to)| to));
-                }
-                // A row whose leaf can't be read now can't be compared either.
-                Err(cold) => self.fetch(cold, &mut loaded).map_err(|_| MendError::OtherVersion)?,
-            }
+        let put = |loaded: &Loaded| self.write().put_mended((table, key), at, good, is_known, loaded);
+        // A row whose leaf can't be read now can't be compared either.
+        let moved = self.with_leaves(&mut Loaded::new(), put).map_err(|_| MendError::OtherVersion)??;
+        if let Some((from, _)) = moved {
+            self.suspects().unmended.remove(&from.segment);
         }
+        Ok(moved.map(|(_, to)| to))
     }
 
     /// The damaged record that was at `at` is readable again, or not needed any more: its segment may be rewritten.
@@ -272,7 +264,7 @@ fn fetched(head: &crate::record::Head<'_>, body: bytes::Bytes, row: Vec<u8>) -> 
 /// Where the damaged record's head is intact (true), the copy must be that very record.
 fn check_against(record: &RecordAt, good: &FetchedRecord) -> Result<bool, MendError> {
     let Some(bytes) = record.read_head() else { return Ok(false) };
-    let head = decode_head(&bytes, record.file.salt(), record.at.offset).expect("checked when it was read");
+    let head = decode_head(&bytes, record.file.salt, record.at.offset).expect("checked when it was read");
     let owners = good.owners();
     if head.owners.first != owners.first || head.owners.second != owners.second {
         return Err(MendError::OtherOwner);

@@ -14,7 +14,7 @@ use crate::config::{run_name, segment_name};
 use crate::manifest::{COPY_NAME, Found, MANIFEST_NAME, Manifest};
 use crate::paged::DIRECTORY;
 use crate::rows::{Rows, RowsBuilder};
-use crate::run::{Merge, RunReader};
+use crate::run::Merge;
 use crate::segment::{Segment, SegmentSource};
 use crate::suspects::Suspects;
 use crate::{CheckpointMeta, OpenError, Store, StoreConfig, StoreError, TableId, Tables, generation_folder};
@@ -58,8 +58,7 @@ impl Store {
         identity: Identity,
         generation: u64,
     ) -> Result<(Self, Opened), OpenError> {
-        let (tables, Found { manifest, damaged }) = load(&disk, config, identity, generation, 0)?;
-        let opened = opened(&tables, &manifest, damaged);
+        let (tables, manifest, opened) = load(&disk, config, identity, generation, 0)?;
         Ok((Self::assemble(disk, tables, manifest), opened))
     }
 
@@ -81,9 +80,7 @@ impl Store {
             (tables.config.clone(), tables.segment_base + tables.segment_next)
         };
         let identity = self.durable().identity;
-        let (new, Found { manifest, damaged }) =
-            load(self.shared_disk(), config, identity, generation, base)?;
-        let opened = opened(&new, &manifest, damaged);
+        let (new, manifest, opened) = load(&self.shared.disk, config, identity, generation, base)?;
         let old = {
             let mut durable = self.durable_mut();
             let mut tables = self.write();
@@ -106,7 +103,7 @@ impl Store {
         }
         // A later generation than this store's was received and never used: no reader can hold anything of it. Waiting
         // for readers there would let a busy member never receive another snapshot.
-        if generation < keeper.generation && !self.pins().is_unpinned() {
+        if generation < keeper.generation && !self.shared.pins.is_unpinned() {
             return Ok(false);
         }
         Self::erase(self.disk(), generation)?;
@@ -131,18 +128,13 @@ fn missing_is_fine(error: std::io::Error) -> std::io::Result<()> {
     if error.kind() == std::io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }
 
-fn opened(tables: &Tables, manifest: &Manifest, repaired: Option<String>) -> Opened {
-    let hashes = tables.table_ids().map(|table| (table, tables.hash(table))).collect();
-    Opened { meta: manifest.meta.clone(), hashes, repaired }
-}
-
 fn load(
     disk: &Arc<dyn Disk>,
     config: StoreConfig,
     identity: Identity,
     generation: u64,
     base: u32,
-) -> Result<(Tables, Found), OpenError> {
+) -> Result<(Tables, Manifest, Opened), OpenError> {
     let Some(Found { manifest, damaged }) = Manifest::read(disk.as_ref(), generation)? else {
         return Err(OpenError::Missing { folder: generation_folder(generation) });
     };
@@ -168,7 +160,9 @@ fn load(
     // must be.
     disk.sync_dir(&generation_folder(generation))
         .map_err(|e| StoreError::io(&generation_folder(generation), e))?;
-    Ok((tables, Found { manifest, damaged }))
+    let hashes = tables.table_ids().map(|table| (table, tables.hash(table))).collect();
+    let opened = Opened { meta: manifest.meta.clone(), hashes, repaired: damaged };
+    Ok((tables, manifest, opened))
 }
 
 fn check_identity(manifest: &Manifest, expected: Identity) -> Result<(), OpenError> {
@@ -193,34 +187,21 @@ fn check_segments(disk: &dyn Disk, manifest: &Manifest) -> Result<(), OpenError>
     let lengths: BTreeMap<&str, u64> = listed.iter().map(|file| (file.path.as_str(), file.len)).collect();
     for (&number, info) in &manifest.segments {
         let path = format!("{folder}/{}", segment_name(number));
-        match lengths.get(path.as_str()) {
-            Some(&len) if len >= u64::from(info.len) => {}
-            Some(&len) => {
-                return Err(
-                    StoreError::corrupt(&path, len, "the segment is shorter than its manifest says").into()
-                );
-            }
-            None => {
-                return Err(
-                    StoreError::corrupt(&path, 0, "the manifest names this file; it is missing").into()
-                );
-            }
-        }
+        let (offset, what) = match lengths.get(path.as_str()) {
+            Some(&len) if len >= u64::from(info.len) => continue,
+            Some(&len) => (len, "the segment is shorter than its manifest says"),
+            None => (0, "the manifest names this file; it is missing"),
+        };
+        return Err(StoreError::corrupt(&path, offset, what).into());
     }
     Ok(())
 }
 
 fn load_rows(disk: &dyn Disk, manifest: &Manifest, tables: &mut Tables) -> Result<(), OpenError> {
-    let folder = generation_folder(manifest.generation);
-    let readers = manifest
-        .runs
-        .iter()
-        .map(|&info| RunReader::open(disk, &format!("{folder}/{}", run_name(info.number)), info))
-        .collect::<Result<Vec<_>, _>>()?;
-    let mut merge = Merge::new(readers)?;
+    let mut merge = Merge::open(disk, manifest.generation, &manifest.runs)?;
     let path = Manifest::path(manifest.generation);
     let mut building: Option<(TableId, RowsBuilder)> = None;
-    let mut rows: BTreeMap<TableId, (Rows, u64, u128)> = BTreeMap::new();
+    let mut rows: BTreeMap<TableId, (Rows, u128)> = BTreeMap::new();
     while merge.advance()? {
         let (table, key, value) = merge.current();
         let Some(value) = value else { continue };
@@ -234,11 +215,11 @@ fn load_rows(disk: &dyn Disk, manifest: &Manifest, tables: &mut Tables) -> Resul
         rows.insert(done, builder.finish());
     }
     if let Some(table) = rows.keys().find(|table| !manifest.tables.contains_key(table)) {
-        return Err(OpenError::Hash { path, table: table.0, found: rows[table].2, expected: 0 });
+        return Err(OpenError::Hash { path, table: table.0, found: rows[table].1, expected: 0 });
     }
     for (&table, info) in &manifest.tables {
-        let (found, count, hash) = rows.remove(&table).unwrap_or_default();
-        if (count, hash) != (info.rows, info.hash) {
+        let (found, hash) = rows.remove(&table).unwrap_or_default();
+        if (found.len(), hash) != (info.rows, info.hash) {
             return Err(OpenError::Hash { path, table: table.0, found: hash, expected: info.hash });
         }
         tables.rows.insert(table, found);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::paged::LOST_SEGMENT;
 use crate::record::{Head, Lengths, RECORD_HEADER_BYTES, decode_head, lengths};
 use crate::segment::SegmentFile;
-use crate::{BodyError, Location, RecordName, Store, Tables};
+use crate::{BodyError, Location, Store, Tables};
 
 /// Keys of up to this many bytes are read along with header and body at once.
 const KEY_BYTES_GUESS: usize = 192;
@@ -60,14 +60,14 @@ impl ReadRecord {
 type ReadAt<'a> = &'a dyn Fn(&mut [u8], u64) -> io::Result<bool>;
 
 impl RecordAt {
-    fn corrupt(&self, what: &'static str, name: Option<Box<RecordName>>) -> BodyError {
-        BodyError::Corrupt { segment: self.outward_segment, offset: self.at.offset, what, name }
+    fn corrupt(&self, what: &'static str) -> BodyError {
+        BodyError::Corrupt { segment: self.outward_segment, offset: self.at.offset, what }
     }
 
     fn failed(&self, error: io::Error) -> BodyError {
         match error.kind() {
-            io::ErrorKind::UnexpectedEof => self.corrupt("the segment ends too early", None),
-            io::ErrorKind::NotFound => self.corrupt("the segment file is missing", None),
+            io::ErrorKind::UnexpectedEof => self.corrupt("the segment ends too early"),
+            io::ErrorKind::NotFound => self.corrupt("the segment file is missing"),
             _ => BodyError::Io {
                 segment: self.outward_segment,
                 offset: self.at.offset,
@@ -101,16 +101,16 @@ impl RecordAt {
         let room = self.end.saturating_sub(self.at.offset) as usize;
         let least = RECORD_HEADER_BYTES + self.at.len as usize;
         if room < least {
-            return Err(self.corrupt("no record can lie there, so close to the segment's end", None));
+            return Err(self.corrupt("no record can lie there, so close to the segment's end"));
         }
         let mut bytes = vec![0; room.min(least + KEY_BYTES_GUESS)];
         if !read(&mut bytes, self.at.offset.into()).map_err(|e| self.failed(e))? {
             return Ok(None);
         }
-        let header_damaged = || self.corrupt("the record's header does not match its checksum", None);
+        let header_damaged = || self.corrupt("the record's header does not match its checksum");
         let Lengths { head, body } = lengths(&bytes).ok_or_else(header_damaged)?;
         if body != self.at.len as usize {
-            return Err(self.corrupt("the record there has another length than the index says", None));
+            return Err(self.corrupt("the record there has another length than the index says"));
         }
         let have = bytes.len();
         if head + body > room {
@@ -123,12 +123,10 @@ impl RecordAt {
                 return Ok(None);
             }
         }
-        let salt = self.file.salt();
+        let salt = self.file.salt;
         let decoded = decode_head(&bytes[..head], salt, self.at.offset).ok_or_else(header_damaged)?;
         if !decoded.fits(&bytes[head..]) {
-            let (table, key) = decoded.owners.first;
-            let name = RecordName { table, key: key.to_vec(), stamp: decoded.stamp };
-            return Err(self.corrupt("the record's body does not match its checksum", Some(Box::new(name))));
+            return Err(self.corrupt("the record's body does not match its checksum"));
         }
         Ok(Some(ReadRecord { bytes: Bytes::from(bytes), head_len: head, salt, offset: self.at.offset }))
     }
@@ -141,7 +139,7 @@ impl RecordAt {
         let len = lengths(&head)?.head;
         head.resize(len, 0);
         file.read_at(&mut head, self.at.offset.into()).ok()?;
-        decode_head(&head, self.file.salt(), self.at.offset)?;
+        decode_head(&head, self.file.salt, self.at.offset)?;
         Some(head)
     }
 }
@@ -149,7 +147,7 @@ impl RecordAt {
 /// What is said of a body whose place is lost: a peer has it, as it has that of a damaged record.
 fn lost(at: Location) -> BodyError {
     let what = "the leaf that said where it lies was damaged";
-    BodyError::Corrupt { segment: at.segment, offset: at.offset, what, name: None }
+    BodyError::Corrupt { segment: at.segment, offset: at.offset, what }
 }
 
 impl Tables {
@@ -162,15 +160,7 @@ impl Tables {
         if let Some(body) = self.resident_body(at) {
             return Found::Here(body);
         }
-        match self.segments.get(&at.segment) {
-            None => Found::Gone,
-            Some(segment) => Found::OnDisk(RecordAt {
-                file: segment.file.clone(),
-                at,
-                end: segment.durable_bytes,
-                outward_segment,
-            }),
-        }
+        self.record_at(at).map_or(Found::Gone, |record| Found::OnDisk(RecordAt { outward_segment, ..record }))
     }
 }
 
@@ -206,7 +196,7 @@ impl Store {
                 let inward = tables.place(at).expect("found in memory");
                 let Some(segment) = tables.segments.get(&inward.segment) else { return Ok(read(None, body)) };
                 let head = tables.resident_head(inward).expect("its body is in memory, so is its head");
-                let head = decode_head(&head, segment.file.salt(), inward.offset);
+                let head = decode_head(&head, segment.file.salt, inward.offset);
                 Ok(read(Some(&head.expect("what is in memory was encoded here")), body))
             }
             Found::OnDisk(record) => {

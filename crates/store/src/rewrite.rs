@@ -43,8 +43,8 @@ pub enum RewriteStep {
     Idle,
     /// The front has no room for moved records: checkpoint, then call again.
     Full,
-    /// A part is done, call again. `read_bytes` were read from disk, `moved_bytes` appended to the front.
-    More { read_bytes: u64, moved_bytes: u64 },
+    /// A part is done, call again.
+    More,
     /// All live records of a segment are in the front: its space comes back after the next checkpoint.
     Vacated { segment: u32 },
     /// A segment can't be given up before these are mended. It is left alone until then.
@@ -80,24 +80,20 @@ impl Store {
                     return Ok(RewriteStep::Full);
                 }
             }
-            let mut rewriting = match keeper.rewriting.take() {
-                Some(rewriting) => rewriting,
-                None => match self.choose_segment() {
-                    Some(rewriting) => rewriting,
-                    None => return Ok(RewriteStep::Idle),
-                },
+            let Some(mut rewriting) = keeper.rewriting.take().or_else(|| self.choose_segment()) else {
+                return Ok(RewriteStep::Idle);
             };
-            let step = match rewriting.mode {
-                Mode::File { .. } => self.rewrite_file(&mut rewriting, budget_bytes),
+            let is_done = match rewriting.mode {
+                Mode::File { offset, records } => {
+                    self.rewrite_file(&mut rewriting, offset, records, budget_bytes)
+                }
                 Mode::Index { .. } => self.rewrite_index(&mut rewriting),
             };
-            match step {
-                Some(step) => {
-                    keeper.rewriting = Some(rewriting);
-                    Ok(step)
-                }
-                None => Ok(self.finish_rewriting(rewriting)),
+            if is_done {
+                return Ok(self.finish_rewriting(rewriting));
             }
+            keeper.rewriting = Some(rewriting);
+            Ok(RewriteStep::More)
         })
     }
 
@@ -126,26 +122,22 @@ impl Store {
         RewriteStep::Vacated { segment: outward }
     }
 
-    /// One window of the file; `None` at its end.
-    fn rewrite_file(&self, rewriting: &mut Rewriting, budget: usize) -> Option<RewriteStep> {
-        let Mode::File { offset, records } = rewriting.mode else { unreachable!("the caller looked") };
+    /// One window of the file, from `offset` on, before which lie so many `records`; true at its end.
+    fn rewrite_file(&self, rewriting: &mut Rewriting, offset: u32, records: u32, budget: usize) -> bool {
         if offset >= rewriting.scan.end {
-            if records == rewriting.records {
-                return None;
+            if records != rewriting.records {
+                rewriting.search_index();
             }
-            rewriting.search_index();
-            return Some(RewriteStep::More { read_bytes: 0, moved_bytes: 0 });
+            return records == rewriting.records;
         }
         let Ok(window) = rewriting.scan.read_window(offset, budget.max(PIECE_BYTES)) else {
             // Not all of the file can be read; what still can is found from the index.
             rewriting.search_index();
-            return Some(RewriteStep::More { read_bytes: 0, moved_bytes: 0 });
+            return false;
         };
-        let mut moved_bytes = 0;
         for slice in window.records.chunks(RECORDS_PER_LOCK) {
-            moved_bytes += self.move_slice(rewriting, offset, &window, slice);
+            self.move_slice(rewriting, offset, &window, slice);
         }
-        let read_bytes = window.bytes.len() as u64;
         rewriting.mode = Mode::File {
             offset: offset + window.used as u32,
             records: records + window.records.len() as u32,
@@ -153,7 +145,7 @@ impl Store {
         if window.lost {
             rewriting.search_index();
         }
-        Some(RewriteStep::More { read_bytes, moved_bytes })
+        false
     }
 
     fn move_slice(
@@ -162,8 +154,8 @@ impl Store {
         offset: u32,
         window: &Window,
         slice: &[(usize, usize, usize)],
-    ) -> u64 {
-        let (segment, salt) = (rewriting.segment, rewriting.scan.file.salt());
+    ) {
+        let (segment, salt) = (rewriting.segment, rewriting.scan.file.salt);
         let record = |&record: &(usize, usize, usize)| {
             let (offset, head, body) = window.record(record, offset, salt);
             (Location { segment, offset, len: body.len() as u32 }, head, body)
@@ -171,15 +163,14 @@ impl Store {
         let mut loaded = Loaded::new();
         let mut live = Vec::new();
         for (at, head, body) in slice.iter().map(record) {
-            match self.is_owned(&head, at, &mut loaded) {
+            match self.with_leaves(&mut loaded, |loaded| self.read().is_owned(&head, at, loaded)) {
                 Ok(true) => live.push((at, head, body)),
                 Ok(false) => {}
-                Err(leaf) => rewriting.needs(leaf),
+                Err(cold) => rewriting.needs(self.leaf_at(cold)),
             }
         }
         let (sound, damaged): (Vec<_>, Vec<_>) =
             live.into_iter().partition(|(_, head, body)| head.fits(body));
-        let mut moved = 0;
         let mut sound = sound.into_iter().peekable();
         while sound.peek().is_some() {
             let (mut held, mut missing) = (0, None);
@@ -198,7 +189,6 @@ impl Store {
                     }
                 }
             }
-            moved += held as u64;
             if let Some(cold) = missing
                 && self.fetch(cold, &mut loaded).is_err()
             {
@@ -208,24 +198,25 @@ impl Store {
         }
         let base = self.read().segment_base;
         for (at, head, _) in damaged {
-            if let Some(bytes) = self.move_resident(at, &mut loaded) {
-                moved += bytes as u64;
+            if self.move_resident(at, &mut loaded) {
                 continue;
             }
             let (table, key) = head.owners.first;
             let at = Location { segment: at.segment + base, ..at };
             rewriting.damaged.push(DamagedRecord { table, key: key.to_vec(), at });
         }
-        moved
     }
 
-    /// Does a row still point at a record? An error is a leaf that must be mended first.
-    fn is_owned(&self, head: &Head<'_>, at: Location, loaded: &mut Loaded) -> Result<bool, DamagedRecord> {
+    /// Tries again for as long as all that was missing is a leaf that can be read. An error is one that must be mended first.
+    pub(crate) fn with_leaves<T>(
+        &self,
+        loaded: &mut Loaded,
+        attempt: impl Fn(&Loaded) -> Result<T, Cold>,
+    ) -> Result<T, Cold> {
         loop {
-            let owned = self.read().is_owned(head, at, loaded);
-            match owned {
-                Ok(owned) => return Ok(owned),
-                Err(cold) => self.fetch(cold, loaded).map_err(|_| self.leaf_at(cold))?,
+            match attempt(loaded) {
+                Err(cold) if self.fetch(cold, loaded).is_ok() => {}
+                ended => return ended,
             }
         }
     }
@@ -237,25 +228,19 @@ impl Store {
         DamagedRecord { table, key, at }
     }
 
-    /// Moves a record that can't be read from its file, but is in memory still: nobody mends what can be read here. `None`
+    /// Moves a record that can't be read from its file, but is in memory still: nobody mends what can be read here. False
     /// where it is not, or its leaf can't be read.
-    fn move_resident(&self, at: Location, loaded: &mut Loaded) -> Option<usize> {
-        loop {
-            let moved = self.write().move_resident(at, loaded)?;
-            match moved {
-                Ok(bytes) => return Some(bytes),
-                Err(cold) => self.fetch(cold, loaded).ok()?,
-            }
-        }
+    fn move_resident(&self, at: Location, loaded: &mut Loaded) -> bool {
+        self.with_leaves(loaded, |loaded| self.write().move_resident(at, loaded).transpose())
+            .is_ok_and(|moved| moved.is_some())
     }
 
-    /// One slice of the index; `None` behind the last row.
-    fn rewrite_index(&self, rewriting: &mut Rewriting) -> Option<RewriteStep> {
+    /// One slice of the index; true behind the last row.
+    fn rewrite_index(&self, rewriting: &mut Rewriting) -> bool {
         let Mode::Index { table, key } = &mut rewriting.mode else { unreachable!("the caller looked") };
         let mut found: Vec<InSegment> = Vec::new();
         let mut leaves = Vec::new();
         let done = self.read().search(rewriting.segment, table, key, &mut found, &mut leaves);
-        let (mut read_bytes, mut moved_bytes) = (0, 0);
         for (table, spot) in leaves {
             self.search_leaf(rewriting, table, &spot, &mut found);
         }
@@ -264,41 +249,21 @@ impl Store {
             // A sector that cannot be read is as good as a damaged one: a peer has the record.
             if let Ok(read) = record.read() {
                 let (head, body) = (read.head(), read.body());
-                read_bytes += body.len() as u64;
                 if head.owners.contains(table, &key) {
-                    moved_bytes += self.move_found(rewriting, &head, &body, record.at, &mut loaded);
+                    let attempt = |loaded: &Loaded| self.write().move_record(&head, &body, record.at, loaded);
+                    if let Err(cold) = self.with_leaves(&mut loaded, attempt) {
+                        rewriting.needs(self.leaf_at(cold));
+                    }
                     continue;
                 }
             }
-            if let Some(bytes) = self.move_resident(record.at, &mut loaded) {
-                moved_bytes += bytes as u64;
+            if self.move_resident(record.at, &mut loaded) {
                 continue;
             }
             let at = Location { segment: record.outward_segment, ..record.at };
             rewriting.damaged.push(DamagedRecord { table, key, at });
         }
-        (!done).then_some(RewriteStep::More { read_bytes, moved_bytes })
-    }
-
-    fn move_found(
-        &self,
-        rewriting: &mut Rewriting,
-        head: &Head<'_>,
-        body: &[u8],
-        at: Location,
-        loaded: &mut Loaded,
-    ) -> u64 {
-        loop {
-            let moved = self.write().move_record(head, body, at, loaded);
-            match moved {
-                Ok(bytes) => return bytes as u64,
-                Err(cold) if self.fetch(cold, loaded).is_err() => {
-                    rewriting.needs(self.leaf_at(cold));
-                    return 0;
-                }
-                Err(_) => {}
-            }
-        }
+        done
     }
 
     /// Looks through a leaf of a paged table for rows that point into the segment.
@@ -427,7 +392,7 @@ impl Tables {
     /// Where the record is in memory still, what moving it came to.
     fn move_resident(&mut self, at: Location, loaded: &Loaded) -> Option<Result<usize, Cold>> {
         let (head, body) = self.resident_head(at).zip(self.resident_body(at))?;
-        let salt = self.segments.get(&at.segment).expect("a segment in memory is known").file.salt();
+        let salt = self.segments.get(&at.segment).expect("a segment in memory is known").file.salt;
         let head = decode_head(&head, salt, at.offset).expect("what is in memory was encoded here");
         Some(self.move_record(&head, &body, at, loaded))
     }
@@ -450,7 +415,7 @@ impl Tables {
     }
 
     /// A record that lies on disk, if at all.
-    fn record_at(&self, at: Location) -> Option<RecordAt> {
+    pub(crate) fn record_at(&self, at: Location) -> Option<RecordAt> {
         let known = self.segments.get(&at.segment)?;
         let outward_segment = at.segment + self.segment_base;
         Some(RecordAt { file: known.file.clone(), at, end: known.durable_bytes, outward_segment })

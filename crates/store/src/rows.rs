@@ -144,7 +144,6 @@ pub(crate) fn scan_some(
 #[derive(Default)]
 pub(crate) struct RowsBuilder {
     index: Builder,
-    rows: u64,
     hash: u128,
 }
 
@@ -153,12 +152,11 @@ impl RowsBuilder {
     pub(crate) fn push(&mut self, key: &[u8], value: &[u8]) -> Option<()> {
         let (_, row) = decode_value(value)?;
         self.hash = self.hash.wrapping_add(row_hash(key, row));
-        self.rows += 1;
         self.index.push(key, value).ok()
     }
 
-    /// The rows, how many they are, and their hash.
-    pub(crate) fn finish(self) -> (Rows, u64, u128) {
-        (Rows { index: self.index.finish() }, self.rows, self.hash)
+    /// The rows, and their hash.
+    pub(crate) fn finish(self) -> (Rows, u128) {
+        (Rows { index: self.index.finish() }, self.hash)
     }
 }

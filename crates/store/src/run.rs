@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quorate_disk::{Disk, File, Mode};
 
-use crate::config::RUN_BLOCK_BYTES;
+use crate::config::{RUN_BLOCK_BYTES, run_path};
 use crate::fields::{Fields, put_bytes, put_varint};
 use crate::front::{Change, head_of};
 use crate::paced::PacedFile;
@@ -319,8 +319,10 @@ pub(crate) struct Merge {
 }
 
 impl Merge {
-    /// `readers` from the oldest run to the newest.
-    pub(crate) fn new(mut readers: Vec<RunReader>) -> Result<Self, StoreError> {
+    /// `runs` of this generation, from the oldest to the newest.
+    pub(crate) fn open(disk: &dyn Disk, generation: u64, runs: &[RunInfo]) -> Result<Self, StoreError> {
+        let open = |&info: &RunInfo| RunReader::open(disk, &run_path(generation, info.number), info);
+        let mut readers = runs.iter().map(open).collect::<Result<Vec<_>, _>>()?;
         readers.reverse();
         let mut merge = Self {
             order: Vec::with_capacity(readers.len()),

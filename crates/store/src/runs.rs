@@ -3,11 +3,9 @@
 //! Runs are merged by size, newest first: a run joins those newer than it while it is not larger than all of them
 //! together, so each entry is written again a logarithmic number of times.
 
-use std::sync::Arc;
-
 use crate::checkpoint::{Keeper, Obsolete, remove_if_there};
-use crate::config::{generation_folder, run_name};
-use crate::run::{Merge, RunInfo, RunReader, RunWriter};
+use crate::config::run_path;
+use crate::run::{Merge, RunInfo, RunWriter};
 use crate::{Pace, Store, StoreConfig, StoreError, Tables};
 
 /// A merge that goes on from step to step.
@@ -56,13 +54,10 @@ impl Store {
                 // All runs of now are about to go.
                 return Ok(MergeStep::Idle);
             }
-            let mut merging = match keeper.merging.take() {
-                Some(merging) => merging,
-                None => match self.start_merge(keeper)? {
-                    Some(merging) => merging,
-                    None => return Ok(MergeStep::Idle),
-                },
-            };
+            if keeper.merging.is_none() {
+                keeper.merging = self.start_merge(keeper)?;
+            }
+            let Some(mut merging) = keeper.merging.take() else { return Ok(MergeStep::Idle) };
             let path = merging.path.clone();
             let result = match merging.step(entries_max, pace) {
                 Ok(false) => {
@@ -96,17 +91,12 @@ impl Store {
         let durable = self.durable();
         let config = self.read().config.clone();
         let Some(start) = choose(&durable.runs, &config) else { return Ok(None) };
-        let folder = generation_folder(keeper.generation);
         let inputs = &durable.runs[start..];
-        let readers = inputs
-            .iter()
-            .map(|&info| RunReader::open(self.disk(), &format!("{folder}/{}", run_name(info.number)), info))
-            .collect::<Result<Vec<_>, _>>()?;
-        let merge = Merge::new(readers)?;
+        let merge = Merge::open(self.disk(), keeper.generation, inputs)?;
         // Only now: a checkpoint that found no space may have left a part of a run under this number, to write over.
         let number = keeper.run_next;
         keeper.run_next += 1;
-        let path = format!("{folder}/{}", run_name(number));
+        let path = run_path(keeper.generation, number);
         Ok(Some(Merging {
             inputs: inputs.iter().map(|run| run.number).collect(),
             merge,
@@ -149,7 +139,7 @@ impl Store {
     /// How many runs an open would read now.
     #[must_use]
     pub fn runs(&self) -> usize {
-        Arc::clone(&self.durable()).runs.len()
+        self.durable().runs.len()
     }
 }
 

@@ -31,7 +31,7 @@ impl SegmentScan {
             reader
                 .read_at(&mut window.bytes[have..], from)
                 .map_err(|e| StoreError::reading(path, from, e))?;
-            let need = window.parse(offset, self.file.salt(), len == (self.end - offset) as usize);
+            let need = window.parse(offset, self.file.salt, len == (self.end - offset) as usize);
             match need {
                 Some(need) if window.records.is_empty() && window.used == 0 => want = need,
                 _ => return Ok(window),

@@ -20,16 +20,12 @@ const SEGMENT_HEADER_BYTES: usize = 56;
 pub(crate) struct SegmentSource {
     disk: Arc<dyn Disk>,
     identity: Identity,
-    generation: u64,
+    pub(crate) generation: u64,
 }
 
 impl SegmentSource {
     pub(crate) fn new(disk: Arc<dyn Disk>, identity: Identity, generation: u64) -> Self {
         Self { disk, identity, generation }
-    }
-
-    pub(crate) fn generation(&self) -> u64 {
-        self.generation
     }
 
     /// The first bytes of a segment made by this member; the salt is their last four.
@@ -50,11 +46,8 @@ impl SegmentSource {
 
     /// A new segment of this member's own.
     pub(crate) fn segment(&self, number: u32) -> Arc<SegmentFile> {
-        let header = self.header(number);
-        self.existing(
-            number,
-            u32::from_le_bytes(header[SEGMENT_HEADER_BYTES - 4..].try_into().expect("four bytes")),
-        )
+        let salt = *self.header(number).last_chunk().expect("four bytes");
+        self.existing(number, u32::from_le_bytes(salt))
     }
 
     /// A segment that the manifest names, whoever made it.
@@ -88,15 +81,11 @@ pub(crate) fn check_header(block: &[u8], number: u32, salt: u32) -> Result<(), &
 pub(crate) struct SegmentFile {
     disk: Arc<dyn Disk>,
     pub(crate) path: String,
-    salt: u32,
+    pub(crate) salt: u32,
     reader: OnceLock<Arc<dyn File>>,
 }
 
 impl SegmentFile {
-    pub(crate) fn salt(&self) -> u32 {
-        self.salt
-    }
-
     /// For reading; opened when it is first needed.
     pub(crate) fn reader(&self) -> std::io::Result<&Arc<dyn File>> {
         if let Some(reader) = self.reader.get() {

@@ -203,7 +203,7 @@ impl Tables {
         segment.weight_live += weight(at);
 
         let mut head = std::mem::take(&mut self.head);
-        encode_head(&mut head, (segment.file.salt(), offset), stamp, &owners, body_len, body_crc);
+        encode_head(&mut head, (segment.file.salt, offset), stamp, &owners, body_len, body_crc);
         let extent = match self.front.extents.last_mut() {
             Some(last) if last.segment == number => last,
             _ => {
@@ -452,7 +452,7 @@ impl Tables {
             }
         }
         let frozen = Arc::new(FrozenFront {
-            generation: self.source.generation(),
+            generation: self.source.generation,
             meta,
             front,
             tables: self

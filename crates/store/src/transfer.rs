@@ -84,7 +84,7 @@ impl Store {
             let durable = self.shared.durable.read().unwrap_or_else(PoisonError::into_inner);
             (durable.clone(), self.pin())
         };
-        Export { disk: self.shared_disk().clone(), manifest, open: Mutex::new(None), _pin: pin }
+        Export { disk: self.shared.disk.clone(), manifest, open: Mutex::new(None), _pin: pin }
     }
 }
 
@@ -326,10 +326,8 @@ impl Incoming {
                 }
             }
             if window.lost {
-                return Err(damaged(
-                    offset + window.used as u32,
-                    "a record's header does not match its checksum",
-                ));
+                let at = offset + window.used as u32;
+                return Err(damaged(at, "a record's header does not match its checksum"));
             }
             offset += window.used as u32;
             records += window.records.len() as u32;

@@ -49,9 +49,7 @@ impl Machine {
             match self.store.rewrite_step(8 << 10).expect("rewriting") {
                 RewriteStep::Idle => break,
                 RewriteStep::Damaged { .. } => panic!("nothing is damaged"),
-                RewriteStep::Full | RewriteStep::More { .. } | RewriteStep::Vacated { .. } => {
-                    self.checkpoint()
-                }
+                RewriteStep::Full | RewriteStep::More | RewriteStep::Vacated { .. } => self.checkpoint(),
             }
         }
         self.store.collect().expect("collected");

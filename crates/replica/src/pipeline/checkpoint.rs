@@ -35,15 +35,6 @@ pub struct CheckpointInput {
     pub membership: Membership,
 }
 
-/// What a step of rewriting did to a segment.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Rewritten {
-    Part,
-    Whole,
-    /// There is none to rewrite, or no room for it.
-    Rests,
-}
-
 /// The stage that writes checkpoints.
 pub struct CheckpointStage {
     store: Store,
@@ -104,16 +95,9 @@ impl CheckpointStage {
     /// Writes a checkpoint; blocks for the disk and the pace. One that finds no space is kept: [`Self::is_stuck`].
     pub fn step(&mut self, input: CheckpointInput, pace: &mut dyn Pace, out: &mut Vec<Output>) {
         assert!(self.stuck.is_none(), "one checkpoint is under way at a time");
-        assert_eq!(
-            input.frozen.meta().applied_index,
-            input.point.index,
-            "the log is freed as far as the front goes"
-        );
-        assert_eq!(
-            input.frozen.meta().applied_term,
-            input.point.term,
-            "followers are offered what the front is"
-        );
+        let meta = input.frozen.meta();
+        assert_eq!(meta.applied_index, input.point.index, "the log is freed as far as the front goes");
+        assert_eq!(meta.applied_term, input.point.term, "followers are offered what the front is");
         self.rests = false;
         let store = self.store.clone();
         let is_no_space = |error: &StoreError| matches!(error, StoreError::NoSpace { .. });
@@ -192,14 +176,14 @@ impl CheckpointStage {
         self.look_for_space();
         let merged = self.merge(pace)? | (self.store.reindex_step()? == MergeStep::More);
         let folded = self.fold()?;
-        let mut rewritten = self.rewrite()?;
+        let mut step = self.rewrite()?;
         for _ in 1..REWRITE_STEPS_TO_CATCH_UP {
-            if rewritten == Rewritten::Rests || !self.store.is_mostly_dead() {
+            if !matches!(step, RewriteStep::More | RewriteStep::Vacated { .. }) || !self.is_behind() {
                 break;
             }
-            rewritten = self.rewrite()?;
+            step = self.rewrite()?;
         }
-        let rewritten = rewritten == Rewritten::Part;
+        let rewritten = step == RewriteStep::More;
         self.store.collect()?;
         self.rests = !merged && !folded && !rewritten;
         Ok(merged || folded || rewritten)
@@ -226,19 +210,15 @@ impl CheckpointStage {
         self.store.is_mostly_dead()
     }
 
-    fn rewrite(&mut self) -> Result<Rewritten, StoreError> {
-        match self.store.rewrite_step(REWRITE_BYTES_PER_STEP) {
-            Ok(RewriteStep::More { .. }) => Ok(Rewritten::Part),
-            Ok(RewriteStep::Vacated { .. }) => Ok(Rewritten::Whole),
-            Ok(RewriteStep::Damaged { records, .. }) => {
-                self.damaged.extend(records.into_iter().map(|record| record.at));
-                Ok(Rewritten::Rests)
-            }
-            Ok(RewriteStep::Idle | RewriteStep::Full) | Err(StoreError::NoSpace { .. }) => {
-                Ok(Rewritten::Rests)
-            }
-            Err(error) => Err(error),
+    fn rewrite(&mut self) -> Result<RewriteStep, StoreError> {
+        let step = match self.store.rewrite_step(REWRITE_BYTES_PER_STEP) {
+            Err(StoreError::NoSpace { .. }) => RewriteStep::Full,
+            step => step?,
+        };
+        if let RewriteStep::Damaged { records, .. } = &step {
+            self.damaged.extend(records.iter().map(|record| record.at));
         }
+        Ok(step)
     }
 
     /// A start reads all runs, and a snapshot has them.

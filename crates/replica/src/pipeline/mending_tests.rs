@@ -230,7 +230,7 @@ fn a_segment_does_not_wait_for_a_damaged_record_that_nobody_needs_any_more() {
     assert!(subject.store.condemn(&format!("segment-{:08x}", at.segment)));
     let rewrite = || loop {
         match subject.store.rewrite_step(1 << 20).expect("a step") {
-            RewriteStep::More { .. } => {}
+            RewriteStep::More => {}
             end => return end,
         }
     };

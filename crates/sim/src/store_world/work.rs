@@ -121,7 +121,7 @@ impl StoreWorld {
         for _ in 0..self.rng.between(1, 8) {
             let Some(store) = self.machines[member].store.clone() else { return Ok(()) };
             match store.rewrite_step(16 << 10) {
-                Ok(RewriteStep::More { .. } | RewriteStep::Vacated { .. }) => {}
+                Ok(RewriteStep::More | RewriteStep::Vacated { .. }) => {}
                 Ok(RewriteStep::Idle | RewriteStep::Full) => break,
                 Ok(RewriteStep::Damaged { records, .. }) => {
                     self.mend_all(member, records)?;

@@ -153,6 +153,6 @@ impl Store {
 fn leaf_in(body: Bytes, spot: &Spot, at: Location) -> Result<Arc<Leaf>, BodyError> {
     let leaf = Leaf::decode(body).filter(|leaf| spot.fits(leaf)).map(Arc::new);
     let what = "the leaf there is not the one that the index means";
-    let corrupt = || BodyError::Corrupt { segment: at.segment, offset: at.offset, what, name: None };
+    let corrupt = || BodyError::Corrupt { segment: at.segment, offset: at.offset, what };
     leaf.ok_or_else(corrupt)
 }

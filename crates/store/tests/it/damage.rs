@@ -167,7 +167,7 @@ fn get_rid_of_what_is_condemned(subject: &mut Subject) {
         };
         let segments = loop {
             match subject.store.rewrite_step(1 << 20).expect("a step") {
-                RewriteStep::More { .. } | RewriteStep::Vacated { .. } => {}
+                RewriteStep::More | RewriteStep::Vacated { .. } => {}
                 end => break end,
             }
         };

@@ -79,7 +79,7 @@ fn the_last_segment_gives_its_space_back_too() {
     subject.checkpoint();
     let full = disk.used_bytes();
     (0..7u64).for_each(|n| subject.remove(KEYS, &n.to_be_bytes()));
-    assert!(matches!(subject.store.rewrite_step(1 << 20), Ok(RewriteStep::More { .. })));
+    assert!(matches!(subject.store.rewrite_step(1 << 20), Ok(RewriteStep::More)));
     while !subject.store.has_vacated() {
         subject.store.rewrite_step(1 << 20).expect("a step");
     }
@@ -129,7 +129,7 @@ fn deleting_and_rewriting_give_space_back() {
             RewriteStep::Full => {
                 subject.checkpoint();
             }
-            RewriteStep::More { .. } | RewriteStep::Vacated { .. } => {}
+            RewriteStep::More | RewriteStep::Vacated { .. } => {}
             RewriteStep::Damaged { .. } => panic!("nothing is damaged"),
         }
     }

@@ -131,7 +131,7 @@ fn folding_and_rewriting_leave_alone_what_hangs_on_a_damaged_leaf_until_it_is_me
             }
             RewriteStep::Full => ours.checkpoint(),
             RewriteStep::Idle => break,
-            RewriteStep::More { .. } | RewriteStep::Vacated { .. } => {}
+            RewriteStep::More | RewriteStep::Vacated { .. } => {}
         }
     }
     assert!(kept > 0);

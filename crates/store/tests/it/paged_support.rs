@@ -122,7 +122,7 @@ impl Events {
             match self.store.rewrite_step(100_000).expect("a step") {
                 RewriteStep::Idle => return,
                 RewriteStep::Full => self.checkpoint(),
-                RewriteStep::More { .. } | RewriteStep::Vacated { .. } => {}
+                RewriteStep::More | RewriteStep::Vacated { .. } => {}
                 RewriteStep::Damaged { records, .. } => panic!("nothing is damaged: {records:?}"),
             }
         }

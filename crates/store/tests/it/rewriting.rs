@@ -38,7 +38,7 @@ fn rewrite(subject: &mut Subject) -> Vec<RewriteStep> {
             RewriteStep::Full => {
                 subject.checkpoint();
             }
-            RewriteStep::More { .. } => {}
+            RewriteStep::More => {}
             end => ends.push(end),
         }
     }
@@ -118,11 +118,12 @@ fn a_damaged_record_holds_its_segment_until_a_peer_mends_it() {
         file.read_at(&mut byte, offset).expect("a byte");
         file.write_at(&[byte[0] ^ 4], offset).expect("a byte");
 
-        let Err(BodyError::Corrupt { segment, offset, name, .. }) = subject.store.load(at) else {
+        let Err(BodyError::Corrupt { segment, offset, .. }) = subject.store.load(at) else {
             panic!("a damaged body was served")
         };
         assert_eq!((segment, offset), (at.segment, at.offset));
-        assert_eq!(name.is_some(), within == 60);
+        let stamp = subject.store.wanted_by_header(at).and_then(|wanted| wanted.stamp);
+        assert_eq!(stamp.is_some(), within == 60);
         let steps = rewrite(&mut subject);
         let damaged = steps.iter().find_map(|step| match step {
             RewriteStep::Damaged { records, .. } => Some(records.clone()),
@@ -134,7 +135,6 @@ fn a_damaged_record_holds_its_segment_until_a_peer_mends_it() {
         subject.checkpoint();
         assert!(subject.store.load(at).is_err(), "the segment must stay");
 
-        let stamp = name.map(|name| name.stamp);
         let other = peer.store.record(KEYS, &30u64.to_be_bytes(), None).expect("a read").expect("a record");
         assert!(subject.store.mend(KEYS, &key, at, &other).is_err(), "another key's record was taken");
         let good = peer.store.record(KEYS, &key, stamp).expect("a read").expect("a record");
@@ -192,7 +192,7 @@ fn readers_with_pins_read_every_body_while_all_of_it_moves() {
             store.checkpoint(&frozen, &mut Unpaced).expect("a checkpoint");
             while matches!(
                 store.rewrite_step(1).expect("a step"),
-                RewriteStep::More { .. } | RewriteStep::Vacated { .. }
+                RewriteStep::More | RewriteStep::Vacated { .. }
             ) {}
         }
         stop.store(true, Ordering::Relaxed);
