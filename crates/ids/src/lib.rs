@@ -102,7 +102,7 @@ pub struct Origin {
 }
 
 /// Who a member is, and so whose a log or a store is: neither opens under another cluster, member or incarnation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: ClusterId,
     pub member: MemberId,

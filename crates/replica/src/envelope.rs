@@ -7,9 +7,11 @@
 //! `flags` is reserved for the principal and its auth revision. A member that meets a version or flag that it does not
 //! know stops applying and says so; it never skips an entry.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use quorate_ids::{ClusterTime, MemberId, Origin, WallTime};
 use quorate_models::ModelId;
+
+use crate::fields::Writer;
 
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 1 + 1 + 2 + 5 * 8;
@@ -40,17 +42,10 @@ pub enum EnvelopeError {
 impl Envelope {
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(HEADER_BYTES + self.command.len());
-        out.put_u8(VERSION);
-        out.put_u8(0);
-        out.put_u16_le(self.model.0);
-        out.put_u64_le(self.origin.member.0);
-        out.put_u64_le(self.origin.start);
-        out.put_u64_le(self.origin.seq);
-        out.put_u64_le(self.cluster_time.0);
-        out.put_u64_le(self.wall_time.0);
-        out.put_slice(&self.command);
-        out.freeze()
+        let mut w = Writer(BytesMut::with_capacity(HEADER_BYTES + self.command.len()));
+        w.u8(VERSION).u8(0).u16(self.model.0);
+        w.u64(self.origin.member.0).u64(self.origin.start).u64(self.origin.seq);
+        w.u64(self.cluster_time.0).u64(self.wall_time.0).raw(&self.command).end()
     }
 
     /// Reads an entry; the command is a slice of `entry`.

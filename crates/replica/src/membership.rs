@@ -211,24 +211,16 @@ impl MemberList {
     pub fn check(&self, request: &MembershipRequest) -> Result<(), MembershipRefusal> {
         let known = |id: &MemberId| self.members.get(id).ok_or(MembershipRefusal::NotFound);
         match request {
-            MembershipRequest::Add { id, peer_urls, .. } => {
+            MembershipRequest::Add { id, peer_urls, .. } | MembershipRequest::Join { id, peer_urls, .. } => {
                 if self.members.contains_key(id) || self.removed.contains(id) {
                     return Err(MembershipRefusal::IdExists);
                 }
-                if self.peer_url_taken(peer_urls, MemberId::ZERO) {
-                    return Err(MembershipRefusal::PeerUrlExists);
-                }
-            }
-            MembershipRequest::Join { id, name, incarnation, peer_urls, .. } => {
-                if self.members.contains_key(id) || self.removed.contains(id) {
-                    return Err(MembershipRefusal::IdExists);
-                }
-                match self.named(name) {
-                    Some(held) if held.incarnation == *incarnation => {
-                        return Err(MembershipRefusal::AlreadyJoined);
+                if let MembershipRequest::Join { name, incarnation, .. } = request {
+                    match self.named(name).map(|held| held.incarnation == *incarnation) {
+                        Some(true) => return Err(MembershipRefusal::AlreadyJoined),
+                        Some(false) => return Err(MembershipRefusal::NameExists),
+                        None => {}
                     }
-                    Some(_) => return Err(MembershipRefusal::NameExists),
-                    None => {}
                 }
                 if self.peer_url_taken(peer_urls, MemberId::ZERO) {
                     return Err(MembershipRefusal::PeerUrlExists);

@@ -295,9 +295,8 @@ impl Admission {
                 self.step = Step::Undoing { refusal };
                 return Wanted::Change(remove);
             }
-            Ok(Reply::Later { reason }) => reason,
+            Ok(Reply::Later { reason }) | Err(reason) => reason,
             Ok(_) => "it answered something else".to_owned(),
-            Err(reason) => reason,
         };
         if view.now.monotonic < *until {
             return Wanted::Pause { nanos: RETRY_NANOS };

@@ -78,9 +78,8 @@ impl Asking {
                 return AskingWants::Done(Err(NotAdmitted::Refused { url: url.clone(), refusal }));
             }
             Ok(Reply::Refused(refusal)) => refusal.to_string(),
-            Ok(Reply::Later { reason }) => reason,
+            Ok(Reply::Later { reason }) | Err(reason) => reason,
             Ok(_) => "it answered something else".to_owned(),
-            Err(reason) => reason,
         };
         self.last = format!("{url}: {said}");
         self.at += 1;

@@ -57,6 +57,11 @@ impl Founding {
         }
     }
 
+    /// Whether it is that of the member whose log this is, in whatever incarnation.
+    fn is_of(&self, owner: Identity) -> bool {
+        (self.identity().cluster, self.identity().member) == (owner.cluster, owner.member)
+    }
+
     /// This founding, as the one that the log of `owner` was made for: each start draws a new one, and a crash may have
     /// come after the log was made.
     fn under(&self, owner: Identity) -> Self {
@@ -255,7 +260,9 @@ pub(crate) fn open_log(
     })?;
     if !exists {
         let founding = founding.ok_or(OpenError::Empty)?;
-        found_log(wal_disk, config, founding)?;
+        let mut wal =
+            Wal::create(wal_disk.clone(), config.wal.clone(), founding.identity(), FIRST_GENERATION)?;
+        note_founding(&mut wal, founding.start().1)?;
     }
     let (mut wal, mut recovered) = Wal::open(wal_disk.clone(), config.wal.clone(), None)?;
     let founding = founding.map(|founding| founding.under(recovered.identity));
@@ -277,22 +284,13 @@ fn offer_checkpoint(consensus: &mut Consensus, point: SnapshotPoint, membership:
     }
 }
 
-fn found_log(wal_disk: &Arc<dyn Disk>, config: &OpenConfig, founding: &Founding) -> Result<(), OpenError> {
-    let mut wal = Wal::create(wal_disk.clone(), config.wal.clone(), founding.identity(), FIRST_GENERATION)?;
-    note_founding(&mut wal, founding.start().1)
-}
-
 /// Writes the point that the founding stands for. Does nothing for a member that joins: it is sent one.
 pub(crate) fn note_founding(wal: &mut Wal, point: SnapshotPoint) -> Result<(), OpenError> {
     if point.index > LogIndex::ZERO {
-        wal.append(&[
-            Record::Restart { index: point.index, term: point.term, store_generation: FIRST_GENERATION },
-            Record::HardState(quorate_wal::HardState {
-                term: point.term,
-                vote: MemberId::ZERO,
-                commit: point.index,
-            }),
-        ])?;
+        let SnapshotPoint { index, term } = point;
+        let hard_state = quorate_wal::HardState { term, vote: MemberId::ZERO, commit: index };
+        let restart = Record::Restart { index, term, store_generation: FIRST_GENERATION };
+        wal.append(&[restart, Record::HardState(hard_state)])?;
         wal.mark()?;
     }
     Ok(())
@@ -302,9 +300,7 @@ pub(crate) fn note_founding(wal: &mut Wal, point: SnapshotPoint) -> Result<(), O
 /// was promised to anybody yet, so the founding just goes on.
 fn go_on_founding(wal: &mut Wal, recovered: &mut Recovered, founding: &Founding) -> Result<(), OpenError> {
     let (_, point) = founding.start();
-    let owner = (recovered.identity.cluster, recovered.identity.member);
-    let founds =
-        owner == (founding.identity().cluster, founding.identity().member) && point.index > LogIndex::ZERO;
+    let founds = founding.is_of(recovered.identity) && point.index > LogIndex::ZERO;
     let cut_short = recovered.hard_state == quorate_wal::HardState::default()
         && recovered.entries.is_empty()
         && recovered.last_index <= point.index;
@@ -363,10 +359,7 @@ pub(crate) fn open_store(
     let (snapshot_meta, point) = founding.start();
     let complete = recovered.restart.index == point.index
         && recovered.entries.first().is_none_or(|(first, _, _)| *first == point.index.next());
-    if founding.identity().cluster != identity.cluster
-        || founding.identity().member != identity.member
-        || !complete
-    {
+    if !founding.is_of(identity) || !complete {
         return Err(OpenError::StoreMissing);
     }
     let meta = CheckpointMeta {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_consensus::{Entry, EntryKind};
 use quorate_disk::Disk;
-use quorate_ids::{ClusterTime, Identity, Incarnation, LogIndex, MemberId, Origin, WallTime};
+use quorate_ids::{ClusterTime, Identity, Incarnation, MemberId, Origin, WallTime};
 use quorate_models::{Feeds, ModelId, keys, tree};
 use quorate_store::{Backup, BackupError, CheckpointMeta, Unpaced};
 
@@ -175,10 +175,7 @@ impl Seeding {
         self.work(ApplyInput::CheckpointNow)?;
         let index = self.apply.applied_index();
         assert_eq!(self.checkpoint.durable_index(), index, "everything is in the last checkpoint");
-        if index > LogIndex::ZERO {
-            note_founding(&mut self.wal, SnapshotPoint { index, term: FOUNDING_TERM })?;
-        }
-        Ok(())
+        Ok(note_founding(&mut self.wal, SnapshotPoint { index, term: FOUNDING_TERM })?)
     }
 }
 

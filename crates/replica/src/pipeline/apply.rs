@@ -13,7 +13,7 @@ use std::sync::Arc;
 use quorate_consensus::Membership;
 use quorate_ids::{Identity, LogIndex, MemberId, Monotonic, Origin, Revision, Term, WallTime};
 use quorate_models::keys::tables::HISTORY;
-use quorate_models::{Answer, Cursor, Feeds, Leaders, Models, Stamps, Step, staged};
+use quorate_models::{Answer, Cursor, Feeds, Leaders, Models, Reply as ModelReply, Stamps, Step, staged};
 use quorate_store::{BodyError, CheckpointMeta, Location, Pin, Store, Tables};
 
 use super::divergence::COMPARE_EVERY;
@@ -164,18 +164,16 @@ impl ApplyStage {
     /// Takes work in; it is done in [`Self::work`], in order. What a command or a checkpoint waits for counts at once.
     pub fn step(&mut self, input: ApplyInput) {
         match input {
-            ApplyInput::CheckpointDone(durable) => self.checkpoint_done(durable),
+            ApplyInput::CheckpointDone(durable) => {
+                self.checkpoint_in_flight = false;
+                match durable {
+                    Some(index) => self.checkpointed = self.checkpointed.max(index),
+                    // It was given up, and is asked for again.
+                    None => self.checkpoint_wanted = true,
+                }
+            }
             ApplyInput::Mended(at, outcome) => self.mended(at, outcome),
             input => self.queue.push_back(input),
-        }
-    }
-
-    /// The checkpoint that was handed out is durable (or was given up, and will be asked for again).
-    fn checkpoint_done(&mut self, durable: Option<LogIndex>) {
-        self.checkpoint_in_flight = false;
-        match durable {
-            Some(index) => self.checkpointed = self.checkpointed.max(index),
-            None => self.checkpoint_wanted = true,
         }
     }
 
@@ -233,6 +231,24 @@ impl ApplyStage {
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.models.revision()
+    }
+
+    /// The members as of the applied index.
+    #[must_use]
+    pub fn membership(&self) -> &Membership {
+        &self.snapshot_meta.membership
+    }
+
+    /// The member list as of the applied index.
+    #[must_use]
+    pub fn members(&self) -> &MemberList {
+        &self.snapshot_meta.members
+    }
+
+    /// A hash over all commands ever applied.
+    #[must_use]
+    pub fn chain(&self) -> u64 {
+        self.snapshot_meta.chain
     }
 
     /// What is visible at the start, before any input.
@@ -321,14 +337,18 @@ impl ApplyStage {
             return out;
         }
         if applies && let Err(reason) = self.apply_some(effort, &mut out) {
-            self.failed = true;
-            out.push(LogInput::Failed { reason }.into());
+            self.fail(reason, &mut out);
         }
         self.expire(&mut out);
         self.cut_checkpoint(&mut out);
         self.say_room(&mut out);
         self.assert_invariants();
         out
+    }
+
+    fn fail(&mut self, reason: String, out: &mut Vec<Output>) {
+        self.failed = true;
+        out.push(LogInput::Failed { reason }.into());
     }
 
     /// What holds between turns, for as long as the stage works.
@@ -401,10 +421,7 @@ impl ApplyStage {
 
     fn read(&mut self, seqs: Vec<u64>, index: LogIndex, out: &mut Vec<Output>) {
         if index <= self.applied || planted!(ReadBeforeApply) {
-            out.extend(
-                seqs.into_iter()
-                    .map(|seq| Output::Out(Effect::AnswerRead { seq, outcome: Ok(self.applied) })),
-            );
+            out.extend(may_read(seqs, self.applied));
         } else {
             self.reads.entry(index).or_default().extend(seqs);
         }
@@ -412,10 +429,8 @@ impl ApplyStage {
 
     /// Reads that waited for what is visible now.
     fn answer_reads(&mut self, out: &mut Vec<Output>) {
-        let index = self.applied;
-        while let Some(first) = self.reads.first_entry().filter(|first| *first.key() <= index) {
-            let seqs = first.remove().into_iter();
-            out.extend(seqs.map(|seq| Output::Out(Effect::AnswerRead { seq, outcome: Ok(index) })));
+        while let Some(first) = self.reads.first_entry().filter(|first| *first.key() <= self.applied) {
+            out.extend(may_read(first.remove(), self.applied));
         }
     }
 
@@ -439,9 +454,7 @@ impl ApplyStage {
                     break;
                 }
                 match self.advance(&mut tables)? {
-                    Step::Done(Some(Reply::Model(quorate_models::Reply::Staged(staged::Reply::Whole(
-                        found,
-                    ))))) => {
+                    Step::Done(Some(Reply::Model(ModelReply::Staged(staged::Reply::Whole(found))))) => {
                         whole = Some(found);
                         break;
                     }
@@ -602,8 +615,7 @@ impl ApplyStage {
         }
         if let Some(at) = mending.lost {
             let why = format!("segment {:08x} at offset {}: no other member has it", at.segment, at.offset);
-            self.failed = true;
-            out.push(LogInput::Failed { reason: self.needs_unreadable(&why) }.into());
+            self.fail(self.needs_unreadable(&why), out);
         } else if self.now >= mending.again {
             mending.again = self.now.plus(MEND_AGAIN_NANOS);
             out.extend(mending.left.iter().map(|&at| Output::Hand(Input::Transfer(TransferInput::Mend(at)))));
@@ -644,27 +656,9 @@ impl ApplyStage {
     fn install(&mut self, point: SnapshotPoint, generation: u64, out: &mut Vec<Output>) {
         assert!(self.running.is_none() && self.entries.is_empty(), "a snapshot comes between commands");
         assert!(point.index > self.applied, "a snapshot takes nothing back");
-        let switched = self.store.replace_with(generation).map_err(|error| error.to_string());
-        let switched = switched.and_then(|opened| {
-            let snapshot_meta =
-                SnapshotMeta::decode(&opened.meta.metadata).map_err(|error| error.to_string())?;
-            if opened.meta.applied_index != point.index || opened.meta.applied_term != point.term {
-                return Err(format!(
-                    "the snapshot stands for index {}, not {}",
-                    opened.meta.applied_index, point.index
-                ));
-            }
-            Ok(snapshot_meta)
-        });
-        match switched {
+        match self.switch_to(point, generation) {
             Ok(snapshot_meta) => self.snapshot_meta = snapshot_meta,
-            Err(reason) => {
-                self.failed = true;
-                out.push(
-                    LogInput::Failed { reason: format!("a snapshot can't be installed: {reason}") }.into(),
-                );
-                return;
-            }
+            Err(reason) => return self.fail(format!("a snapshot can't be installed: {reason}"), out),
         }
         self.models = Models::open(&self.store.read(), self.models.feeds());
         self.applied = point.index;
@@ -680,6 +674,15 @@ impl ApplyStage {
         );
         self.answer_reads(out);
     }
+
+    fn switch_to(&self, point: SnapshotPoint, generation: u64) -> Result<SnapshotMeta, String> {
+        let meta = self.store.replace_with(generation).map_err(|error| error.to_string())?.meta;
+        let snapshot_meta = SnapshotMeta::decode(&meta.metadata).map_err(|error| error.to_string())?;
+        if meta.applied_index != point.index || meta.applied_term != point.term {
+            return Err(format!("the snapshot stands for index {}, not {}", meta.applied_index, point.index));
+        }
+        Ok(snapshot_meta)
+    }
 }
 
 /// What the tables hold, and every command that made them: equal members have equal hashes at equal indexes.
@@ -687,6 +690,10 @@ fn hash_of(kinds: Kinds, tables: &Tables, chain: u64) -> u64 {
     kinds.table_hashes(tables).fold(chain, |hash, of_table| {
         (hash ^ of_table as u64 ^ (of_table >> 64) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(31)
     })
+}
+
+fn may_read(seqs: Vec<u64>, index: LogIndex) -> impl Iterator<Item = Output> {
+    seqs.into_iter().map(move |seq| Effect::AnswerRead { seq, outcome: Ok(index) }.into())
 }
 
 /// Answers on their way to the clients, or to the members that asked for their clients: one frame for each member.
@@ -712,24 +719,4 @@ fn chained(chain: u64, data: &[u8]) -> u64 {
     let low = crc32c::crc32c_append(chain as u32, data);
     let high = crc32c::crc32c_append((chain >> 32) as u32 ^ data.len() as u32, data);
     (u64::from(high) << 32 | u64::from(low)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
-}
-
-impl ApplyStage {
-    /// The members as of the applied index.
-    #[must_use]
-    pub fn membership(&self) -> &Membership {
-        &self.snapshot_meta.membership
-    }
-
-    /// The member list as of the applied index.
-    #[must_use]
-    pub fn members(&self) -> &MemberList {
-        &self.snapshot_meta.members
-    }
-
-    /// A hash over all commands ever applied.
-    #[must_use]
-    pub fn chain(&self) -> u64 {
-        self.snapshot_meta.chain
-    }
 }

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use quorate_consensus::{Entry, EntryKind};
 use quorate_ids::{LogIndex, MemberId, Term};
 use quorate_wal::{Record, Wal, WalError};
@@ -205,18 +205,12 @@ fn append(wal: &mut Wal, batch: &LogBatch) -> Result<(), WalError> {
 
 /// What the log stores of an entry: its kind, then its data.
 pub(crate) fn payload_of(entry: &Entry) -> Bytes {
-    let mut payload = BytesMut::with_capacity(1 + entry.data.len());
-    payload.put_u8(entry.kind.code());
-    payload.put_slice(&entry.data);
-    payload.freeze()
+    [&[entry.kind.code()], &entry.data[..]].concat().into()
 }
 
 /// The entry that a log's record holds; `None` where no known version of this program wrote it.
 #[must_use]
 pub fn entry_of(index: LogIndex, term: Term, mut payload: Bytes) -> Option<Entry> {
-    if payload.is_empty() {
-        return None;
-    }
-    let kind = EntryKind::from_code(payload.get_u8())?;
+    let kind = EntryKind::from_code(payload.try_get_u8().ok()?)?;
     Some(Entry { index, term, kind, data: payload })
 }

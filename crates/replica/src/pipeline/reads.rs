@@ -63,10 +63,7 @@ impl<T> Reads<T> {
 
     /// The round with this token has its index; the reads that it answers. A stale token answers nothing.
     pub fn answered(&mut self, token: u64) -> Vec<T> {
-        match self.round.take_if(|round| round.token == token) {
-            Some(round) => round.reads,
-            None => Vec::new(),
-        }
+        self.round.take_if(|round| round.token == token).map(|round| round.reads).unwrap_or_default()
     }
 
     /// Ends a round that started before `limit`, or any with `limit` of `None`: its reads share the next.

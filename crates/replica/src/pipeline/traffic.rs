@@ -174,11 +174,6 @@ impl Follower {
         self.appends.fail += count;
         self.with_heartbeats.fail += count;
     }
-
-    fn forget_open(&mut self) {
-        self.unanswered.clear();
-        self.heartbeat_sent = None;
-    }
 }
 
 /// Statistics of the appends that this member sends and receives.
@@ -236,7 +231,10 @@ impl Traffic {
 
     /// A leadership ends or begins: answers to what an earlier one sent say nothing.
     pub fn role_changed(&mut self) {
-        self.followers.values_mut().for_each(Follower::forget_open);
+        for follower in self.followers.values_mut() {
+            follower.unanswered.clear();
+            follower.heartbeat_sent = None;
+        }
     }
 
     /// Forgets those that are no members any more.

@@ -469,20 +469,17 @@ impl TransferStage {
             return;
         }
         let crc = crc32c::crc32c(&bytes);
-        let written = incoming.write_chunk(file, &Chunk { offset, bytes, crc }, pace);
-        if written.as_ref().is_err_and(IncomingError::is_no_space) && self.reserve.give_but_the_last() {
-            self.ask(now);
-            return;
-        }
-        if let Err(error) = written {
-            if error.is_no_space() {
+        match incoming.write_chunk(file, &Chunk { offset, bytes, crc }, pace) {
+            Ok(()) => {}
+            Err(error) if error.is_no_space() && self.reserve.give_but_the_last() => return self.ask(now),
+            Err(error) if error.is_no_space() => {
                 let bytes = missing_bytes(incoming);
-                self.ran_out_of_room(bytes, now);
-            } else {
-                tracing::warn!(file, offset, %error, "a snapshot's chunk was refused");
-                self.give_up();
+                return self.ran_out_of_room(bytes, now);
             }
-            return;
+            Err(error) => {
+                tracing::warn!(file, offset, %error, "a snapshot's chunk was refused");
+                return self.give_up();
+            }
         }
         fetching.progress = now;
         fetching.under_way = fetching.under_way.saturating_sub(1);
@@ -500,30 +497,24 @@ impl TransferStage {
     }
 
     fn finish(&mut self, now: Monotonic) {
-        let Some(fetching) = &mut self.fetching else { return };
-        let (from, point) = (fetching.from, fetching.point);
-        let generation = self.generation + 1;
-        let verified = fetching.incoming.as_mut().map(|incoming| {
-            let give = || self.reserve.give_but_the_last();
-            with_room(|| incoming.finish(), IncomingError::is_no_space, give)
-        });
-        if matches!(&verified, Some(Err(error)) if error.is_no_space()) {
-            self.ran_out_of_room(0, now);
-            return;
-        }
-        self.fetching = None;
-        match verified {
-            Some(Ok(())) => {
+        let Some(Fetching { from, point, incoming: Some(incoming), .. }) = &mut self.fetching else {
+            return self.give_up();
+        };
+        let (from, point, generation) = (*from, *point, self.generation + 1);
+        match with_room(|| incoming.finish(), IncomingError::is_no_space, || self.reserve.give_but_the_last())
+        {
+            Ok(()) => {
+                self.fetching = None;
                 // Whoever installs it, or not, says so.
                 self.part = Part::Gone;
                 self.out.push(LogInput::SnapshotFetched { from, point, generation }.into());
             }
-            Some(Err(error)) => {
+            Err(error) if error.is_no_space() => self.ran_out_of_room(0, now),
+            Err(error) => {
                 tracing::warn!(%error, "a snapshot did not verify; it is thrown away");
                 self.obsolete.push(generation);
-                self.out.push(LogInput::SnapshotFailed { from, point }.into());
+                self.give_up();
             }
-            None => self.out.push(LogInput::SnapshotFailed { from, point }.into()),
         }
     }
 

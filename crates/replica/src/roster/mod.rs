@@ -39,6 +39,7 @@ use unknown_peers::UnknownPeers;
 ///
 /// Invariants: `members` and `membership` are as of the same place in the log, the last entry that was judged; `kept` is never
 /// newer than `members`.
+#[derive(Default)]
 pub(crate) struct Roster {
     pub me: Identity,
     pub members: MemberList,
@@ -66,23 +67,7 @@ pub(crate) struct Roster {
 
 impl Roster {
     pub fn new(me: Identity, members: MemberList, membership: Membership) -> Self {
-        Self {
-            me,
-            kept: Arc::new(members.clone()),
-            members,
-            membership,
-            leaving: None,
-            unheard: Unheard::default(),
-            removed: false,
-            joins: Joins::default(),
-            unknown_peers: UnknownPeers::default(),
-            met: BTreeMap::new(),
-            noted: BTreeSet::new(),
-            founding: None,
-            introductions: Introductions::default(),
-            asked_why: BTreeMap::new(),
-            emptied: BTreeSet::new(),
-        }
+        Self { me, kept: Arc::new(members.clone()), members, membership, ..Self::default() }
     }
 
     /// All members but this one.

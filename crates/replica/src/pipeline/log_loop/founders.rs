@@ -1,10 +1,8 @@
 //! A start that waits for the other founders, and what is said where disks were lost.
 
 use super::*;
-use crate::frame::Lane;
 use crate::joining::Offer;
 use crate::membership::Member;
-use crate::pipeline::Effect;
 use crate::roster::founders::LOST_ITS_DISK;
 
 impl LogLoop {
@@ -14,7 +12,7 @@ impl LogLoop {
         if !self.config.checks_founding || !self.roster.membership.is_voter(me) {
             return;
         }
-        let mut unmet: std::collections::BTreeSet<MemberId> = self
+        let mut unmet: BTreeSet<MemberId> = self
             .roster
             .members
             .iter()
@@ -24,7 +22,7 @@ impl LogLoop {
         if !unmet.is_empty() {
             for entry in self.consensus.log().1 {
                 if let Some(Ok(envelope)) = envelope_of(&entry)
-                    && envelope.model == quorate_models::ModelId::MEMBER
+                    && envelope.model == ModelId::MEMBER
                     && let Ok(MembershipRequest::Meet { id, .. } | MembershipRequest::Remove { id }) =
                         MembershipRequest::decode(&envelope.command)
                 {

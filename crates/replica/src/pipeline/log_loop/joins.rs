@@ -5,7 +5,6 @@
 
 use super::*;
 use crate::joining::{AbsorbRefusal, Introduction, Offer, Question, Reply};
-use crate::pipeline::Effect;
 use crate::roster::joins::{Care, has_caught_up, step_towards};
 
 /// The log of a founding holds an empty entry for each start and a few publications; a longer one is not looked through.
@@ -112,8 +111,7 @@ impl LogLoop {
 
     /// Proposes a change that nobody waits for; false where it was refused now: it is tried again with a later tick.
     pub(super) fn change_unasked(&mut self, request: MembershipRequest, now: Now) -> bool {
-        let origin = Origin { member: self.config.identity.member, start: self.config.start, seq: 0 };
-        let proposed = self.propose(origin, Request::Membership(request), now);
+        let proposed = self.propose(self.origin(0), Request::Membership(request), now);
         if let Err(refusal) = &proposed {
             tracing::debug!(?refusal, "a change of the members waits");
         }
@@ -210,24 +208,24 @@ impl LogLoop {
     }
 
     fn is_of_founding(&self, entry: &Entry) -> bool {
+        use MembershipRequest::{Meet, Publish};
         let me = self.config.identity.member;
         match envelope_of(entry) {
             None => true,
             Some(Err(_)) => false,
             Some(Ok(envelope)) => {
                 let request = MembershipRequest::decode(&envelope.command);
-                envelope.model == quorate_models::ModelId::MEMBER
-                    && matches!(
-                        request,
-                        Ok(MembershipRequest::Publish { id, .. } | MembershipRequest::Meet { id, .. }) if id == me
-                    )
+                let is_own = matches!(request, Ok(Publish { id, .. } | Meet { id, .. }) if id == me);
+                envelope.model == ModelId::MEMBER && is_own
             }
         }
     }
 
     /// Gives the cluster up once everything that was under way has come to rest, if its log still allows it then.
     pub(super) fn give_up_at_rest(&mut self) {
-        let Some(GivingUp { ask, offer }) = self.giving_up.take() else { return };
+        if self.giving_up.is_none() {
+            return;
+        }
         let status = self.consensus.status();
         let at_rest = self.in_flight.is_none()
             && self.applying.is_empty()
@@ -235,10 +233,7 @@ impl LogLoop {
             && status.applied == status.last_index
             && self.applied == status.last_index
             && self.last_index == status.last_index;
-        if !at_rest {
-            self.giving_up = Some(GivingUp { ask, offer });
-            return;
-        }
+        let Some(GivingUp { ask, offer }) = self.giving_up.take_if(|_| at_rest) else { return };
         match self.holds_only_its_founding() {
             Ok(()) => {
                 self.given_up = true;

@@ -1,7 +1,6 @@
 //! Who the others are: their incarnations in the log, unknown peers, and leaving the cluster.
 
 use super::*;
-use crate::pipeline::{Effect, TransferInput};
 
 impl LogLoop {
     /// Says who the members are: to the outside, and to the stage that exchanges snapshots with them.

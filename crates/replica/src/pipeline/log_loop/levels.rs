@@ -1,10 +1,6 @@
 //! Which kinds of commands may be proposed: what is in the log already, and what the members said that they know.
 
-use quorate_models::ModelId;
-
 use super::*;
-use crate::frame::Lane;
-use crate::pipeline::TransferInput;
 use crate::roster::levels::{Fitness, TOO_OLD};
 
 /// How often a member says its level to the others, in election timeouts.

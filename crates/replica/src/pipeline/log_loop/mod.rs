@@ -22,6 +22,7 @@ mod snapshots;
 mod space;
 mod time;
 
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -29,12 +30,15 @@ use quorate_consensus::{
     Consensus, Entry, EntryKind, Membership, MembershipChange, MembershipEntry, Message, MessageKind,
     Observation, ProposeError, ReadOutcome, ReplicationState, Role, StepError,
 };
-use quorate_ids::{ClusterTime, Identity, Incarnation, LogIndex, MemberId, Monotonic, Term, WallTime};
+use quorate_ids::{
+    ClusterTime, Identity, Incarnation, LogIndex, MemberId, Monotonic, Origin, Term, WallTime,
+};
+use quorate_models::ModelId;
 
 pub use self::queues::Queues;
 use crate::envelope::Envelope;
 use crate::event::Event;
-use crate::frame::{ForwardRefusal, Forwarded, ForwardedBody, Frame, SnapshotPoint};
+use crate::frame::{ForwardRefusal, Forwarded, ForwardedBody, Frame, Lane, SnapshotPoint};
 use crate::joining::Admits;
 use crate::kinds::{Kinds, Level};
 use crate::membership::{MemberList, MembershipRequest};
@@ -48,8 +52,9 @@ use crate::pipeline::proposals::{Proposals, Request};
 use crate::pipeline::reads::Reads;
 use crate::pipeline::replay::Replay;
 use crate::pipeline::traffic::Traffic;
-use crate::pipeline::{ApplyInput, Effect, LogInput, Output};
-use crate::pipeline::{Asked, Committed, LogBatch, Now, Verdict};
+use crate::pipeline::{
+    ApplyInput, Asked, Committed, Effect, LogBatch, LogInput, Now, Output, TransferInput, Verdict,
+};
 use crate::request::{MembershipRefusal, RequestError, Status};
 use crate::roster::Roster;
 use crate::roster::amnesia::Amnesia;
@@ -58,7 +63,6 @@ use crate::roster::leaving::Leaving;
 use crate::roster::levels::Levels;
 use crate::roster::quorums::quorum;
 use crate::statistics::Statistics;
-use quorate_ids::Origin;
 
 /// Bounds and times of the log loop.
 #[derive(Clone, Debug)]
@@ -139,7 +143,7 @@ pub struct LogLoop {
     proposals: Proposals,
     reads: Reads<Confirm>,
     /// What models let run out, to be proposed.
-    expiries: std::collections::VecDeque<(Term, quorate_models::ModelId, Bytes)>,
+    expiries: VecDeque<(Term, ModelId, Bytes)>,
     next_tick: Monotonic,
     /// The leader was heard since the last tick.
     ticks_ride: bool,
@@ -161,7 +165,7 @@ pub struct LogLoop {
     in_flight: Option<InFlight>,
     batches: u64,
     /// Handed to the apply stage and not reported back: entries, with bytes.
-    applying: std::collections::VecDeque<(LogIndex, usize)>,
+    applying: VecDeque<(LogIndex, usize)>,
     applying_bytes: usize,
     applied: LogIndex,
     committed: LogIndex,
@@ -190,7 +194,7 @@ pub struct LogLoop {
     next_tell: Monotonic,
     traffic: Traffic,
     /// The peers that this member reaches, until its first election need not be hastened any more.
-    starting: Option<std::collections::BTreeSet<MemberId>>,
+    starting: Option<BTreeSet<MemberId>>,
     giving_up: Option<joins::GivingUp>,
     given_up: bool,
     said: Status,
@@ -214,7 +218,7 @@ impl LogLoop {
         let mut this = Self {
             proposals: Proposals::new(config.proposals_max, config.proposal_bytes_max),
             reads: Reads::new(config.start, config.reads_max),
-            expiries: std::collections::VecDeque::new(),
+            expiries: VecDeque::new(),
             stamper: Stamper::new(stamps.0, stamps.1),
             next_tick: now.monotonic.plus(config.tick_nanos),
             ticks_ride: false,
@@ -233,7 +237,7 @@ impl LogLoop {
             after: AfterWrite::default(),
             in_flight: None,
             batches: 0,
-            applying: std::collections::VecDeque::new(),
+            applying: VecDeque::new(),
             applying_bytes: 0,
             applied,
             committed: applied,
@@ -256,7 +260,7 @@ impl LogLoop {
             levels,
             next_tell: Monotonic::default(),
             traffic: Traffic::default(),
-            starting: Some(std::collections::BTreeSet::new()),
+            starting: Some(BTreeSet::new()),
             giving_up: None,
             given_up: false,
             said: Status::default(),
@@ -265,7 +269,7 @@ impl LogLoop {
         this.say_members(this.roster.kept.clone());
         this.out.push(Effect::MembersKept(this.roster.kept.clone()).into());
         this.leave_if_removed();
-        if this.is_observed() {
+        if this.consensus.is_observed() {
             this.out.push(Effect::Event(Event::Consensus(Observation::Follower { leader: None })).into());
         }
         this.ask_founders(now);
@@ -281,6 +285,11 @@ impl LogLoop {
         let held = [self.held_until, self.lingering.next_due()].into_iter().flatten();
         let held = held.filter(|_| self.takes_part());
         held.fold(self.wakes_at().plus(slack_nanos), Monotonic::min)
+    }
+
+    /// Of this run's request `seq`; 0 names none: nobody waits for it.
+    fn origin(&self, seq: u64) -> Origin {
+        Origin { member: self.config.identity.member, start: self.config.start, seq }
     }
 
     fn takes_part(&self) -> bool {
@@ -318,8 +327,7 @@ impl LogLoop {
             }
             LogInput::Read { seq } => self.accept_read(Confirm::Read { seq }),
             LogInput::Ask { seq, question } => {
-                let asker = Origin { member: self.config.identity.member, start: self.config.start, seq };
-                self.accept_read(Confirm::Question(Asked { asker, question }));
+                self.accept_read(Confirm::Question(Asked { asker: self.origin(seq), question }));
             }
             LogInput::Expire { term, model, command } => self.expiries.push_back((term, model, command)),
             LogInput::TransferLeadership { to } => self.transfer(to, now),
@@ -344,8 +352,8 @@ impl LogLoop {
             LogInput::Hashed { index, hash } => self.hashed(index, hash),
             LogInput::FrontTight(tight) => self.front_tight = tight,
             LogInput::StoreNoSpace(full) => self.store_no_space = full,
-            LogInput::LogSpace(space) => self.own_space(Some(space), None, now),
-            LogInput::StoreSpace(space) => self.own_space(None, Some(space), now),
+            LogInput::LogSpace(space) => self.own_space(space, self.space.store, now),
+            LogInput::StoreSpace(space) => self.own_space(self.space.log, space, now),
             LogInput::Checkpointed { point, membership } => self.checkpointed(point, membership),
             LogInput::SnapshotFetched { from, point, generation } => {
                 self.snapshot_fetched(from, point, generation)
@@ -442,8 +450,7 @@ impl LogLoop {
         let replayed = self.replay.is_done(self.applied, leader.is_some(), now.monotonic);
         let me = self.config.identity.member;
         let said = Status {
-            leader: leader
-                .filter(|_| self.failed.is_none() && !self.roster.removed && self.roster.leaving.is_none()),
+            leader: leader.filter(|_| self.failed.is_none() && !self.roster.is_out()),
             is_leader: role == Role::Leader,
             is_learner: self.roster.membership.is_learner(me),
             term,

@@ -1,32 +1,24 @@
 //! Events for whoever follows this member, and the log for whoever reads it.
 
 use super::*;
-use crate::event::{Event, Peer};
+use crate::event::Peer;
 use crate::log_view::{LogContent, LogEntry, LogView};
-use crate::pipeline::Effect;
 
 /// Bytes of entries in one answer about the log, about.
 const LOG_VIEW_BYTES_MAX: usize = 1 << 20;
 
 impl LogLoop {
-    pub(super) fn is_observed(&self) -> bool {
-        self.consensus.is_observed()
-    }
-
     fn tell(&mut self, event: Event) {
         self.out.push(Effect::Event(event).into());
     }
 
     fn peer(&self, id: MemberId) -> Peer {
-        match self.roster.members.get(id) {
-            Some(member) => Peer::of(member),
-            None => Peer { id, ..Peer::default() },
-        }
+        self.roster.members.get(id).map_or_else(|| Peer { id, ..Peer::default() }, Peer::of)
     }
 
     /// Tells what consensus observed since the last call.
     pub(super) fn tell_observations(&mut self) {
-        if !self.is_observed() {
+        if !self.consensus.is_observed() {
             return;
         }
         for observation in self.consensus.take_observations() {
@@ -34,16 +26,10 @@ impl LogLoop {
             let event = self.event(observation);
             self.tell(event);
             if leads {
-                self.tell_peers();
+                // A new leader sends to everybody else.
+                let added = self.roster.others().map(|member| Event::AddedPeer { peer: Peer::of(member) });
+                self.out.extend(added.map(|event| Output::Out(Effect::Event(event))));
             }
-        }
-    }
-
-    /// A new leader sends to everybody else.
-    fn tell_peers(&mut self) {
-        let others: Vec<Peer> = self.roster.others().map(Peer::of).collect();
-        for peer in others {
-            self.tell(Event::AddedPeer { peer });
         }
     }
 
@@ -71,7 +57,7 @@ impl LogLoop {
 
     /// As leader: this change is in the log now.
     pub(super) fn tell_proposed(&mut self, request: &MembershipRequest) {
-        if !self.is_observed() {
+        if !self.consensus.is_observed() {
             return;
         }
         let Some(change) = change_of(request) else { return };
@@ -88,7 +74,7 @@ impl LogLoop {
 
     /// This change counts now; `before` is the member that it is about, as it was.
     pub(super) fn tell_judged(&mut self, request: &MembershipRequest, before: Option<Peer>) {
-        if !self.is_observed() || !self.leads() {
+        if !self.consensus.is_observed() || !self.leads() {
             return;
         }
         let me = self.config.identity.member;
@@ -108,7 +94,7 @@ impl LogLoop {
     /// The member that a request is about, as long as events may tell of it.
     pub(super) fn peer_of(&self, request: &MembershipRequest) -> Option<Peer> {
         match request {
-            MembershipRequest::Remove { id } if self.is_observed() => Some(self.peer(*id)),
+            MembershipRequest::Remove { id } if self.consensus.is_observed() => Some(self.peer(*id)),
             _ => None,
         }
     }
@@ -129,7 +115,7 @@ fn log_entry(entry: &Entry) -> LogEntry {
     let content = match envelope_of(entry) {
         None => LogContent::NewTerm,
         Some(Err(reason)) => LogContent::Unknown { reason },
-        Some(Ok(envelope)) if envelope.model == quorate_models::ModelId::MEMBER => {
+        Some(Ok(envelope)) if envelope.model == ModelId::MEMBER => {
             match MembershipRequest::decode(&envelope.command) {
                 Ok(request) => LogContent::Membership(request),
                 Err(error) => LogContent::Unknown { reason: error.to_string() },

@@ -1,8 +1,6 @@
 //! Frames from peers and to them.
 
 use super::*;
-use crate::frame::Lane;
-use crate::pipeline::{Effect, Output, TransferInput};
 
 impl LogLoop {
     pub(super) fn frame(&mut self, from: MemberId, frame: Bytes, now: Now) {
@@ -13,10 +11,7 @@ impl LogLoop {
         let bytes = frame.len();
         let frame = match Frame::decode(frame) {
             Ok(frame) => frame,
-            Err(error) => {
-                tracing::warn!(peer = %from, %error, "a frame of a peer was dropped");
-                return;
-            }
+            Err(error) => return tracing::warn!(peer = %from, %error, "a frame of a peer was dropped"),
         };
         if !matches!(frame, Frame::Level(_)) {
             self.levels.heard(from, now.monotonic, self.config.election_timeout_nanos);
@@ -30,10 +25,8 @@ impl LogLoop {
                 self.flight.came(requests.len(), bytes);
                 self.forwarded.push((from, term, requests));
             }
-            Frame::ForwardRefused { start, term, seqs, reason } => {
-                if start == self.config.start {
-                    self.forward_refused(term, seqs, reason);
-                }
+            Frame::ForwardRefused { start, term, seqs, reason } if start == self.config.start => {
+                self.forward_refused(term, seqs, reason);
             }
             Frame::SnapshotStatus { point, installed } => {
                 self.out.push(TransferInput::Close { to: from, point, installed }.into());
@@ -63,7 +56,7 @@ impl LogLoop {
                 self.out.extend(answers.into_iter().map(answered));
             }
             // For an earlier run.
-            Frame::Answers { .. } => {}
+            Frame::Answers { .. } | Frame::ForwardRefused { .. } => {}
             Frame::SnapshotOpen { .. }
             | Frame::SnapshotManifest { .. }
             | Frame::SnapshotGone { .. }
@@ -107,10 +100,7 @@ impl LogLoop {
                 tracing::warn!(peer = %from, claimed = %message.from(), "a message under another member's id was dropped");
                 return;
             }
-            Err(error) => {
-                tracing::warn!(peer = %from, %error, "a consensus message was dropped");
-                return;
-            }
+            Err(error) => return tracing::warn!(peer = %from, %error, "a consensus message was dropped"),
         };
         self.traffic.received(&message, bytes.len(), now.monotonic);
         if message.kind() == MessageKind::Heartbeat && self.consensus.leadership().1 == Some(from) {
@@ -248,12 +238,9 @@ impl LogLoop {
 
     pub(super) fn hashed(&mut self, index: LogIndex, hash: u64) {
         let frame = Frame::Hashes { index, hash }.encode();
-        let sent: Vec<Output> = self
-            .roster
-            .others()
-            .map(|to| Output::Out(Effect::Send { to: to.id, lane: Lane::Control, frame: frame.clone() }))
-            .collect();
-        self.out.extend(sent);
+        for to in self.roster.others() {
+            self.out.push(Effect::Send { to: to.id, lane: Lane::Control, frame: frame.clone() }.into());
+        }
         self.compare(self.config.identity.member, index, hash);
     }
 

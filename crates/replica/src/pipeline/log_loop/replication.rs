@@ -1,7 +1,6 @@
 //! What consensus wants made durable, sent and applied.
 
 use super::*;
-use crate::pipeline::{ApplyInput, Effect, TransferInput};
 
 impl LogLoop {
     pub(super) fn drain_consensus(&mut self, now: Now) {
@@ -11,10 +10,7 @@ impl LogLoop {
             }
             self.send_messages(ready.messages, now);
             if let Some(point) = ready.snapshot {
-                self.snapshot_accepted(
-                    SnapshotPoint { index: point.index, term: point.term },
-                    point.membership,
-                );
+                self.snapshot_accepted(point);
             }
             self.batch_needs_write |= ready.must_sync || !ready.entries.is_empty();
             if let (Some(first), Some(last)) = (ready.entries.first(), ready.entries.last()) {
@@ -176,10 +172,7 @@ impl LogLoop {
             }
             match self.judge(&entry) {
                 Ok(verdict) => committed.push(Committed { entry, verdict }),
-                Err(reason) => {
-                    self.fail(reason);
-                    return;
-                }
+                Err(reason) => return self.fail(reason),
             }
         }
         self.out.push(ApplyInput::Entries(committed).into());
@@ -191,13 +184,11 @@ impl LogLoop {
             |error: &dyn std::fmt::Display| format!("log entry {} can't be applied: {error}", entry.index);
         let Some(envelope) = envelope_of(entry).transpose().map_err(|e| said(&e))? else { return Ok(None) };
         self.stamper.settled(envelope.cluster_time, envelope.wall_time);
-        let mine = envelope.origin.member == self.config.identity.member
-            && envelope.origin.start == self.config.start;
-        if mine {
+        if envelope.origin == self.origin(envelope.origin.seq) {
             self.proposals.settle(envelope.origin.seq);
         }
         self.is_known_here(entry.index, &envelope)?;
-        if envelope.model != quorate_models::ModelId::MEMBER {
+        if envelope.model != ModelId::MEMBER {
             return Ok(None);
         }
         let request = MembershipRequest::decode(&envelope.command).map_err(|e| said(&e))?;

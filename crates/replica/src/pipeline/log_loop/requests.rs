@@ -3,8 +3,6 @@
 use quorate_models::keys;
 
 use super::*;
-use crate::frame::Lane;
-use crate::pipeline::{ApplyInput, Effect};
 use crate::roster::levels::Fitness;
 use crate::roster::quorums::{self, Voter};
 
@@ -123,7 +121,6 @@ impl LogLoop {
 
     pub(super) fn propose_waiting(&mut self, now: Now) {
         assert!(self.leads(), "only a leader proposes");
-        let me = self.config.identity.member;
         while let Some((mut term, model, mut command)) = self.expiries.pop_front() {
             if planted!(RevokeInALaterTerm)
                 && let Ok(keys::Command::LeaseExpire { ids, .. }) = keys::decode(&command)
@@ -131,13 +128,11 @@ impl LogLoop {
                 term = self.consensus.leadership().2;
                 command = keys::encode(&keys::Command::LeaseExpire { term, ids });
             }
-            // Nobody waits for it: its origin names no request.
-            let origin = Origin { member: me, start: self.config.start, seq: 0 };
             let request = Request::Command { model, command: command.clone() };
             if term != self.consensus.leadership().2 {
                 continue;
             }
-            match self.propose(origin, request, now) {
+            match self.propose(self.origin(0), request, now) {
                 // The model asks again later: nothing else waits for members of an older version.
                 Ok(_) | Err(ForwardRefusal::TooNew) => {}
                 Err(_) => {
@@ -147,8 +142,7 @@ impl LogLoop {
             }
         }
         while let Some((seq, request)) = self.proposals.next_waiting() {
-            let origin = Origin { member: me, start: self.config.start, seq };
-            match self.propose(origin, request, now) {
+            match self.propose(self.origin(seq), request, now) {
                 Ok(term) => self.proposals.sent(seq, term),
                 Err(ForwardRefusal::NotLeader | ForwardRefusal::Overloaded) => return,
                 Err(ForwardRefusal::NoSpace) => self.refuse(seq, RequestError::NoSpace),
@@ -184,7 +178,7 @@ impl LogLoop {
             Request::Membership(request) => {
                 let request = self.step_of(request, now).map_err(ForwardRefusal::Membership)?;
                 self.may_change(&request, now).map_err(ForwardRefusal::Membership)?;
-                let parts = (quorate_models::ModelId::MEMBER, request.encode(), change_of(&request));
+                let parts = (ModelId::MEMBER, request.encode(), change_of(&request));
                 proposed_change = Some(request);
                 parts
             }
@@ -200,21 +194,17 @@ impl LogLoop {
             None => self.consensus.propose(data),
             Some(change) => self.consensus.propose_membership(change, data),
         };
-        match proposed {
-            Ok((_, term)) => {
-                if let Some(request) = proposed_change {
-                    self.tell_proposed(&request);
-                }
-                Ok(term)
+        let (_, term) = proposed.map_err(|error| match error {
+            ProposeError::NotLeader { .. } | ProposeError::Transferring { .. } => ForwardRefusal::NotLeader,
+            ProposeError::MembershipPending { .. } => {
+                ForwardRefusal::Membership(MembershipRefusal::InProgress)
             }
-            Err(ProposeError::NotLeader { .. } | ProposeError::Transferring { .. }) => {
-                Err(ForwardRefusal::NotLeader)
-            }
-            Err(ProposeError::MembershipPending { .. }) => {
-                Err(ForwardRefusal::Membership(MembershipRefusal::InProgress))
-            }
-            Err(_) => Err(ForwardRefusal::Overloaded),
+            _ => ForwardRefusal::Overloaded,
+        })?;
+        if let Some(request) = proposed_change {
+            self.tell_proposed(&request);
         }
+        Ok(term)
     }
 
     /// What only the leader can judge before a membership request enters the log.

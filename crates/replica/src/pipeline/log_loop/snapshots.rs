@@ -1,8 +1,6 @@
 //! Checkpoints that let the log go, and snapshots that take its place.
 
 use super::*;
-use crate::frame::Lane;
-use crate::pipeline::{Effect, TransferInput};
 
 impl LogLoop {
     pub(super) fn checkpointed(&mut self, point: SnapshotPoint, membership: Membership) {
@@ -65,13 +63,14 @@ impl LogLoop {
     }
 
     /// Consensus took the snapshot: its files are here, the log restarts after it.
-    pub(super) fn snapshot_accepted(&mut self, point: SnapshotPoint, membership: Membership) {
+    pub(super) fn snapshot_accepted(&mut self, taken: quorate_consensus::SnapshotPoint) {
+        let point = SnapshotPoint { index: taken.index, term: taken.term };
         let (fetched, generation) =
             self.fetched.take().expect("a snapshot is stepped only once its files are here");
         assert_eq!(fetched, point);
         assert!(point.index > self.committed, "a snapshot takes nothing back");
         assert!(self.installing.is_none(), "one snapshot is installed at a time");
-        self.roster.membership = membership;
+        self.roster.membership = taken.membership;
         self.batch.entries.clear();
         self.batch.restart = Some((point, generation));
         self.batch_needs_write = true;

@@ -8,8 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::frame::{Lane, Space};
-use crate::pipeline::ApplyInput;
+use crate::frame::Space;
 
 /// A member that is not heard of for so many election timeouts has said nothing.
 const HEARD_TIMEOUTS_MAX: u64 = 3;
@@ -19,8 +18,8 @@ const FREE_EVERY_NANOS: u64 = 2_000_000_000;
 /// What is known of space.
 #[derive(Debug, Default)]
 pub(super) struct SpaceBook {
-    log: Space,
-    store: Space,
+    pub log: Space,
+    pub store: Space,
     /// A snapshot that this member needs does not fit its disk.
     snapshot: Option<SnapshotPoint>,
     peers: BTreeMap<MemberId, (Space, Monotonic)>,
@@ -52,10 +51,9 @@ impl SpaceBook {
 }
 
 impl LogLoop {
-    pub(super) fn own_space(&mut self, log: Option<Space>, store: Option<Space>, now: Now) {
+    pub(super) fn own_space(&mut self, log: Space, store: Space, now: Now) {
         let before = self.space.disks();
-        self.space.log = log.unwrap_or(self.space.log);
-        self.space.store = store.unwrap_or(self.space.store);
+        (self.space.log, self.space.store) = (log, store);
         let space = self.space.disks();
         match (before.is_full(), space.is_full()) {
             (false, true) => tracing::warn!(
@@ -191,7 +189,7 @@ impl LogLoop {
         spared
             && self.space.own() == Space::Last
             && message.entries().any(|entry| match envelope_of(&entry) {
-                Some(Ok(envelope)) if envelope.model != quorate_models::ModelId::MEMBER => {
+                Some(Ok(envelope)) if envelope.model != ModelId::MEMBER => {
                     takes_space(&Request::Command { model: envelope.model, command: envelope.command })
                 }
                 _ => false,

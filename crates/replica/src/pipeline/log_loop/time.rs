@@ -1,8 +1,6 @@
 //! Ticks, stalled disks, and handing leadership on.
 
 use super::*;
-use crate::frame::Lane;
-use crate::pipeline::Effect;
 
 impl LogLoop {
     pub(super) fn tick(&mut self, now: Now) {
