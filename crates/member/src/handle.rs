@@ -26,6 +26,7 @@ use tokio::sync::{broadcast, oneshot, watch};
 
 use crate::large::Turns;
 use crate::last_requests::LastRequests;
+use crate::locks::locked;
 use crate::metrics::Metrics;
 use crate::shell::{Full, Inbox, LogQueue, Pool, is_lent};
 use crate::waiting::{Queue, SharedRead, Waiter, Waiting};
@@ -82,10 +83,6 @@ impl Shared {
     pub fn list(&self, members: &MemberList) {
         *self.members.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(members.to_vec());
         *self.member_list.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(members.clone());
-    }
-
-    pub fn waiting(&self) -> std::sync::MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -144,7 +141,7 @@ impl Handle {
 
     #[must_use]
     pub fn status(&self) -> Status {
-        let mut status = self.shared.status.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+        let mut status = self.shared.status.read().unwrap_or_else(PoisonError::into_inner).clone();
         // The log loop hears of it at leisure; whoever was answered already may expect to find it here.
         status.applied = status.applied.max(self.shared.visible.borrow().index);
         status.committed = status.committed.max(status.applied);
@@ -153,7 +150,7 @@ impl Handle {
 
     #[must_use]
     pub fn members(&self) -> Arc<Vec<Member>> {
-        self.shared.members.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+        self.shared.members.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// True of this member, and of those that it has a connection to.
@@ -166,14 +163,13 @@ impl Handle {
     /// True for a member that once was in the list and is not any more, as far as this member knows.
     #[must_use]
     pub fn was_removed(&self, id: MemberId) -> bool {
-        let list = self.shared.member_list.read().unwrap_or_else(PoisonError::into_inner);
-        list.was_removed(id)
+        self.shared.member_list.read().unwrap_or_else(PoisonError::into_inner).was_removed(id)
     }
 
     /// Puts a command into the log and waits until this member has applied it. Any member takes it; a follower passes
     /// it to the leader. `command` is in the encoding of the model `M`; one that no entry has room for goes in pieces.
     pub async fn propose<M: Listed>(&self, command: Bytes) -> Result<Applied<M::Reply>, RequestError> {
-        self.fits(command.len(), self.shared.request_bytes_max)?;
+        fits(command.len(), self.shared.request_bytes_max)?;
         let applied = if command.len() > COMMAND_BYTES_MAX {
             // On the heap, so that whoever has a small command does not carry room for this.
             Box::pin(self.propose_large(M::ID, command)).await?
@@ -189,19 +185,15 @@ impl Handle {
         self.shared.request_bytes_max
     }
 
-    fn fits(&self, bytes: usize, bytes_max: usize) -> Result<(), RequestError> {
-        if bytes > bytes_max { Err(RequestError::TooLarge { bytes, bytes_max }) } else { Ok(()) }
-    }
-
     /// For the time in which a stop waits for requests that are under way.
     #[must_use]
     pub fn last_requests(&self) -> LastRequests {
-        LastRequests::new(self.clone())
+        LastRequests { handle: self.clone(), alone_since: None }
     }
 
     /// Proposes a membership change and waits until this member has applied it.
     pub async fn change_membership(&self, request: MembershipRequest) -> Result<Vec<Member>, RequestError> {
-        self.fits(request.encode().len(), COMMAND_BYTES_MAX)?;
+        fits(request.encode().len(), COMMAND_BYTES_MAX)?;
         let applied = self.request(|seq| LogInput::ChangeMembership { seq, request }).await?;
         match applied.reply {
             Reply::Members(members) => Ok(members),
@@ -236,7 +228,7 @@ impl Handle {
     ) -> Result<T, RequestError> {
         let seq = self.shared.sequence.fetch_add(1, Ordering::Relaxed);
         let (waiter, outcome) = Waiter::here();
-        queue(&mut self.shared.waiting()).insert(seq, waiter);
+        queue(&mut locked(&self.shared.waiting)).insert(seq, waiter);
         let forget = Forget { shared: &self.shared, seq, queue };
         self.shared.log.feed(input(seq)).map_err(|_| RequestError::Overloaded)?;
         let outcome = tokio::time::timeout(patience, outcome).await;
@@ -355,9 +347,7 @@ impl Handle {
         let wanted = self.shared.visible.borrow().index;
         let deadline = tokio::time::Instant::now() + self.shared.request_timeout;
         while self.shared.store.durable_index() < wanted {
-            if let Some(reason) = self.status().failed {
-                return Err(RequestError::Stopped { reason });
-            }
+            self.check_serving()?;
             if tokio::time::Instant::now() > deadline {
                 return Err(RequestError::TimedOut);
             }
@@ -429,6 +419,10 @@ impl Handle {
     }
 }
 
+fn fits(bytes: usize, bytes_max: usize) -> Result<(), RequestError> {
+    if bytes > bytes_max { Err(RequestError::TooLarge { bytes, bytes_max }) } else { Ok(()) }
+}
+
 pub(crate) fn of_model<M: Listed>(applied: Applied) -> Applied<M::Reply> {
     let own = |reply| if let Reply::Model(reply) = reply { M::reply(reply) } else { None };
     applied.of(own).expect("a model answers its own commands")
@@ -443,6 +437,6 @@ struct Forget<'a, T> {
 
 impl<T> Drop for Forget<'_, T> {
     fn drop(&mut self) {
-        (self.queue)(&mut self.shared.waiting()).remove(&self.seq);
+        (self.queue)(&mut locked(&self.shared.waiting)).remove(&self.seq);
     }
 }

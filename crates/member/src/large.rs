@@ -9,8 +9,8 @@
 //! - At most [`PIECES_UNDER_WAY_MAX`] pieces are on their way, those of all commands of this member together, and none begins while
 //!   the store has no room to spare: small commands find theirs.
 
+use std::sync::Mutex;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use quorate_replica::{Applied, Reply, RequestError};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::handle::{Handle, of_model};
+use crate::locks::locked;
 
 /// Pieces that are on their way at a time; [`PiecesTurn::propose_all`] has as many lanes.
 const PIECES_UNDER_WAY_MAX: usize = 4;
@@ -101,7 +102,7 @@ impl PiecesTurn<'_> {
         taken: &M::Reply,
     ) -> Result<(), RequestError> {
         let pieces = Mutex::new(pieces);
-        let next = || pieces.lock().unwrap_or_else(PoisonError::into_inner).next();
+        let next = || locked(&pieces).next();
         let lane = || async {
             loop {
                 let _turn = self.handle.shared.large.pieces.acquire().await.expect(NEVER_CLOSED);

@@ -6,6 +6,7 @@ mod handle;
 mod hosting;
 mod large;
 mod last_requests;
+mod locks;
 pub mod metrics;
 mod observer;
 pub mod process;

@@ -4,8 +4,10 @@
 //! were left out; what is kept of causes is bounded, whatever they are called.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use crate::locks::locked;
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -29,7 +31,7 @@ impl Seldom {
     }
 
     fn line_at(&self, name: &str, now: Instant) -> Option<u64> {
-        let mut causes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut causes = locked(&self.0);
         if let Some(cause) = causes.get_mut(name) {
             let since = now.saturating_duration_since(cause.told);
             if since < cause.pause {

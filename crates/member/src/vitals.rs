@@ -1,6 +1,6 @@
 //! How this member and the others are, for people. It needs no leader and no majority.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_models::keys;
@@ -9,6 +9,7 @@ use quorate_replica::membership::Member;
 use quorate_replica::roster::Pass;
 
 use crate::handle::Handle;
+use crate::locks::locked;
 use crate::process;
 use crate::shell::ask;
 
@@ -39,7 +40,7 @@ impl Handle {
     /// How another member is; `None`: it does not answer, or its program does not know the question.
     pub async fn vitals_of(&self, peer: &Member) -> Option<Vitals> {
         let draw = || Pass(quorate_tls::random());
-        let pass = self.shared.passes.lock().unwrap_or_else(PoisonError::into_inner).shown_to(peer.id, draw);
+        let pass = locked(&self.shared.passes).shown_to(peer.id, draw);
         let question = Question::HowAreYou { by: self.identity().member, pass };
         for url in &peer.peer_urls {
             let asking = ask(url, self.shared.connector.as_deref(), &question);

@@ -13,6 +13,7 @@ use tokio::runtime;
 use tokio::sync::{Notify, oneshot};
 
 use crate::handle::{Handle, Shared};
+use crate::locks::locked;
 use crate::shell::is_lent;
 
 pub(crate) type Outcome<T> = Result<T, RequestError>;
@@ -58,7 +59,7 @@ impl Shared {
         }
         let mut by_thread: Vec<Vec<(Waiter<T>, Outcome<T>)>> = Vec::new();
         let home = |waiter: &Waiter<T>| waiter.home.as_ref().map(runtime::Handle::id);
-        let mut waiting = self.waiting();
+        let mut waiting = locked(&self.waiting);
         for (seq, outcome) in outcomes {
             let Some(waiter) = queue(&mut waiting).remove(&seq) else { continue };
             match by_thread.iter_mut().find(|answers| home(&answers[0].0) == home(&waiter)) {
@@ -84,7 +85,8 @@ impl Shared {
                 waiter.tell(Err(RequestError::Stopped { reason: reason.to_owned() }));
             }
         }
-        let Waiting { proposals, reads, questions, logs, statistics } = std::mem::take(&mut *self.waiting());
+        let Waiting { proposals, reads, questions, logs, statistics } =
+            std::mem::take(&mut *locked(&self.waiting));
         tell(proposals, reason);
         tell(reads, reason);
         tell(questions, reason);

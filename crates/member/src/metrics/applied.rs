@@ -1,6 +1,6 @@
 //! What is counted of the commands that this member applied, whoever sent them: all members count the same.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use prometheus::{Histogram, HistogramVec, IntCounter, IntGauge, Registry};
 use quorate_replica::pipeline::Tally;
@@ -30,6 +30,8 @@ pub(super) struct Applied {
 impl Applied {
     pub(super) fn new(registry: &Registry) -> Self {
         let counter = |name: &str, help: &str| register(registry, IntCounter::new(name, help));
+        let gauge = |name: &str, help: &str| register(registry, IntGauge::new(name, help));
+        let histogram = |name: &str, help: &str, buckets| super::histogram(registry, name, help, buckets);
         Self {
             seconds: histograms(
                 registry,
@@ -39,12 +41,9 @@ impl Applied {
                 &["version", "op", "success"],
             ),
             puts: counter("etcd_mvcc_put_total", "Puts that this member applied."),
-            put_bytes: register(
-                registry,
-                IntGauge::new(
-                    "etcd_debugging_mvcc_total_put_size_in_bytes",
-                    "Keys and values of the puts that this member applied.",
-                ),
+            put_bytes: gauge(
+                "etcd_debugging_mvcc_total_put_size_in_bytes",
+                "Keys and values of the puts that this member applied.",
             ),
             deletes: counter("etcd_mvcc_delete_total", "Deletes that this member applied."),
             ranges: counter("etcd_mvcc_range_total", "Ranges that this member read."),
@@ -56,8 +55,7 @@ impl Applied {
                 "Leases that this member renewed while it led.",
             ),
             leases_expired: counter("etcd_debugging_server_lease_expired_total", "Leases that ran out."),
-            lease_seconds: super::histogram(
-                registry,
+            lease_seconds: histogram(
                 "etcd_debugging_lease_ttl_total",
                 "Times to live of leases, in seconds.",
                 doubling(1.0, 24),
@@ -66,21 +64,16 @@ impl Applied {
                 "etcd_debugging_mvcc_db_compaction_keys_total",
                 "Changes of keys that were forgotten after compactions.",
             ),
-            compacted_at: register(
-                registry,
-                IntGauge::new(
-                    "etcd_debugging_mvcc_db_compaction_last",
-                    "When changes were last forgotten, in seconds since the epoch; 0: not since the start.",
-                ),
+            compacted_at: gauge(
+                "etcd_debugging_mvcc_db_compaction_last",
+                "When changes were last forgotten, in seconds since the epoch; 0: not since the start.",
             ),
-            compaction_slice_ms: super::histogram(
-                registry,
+            compaction_slice_ms: histogram(
                 "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
                 "How long writes waited for a slice of that work.",
                 doubling(1.0, 13),
             ),
-            compaction_ms: super::histogram(
-                registry,
+            compaction_ms: histogram(
                 "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
                 "How long the slices of one compaction took together.",
                 doubling(100.0, 14),
@@ -122,7 +115,7 @@ impl Metrics {
         applied.compaction_slice_ms.observe(took.as_secs_f64() * MILLIS_PER_SECOND);
         if let Some(total) = total {
             applied.compaction_ms.observe(total.as_secs_f64() * MILLIS_PER_SECOND);
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            let now = UNIX_EPOCH.elapsed().unwrap_or_default();
             applied.compacted_at.set(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
         }
     }

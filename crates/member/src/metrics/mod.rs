@@ -6,8 +6,7 @@ pub(crate) mod peers;
 use std::time::Duration;
 
 use prometheus::{
-    Encoder, Histogram, HistogramOpts, HistogramVec, IntCounter, IntGauge, Registry, TextEncoder,
-    exponential_buckets,
+    Histogram, HistogramOpts, HistogramVec, IntCounter, IntGauge, Registry, TextEncoder, exponential_buckets,
 };
 
 /// The member's registry of metrics.
@@ -47,19 +46,14 @@ fn doubling(first: f64, count: usize) -> Vec<f64> {
     exponential_buckets(first, 2.0, count).expect("the first is positive, and there are some")
 }
 
-/// Buckets of etcd's disk histograms: from 1 ms on.
-fn disk_buckets() -> Vec<f64> {
-    doubling(0.001, 14)
-}
-
 impl Metrics {
     /// A registry with all metrics in it, at zero.
-    #[must_use]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let registry = Registry::new();
         let gauge = |name: &str, help: &str| register(&registry, IntGauge::new(name, help));
         let counter = |name: &str, help: &str| register(&registry, IntCounter::new(name, help));
-        let seconds = |name: &str, help: &str| histogram(&registry, name, help, disk_buckets());
+        // The buckets of etcd's disk histograms: from 1 ms on.
+        let seconds = |name: &str, help: &str| histogram(&registry, name, help, doubling(0.001, 14));
         Self {
             has_leader: gauge("etcd_server_has_leader", "Whether a leader is known: 1 or 0."),
             is_leader: gauge("etcd_server_is_leader", "Whether this member leads: 1 or 0."),
@@ -170,17 +164,8 @@ impl Metrics {
     /// Everything in the registry, in Prometheus' text format.
     #[must_use]
     pub fn text(&self) -> String {
-        let mut out = Vec::new();
-        match TextEncoder::new().encode(&self.registry.gather(), &mut out) {
-            Ok(()) => String::from_utf8_lossy(&out).into_owned(),
-            Err(error) => format!("# {error}\n"),
-        }
-    }
-}
-
-impl Default for Metrics {
-    fn default() -> Self {
-        Self::new()
+        let text = TextEncoder::new().encode_to_string(&self.registry.gather());
+        text.unwrap_or_else(|error| format!("# {error}\n"))
     }
 }
 

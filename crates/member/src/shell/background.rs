@@ -10,51 +10,38 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_replica::pipeline::{CheckpointInput, CheckpointStage, Input, LogInput, Output};
-use quorate_store::{Pace, Store};
+use quorate_store::Pace;
 
 use super::pressure::Pressure;
-use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, Clock, Links, SPACE_RETRY_PAUSE};
+use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, Links, SPACE_RETRY_PAUSE};
 
 /// Between looks at background work while nothing is written.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Slows background writing down to a steady rate.
 pub struct SteadyPace {
-    bytes_per_second: u64,
-    watch: Option<Watch>,
-}
-
-/// What tells whether to hurry.
-#[derive(Clone)]
-pub struct Watch {
-    store: Store,
-    clock: Clock,
-    pressure: Pressure,
-}
-
-impl Watch {
-    fn hurries(&mut self) -> bool {
-        self.pressure.hurries(self.store.front_room(), self.clock.now().monotonic)
-    }
+    links: Arc<Links>,
+    /// What tells whether to hurry; `None`: it never does.
+    pressure: Option<Pressure>,
 }
 
 /// Where O_DIRECT is refused, writing back dirty pages disturbs the log more: a fifth of the rate.
 const BUFFERED_SLOWDOWN: u64 = 5;
 
 impl SteadyPace {
-    #[must_use]
-    pub fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second, watch: None }
+    pub fn new(links: &Arc<Links>, pressure: Option<Pressure>) -> Self {
+        Self { links: links.clone(), pressure }
     }
 
     fn hurries(&mut self) -> bool {
-        self.watch.as_mut().is_some_and(Watch::hurries)
+        let Some(pressure) = &mut self.pressure else { return false };
+        pressure.hurries(self.links.shared.store.front_room(), self.links.clock.now().monotonic)
     }
 }
 
 impl Pace for SteadyPace {
     fn wrote(&mut self, bytes: usize, direct: bool) {
-        let rate = if direct { self.bytes_per_second } else { self.bytes_per_second / BUFFERED_SLOWDOWN };
+        let rate = self.links.background_bytes_per_second / if direct { 1 } else { BUFFERED_SLOWDOWN };
         if rate > 0 && !self.hurries() {
             std::thread::sleep(Duration::from_secs_f64(bytes as f64 / rate as f64));
         }
@@ -88,13 +75,11 @@ struct UrgentWriter {
 }
 
 impl UrgentWriter {
-    fn start(links: &Arc<Links>, watch: &Watch) -> std::io::Result<Self> {
+    fn start(links: &Arc<Links>) -> std::io::Result<Self> {
         let (errands, to_do) = mpsc::sync_channel::<Errand>(0);
         let (done, outcomes) = mpsc::sync_channel(1);
-        let watch = watch.clone();
         let thread = super::threads::spawn("quorate-urgent", links, move |links| {
-            let mut pace = SteadyPace::new(links.background_bytes_per_second);
-            pace.watch = Some(watch);
+            let mut pace = SteadyPace::new(links, Some(links.pressure));
             while let Ok((mut stage, front)) = to_do.recv() {
                 let outcome = write(&mut stage, front, &mut pace);
                 if done.send((stage, outcome)).is_err() {
@@ -133,15 +118,12 @@ fn write(stage: &mut CheckpointStage, front: Option<CheckpointInput>, pace: &mut
 
 /// Writes checkpoints until the apply stage is gone.
 pub fn run_checkpoints(links: &Arc<Links>, mut stage: CheckpointStage) {
-    let store = links.shared.store.clone();
-    let watch = Watch { store, clock: links.clock, pressure: links.pressure };
-    let urgent = match UrgentWriter::start(links, &watch) {
+    let urgent = match UrgentWriter::start(links) {
         Ok(urgent) => urgent,
         Err(error) => return links.fail(format!("starting a thread for urgent checkpoints failed: {error}")),
     };
     step_back();
-    let mut pace = SteadyPace::new(links.background_bytes_per_second);
-    pace.watch = Some(watch);
+    let mut pace = SteadyPace::new(links, Some(links.pressure));
     let (mut fronts, mut more) = (Vec::new(), false);
     let mut applied = None;
     loop {
@@ -156,8 +138,7 @@ pub fn run_checkpoints(links: &Arc<Links>, mut stage: CheckpointStage) {
         } else {
             BACKGROUND_PAUSE
         };
-        let is_open = links.checkpoint.take(&mut fronts, patience);
-        if !is_open {
+        if !links.checkpoint.take(&mut fronts, patience) {
             return;
         }
         // There is one at most: the next is cut when this one is durable.

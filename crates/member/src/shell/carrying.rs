@@ -12,6 +12,7 @@ use quorate_store::Location;
 
 use super::Stopped;
 use super::threads::Links;
+use crate::locks::locked;
 use crate::waiting::Outcome;
 
 /// Answers of one turn.
@@ -57,11 +58,11 @@ impl Links {
             Input::Checkpoint(input) => self.checkpoint.report(input),
             Input::Transfer(input @ TransferInput::Frame { .. }) => {
                 // What finds no room is asked for, or sent, again.
-                if self.transfer.push(input).is_err() {
+                if self.shared.transfer.push(input).is_err() {
                     tracing::debug!("the transfer stage is busy; a frame was dropped");
                 }
             }
-            Input::Transfer(input) => self.transfer.report(input),
+            Input::Transfer(input) => self.shared.transfer.report(input),
         }
     }
 
@@ -137,7 +138,7 @@ impl Links {
 
     fn tell_status(&self, status: Status) {
         let (shared, metrics) = (&self.shared, &self.shared.metrics);
-        let pending = shared.waiting().proposals.len();
+        let pending = locked(&shared.waiting).proposals.len();
         metrics.proposals_pending.set(i64::try_from(pending).unwrap_or(i64::MAX));
         metrics.has_leader.set(i64::from(status.leader.is_some()));
         metrics.is_leader.set(i64::from(status.is_leader));
@@ -157,18 +158,14 @@ impl Links {
     }
 
     fn tell_mended(&self, at: Location, outcome: Mended) {
-        let segment = format_args!("{:08x}", at.segment).to_string();
+        let (segment, offset) = (format!("{:08x}", at.segment), at.offset);
         match outcome {
             Mended::Done => {
-                tracing::info!(segment, offset = at.offset, "a damaged record was mended");
+                tracing::info!(segment, offset, "a damaged record was mended");
                 self.shared.metrics.records_mended.inc();
             }
             Mended::Lost => {
-                tracing::error!(
-                    segment,
-                    offset = at.offset,
-                    "a damaged record is lost: no other member has it"
-                );
+                tracing::error!(segment, offset, "a damaged record is lost: no other member has it");
                 self.shared.metrics.records_lost.inc();
             }
             Mended::Busy => {}

@@ -15,6 +15,7 @@ use quorate_replica::pipeline::{INBOX_MAX, LogInput};
 
 use super::inbox::Inbox;
 use super::threads::Links;
+use crate::locks::locked;
 
 /// What is left after so many turns is for the stage's own thread.
 const TURNS_MAX: usize = 4;
@@ -34,7 +35,7 @@ impl<S> Default for Seat<S> {
 impl<S> Seat<S> {
     /// For the stage's own thread.
     pub fn fill(&self, stage: S) -> Seated<'_, S> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(stage);
+        *locked(&self.0) = Some(stage);
         Seated(self)
     }
 
@@ -64,7 +65,7 @@ impl<S> Seated<'_, S> {
 
 impl<S> Drop for Seated<'_, S> {
     fn drop(&mut self) {
-        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *locked(&self.0.0) = None;
     }
 }
 

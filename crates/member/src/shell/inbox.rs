@@ -5,6 +5,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::alarm::Alarm;
+use crate::locks::locked;
 
 /// The queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +48,7 @@ pub struct Closes<'a, T>(&'a Inbox<T>);
 
 impl<T> Drop for Closes<'_, T> {
     fn drop(&mut self) {
-        self.0.lock().closed = true;
+        locked(&self.0.queue).closed = true;
         self.0.arrived.notify_one();
     }
 }
@@ -71,14 +72,10 @@ impl<T> Inbox<T> {
 
     /// For the stage's own thread: waits until the alarm is due, something presses, or it is woken.
     pub fn wait_for_alarm(&self) {
-        if self.lock().falls_asleep() {
+        if locked(&self.queue).falls_asleep() {
             self.alarm().wait();
         }
-        self.lock().wakes_up();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue<T>> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.queue).wakes_up();
     }
 
     /// Puts `item` in, unless the queue is full.
@@ -90,7 +87,7 @@ impl<T> Inbox<T> {
 
     /// Puts `item` in, or gives it back where the queue is full. It wakes nobody: the caller runs the stage, or wakes its thread.
     pub fn offer_quietly(&self, item: T) -> Result<(), T> {
-        let mut queue = self.lock();
+        let mut queue = locked(&self.queue);
         if queue.items.len() >= self.bound {
             return Err(item);
         }
@@ -107,7 +104,7 @@ impl<T> Inbox<T> {
 
     /// As [`Self::report`], but the caller runs the stage, or wakes its thread.
     pub fn report_quietly(&self, item: T) {
-        let mut queue = self.lock();
+        let mut queue = locked(&self.queue);
         queue.items.push_back(item);
         queue.pressing = true;
     }
@@ -115,23 +112,23 @@ impl<T> Inbox<T> {
     /// As [`Self::report`], for what can wait until the thread wakes up for something else, or by itself: a wake-up
     /// costs more than most of what is reported.
     pub fn report_at_leisure(&self, item: T) {
-        self.lock().items.push_back(item);
+        locked(&self.queue).items.push_back(item);
     }
 
     /// Whether something waits that was not reported at leisure.
     pub fn presses(&self) -> bool {
-        self.lock().pressing
+        locked(&self.queue).pressing
     }
 
     /// Ends the wait of the thread, whether or not something came.
     pub fn wake(&self) {
-        let mut queue = self.lock();
+        let mut queue = locked(&self.queue);
         queue.woken = true;
         self.notify(queue);
     }
 
     pub fn wake_if_pressing(&self) {
-        let queue = self.lock();
+        let queue = locked(&self.queue);
         if queue.pressing {
             self.notify(queue);
         }
@@ -152,7 +149,7 @@ impl<T> Inbox<T> {
         if patience.is_zero() {
             return;
         }
-        let waited = self.arrived.wait_timeout_while(self.lock(), patience, Queue::falls_asleep);
+        let waited = self.arrived.wait_timeout_while(locked(&self.queue), patience, Queue::falls_asleep);
         waited.unwrap_or_else(PoisonError::into_inner).0.wakes_up();
     }
 
@@ -165,7 +162,7 @@ impl<T> Inbox<T> {
     /// nothing is left in it.
     pub fn take(&self, into: &mut Vec<T>, patience: Duration) -> bool {
         self.wait(patience);
-        let mut queue = self.lock();
+        let mut queue = locked(&self.queue);
         queue.pressing = false;
         let open = !queue.closed || !queue.items.is_empty();
         into.extend(queue.items.drain(..));

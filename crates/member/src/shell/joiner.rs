@@ -1,6 +1,7 @@
 //! What a member asks a running cluster before it starts: who it is (it was added before), to be admitted, or how things stand.
 
 use std::collections::BTreeSet;
+use std::panic::resume_unwind;
 use std::time::{Duration, Instant};
 
 use quorate_ids::{Incarnation, Monotonic};
@@ -24,16 +25,17 @@ const ADDED_PATIENCE: Duration = Duration::from_secs(2);
 /// How long a start waits for what a peer knows of a member that has data.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Runs `ask` on a thread with a runtime of its own: the caller may be inside one.
-fn on_own_thread<T: Send>(ask: impl FnOnce(tokio::runtime::Runtime) -> T + Send) -> Result<T, StartError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(StartError::io("joining"))?;
-    Ok(std::thread::scope(|scope| {
-        let asking = scope.spawn(with_callers_log(|| ask(runtime)));
-        asking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    }))
+/// Runs `asking` on a thread with a runtime of its own: the caller may be inside one.
+fn on_own_thread<T: Send>(asking: impl Future<Output = T> + Send) -> Result<T, StartError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(StartError::io("joining"))?;
+    let ask = with_callers_log(|| {
+        let asked = runtime.block_on(asking);
+        // A name that does not resolve may hold a thread of the runtime up.
+        runtime.shutdown_background();
+        asked
+    });
+    Ok(std::thread::scope(|scope| scope.spawn(ask).join().unwrap_or_else(|panic| resume_unwind(panic))))
 }
 
 /// Asks the listed peers, one after the other, to admit this member.
@@ -49,12 +51,7 @@ pub fn ask_to_join(
         client_urls: config.advertise_client_urls.clone(),
         wants_vote: join.wants_vote,
     };
-    on_own_thread(|runtime| {
-        let asked = runtime.block_on(ask_each(config, join, newcomer));
-        // A name that does not resolve may hold a thread of the runtime up.
-        runtime.shutdown_background();
-        asked
-    })?
+    on_own_thread(ask_each(config, join, newcomer))?
 }
 
 async fn ask_each(config: &Config, join: &JoinConfig, newcomer: Newcomer) -> Result<Offer, StartError> {
@@ -84,21 +81,16 @@ async fn ask_each(config: &Config, join: &JoinConfig, newcomer: Newcomer) -> Res
 /// Whether a peer says, soon, that member `me` was removed from its cluster.
 pub fn peers_say_removed(config: &Config, join: &JoinConfig, me: Identity) -> Result<bool, StartError> {
     let own = &config.advertise_peer_urls;
-    on_own_thread(|runtime| {
-        let says = runtime.block_on(async {
-            for url in join.peers.iter().filter(|url| !own.contains(url)) {
-                let asking =
-                    transport::ask_members(std::slice::from_ref(url), config.peer_tls.connector.as_deref());
-                if let Ok(Ok((cluster, members))) = tokio::time::timeout(ANSWER_PATIENCE, asking).await
-                    && cluster == me.cluster
-                {
-                    return members.was_removed(me.member);
-                }
+    on_own_thread(async {
+        for url in join.peers.iter().filter(|url| !own.contains(url)) {
+            let asking = transport::ask_members(url, config.peer_tls.connector.as_deref());
+            if let Ok(Some((cluster, members))) = tokio::time::timeout(ANSWER_PATIENCE, asking).await
+                && cluster == me.cluster
+            {
+                return members.was_removed(me.member);
             }
-            false
-        });
-        runtime.shutdown_background();
-        says
+        }
+        false
     })
 }
 
@@ -106,42 +98,27 @@ pub fn peers_say_removed(config: &Config, join: &JoinConfig, me: Identity) -> Re
 pub fn ask_all_known(config: &Config, members: &MemberList) -> Result<Vec<Told>, StartError> {
     let listed = members.iter().flat_map(|member| &member.peer_urls);
     let urls: BTreeSet<_> = listed.chain(config.initial_cluster.iter().map(|(_, url)| url)).collect();
-    on_own_thread(|runtime| {
-        let mut asked = JoinSet::new();
-        for url in urls.into_iter().filter(|url| !config.advertise_peer_urls.contains(url)) {
-            let (url, tls) = (url.clone(), config.peer_tls.connector.clone());
-            let asking = async move {
-                tokio::time::timeout(
-                    ANSWER_PATIENCE,
-                    transport::ask(&url, tls.as_deref(), &Question::Members),
-                )
-                .await
-            };
-            asked.spawn_on(asking, runtime.handle());
-        }
-        let replies = runtime.block_on(asked.join_all()).into_iter().flatten().flatten();
-        runtime.shutdown_background();
-        replies.filter_map(|reply| if let Reply::Members(told) = reply { Some(told) } else { None }).collect()
-    })
+    let ask = |url: &String| {
+        let (url, tls) = (url.clone(), config.peer_tls.connector.clone());
+        tokio::time::timeout(ANSWER_PATIENCE, async move {
+            transport::ask(&url, tls.as_deref(), &Question::Members).await
+        })
+    };
+    let others = urls.into_iter().filter(|url| !config.advertise_peer_urls.contains(url));
+    let replies = on_own_thread(async { others.map(ask).collect::<JoinSet<_>>().join_all().await })?;
+    let told = |reply| if let Ok(Ok(Reply::Members(told))) = reply { Some(told) } else { None };
+    Ok(replies.into_iter().filter_map(told).collect())
 }
 
 /// Asks the running cluster which member this is.
 pub fn ask_who_we_are(config: &Config, incarnation: Incarnation) -> Result<Offer, StartError> {
-    on_own_thread(|runtime| ask_until_told(&runtime, config, incarnation))?
+    on_own_thread(ask_until_told(config, incarnation))?
 }
 
-fn ask_until_told(
-    runtime: &tokio::runtime::Runtime,
-    config: &Config,
-    incarnation: Incarnation,
-) -> Result<Offer, StartError> {
-    let mut peers: Vec<String> = config
-        .initial_cluster
-        .iter()
-        .filter(|(_, url)| !config.advertise_peer_urls.contains(url))
-        .map(|(_, url)| url.clone())
-        .collect();
+async fn ask_until_told(config: &Config, incarnation: Incarnation) -> Result<Offer, StartError> {
     let own = &config.advertise_peer_urls;
+    let named = config.initial_cluster.iter().map(|(_, url)| url);
+    let mut peers: Vec<String> = named.filter(|url| !own.contains(url)).cloned().collect();
     let deadline = Instant::now() + JOIN_PATIENCE;
     let added_until = Instant::now() + ADDED_PATIENCE;
     let mut last = "the initial cluster names no other member".to_owned();
@@ -149,7 +126,7 @@ fn ask_until_told(
         let mut answers = Vec::new();
         for url in &peers {
             let asking = transport::ask(url, config.peer_tls.connector.as_deref(), &Question::Members);
-            match runtime.block_on(asking) {
+            match asking.await {
                 Ok(Reply::Members(told)) => answers.push(told),
                 Ok(_) => last = format!("{url}: it answered something else"),
                 Err(error) => last = format!("{url}: {error}"),
@@ -183,7 +160,7 @@ fn ask_until_told(
         if peers.is_empty() {
             break;
         }
-        std::thread::sleep(JOIN_PAUSE);
+        tokio::time::sleep(JOIN_PAUSE).await;
     }
     Err(StartError::NoPeers { last })
 }

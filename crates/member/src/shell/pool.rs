@@ -1,10 +1,10 @@
 //! A few threads for calls that may wait for the disk: cold bodies, mostly.
 
-use std::sync::{Arc, mpsc};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
 use super::log::with_callers_log;
+use crate::locks::locked;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -25,11 +25,8 @@ impl Pool {
             let queue = queue.clone();
             thread::Builder::new().name(name.to_owned()).spawn(with_callers_log(move || {
                 loop {
-                    let job = queue.lock().unwrap_or_else(PoisonError::into_inner).recv();
-                    match job {
-                        Ok(job) => job(),
-                        Err(mpsc::RecvError) => return,
-                    }
+                    let Ok(job) = locked(&queue).recv() else { return };
+                    job();
                 }
             }))?;
         }

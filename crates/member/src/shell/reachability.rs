@@ -3,9 +3,11 @@
 //!
 //! Invariant: two lines in a row about one peer never say the same.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use quorate_replica::membership::Member;
+
+use crate::locks::locked;
 
 /// What was said last.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,7 +45,7 @@ impl Reachability {
 
     /// Nothing went wrong with it since it was last spoken to.
     pub fn was_there(&self) -> bool {
-        matches!(*self.said(), Said::Connected | Said::Lost)
+        matches!(*locked(&self.said), Said::Connected | Said::Lost)
     }
 
     /// A try failed. A peer that is just not there (`absent`) is news only if it never was.
@@ -63,13 +65,9 @@ impl Reachability {
     }
 
     fn changes_to(&self, said: Said) -> bool {
-        let mut last = self.said();
+        let mut last = locked(&self.said);
         let changes = *last != said;
         *last = said;
         changes
-    }
-
-    fn said(&self) -> std::sync::MutexGuard<'_, Said> {
-        self.said.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

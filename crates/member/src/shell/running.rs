@@ -78,15 +78,12 @@ impl Running {
         if let Some(links) = &self.links {
             links.shared.log.inbox.report(LogInput::Stop);
             let deadline = Instant::now() + self.stop_patience;
-            while !links.may_stop.load(Ordering::Acquire) && Instant::now() < deadline && !self.has_ended() {
+            let may_end = || links.may_stop.load(Ordering::Acquire) || self.stopped.borrow().is_some();
+            while !may_end() && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(5));
             }
         }
         self.end();
-    }
-
-    fn has_ended(&self) -> bool {
-        self.stopped.borrow().is_some()
     }
 
     fn end(&mut self) {
@@ -95,7 +92,7 @@ impl Running {
         links.shared.log.link(None);
         links.shared.log.inbox.wake();
         links.apply.wake();
-        links.transfer.wake();
+        links.shared.transfer.wake();
         for thread in self.threads.drain(..) {
             // A panic was reported where it happened.
             let _ = thread.join();

@@ -8,7 +8,7 @@ use quorate_replica::membership::{Member, MemberList};
 use quorate_replica::opening::{Founding, SeedError, seed, seed_from};
 use quorate_store::Backup;
 
-use super::start::{StartError, disks, holds_data, open_config, random_u64};
+use super::start::{Disks, StartError, disks, holds_data, open_config, random_u64};
 use crate::config::Config;
 
 /// Who founds a cluster, as each of the founders has to be told alike.
@@ -21,7 +21,7 @@ pub struct Founders {
 }
 
 impl Founders {
-    fn founding(self) -> Founding {
+    pub(super) fn founding(self) -> Founding {
         let Self { cluster, me, mut members } = self;
         let incarnation = Incarnation(random_u64());
         if let [alone] = &mut members[..] {
@@ -51,16 +51,12 @@ pub fn found_with<E: From<FoundError>>(
     founders: Founders,
     commands: &mut dyn Iterator<Item = Result<(ModelId, Bytes), E>>,
 ) -> Result<(), E> {
-    let disks = disks(config).map_err(FoundError::from)?;
-    let open_config = open_config(config);
-    if holds_data(&disks, &open_config.wal).map_err(FoundError::from)? {
-        return Err(FoundError::Taken.into());
-    }
+    let disks = empty_disks(config)?;
     let founding = founders.founding();
     let mut refused = None;
     // What ends the commands is told as it is.
     let mut commands = commands.map_while(|command| command.map_err(|error| refused = Some(error)).ok());
-    let seeded = seed(&disks.wal, &disks.data, &open_config, &founding, &mut commands);
+    let seeded = seed(&disks.wal, &disks.data, &open_config(config), &founding, &mut commands);
     match refused {
         Some(error) => Err(error),
         None => seeded.map_err(|error| FoundError::from(error).into()),
@@ -69,12 +65,13 @@ pub fn found_with<E: From<FoundError>>(
 
 /// As [`found_with`], for a founder that begins with all that a backup has.
 pub fn found_from(config: &Config, founders: Founders, backup: Backup) -> Result<(), FoundError> {
+    let disks = empty_disks(config)?;
+    Ok(seed_from(&disks.wal, &disks.data, &open_config(config), &founders.founding(), backup)?)
+}
+
+fn empty_disks(config: &Config) -> Result<Disks, FoundError> {
     let disks = disks(config)?;
-    let open_config = open_config(config);
-    if holds_data(&disks, &open_config.wal)? {
-        return Err(FoundError::Taken);
-    }
-    Ok(seed_from(&disks.wal, &disks.data, &open_config, &founders.founding(), backup)?)
+    if holds_data(config, &disks)? { Err(FoundError::Taken) } else { Ok(disks) }
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use quorate_disk::{Disk, RealDisk};
-use quorate_ids::{Incarnation, LogIndex};
+use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId};
 use quorate_models::Feeds;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::envelope;
@@ -18,16 +18,17 @@ use quorate_replica::opening::{
 };
 use quorate_replica::pipeline::{CheckpointRule, INBOX_MAX, LogInput, LogLoopConfig};
 use quorate_replica::roster::{PeerBook, amnesia};
-use quorate_replica::{Identity, Status, Visible};
+use quorate_replica::{Identity, Status};
 use quorate_wal::Wal;
 use tokio::sync::watch;
 
-use super::folder_lock::FolderLock;
+use super::folder_lock::lock_folder;
 use super::in_place::{LogQueue, Seat};
 use super::inbox::Inbox;
 use super::pool::Pool;
 use super::pressure::Pressure;
 use super::running::Running;
+use super::seeding::Founders;
 use super::threads::{self, Clock, Links};
 use super::timed_disk::TimedDisk;
 use super::transport::{self, Transport};
@@ -60,8 +61,8 @@ pub enum StartError {
         found_name: String,
         found_urls: Box<str>,
         urls: Box<str>,
-        found_member: quorate_ids::MemberId,
-        found_cluster: quorate_ids::ClusterId,
+        found_member: MemberId,
+        found_cluster: ClusterId,
         name: String,
     },
     #[error("no peer of the initial cluster told who the members are: {last}")]
@@ -72,7 +73,7 @@ pub enum StartError {
         "member {member} was started with another data folder before, which is gone: remove it from the cluster and add it \
          again, then start it with this empty folder"
     )]
-    Wiped { member: quorate_ids::MemberId },
+    Wiped { member: MemberId },
     /// The cluster at `url` does not admit this member.
     #[error("the cluster at {url} does not admit this member: {refusal}")]
     JoinRefused { url: String, refusal: JoinRefusal },
@@ -132,8 +133,8 @@ pub fn start_on(base: Base) -> Result<Running, StartError> {
     let clock = Clock::start();
     let feeds = Feeds::new(config.feed_bytes_max);
     let open_config = open_config(config);
-    let existed = holds_data(disks, &open_config.wal)?;
-    let founding = founding(config, disks, &open_config)?;
+    let existed = holds_data(config, disks)?;
+    let founding = founding(config, disks)?;
     let metrics = Arc::new(Metrics::new());
     let is_one_disk = Arc::ptr_eq(&disks.wal, &disks.data);
     let disk: Arc<dyn Disk> =
@@ -151,21 +152,20 @@ pub fn start_on(base: Base) -> Result<Running, StartError> {
 /// Whether a member started with these settings finds data of its own, or of the cluster that it is about to join. Else
 /// its start will be its first.
 pub fn has_data(config: &Config) -> Result<bool, StartError> {
-    let disks = disks(config)?;
-    holds_data(&disks, &open_config(config).wal)
+    holds_data(config, &disks(config)?)
 }
 
 /// Whether the folder has a member's data, or is about to begin some.
-pub(super) fn holds_data(disks: &Disks, wal: &quorate_wal::Config) -> Result<bool, StartError> {
-    let log = Wal::exists(disks.wal.as_ref(), wal).map_err(StartError::io("the log's folder"))?;
+pub(super) fn holds_data(config: &Config, disks: &Disks) -> Result<bool, StartError> {
+    let log = Wal::exists(disks.wal.as_ref(), &open_config(config).wal)
+        .map_err(StartError::io("the log's folder"))?;
     Ok(log || pending_move(disks.data.as_ref()).map_err(OpenError::Joining)?.is_some())
 }
 
 /// A member without data asks to be admitted, and notes what it was told before anything else. One that was removed
 /// while it was away comes back as a newcomer, where that is wished for.
 fn join_by_request(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<(), StartError> {
-    let open_config = open_config(config);
-    if holds_data(disks, &open_config.wal)? {
+    if holds_data(config, disks)? {
         if !join.rejoin_if_removed || !was_removed(config, join, disks)? {
             return Ok(());
         }
@@ -192,7 +192,7 @@ fn was_removed(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<bool
 
 /// A guard against a flag given to the wrong member, or left on. A majority that can't be reached is not told from a lost one.
 fn check_majority_is_lost(config: &Config, disks: &Disks) -> Result<(), StartError> {
-    if !holds_data(disks, &open_config(config).wal)? {
+    if !holds_data(config, disks)? {
         return Err(StartError::NothingToForce);
     }
     let (me, members) = look_into(config, disks)?;
@@ -205,7 +205,7 @@ fn check_majority_is_lost(config: &Config, disks: &Disks) -> Result<(), StartErr
 pub(super) struct Disks {
     pub wal: Arc<dyn Disk>,
     pub data: Arc<dyn Disk>,
-    _lock: Option<FolderLock>,
+    _lock: Option<std::fs::File>,
 }
 
 pub(super) fn disks(config: &Config) -> Result<Disks, StartError> {
@@ -225,24 +225,18 @@ pub(super) fn disks(config: &Config) -> Result<Disks, StartError> {
         );
     }
     let disk = real(data_dir)?;
-    let lock = FolderLock::take(data_dir)?;
+    let lock = lock_folder(data_dir)?;
     let wal_disk = config.wal_dir.as_ref().map_or_else(|| Ok(disk.clone()), real)?;
     Ok(Disks { wal: wal_disk, data: disk, _lock: Some(lock) })
 }
 
 pub(super) fn open_config(config: &Config) -> OpenConfig {
-    const TICKS_PER_HEARTBEAT: u32 = 1;
     let tick = config.heartbeat_interval;
     let election_ticks = (config.election_timeout.as_nanos() / tick.as_nanos().max(1)).max(2);
-    let start = random_u64();
-    let placeholder = Identity {
-        cluster: quorate_ids::ClusterId::ZERO,
-        member: quorate_ids::MemberId(1),
-        incarnation: Incarnation::ZERO,
-    };
-    let mut consensus = quorate_consensus::Config::new(placeholder.member, random_u64());
+    // Opening puts in who this member is.
+    let mut consensus = quorate_consensus::Config::new(MemberId::ZERO, random_u64());
     consensus.election_timeout_ticks = usize::try_from(election_ticks).unwrap_or(usize::MAX);
-    consensus.heartbeat_ticks = TICKS_PER_HEARTBEAT as usize;
+    consensus.heartbeat_ticks = 1;
     consensus.pre_vote = config.pre_vote;
     consensus.observe = config.observer.is_some();
     OpenConfig {
@@ -254,8 +248,8 @@ pub(super) fn open_config(config: &Config) -> OpenConfig {
         store: config.store.clone(),
         consensus,
         log_loop: LogLoopConfig {
-            identity: placeholder,
-            start,
+            identity: Identity::default(),
+            start: random_u64(),
             tick_nanos: nanos(tick),
             election_timeout_nanos: nanos(config.election_timeout),
             linger_nanos: nanos(LINGER.min(tick / 10)),
@@ -364,13 +358,12 @@ fn tell_initial(config: &Config, existed: bool, stages: &Stages) {
 }
 
 /// What an empty folder becomes; `None` where there is data, or where there is nothing to go by.
-fn founding(config: &Config, disks: &Disks, open: &OpenConfig) -> Result<Option<Founding>, StartError> {
-    let exists = holds_data(disks, &open.wal)?;
-    let incarnation = Incarnation(random_u64());
+fn founding(config: &Config, disks: &Disks) -> Result<Option<Founding>, StartError> {
+    let exists = holds_data(config, disks)?;
     if config.initial_state == InitialState::Existing {
         if !exists {
             // Noted before anything is begun: a crash on the way leaves a folder that goes on from there.
-            let offer = joiner::ask_who_we_are(config, incarnation)?;
+            let offer = joiner::ask_who_we_are(config, Incarnation(random_u64()))?;
             move_to(disks.data.as_ref(), &offer).map_err(StartError::io("noting the cluster to join"))?;
         }
         return Ok(None);
@@ -387,27 +380,16 @@ fn founding(config: &Config, disks: &Disks, open: &OpenConfig) -> Result<Option<
     for member in &mut members {
         member.id = member_id(&member.peer_urls, &config.initial_cluster_token, None);
     }
-    if let [alone] = &mut members[..] {
-        // Several founders do not know each other's, and all must begin with the same list.
-        alone.incarnation = incarnation;
-    }
     let is_me = |member: &&Member| match member.name.is_empty() {
         true => member.peer_urls == config.advertise_peer_urls,
         false => member.name == config.name,
     };
-    let me = members.iter().find(is_me);
-    let Some(me) = me.map(|member| member.id) else {
-        if exists {
-            return Ok(None);
-        }
-        return Err(StartError::NotInCluster {
-            name: config.name.clone(),
-            urls: config.advertise_peer_urls.join(","),
-        });
+    let Some(me) = members.iter().find(is_me).map(|member| member.id) else {
+        let (name, urls) = (config.name.clone(), config.advertise_peer_urls.join(","));
+        return if exists { Ok(None) } else { Err(StartError::NotInCluster { name, urls }) };
     };
     let cluster = cluster_id(members.iter().map(|member| member.id));
-    let identity = Identity { cluster, member: me, incarnation };
-    Ok(Some(Founding::Found { identity, members: MemberList::founded_by(members) }))
+    Ok(Some(Founders { cluster, me, members }.founding()))
 }
 
 /// Refuses a folder that another member of the cluster, or a member of another cluster, left behind.
@@ -440,32 +422,17 @@ fn run(
     metrics: Arc<Metrics>,
 ) -> Result<Running, StartError> {
     let config = &base.config;
-    let listeners: Vec<transport::Bound> = base
-        .listeners
-        .iter()
-        .map(transport::Bound::again)
-        .collect::<Result<_, _>>()
-        .map_err(StartError::io("the peer port"))?;
+    let listeners: std::io::Result<Vec<_>> = base.listeners.iter().map(transport::Bound::again).collect();
+    let listeners = listeners.map_err(StartError::io("the peer port"))?;
     let peer_places = listeners.iter().map(|bound| bound.place.clone()).collect();
     let log = Arc::new(LogQueue::new().map_err(StartError::io("making the log loop's timer"))?);
-    let tls = config.peer_tls.connector.clone();
-    let http = config.peer_http.clone();
     let met = book.all();
-    let transport = Transport::start(
-        stages.identity,
-        (&stages.members, book),
-        listeners,
-        tls,
-        http,
-        log.clone(),
-        metrics.clone(),
-    )
-    .map_err(StartError::io("starting the peer thread"))?;
+    let transport = Transport::start(config, &stages, book, listeners, log.clone(), metrics.clone())
+        .map_err(StartError::io("starting the peer thread"))?;
     for (member, incarnation) in met {
         log.inbox.report(LogInput::Met { member, incarnation });
     }
     transport.set_members(&stages.members);
-    let visible = watch::Sender::new(Visible::default());
     let shared = Arc::new(Shared {
         identity: stages.identity,
         store: stages.store.clone(),
@@ -480,7 +447,7 @@ fn run(
         status: RwLock::new(Status::default()),
         members: RwLock::new(Arc::new(stages.members.to_vec())),
         member_list: RwLock::new(Arc::new(stages.members.clone())),
-        visible,
+        visible: watch::Sender::new(stages.apply.visible()),
         leads: watch::Sender::new(false),
         replayed: watch::Sender::new(false),
         mended: tokio::sync::broadcast::Sender::new(crate::handle::MENDED_KEPT),
@@ -496,7 +463,6 @@ fn run(
         data_disk: config.data_dir.is_some().then(|| base.disks.data.clone()),
     });
     transport.serve_newcomers(Handle { shared: shared.clone() });
-    shared.visible.send_replace(stages.apply.visible());
     let (stopped_sender, stopped) = watch::channel(None);
     let links = Arc::new(Links {
         shared: shared.clone(),
@@ -504,7 +470,6 @@ fn run(
         writer: Inbox::new(usize::MAX),
         apply: Inbox::new(usize::MAX),
         checkpoint: Inbox::new(usize::MAX),
-        transfer: shared.transfer.clone(),
         logging: Seat::default(),
         applying: Seat::default(),
         transport,

@@ -4,12 +4,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_disk::Disk;
 use quorate_ids::{Monotonic, WallTime};
 use quorate_replica::pipeline::{
-    ApplyInput, CheckpointInput, LogBatch, LogInput, LogLoop, LogWriter, Now, TransferInput, TransferStage,
+    ApplyInput, CheckpointInput, LogBatch, LogInput, LogLoop, LogWriter, Now, TransferStage,
 };
 
 use super::applying::Applying;
@@ -41,11 +41,10 @@ const TRANSFER_TICK: Duration = Duration::from_millis(100);
 pub struct Links {
     pub shared: Arc<Shared>,
     pub clock: Clock,
-    /// The queues of the stages; that of the log loop is in `shared`.
+    /// The queues of the stages; those of the log loop and of transfers are in `shared`.
     pub writer: Inbox<LogBatch>,
     pub apply: Inbox<ApplyInput>,
     pub checkpoint: Inbox<CheckpointInput>,
-    pub transfer: Arc<Inbox<TransferInput>>,
     /// The stages that any thread of the member may run.
     pub logging: Seat<Logging>,
     pub applying: Seat<Applying>,
@@ -77,7 +76,7 @@ impl Clock {
     #[must_use]
     pub fn now(&self) -> Now {
         let elapsed = self.zero.elapsed() + Duration::from_secs(1);
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let wall = UNIX_EPOCH.elapsed().unwrap_or_default();
         Now { monotonic: Monotonic(nanos(elapsed)), wall: WallTime(nanos(wall)) }
     }
 
@@ -219,11 +218,11 @@ pub fn run_writer(links: &Arc<Links>, mut writer: LogWriter) {
 /// Serves and fetches snapshots until the member stops.
 pub fn run_transfers(links: &Arc<Links>, mut stage: TransferStage) {
     step_back();
-    let mut pace = SteadyPace::new(links.background_bytes_per_second);
+    let mut pace = SteadyPace::new(links, None);
     let mut inputs = Vec::new();
     let mut watch = SnapshotWatch::default();
     while !links.is_stopping() {
-        links.transfer.take(&mut inputs, if stage.rests() { REST } else { TRANSFER_TICK });
+        links.shared.transfer.take(&mut inputs, if stage.rests() { REST } else { TRANSFER_TICK });
         let mut outputs = stage.tick(links.clock.now());
         for input in inputs.drain(..) {
             watch.saw_input(&input);

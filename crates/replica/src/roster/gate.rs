@@ -45,23 +45,6 @@ pub enum Shut {
     Unasked { member: MemberId, why: String },
 }
 
-impl Shut {
-    /// What goes wrong, whoever it is that is refused.
-    #[must_use]
-    pub fn cause(&self) -> &'static str {
-        match self {
-            Self::Version { .. } => "version",
-            Self::Cluster { .. } => "cluster",
-            Self::Removed { .. } => "removed",
-            Self::Unknown { .. } => "unknown",
-            Self::NotMe { .. } => "another is meant",
-            Self::Wiped { .. } => "wiped",
-            Self::Impostor { .. } => "impostor",
-            Self::Unasked { .. } => "not asked",
-        }
-    }
-}
-
 /// Judges the hello of a peer that connected to this member.
 pub fn judge(
     me: Identity,

@@ -15,6 +15,7 @@ use super::State;
 use super::link::{LinkError, connect, explained, in_time, read_frame, write};
 use super::listening::{meet, refusing};
 use super::outgoing::Waiting;
+use crate::locks::locked;
 use crate::shell::reachability::Reachability;
 use crate::socket::Socket;
 
@@ -121,7 +122,7 @@ async fn dial_once(
     let hello = Hello::new(state.identity, lane, peer.id);
     let took = in_time(async {
         // In one piece: who reads the one looks for the other.
-        let pass = state.lock_passes().shown_to(peer.id, || Pass(quorate_tls::random()));
+        let pass = locked(&state.passes).shown_to(peer.id, || Pass(quorate_tls::random()));
         let begin = [Frame::Hello(hello).encode(), Frame::Pass(pass).encode()].concat();
         let asked = tokio::time::Instant::now();
         write(&mut stream, &begin).await?;
@@ -130,7 +131,7 @@ async fn dial_once(
         let took = asked.elapsed();
         match Frame::decode(answer)? {
             Frame::Hello(answer) => {
-                gate::judge_answer(state.identity, &state.lock_members(), &state.lock_guests(), &answer)
+                gate::judge_answer(state.identity, &locked(&state.members), &locked(&state.guests), &answer)
                     .map_err(|shut| refusing(state, shut))?;
                 if answer.member != peer.id {
                     let text = format!("{} answers at the address of member {}", answer.member, peer.id);

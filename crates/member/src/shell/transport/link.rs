@@ -1,5 +1,6 @@
 //! One connection to a peer: opening it, with TLS where its URL says so, and whole frames on it.
 
+use std::mem::discriminant;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -54,16 +55,10 @@ impl LinkError {
     /// What the log is kept short by: the same for all who bring about the same.
     pub(super) fn cause(&self) -> String {
         match self {
-            Self::Shut(shut) => shut.cause().to_owned(),
+            Self::Shut(shut) => format!("shut {:?}", discriminant(shut)),
             Self::Tls(error) => error.to_string(),
             Self::Io(error) => error.kind().to_string(),
-            Self::Frame(_) => "frame".to_owned(),
-            Self::Refused(_) => "refused".to_owned(),
-            Self::Refusing(_) => "refusing".to_owned(),
-            Self::Timeout(_) => "timeout".to_owned(),
-            Self::Closed => "closed".to_owned(),
-            Self::Displaced => "displaced".to_owned(),
-            Self::Url(_) | Self::NoCa(_) => "url".to_owned(),
+            other => format!("{:?}", discriminant(other)),
         }
     }
 }
@@ -72,20 +67,23 @@ impl LinkError {
 pub(super) async fn connect(urls: &[String], tls: Option<&Connector>) -> Result<Stream<Socket>, LinkError> {
     let mut last = LinkError::Url("(none)".to_owned());
     for url in urls {
-        let Some(address) = Address::of(url) else {
-            last = LinkError::Url(url.clone());
-            continue;
-        };
-        match tokio::time::timeout(CONNECT_TIMEOUT, open(&address)).await {
-            Ok(Ok(stream)) => match secure(stream, url, &address, tls).await {
-                Ok(stream) => return Ok(stream),
-                Err(error) => last = error,
-            },
-            Ok(Err(error)) => last = error.into(),
-            Err(_) => last = LinkError::Timeout(CONNECT_TIMEOUT),
+        match connect_to(url, tls).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last = error,
         }
     }
     Err(last)
+}
+
+async fn connect_to(url: &str, tls: Option<&Connector>) -> Result<Stream<Socket>, LinkError> {
+    let address = Address::of(url).ok_or_else(|| LinkError::Url(url.to_owned()))?;
+    let opened = tokio::time::timeout(CONNECT_TIMEOUT, open(&address)).await;
+    let stream = opened.map_err(|_| LinkError::Timeout(CONNECT_TIMEOUT))??;
+    if !urls::is_tls(url) {
+        return Ok(Stream::Plain(stream));
+    }
+    let tls = tls.ok_or_else(|| LinkError::NoCa(url.to_owned()))?;
+    Ok(tls.connect(address.host(), stream, HANDSHAKE_TIMEOUT).await?.into())
 }
 
 async fn open(address: &Address) -> std::io::Result<Socket> {
@@ -99,29 +97,10 @@ async fn open(address: &Address) -> std::io::Result<Socket> {
     }
 }
 
-/// The TLS handshake with a peer that was dialled, where its URL asks for it.
-async fn secure(
-    stream: Socket,
-    url: &str,
-    address: &Address,
-    tls: Option<&Connector>,
-) -> Result<Stream<Socket>, LinkError> {
-    if !urls::is_tls(url) {
-        return Ok(Stream::Plain(stream));
-    }
-    let tls = tls.ok_or_else(|| LinkError::NoCa(url.to_owned()))?;
-    Ok(tls.connect(address.host(), stream, HANDSHAKE_TIMEOUT).await?.into())
-}
-
 /// A peer's refusal of our certificate, which may come with the first read, in words.
 pub(super) fn explained(tls: Option<&Connector>, error: LinkError) -> LinkError {
-    match &error {
-        LinkError::Io(io) => match tls.and_then(|tls| tls.explain(io)) {
-            Some(text) => LinkError::Tls(HandshakeError::Failed(text)),
-            None => error,
-        },
-        _ => error,
-    }
+    let LinkError::Io(io) = &error else { return error };
+    tls.and_then(|tls| tls.explain(io)).map_or(error, |text| LinkError::Tls(HandshakeError::Failed(text)))
 }
 
 /// Reads one frame; `buffer` keeps what came beyond it.
@@ -144,13 +123,17 @@ pub(super) async fn read_frame(
         }
         let missing = wanted.map_or(0, |len| len - buffer.len());
         buffer.reserve(missing.clamp(READ_BYTES, READ_BYTES_MAX));
-        match stream.read_buf(buffer).await {
-            Ok(0) => return Err(LinkError::Closed),
-            Ok(_) => {}
-            // A TLS peer that was killed does not say that it ends.
-            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Err(LinkError::Closed),
-            Err(error) => return Err(error.into()),
-        }
+        brought_some(stream.read_buf(buffer).await)?;
+    }
+}
+
+fn brought_some(read: std::io::Result<usize>) -> Result<(), LinkError> {
+    match read {
+        Ok(0) => Err(LinkError::Closed),
+        Ok(_) => Ok(()),
+        // A TLS peer that was killed does not say that it ends.
+        Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Err(LinkError::Closed),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -164,12 +147,7 @@ pub(super) async fn read_so_far(
     const PIECE_BYTES: usize = 1024;
     while buffer.len() < len {
         buffer.reserve(PIECE_BYTES);
-        match (&mut *stream).take(PIECE_BYTES as u64).read_buf(buffer).await {
-            Ok(0) => return Err(LinkError::Closed),
-            Ok(_) => {}
-            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Err(LinkError::Closed),
-            Err(error) => return Err(error.into()),
-        }
+        brought_some((&mut *stream).take(PIECE_BYTES as u64).read_buf(buffer).await)?;
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ use super::dialling::REDIAL_PAUSE_MAX;
 use super::link::{HANDSHAKE_TIMEOUT, LinkError, in_time, read_first, read_frame, read_so_far, write};
 use super::{State, questions};
 use crate::config::PeerTls;
+use crate::locks::locked;
 use crate::shell::peer_http::{self, HttpConnection};
 use crate::socket::{Caller, Place, Socket, SocketFile, listen_on_unix};
 
@@ -223,13 +224,13 @@ async fn is_itself(
     buffer: &mut BytesMut,
 ) -> Result<(), LinkError> {
     let pass = read_pass(stream, buffer).await?;
-    if pass.is_some_and(|pass| state.lock_passes().is_known(member, pass)) {
+    if pass.is_some_and(|pass| locked(&state.passes).is_known(member, pass)) {
         return Ok(());
     }
     // Nobody draws 0: who shows nothing is denied by a program that knows passes.
     questions::is_it_you(state, member, pass.unwrap_or(Pass(0))).await?;
     if let Some(pass) = pass {
-        state.lock_passes().learn(member, pass);
+        locked(&state.passes).learn(member, pass);
     }
     Ok(())
 }
@@ -241,7 +242,7 @@ async fn admit(
     buffer: &mut BytesMut,
 ) -> Result<(), LinkError> {
     let (member, incarnation) = (hello.member, hello.incarnation);
-    let judged = gate::judge(state.identity, &state.lock_members(), &state.lock_guests(), hello);
+    let judged = gate::judge(state.identity, &locked(&state.members), &locked(&state.guests), hello);
     match judged {
         Ok(()) => {
             is_itself(state, member, stream, buffer).await?;
@@ -297,11 +298,11 @@ pub(super) fn meet(state: &State, hello: &Hello) -> Result<(), LinkError> {
 
 /// Why a peer that was let in has nothing more to say, if so: it was removed meanwhile, or found out as another.
 fn is_shut(state: &State, hello: &Hello) -> Result<(), Shut> {
-    let members = state.lock_members();
+    let members = locked(&state.members);
     if members.was_removed(hello.member) {
         return Err(Shut::Removed { member: hello.member });
     }
-    gate::is_first(&members, &state.lock_guests(), hello.member, hello.incarnation)
+    gate::is_first(&members, &locked(&state.guests), hello.member, hello.incarnation)
 }
 
 /// A bound peer port.

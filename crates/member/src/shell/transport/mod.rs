@@ -19,7 +19,7 @@ mod unproven;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use quorate_replica::Identity;
 use quorate_replica::frame::Lane;
 use quorate_replica::joining::{Offer, Question, Reply};
 use quorate_replica::membership::{Member, MemberList};
+use quorate_replica::opening::Stages;
 use quorate_replica::pipeline::LogInput;
 use quorate_replica::roster::{Passes, PeerBook};
 use quorate_tls::Connector;
@@ -41,7 +42,9 @@ use super::in_place::{LogQueue, lend_thread};
 use super::log::with_callers_log;
 use super::peer_http::PeerHttp;
 use super::reachability::Reachability;
+use crate::config::Config;
 use crate::handle::Handle;
+use crate::locks::locked;
 use crate::metrics::Metrics;
 use crate::metrics::peers::Frames;
 use crate::seldom::Seldom;
@@ -83,22 +86,9 @@ struct State {
 }
 
 impl State {
-    fn lock_members(&self) -> MutexGuard<'_, MemberList> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_guests(&self) -> MutexGuard<'_, BTreeMap<MemberId, Member>> {
-        self.guests.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_passes(&self) -> MutexGuard<'_, Passes> {
-        self.passes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A peer connected to us: whoever waits to dial it again need not wait longer.
     fn is_back(&self, peer: MemberId) {
-        let queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(queue) = queues.get(&peer) {
+        if let Some(queue) = locked(&self.queues).get(&peer) {
             queue.back.send_modify(|times| *times += 1);
         }
     }
@@ -113,25 +103,24 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Starts the peer thread on listeners that are bound already. Peers may wait there already, so it has to know them
-    /// (`known`: the members, and the peer book).
+    /// Starts the peer thread on listeners that are bound already. Peers may wait there already, so it has to know them: the
+    /// members that were opened, and the peer book.
     pub fn start(
-        identity: Identity,
-        known: (&MemberList, PeerBook),
+        config: &Config,
+        stages: &Stages,
+        book: PeerBook,
         listeners: Vec<Bound>,
-        tls: Option<Arc<Connector>>,
-        http: Option<PeerHttp>,
         log: Arc<LogQueue>,
         metrics: Arc<Metrics>,
     ) -> std::io::Result<Self> {
         let state = Arc::new(State {
-            identity,
-            book: known.1,
-            tls,
-            http,
+            identity: stages.identity,
+            book,
+            tls: config.peer_tls.connector.clone(),
+            http: config.peer_http.clone(),
             log,
             metrics,
-            members: Mutex::new(known.0.clone()),
+            members: Mutex::new(stages.members.clone()),
             passes: Arc::default(),
             unproven: Unproven::default(),
             seldom: Seldom::default(),
@@ -171,7 +160,7 @@ impl Transport {
 
     /// Passes the log loop's answer on to whom it is for.
     pub fn answer(&self, ask: u64, reply: Reply) {
-        let waiting = self.state.asks.lock().unwrap_or_else(PoisonError::into_inner).remove(&ask);
+        let waiting = locked(&self.state.asks).remove(&ask);
         if let Some(answer) = waiting {
             let _ = answer.send(reply);
         }
@@ -209,28 +198,28 @@ impl Transport {
     /// Tells the transport who the members are now: new ones are dialled, others dropped.
     pub fn set_members(&self, list: &MemberList) {
         let me = self.state.identity.member;
-        let before = std::mem::replace(&mut *self.state.lock_members(), list.clone());
+        let before = std::mem::replace(&mut *locked(&self.state.members), list.clone());
         for peer in before.iter().filter(|peer| list.get(peer.id).is_none()) {
             self.state.metrics.peer_is_known(me, peer.id, false);
         }
         for peer in list.iter().filter(|peer| peer.id != me) {
             self.state.metrics.peer_is_known(me, peer.id, true);
         }
-        self.state.lock_passes().listed(list);
+        locked(&self.state.passes).listed(list);
         self.dial_all();
     }
 
     /// Tells the transport who may speak before the list names them.
     pub fn set_guests(&self, guests: Vec<Member>) {
-        *self.state.lock_guests() = guests.into_iter().map(|guest| (guest.id, guest)).collect();
+        *locked(&self.state.guests) = guests.into_iter().map(|guest| (guest.id, guest)).collect();
         self.dial_all();
     }
 
     fn dial_all(&self) {
-        let mut wanted = self.state.lock_guests().clone();
-        wanted.extend(self.state.lock_members().iter().map(|member| (member.id, member.clone())));
+        let mut wanted = locked(&self.state.guests).clone();
+        wanted.extend(locked(&self.state.members).iter().map(|member| (member.id, member.clone())));
         wanted.remove(&self.state.identity.member);
-        let mut queues = self.state.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = locked(&self.state.queues);
         queues.retain(|id, queue| wanted.get(id).is_some_and(|member| member.peer_urls == queue.urls));
         for member in wanted.values() {
             queues.entry(member.id).or_insert_with(|| self.dial(member));
@@ -275,7 +264,7 @@ impl Transport {
 
     /// Sends or queues a frame; drops it where there is no room or no such peer.
     pub fn send(&self, to: MemberId, lane: Lane, frame: Bytes) {
-        let queues = self.state.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let queues = locked(&self.state.queues);
         let Some(queue) = queues.get(&to) else { return };
         let bytes = frame.len();
         if queue.lanes[&lane].send(frame) {

@@ -7,7 +7,7 @@
 //! writes, all else waits behind it. What is left of a frame that was begun goes first, on the same connection or not at
 //! all.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::{Buf, Bytes};
 use quorate_tls::Stream;
@@ -15,6 +15,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 
 use super::link::write;
+use crate::locks::locked;
 use crate::socket::Socket;
 
 /// Frames that may wait for a peer, per lane.
@@ -33,10 +34,6 @@ struct Lane {
 }
 
 type Shared = Arc<Mutex<Lane>>;
-
-fn locked(lane: &Mutex<Lane>) -> MutexGuard<'_, Lane> {
-    lane.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The sender's side.
 #[derive(Debug)]

@@ -2,13 +2,12 @@
 //!
 //! A connection carries one question and its answer, and nothing of it reaches consensus.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorate_ids::MemberId;
-use quorate_replica::frame::{FRAME_HEADER_BYTES, Frame, Hello, Lane, PROTOCOL_VERSION};
+use quorate_ids::{ClusterId, Identity, MemberId};
+use quorate_replica::frame::{Frame, Hello, Lane};
 use quorate_replica::joining::{JoinDecodeError, Newcomer, Question, Reply};
 use quorate_replica::membership::{Member, MemberList};
 use quorate_replica::pipeline::LogInput;
@@ -19,6 +18,7 @@ use tokio::sync::oneshot;
 
 use super::State;
 use super::link::{HANDSHAKE_TIMEOUT, LinkError, connect, explained, in_time, read_frame, write};
+use crate::locks::locked;
 use crate::socket::Socket;
 
 /// A host may take the time of several requests for an admission.
@@ -26,16 +26,21 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Asks the member at `url`. Needs a tokio runtime with its timer and sockets.
 pub async fn ask(url: &str, tls: Option<&Connector>, question: &Question) -> Result<Reply, LinkError> {
-    let asking = async {
-        let mut stream = connect(std::slice::from_ref(&url.to_owned()), tls).await?;
-        write(&mut stream, &Frame::JoinQuestion(question.encode()).encode()).await?;
-        match Frame::decode(read_frame(&mut stream, &mut BytesMut::new()).await?)? {
-            Frame::JoinAnswer(reply) => {
-                Reply::decode(&reply).map_err(|error| LinkError::Refusing(error.to_string()))
-            }
-            Frame::Refused { reason } => Err(LinkError::Refused(reason)),
-            _ => Err(LinkError::Refusing("the peer answered with something else".to_owned())),
+    match exchange(url, tls, Frame::JoinQuestion(question.encode())).await? {
+        Frame::JoinAnswer(reply) => {
+            Reply::decode(&reply).map_err(|error| LinkError::Refusing(error.to_string()))
         }
+        Frame::Refused { reason } => Err(LinkError::Refused(reason)),
+        _ => Err(LinkError::Refusing("the peer answered with something else".to_owned())),
+    }
+}
+
+/// One frame to `url`, and one back.
+async fn exchange(url: &str, tls: Option<&Connector>, frame: Frame) -> Result<Frame, LinkError> {
+    let asking = async {
+        let mut stream = connect(&[url.to_owned()], tls).await?;
+        write(&mut stream, &frame.encode()).await?;
+        Ok(Frame::decode(read_frame(&mut stream, &mut BytesMut::new()).await?)?)
     };
     let answered = tokio::time::timeout(ANSWER_TIMEOUT, asking).await;
     answered.unwrap_or(Err(LinkError::Timeout(ANSWER_TIMEOUT))).map_err(|error| explained(tls, error))
@@ -49,7 +54,7 @@ pub(super) async fn answer(
 ) -> Result<(), LinkError> {
     let reply = match Question::decode(question) {
         Ok(Question::Admit(newcomer)) => admit(state, &newcomer).await,
-        Ok(Question::IsItYou { by, pass }) => Reply::ItIs(state.lock_passes().is_own(by, pass)),
+        Ok(Question::IsItYou { by, pass }) => Reply::ItIs(locked(&state.passes).is_own(by, pass)),
         Ok(Question::HowAreYou { by, pass }) => vitals(state, by, pass).await,
         Ok(question) => ask_log_loop(state, question).await?,
         Err(error) => {
@@ -63,8 +68,8 @@ pub(super) async fn answer(
 
 /// Asks the member itself, at the addresses that the member list has of it, whether it shows this pass here.
 pub(super) async fn is_it_you(state: &State, member: MemberId, pass: Pass) -> Result<(), Shut> {
-    let known = state.lock_members().get(member).cloned();
-    let known = known.or_else(|| state.lock_guests().get(&member).cloned());
+    let known = locked(&state.members).get(member).cloned();
+    let known = known.or_else(|| locked(&state.guests).get(&member).cloned());
     let mut why = "it has none".to_owned();
     for url in known.iter().flat_map(|member| &member.peer_urls) {
         let question = Question::IsItYou { by: state.identity.member, pass };
@@ -82,7 +87,7 @@ pub(super) async fn is_it_you(state: &State, member: MemberId, pass: Pass) -> Re
 
 /// For members alone.
 async fn vitals(state: &State, by: MemberId, pass: Pass) -> Reply {
-    let is_member = state.lock_passes().is_known(by, pass);
+    let is_member = locked(&state.passes).is_known(by, pass);
     match state.handle.get().filter(|_| is_member) {
         Some(handle) => Reply::Vitals(handle.vitals().await),
         None => Reply::Later { reason: "who asks has not connected as a member".to_owned() },
@@ -100,11 +105,10 @@ async fn ask_log_loop(state: &State, question: Question) -> Result<Reply, LinkEr
     let hosts = state.handle.get().is_some_and(|handle| handle.shared.hosting.load(Ordering::Acquire) > 0);
     let ask = state.next_ask.fetch_add(1, Ordering::Relaxed);
     let (answer, answered) = oneshot::channel();
-    let asks = || state.asks.lock().unwrap_or_else(PoisonError::into_inner);
-    asks().insert(ask, answer);
+    locked(&state.asks).insert(ask, answer);
     state.log.inbox.report(LogInput::JoinQuestion { ask, question, hosts });
     let outcome = tokio::time::timeout(ANSWER_TIMEOUT, answered).await;
-    asks().remove(&ask);
+    locked(&state.asks).remove(&ask);
     match outcome {
         Ok(Ok(reply)) => Ok(reply),
         Ok(Err(_)) => Err(LinkError::Closed),
@@ -130,38 +134,16 @@ pub(super) async fn ask_of_members(state: &State, of: Member) {
 
 /// A joiner that has no cluster yet may ask who the members are, and nothing else.
 pub(super) async fn tell_members(state: &State, mut stream: Stream<Socket>) -> Result<(), LinkError> {
-    let list = state.lock_members().encode();
+    let list = locked(&state.members).encode();
     let answer = Frame::Members { cluster: state.identity.cluster, list };
     in_time(write(&mut stream, &answer.encode())).await
 }
 
-/// Asks the peers at `urls` who the members of their cluster are: what a joiner needs to know before it has one.
-pub async fn ask_members(
-    urls: &[String],
-    tls: Option<&Connector>,
-) -> Result<(quorate_ids::ClusterId, MemberList), LinkError> {
-    let mut stream = connect(urls, tls).await?;
-    let hello = Hello {
-        version: PROTOCOL_VERSION,
-        cluster: quorate_ids::ClusterId::ZERO,
-        member: MemberId::ZERO,
-        incarnation: quorate_ids::Incarnation::ZERO,
-        lane: Lane::Control,
-        to: MemberId::ZERO,
-    };
-    in_time(async {
-        write(&mut stream, &Frame::Hello(hello).encode()).await?;
-        let mut buffer = BytesMut::with_capacity(FRAME_HEADER_BYTES);
-        match Frame::decode(read_frame(&mut stream, &mut buffer).await?)? {
-            Frame::Members { cluster, list } => {
-                let list =
-                    MemberList::decode(&list).map_err(|error| LinkError::Refusing(error.to_string()))?;
-                Ok((cluster, list))
-            }
-            Frame::Refused { reason } => Err(LinkError::Refused(reason)),
-            _ => Err(LinkError::Refusing("the peer answered with something else".to_owned())),
-        }
-    })
-    .await
-    .map_err(|error| explained(tls, error))
+/// Asks the peer at `url` who the members of its cluster are: what a joiner needs to know before it has one.
+pub async fn ask_members(url: &str, tls: Option<&Connector>) -> Option<(ClusterId, MemberList)> {
+    let nobody = Hello::new(Identity::default(), Lane::Control, MemberId::ZERO);
+    match exchange(url, tls, Frame::Hello(nobody)).await.ok()? {
+        Frame::Members { cluster, list } => Some((cluster, MemberList::decode(&list).ok()?)),
+        _ => None,
+    }
 }

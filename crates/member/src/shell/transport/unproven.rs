@@ -6,9 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
+
+use crate::locks::locked;
 
 /// Connections that wait to be told apart from strangers'.
 const UNPROVEN_MAX: usize = 256;
@@ -33,13 +35,9 @@ pub(super) struct Place {
 }
 
 impl Unproven {
-    fn lock(&self) -> MutexGuard<'_, Places> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A place for a connection from this address.
     pub(super) fn enter(&self, from: IpAddr) -> Place {
-        let mut places = self.lock();
+        let mut places = locked(&self.0);
         if places.taken.len() >= UNPROVEN_MAX {
             let mut counts: BTreeMap<IpAddr, (usize, u64)> = BTreeMap::new();
             for (number, (from, _)) in &places.taken {
@@ -67,7 +65,7 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.places.lock().taken.remove(&self.number);
+        locked(&self.places.0).taken.remove(&self.number);
     }
 }
 
@@ -81,7 +79,7 @@ mod tests {
         let (flood, member) = (IpAddr::from([10, 0, 0, 9]), IpAddr::from([10, 0, 0, 1]));
         let mut first = unproven.enter(member);
         let mut flooding: Vec<Place> = (0..2 * UNPROVEN_MAX).map(|_| unproven.enter(flood)).collect();
-        assert_eq!(unproven.lock().taken.len(), UNPROVEN_MAX);
+        assert_eq!(locked(&unproven.0).taken.len(), UNPROVEN_MAX);
         assert!(
             first.lost.try_recv() == Err(oneshot::error::TryRecvError::Empty),
             "the member's place stays"
@@ -90,8 +88,8 @@ mod tests {
         let newest = flooding.last_mut().expect("many");
         assert!(newest.lost.try_recv() == Err(oneshot::error::TryRecvError::Empty));
         flooding.clear();
-        assert_eq!(unproven.lock().taken.len(), 1);
+        assert_eq!(locked(&unproven.0).taken.len(), 1);
         drop(first);
-        assert!(unproven.lock().taken.is_empty());
+        assert!(locked(&unproven.0).taken.is_empty());
     }
 }
