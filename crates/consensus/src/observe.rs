@@ -19,63 +19,31 @@ pub const OBSERVATIONS_MAX: usize = 4096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Observation<M = MemberId> {
     /// No leader was heard of for an election timeout (`again`: nor did the last election give one).
-    ElectionTimeout {
-        last_leader: Option<M>,
-        again: bool,
-    },
+    ElectionTimeout { last_leader: Option<M>, again: bool },
     /// This member stands for election.
-    Candidate {
-        term: Term,
-    },
+    Candidate { term: Term },
     /// Votes that a candidate needs.
-    VotesNeeded {
-        needed: usize,
-    },
+    VotesNeeded { needed: usize },
     /// A vote for this member, with all that it has now. Its own is the first.
-    VoteGranted {
-        from: M,
-        term: Term,
-        tally: usize,
-    },
+    VoteGranted { from: M, term: Term, tally: usize },
     /// A vote that this candidate asked for and did not get.
-    VoteRefused {
-        from: M,
-        term: Term,
-    },
-    ElectionWon {
-        tally: usize,
-    },
-    Leader {
-        term: Term,
-    },
+    VoteRefused { from: M, term: Term },
+    /// A majority has voted for this member.
+    ElectionWon { tally: usize },
+    /// This member leads from now on.
+    Leader { term: Term },
     /// This member follows: nobody yet, or a leader that it did not follow before.
-    Follower {
-        leader: Option<M>,
-    },
+    Follower { leader: Option<M> },
     /// As leader: a follower lacks what the entries sent to it stand on; it is sent older ones, from `next` on.
-    AppendRejected {
-        peer: M,
-        next: LogIndex,
-    },
+    AppendRejected { peer: M, next: LogIndex },
     /// As leader: a follower's log agrees, and entries are sent ahead of its acknowledgements.
-    Pipelining {
-        peer: M,
-    },
+    Pipelining { peer: M },
     /// As follower: the leader's entries stand on one that this log does not reach to.
-    PreviousMissing {
-        previous: LogIndex,
-        last: LogIndex,
-    },
+    PreviousMissing { previous: LogIndex, last: LogIndex },
     /// As follower: the leader's entries stand on one of another term.
-    PreviousDiffers {
-        previous: LogIndex,
-        ours: Term,
-        theirs: Term,
-    },
+    PreviousDiffers { previous: LogIndex, ours: Term, theirs: Term },
     /// So many observations were left out here.
-    Lost {
-        count: u64,
-    },
+    Lost { count: u64 },
 }
 
 /// Observations that wait to be taken.

@@ -147,91 +147,47 @@ pub struct SnapshotPoint {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
+    /// The handshake.
     Hello(Hello),
     /// The handshake failed; the connection ends after this.
-    Refused {
-        reason: String,
-    },
+    Refused { reason: String },
     /// A message of consensus, in its own encoding.
     Raft(Bytes),
     /// Requests for the leader of `term`, which alone may propose them.
-    Forward {
-        term: Term,
-        requests: Vec<Forwarded>,
-    },
-    ForwardRefused {
-        start: u64,
-        term: Term,
-        seqs: Vec<u64>,
-        reason: ForwardRefusal,
-    },
-    SnapshotOpen {
-        point: SnapshotPoint,
-    },
-    SnapshotManifest {
-        point: SnapshotPoint,
-        manifest: Bytes,
-    },
-    SnapshotGone {
-        point: SnapshotPoint,
-    },
-    ChunkRequest {
-        point: SnapshotPoint,
-        file: String,
-        offset: u64,
-        len: u32,
-    },
-    Chunk {
-        point: SnapshotPoint,
-        file: String,
-        offset: u64,
-        bytes: Bytes,
-    },
+    Forward { term: Term, requests: Vec<Forwarded> },
+    /// These requests of the run `start` were not proposed in `term`.
+    ForwardRefused { start: u64, term: Term, seqs: Vec<u64>, reason: ForwardRefusal },
+    /// Asks for the manifest of a snapshot that was offered.
+    SnapshotOpen { point: SnapshotPoint },
+    /// Says which files the snapshot has.
+    SnapshotManifest { point: SnapshotPoint, manifest: Bytes },
+    /// The sender does not have that snapshot any more.
+    SnapshotGone { point: SnapshotPoint },
+    /// Asks for a part of one of its files.
+    ChunkRequest { point: SnapshotPoint, file: String, offset: u64, len: u32 },
+    /// That part: at most [`CHUNK_BYTES_MAX`].
+    Chunk { point: SnapshotPoint, file: String, offset: u64, bytes: Bytes },
     /// The receiver is done with a transfer.
-    SnapshotStatus {
-        point: SnapshotPoint,
-        installed: bool,
-    },
+    SnapshotStatus { point: SnapshotPoint, installed: bool },
     /// Asks for a record by table, key and stamp, to mend a damaged one.
-    RecordRequest {
-        request: u64,
-        table: u8,
-        key: Bytes,
-        index: LogIndex,
-        place: u32,
-    },
-    Record {
-        request: u64,
-        record: Option<Bytes>,
-    },
+    RecordRequest { request: u64, table: u8, key: Bytes, index: LogIndex, place: u32 },
+    /// The record that was asked for; `None`: the sender has none that it can read.
+    Record { request: u64, record: Option<Bytes> },
     /// Table hashes at an applied index, to find divergence.
-    Hashes {
-        index: LogIndex,
-        hash: u64,
-    },
+    Hashes { index: LogIndex, hash: u64 },
     /// Questions for the leader: run, sequence, and what is asked.
-    Questions {
-        asked: Vec<(u64, u64, Question)>,
-    },
+    Questions { asked: Vec<(u64, u64, Question)> },
     /// Answers to a run's questions, by sequence.
-    Answers {
-        start: u64,
-        answers: Vec<(u64, Answer)>,
-    },
+    Answers { start: u64, answers: Vec<(u64, Answer)> },
     /// The answer to a joiner that has no cluster yet.
-    Members {
-        cluster: ClusterId,
-        list: Bytes,
-    },
-    /// A question about joining, and its answer, in their own encoding. The only frames, beside the one above, that
+    Members { cluster: ClusterId, list: Bytes },
+    /// A question about joining, in its own encoding. With its answer and the one above, the only frames that
     /// go between members of different clusters.
     JoinQuestion(Bytes),
+    /// The answer to it.
     JoinAnswer(Bytes),
     /// Asks the leader of `term` to hand leadership to `to`.
-    Transfer {
-        term: Term,
-        to: MemberId,
-    },
+    Transfer { term: Term, to: MemberId },
     /// How much of what may stand in the log the sender knows; see [`crate::kinds`]. A program of level 1 sends none.
     Level(Level),
     /// Shown behind the hello of whoever dials. See [`crate::roster::Passes`].
@@ -239,9 +195,7 @@ pub enum Frame {
     /// Tells the leader how much space the sender's disk has.
     Space(Space),
     /// The leader of `term` goes on without a member whose disk is full: it need not take what takes space.
-    Spared {
-        term: Term,
-    },
+    Spared { term: Term },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

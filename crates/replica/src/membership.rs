@@ -37,36 +37,18 @@ pub struct Member {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipRequest {
     /// A new member with these peer URLs; its id is made by [`member_id`].
-    Add {
-        id: MemberId,
-        name: String,
-        peer_urls: Vec<String>,
-        is_learner: bool,
-    },
-    Remove {
-        id: MemberId,
-    },
+    Add { id: MemberId, name: String, peer_urls: Vec<String>, is_learner: bool },
+    /// A member leaves for good: its id is never used again.
+    Remove { id: MemberId },
     /// New peer URLs for a member.
-    Update {
-        id: MemberId,
-        peer_urls: Vec<String>,
-    },
+    Update { id: MemberId, peer_urls: Vec<String> },
     /// A learner becomes a voter.
-    Promote {
-        id: MemberId,
-    },
+    Promote { id: MemberId },
     /// A voter becomes a learner. With a silence, the leader proposes it only where nothing was heard of the voter for
     /// so long and a learner that has caught up can take its place.
-    Demote {
-        id: MemberId,
-        silent_nanos: u64,
-    },
+    Demote { id: MemberId, silent_nanos: u64 },
     /// A member says its name and client URLs once it has started.
-    Publish {
-        id: MemberId,
-        name: String,
-        client_urls: Vec<String>,
-    },
+    Publish { id: MemberId, name: String, client_urls: Vec<String> },
     /// A newcomer that asked to join: it becomes a learner, and a voter later where it wants to be one. A leader that
     /// finds the name held by another incarnation, which does not answer any more, removes that one in its place.
     Join {
@@ -78,10 +60,7 @@ pub enum MembershipRequest {
         wants_vote: bool,
     },
     /// The leader met a member that was added or founded before it was started: this is its first incarnation.
-    Meet {
-        id: MemberId,
-        incarnation: Incarnation,
-    },
+    Meet { id: MemberId, incarnation: Incarnation },
 }
 
 /// Bytes that are no member list or request.

@@ -46,26 +46,18 @@ mod kind {
 /// What a record says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content<'a> {
+    /// The vote state from here on.
     HardState(HardState),
-    Entry {
-        index: LogIndex,
-        term: Term,
-        tag: Option<u8>,
-        payload: &'a [u8],
-    },
+    /// An entry; one that was read has its `tag` as the first byte of its payload.
+    Entry { index: LogIndex, term: Term, tag: Option<u8>, payload: &'a [u8] },
     /// Says nothing but, in its header, how far the log was synced.
     Mark,
-    Restart {
-        point: RestartPoint,
-        store_generation: u64,
-    },
+    /// A snapshot took the place of all entries.
+    Restart { point: RestartPoint, store_generation: u64 },
     /// The first record of a start: makes its generation durable before anything else carries it.
     Start,
     /// Segments before `first_sequence` may be reused once this is durable.
-    Release {
-        through: LogIndex,
-        first_sequence: u64,
-    },
+    Release { through: LogIndex, first_sequence: u64 },
     /// The last record of a segment, outside the chain: the header of the next segment is durable.
     Seal,
 }
@@ -270,9 +262,9 @@ pub enum HeaderBlock {
     Broken,
     /// Nothing that this log ever wrote.
     Foreign,
-    Newer {
-        version: u32,
-    },
+    /// Whole, and of a format that this code does not read.
+    Newer { version: u32 },
+    /// Whole; whether its numbers make sense is not judged yet.
     Valid(SegmentHeader),
 }
 

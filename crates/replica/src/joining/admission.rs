@@ -31,13 +31,11 @@ pub enum Wanted {
     Confirm,
     /// Have the list changed, and wait until this member has applied it.
     Change(MembershipRequest),
-    Ask {
-        url: String,
-        question: Question,
-    },
-    Pause {
-        nanos: u64,
-    },
+    /// Put this question to the peer port at `url`.
+    Ask { url: String, question: Question },
+    /// Wait for so long.
+    Pause { nanos: u64 },
+    /// Nothing: this is the outcome.
     Done(Result<Admitted, JoinError>),
 }
 
@@ -72,25 +70,15 @@ pub struct Patience {
 
 enum Step {
     /// The member at this URL says who it is; it must be called so.
-    Introduction {
-        name: String,
-        wants_vote: bool,
-    },
+    Introduction { name: String, wants_vote: bool },
     /// It says that it is of this cluster already.
-    OfThisCluster {
-        name: String,
-        incarnation: Incarnation,
-    },
+    OfThisCluster { name: String, incarnation: Incarnation },
+    /// The list is changed until the newcomer is in it.
     Admitting,
     /// It is a member, and is told so.
-    Offering {
-        admitted: Admitted,
-        until: Monotonic,
-    },
+    Offering { admitted: Admitted, until: Monotonic },
     /// It refuses to be one.
-    Undoing {
-        refusal: JoinRefusal,
-    },
+    Undoing { refusal: JoinRefusal },
 }
 
 /// The state machine of one admission.

@@ -12,13 +12,10 @@ const ROUND_PAUSE_NANOS: u64 = 500_000_000;
 /// What is to be done next.
 #[derive(Debug)]
 pub enum AskingWants {
-    Ask {
-        url: String,
-        question: Question,
-    },
-    Pause {
-        nanos: u64,
-    },
+    /// Put this question to `url`, then call [`Asking::answered`].
+    Ask { url: String, question: Question },
+    /// Wait for so long, then call [`Asking::paused`].
+    Pause { nanos: u64 },
     /// What this member is from now on, once that is noted durably.
     Done(Result<Offer, NotAdmitted>),
 }

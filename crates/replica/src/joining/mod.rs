@@ -179,24 +179,22 @@ pub struct Introduction {
 /// The answer to a [`Question`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
+    /// Who it is.
     Me(Introduction),
-    Admitted {
-        cluster: ClusterId,
-        member: MemberId,
-        members: MemberList,
-    },
+    /// The newcomer that asked is this member now.
+    Admitted { cluster: ClusterId, member: MemberId, members: MemberList },
     /// The members, as this one of them durably knows them.
     Members(Told),
     /// It is a member of the cluster that it was offered.
     Absorbed,
     /// Whether it is.
     ItIs(bool),
+    /// How it is.
     Vitals(Vitals),
+    /// Why the newcomer does not join.
     Refused(JoinRefusal),
     /// Not at this moment: ask again.
-    Later {
-        reason: String,
-    },
+    Later { reason: String },
 }
 
 /// What a host tells the newcomer of its admission.

@@ -87,83 +87,43 @@ pub struct Now {
 #[derive(Debug)]
 pub enum LogInput {
     /// A command of this member's clients.
-    Propose {
-        seq: u64,
-        model: ModelId,
-        command: Bytes,
-    },
-    ChangeMembership {
-        seq: u64,
-        request: MembershipRequest,
-    },
+    Propose { seq: u64, model: ModelId, command: Bytes },
+    /// A client of this member wants the member list changed.
+    ChangeMembership { seq: u64, request: MembershipRequest },
     /// A linearizable read of this member's clients.
-    Read {
-        seq: u64,
-    },
+    Read { seq: u64 },
     /// A client asks what only the leader knows.
-    Ask {
-        seq: u64,
-        question: Question,
-    },
+    Ask { seq: u64, question: Question },
     /// The apply stage saw something run out while this member led `term`: this command ends it.
-    Expire {
-        term: Term,
-        model: ModelId,
-        command: Bytes,
-    },
-    TransferLeadership {
-        to: MemberId,
-    },
+    Expire { term: Term, model: ModelId, command: Bytes },
+    /// Somebody wants `to` to lead.
+    TransferLeadership { to: MemberId },
     /// Somebody wants to see the log from here on.
-    ReadLog {
-        seq: u64,
-        from: LogIndex,
-        entries_max: usize,
-    },
+    ReadLog { seq: u64, from: LogIndex, entries_max: usize },
     /// Somebody wants to know what is counted of appends.
-    Statistics {
-        seq: u64,
-    },
+    Statistics { seq: u64 },
     /// Make a checkpoint as soon as one can be cut.
     Checkpoint,
     /// A whole frame from a peer whose handshake went through.
-    Frame {
-        from: MemberId,
-        frame: Bytes,
-    },
+    Frame { from: MemberId, frame: Bytes },
     /// A connection to a peer stands.
-    Reachable {
-        peer: MemberId,
-    },
+    Reachable { peer: MemberId },
     /// A peer does not let this member in.
-    ShutOut {
-        by: MemberId,
-    },
+    ShutOut { by: MemberId },
     /// A peer was refused: it came back with another data folder ([`gate::Shut::Wiped`]).
-    CameBackEmpty {
-        member: MemberId,
-    },
+    CameBackEmpty { member: MemberId },
     /// A peer can't be reached, or its queue is full.
-    Unreachable {
-        to: MemberId,
-    },
+    Unreachable { to: MemberId },
     /// The log writer made batch `number` durable.
-    Written {
-        number: u64,
-    },
+    Written { number: u64 },
     /// The log has no space for the next batch; the writer goes on trying.
     NoSpace,
     /// The apply stage is done with everything up to here.
-    Applied {
-        index: LogIndex,
-    },
+    Applied { index: LogIndex },
     /// The store's fronts are nearly full (`true`), or have room again.
     FrontTight(bool),
     /// What this member's tables hold at `index`, to be compared with the others'.
-    Hashed {
-        index: LogIndex,
-        hash: u64,
-    },
+    Hashed { index: LogIndex, hash: u64 },
     /// A checkpoint finds no space (`true`), or has found it.
     StoreNoSpace(bool),
     /// How much space the log's disk has.
@@ -171,26 +131,13 @@ pub enum LogInput {
     /// How much space the store's disk has.
     StoreSpace(Space),
     /// A checkpoint is durable: the log below it may go.
-    Checkpointed {
-        point: SnapshotPoint,
-        membership: Membership,
-    },
+    Checkpointed { point: SnapshotPoint, membership: Membership },
     /// A peer's snapshot lies verified in `generation` of the store.
-    SnapshotFetched {
-        from: MemberId,
-        point: SnapshotPoint,
-        generation: u64,
-    },
+    SnapshotFetched { from: MemberId, point: SnapshotPoint, generation: u64 },
     /// The snapshot takes `bytes`, and the disk has `room`. [`Self::SnapshotFailed`] follows after a while.
-    SnapshotHasNoRoom {
-        point: SnapshotPoint,
-        bytes: u64,
-        room: u64,
-    },
-    SnapshotFailed {
-        from: MemberId,
-        point: SnapshotPoint,
-    },
+    SnapshotHasNoRoom { point: SnapshotPoint, bytes: u64, room: u64 },
+    /// The snapshot was given up: its sender is to be told.
+    SnapshotFailed { from: MemberId, point: SnapshotPoint },
     /// The apply stage switched to the snapshot's tables, in which these stamps are the greatest.
     Installed {
         point: SnapshotPoint,
@@ -201,34 +148,17 @@ pub enum LogInput {
     },
     /// A question about joining came to the peer port, never [`joining::Question::Admit`]. `hosts`: this member has an admission
     /// in hand for somebody else.
-    JoinQuestion {
-        ask: u64,
-        question: joining::Question,
-        hosts: bool,
-    },
+    JoinQuestion { ask: u64, question: joining::Question, hosts: bool },
     /// A peer went through the handshake in this incarnation, now or at an earlier run.
-    Met {
-        member: MemberId,
-        incarnation: Incarnation,
-    },
+    Met { member: MemberId, incarnation: Incarnation },
     /// A peer of this cluster that is in no list here wants to speak ([`gate::Shut::Unknown`]).
-    Knocked {
-        member: MemberId,
-        incarnation: Incarnation,
-    },
+    Knocked { member: MemberId, incarnation: Incarnation },
     /// A member answered who the members are.
-    MembersTold {
-        by: MemberId,
-        members: MemberList,
-    },
+    MembersTold { by: MemberId, members: MemberList },
     /// A newcomer that was invited refuses to be a member.
-    InvitationRefused {
-        member: MemberId,
-    },
+    InvitationRefused { member: MemberId },
     /// A stage failed for good.
-    Failed {
-        reason: String,
-    },
+    Failed { reason: String },
     /// The member is to stop: hand leadership on if it is ours.
     Stop,
 }

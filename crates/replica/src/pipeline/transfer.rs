@@ -44,20 +44,11 @@ const ROOM_AWAITED_NANOS: u64 = 4_000_000_000;
 #[derive(Debug)]
 pub enum TransferInput {
     /// Get the snapshot at `point` from `from`; an earlier fetch is dropped.
-    Fetch {
-        from: MemberId,
-        point: SnapshotPoint,
-    },
-    Frame {
-        from: MemberId,
-        frame: Frame,
-    },
+    Fetch { from: MemberId, point: SnapshotPoint },
+    /// A peer's frame about a snapshot or a record.
+    Frame { from: MemberId, frame: Frame },
     /// The receiver is done with the snapshot, and has installed it or not.
-    Close {
-        to: MemberId,
-        point: SnapshotPoint,
-        installed: bool,
-    },
+    Close { to: MemberId, point: SnapshotPoint, installed: bool },
     /// The record there can't be read: peers may have it.
     Mend(Location),
     /// The other members.
@@ -65,13 +56,9 @@ pub enum TransferInput {
     /// What they said of the kinds that they know: to be kept for later runs.
     NoteLevels(levels::Told),
     /// A fetched generation is not needed.
-    Discard {
-        generation: u64,
-    },
+    Discard { generation: u64 },
     /// The member runs on this generation now; others may go.
-    Installed {
-        generation: u64,
-    },
+    Installed { generation: u64 },
 }
 
 struct Sending {

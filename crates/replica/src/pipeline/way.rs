@@ -79,36 +79,20 @@ pub enum Output {
 #[derive(Debug)]
 pub enum Effect {
     /// Bytes for a peer; lost where they find no room.
-    Send {
-        to: MemberId,
-        lane: Lane,
-        frame: Bytes,
-    },
+    Send { to: MemberId, lane: Lane, frame: Bytes },
     /// What became of a command, or of a change of the member list.
-    Answer {
-        seq: u64,
-        outcome: Result<Applied, RequestError>,
-    },
+    Answer { seq: u64, outcome: Result<Applied, RequestError> },
     /// A linearizable read may go on: all up to this index is visible.
-    AnswerRead {
-        seq: u64,
-        outcome: Result<LogIndex, RequestError>,
-    },
+    AnswerRead { seq: u64, outcome: Result<LogIndex, RequestError> },
     /// The leader's answer to a question.
-    AnswerQuestion {
-        seq: u64,
-        outcome: Result<Answer, RequestError>,
-    },
-    AnswerLog {
-        seq: u64,
-        view: LogView,
-    },
-    AnswerStatistics {
-        seq: u64,
-        statistics: Statistics,
-    },
+    AnswerQuestion { seq: u64, outcome: Result<Answer, RequestError> },
+    /// To [`LogInput::ReadLog`].
+    AnswerLog { seq: u64, view: LogView },
+    /// To [`LogInput::Statistics`].
+    AnswerStatistics { seq: u64, statistics: Statistics },
     /// Readers may see this from now on. Comes before the answers of the commands that it includes.
     Visible(Visible),
+    /// How the member stands, whenever that changed.
     Status(Status),
     /// The members, as far as this one knows.
     Members(Arc<MemberList>),
@@ -121,26 +105,15 @@ pub enum Effect {
     /// These may speak here although they are in no list of this member's yet. Replaces earlier ones.
     Guests(Vec<Member>),
     /// The answer to question `ask`.
-    JoinReply {
-        ask: u64,
-        reply: Reply,
-    },
+    JoinReply { ask: u64, reply: Reply },
     /// Offers a newcomer, at one of these URLs, what it was admitted as: it may not have heard of it.
-    Invite {
-        urls: Vec<String>,
-        offer: Offer,
-    },
+    Invite { urls: Vec<String>, offer: Offer },
     /// For whoever observes this member.
     Event(Event),
     /// What became of a damaged record, for readers that wait for it.
-    Mended {
-        at: Location,
-        outcome: Mended,
-    },
+    Mended { at: Location, outcome: Mended },
     /// A file of the store is damaged; what it holds is being written anew.
-    Condemned {
-        file: String,
-    },
+    Condemned { file: String },
     /// Leadership has been handed on, or there was none to hand on.
     MayStop,
     /// This member was removed from the cluster, and enough of the others know.
@@ -152,10 +125,7 @@ pub enum Effect {
     ///
     /// [`move_to`]: crate::opening::move_to
     /// [`reply_to_offer`]: crate::opening::reply_to_offer
-    GiveUp {
-        ask: u64,
-        offer: Offer,
-    },
+    GiveUp { ask: u64, offer: Offer },
 }
 
 macro_rules! inputs {
