@@ -58,13 +58,12 @@ pub(super) async fn read<S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<(Sp
 /// A stream of which some bytes were read already: they come first.
 pub(super) struct Rewound<S> {
     first: Vec<u8>,
-    taken: usize,
     stream: S,
 }
 
 impl<S> Rewound<S> {
     pub(super) fn new(first: Vec<u8>, stream: S) -> Self {
-        Self { first, taken: 0, stream }
+        Self { first, stream }
     }
 }
 
@@ -74,19 +73,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for Rewound<S> {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let this = &mut *self;
-        if this.taken < this.first.len() {
-            let rest = &this.first[this.taken..];
-            let len = rest.len().min(into.remaining());
-            into.put_slice(&rest[..len]);
-            this.taken += len;
-            if this.taken == this.first.len() {
-                this.first = Vec::new();
-                this.taken = 0;
-            }
-            return Poll::Ready(Ok(()));
+        if self.first.is_empty() {
+            return Pin::new(&mut self.stream).poll_read(context, into);
         }
-        Pin::new(&mut this.stream).poll_read(context, into)
+        let len = self.first.len().min(into.remaining());
+        into.put_slice(&self.first[..len]);
+        self.first = self.first.split_off(len);
+        Poll::Ready(Ok(()))
     }
 }
 

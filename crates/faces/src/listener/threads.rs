@@ -48,7 +48,6 @@ pub struct Serving {
     addrs: Vec<SocketAddr>,
     stop: watch::Sender<bool>,
     stop_timeout: Duration,
-    connections: Arc<AtomicUsize>,
     threads: Vec<JoinHandle<()>>,
     local: LocalPort,
 }
@@ -77,14 +76,11 @@ impl Serving {
     pub(super) fn start(config: ListenConfig, ports: Vec<Bound>) -> io::Result<Self> {
         let places: Vec<Place> = ports.iter().map(|bound| bound.port.place.clone()).collect();
         let (stop, stopping) = watch::channel(false);
-        let connections = Arc::new(AtomicUsize::new(0));
-        let stop_timeout = config.stop_timeout;
         let mut serving = Self {
             addrs: places.iter().filter_map(Place::addr).collect(),
             places,
             stop,
-            stop_timeout,
-            connections: Arc::clone(&connections),
+            stop_timeout: config.stop_timeout,
             threads: Vec::new(),
             local: LocalPort(Weak::new()),
         };
@@ -107,7 +103,7 @@ impl Serving {
         }
         let acceptor = Arc::new(Acceptor {
             connections_max,
-            connections,
+            connections: Arc::default(),
             seldom: Arc::clone(&config.seldom),
             hand_over: hand_over.into(),
             next: AtomicUsize::new(0),
@@ -130,12 +126,6 @@ impl Serving {
     #[must_use]
     pub fn addrs(&self) -> &[SocketAddr] {
         &self.addrs
-    }
-
-    /// Connections that are open.
-    #[must_use]
-    pub fn connections(&self) -> usize {
-        self.connections.load(Ordering::Relaxed)
     }
 
     /// The way in for programs in the same process; [`ListenConfig::local`] says what they are shown.
@@ -287,45 +277,33 @@ impl Acceptor {
         runtime.block_on(async {
             let mut tasks = tokio::task::JoinSet::new();
             for Bound { listener, port } in ports {
-                let port = Arc::new(port);
-                match listener {
-                    Listener::Tcp(listener) => match tokio::net::TcpListener::from_std(listener) {
-                        Ok(listener) => drop(tasks.spawn(Arc::clone(&self).accept_tcp(listener, port))),
-                        Err(error) => tracing::error!(%error, "can't accept connections on a port"),
-                    },
-                    Listener::Unix(listener, file) => match tokio::net::UnixListener::from_std(listener) {
-                        Ok(listener) => {
-                            let accepting = Arc::clone(&self).accept_unix(listener, port);
-                            tasks.spawn(async move {
-                                let _file = file;
-                                accepting.await;
-                            });
-                        }
-                        Err(error) => tracing::error!(%error, "can't accept connections on a Unix socket"),
-                    },
-                }
+                tasks.spawn(Arc::clone(&self).accept(listener, Arc::new(port)));
             }
             // An error says that the sender is gone, which is a stop as well.
             let _ = stopping.wait_for(|stopping| *stopping).await;
         });
     }
 
-    async fn accept_tcp(self: Arc<Self>, listener: tokio::net::TcpListener, port: Arc<ListenPort>) {
-        loop {
-            let accepted = listener.accept().await.and_then(|(stream, peer)| {
-                let _ = stream.set_nodelay(true);
-                Ok((Socket::Tcp(stream.into_std()?), Caller::At(peer)))
-            });
-            self.take(accepted, &port).await;
-        }
-    }
-
-    async fn accept_unix(self: Arc<Self>, listener: tokio::net::UnixListener, port: Arc<ListenPort>) {
-        loop {
-            let accepted = listener.accept().await;
-            let accepted =
-                accepted.and_then(|(stream, _)| Ok((Socket::Unix(stream.into_std()?), Caller::OnMachine)));
-            self.take(accepted, &port).await;
+    async fn accept(self: Arc<Self>, listener: Listener, port: Arc<ListenPort>) {
+        match listener {
+            Listener::Tcp(listener) => match tokio::net::TcpListener::from_std(listener) {
+                Ok(listener) => loop {
+                    let accepted = listener.accept().await.and_then(|(stream, peer)| {
+                        let _ = stream.set_nodelay(true);
+                        Ok((Socket::Tcp(stream.into_std()?), Caller::At(peer)))
+                    });
+                    self.take(accepted, &port).await;
+                },
+                Err(error) => tracing::error!(%error, "can't accept connections on a port"),
+            },
+            // The socket's file goes with this task.
+            Listener::Unix(listener, _file) => match tokio::net::UnixListener::from_std(listener) {
+                Ok(listener) => loop {
+                    let accepted = listener.accept().await.and_then(|(stream, _)| stream.into_std());
+                    self.take(accepted.map(|stream| (Socket::Unix(stream), Caller::OnMachine)), &port).await;
+                },
+                Err(error) => tracing::error!(%error, "can't accept connections on a Unix socket"),
+            },
         }
     }
 

@@ -15,6 +15,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 
 use super::session::{OUT_BYTES_MAX, Session};
+use crate::listener::ListenConfig;
+use crate::listener::connection::Service;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// What one read may bring.
@@ -45,13 +47,6 @@ pub(in super::super) enum Ended {
     Silent,
 }
 
-/// How often a silent client is asked whether it lives, and how long it may take to answer.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SignsOfLife {
-    pub interval: Duration,
-    pub timeout: Duration,
-}
-
 struct Connection<S> {
     stream: S,
     session: Session,
@@ -63,11 +58,10 @@ struct Connection<S> {
     heard: bool,
 }
 
-/// Serves a connection until either side ends it.
-pub(super) async fn serve<S>(
+/// Serves a connection whose first bytes are HTTP/2's, until either side ends it.
+pub(in super::super) async fn serve<S>(
     mut stream: S,
-    session: Session,
-    signs: SignsOfLife,
+    service: Service,
     mut stopping: watch::Receiver<bool>,
 ) -> Result<(), Ended>
 where
@@ -76,10 +70,12 @@ where
     let mut preface = [0; PREFACE.len()];
     stream.read_exact(&mut preface).await?;
     debug_assert_eq!(preface, PREFACE, "by which it is known what the connection speaks");
+    let ListenConfig { keepalive_interval, keepalive_timeout, .. } = *service.config;
+    let session = Session::new(service);
     let mut connection =
         Connection { stream, session, input: Vec::new(), written: 0, flush_wanted: false, heard: false };
     let mut stop = pin!(async { stopping.wait_for(|stopping| *stopping).await.is_ok() });
-    let mut timer = pin!(tokio::time::sleep(signs.interval));
+    let mut timer = pin!(tokio::time::sleep(keepalive_interval));
     let mut leaving = false;
     loop {
         tokio::select! {
@@ -97,9 +93,9 @@ where
             () = &mut timer => {
                 let next = if std::mem::take(&mut connection.heard) {
                     connection.session.heard();
-                    signs.interval
+                    keepalive_interval
                 } else if connection.session.ask_alive() {
-                    signs.timeout
+                    keepalive_timeout
                 } else {
                     return Err(Ended::Silent);
                 };
@@ -117,7 +113,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Ok(read) => read,
                 Err(Ended::Fault(why)) => {
                     // As far as the socket takes it at once.
-                    let _ = self.poll_write(context)?;
+                    let _ = self.poll_flush(context)?;
                     return Poll::Ready(Err(Ended::Fault(why)));
                 }
                 Err(error) => return Poll::Ready(Err(error)),
@@ -126,7 +122,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.session.out = SPARE_OUT.take();
             }
             self.session.run();
-            let written = self.poll_write(context)?.is_ready();
+            let written = self.poll_flush(context)?.is_ready();
             if read == Read::End || (written && self.session.has_left()) {
                 return Poll::Ready(Ok(()));
             }
@@ -184,14 +180,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Writes what goes to the client. Pending: the socket takes no more now.
-    fn poll_write(&mut self, context: &mut Context<'_>) -> Result<Poll<()>, Ended> {
-        match self.poll_flush(context) {
-            Poll::Ready(Ok(())) => Ok(Poll::Ready(())),
-            Poll::Ready(Err(error)) => Err(error.into()),
-            Poll::Pending => Ok(Poll::Pending),
-        }
-    }
-
     fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let out = &mut self.session.out;
         while self.written < out.len() {

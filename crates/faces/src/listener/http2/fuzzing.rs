@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::Request;
 
 use super::frames::{self, DATA, END_HEADERS, END_STREAM, HEADERS, Reason};
-use super::session::{Bounds, Session};
+use super::session::Session;
 use crate::listener::connection::Service;
 use crate::listener::faces::FacesHere;
 use crate::listener::{
@@ -41,22 +41,18 @@ impl Face for Everywhere {
     }
 }
 
-pub(super) fn service(face: Arc<dyn ThreadFace>) -> Service {
-    let config = Arc::new(ListenConfig::of(Vec::new()));
+pub(super) fn service(face: Arc<dyn ThreadFace>, config: ListenConfig) -> Service {
     let stopping = Stopping::new(tokio::sync::watch::Sender::new(false).subscribe());
     let faces = Arc::new(FacesHere::new(Faces::of(Everywhere(face)), stopping));
-    Service { faces, config, port: None, names: None }
-}
-
-fn session(budget: &BodyBudget) -> Session {
-    let service = service(Arc::new(Echo));
-    Session::new(service, budget.clone(), Bounds { streams_max: 100, header_bytes_max: 16 << 10 })
+    Service { faces, config: Arc::new(config), port: None, names: None }
 }
 
 /// What a connection answers to these bytes, `piece_bytes` of them at a time; and whether they made sense to their end.
 fn answered(bytes: &[u8], piece_bytes: usize) -> (Vec<u8>, bool) {
     let budget = BodyBudget::new(BODIES_BYTES_MAX);
-    let mut session = session(&budget);
+    let config = ListenConfig { bodies: budget.clone(), ..ListenConfig::of(Vec::new()) };
+    let config = ListenConfig { streams_max: 100, header_bytes_max: 16 << 10, ..config };
+    let mut session = Session::new(service(Arc::new(Echo), config));
     let (mut input, mut outcome) = (Vec::new(), Ok(0));
     for piece in bytes.chunks(piece_bytes.max(1)) {
         input.extend_from_slice(piece);

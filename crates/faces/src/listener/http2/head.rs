@@ -18,6 +18,7 @@ const OF_CONNECTIONS: [HeaderName; 5] = [
 const HEADERS_EXPECTED: usize = 6;
 
 /// Collects the headers of a request, or of its end.
+#[derive(Default)]
 pub(super) struct Head {
     method: Option<Method>,
     path: Option<PathAndQuery>,
@@ -39,16 +40,7 @@ pub(super) enum NoRequest {
 
 impl Head {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self {
-            method: None,
-            path: None,
-            has_scheme: false,
-            authority: None,
-            headers: HeaderMap::with_capacity(HEADERS_EXPECTED),
-            bytes: 0,
-            bytes_max,
-            wrong: false,
-        }
+        Self { headers: HeaderMap::with_capacity(HEADERS_EXPECTED), bytes_max, ..Self::default() }
     }
 
     pub(super) fn take(&mut self, field: &Field, bytes: usize) {

@@ -18,29 +18,5 @@ mod session;
 mod tests;
 mod turns;
 
-use std::sync::Arc;
-
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::watch;
-
-use super::connection::Service;
-use drive::SignsOfLife;
-use session::{Bounds, Session};
-
-pub(super) use drive::Ended;
+pub(super) use drive::serve;
 pub use turns::Arriving;
-
-/// Serves a connection whose first bytes are HTTP/2's, to its end.
-pub(super) async fn serve<S>(
-    stream: S,
-    service: Service,
-    stopping: watch::Receiver<bool>,
-) -> Result<(), Ended>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send,
-{
-    let config = Arc::clone(&service.config);
-    let bounds = Bounds { streams_max: config.streams_max, header_bytes_max: config.header_bytes_max };
-    let signs = SignsOfLife { interval: config.keepalive_interval, timeout: config.keepalive_timeout };
-    drive::serve(stream, Session::new(service, config.bodies.clone(), bounds), signs, stopping).await
-}

@@ -25,11 +25,11 @@ use super::hpack::{Decoder, Encoder};
 use super::sending::{Sending, Sent};
 use super::turns::{Arriving, Line, Turns, poll_on};
 use crate::listener::connection::Service;
-use crate::listener::request_body::{BodyBudget, RequestBody, RequestBroken};
+use crate::listener::request_body::{RequestBody, RequestBroken};
 use crate::listener::{Answering, Body};
 
 /// Bytes that a client may send on one stream, and on all of a connection, before we have read them.
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+pub(super) const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// What a window is before anything was agreed on.
 const WINDOW_BYTES_DEFAULT: u32 = 65_535;
@@ -51,13 +51,6 @@ const DRAINING_MAX: usize = 16;
 /// What the ping asks whose answer says that all requests from before a stop have come.
 const LEAVING_PING: [u8; 8] = *b"leaving!";
 const ALIVE_PING: [u8; 8] = *b"alive?!?";
-
-/// What a connection holds its client to.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Bounds {
-    pub streams_max: u32,
-    pub header_bytes_max: usize,
-}
 
 struct Stream {
     line: Arc<Line>,
@@ -109,8 +102,6 @@ enum Leaving {
 
 pub(super) struct Session {
     service: Service,
-    budget: BodyBudget,
-    bounds: Bounds,
     turns: Arc<Turns>,
     decoder: Decoder,
     pub(super) encoder: Encoder,
@@ -143,19 +134,18 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(service: Service, budget: BodyBudget, bounds: Bounds) -> Self {
+    pub(super) fn new(service: Service) -> Self {
+        let config = &service.config;
         let mut out = Vec::with_capacity(128);
         let settings = [
-            (frames::SETTING_STREAMS_MAX, bounds.streams_max),
+            (frames::SETTING_STREAMS_MAX, config.streams_max),
             (frames::SETTING_WINDOW_BYTES, STREAM_WINDOW_BYTES),
-            (frames::SETTING_HEADER_BYTES, u32::try_from(bounds.header_bytes_max).unwrap_or(u32::MAX)),
+            (frames::SETTING_HEADER_BYTES, u32::try_from(config.header_bytes_max).unwrap_or(u32::MAX)),
         ];
         frames::put_settings(&mut out, &settings);
         frames::put_window_update(&mut out, 0, CONNECTION_WINDOW_BYTES - WINDOW_BYTES_DEFAULT);
         Self {
             service,
-            budget,
-            bounds,
             turns: Arc::default(),
             decoder: Decoder::new(),
             encoder: Encoder::new(),
@@ -274,7 +264,7 @@ impl Session {
             let rest = missing.checked_sub(data.len() as u64);
             *missing = rest.ok_or(Fault::Stream(frame.stream, Reason::Protocol))?;
         }
-        if len > 0 && !stream.line.push(data, len - data.len() as u32, &self.budget) {
+        if len > 0 && !stream.line.push(data, len - data.len() as u32, &self.service.config.bodies) {
             return Err(Fault::Stream(frame.stream, Reason::EnhanceYourCalm));
         }
         if frame.has(END_STREAM) { self.end_request(frame.stream) } else { Ok(()) }
@@ -304,7 +294,7 @@ impl Session {
         if frame.has(END_HEADERS) {
             return self.headers(block.stream, block.ends_stream, &block.bytes);
         }
-        if block.bytes.len() > self.bounds.header_bytes_max || block.frames > HEADER_FRAMES_MAX {
+        if block.bytes.len() > self.service.config.header_bytes_max || block.frames > HEADER_FRAMES_MAX {
             return Err(Fault::Connection(Reason::EnhanceYourCalm, "headers that have no end"));
         }
         self.block = Some(block);
@@ -313,7 +303,7 @@ impl Session {
 
     /// Headers that came whole: of a new request, or behind a body.
     fn headers(&mut self, id: u32, ends_stream: bool, block: &[u8]) -> Result<(), Fault> {
-        let mut head = Head::new(self.bounds.header_bytes_max);
+        let mut head = Head::new(self.service.config.header_bytes_max);
         // Read in any case: the tables of both sides have to stay the same.
         self.decoder
             .decode(block, |field, bytes| head.take(field, bytes))
@@ -335,7 +325,7 @@ impl Session {
         }
         self.last = id;
         if matches!(self.leaving, Leaving::After(last) if id > last)
-            || self.streams.len() >= self.bounds.streams_max as usize
+            || self.streams.len() >= self.service.config.streams_max as usize
         {
             return Err(Fault::Stream(id, Reason::Refused));
         }
@@ -351,7 +341,7 @@ impl Session {
         if ends_stream {
             line.end(Ok(()));
         }
-        let body = RequestBody::Http2(Arriving::new(Arc::clone(&line), STREAM_WINDOW_BYTES / 2));
+        let body = RequestBody::Http2(Arriving { line: Arc::clone(&line) });
         let mut head_only = false;
         let state = match head.request(body) {
             Ok(request) => {
@@ -508,7 +498,7 @@ impl Session {
             return;
         }
         let bytes = if self.unfinished < UNFINISHED_FREE { 0 } else { UNFINISHED_BYTES };
-        match self.budget.try_take(bytes) {
+        match self.service.config.bodies.try_take(bytes) {
             Some(held) => {
                 stream.held = Some(held);
                 self.unfinished += 1;
@@ -521,7 +511,7 @@ impl Session {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.line.begin_turn();
         if stream.arriving
-            && let Some(bytes) = stream.line.more_wanted(STREAM_WINDOW_BYTES / 2)
+            && let Some(bytes) = stream.line.more_wanted()
         {
             stream.window_in += i64::from(bytes);
             frames::put_window_update(&mut self.out, id, bytes);

@@ -4,19 +4,18 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use http::Request;
 use http::header::HOST;
 use tokio::io::{AsyncWrite as _, AsyncWriteExt as _};
 
-use super::drive::{self, SignsOfLife};
+use super::drive;
 use super::frames::{
     self, CONTINUATION, DATA, END_STREAM, Frame, GOAWAY, HEADERS, RST_STREAM, Reason, SETTING_WINDOW_BYTES,
 };
 use super::fuzzing::{answer_of, put_data, put_greeting, put_request, service};
-use super::session::{Bounds, Session};
-use crate::listener::{Answering, BodyBudget, RequestBody, ThreadFace};
+use super::session::Session;
+use crate::listener::{Answering, BodyBudget, ListenConfig, RequestBody, ThreadFace};
 
 /// Answers with so many bytes; counts the calls that were begun, and those that are not answered.
 #[derive(Default)]
@@ -51,7 +50,7 @@ impl ThreadFace for Face {
 
 fn session(face: &Arc<Face>, budget: &BodyBudget) -> Session {
     let face: Arc<dyn ThreadFace> = Arc::clone(face) as _;
-    Session::new(service(face), budget.clone(), Bounds { streams_max: 16_384, header_bytes_max: 64 << 10 })
+    Session::new(service(face, ListenConfig { bodies: budget.clone(), ..ListenConfig::of(Vec::new()) }))
 }
 
 /// The kinds, flags and streams of what a connection put out.
@@ -274,10 +273,9 @@ async fn a_client_that_reads_nothing_is_not_read_for_ever() {
     frames::put_settings(&mut settings, &[]);
     for flood in [ping, settings] {
         let (mut client, server) = tokio::io::duplex(64 << 10);
-        let signs = SignsOfLife { interval: Duration::from_secs(3600), timeout: Duration::from_secs(3600) };
         let (_stop, stopping) = tokio::sync::watch::channel(false);
-        let session = session(&Arc::default(), &BodyBudget::default());
-        let mut served = pin!(drive::serve(server, session, signs, stopping));
+        let service = service(Arc::new(Face::default()), ListenConfig::of(Vec::new()));
+        let mut served = pin!(drive::serve(server, service, stopping));
         let mut context = Context::from_waker(Waker::noop());
         let mut greeting = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
         put_greeting(&mut greeting, &[]);

@@ -13,7 +13,10 @@ use http_body::Frame;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::super::request_body::{BodyBudget, RequestBroken};
+use super::session::STREAM_WINDOW_BYTES;
 
+/// A client is told that it may send more once so much was read.
+const TELL_BYTES: u32 = STREAM_WINDOW_BYTES / 2;
 /// Bytes that a call may leave unread before they count in the budget for bodies.
 const UNREAD_BYTES_FREE: usize = 4096;
 
@@ -151,24 +154,18 @@ impl Line {
     }
 
     /// How many bytes more the client may send now, where that is worth telling it.
-    pub(super) fn more_wanted(&self, bytes_min: u32) -> Option<u32> {
+    pub(super) fn more_wanted(&self) -> Option<u32> {
         let mut inbox = self.lock();
-        (inbox.read >= bytes_min).then(|| std::mem::take(&mut inbox.read))
+        (inbox.read >= TELL_BYTES).then(|| std::mem::take(&mut inbox.read))
     }
 }
 
 /// The body of a request, at its call.
 pub struct Arriving {
-    line: Arc<Line>,
-    /// The stream is woken once so much was read.
-    tell_bytes: u32,
+    pub(super) line: Arc<Line>,
 }
 
 impl Arriving {
-    pub(super) fn new(line: Arc<Line>, tell_bytes: u32) -> Self {
-        Self { line, tell_bytes }
-    }
-
     pub(in super::super) fn poll(
         &mut self,
         context: &mut Context<'_>,
@@ -178,7 +175,7 @@ impl Arriving {
             let data = std::mem::take(&mut inbox.data);
             inbox.held = None;
             inbox.read = inbox.read.saturating_add(data.len() as u32);
-            let tell = inbox.read >= self.tell_bytes && inbox.end.is_none();
+            let tell = inbox.read >= TELL_BYTES && inbox.end.is_none();
             drop(inbox);
             if tell {
                 self.line.wake_by_ref();

@@ -91,12 +91,6 @@ pub(in super::super) struct Decoder {
     text: Vec<u8>,
 }
 
-/// Where a name or a value came from.
-enum Text<'a> {
-    Plain(&'a [u8]),
-    Packed(&'a [u8]),
-}
-
 impl Decoder {
     pub(in super::super) fn new() -> Self {
         let table = VecDeque::new();
@@ -161,7 +155,7 @@ impl Decoder {
     /// A header whose value stands in the block, and its name, too, where the index is 0.
     fn literal(&mut self, index: usize, block: &mut &[u8]) -> Result<Entry, Malformed> {
         let (name, name_len) = if index == 0 {
-            let name = self.read(text(block)?)?;
+            let name = self.text(block)?;
             (Name::parse(name), name.len())
         } else if let Some((name, _)) = KNOWN.get(index - 1) {
             (Name::parse(name.as_bytes()), name.len())
@@ -169,19 +163,21 @@ impl Decoder {
             let entry = self.entry(index)?;
             (entry.field.name(), entry.name_len)
         };
-        let value = self.read(text(block)?)?;
+        let value = self.text(block)?;
         Ok(Entry { bytes: name_len + value.len() + ENTRY_BYTES, field: name.with(value), name_len })
     }
 
-    fn read<'a>(&'a mut self, text: Text<'a>) -> Result<&'a [u8], Malformed> {
-        match text {
-            Text::Plain(text) => Ok(text),
-            Text::Packed(packed) => {
-                self.text.clear();
-                huffman::decode(packed, &mut self.text)?;
-                Ok(&self.text)
-            }
+    /// The name or value that comes next, unpacked.
+    fn text<'a, 'b: 'a>(&'a mut self, block: &mut &'b [u8]) -> Result<&'a [u8], Malformed> {
+        let packed = block.first().ok_or(Malformed)? & 0x80 != 0;
+        let len = number(block, 7)?;
+        let text = block.split_off(..len).ok_or(Malformed)?;
+        if !packed {
+            return Ok(text);
         }
+        self.text.clear();
+        huffman::decode(text, &mut self.text)?;
+        Ok(&self.text)
     }
 
     fn keep(&mut self, entry: Entry) {
@@ -206,32 +202,17 @@ impl Decoder {
 fn number(block: &mut &[u8], bits: u32) -> Result<usize, Malformed> {
     /// More than any length or index that makes sense.
     const SHIFT_MAX: u32 = 21;
-    let (first, mut rest) = block.split_first().ok_or(Malformed)?;
     let mask = (1usize << bits) - 1;
-    let mut number = usize::from(*first) & mask;
-    if number == mask {
-        let mut shift = 0;
-        loop {
-            let (byte, behind) = rest.split_first().ok_or(Malformed)?;
-            rest = behind;
-            number += usize::from(byte & 0x7f) << shift;
-            if byte & 0x80 == 0 {
-                break;
-            }
-            shift += 7;
-            if shift > SHIFT_MAX {
-                return Err(Malformed);
-            }
+    let mut number = usize::from(*block.split_off_first().ok_or(Malformed)?) & mask;
+    if number < mask {
+        return Ok(number);
+    }
+    for shift in (0..=SHIFT_MAX).step_by(7) {
+        let byte = block.split_off_first().ok_or(Malformed)?;
+        number += usize::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return Ok(number);
         }
     }
-    *block = rest;
-    Ok(number)
-}
-
-fn text<'a>(block: &mut &'a [u8]) -> Result<Text<'a>, Malformed> {
-    let packed = block.first().ok_or(Malformed)? & 0x80 != 0;
-    let len = number(block, 7)?;
-    let (text, rest) = block.split_at_checked(len).ok_or(Malformed)?;
-    *block = rest;
-    Ok(if packed { Text::Packed(text) } else { Text::Plain(text) })
+    Err(Malformed)
 }
