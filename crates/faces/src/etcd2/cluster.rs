@@ -10,7 +10,7 @@ use quorate_ids::MemberId;
 use quorate_models::tree;
 use quorate_replica::Member;
 
-use super::errors::{DURING_ELECTION, Error, RAFT_INTERNAL};
+use super::errors::{Code, DURING_ELECTION, Error, RAFT_INTERNAL};
 use super::form::Form;
 use super::{Answer, Dialect, Thread, keys, text};
 
@@ -78,18 +78,17 @@ impl Thread {
     /// What is known of a member.
     async fn machine(&self, member: &Member) -> Machine {
         if self.dialect() == Dialect::V04 && !member.name.is_empty() {
-            let path = keys::path_of(&[MACHINES, b"/", member.name.as_bytes()].concat());
-            if let Ok(path) = path
-                && let Some(machine) = self.registered(path).await.into_iter().next()
-            {
+            let key = [MACHINES, b"/", member.name.as_bytes()].concat();
+            if let Some(machine) = self.registered(&key).await.into_iter().next() {
                 return machine;
             }
         }
         Machine::of(member)
     }
 
-    /// The machine that stands at a path, or those that stand in it.
-    async fn registered(&self, path: tree::Path) -> Vec<Machine> {
+    /// The machine that stands at a key, or those that stand in it.
+    async fn registered(&self, key: &[u8]) -> Vec<Machine> {
+        let Ok(path) = keys::path_of(key) else { return Vec::new() };
         let get = tree::Get { path, recursive: false, bytes_max: MACHINES_BYTES_MAX };
         // Small, and read from memory but for its values.
         let Ok(reply) = tree::get(self.handle().store(), &get) else { return Vec::new() };
@@ -104,7 +103,7 @@ impl Thread {
     }
 
     /// Where the leader takes clients' requests.
-    pub(super) async fn leader_client_url(&self, code_without_leader: u16) -> Result<String, Error> {
+    pub(super) async fn leader_client_url(&self, code_without_leader: Code) -> Result<String, Error> {
         let leader = self.leader().await.ok_or_else(|| Error::new(code_without_leader, ""))?;
         if leader.client_url.is_empty() {
             return Err(Error::new(RAFT_INTERNAL, "the leader has not told its client address yet"));
@@ -116,10 +115,7 @@ impl Thread {
     async fn machines(&self) -> Vec<Machine> {
         let leader = self.leader().await;
         let mut machines = match self.dialect() {
-            Dialect::V04 => match keys::path_of(MACHINES) {
-                Ok(path) => self.registered(path).await,
-                Err(_) => Vec::new(),
-            },
+            Dialect::V04 => self.registered(MACHINES).await,
             Dialect::V2 => Vec::new(),
         };
         if machines.is_empty() {

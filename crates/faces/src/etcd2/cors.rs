@@ -9,43 +9,23 @@ use super::Dialect;
 
 const METHODS: &str = "POST, GET, OPTIONS, PUT, DELETE";
 
-/// The origins that may call.
-pub(super) struct Cors {
-    origins: Vec<String>,
-    allowed_headers: &'static str,
-}
-
-impl Cors {
-    pub(super) fn new(dialect: Dialect, origins: &[String]) -> Self {
-        let allowed_headers = match dialect {
-            Dialect::V04 => "accept, content-type",
-            Dialect::V2 => "accept, content-type, authorization",
-        };
-        Self { origins: origins.to_vec(), allowed_headers }
-    }
-
-    pub(super) fn is_on(&self) -> bool {
-        !self.origins.is_empty()
-    }
-
-    /// What is added to the answer to a request with these headers.
-    pub(super) fn headers(&self, request: &HeaderMap) -> Option<HeaderMap> {
-        let all = self.origins.iter().any(|origin| origin == "*");
-        let origin = if all {
-            HeaderValue::from_static("*")
-        } else {
-            let origin = request.get(ORIGIN)?;
-            self.origins
-                .iter()
-                .any(|allowed| allowed.as_bytes() == origin.as_bytes())
-                .then(|| origin.clone())?
-        };
-        let mut headers = HeaderMap::new();
-        headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(METHODS));
-        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static(self.allowed_headers));
-        Some(headers)
-    }
+/// What is added to the answer to a request with these headers, where `origins` may call.
+pub(super) fn headers(dialect: Dialect, origins: &[String], request: &HeaderMap) -> Option<HeaderMap> {
+    let is_allowed = |origin: &[u8]| origins.iter().any(|allowed| allowed.as_bytes() == origin);
+    let origin = if is_allowed(b"*") {
+        HeaderValue::from_static("*")
+    } else {
+        request.get(ORIGIN).filter(|origin| is_allowed(origin.as_bytes()))?.clone()
+    };
+    let allowed_headers = match dialect {
+        Dialect::V04 => "accept, content-type",
+        Dialect::V2 => "accept, content-type, authorization",
+    };
+    let mut headers = HeaderMap::new();
+    headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(METHODS));
+    headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static(allowed_headers));
+    Some(headers)
 }
 
 #[cfg(test)]
@@ -58,7 +38,7 @@ mod tests {
         if let Some(origin) = origin {
             request.insert(ORIGIN, HeaderValue::from_static(origin));
         }
-        let headers = Cors::new(Dialect::V04, &origins).headers(&request)?;
+        let headers = headers(Dialect::V04, &origins, &request)?;
         assert_eq!(headers[ACCESS_CONTROL_ALLOW_METHODS], METHODS);
         Some(headers[ACCESS_CONTROL_ALLOW_ORIGIN].to_str().expect("text").to_owned())
     }

@@ -12,76 +12,40 @@ use quorate_replica::RequestError;
 use super::{Dialect, json};
 use crate::listener::{Body, JSON, TEXT, reply};
 
-pub const KEY_NOT_FOUND: u16 = 100;
-pub const COMPARE_FAILED: u16 = 101;
-pub const NOT_A_FILE: u16 = 102;
-pub const NOT_A_DIRECTORY: u16 = 104;
-pub const KEY_EXISTS: u16 = 105;
-pub const ROOT_READ_ONLY: u16 = 107;
-pub const DIRECTORY_NOT_EMPTY: u16 = 108;
-pub const UNAUTHORISED: u16 = 110;
-pub const VALUE_REQUIRED: u16 = 200;
-pub const PREV_VALUE_REQUIRED: u16 = 201;
-pub const TTL_NOT_A_NUMBER: u16 = 202;
-pub const INDEX_NOT_A_NUMBER: u16 = 203;
-pub const VALUE_OR_TTL_REQUIRED: u16 = 204;
-pub const TIMEOUT_NOT_A_NUMBER: u16 = 205;
-pub const NAME_REQUIRED: u16 = 206;
-pub const INDEX_OR_VALUE_REQUIRED: u16 = 207;
-pub const INDEX_AND_VALUE: u16 = 208;
-pub const INVALID_FIELD: u16 = 209;
-pub const INVALID_FORM: u16 = 210;
-pub const REFRESH_WITH_VALUE: u16 = 211;
-pub const REFRESH_WITHOUT_TTL: u16 = 212;
-pub const RAFT_INTERNAL: u16 = 300;
-pub const DURING_ELECTION: u16 = 301;
-pub const EVENT_INDEX_CLEARED: u16 = 401;
+/// A number that the protocol has for a failure, and the message that goes with it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Code(u16, &'static str);
 
-/// The message that goes with a code; empty for a code that the protocol does not have.
-#[must_use]
-pub fn message(code: u16) -> &'static str {
-    match code {
-        100 => "Key not found",
-        101 => "Compare failed",
-        102 => "Not a file",
-        103 => "Reached the max number of peers in the cluster",
-        104 => "Not a directory",
-        105 => "Key already exists",
-        106 => "The prefix of given key is a keyword in etcd",
-        107 => "Root is read only",
-        108 => "Directory not empty",
-        109 => "Peer address has existed",
-        110 => "The request requires user authentication",
-        200 => "Value is Required in POST form",
-        201 => "PrevValue is Required in POST form",
-        202 => "The given TTL in POST form is not a number",
-        203 => "The given index in POST form is not a number",
-        204 => "Value or TTL is required in POST form",
-        205 => "The given timeout in POST form is not a number",
-        206 => "Name is required in POST form",
-        207 => "Index or value is required",
-        208 => "Index and value cannot both be specified",
-        209 => "Invalid field",
-        210 => "Invalid POST form",
-        211 => "Value provided on refresh",
-        212 => "A TTL must be provided on refresh",
-        300 => "Raft Internal Error",
-        301 => "During Leader Election",
-        400 => "watcher is cleared due to etcd recovery",
-        401 => "The event in requested index is outdated and cleared",
-        402 => "Standby Internal Error",
-        403 => "Invalid active size",
-        404 => "Standby promote delay",
-        405 => "Standby promotion error",
-        500 => "Client Internal Error",
-        _ => "",
-    }
-}
+pub const KEY_NOT_FOUND: Code = Code(100, "Key not found");
+pub const COMPARE_FAILED: Code = Code(101, "Compare failed");
+pub const NOT_A_FILE: Code = Code(102, "Not a file");
+pub const NOT_A_DIRECTORY: Code = Code(104, "Not a directory");
+pub const KEY_EXISTS: Code = Code(105, "Key already exists");
+pub const ROOT_READ_ONLY: Code = Code(107, "Root is read only");
+pub const DIRECTORY_NOT_EMPTY: Code = Code(108, "Directory not empty");
+pub const UNAUTHORISED: Code = Code(110, "The request requires user authentication");
+pub const VALUE_REQUIRED: Code = Code(200, "Value is Required in POST form");
+pub const PREV_VALUE_REQUIRED: Code = Code(201, "PrevValue is Required in POST form");
+pub const TTL_NOT_A_NUMBER: Code = Code(202, "The given TTL in POST form is not a number");
+pub const INDEX_NOT_A_NUMBER: Code = Code(203, "The given index in POST form is not a number");
+pub const VALUE_OR_TTL_REQUIRED: Code = Code(204, "Value or TTL is required in POST form");
+pub const TIMEOUT_NOT_A_NUMBER: Code = Code(205, "The given timeout in POST form is not a number");
+pub const NAME_REQUIRED: Code = Code(206, "Name is required in POST form");
+pub const INDEX_OR_VALUE_REQUIRED: Code = Code(207, "Index or value is required");
+pub const INDEX_AND_VALUE: Code = Code(208, "Index and value cannot both be specified");
+pub const INVALID_FIELD: Code = Code(209, "Invalid field");
+pub const INVALID_FORM: Code = Code(210, "Invalid POST form");
+pub const REFRESH_WITH_VALUE: Code = Code(211, "Value provided on refresh");
+pub const REFRESH_WITHOUT_TTL: Code = Code(212, "A TTL must be provided on refresh");
+pub const RAFT_INTERNAL: Code = Code(300, "Raft Internal Error");
+pub const DURING_ELECTION: Code = Code(301, "During Leader Election");
+pub const EVENT_INDEX_CLEARED: Code = Code(401, "The event in requested index is outdated and cleared");
+pub const PROMOTION_FAILED: Code = Code(405, "Standby promotion error");
 
 /// A failure, as clients see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
-    pub code: u16,
+    pub code: Code,
     pub cause: Cow<'static, str>,
     /// The tree's index when it happened; 0 where a request was refused before the tree was looked at.
     pub index: u64,
@@ -90,7 +54,7 @@ pub struct Error {
 }
 
 impl Error {
-    pub fn new(code: u16, cause: impl Into<Cow<'static, str>>) -> Self {
+    pub fn new(code: Code, cause: impl Into<Cow<'static, str>>) -> Self {
         Self { code, cause: cause.into(), index: 0, status: None }
     }
 
@@ -108,7 +72,7 @@ impl Error {
 
     #[must_use]
     pub fn status(&self) -> StatusCode {
-        self.status.unwrap_or(match self.code {
+        self.status.unwrap_or(match self.code.0 {
             100 => StatusCode::NOT_FOUND,
             101 | 105 => StatusCode::PRECONDITION_FAILED,
             102 | 108 => StatusCode::FORBIDDEN,
@@ -121,8 +85,8 @@ impl Error {
     /// The body, without the line's end.
     #[must_use]
     pub fn body(&self) -> String {
-        let mut out = format!("{{\"errorCode\":{},\"message\":", self.code);
-        json::string(&mut out, message(self.code).as_bytes());
+        let mut out = format!("{{\"errorCode\":{},\"message\":", self.code.0);
+        json::string(&mut out, self.code.1.as_bytes());
         if !self.cause.is_empty() {
             out.push_str(",\"cause\":");
             json::string(&mut out, self.cause.as_bytes());
@@ -185,23 +149,23 @@ mod tests {
 
     #[test]
     fn statuses_are_those_of_the_protocol() {
-        for (code, status) in [
-            (100, 404),
-            (101, 412),
-            (102, 403),
-            (104, 400),
-            (105, 412),
-            (107, 400),
-            (108, 403),
-            (110, 401),
-            (209, 400),
-            (300, 500),
-            (301, 500),
-            (401, 400),
-            (402, 400),
+        for (code, number, status) in [
+            (KEY_NOT_FOUND, 100, 404),
+            (COMPARE_FAILED, 101, 412),
+            (NOT_A_FILE, 102, 403),
+            (NOT_A_DIRECTORY, 104, 400),
+            (KEY_EXISTS, 105, 412),
+            (ROOT_READ_ONLY, 107, 400),
+            (DIRECTORY_NOT_EMPTY, 108, 403),
+            (UNAUTHORISED, 110, 401),
+            (INVALID_FIELD, 209, 400),
+            (RAFT_INTERNAL, 300, 500),
+            (DURING_ELECTION, 301, 500),
+            (EVENT_INDEX_CLEARED, 401, 400),
+            (PROMOTION_FAILED, 405, 400),
         ] {
-            assert_eq!(Error::new(code, "").status().as_u16(), status, "{code}");
-            assert!(!message(code).is_empty());
+            assert_eq!((code.0, Error::new(code, "").status().as_u16()), (number, status));
+            assert!(!code.1.is_empty());
         }
     }
 

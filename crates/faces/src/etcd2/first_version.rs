@@ -1,12 +1,12 @@
 //! `/v1`: the first version of the protocol, which old clients still speak.
 
 use http::{Method, request};
-use quorate_models::tree;
+use quorate_models::tree::{self, Conditions};
 
 use super::errors::{Error, INDEX_NOT_A_NUMBER, RAFT_INTERNAL, VALUE_REQUIRED};
 use super::form::Form;
 use super::json::first_version;
-use super::params::{Change, Conditions, New, ttl_04, unsigned};
+use super::params::{Change, New, ttl_04, unsigned};
 use super::{Answer, Dialect, Thread, is_read, keys, text};
 use crate::listener::not_found;
 
@@ -23,7 +23,9 @@ fn change(method: &Method, form: &Form) -> Result<Change, Error> {
     Ok(match form.bytes("prevValue") {
         None => Change::Set(new),
         Some(b"") => Change::Create(new),
-        Some(value) => Change::CompareAndSwap(new, Conditions { value: Some(value.to_vec()), index: None }),
+        Some(value) => {
+            Change::CompareAndSwap(new, Conditions { value: Some(value.to_vec().into()), index: None })
+        }
     })
 }
 
@@ -84,7 +86,7 @@ mod tests {
         let new = New { value: b"3".to_vec(), ..New::default() };
         assert_eq!(asked("value=3"), Ok(Change::Set(new.clone())));
         assert_eq!(asked("value=3&prevValue="), Ok(Change::Create(new.clone())));
-        let conditions = Conditions { value: Some(b"2".to_vec()), index: None };
+        let conditions = Conditions { value: Some("2".into()), index: None };
         assert_eq!(asked("value=3&prevValue=2"), Ok(Change::CompareAndSwap(new, conditions)));
         assert_eq!(asked("ttl=3").expect_err("no value").code, VALUE_REQUIRED);
         assert_eq!(asked("value=1&ttl=x").expect_err("no number").cause, "Set");

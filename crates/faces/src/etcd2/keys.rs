@@ -10,12 +10,12 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::auth::{self, Need};
 use super::errors::{
-    COMPARE_FAILED, DIRECTORY_NOT_EMPTY, DURING_ELECTION, EVENT_INDEX_CLEARED, Error, INVALID_FIELD,
+    COMPARE_FAILED, Code, DIRECTORY_NOT_EMPTY, DURING_ELECTION, EVENT_INDEX_CLEARED, Error, INVALID_FIELD,
     INVALID_FORM, KEY_EXISTS, KEY_NOT_FOUND, NOT_A_DIRECTORY, NOT_A_FILE, RAFT_INTERNAL, ROOT_READ_ONLY,
     TTL_NOT_A_NUMBER,
 };
 use super::json::{self, Lifetime};
-use super::params::{Change, Conditions, Get, New, Write};
+use super::params::{Change, Get, New, Write};
 use super::stats::unix_nanos;
 use super::{Answer, Dialect, Thread, set};
 use crate::listener::{Body, JSON};
@@ -76,10 +76,6 @@ pub(super) fn command(dialect: Dialect, path: tree::Path, change: Change) -> tre
         ttl_seconds: new.ttl_seconds,
         refresh: new.refresh,
     };
-    let conditions = |asked: Conditions| tree::Conditions {
-        value: asked.value.map(Bytes::from),
-        index: asked.index.map(TreeIndex),
-    };
     match change {
         Change::Set(new) => tree::Command::Set(write(path, new)),
         Change::Create(new) => tree::Command::Create(write(path, new)),
@@ -91,13 +87,11 @@ pub(super) fn command(dialect: Dialect, path: tree::Path, change: Change) -> tre
             tree::Command::CreateInOrder { write: write(path, new), style }
         }
         Change::Update(new) => tree::Command::Update(write(path, new)),
-        Change::CompareAndSwap(new, asked) => {
-            tree::Command::CompareAndSwap { write: write(path, new), conditions: conditions(asked) }
+        Change::CompareAndSwap(new, conditions) => {
+            tree::Command::CompareAndSwap { write: write(path, new), conditions }
         }
         Change::Delete { dir, recursive } => tree::Command::Delete { path, dir, recursive },
-        Change::CompareAndDelete(asked) => {
-            tree::Command::CompareAndDelete { path, conditions: conditions(asked) }
-        }
+        Change::CompareAndDelete(conditions) => tree::Command::CompareAndDelete { path, conditions },
     }
 }
 
@@ -279,7 +273,7 @@ impl Thread {
     pub(super) async fn redirect_to_leader(
         &self,
         head: &request::Parts,
-        code_without_leader: u16,
+        code_without_leader: Code,
     ) -> Result<Option<Response<Body>>, Error> {
         let is_console = head.extensions.get::<crate::listener::FromConsole>().is_some();
         if self.shared.config.forward || is_console || self.handle().status().is_leader {
@@ -316,14 +310,7 @@ impl Thread {
                 Ok(Applied { index, term, reply, pin })
             }
             tree::Reply::Refused { index, error } => Err(Error::from(error).at(index.0)),
-            tree::Reply::Expired { index, .. }
-            | tree::Reply::Began { index }
-            | tree::Reply::HistoryWindow { index, .. }
-            | tree::Reply::Imported { index }
-            | tree::Reply::AuthChanged { index, .. }
-            | tree::Reply::Outdated { index, .. } => {
-                Err(Error::new(RAFT_INTERNAL, "the answer is not one of a change").at(index.0))
-            }
+            other => Err(Error::new(RAFT_INTERNAL, "the answer is not one of a change").at(other.index().0)),
         }
     }
 

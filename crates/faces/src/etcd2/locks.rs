@@ -198,16 +198,12 @@ impl Thread {
         // Who joins a claim that another call made leaves it to that call.
         let withdrawn = Withdrawn { thread: Arc::clone(self), path: known.is_none().then(|| own.clone()) };
         let renew = tree::Command::Update(write(own));
+        let waiting = self.until_first(&path, index, patience == Patience::Once, &renew, ttl_seconds);
         let waited = match patience {
             Patience::Until(time) => {
-                let outcome =
-                    tokio::time::timeout(time, self.until_first(&path, index, false, &renew, ttl_seconds));
-                outcome.await.unwrap_or(Ok(Some("lock watch closed")))
+                tokio::time::timeout(time, waiting).await.unwrap_or(Ok(Some("lock watch closed")))
             }
-            Patience::Once | Patience::ForEver => {
-                let once = patience == Patience::Once;
-                self.until_first(&path, index, once, &renew, ttl_seconds).await
-            }
+            Patience::Once | Patience::ForEver => waiting.await,
         };
         if let Some(message) = waited? {
             return Ok(failed(message));
@@ -244,15 +240,11 @@ impl Thread {
             tokio::pin!(changed);
             loop {
                 tokio::select! {
-                    event = &mut changed => {
-                        match event {
-                            Ok(_) => {}
-                            // Too much happened to know what; the claims say it.
-                            Err(error) if error.code == super::errors::EVENT_INDEX_CLEARED => {}
-                            Err(error) => return Err(error),
-                        }
-                        break;
-                    }
+                    event = &mut changed => match event {
+                        Err(error) if error.code != super::errors::EVENT_INDEX_CLEARED => return Err(error),
+                        // Where too much happened to know what, the claims say it.
+                        _ => break,
+                    },
                     () = tokio::time::sleep_until(renew_at) => {
                         self.change(renew).await?;
                         renew_at = Instant::now() + interval;

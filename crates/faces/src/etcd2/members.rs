@@ -10,32 +10,26 @@ use quorate_replica::{Member, MembershipRefusal, MembershipRequest, RequestError
 use super::auth::{Need, Refused};
 use super::json::{array, quoted};
 use super::routes::said;
-use super::{Thread, form};
+use super::{Thread, form, method_not_allowed};
 use crate::HttpStatus as _;
 use crate::forms::media_type;
-use crate::listener::{Body, JSON, RequestBody, Share, TEXT, not_allowed, reply};
+use crate::listener::{Body, JSON, RequestBody, Share, not_allowed, reply};
 
 /// A request that changes members is at most this long.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
 impl From<RequestError> for Refused {
     fn from(error: RequestError) -> Self {
-        let status = match &error {
+        let (status, message) = match &error {
             RequestError::Refused { reason } => match reason {
-                MembershipRefusal::NotFound => StatusCode::NOT_FOUND,
-                MembershipRefusal::IdExists | MembershipRefusal::PeerUrlExists => StatusCode::CONFLICT,
-                _ => StatusCode::INTERNAL_SERVER_ERROR,
+                MembershipRefusal::NotFound => (StatusCode::NOT_FOUND, error.to_string()),
+                MembershipRefusal::IdExists => (StatusCode::CONFLICT, "membership: ID exists".into()),
+                MembershipRefusal::PeerUrlExists => {
+                    (StatusCode::CONFLICT, "membership: peerURL exists".into())
+                }
+                _ => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
             },
-            other => other.http_status(),
-        };
-        let message = match &error {
-            RequestError::Refused { reason: MembershipRefusal::PeerUrlExists } => {
-                "membership: peerURL exists".to_owned()
-            }
-            RequestError::Refused { reason: MembershipRefusal::IdExists } => {
-                "membership: ID exists".to_owned()
-            }
-            other => other.to_string(),
+            other => (other.http_status(), other.to_string()),
         };
         Self(status, message)
     }
@@ -65,9 +59,7 @@ impl Thread {
             // What stands below does not count, as in etcd.
             Method::POST => self.add_member(head, body).await,
             Method::PUT | Method::DELETE if !below.is_empty() => self.change_member(head, below, body).await,
-            Method::PUT | Method::DELETE => {
-                Ok(reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n"))
-            }
+            Method::PUT | Method::DELETE => Ok(method_not_allowed()),
             _ => return not_allowed("GET,POST,DELETE,PUT"),
         }
         .unwrap_or_else(|Refused(status, message)| said(status, &message));
@@ -78,8 +70,8 @@ impl Thread {
         let members = self.handle().members();
         match below {
             "" => {
-                let list: Vec<String> = members.iter().map(write).collect();
-                Ok(reply(StatusCode::OK, JSON, format!("{{\"members\":[{}]}}\n", list.join(","))))
+                let list = array(members.iter().map(write));
+                Ok(reply(StatusCode::OK, JSON, format!("{{\"members\":{list}}}\n")))
             }
             "leader" => {
                 let leader = self.handle().status().leader;

@@ -116,7 +116,6 @@ pub struct Etcd2 {
 struct Shared {
     handle: Handle,
     config: Config,
-    cors: cors::Cors,
     started: SystemTime,
     leadership: cluster::Leadership,
     large_reads: Arc<Semaphore>,
@@ -182,7 +181,6 @@ impl Etcd2 {
     #[must_use]
     pub fn new(handle: Handle, config: Config) -> Self {
         let shared = Shared {
-            cors: cors::Cors::new(config.dialect, &config.cors_origins),
             handle,
             config,
             started: SystemTime::now(),
@@ -261,6 +259,11 @@ fn text(body: impl Into<bytes::Bytes>) -> Response<Body> {
     response
 }
 
+/// Where no methods are named that the path has.
+fn method_not_allowed() -> Response<Body> {
+    reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n")
+}
+
 fn is_read(method: &Method) -> bool {
     method == Method::GET || method == Method::HEAD
 }
@@ -285,11 +288,11 @@ impl Thread {
         let (mut head, body) = request.into_parts();
         // Held until the answer is there: so long its body, or what was made of it, is in memory.
         head.extensions.insert(self.shared.config.bodies.share());
-        let allowed = self.shared.cors.headers(&head.headers);
-        let mut response = if head.method == Method::OPTIONS && self.shared.cors.is_on() {
+        let (dialect, origins) = (self.dialect(), &self.shared.config.cors_origins);
+        let allowed = cors::headers(dialect, origins, &head.headers);
+        let mut response = if head.method == Method::OPTIONS && !origins.is_empty() {
             Response::new(Body::empty())
         } else {
-            let dialect = self.dialect();
             let answer = match dialect {
                 Dialect::V04 => self.route_04(&head, body).await,
                 Dialect::V2 => self.route_2(&head, body).await,

@@ -2,12 +2,15 @@
 //!
 //! Pure: parameters in, a wish or an error out.
 
+use bytes::Bytes;
 use http::Method;
+use quorate_ids::TreeIndex;
+use quorate_models::tree::Conditions;
 
 use super::Dialect;
 use super::errors::{
-    Error, INDEX_NOT_A_NUMBER, INVALID_FIELD, PREV_VALUE_REQUIRED, REFRESH_WITH_VALUE, REFRESH_WITHOUT_TTL,
-    TTL_NOT_A_NUMBER, VALUE_OR_TTL_REQUIRED,
+    Code, Error, INDEX_NOT_A_NUMBER, INVALID_FIELD, PREV_VALUE_REQUIRED, REFRESH_WITH_VALUE,
+    REFRESH_WITHOUT_TTL, TTL_NOT_A_NUMBER, VALUE_OR_TTL_REQUIRED,
 };
 use super::form::Form;
 
@@ -75,13 +78,6 @@ pub struct New {
     pub dir: bool,
     pub ttl_seconds: Option<u64>,
     pub refresh: bool,
-}
-
-/// What must be there.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Conditions {
-    pub value: Option<Vec<u8>>,
-    pub index: Option<u64>,
 }
 
 /// A number without a sign, as Go reads it.
@@ -181,13 +177,13 @@ fn conditions_04(form: &Form, cause: &'static str) -> Result<Conditions, Error> 
     if form.has("prevIndex") {
         let index = unsigned(&form.text("prevIndex"));
         let index = index.ok_or_else(|| Error::new(INDEX_NOT_A_NUMBER, cause))?;
-        conditions.index = (index > 0).then_some(index);
+        conditions.index = (index > 0).then_some(TreeIndex(index));
     }
     if let Some(value) = form.bytes("prevValue") {
         if value.is_empty() {
             return Err(Error::new(PREV_VALUE_REQUIRED, cause));
         }
-        conditions.value = Some(value.to_vec());
+        conditions.value = Some(Bytes::copy_from_slice(value));
     }
     Ok(conditions)
 }
@@ -196,7 +192,7 @@ fn conditions_04(form: &Form, cause: &'static str) -> Result<Conditions, Error> 
 struct Read2<'a>(&'a Form);
 
 impl Read2<'_> {
-    fn number(&self, name: &str, code: u16) -> Result<u64, Error> {
+    fn number(&self, name: &str, code: Code) -> Result<u64, Error> {
         if !self.0.has(name) {
             return Ok(0);
         }
@@ -234,8 +230,8 @@ fn wish_2(method: &Method, form: &Form) -> Result<Wish, Error> {
     if wait && method != Method::GET {
         return Err(Error::new(INVALID_FIELD, "\"wait\" can only be used with GET requests"));
     }
-    let prev_value = form.bytes("prevValue").map(<[u8]>::to_vec);
-    if prev_value.as_ref().is_some_and(Vec::is_empty) {
+    let prev_value = form.bytes("prevValue").map(Bytes::copy_from_slice);
+    if prev_value.as_ref().is_some_and(Bytes::is_empty) {
         return Err(Error::new(PREV_VALUE_REQUIRED, "\"prevValue\" cannot be empty"));
     }
     let no_value = read.flag("noValueOnSuccess")?;
@@ -250,7 +246,8 @@ fn wish_2(method: &Method, form: &Form) -> Result<Wish, Error> {
         return Err(Error::new(REFRESH_WITHOUT_TTL, "No TTL value set"));
     }
     let new = New { refresh, ..new(form, dir, ttl_seconds) };
-    let conditions = Conditions { value: prev_value, index: (prev_index > 0).then_some(prev_index) };
+    let conditions =
+        Conditions { value: prev_value, index: (prev_index > 0).then_some(TreeIndex(prev_index)) };
     let compares = conditions != Conditions::default();
     let change = match *method {
         Method::PUT => match (exists, compares) {
@@ -292,7 +289,7 @@ mod tests {
     }
 
     fn conditions(value: Option<&str>, index: Option<u64>) -> Conditions {
-        Conditions { value: value.map(|text| text.as_bytes().to_vec()), index }
+        Conditions { value: value.map(|text| text.as_bytes().to_vec().into()), index: index.map(TreeIndex) }
     }
 
     #[test]

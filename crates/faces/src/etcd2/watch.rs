@@ -209,6 +209,8 @@ struct Following {
     next: TreeIndex,
     /// History has to be looked at from `next` on.
     behind: bool,
+    /// Taken from history, and not given yet.
+    first: Option<Happened>,
 }
 
 impl Following {
@@ -241,6 +243,9 @@ impl Following {
 
     /// The next event, whenever it happens. `None`: the watcher was too slow, or there is a stop.
     async fn next(&mut self) -> Result<Option<Happened>, Error> {
+        if self.first.is_some() {
+            return Ok(self.first.take());
+        }
         loop {
             if let Some(event) = self.past().await? {
                 return Ok(Some(event));
@@ -262,12 +267,13 @@ impl Following {
         }
     }
 
-    /// What goes on the wire. One form for all who watch the same.
-    async fn text(&self, happened: &Happened) -> Result<Bytes, Error> {
+    /// The next event as it goes on the wire. One form for all who watch the same.
+    async fn next_text(&mut self) -> Result<Option<Bytes>, Error> {
+        let Some(happened) = &self.next().await? else { return Ok(None) };
         if let Happened::Now(event) = happened
             && let Some(text) = event.encoded(|_| None)
         {
-            return Ok(text);
+            return Ok(Some(text));
         }
         let event = self.thread.loaded(happened.event()).await?;
         let dialect = self.thread.dialect();
@@ -275,26 +281,19 @@ impl Following {
         if let Happened::Now(event) = happened {
             event.encoded(|_| Some(text.clone()));
         }
-        Ok(text)
+        Ok(Some(text))
     }
 
     /// Fills a body with events until it ends.
-    async fn send(mut self, outgoing: Outgoing, first: Option<Happened>, stream: bool) {
-        let mut happened = first;
+    async fn send(mut self, outgoing: Outgoing, stream: bool) {
         loop {
-            if happened.is_none() {
-                happened = tokio::select! {
-                    next = self.next() => match next {
-                        Ok(Some(event)) => Some(event),
-                        Ok(None) => return outgoing.close(),
-                        Err(error) => return outgoing.break_off(error.body()),
-                    },
-                    () = outgoing.gone() => return,
-                };
-            }
-            let Some(event) = happened.take() else { continue };
-            match self.text(&event).await {
-                Ok(text) => outgoing.push(text),
+            let next = tokio::select! {
+                next = self.next_text() => next,
+                () = outgoing.gone() => return,
+            };
+            match next {
+                Ok(Some(text)) => outgoing.push(text),
+                Ok(None) => return outgoing.close(),
                 Err(error) => return outgoing.break_off(error.body()),
             };
             if !stream {
@@ -313,7 +312,7 @@ impl Thread {
         let from = TreeIndex(if asked == 0 { index + 1 } else { asked });
         let waiting = self.watchers.add(self.handle(), watch.clone(), from, stream);
         let thread = Arc::clone(self);
-        (index, Following { thread, watch, waiting, next: from, behind: true })
+        (index, Following { thread, watch, waiting, next: from, behind: true, first: None })
     }
 
     /// The first event at or after `asked` (0: the next one) that a watch wants.
@@ -347,20 +346,13 @@ impl Thread {
         let (index, mut following) = self.follow(watch, asked.index, asked.stream);
         let headers = self.headers(index, None).await;
         // What history says is said before the answer begins: an index that is too old is an error of its own.
-        let first = following.past().await?;
+        following.first = following.past().await?;
         let body = if asked.stream || self.dialect() == super::Dialect::V2 {
             let (outgoing, body) = outgoing();
-            tokio::spawn(following.send(outgoing, first, asked.stream));
+            tokio::spawn(following.send(outgoing, asked.stream));
             body
         } else {
-            let happened = match first {
-                Some(event) => Some(event),
-                None => following.next().await?,
-            };
-            match happened {
-                Some(event) => Body::whole(following.text(&event).await?),
-                None => Body::empty(),
-            }
+            following.next_text().await?.map_or_else(Body::empty, Body::whole)
         };
         let mut response = Response::new(body);
         *response.headers_mut() = headers;

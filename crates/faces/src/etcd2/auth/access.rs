@@ -10,7 +10,7 @@ use quorate_models::tree::{self, AuthRevision, Authority, Role, User};
 
 use super::super::errors::{Error, RAFT_INTERNAL, UNAUTHORISED};
 use super::super::{Thread, is_read};
-use super::rules;
+use super::{role_named, rules};
 use crate::listener::ClientNames;
 use crate::passwords::{Busy, basic};
 
@@ -92,12 +92,7 @@ impl Claim {
     }
 }
 
-/// Who a client turned out to be, as the records of one revision have it.
-struct Known {
-    revision: AuthRevision,
-    who: Who,
-}
-
+/// Who a client turned out to be.
 enum Who {
     /// Nobody is asked.
     Anybody,
@@ -111,16 +106,13 @@ enum Who {
 }
 
 impl Thread {
-    /// What the records say of a client.
-    fn known(&self, claim: &Claim) -> Known {
+    /// What the records say of a client, and their revision.
+    fn known(&self, claim: &Claim) -> (AuthRevision, Who) {
         let tables = self.handle().store().read();
         let state = tree::auth_state(&tables);
         let named = |name: &str, proven| {
             let user = rules::with_root_role(tree::user(&tables, name)?);
-            let names = user.roles.iter().flatten();
-            let roles = names.filter_map(|name| {
-                if name == rules::ROOT { Some(rules::root_role()) } else { tree::role(&tables, name) }
-            });
+            let roles = user.roles.iter().flatten().filter_map(|name| role_named(&tables, name));
             Some(Who::User { roles: roles.collect(), user, proven })
         };
         let guest = || Who::Guest(tree::role(&tables, rules::GUEST));
@@ -133,11 +125,11 @@ impl Thread {
                 names.iter().find_map(|name| named(name, true)).unwrap_or_else(guest)
             }
         };
-        Known { revision: state.revision, who }
+        (state.revision, who)
     }
 
     async fn judge(&self, claim: &Claim, need: &Need) -> (AuthRevision, Result<Option<String>, Denied>) {
-        let Known { revision, who } = self.known(claim);
+        let (revision, who) = self.known(claim);
         if let (Who::Nobody, Claim::Password { user, .. }) = (&who, claim)
             && let Err(busy) = self.shared.passwords.check_in_vain(user).await
         {

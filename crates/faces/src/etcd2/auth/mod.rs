@@ -51,6 +51,11 @@ enum Subject<'a> {
 /// A change, and the answer once it is made.
 type Wished = Result<(AuthChange, StatusCode, String), Refused>;
 
+/// The role of this name; root's has no record.
+fn role_named(tables: &quorate_store::Tables, name: &str) -> Option<Role> {
+    if name == rules::ROOT { Some(rules::root_role()) } else { tree::role(tables, name) }
+}
+
 impl Thread {
     /// Answers a request for `/v2/auth` and what is below it.
     pub(super) async fn auth(&self, head: &request::Parts, path: &[u8], body: RequestBody) -> Response<Body> {
@@ -120,9 +125,7 @@ impl Thread {
 
     fn tell(&self, subject: &Subject<'_>) -> Result<String, Refused> {
         let tables = self.handle().store().read();
-        let stored = |name: &str| {
-            if name == rules::ROOT { Some(rules::root_role()) } else { tree::role(&tables, name) }
-        };
+        let stored = |name: &str| role_named(&tables, name);
         let missing = |what: &str, name: &str| {
             Refused::new(StatusCode::NOT_FOUND, format!("auth: {what} {name} does not exist."))
         };

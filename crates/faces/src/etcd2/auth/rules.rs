@@ -188,41 +188,32 @@ pub fn enable(state: AuthState, has_root: bool) -> Result<(), Refused> {
 
 /// Whether a user fits where it is kept.
 pub fn check_user(user: &User) -> Result<(), Refused> {
-    let roles = user.roles.as_deref().unwrap_or_default();
-    bounded(&user.name, &[(roles, AUTH_NAME_BYTES_MAX, "role")])
+    check_name(&user.name)?;
+    check_list(user.roles.as_deref(), AUTH_NAME_BYTES_MAX, "role")
 }
 
 /// Whether a role fits where it is kept.
 pub fn check_role(role: &Role) -> Result<(), Refused> {
-    let list = |list: &'_ Option<Vec<String>>| list.clone().unwrap_or_default();
-    let (read, write) = (list(&role.read), list(&role.write));
-    bounded(
-        &role.name,
-        &[(&read, AUTH_PATTERN_BYTES_MAX, "pattern"), (&write, AUTH_PATTERN_BYTES_MAX, "pattern")],
-    )
+    check_name(&role.name)?;
+    check_list(role.read.as_deref(), AUTH_PATTERN_BYTES_MAX, "pattern")?;
+    check_list(role.write.as_deref(), AUTH_PATTERN_BYTES_MAX, "pattern")
 }
 
-fn bounded(name: &str, lists: &[(&[String], usize, &str)]) -> Result<(), Refused> {
-    let refused = |message| Err(Refused::new(StatusCode::BAD_REQUEST, message));
-    if name.len() > AUTH_NAME_BYTES_MAX {
-        return refused(format!(
-            "auth: the name has {} bytes; at most {AUTH_NAME_BYTES_MAX} are possible",
-            name.len()
-        ));
-    }
-    for (list, bytes_max, what) in lists {
-        if list.len() > AUTH_LIST_MAX {
-            return refused(format!(
-                "auth: a list has {} {what}s; at most {AUTH_LIST_MAX} are possible",
-                list.len()
-            ));
-        }
-        if let Some(long) = list.iter().find(|item| item.len() > *bytes_max) {
-            return refused(format!(
-                "auth: a {what} has {} bytes; at most {bytes_max} are possible",
-                long.len()
-            ));
-        }
+fn check_name(name: &str) -> Result<(), Refused> {
+    at_most(name.len(), AUTH_NAME_BYTES_MAX, "the name", "byte")
+}
+
+fn check_list(list: Option<&[String]>, bytes_max: usize, what: &str) -> Result<(), Refused> {
+    let list = list.unwrap_or_default();
+    at_most(list.len(), AUTH_LIST_MAX, "a list", what)?;
+    let item = format!("a {what}");
+    list.iter().try_for_each(|text| at_most(text.len(), bytes_max, &item, "byte"))
+}
+
+fn at_most(count: usize, max: usize, what: &str, unit: &str) -> Result<(), Refused> {
+    if count > max {
+        let message = format!("auth: {what} has {count} {unit}s; at most {max} are possible");
+        return Err(Refused::new(StatusCode::BAD_REQUEST, message));
     }
     Ok(())
 }

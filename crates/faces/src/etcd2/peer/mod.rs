@@ -19,8 +19,9 @@ pub use self::leader::keep;
 use self::registry::{MACHINES, STANDBYS};
 pub use self::registry::{Registry, RegistryError, percent_encoded};
 pub use self::settings::{ClusterSettings, SettingsError};
-use super::errors::{Error, KEY_NOT_FOUND, RAFT_INTERNAL};
-use super::{Dialect, form, text};
+use super::errors::{Error, KEY_NOT_FOUND, PROMOTION_FAILED, RAFT_INTERNAL};
+use super::json::array;
+use super::{Answer, Dialect, form, method_not_allowed, text};
 use crate::listener::{
     Answering, Body, BodyBudget, Face, JSON, RequestBody, Stopping, TEXT, ThreadFace, not_found, reply,
 };
@@ -50,9 +51,8 @@ pub struct Config {
 }
 
 /// The face for the peer port.
-pub struct Peer {
-    shared: Arc<Shared>,
-}
+#[derive(Clone)]
+pub struct Peer(Arc<Shared>);
 
 struct Shared {
     handle: Handle,
@@ -65,21 +65,17 @@ impl Peer {
     #[must_use]
     pub fn new(handle: Handle, config: Config) -> Self {
         let registry = Registry { handle: handle.clone() };
-        Self {
-            shared: Arc::new(Shared { handle, registry, config, bodies: BodyBudget::new(BODIES_BYTES_MAX) }),
-        }
+        Self(Arc::new(Shared { handle, registry, config, bodies: BodyBudget::new(BODIES_BYTES_MAX) }))
     }
 }
 
 impl Face for Peer {
     fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
-        Arc::new(OnThread(Arc::clone(&self.shared)))
+        Arc::new(self.clone())
     }
 }
 
-struct OnThread(Arc<Shared>);
-
-impl ThreadFace for OnThread {
+impl ThreadFace for Peer {
     fn takes(&self, _: &str) -> bool {
         true
     }
@@ -93,20 +89,14 @@ impl ThreadFace for OnThread {
     }
 }
 
-type Answer = Result<Response<Body>, Error>;
-
 fn json(body: String) -> Response<Body> {
     reply(StatusCode::OK, JSON, body)
-}
-
-fn method_not_allowed() -> Response<Body> {
-    reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n")
 }
 
 impl Shared {
     /// Nobody says who he is on this port. So it changes the cluster only where clients are not asked who they are either.
     async fn may_change(&self) -> Result<(), Error> {
-        self.handle.read_index().await.map_err(raft)?;
+        self.handle.read_index().await.map_err(internal)?;
         let why = if self.config.closed {
             "this machine was started with -closed: it changes the cluster for nobody"
         } else if quorate_models::asks_users(&self.handle.store().read()) {
@@ -189,8 +179,7 @@ impl Shared {
         let members = self.handle.members();
         let mut members: Vec<&Member> = members.iter().collect();
         members.sort_by(|one, other| one.name.cmp(&other.name));
-        let described: Vec<String> = members.into_iter().map(|member| self.described(member)).collect();
-        format!("[{}]", described.join(","))
+        array(members.into_iter().map(|member| self.described(member)))
     }
 
     fn machine(&self, name: &str) -> String {
@@ -202,7 +191,7 @@ impl Shared {
     }
 
     async fn remove(&self, name: &str) -> Answer {
-        self.handle.read_index().await.map_err(raft)?;
+        self.handle.read_index().await.map_err(internal)?;
         let members = self.handle.members();
         let Some(member) = members.iter().find(|member| member.name == name) else {
             return Err(Error::new(KEY_NOT_FOUND, name.to_owned()));
@@ -211,10 +200,10 @@ impl Shared {
         match self.handle.change_membership(MembershipRequest::Remove { id: member.id }).await {
             // Somebody else was faster.
             Ok(_) | Err(RequestError::Refused { reason: MembershipRefusal::NotFound }) => {}
-            Err(error) => return Err(raft(error)),
+            Err(error) => return Err(internal(error)),
         }
         for directory in [MACHINES, STANDBYS] {
-            self.registry.remove(directory, name).await.map_err(registry)?;
+            self.registry.remove(directory, name).await.map_err(internal)?;
         }
         Ok(text(""))
     }
@@ -227,7 +216,7 @@ impl Shared {
         }
         match self.handle.change_membership(MembershipRequest::Promote { id: me }).await {
             Ok(_) => Ok(text("")),
-            Err(error) => Err(Error::new(405, error.to_string())),
+            Err(error) => Err(Error::new(PROMOTION_FAILED, error.to_string())),
         }
     }
 
@@ -235,11 +224,10 @@ impl Shared {
     async fn announced(&self, name: &str, body: RequestBody) -> Answer {
         let share = self.bodies.share();
         let body = form::whole(body, BODY_BYTES_MAX, &share).await?;
-        let announced = Announcement::read(&body);
-        let Some(announced) = announced else {
-            return Err(Error::new(RAFT_INTERNAL, NOT_OURS).with_status(StatusCode::BAD_REQUEST));
+        let refused = |status, why: String| Err(internal(why).with_status(status));
+        let Some(announced) = Announcement::read(&body) else {
+            return Err(internal(NOT_OURS).with_status(StatusCode::BAD_REQUEST));
         };
-        let refused = |status, why: String| Err(Error::new(RAFT_INTERNAL, why).with_status(status));
         let me = self.handle.identity();
         if announced.cluster != me.cluster {
             return refused(
@@ -248,7 +236,7 @@ impl Shared {
             );
         }
         // Without this a machine that lags would not know of a member that the cluster has.
-        self.handle.read_index().await.map_err(raft)?;
+        self.handle.read_index().await.map_err(internal)?;
         let members = self.handle.members();
         let Some(member) = members.iter().find(|member| member.id == announced.member) else {
             return refused(
@@ -263,7 +251,7 @@ impl Shared {
             tracing::info!(name, member = %member.id, url = announced.peer_url, "a machine has a new peer address");
             let update =
                 MembershipRequest::Update { id: member.id, peer_urls: vec![announced.peer_url.clone()] };
-            self.handle.change_membership(update).await.map_err(raft)?;
+            self.handle.change_membership(update).await.map_err(internal)?;
         }
         // At once, so that the list of machines need not be written twice.
         if let Some(client_url) = announced.client_url.filter(|url| member.client_urls != [url.clone()]) {
@@ -272,7 +260,7 @@ impl Shared {
                 name: name.to_owned(),
                 client_urls: vec![client_url],
             };
-            self.handle.change_membership(publish).await.map_err(raft)?;
+            self.handle.change_membership(publish).await.map_err(internal)?;
         }
         Ok(text(""))
     }
@@ -282,19 +270,17 @@ impl Shared {
     async fn settings(&self, method: Method, body: RequestBody) -> Answer {
         let stored = self.registry.settings(self.config.founded);
         if method == Method::GET {
-            return Ok(json(stored.await.map_err(registry)?.json()));
+            return Ok(json(stored.await.map_err(internal)?.json()));
         }
         if method != Method::PUT {
             return Ok(method_not_allowed());
         }
         let share = self.bodies.share();
         let body = form::whole(body, BODY_BYTES_MAX, &share).await?;
-        self.handle.read_index().await.map_err(raft)?;
-        let changed = stored.await.map_err(registry)?.changed_by(&body);
-        let changed = changed.map_err(|error| {
-            Error::new(RAFT_INTERNAL, error.to_string()).with_status(StatusCode::BAD_REQUEST)
-        })?;
-        self.registry.put_settings(changed).await.map_err(registry)?;
+        self.handle.read_index().await.map_err(internal)?;
+        let changed = stored.await.map_err(internal)?.changed_by(&body);
+        let changed = changed.map_err(|error| internal(error).with_status(StatusCode::BAD_REQUEST))?;
+        self.registry.put_settings(changed).await.map_err(internal)?;
         Ok(json(changed.json()))
     }
 }
@@ -336,11 +322,8 @@ pub fn announcement(cluster: ClusterId, member: MemberId, peer_url: &str, client
     )
 }
 
-fn raft(error: RequestError) -> Error {
-    Error::new(RAFT_INTERNAL, error.to_string())
-}
-
-fn registry(error: RegistryError) -> Error {
+/// What the member, or its tree, did not do.
+fn internal(error: impl ToString) -> Error {
     Error::new(RAFT_INTERNAL, error.to_string())
 }
 
