@@ -124,11 +124,6 @@ impl WatchSet {
         Some(watch)
     }
 
-    #[must_use]
-    pub fn get(&self, id: WatchId) -> Option<&Watch> {
-        self.watches.get(&id)
-    }
-
     /// Who wants an event, in the order in which they were added.
     #[must_use]
     pub fn matches(&self, event: &Event) -> Vec<WatchId> {

@@ -145,7 +145,7 @@ fn check(doings: Vec<Doing>, feed_bytes_max: usize) {
     while thread.set.next_revision() < feed.next_revision() {
         thread.live(&feed);
     }
-    while !thread.set.all_synced() {
+    while thread.set.behind().is_some() {
         thread.history(&machine, 2);
     }
     assert_eq!(thread.set.len(), thread.seen.len());
@@ -196,7 +196,7 @@ fn a_watch_from_the_compacted_revision_gets_it_and_one_from_below_is_cancelled()
     let mut thread = Thread::new(machine.keys.revision().next());
     let at = thread.add(watcher(Bytes::new(), RangeEnd::Unbounded, 3));
     let below = thread.add(watcher(Bytes::new(), RangeEnd::Unbounded, 2));
-    while !thread.set.all_synced() {
+    while thread.set.behind().is_some() {
         thread.history(&machine, 10);
     }
     assert!(!thread.seen.contains_key(&below), "revision 2 is compacted");
@@ -261,7 +261,7 @@ fn a_revision_too_large_for_memory_reaches_watchers_through_history() {
     thread.live(&feed);
     assert!(!thread.set.is_synced(id));
     let mut late = None;
-    while !thread.set.all_synced() {
+    while thread.set.behind().is_some() {
         thread.history(&machine, 1000);
         // Joins while the large revision comes in parts: it must still get all of it.
         late.get_or_insert_with(|| thread.add(watcher(Bytes::new(), RangeEnd::Unbounded, 2)));

@@ -13,8 +13,6 @@ use crate::keys::reply::{Event, Value};
 
 /// Events of one revision beyond this many bytes are not held in memory: watchers read them from HISTORY.
 pub const REVISION_EVENTS_BYTES_MAX: usize = 4 << 20;
-/// What a feed holds at most, unless its owner says otherwise.
-pub const FEED_BYTES_MAX_DEFAULT: usize = 16 << 20;
 
 /// What one revision changed.
 #[derive(Clone, Debug, PartialEq)]

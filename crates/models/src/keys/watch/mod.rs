@@ -11,5 +11,5 @@ mod intervals;
 mod set;
 
 pub(super) use feed::event_bytes;
-pub use feed::{FEED_BYTES_MAX_DEFAULT, Feed, REVISION_EVENTS_BYTES_MAX, RevisionEvents};
+pub use feed::{Feed, REVISION_EVENTS_BYTES_MAX, RevisionEvents};
 pub use set::{Matches, WatchId, WatchSet, Watcher};

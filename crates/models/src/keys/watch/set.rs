@@ -40,10 +40,6 @@ impl Watcher {
             EventKind::Delete => !self.no_delete,
         }
     }
-
-    fn range_end(&self) -> Option<Bytes> {
-        if let RangeEnd::Before(end) = &self.end { Some(end.clone()) } else { None }
-    }
 }
 
 struct Watching {
@@ -131,7 +127,7 @@ impl WatchSet {
         }
         match &watcher.end {
             RangeEnd::Single => self.exact.entry(watcher.key.clone()).or_default().push(id),
-            _ => self.ranges.add(watcher.key.clone(), watcher.range_end(), id),
+            _ => self.ranges.add(&watcher.key, &watcher.end, id),
         }
         let synced = watcher.next_revision >= self.next_revision;
         if !synced {
@@ -163,7 +159,7 @@ impl WatchSet {
             }
             true
         } else {
-            self.ranges.remove(&watcher.key, watcher.range_end(), id)
+            self.ranges.remove(&watcher.key, &watcher.end, id)
         };
         assert!(was_indexed, "a watcher is in the index");
         Some(watcher)
@@ -178,12 +174,6 @@ impl WatchSet {
     #[must_use]
     pub fn is_synced(&self, id: WatchId) -> bool {
         self.watchers.get(&id).is_some_and(|watching| watching.synced)
-    }
-
-    /// Whether every watcher is synced.
-    #[must_use]
-    pub fn all_synced(&self) -> bool {
-        self.unsynced.is_empty()
     }
 
     /// Takes the next revision of the feed; says which synced watchers get which events.
