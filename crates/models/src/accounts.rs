@@ -15,7 +15,7 @@ use crate::AuthRevision;
 use crate::keys::tables::USERS;
 use crate::mutants::planted;
 use crate::records::{self, counted, record_key, remove_below, rows_below, text};
-use crate::varint::{Reader, put_varint};
+use crate::varint::{Reader, put_varints};
 
 /// By which accounts a command was allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -264,9 +264,7 @@ pub(crate) fn change(tables: &mut Tables, change: &UsersChange) -> Option<UsersS
     }
     state.revision.0 += 1;
     let mut row = Vec::new();
-    for number in [state.revision.0, u64::from(state.enabled), state.users, state.roles] {
-        put_varint(&mut row, number);
-    }
+    put_varints(&mut row, [state.revision.0, u64::from(state.enabled), state.users, state.roles]);
     row.extend_from_slice(&state.secret);
     tables.put(USERS, STATE, &row, None);
     Some(state)

@@ -64,6 +64,13 @@ pub struct Cursor {
     pub loaded: BTreeMap<Location, Bytes>,
 }
 
+impl Cursor {
+    /// No slice of the command has run yet.
+    pub(crate) fn is_at_start(&self) -> bool {
+        self.state.is_empty()
+    }
+}
+
 /// What one call of `apply` came to.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step<R> {

@@ -174,7 +174,7 @@ macro_rules! models {
                 stamps: &Stamps,
                 cursor: &mut Cursor,
             ) -> Step<Reply> {
-                let asked = self.keys.model.asked();
+                let asked = self.keys.model.asked;
                 match command {
                     $(Command::$name(command) => {
                         let model = &mut self.$field.model;

@@ -9,6 +9,17 @@ use bytes::Bytes;
 use crate::varint::{Reader, put_varint};
 use crate::{AUTH_NAME_BYTES_MAX, AuthRevision, Authority};
 
+/// `flag` where it is on, else nothing.
+pub(crate) fn bit(on: bool, flag: u8) -> u8 {
+    if on { flag } else { 0 }
+}
+
+/// Puts what says which of several things follows; `out` again, for that thing.
+pub(crate) fn tagged<const N: usize>(out: &mut Vec<u8>, tag: [u8; N]) -> &mut Vec<u8> {
+    out.extend_from_slice(&tag);
+    out
+}
+
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);

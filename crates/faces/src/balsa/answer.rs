@@ -1,7 +1,7 @@
 //! What goes back: JSON, or a value as it is; and what each error is in HTTP.
 
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
+use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
 use quorate_models::keys::KeysError;
 use quorate_replica::RequestError;
@@ -70,28 +70,19 @@ impl Answer {
     }
 
     pub(super) fn unauthorized() -> Self {
-        let mut answer = Self::error(
-            StatusCode::UNAUTHORIZED,
-            "this node wants a token: send 'Authorization: Bearer TOKEN', or the parameter token",
-        );
-        answer.headers.push((WWW_AUTHENTICATE, HeaderValue::from_static("Bearer")));
-        answer
+        let reason = "this node wants a token: send 'Authorization: Bearer TOKEN', or the parameter token";
+        Self::error(StatusCode::UNAUTHORIZED, reason).with_header("www-authenticate", "Bearer")
     }
 
     /// Only the leader does this; `leader` is its HTTP address, where it is known.
     pub(super) fn not_leader(leader: Option<&str>) -> Self {
         let value = json!({ "error": "not the leader", "leader": leader });
-        let mut answer = Self::json(StatusCode::MISDIRECTED_REQUEST, &value);
-        if let Some(Ok(location)) = leader.map(HeaderValue::from_str) {
-            answer.headers.push((LOCATION, location));
-        }
-        answer
+        let answer = Self::json(StatusCode::MISDIRECTED_REQUEST, &value);
+        if let Some(leader) = leader { answer.with_header("location", leader) } else { answer }
     }
 
     fn unavailable(value: &Value) -> Self {
-        let mut answer = Self::json(StatusCode::SERVICE_UNAVAILABLE, value);
-        answer.headers.push((RETRY_AFTER, HeaderValue::from_static("1")));
-        answer
+        Self::json(StatusCode::SERVICE_UNAVAILABLE, value).with_header("retry-after", "1")
     }
 
     /// As `self`, for a part of something that becomes visible only later: whatever became of it, nothing was changed.

@@ -5,16 +5,18 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::StatusCode;
-use quorate_ids::{LogIndex, Revision, Term};
+use quorate_ids::Revision;
 use quorate_models::keys::{
     self, Command, DeleteRange, Keys, KeysError, Progress, Put, RANGE_SLICE_KEYS, RangeEnd, RangeQuery,
-    RangeResume, Reply, Value, range_slice, resolve_revision, value_of_body,
+    RangeResume, Reply, range_slice, resolve_revision,
 };
+use quorate_replica::Applied;
 use serde_json::json;
 
+use super::members::http_address;
 use super::parameters::Parameters;
 use super::{Answer, Shared};
-use crate::etcd3::lease;
+use crate::etcd3::{answers, lease};
 
 /// Keys in one answer, if not asked for fewer, and at most; and about how many bytes of them.
 const KEYS_DEFAULT: u64 = 1000;
@@ -36,13 +38,6 @@ enum Level {
     Linearizable,
     /// Everything that was acknowledged anywhere longer ago than this.
     Within(Duration),
-}
-
-/// A command's place in the log, and its answer.
-pub(super) struct Done {
-    pub index: LogIndex,
-    pub term: Term,
-    pub reply: Reply,
 }
 
 pub(super) fn unexpected(reply: &Reply) -> Answer {
@@ -74,7 +69,7 @@ impl Shared {
     }
 
     /// Has a command carried out; a refusal of the model is an error.
-    pub(super) async fn propose(&self, command: &Command) -> Result<Done, Answer> {
+    pub(super) async fn propose(&self, command: &Command) -> Result<Applied<Reply>, Answer> {
         let command = keys::encode(command);
         let bytes_max = self.config.request_bytes_max;
         if command.len() > bytes_max {
@@ -86,7 +81,7 @@ impl Shared {
         let applied = self.handle.propose::<Keys>(command).await?;
         match applied.reply {
             Reply::Refused { error, .. } => Err(error.into()),
-            reply => Ok(Done { index: applied.index, term: applied.term, reply }),
+            _ => Ok(applied),
         }
     }
 
@@ -98,7 +93,7 @@ impl Shared {
             return Ok(());
         }
         let leader = self.leader_member();
-        let address = leader.as_ref().map(|leader| self.http_address(leader));
+        let address = leader.as_ref().map(http_address);
         if !forward {
             self.config.console.log("Not a leader, do nothing");
             return Err(Answer::not_leader(address.as_deref()));
@@ -135,14 +130,7 @@ impl Shared {
             Some(seconds) => Some(self.lease_for(seconds).await?),
             None => None,
         };
-        let put = Put {
-            key: self.key(key),
-            value: Bytes::copy_from_slice(value),
-            lease: lease.map_or(0, |(id, _)| id),
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        };
+        let put = Put::new(self.key(key), Bytes::copy_from_slice(value), lease.map_or(0, |(id, _)| id));
         let done = self.propose(&Command::Put(put)).await?;
         let Reply::Put(_) = done.reply else { return Err(unexpected(&done.reply)) };
         let mut answer = json!({ "key": shown(key), "index": done.index.0, "term": done.term.0 });
@@ -176,13 +164,11 @@ impl Shared {
             Level::Within(age) => self.round_began().is_some_and(|began| began.elapsed() <= age),
             Level::Linearizable => false,
         };
-        match local {
-            true => {
-                self.handle.check_serving()?;
-                Ok(self.handle.replayed().await?)
-            }
-            false => self.round().await,
+        if !local {
+            return self.round().await;
         }
+        self.handle.check_serving()?;
+        Ok(self.handle.replayed().await?)
     }
 
     /// When the newest quorum round began that this node has applied everything of: nothing that was acknowledged before
@@ -231,23 +217,8 @@ impl Shared {
             let reason = format!("there is no key {:?}", shown(key));
             return Err(Answer::error(StatusCode::NOT_FOUND, reason));
         };
-        let value = self.load(found.value).await?;
-        let answer = Answer::value(value);
+        let answer = Answer::value(answers::value(&self.handle, found.value).await?);
         Ok(answer.with_header("x-revision", &found.meta.mod_revision.0.to_string()))
-    }
-
-    /// Reads a value, wherever it lies.
-    pub(super) async fn load(&self, value: Value) -> Result<Bytes, Answer> {
-        let unreadable = |reason: String| Answer::from(KeysError::Unreadable { reason });
-        match value {
-            Value::Here(bytes) => Ok(bytes),
-            Value::Absent => Ok(Bytes::new()),
-            Value::At(at) => {
-                let body = self.handle.load(at).await.map_err(|error| unreadable(error.to_string()))?;
-                let (_, value) = value_of_body(&body).map_err(|error| unreadable(error.to_string()))?;
-                Ok(value)
-            }
-        }
     }
 
     pub(super) async fn keys(&self, parameters: &Parameters) -> Result<Answer, Answer> {

@@ -86,21 +86,24 @@ fn raft_address(member: &Member) -> &str {
     url.split_once("://").map_or(url, |(_, address)| address)
 }
 
+/// Where a node takes requests; empty until it said so itself.
+pub(super) fn http_address(member: &Member) -> String {
+    member.client_urls.first().cloned().unwrap_or_default()
+}
+
 fn join_failed(error: JoinError) -> Answer {
     match error {
         JoinError::Unreachable { .. } => Answer::error(StatusCode::BAD_GATEWAY, error),
         JoinError::Refused(JoinRefusal::Nameless) => Answer::bad_request(&error.to_string()),
-        JoinError::Refused(refusal) => refused(&refusal),
-        JoinError::Request(error) => error.into(),
-    }
-}
-
-fn refused(refusal: &JoinRefusal) -> Answer {
-    match refusal {
-        JoinRefusal::Cluster(
-            MembershipRefusal::InProgress | MembershipRefusal::TooManyJoining | MembershipRefusal::Unhealthy,
+        JoinError::Refused(
+            refusal @ JoinRefusal::Cluster(
+                MembershipRefusal::InProgress
+                | MembershipRefusal::TooManyJoining
+                | MembershipRefusal::Unhealthy,
+            ),
         ) => Answer::error(StatusCode::SERVICE_UNAVAILABLE, format!("{refusal}; try again")),
-        _ => Answer::conflict(refusal),
+        JoinError::Refused(refusal) => Answer::conflict(refusal),
+        JoinError::Request(error) => error.into(),
     }
 }
 
@@ -110,17 +113,12 @@ impl Shared {
         self.handle.members().iter().find(|member| member.id == leader).cloned()
     }
 
-    /// Where a node takes requests; empty until it said so itself.
-    pub(super) fn http_address(&self, member: &Member) -> String {
-        member.client_urls.first().cloned().unwrap_or_default()
-    }
-
     fn shown(&self, member: &Member, leader: Option<MemberId>) -> Value {
         json!({
             "node_id": member.name,
             "member_id": member.id.to_string(),
             "raft_addr": raft_address(member),
-            "http_addr": self.http_address(member),
+            "http_addr": http_address(member),
             "suffrage": suffrage(!member.is_learner),
             "leader": leader == Some(member.id),
         })
@@ -152,7 +150,7 @@ impl Shared {
         let Address { host, port } = address(parameters)?;
         console.info(&format!("Joining node {name} on host {host}:{port}"), JOINING_SOURCE);
         if let Some(leader) = self.leader_member().filter(|_| !self.handle.status().is_leader) {
-            let address = self.http_address(&leader);
+            let address = http_address(&leader);
             console.log(&format!("Not a leader, forwarding to {} at {address}", leader.name));
         }
         let scheme = if self.config.raft_https { "https" } else { "http" };

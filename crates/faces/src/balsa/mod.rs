@@ -72,9 +72,8 @@ const BODY_BYTES_MAX: usize = 64 << 20;
 
 /// The face. On a port with etcd3's it comes first. Both have `/readyz`: where that is to be etcd's, its
 /// [`Observation`](crate::etcd3::Observation) comes before this one.
-pub struct Balsa {
-    shared: Arc<Shared>,
-}
+#[derive(Clone)]
+pub struct Balsa(Arc<Shared>);
 
 struct Shared {
     handle: Handle,
@@ -91,7 +90,7 @@ impl Balsa {
         const OWN_RANGE: u64 = 1 << 47;
         let lease_ids = AtomicU64::new(crate::etcd3::lease::first_id(handle.identity().member) ^ OWN_RANGE);
         let round_began = Mutex::new(None);
-        Self { shared: Arc::new(Shared { handle, config, lease_ids, round_began }) }
+        Self(Arc::new(Shared { handle, config, lease_ids, round_began }))
     }
 }
 
@@ -101,13 +100,11 @@ impl Face for Balsa {
     }
 
     fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
-        Arc::new(OnThread(Arc::clone(&self.shared)))
+        Arc::new(self.clone())
     }
 }
 
-struct OnThread(Arc<Shared>);
-
-impl ThreadFace for OnThread {
+impl ThreadFace for Balsa {
     fn traced_as(&self) -> Option<&'static str> {
         Some("balsa")
     }

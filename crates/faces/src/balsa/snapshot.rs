@@ -28,6 +28,7 @@ use serde_json::{Map, Value, json};
 use super::keys::{shown, unexpected};
 use super::parameters::Parameters;
 use super::{Answer, Shared};
+use crate::etcd3::answers;
 use crate::listener::{Outgoing, outgoing};
 
 const FORMAT: &str = "balsa-snapshot";
@@ -129,7 +130,7 @@ impl Shared {
             sending.with_ttl += 1;
             return Ok(());
         }
-        let Ok(value) = self.load(kv.value).await else {
+        let Ok(value) = answers::value(&self.handle, kv.value).await else {
             return Err(format!("the value of key {:?} can't be read", shown(&kv.key)));
         };
         let mut line = Map::new();
@@ -182,14 +183,7 @@ impl Shared {
         while !rest.is_empty() {
             let (batch, next) = rest.split_at(batch_len(rest, from.len(), bytes_max));
             let put = |(key, value): &(Vec<u8>, Vec<u8>)| {
-                Op::Put(Put {
-                    key: [&from[..], key].concat().into(),
-                    value: Bytes::copy_from_slice(value),
-                    lease,
-                    prev_kv: false,
-                    ignore_value: false,
-                    ignore_lease: false,
-                })
+                Op::Put(Put::new([&from[..], key].concat().into(), Bytes::copy_from_slice(value), lease))
             };
             let txn = Txn { compare: vec![], success: batch.iter().map(put).collect(), failure: vec![] };
             self.propose(&Command::Txn(txn)).await.map_err(Answer::changed_nothing)?;

@@ -9,9 +9,10 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use quorate_ids::Revision;
 use quorate_member::Handle;
 use quorate_models::keys::{
-    DeleteReply, KeyMeta, KeyValue, KeysError, OpReply, PutReply, RangeReply, TxnReply, Value, value_of_body,
+    DeleteReply, KeyMeta, KeyValue, KeysError, OpReply, PutReply, RangeReply, TxnReply, Value, unreadable,
+    value_in,
 };
-use quorate_store::{Location, Pin};
+use quorate_store::Pin;
 use quorate_wire::etcdserverpb as pb;
 use quorate_wire::mvccpb;
 
@@ -24,16 +25,11 @@ pub fn signed(revision: Revision) -> i64 {
 }
 
 /// Reads a value, wherever it lies.
-pub async fn value(handle: &Handle, value: Value) -> Result<Bytes, Status> {
+pub async fn value(handle: &Handle, value: Value) -> Result<Bytes, KeysError> {
     match value {
         Value::Here(bytes) => Ok(bytes),
         Value::Absent => Ok(Bytes::new()),
-        Value::At(at) => {
-            let unreadable = |reason: String| Status::from(KeysError::Unreadable { reason });
-            let body = handle.load(at).await.map_err(|error| unreadable(error.to_string()))?;
-            let (_, value) = value_of_body(&body).map_err(|error| unreadable(error.to_string()))?;
-            Ok(value)
-        }
+        Value::At(at) => value_in(&handle.load(at).await.map_err(unreadable)?),
     }
 }
 
@@ -190,21 +186,16 @@ fn bytes_len(len: usize) -> usize {
     if len == 0 { 0 } else { TAG_BYTES + encoded_len_varint(len as u64) + len }
 }
 
-fn put_number(out: &mut impl BufMut, tag: u32, number: u64) {
+pub fn put_number(out: &mut impl BufMut, tag: u32, number: u64) {
     if number != 0 {
         encode_key(tag, WireType::Varint, out);
         encode_varint(number, out);
     }
 }
 
-fn put_len(out: &mut impl BufMut, tag: u32, len: usize) {
+pub fn put_len(out: &mut impl BufMut, tag: u32, len: usize) {
     encode_key(tag, WireType::LengthDelimited, out);
     encode_varint(len as u64, out);
-}
-
-/// The length of the value in the body at `at`: behind the key and its length.
-fn value_len_at(key_len: usize, at: Location) -> Option<usize> {
-    (at.len as usize).checked_sub(encoded_len_varint(key_len as u64) + key_len)
 }
 
 /// What a value takes, known without reading it.
@@ -213,7 +204,10 @@ pub fn value_len(kv: &KeyValue) -> Option<usize> {
     match &kv.value {
         Value::Here(value) => Some(value.len()),
         Value::Absent => Some(0),
-        Value::At(at) => value_len_at(kv.key.len(), *at),
+        // In a body it stands behind the key and its length.
+        Value::At(at) => {
+            (at.len as usize).checked_sub(encoded_len_varint(kv.key.len() as u64) + kv.key.len())
+        }
     }
 }
 
@@ -234,8 +228,8 @@ pub fn version_len(key_len: usize, meta: &KeyMeta, value_len: usize) -> usize {
         + number_len(meta.lease as u64)
 }
 
-/// Writes what stands before the value's bytes.
-fn put_before_value(out: &mut impl BufMut, kv: &KeyValue, value_len: usize) {
+/// Writes a version whose value is at hand.
+pub fn put_key_value(out: &mut impl BufMut, kv: &KeyValue, value: &[u8]) {
     if !kv.key.is_empty() {
         put_len(out, tag::KV_KEY, kv.key.len());
         out.put_slice(&kv.key);
@@ -243,15 +237,10 @@ fn put_before_value(out: &mut impl BufMut, kv: &KeyValue, value_len: usize) {
     put_number(out, tag::KV_CREATE, kv.meta.create_revision.0);
     put_number(out, tag::KV_MOD, kv.meta.mod_revision.0);
     put_number(out, tag::KV_VERSION, kv.meta.version);
-    if value_len > 0 {
-        put_len(out, tag::KV_VALUE, value_len);
+    if !value.is_empty() {
+        put_len(out, tag::KV_VALUE, value.len());
+        out.put_slice(value);
     }
-}
-
-/// Writes a version whose value is at hand.
-pub fn put_key_value(out: &mut impl BufMut, kv: &KeyValue, value: &[u8]) {
-    put_before_value(out, kv, value.len());
-    out.put_slice(value);
     put_number(out, tag::KV_LEASE, kv.meta.lease as u64);
 }
 
@@ -275,10 +264,7 @@ impl RangeAnswer {
         let mut len = TAG_BYTES + encoded_len_varint(header_len as u64) + header_len;
         len += number_len(more.into()) + number_len(count);
         for kv in &kvs {
-            let Some(value_len) = value_len(kv) else {
-                let reason = "a record is shorter than its key".to_owned();
-                return Err(KeysError::Unreadable { reason }.into());
-            };
+            let value_len = value_len(kv).ok_or_else(|| unreadable("a record is shorter than its key"))?;
             let kv_len = key_value_len(kv, value_len);
             len += TAG_BYTES + encoded_len_varint(kv_len as u64) + kv_len;
         }

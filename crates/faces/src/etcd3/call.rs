@@ -17,7 +17,8 @@ use super::errors::{
 use super::methods::{Demand, Kind, Method, Retry, at_path};
 use super::metrics::Started;
 use super::pauses::Pauses;
-use super::{Thread, kv, slow, watch};
+use super::traces::Open;
+use super::{Thread, slow, streams, watch};
 use crate::grpc::{self, Messages};
 use crate::listener::{Body, Outgoing, RequestBody, Taken, outgoing};
 
@@ -60,18 +61,13 @@ pub async fn answer(thread: Arc<Thread>, request: Request<RequestBody>) -> Respo
         return grpc::response_status(&Status::with(Code::Unimplemented, text));
     };
     let mut started = thread.shared.metrics.start(method);
-    started.trace = thread
-        .shared
-        .config
-        .traces
-        .as_ref()
-        .and_then(|traces| super::traces::Open::begin(traces, method, &head.headers));
+    let config = &thread.shared.config;
+    started.trace = config.traces.as_ref().and_then(|traces| Open::begin(traces, method, &head.headers));
     let client_version = head.headers.get("client-api-version").and_then(|version| version.to_str().ok());
     thread.shared.metrics.requests.called(method.entry().kind, client_version);
     if let Err(status) = thread.admit(method, &head.headers) {
         return started.refuse(&status);
     }
-    let config = &thread.shared.config;
     let messages = Messages::new(body, config.message_bytes_max(), config.bodies.share());
     let time = match grpc::timeout(&head.headers) {
         Ok(time) => time,
@@ -103,29 +99,13 @@ pub async fn answer(thread: Arc<Thread>, request: Request<RequestBody>) -> Respo
             };
             respond(&thread, answer, started)
         }
+        _ if method == Method::Watch => {
+            let needs_leader = needs_leader(&head.headers);
+            watch::serve(thread, head, messages, started, needs_leader)
+        }
         // On the heap, so that unary calls do not carry room for it.
-        Kind::ServerStream | Kind::Bidi => Box::pin(stream(thread, method, head, messages, started)).await,
-    }
-}
-
-async fn stream(
-    thread: Arc<Thread>,
-    method: Method,
-    head: ::http::request::Parts,
-    messages: Messages<RequestBody>,
-    mut started: Started,
-) -> Response<Body> {
-    let needs_leader = needs_leader(&head.headers);
-    match method {
-        Method::Watch => watch::serve(thread, head, messages, started, needs_leader),
-        Method::LeaseKeepAlive => super::lease::serve_keep_alives(thread, head, messages, started),
-        Method::HealthWatch => super::health::watch(thread, messages, started).await,
-        Method::Observe => super::elections::observe(thread, head, messages, started).await,
-        Method::Snapshot => super::snapshot::serve(thread, messages, started).await,
-        Method::RangeStream => kv::range_stream(thread, head, messages, started).await,
-        _ => {
-            let status = not_supported(method.entry().path);
-            started.refuse(&status)
+        Kind::ServerStream | Kind::Bidi => {
+            Box::pin(streams::serve(thread, method, head, messages, started)).await
         }
     }
 }
@@ -153,20 +133,6 @@ fn respond(thread: &Arc<Thread>, answer: Result<Answer, Status>, mut started: St
             grpc::response(body)
         }
         Err(status) => started.refuse(&status),
-    }
-}
-
-/// A call that was answered in a stream ends, for its client and in the metrics.
-pub(super) fn end_stream(outgoing: &Outgoing, started: &mut Started, ended: Result<(), Status>) {
-    match ended {
-        Ok(()) => {
-            started.end(Code::Ok);
-            outgoing.finish(grpc::trailers_ok());
-        }
-        Err(status) => {
-            started.end(status.code);
-            outgoing.finish(grpc::trailers(&status));
-        }
     }
 }
 

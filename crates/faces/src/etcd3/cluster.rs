@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quorate_ids::MemberId;
+use quorate_ids::{MemberId, Revision};
 use quorate_replica::membership::member_id;
 use quorate_replica::{Member, MembershipRequest};
 use quorate_wire::etcdserverpb as pb;
@@ -45,7 +45,7 @@ impl Thread {
         if request.linearizable {
             self.handle().read_index().await?;
         }
-        let header = Some(self.header_without_revision());
+        let header = Some(self.header(Revision::ZERO));
         Ok(Answer::message(&pb::MemberListResponse { header, members: messages(&self.handle().members()) }))
     }
 
@@ -62,13 +62,13 @@ impl Thread {
         };
         let members = self.handle().change_membership(add).await?;
         let member = members.iter().find(|member| member.id == id).map(message);
-        let header = Some(self.header_without_revision());
+        let header = Some(self.header(Revision::ZERO));
         Ok(Answer::message(&pb::MemberAddResponse { header, member, members: messages(&members) }))
     }
 
     pub(super) async fn member_remove(&self, request: &pb::MemberRemoveRequest) -> Result<Answer, Status> {
         let members = self.change(MembershipRequest::Remove { id: MemberId(request.id) }).await?;
-        let header = Some(self.header_without_revision());
+        let header = Some(self.header(Revision::ZERO));
         Ok(Answer::message(&pb::MemberRemoveResponse { header, members }))
     }
 
@@ -76,7 +76,7 @@ impl Thread {
         check_urls(&request.peer_ur_ls)?;
         let update = MembershipRequest::Update { id: MemberId(request.id), peer_urls: request.peer_ur_ls };
         let members = self.change(update).await?;
-        let header = Some(self.header_without_revision());
+        let header = Some(self.header(Revision::ZERO));
         Ok(Answer::message(&pb::MemberUpdateResponse { header, members }))
     }
 
@@ -85,7 +85,7 @@ impl Thread {
         let refusal = outcome.as_ref().err().map(|status| &*status.message);
         self.shared.metrics.requests.promotion_ended(refusal);
         let members = outcome?;
-        let header = Some(self.header_without_revision());
+        let header = Some(self.header(Revision::ZERO));
         Ok(Answer::message(&pb::MemberPromoteResponse { header, members }))
     }
 

@@ -1,27 +1,19 @@
 //! Service Election: who leads is first in the queue of an election's name; its key's value is its proclamation.
 
-use std::sync::Arc;
-
-use ::http::Response;
-use ::http::request::Parts;
 use bytes::Bytes;
 use quorate_ids::Revision;
-use quorate_models::keys::{KeyValue, Reply, TxnReply};
+use quorate_models::keys::{KeyValue, Op, Put, TxnReply};
 use quorate_wire::v3electionpb as pb;
 
-use super::Thread;
 use super::access::Call;
 use super::answers;
 use super::call::Answer;
 use super::errors::{
-    CANCELED, ELECTION_NO_LEADER, ELECTION_NOT_LEADER, MISSING_LEADER_KEY, NOT_SUPPORTED_FOR_LEARNER,
-    STOPPED, Status,
+    CANCELED, ELECTION_NO_LEADER, ELECTION_NOT_LEADER, EMPTY_KEY, MISSING_LEADER_KEY, Status,
 };
-use super::kv::unexpected;
-use super::metrics::Started;
-use super::queues::{Name, delete, if_created, put};
-use crate::grpc::{self, Messages};
-use crate::listener::{Body, Outgoing, RequestBody, outgoing};
+use super::queues::{Name, delete, if_created};
+use super::streams::Stream;
+use crate::grpc;
 
 /// Proclamations that wait for one client; a slower one gets the newest.
 const QUEUED_BYTES_MAX: usize = 64 * 1024;
@@ -60,23 +52,15 @@ impl Call<'_> {
         lease: i64,
         value: Bytes,
     ) -> Result<Revision, Status> {
-        let reply = self.if_leader(key, created, put(key, value, lease)).await?;
+        let reply = self.if_leader(key, created, Op::Put(Put::new(key.clone(), value, lease))).await?;
         if reply.succeeded { Ok(reply.revision) } else { Err(ELECTION_NOT_LEADER) }
     }
 
-    async fn if_leader(
-        &self,
-        key: &Bytes,
-        created: Revision,
-        op: quorate_models::keys::Op,
-    ) -> Result<TxnReply, Status> {
+    async fn if_leader(&self, key: &Bytes, created: Revision, op: Op) -> Result<TxnReply, Status> {
         if key.is_empty() {
-            return Err(super::errors::EMPTY_KEY);
+            return Err(EMPTY_KEY);
         }
-        match self.propose(&if_created(key, created, op)).await? {
-            Reply::Txn(reply) => Ok(reply),
-            other => Err(unexpected(&other)),
-        }
+        self.propose_txn(if_created(key, created, op)).await
     }
 
     pub(super) async fn proclaim(&self, request: pb::ProclaimRequest) -> Result<Answer, Status> {
@@ -105,27 +89,27 @@ impl Call<'_> {
         let mut reply = self.read(&name.first()).await?;
         Ok((reply.revision, reply.kvs.pop()))
     }
+}
 
+impl Stream<'_> {
     /// Tells the leader's proclamation, and each newer one that the client has time for.
-    async fn observe(&self, name: &Name, outgoing: &Outgoing, started: &mut Started) -> Result<(), Status> {
-        self.read_index_patiently().await?;
-        let waiting = self.waits.on(name.prefix());
+    pub(super) async fn observe(&self, request: &pb::LeaderRequest) -> Result<(), Status> {
+        let (call, name) = (&self.call, Name::new(&request.name));
+        call.read_index_patiently().await?;
+        let waiting = call.waits.on(name.prefix());
         let mut told = Revision::ZERO;
         loop {
             let change = waiting.change();
-            let pin = self.handle().store().pin();
-            let (revision, leader) = self.first(name).await?;
+            let pin = call.handle().store().pin();
+            let (revision, leader) = call.first(&name).await?;
             // The next leader's key may be older than what the last one proclaimed: only equality says nothing new.
             if let Some(leader) = leader.filter(|leader| leader.meta.mod_revision != told) {
                 told = leader.meta.mod_revision;
-                let kv = answers::key_value(self.handle(), leader).await?;
-                let response = pb::LeaderResponse { header: Some(self.header(revision)), kv: Some(kv) };
-                let message = grpc::framed(&response);
-                started.sent(message.len());
-                outgoing.push(message);
+                let kv = Some(answers::key_value(call.handle(), leader).await?);
+                self.push(grpc::framed(&pb::LeaderResponse { header: Some(call.header(revision)), kv }));
             }
             drop(pin);
-            if !outgoing.below(QUEUED_BYTES_MAX).await {
+            if !self.outgoing.below(QUEUED_BYTES_MAX).await {
                 return Err(CANCELED);
             }
             change.await;
@@ -135,41 +119,4 @@ impl Call<'_> {
 
 fn revision_of(leader: &pb::LeaderKey) -> Revision {
     Revision(u64::try_from(leader.rev).unwrap_or(u64::MAX))
-}
-
-/// Serves one observer.
-pub(super) async fn observe(
-    thread: Arc<Thread>,
-    head: Parts,
-    mut messages: Messages<RequestBody>,
-    mut started: Started,
-) -> Response<Body> {
-    let request = async {
-        let message = messages.only().await?;
-        started.received(message.len());
-        let request: pb::LeaderRequest = grpc::decode(message)?;
-        if thread.handle().status().is_learner {
-            return Err(NOT_SUPPORTED_FOR_LEARNER);
-        }
-        Ok(request)
-    }
-    .await;
-    let request = match request {
-        Ok(request) => request,
-        Err(status) => return started.refuse(&status),
-    };
-    let (outgoing, body) = outgoing();
-    tokio::spawn(async move {
-        let name = Name::new(&request.name);
-        let call = Call { thread: &thread, head: &head };
-        let ended = tokio::select! {
-            ended = call.observe(&name, &outgoing, &mut started) => ended,
-            () = thread.stopping.begun() => Err(STOPPED),
-            () = outgoing.gone() => Err(CANCELED),
-        };
-        let status = ended.err().unwrap_or(CANCELED);
-        started.end(status.code);
-        outgoing.finish(grpc::trailers(&status));
-    });
-    grpc::response(body)
 }

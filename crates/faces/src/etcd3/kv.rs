@@ -1,28 +1,24 @@
 //! Service KV.
 
-use std::sync::Arc;
 use std::time::Instant;
 
-use ::http::Response;
-use ::http::request::Parts;
 use quorate_ids::Revision;
 use quorate_models::keys::{
     self, Command, KeysError, Progress, RANGE_SLICE_KEYS, RangeQuery, RangeReply, RangeResume, ReadStep,
     ReadTxn, Reply, SortOrder, SortTarget, Txn, TxnReply, Value, current_revision, finish_range, range_slice,
-    resolve_revision,
+    resolve_revision, unreadable,
 };
 use quorate_wire::etcdserverpb as pb;
 
 use super::access::{Call, Need};
 use super::answers::{self, RangeAnswer};
-use super::call::{Answer, end_stream};
+use super::call::Answer;
 use super::errors::{CANCELED, Code, NOT_SUPPORTED_FOR_LEARNER, Status, made_but};
 use super::methods::Method;
-use super::metrics::Started;
 use super::pauses::Pauses;
-use super::{Thread, requests};
-use crate::grpc::{self, Messages};
-use crate::listener::{Body, Outgoing, RequestBody, outgoing};
+use super::requests;
+use super::streams::Stream;
+use crate::grpc;
 
 /// Keys in the first message of a streamed range; each next one doubles while messages stay small.
 const STREAM_KEYS_FIRST: u64 = 10;
@@ -96,14 +92,8 @@ impl Call<'_> {
                 kv.value = Value::Here(answers::value(self.handle(), value).await?);
             }
         }
-        finish_range(query, resume, current, &mut |value| match value {
-            Value::Here(bytes) => Ok(bytes.clone()),
-            Value::Absent => Ok(bytes::Bytes::new()),
-            Value::At(_) => {
-                let reason = "a value to sort by was not read".to_owned();
-                Err(KeysError::Unreadable { reason }.into())
-            }
-        })
+        let not_read = |_| unreadable("a value to sort by was not read").into();
+        finish_range(query, resume, current, &mut |value| value.at_hand().map_err(not_read))
     }
 
     pub(super) async fn put(&self, request: pb::PutRequest) -> Result<Answer, Status> {
@@ -162,18 +152,20 @@ impl Call<'_> {
     }
 
     async fn write_txn(&self, txn: Txn) -> Result<Answer, Status> {
-        if requests::puts(&txn) {
+        if txn.puts() {
             self.check_space()?;
         } else {
             self.shared.alarms.check(self.handle())?;
         }
+        let reply = self.propose_txn(txn).await?;
+        let header = self.header(reply.revision);
+        let taken = self.shared.answer_bytes.take(2 * answers::txn_bytes(&reply)).map_err(made_but)?;
+        Ok(Answer::held(&answers::txn(self.handle(), Some(header), reply).await?, taken))
+    }
+
+    pub(super) async fn propose_txn(&self, txn: Txn) -> Result<TxnReply, Status> {
         match self.propose(&Command::Txn(txn)).await? {
-            Reply::Txn(reply) => {
-                let header = self.header(reply.revision);
-                let taken =
-                    self.shared.answer_bytes.take(2 * answers::txn_bytes(&reply)).map_err(made_but)?;
-                Ok(Answer::held(&answers::txn(self.handle(), Some(header), reply).await?, taken))
-            }
+            Reply::Txn(reply) => Ok(reply),
             other => Err(unexpected(&other)),
         }
     }
@@ -202,10 +194,7 @@ impl Call<'_> {
                 Ok(ReadStep::More) => {}
                 Ok(ReadStep::Need(bodies)) => {
                     for at in bodies {
-                        let body = self.handle().load(at).await.map_err(|error| {
-                            Status::from(KeysError::Unreadable { reason: error.to_string() })
-                        })?;
-                        reading.loaded(at, body);
+                        reading.loaded(at, self.handle().load(at).await.map_err(unreadable)?);
                     }
                 }
                 Err(KeysError::Compacted { asked, .. }) if asked == reading.revision() => return Ok(None),
@@ -240,9 +229,7 @@ impl Call<'_> {
             other => Err(unexpected(&other)),
         }
     }
-}
 
-impl Call<'_> {
     /// Waits until this member has forgotten what the compaction of a revision allows to.
     async fn forgotten(&self, revision: Revision) -> Result<(), Status> {
         while keys::forgotten_revision(&self.handle().store().read()) < revision {
@@ -253,42 +240,18 @@ impl Call<'_> {
         }
         Ok(())
     }
-}
 
-/// A range in messages of growing size, all at one revision.
-pub(super) async fn range_stream(
-    thread: Arc<Thread>,
-    head: Parts,
-    mut messages: Messages<RequestBody>,
-    mut started: Started,
-) -> Response<Body> {
-    let query = async {
-        let message = messages.only().await?;
-        started.received(message.len());
-        let request: pb::RangeRequest = grpc::decode(message)?;
+    /// The range that is to be streamed, if it may be.
+    pub(super) async fn range_to_stream(&self, request: pb::RangeRequest) -> Result<RangeQuery, Status> {
         let (query, serializable) = requests::range(request)?;
         check_streamable(&query)?;
-        if !serializable && thread.handle().status().is_learner {
+        if !serializable && self.handle().status().is_learner {
             return Err(NOT_SUPPORTED_FOR_LEARNER);
         }
-        let call = Call { thread: &thread, head: &head };
-        call.may_read(serializable).await?;
+        self.may_read(serializable).await?;
         // Refused before an answer begins.
-        call.authorise(&Need::Read(&query.key, &query.end)).await?;
+        self.authorise(&Need::Read(&query.key, &query.end)).await?;
         Ok(query)
-    }
-    .await;
-    match query {
-        Ok(query) => {
-            let (outgoing, body) = outgoing();
-            tokio::spawn(async move {
-                let call = Call { thread: &thread, head: &head };
-                let ended = send_stream(&call, query, &outgoing, &mut started).await;
-                end_stream(&outgoing, &mut started, ended);
-            });
-            grpc::response(body)
-        }
-        Err(status) => started.refuse(&status),
     }
 }
 
@@ -302,50 +265,29 @@ fn check_streamable(query: &RangeQuery) -> Result<(), Status> {
     if !as_it_comes {
         return Err(Status::new(Code::Unimplemented, "RangeStream does not support custom sort orders"));
     }
-    let bounds = [
-        query.min_mod_revision,
-        query.max_mod_revision,
-        query.min_create_revision,
-        query.max_create_revision,
-    ];
-    if bounds.iter().any(|bound| *bound != Revision::ZERO) {
+    if query.filtered() {
         return Err(Status::new(Code::Unimplemented, "RangeStream does not support revision filters"));
     }
     Ok(())
 }
 
-/// What a range is streamed through.
-struct Stream<'a> {
-    call: &'a Call<'a>,
-    outgoing: &'a Outgoing,
-    started: &'a mut Started,
-    /// Keys in the next message.
-    keys: u64,
-}
-
-async fn send_stream(
-    call: &Call<'_>,
-    query: RangeQuery,
-    outgoing: &Outgoing,
-    started: &mut Started,
-) -> Result<(), Status> {
-    let _pin = call.handle().store().pin();
-    let mut stream = Stream { call, outgoing, started, keys: STREAM_KEYS_FIRST };
-    if query.sort_target == SortTarget::Key || query.count_only {
-        stream.send_in_key_order(query).await
-    } else {
-        let reply = call.read(&query).await?;
-        stream.send_found(reply).await
-    }
-}
-
 impl Stream<'_> {
+    /// A range in messages of growing size, all at one revision.
+    pub(super) async fn range(&self, query: RangeQuery) -> Result<(), Status> {
+        let _pin = self.call.handle().store().pin();
+        if query.sort_target == SortTarget::Key || query.count_only {
+            self.send_in_key_order(query).await
+        } else {
+            self.send_found(self.call.read(&query).await?).await
+        }
+    }
+
     /// Sends one range after the other, each from where the last one ended.
-    async fn send_in_key_order(&mut self, mut query: RangeQuery) -> Result<(), Status> {
+    async fn send_in_key_order(&self, mut query: RangeQuery) -> Result<(), Status> {
         let mut left = if query.limit == 0 { u64::MAX } else { query.limit };
-        let (mut count, mut current) = (None, None);
+        let (mut count, mut current, mut keys) = (None, None, STREAM_KEYS_FIRST);
         loop {
-            query.limit = left.min(self.keys);
+            query.limit = left.min(keys);
             let reply = self.call.read(&query).await?;
             // The whole range's count and the store's revision are those of the first slice.
             let count = *count.get_or_insert(reply.count);
@@ -358,7 +300,7 @@ impl Stream<'_> {
             if let Some(kv) = reply.kvs.last() {
                 query.key = [&kv.key[..], b"\0"].concat().into();
             }
-            self.send(RangeReply { count, revision, ..reply }, last).await?;
+            self.send_part(RangeReply { count, revision, ..reply }, last, &mut keys).await?;
             if last {
                 return Ok(());
             }
@@ -366,34 +308,30 @@ impl Stream<'_> {
     }
 
     /// Sends what was found at once, because its order is another than that of the keys.
-    async fn send_found(&mut self, reply: RangeReply) -> Result<(), Status> {
+    async fn send_found(&self, reply: RangeReply) -> Result<(), Status> {
         let RangeReply { revision, kvs, more, count } = reply;
-        let mut kvs = kvs.into_iter();
+        let (mut kvs, mut keys) = (kvs.into_iter(), STREAM_KEYS_FIRST);
         loop {
-            let some = kvs.by_ref().take(usize::try_from(self.keys).unwrap_or(usize::MAX)).collect();
+            let some = kvs.by_ref().take(usize::try_from(keys).unwrap_or(usize::MAX)).collect();
             let last = kvs.len() == 0;
-            self.send(RangeReply { revision, kvs: some, more, count }, last).await?;
+            self.send_part(RangeReply { revision, kvs: some, more, count }, last, &mut keys).await?;
             if last {
                 return Ok(());
             }
         }
     }
 
-    /// Sends a message. The last has header, count and more.
-    async fn send(&mut self, reply: RangeReply, last: bool) -> Result<(), Status> {
+    /// Sends a message, and says how many `keys` the next one has. The last has header, count and more.
+    async fn send_part(&self, reply: RangeReply, last: bool, keys: &mut u64) -> Result<(), Status> {
         let header = last.then(|| self.call.header(reply.revision));
         let mut response = answers::range(self.call.handle(), header, reply).await?;
         if !last {
             (response.count, response.more) = (0, false);
         }
         let message = grpc::framed(&pb::RangeStreamResponse { range_response: Some(response) });
-        if message.len() < STREAM_QUEUED_BYTES_MAX / 2 {
-            self.keys = (self.keys * 2).min(STREAM_KEYS_MAX);
-        } else {
-            self.keys = (self.keys / 2).max(1);
-        }
-        self.started.sent(message.len());
-        if !self.outgoing.push(message) || !self.outgoing.below(STREAM_QUEUED_BYTES_MAX).await {
+        let is_small = message.len() < STREAM_QUEUED_BYTES_MAX / 2;
+        *keys = if is_small { (*keys * 2).min(STREAM_KEYS_MAX) } else { (*keys / 2).max(1) };
+        if !self.push(message) || !self.outgoing.below(STREAM_QUEUED_BYTES_MAX).await {
             return Err(CANCELED);
         }
         Ok(())

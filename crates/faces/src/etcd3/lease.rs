@@ -1,11 +1,8 @@
 //! Service Lease.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use ::http::Response;
-use ::http::request::Parts;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
@@ -14,14 +11,14 @@ use quorate_models::keys::tables::LEASES;
 use quorate_models::keys::{Command, Keys, LeaseAnswer, LeaseQuestion, RangeEnd, Reply, lease_keys, leases};
 use quorate_wire::etcdserverpb as pb;
 
-use super::Thread;
 use super::access::{Call, Need, Rights};
-use super::call::{Answer, end_stream};
-use super::errors::{CANCELED, LEASE_TTL_TOO_LARGE, PERMISSION_DENIED, STOPPED, Status};
+use super::call::Answer;
+use super::errors::{CANCELED, LEASE_TTL_TOO_LARGE, PERMISSION_DENIED, Status};
 use super::kv::unexpected;
 use super::metrics::Started;
+use super::streams::Stream;
 use crate::grpc::{self, Messages};
-use crate::listener::{Body, RequestBody, Taken, outgoing};
+use crate::listener::{RequestBody, Taken};
 
 /// What etcd allows at most, in seconds.
 const TTL_SECONDS_MAX: i64 = 9_000_000_000;
@@ -193,45 +190,27 @@ impl Call<'_> {
     }
 }
 
-/// Serves one stream of keep-alives. All that have come are asked for together, so that none waits for the answer to another;
-/// the answers keep the order.
-pub(super) fn serve_keep_alives(
-    thread: Arc<Thread>,
-    head: Parts,
-    mut messages: Messages<RequestBody>,
-    mut started: Started,
-) -> Response<Body> {
-    let (outgoing, body) = outgoing();
-    tokio::spawn(async move {
-        let call = Call { thread: &thread, head: &head };
-        let serve = async {
-            while outgoing.below(KEEP_ALIVES_QUEUED_BYTES_MAX).await {
-                let ids = next_keep_alives(&mut messages, &mut started).await?;
-                if ids.is_empty() {
-                    return Ok(());
-                }
-                for answer in join_all(ids.into_iter().map(|id| call.keep_alive(id))).await {
-                    let message = grpc::framed(&answer?);
-                    started.sent(message.len());
-                    outgoing.push(message);
-                }
+impl Stream<'_> {
+    /// Serves one stream of keep-alives. All that have come are asked for together, so that none waits for the answer to another;
+    /// the answers keep the order.
+    pub(super) async fn keep_alives(&self, mut messages: Messages<RequestBody>) -> Result<(), Status> {
+        while self.outgoing.below(KEEP_ALIVES_QUEUED_BYTES_MAX).await {
+            let ids = next_keep_alives(&mut messages, self.started).await?;
+            if ids.is_empty() {
+                return Ok(());
             }
-            Err(CANCELED)
-        };
-        let ended: Result<(), Status> = tokio::select! {
-            ended = serve => ended,
-            () = thread.stopping.begun() => Err(STOPPED),
-            () = outgoing.gone() => Err(CANCELED),
-        };
-        end_stream(&outgoing, &mut started, ended);
-    });
-    grpc::response(body)
+            for answer in join_all(ids.into_iter().map(|id| self.call.keep_alive(id))).await {
+                self.push(grpc::framed(&answer?));
+            }
+        }
+        Err(CANCELED)
+    }
 }
 
 /// Waits for a keep-alive and takes those that have come with it. None: the client sends no more.
 async fn next_keep_alives(
     messages: &mut Messages<RequestBody>,
-    started: &mut Started,
+    started: &Started,
 ) -> Result<Vec<i64>, Status> {
     let mut ids = Vec::new();
     while ids.len() < KEEP_ALIVES_TOGETHER_MAX {

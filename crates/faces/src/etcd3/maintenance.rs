@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use quorate_ids::{MemberId, Revision};
-use quorate_models::keys::{self, Command, HashScan, KeysError, KeysHash, Progress, Reply};
+use quorate_models::keys::{self, Command, KeysHash, Reply};
 use quorate_replica::MembershipRefusal;
 use quorate_wire::etcdserverpb as pb;
 use quorate_wire::etcdserverpb::alarm_request::AlarmAction;
@@ -74,14 +74,8 @@ impl Call<'_> {
     /// Hashes the whole key space, on a thread that may wait for the disk; the net thread goes on.
     async fn scan(&self, revision: Revision) -> Result<KeysHash, Status> {
         let store = self.handle().store().clone();
-        let scan = tokio::task::spawn_blocking(move || {
-            let _pin = store.pin();
-            let mut scan = HashScan::start(&store, revision)?;
-            while scan.step(&store)? == Progress::More {
-                std::thread::yield_now();
-            }
-            Ok::<_, KeysError>(scan.result())
-        });
+        let scan =
+            tokio::task::spawn_blocking(move || keys::hash_kv(&store, revision, std::thread::yield_now));
         let joined = scan.await.map_err(|error| {
             Status::with(Code::Internal, format!("etcdserver: hashing the keys failed: {error}"))
         })?;
@@ -95,7 +89,7 @@ impl Call<'_> {
     pub(super) async fn hash(&self, _request: &pb::HashRequest) -> Result<Answer, Status> {
         let since = Instant::now();
         let scanned = self.scan(Revision::ZERO).await?;
-        self.shared.metrics.requests.hashed(since.elapsed(), false);
+        self.shared.metrics.requests.hash_seconds.observe(since.elapsed().as_secs_f64());
         let header = Some(self.header(scanned.revision));
         Ok(Answer::message(&pb::HashResponse { header, hash: scanned.hash }))
     }
@@ -104,7 +98,7 @@ impl Call<'_> {
         let revision = Revision(u64::try_from(request.revision).unwrap_or(0));
         let since = Instant::now();
         let scanned = self.scan(revision).await?;
-        self.shared.metrics.requests.hashed(since.elapsed(), true);
+        self.shared.metrics.requests.hash_kv_seconds.observe(since.elapsed().as_secs_f64());
         Ok(Answer::message(&pb::HashKvResponse {
             header: Some(self.header(scanned.revision)),
             hash: scanned.hash,
@@ -155,35 +149,24 @@ impl Call<'_> {
             |what: &str| Status::with(Code::InvalidArgument, format!("etcdserver: unknown alarm {what}"));
         let action = AlarmAction::try_from(request.action).map_err(|_| invalid("action"))?;
         let alarm = pb::AlarmType::try_from(request.alarm).map_err(|_| invalid("type"))?;
-        let raised = || keys::alarms(&self.handle().store().read());
-        let wanted = |member: u64, kind: u8| {
-            (request.member_id == 0 || request.member_id == member)
-                && (alarm == pb::AlarmType::None || kind_of(alarm) == kind)
-        };
         if action != AlarmAction::Get {
             self.authorise(&Need::Root).await?;
         }
-        let alarms: Vec<(u64, u8)> = match action {
-            AlarmAction::Get => raised()
-                .into_iter()
-                .filter(|(_, kind)| alarm == pb::AlarmType::None || kind_of(alarm) == *kind)
-                .collect(),
+        // The log has the numbers that messages have. `None`: of any kind.
+        let kind = (alarm != pb::AlarmType::None).then_some(alarm as u8);
+        let mut alarms = keys::alarms(&self.handle().store().read());
+        alarms.retain(|(_, raised)| kind.is_none_or(|kind| kind == *raised));
+        match action {
+            AlarmAction::Get => {}
             AlarmAction::Activate => {
-                if alarm == pb::AlarmType::None {
-                    Vec::new()
-                } else {
-                    let changed = vec![(request.member_id, kind_of(alarm))];
-                    self.change_alarms(&changed, true).await?;
-                    changed
-                }
+                alarms = Vec::from_iter(kind.map(|kind| (request.member_id, kind)));
+                self.change_alarms(&alarms, true).await?;
             }
             AlarmAction::Deactivate => {
-                let changed: Vec<_> =
-                    raised().into_iter().filter(|(member, kind)| wanted(*member, *kind)).collect();
-                self.change_alarms(&changed, false).await?;
-                changed
+                alarms.retain(|(member, _)| request.member_id == 0 || request.member_id == *member);
+                self.change_alarms(&alarms, false).await?;
             }
-        };
+        }
         let alarms = alarms
             .into_iter()
             .map(|(member_id, alarm)| pb::AlarmMember { member_id, alarm: i32::from(alarm) })
@@ -214,14 +197,6 @@ fn minor_of(version: &str) -> Option<(u64, u64)> {
     match numbers.collect::<Option<Vec<_>>>()?[..] {
         [major, minor] | [major, minor, _] => Some((major, minor)),
         _ => None,
-    }
-}
-
-fn kind_of(alarm: pb::AlarmType) -> u8 {
-    match alarm {
-        pb::AlarmType::None => 0,
-        pb::AlarmType::Nospace => ALARM_NO_SPACE,
-        pb::AlarmType::Corrupt => ALARM_CORRUPT,
     }
 }
 

@@ -4,23 +4,27 @@
 
 mod requests;
 
+use std::sync::Arc;
+use std::time::Instant;
+
 use http::Response;
 use prometheus::{
     Encoder, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
     Registry, TextEncoder,
 };
 use quorate_member::Handle;
-use quorate_models::keys;
+use quorate_models::{accounts, keys};
 
 use self::requests::Requests;
 use super::errors::Code;
 use super::maintenance::alarm_name;
-use super::methods::{METHODS, Method};
+use super::methods::{Entry, METHODS, Method};
 use super::process_metrics::Process;
 use super::{Config, ETCD_CLUSTER_VERSION, ETCD_VERSION, traces};
 use crate::grpc;
 use crate::listener::Body;
 
+/// All that the calls of one method count in.
 struct OfMethod {
     started: IntCounter,
     handled_ok: IntCounter,
@@ -28,31 +32,24 @@ struct OfMethod {
     sent: IntCounter,
     /// Where the histograms are wanted.
     seconds: Option<Histogram>,
+    /// These are the same for all methods.
+    handled: IntCounterVec,
+    stream_failures: IntCounterVec,
+    received_bytes: IntCounter,
+    sent_bytes: IntCounter,
 }
 
 /// The face's registry of metrics.
 pub struct Metrics {
     registry: Registry,
-    methods: Vec<OfMethod>,
-    handled: IntCounterVec,
-    stream_failures: IntCounterVec,
+    methods: Vec<Arc<OfMethod>>,
     pub requests: Requests,
     pub watchers: IntGauge,
     pub watch_streams: IntGauge,
-    events: IntCounter,
-    keys: IntGauge,
-    readers: IntGauge,
-    auth_revision: IntGauge,
-    alarms: IntGaugeVec,
-    current_revision: IntGauge,
-    compact_revision: IntGauge,
     pub slow_watchers: IntGauge,
-    db_total_bytes: IntGauge,
-    db_live_bytes: IntGauge,
+    events: IntCounter,
     health_successes: IntCounter,
     health_failures: IntCounter,
-    received_bytes: IntCounter,
-    sent_bytes: IntCounter,
     process: Process,
 }
 
@@ -68,37 +65,6 @@ impl Metrics {
     #[must_use]
     pub fn new(handle: &Handle, config: &Config) -> Self {
         let registry = Registry::new();
-        let labels = ["grpc_type", "grpc_service", "grpc_method"];
-        let calls =
-            |name: &str, help: &str| add(&registry, IntCounterVec::new(Opts::new(name, help), &labels));
-        let started = calls("grpc_server_started_total", "Calls that were started.");
-        let received = calls("grpc_server_msg_received_total", "Messages received.");
-        let sent = calls("grpc_server_msg_sent_total", "Messages sent.");
-        let seconds = config.metrics_extensive.then(|| {
-            let opts = HistogramOpts::new("grpc_server_handling_seconds", "How long calls took.");
-            add(&registry, HistogramVec::new(opts, &labels))
-        });
-        let by_code = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
-        let opts = Opts::new("grpc_server_handled_total", "Calls that ended, by code.");
-        let handled = add(&registry, IntCounterVec::new(opts, &by_code));
-        let methods = METHODS
-            .iter()
-            .map(|entry| {
-                let labels = [entry.kind.name(), entry.service, entry.name];
-                OfMethod {
-                    started: started.with_label_values(&labels),
-                    handled_ok: handled.with_label_values(&[
-                        labels[0],
-                        labels[1],
-                        labels[2],
-                        Code::Ok.name(),
-                    ]),
-                    received: received.with_label_values(&labels),
-                    sent: sent.with_label_values(&labels),
-                    seconds: seconds.as_ref().map(|all| all.with_label_values(&labels)),
-                }
-            })
-            .collect();
         let counter = |name: &str, help: &str| add(&registry, IntCounter::new(name, help));
         let gauge = |name: &str, help: &str| add(&registry, IntGauge::new(name, help));
         let version = |name: &str, label: &str, help: &str, value: &str| {
@@ -122,56 +88,17 @@ impl Metrics {
         gauge("etcd_server_quota_backend_bytes", "Live bytes at which puts are refused; 0: no limit.")
             .set(i64::try_from(config.quota_bytes).unwrap_or(i64::MAX));
         Self {
-            methods,
-            handled,
-            stream_failures: add(
-                &registry,
-                IntCounterVec::new(
-                    Opts::new(
-                        "etcd_network_server_stream_failures_total",
-                        "Streams that could not be read, and that no client ended.",
-                    ),
-                    &["Type", "API"],
-                ),
-            ),
+            methods: of_methods(&registry, config),
             requests: Requests::new(&registry),
             watchers: gauge("etcd_debugging_mvcc_watcher_total", "Watchers."),
             watch_streams: gauge("etcd_debugging_mvcc_watch_stream_total", "Streams of watchers."),
             events: counter("etcd_debugging_mvcc_events_total", "Events sent to watchers."),
-            keys: gauge("etcd_debugging_mvcc_keys_total", "Keys."),
-            readers: gauge(
-                "etcd_mvcc_db_open_read_transactions",
-                "Readers for whose sake no data is removed from the disk.",
-            ),
-            auth_revision: gauge("etcd_debugging_auth_revision", "The revision of users and roles."),
-            alarms: add(
-                &registry,
-                IntGaugeVec::new(
-                    Opts::new("etcd_debugging_server_alarms", "Alarms that are raised: 1."),
-                    &["server_id", "alarm_type"],
-                ),
-            ),
-            current_revision: gauge("etcd_debugging_mvcc_current_revision", "The newest revision."),
-            compact_revision: gauge("etcd_debugging_mvcc_compact_revision", "The compacted revision."),
             slow_watchers: gauge(
                 "etcd_debugging_mvcc_slow_watcher_total",
                 "Watchers whose clients do not keep up, so that they read from history.",
             ),
-            db_total_bytes: gauge(
-                "etcd_mvcc_db_total_size_in_bytes",
-                "Bytes of data, as the quota counts them.",
-            ),
-            db_live_bytes: gauge(
-                "etcd_mvcc_db_total_size_in_use_in_bytes",
-                "The same: nothing has to be defragmented.",
-            ),
             health_successes: counter("etcd_server_health_success", "Times that /health said true."),
             health_failures: counter("etcd_server_health_failures", "Times that /health said false."),
-            received_bytes: counter(
-                "etcd_network_client_grpc_received_bytes_total",
-                "Bytes of messages from clients.",
-            ),
-            sent_bytes: counter("etcd_network_client_grpc_sent_bytes_total", "Bytes of messages to clients."),
             process: Process::new(&registry),
             registry,
         }
@@ -179,26 +106,15 @@ impl Metrics {
 
     /// A call was started.
     pub fn start(&self, method: Method) -> Started {
-        let of = &self.methods[method as usize];
+        let of = Arc::clone(&self.methods[method as usize]);
         of.started.inc();
-        Started {
-            method,
-            received: of.received.clone(),
-            sent: of.sent.clone(),
-            handled_ok: of.handled_ok.clone(),
-            handled: self.handled.clone(),
-            received_bytes: self.received_bytes.clone(),
-            sent_bytes: self.sent_bytes.clone(),
-            stream_failures: self.stream_failures.clone(),
-            seconds: of.seconds.clone().map(|seconds| (seconds, std::time::Instant::now())),
-            trace: None,
-            ended: false,
-        }
+        Started { method, since: of.seconds.is_some().then(Instant::now), of, trace: None, ended: false }
     }
 
     pub fn watch_sent(&self, sent: &Sent) {
-        self.methods[Method::Watch as usize].sent.inc_by(sent.messages);
-        self.sent_bytes.inc_by(sent.bytes);
+        let of = &self.methods[Method::Watch as usize];
+        of.sent.inc_by(sent.messages);
+        of.sent_bytes.inc_by(sent.bytes);
         self.events.inc_by(sent.events);
     }
 
@@ -208,34 +124,90 @@ impl Metrics {
 
     /// Everything that the member and this face count, in Prometheus' text format. Of two of one name, the member's.
     pub fn text(&self, handle: &Handle) -> Result<Vec<u8>, prometheus::Error> {
-        {
-            let tables = handle.store().read();
-            let number = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-            let live = number(keys::data_bytes(&tables));
-            self.db_total_bytes.set(live);
-            self.db_live_bytes.set(live);
-            self.keys.set(number(tables.len(quorate_models::keys::tables::KEYS)));
-            self.current_revision.set(number(keys::current_revision(&tables).0));
-            self.compact_revision.set(number(keys::compacted_revision(&tables).0));
-            self.auth_revision.set(number(quorate_models::accounts::users_state(&tables).revision.0));
-            self.alarms.reset();
-            for (member, alarm) in keys::alarms(&tables) {
-                let member = format!("{member:x}");
-                self.alarms.with_label_values(&[member.as_str(), alarm_name(alarm)]).set(1);
-            }
-            self.readers.set(number(handle.store().pins_held()));
-        }
         self.process.look();
         let mut families = handle.metrics().registry.gather();
         let theirs: std::collections::BTreeSet<_> =
             families.iter().map(|family| family.name().to_owned()).collect();
-        families.extend(self.registry.gather().into_iter().filter(|family| !theirs.contains(family.name())));
+        let ours = self.registry.gather().into_iter().chain(of_store(handle).gather());
+        families.extend(ours.filter(|family| !theirs.contains(family.name())));
         families.extend(crate::overview::overview(handle).gather());
         families.sort_by(|a, b| a.name().cmp(b.name()));
         let mut text = Vec::new();
         TextEncoder::new().encode(&families, &mut text)?;
         Ok(text)
     }
+}
+
+/// In the order of [`METHODS`].
+fn of_methods(registry: &Registry, config: &Config) -> Vec<Arc<OfMethod>> {
+    let labels = ["grpc_type", "grpc_service", "grpc_method"];
+    let started = counters(registry, "grpc_server_started_total", "Calls that were started.", &labels);
+    let received = counters(registry, "grpc_server_msg_received_total", "Messages received.", &labels);
+    let sent = counters(registry, "grpc_server_msg_sent_total", "Messages sent.", &labels);
+    let seconds = config.metrics_extensive.then(|| {
+        let opts = HistogramOpts::new("grpc_server_handling_seconds", "How long calls took.");
+        add(registry, HistogramVec::new(opts, &labels))
+    });
+    let by_code = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
+    let handled = counters(registry, "grpc_server_handled_total", "Calls that ended, by code.", &by_code);
+    let stream_failures = counters(
+        registry,
+        "etcd_network_server_stream_failures_total",
+        "Streams that could not be read, and that no client ended.",
+        &["Type", "API"],
+    );
+    let counter = |name: &str, help: &str| add(registry, IntCounter::new(name, help));
+    let received_bytes =
+        counter("etcd_network_client_grpc_received_bytes_total", "Bytes of messages from clients.");
+    let sent_bytes = counter("etcd_network_client_grpc_sent_bytes_total", "Bytes of messages to clients.");
+    let of = |entry: &Entry| {
+        let labels @ [kind, service, name] = [entry.kind.name(), entry.service, entry.name];
+        Arc::new(OfMethod {
+            started: started.with_label_values(&labels),
+            handled_ok: handled.with_label_values(&[kind, service, name, Code::Ok.name()]),
+            received: received.with_label_values(&labels),
+            sent: sent.with_label_values(&labels),
+            seconds: seconds.as_ref().map(|all| all.with_label_values(&labels)),
+            handled: handled.clone(),
+            stream_failures: stream_failures.clone(),
+            received_bytes: received_bytes.clone(),
+            sent_bytes: sent_bytes.clone(),
+        })
+    };
+    METHODS.iter().map(of).collect()
+}
+
+/// A registry with what the store holds now.
+fn of_store(handle: &Handle) -> Registry {
+    let registry = Registry::new();
+    let gauge = |name: &str, help: &str, value: u64| {
+        add(&registry, IntGauge::new(name, help)).set(i64::try_from(value).unwrap_or(i64::MAX));
+    };
+    let tables = handle.store().read();
+    let live = keys::data_bytes(&tables);
+    gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of data, as the quota counts them.", live);
+    gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "The same: nothing has to be defragmented.", live);
+    gauge("etcd_debugging_mvcc_keys_total", "Keys.", tables.len(keys::tables::KEYS));
+    let (current, compacted) = (keys::current_revision(&tables), keys::compacted_revision(&tables));
+    gauge("etcd_debugging_mvcc_current_revision", "The newest revision.", current.0);
+    gauge("etcd_debugging_mvcc_compact_revision", "The compacted revision.", compacted.0);
+    let auth = accounts::users_state(&tables).revision;
+    gauge("etcd_debugging_auth_revision", "The revision of users and roles.", auth.0);
+    gauge(
+        "etcd_mvcc_db_open_read_transactions",
+        "Readers for whose sake no data is removed from the disk.",
+        handle.store().pins_held(),
+    );
+    let opts = Opts::new("etcd_debugging_server_alarms", "Alarms that are raised: 1.");
+    let alarms = add(&registry, IntGaugeVec::new(opts, &["server_id", "alarm_type"]));
+    for (member, alarm) in keys::alarms(&tables) {
+        alarms.with_label_values(&[format!("{member:x}").as_str(), alarm_name(alarm)]).set(1);
+    }
+    registry
+}
+
+fn counters(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
+    add(registry, IntCounterVec::new(Opts::new(name, help), labels))
 }
 
 pub(crate) fn add<M: prometheus::core::Collector + Clone + 'static>(
@@ -250,14 +222,9 @@ pub(crate) fn add<M: prometheus::core::Collector + Clone + 'static>(
 /// A call under way. Dropped without an end, it counts as canceled.
 pub struct Started {
     method: Method,
-    received: IntCounter,
-    sent: IntCounter,
-    handled_ok: IntCounter,
-    handled: IntCounterVec,
-    received_bytes: IntCounter,
-    sent_bytes: IntCounter,
-    stream_failures: IntCounterVec,
-    seconds: Option<(Histogram, std::time::Instant)>,
+    of: Arc<OfMethod>,
+    /// Where it is timed.
+    since: Option<Instant>,
     /// Where it is traced.
     pub(super) trace: Option<Box<traces::Open>>,
     ended: bool,
@@ -266,14 +233,14 @@ pub struct Started {
 impl Started {
     /// A message came, of so many bytes.
     pub fn received(&self, bytes: usize) {
-        self.received.inc();
-        self.received_bytes.inc_by(bytes as u64);
+        self.of.received.inc();
+        self.of.received_bytes.inc_by(bytes as u64);
     }
 
     /// A message goes, of so many bytes.
     pub fn sent(&self, bytes: usize) {
-        self.sent.inc();
-        self.sent_bytes.inc_by(bytes as u64);
+        self.of.sent.inc();
+        self.of.sent_bytes.inc_by(bytes as u64);
     }
 
     /// A stream can't be read any further.
@@ -284,7 +251,7 @@ impl Started {
             _ => return,
         };
         if status.code != Code::Canceled {
-            self.stream_failures.with_label_values(&["receive", api]).inc();
+            self.of.stream_failures.with_label_values(&["receive", api]).inc();
         }
     }
 
@@ -298,17 +265,17 @@ impl Started {
         if std::mem::replace(&mut self.ended, true) {
             return;
         }
-        if let Some((seconds, since)) = &self.seconds {
+        if let Some((seconds, since)) = self.of.seconds.as_ref().zip(self.since) {
             seconds.observe(since.elapsed().as_secs_f64());
         }
         if let Some(trace) = self.trace.take() {
             trace.end(code);
         }
         if code == Code::Ok {
-            return self.handled_ok.inc();
+            return self.of.handled_ok.inc();
         }
         let entry = self.method.entry();
-        self.handled.with_label_values(&[entry.kind.name(), entry.service, entry.name, code.name()]).inc();
+        self.of.handled.with_label_values(&[entry.kind.name(), entry.service, entry.name, code.name()]).inc();
     }
 }
 

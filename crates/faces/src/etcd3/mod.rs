@@ -6,7 +6,7 @@
 
 mod access;
 mod alarms;
-mod answers;
+pub(crate) mod answers;
 mod auto_compaction;
 mod call;
 mod cluster;
@@ -27,9 +27,11 @@ mod pauses;
 pub(crate) mod process_metrics;
 mod queues;
 mod quota;
+mod ranges;
 pub mod requests;
 mod slow;
 mod snapshot;
+mod streams;
 mod traces;
 mod txn_keys;
 pub mod user_records;
@@ -43,7 +45,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use ::http::Request;
-use quorate_ids::Revision;
+use quorate_ids::{Revision, Term};
 use quorate_member::{CLUSTER_TOKEN_DEFAULT, Handle};
 use quorate_replica::Visible;
 use quorate_wire::etcdserverpb as pb;
@@ -180,6 +182,16 @@ impl Etcd3 {
 }
 
 impl Shared {
+    fn header(&self, revision: Revision, term: Term) -> pb::ResponseHeader {
+        let identity = self.handle.identity();
+        pb::ResponseHeader {
+            cluster_id: identity.cluster.0,
+            member_id: identity.member.0,
+            revision: answers::signed(revision),
+            raft_term: term.0,
+        }
+    }
+
     /// What runs beside all calls, once: in the runtime of the first net thread.
     fn start_tasks(self: &Arc<Self>) {
         if self.config.auto_compaction != AutoCompaction::Off {
@@ -241,19 +253,7 @@ impl Thread {
 
     /// The header of an answer at `revision`.
     fn header(&self, revision: Revision) -> pb::ResponseHeader {
-        pb::ResponseHeader { revision: answers::signed(revision), ..self.header_without_revision() }
-    }
-
-    /// The header of the cluster service's answers.
-    fn header_without_revision(&self) -> pb::ResponseHeader {
-        let identity = self.handle().identity();
-        let term = self.visible.borrow().term;
-        pb::ResponseHeader {
-            cluster_id: identity.cluster.0,
-            member_id: identity.member.0,
-            revision: 0,
-            raft_term: term.0,
-        }
+        self.shared.header(revision, self.visible.borrow().term)
     }
 
     /// A header that tells the newest revision.

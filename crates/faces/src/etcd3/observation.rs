@@ -80,20 +80,10 @@ pub(super) fn takes(path: &str) -> bool {
     matches!(parts(path).0, "metrics" | "health" | "livez" | "readyz")
 }
 
-/// What stands behind the question mark.
-struct Query<'a>(&'a str);
-
-impl Query<'_> {
-    fn values<'b>(&'b self, name: &'b str) -> impl Iterator<Item = &'b str> {
-        self.0.split('&').filter_map(move |pair| {
-            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            (key == name).then_some(value)
-        })
-    }
-
-    fn has(&self, name: &str) -> bool {
-        self.values(name).next().is_some()
-    }
+/// The values that a name has in what stands behind the question mark.
+fn values<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
+    let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.filter(move |(key, _)| *key == name).map(|(_, value)| value)
 }
 
 impl Shared {
@@ -106,11 +96,11 @@ impl Shared {
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return not_allowed("GET, HEAD");
         }
-        let query = Query(request.uri().query().unwrap_or(""));
+        let query = request.uri().query().unwrap_or("");
         match endpoint {
-            "health" => self.health(&query).await,
-            "livez" => self.checks(LIVE, below, endpoint, &query).await,
-            "readyz" => self.checks(READY, below, endpoint, &query).await,
+            "health" => self.health(query).await,
+            "livez" => self.checks(LIVE, below, endpoint, query).await,
+            "readyz" => self.checks(READY, below, endpoint, query).await,
             _ => match self.metrics.text(&self.handle) {
                 Ok(text) => reply(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text),
                 Err(error) => reply(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
@@ -118,9 +108,9 @@ impl Shared {
         }
     }
 
-    async fn health(&self, query: &Query<'_>) -> Response<Body> {
-        let serializable = query.values("serializable").any(|value| value == "true");
-        let excluded: Vec<&str> = query.values("exclude").collect();
+    async fn health(&self, query: &str) -> Response<Body> {
+        let serializable = values(query, "serializable").any(|value| value == "true");
+        let excluded: Vec<&str> = values(query, "exclude").collect();
         let reason = self.unhealthy(serializable, &excluded).await;
         self.metrics.count_health(reason.is_none());
         let status = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
@@ -171,14 +161,8 @@ impl Shared {
         }
     }
 
-    async fn checks(
-        &self,
-        all: &[Check],
-        one: Option<&str>,
-        endpoint: &str,
-        query: &Query<'_>,
-    ) -> Response<Body> {
-        let excluded: Vec<&str> = query.values("exclude").collect();
+    async fn checks(&self, all: &[Check], one: Option<&str>, endpoint: &str, query: &str) -> Response<Body> {
+        let excluded: Vec<&str> = values(query, "exclude").collect();
         let chosen: Vec<Check> = match one {
             None | Some("") => {
                 all.iter().copied().filter(|check| !excluded.contains(&check.name())).collect()
@@ -204,7 +188,7 @@ impl Shared {
         if failed {
             return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text);
         }
-        if query.has("verbose") {
+        if values(query, "verbose").next().is_some() {
             return reply(StatusCode::OK, TEXT, format!("{text}ok\n"));
         }
         reply(StatusCode::OK, TEXT, "ok\n")

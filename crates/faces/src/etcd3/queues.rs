@@ -51,10 +51,7 @@ impl Name {
     }
 
     fn all(&self) -> RangeQuery {
-        let mut end = self.prefix.to_vec();
-        // The separator is not the last byte there is.
-        *end.last_mut().expect("a prefix ends in its separator") += 1;
-        RangeQuery::new(self.prefix.clone(), RangeEnd::Before(end.into()))
+        RangeQuery::new(self.prefix.clone(), RangeEnd::of_prefix(&self.prefix))
     }
 
     /// The first in the queue.
@@ -100,8 +97,8 @@ impl Drop for Place {
         if self.kept {
             return;
         }
-        let (shared, delete) =
-            (Arc::clone(&self.shared), if_created(&self.key, self.created, delete(&self.key)));
+        let shared = Arc::clone(&self.shared);
+        let delete = Command::Txn(if_created(&self.key, self.created, delete(&self.key)));
         runtime.spawn(async move {
             // Once: what fails here ends with the lease.
             if let Err(error) = shared.propose_own(&delete).await {
@@ -115,16 +112,11 @@ pub(super) fn delete(key: &Bytes) -> Op {
     Op::DeleteRange(DeleteRange { key: key.clone(), end: RangeEnd::Single, prev_kv: false })
 }
 
-pub(super) fn put(key: &Bytes, value: Bytes, lease: i64) -> Op {
-    let key = key.clone();
-    Op::Put(Put { key, value, lease, prev_kv: false, ignore_value: false, ignore_lease: false })
-}
-
 /// Does `op` if the key was created at this revision.
-pub(super) fn if_created(key: &Bytes, at: Revision, op: Op) -> Command {
+pub(super) fn if_created(key: &Bytes, at: Revision, op: Op) -> Txn {
     let target = CompareTarget::Create(super::answers::signed(at));
     let compare = Compare { key: key.clone(), end: RangeEnd::Single, op: CompareOp::Equal, target };
-    Command::Txn(Txn { compare: vec![compare], success: vec![op], failure: Vec::new() })
+    Txn { compare: vec![compare], success: vec![op], failure: Vec::new() }
 }
 
 impl Call<'_> {
@@ -144,14 +136,9 @@ impl Call<'_> {
     pub(super) async fn take_place(&self, name: &Name, lease: i64, value: Bytes) -> Result<Place, Status> {
         let key = name.key(lease);
         let get = Op::Range(RangeQuery::point(key.clone()));
-        let Command::Txn(mut txn) = if_created(&key, Revision::ZERO, put(&key, value, lease)) else {
-            unreachable!("a conditional operation is a transaction")
-        };
-        txn.failure = vec![get];
-        let reply = match self.propose(&Command::Txn(txn)).await? {
-            Reply::Txn(reply) => reply,
-            other => return Err(unexpected(&other)),
-        };
+        let put = Op::Put(Put::new(key.clone(), value, lease));
+        let txn = Txn { failure: vec![get], ..if_created(&key, Revision::ZERO, put) };
+        let reply = self.propose_txn(txn).await?;
         let held = match reply.responses.first() {
             Some(OpReply::Range(range)) => range.kvs.first().cloned(),
             _ => None,

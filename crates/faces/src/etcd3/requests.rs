@@ -160,16 +160,6 @@ pub fn reads_serializably(request: &pb::TxnRequest) -> bool {
     })
 }
 
-/// Whether a branch of the transaction may put a key: what a full store refuses.
-#[must_use]
-pub fn puts(txn: &Txn) -> bool {
-    txn.success.iter().chain(&txn.failure).any(|op| match op {
-        Op::Put(_) => true,
-        Op::Txn(nested) => puts(nested),
-        Op::Range(_) | Op::DeleteRange(_) => false,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

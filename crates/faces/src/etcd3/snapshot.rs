@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::http::Response;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use quorate_bolt::etcd::{
@@ -31,13 +30,11 @@ use quorate_wire::etcdserverpb as pb;
 use sha2::{Digest, Sha256};
 
 use super::answers::{put_key_value, version_len};
-use super::call::end_stream;
 use super::errors::{CANCELED, Code, STOPPED, Status};
-use super::metrics::Started;
 use super::pauses::Pauses;
+use super::streams::Stream;
 use super::{ETCD_CLUSTER_VERSION, Thread, user_records};
-use crate::grpc::{self, Messages};
-use crate::listener::{Body, Outgoing, RequestBody, outgoing};
+use crate::grpc;
 
 /// Of the file in one message.
 const BLOB_BYTES: usize = 64 << 10;
@@ -46,38 +43,21 @@ const STALLED_TIME_MAX: Duration = Duration::from_secs(60);
 /// Scans that a compaction may end before the client is told to come again.
 const SCANS_MAX: usize = 10;
 
-/// Answers a call.
-pub(super) async fn serve(
-    thread: Arc<Thread>,
-    mut messages: Messages<RequestBody>,
-    mut started: Started,
-) -> Response<Body> {
-    let asked = async {
-        let message = messages.only().await?;
-        started.received(message.len());
-        grpc::decode::<pb::SnapshotRequest>(message)
-    };
-    if let Err(status) = asked.await {
-        return started.refuse(&status);
-    }
-    let (outgoing, body) = outgoing();
-    tokio::spawn(async move {
+impl Stream<'_> {
+    pub(super) async fn snapshot(&self, _request: &pb::SnapshotRequest) -> Result<(), Status> {
         let since = std::time::Instant::now();
-        let ended = tokio::select! {
-            ended = send(&thread, &outgoing, &mut started) => ended,
-            () = thread.stopping.begun() => Err(STOPPED),
-        };
-        if ended.is_ok() {
-            thread.shared.metrics.requests.snapshot_sent(since.elapsed());
-            thread.shared.handle.metrics().backup_sent();
+        tokio::select! {
+            ended = send(self) => ended?,
+            () = self.call.stopping.begun() => return Err(STOPPED),
         }
-        end_stream(&outgoing, &mut started, ended);
-    });
-    grpc::response(body)
+        self.call.shared.metrics.requests.snapshot_seconds.observe(since.elapsed().as_secs_f64());
+        self.call.handle().metrics().backup_sent();
+        Ok(())
+    }
 }
 
-async fn send(thread: &Thread, outgoing: &Outgoing, started: &mut Started) -> Result<(), Status> {
-    let handle = thread.handle();
+async fn send(stream: &Stream<'_>) -> Result<(), Status> {
+    let (thread, handle) = (stream.call.thread, stream.call.handle());
     let _turn = thread.shared.snapshots.acquire().await.map_err(|_| STOPPED)?;
     if handle.status().is_learner {
         handle.replayed().await?;
@@ -95,29 +75,19 @@ async fn send(thread: &Thread, outgoing: &Outgoing, started: &mut Started) -> Re
     let (mut image, copy) = scan.await.map_err(|error| {
         Status::with(Code::Internal, format!("etcdserver: listing the keys failed: {error}"))
     })??;
-    let mut file = File {
-        outgoing,
-        started,
-        left: image.bytes(),
-        hasher: Sha256::new(),
-        waiting: BytesMut::new(),
-        pauses: Pauses::begin(),
-    };
+    let mut file = File { stream, left: image.bytes(), hasher: Sha256::new(), pauses: Pauses::begin() };
+    let mut waiting = BytesMut::new();
     while let Some(piece) = image.next_piece() {
         match piece {
-            Piece::Bytes(bytes) => file.waiting.extend_from_slice(&bytes),
-            Piece::Value { at, .. } => {
-                put_version(thread, &copy, &copy.changes[at], &mut file.waiting).await?
-            }
+            Piece::Bytes(bytes) => waiting.extend_from_slice(&bytes),
+            Piece::Value { at, .. } => put_version(thread, &copy, &copy.changes[at], &mut waiting).await?,
         }
-        while file.waiting.len() >= BLOB_BYTES {
-            let blob = file.waiting.split_to(BLOB_BYTES).freeze();
-            file.send(blob).await?;
+        while waiting.len() >= BLOB_BYTES {
+            file.send(waiting.split_to(BLOB_BYTES).freeze()).await?;
         }
     }
-    let rest = file.waiting.split().freeze();
-    if !rest.is_empty() {
-        file.send(rest).await?;
+    if !waiting.is_empty() {
+        file.send(waiting.freeze()).await?;
     }
     file.finish().await
 }
@@ -125,44 +95,37 @@ async fn send(thread: &Thread, outgoing: &Outgoing, started: &mut Started) -> Re
 /// What a bucket has, by its keys, in order.
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// Who may do what, as etcd's buckets have it.
-struct AccessRows {
-    auth: Rows,
-    users: Rows,
-    roles: Rows,
-}
+/// Rows by the names of their buckets.
+type Named = BTreeMap<&'static str, Rows>;
 
-impl AccessRows {
-    fn of(tables: &Tables) -> Self {
-        let state = accounts::users_state(tables);
-        let auth = vec![
-            (AUTH_ENABLED.to_vec(), vec![u8::from(state.enabled)]),
-            (AUTH_REVISION.to_vec(), state.revision.0.to_be_bytes().to_vec()),
-        ];
-        let user = |name: String| {
-            let user = accounts::user(tables, &name)?;
-            Some((name.into_bytes(), user_records::user_message(user).encode_to_vec()))
-        };
-        let role = |name: String| {
-            let role = accounts::role(tables, &name)?;
-            Some((name.into_bytes(), user_records::role_message(role).encode_to_vec()))
-        };
-        Self {
-            auth,
-            users: accounts::user_names(tables).into_iter().filter_map(user).collect(),
-            roles: accounts::role_names(tables).into_iter().filter_map(role).collect(),
-        }
-    }
+/// Who may do what, as etcd's buckets have it.
+fn access_rows(tables: &Tables) -> Named {
+    let state = accounts::users_state(tables);
+    let auth = vec![
+        (AUTH_ENABLED.to_vec(), vec![u8::from(state.enabled)]),
+        (AUTH_REVISION.to_vec(), state.revision.0.to_be_bytes().to_vec()),
+    ];
+    let user = |name: String| {
+        let user = accounts::user(tables, &name)?;
+        Some((name.into_bytes(), user_records::user_message(user).encode_to_vec()))
+    };
+    let role = |name: String| {
+        let role = accounts::role(tables, &name)?;
+        Some((name.into_bytes(), user_records::role_message(role).encode_to_vec()))
+    };
+    let users = accounts::user_names(tables).into_iter().filter_map(user).collect();
+    let roles = accounts::role_names(tables).into_iter().filter_map(role).collect();
+    Named::from([(AUTH, auth), (USERS, users), (ROLES, roles)])
 }
 
 /// Lists the changes of the newest revision, in slices.
-fn copy(store: &Store) -> Result<(Copy, AccessRows), KeysError> {
+fn copy(store: &Store) -> Result<(Copy, Named), KeysError> {
     let mut scans = 0;
     'scans: loop {
         scans += 1;
         let (mut scan, access) = {
             let tables = store.read();
-            (CopyScan::start(&tables), AccessRows::of(&tables))
+            (CopyScan::start(&tables), access_rows(&tables))
         };
         loop {
             // Apart from the match, which would hold the tables while the thread lets others go first.
@@ -216,7 +179,7 @@ impl Entries for Changes {
     }
 }
 
-fn buckets(copy: &Arc<Copy>, access: AccessRows, at: Visible) -> Vec<Bucket> {
+fn buckets(copy: &Arc<Copy>, mut rows: Named, at: Visible) -> Vec<Bucket> {
     let leases = copy.leases.iter().map(|lease| {
         let value = Lease { id: lease.id, ttl: lease.ttl_seconds };
         (lease.id.to_be_bytes().to_vec(), value.encode_to_vec())
@@ -231,13 +194,7 @@ fn buckets(copy: &Arc<Copy>, access: AccessRows, at: Visible) -> Vec<Bucket> {
         meta.extend([COMPACT_SCHEDULED, COMPACT_FINISHED].map(|name| (name.to_vec(), compacted.clone())));
     }
     meta.sort();
-    let mut rows: BTreeMap<&str, Rows> = BTreeMap::from([
-        (LEASES, leases.collect()),
-        (META, meta),
-        (AUTH, access.auth),
-        (USERS, access.users),
-        (ROLES, access.roles),
-    ]);
+    rows.extend([(LEASES, leases.collect()), (META, meta)]);
     let entries = |name| -> Box<dyn Entries + Send + Sync> {
         match name {
             KEYS => Box::new(Changes(Arc::clone(copy))),
@@ -274,12 +231,10 @@ async fn put_version(
 
 /// The file on its way.
 struct File<'a> {
-    outgoing: &'a Outgoing,
-    started: &'a mut Started,
+    stream: &'a Stream<'a>,
     /// Bytes of the database that are still to go.
     left: u64,
     hasher: Sha256,
-    waiting: BytesMut,
     pauses: Pauses,
 }
 
@@ -303,20 +258,16 @@ impl File<'_> {
             blob,
             version: ETCD_CLUSTER_VERSION.to_owned(),
         });
-        self.started.sent(message.len());
-        if !self.outgoing.push(message) {
+        if !self.stream.push(message) {
             return Err(CANCELED);
         }
-        match tokio::time::timeout(STALLED_TIME_MAX, self.outgoing.below(QUEUED_BYTES_MAX)).await {
-            Ok(true) => {
-                self.pauses.take().await;
-                Ok(())
-            }
-            Ok(false) => Err(CANCELED),
-            Err(_) => Err(Status::new(
-                Code::DeadlineExceeded,
-                "the client took nothing of the snapshot for a minute",
-            )),
+        let stalled =
+            |_| Status::new(Code::DeadlineExceeded, "the client took nothing of the snapshot for a minute");
+        let taken = tokio::time::timeout(STALLED_TIME_MAX, self.stream.outgoing.below(QUEUED_BYTES_MAX));
+        if !taken.await.map_err(stalled)? {
+            return Err(CANCELED);
         }
+        self.pauses.take().await;
+        Ok(())
     }
 }

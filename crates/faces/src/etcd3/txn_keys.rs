@@ -2,13 +2,13 @@
 //!
 //! Invariants: the branches of a nested transaction exclude each other, so both may put one key; any other two puts of
 //! a key, and a put of a key that is deleted, clash. A delete without an end is no clash, as in etcd: it is how everything
-//! is replaced at once. The ranges of [`Ranges`] are disjoint.
+//! is replaced at once.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::collections::BTreeSet;
 
-use bytes::Bytes;
-use quorate_models::keys::{DeleteRange, Op, RangeEnd};
+use quorate_models::keys::{Op, RangeEnd};
+
+use super::ranges::Ranges;
 
 /// A key would be changed twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,8 +28,10 @@ struct Changes<'a> {
 fn changes(ops: &[Op]) -> Result<Changes<'_>, Duplicate> {
     let mut all = Changes::default();
     for op in ops {
-        if let Op::DeleteRange(delete) = op {
-            all.deletes.add_delete(delete);
+        if let Op::DeleteRange(delete) = op
+            && delete.end != RangeEnd::Unbounded
+        {
+            all.deletes.add(&delete.key, &delete.end);
         }
     }
     for op in ops {
@@ -43,9 +45,8 @@ fn changes(ops: &[Op]) -> Result<Changes<'_>, Duplicate> {
             all.put(key)?;
         }
         // What is in both was put once already, and is safe from deletes then.
-        for (from, to) in success.deletes.0.into_iter().chain(failure.deletes.0) {
-            all.deletes.add(from, to);
-        }
+        all.deletes.add_all(success.deletes);
+        all.deletes.add_all(failure.deletes);
     }
     for op in ops {
         if let Op::Put(put) = op {
@@ -57,44 +58,7 @@ fn changes(ops: &[Op]) -> Result<Changes<'_>, Duplicate> {
 
 impl<'a> Changes<'a> {
     fn put(&mut self, key: &'a [u8]) -> Result<(), Duplicate> {
-        if self.deletes.contain(key) || !self.puts.insert(key) { Err(Duplicate) } else { Ok(()) }
-    }
-}
-
-/// Start to end.
-#[derive(Default)]
-struct Ranges(BTreeMap<Bytes, Bytes>);
-
-impl Ranges {
-    fn add_delete(&mut self, delete: &DeleteRange) {
-        let to = match &delete.end {
-            RangeEnd::Single => Bytes::from([&delete.key[..], b"\0"].concat()),
-            RangeEnd::Before(end) if *end <= delete.key => return,
-            RangeEnd::Before(end) => end.clone(),
-            RangeEnd::Unbounded => return,
-        };
-        self.add(delete.key.clone(), to);
-    }
-
-    /// Adds a range and merges those that touch it.
-    fn add(&mut self, mut from: Bytes, mut to: Bytes) {
-        if let Some((before, end)) = self.0.range(..=from.clone()).next_back()
-            && *end >= from
-        {
-            from = before.clone();
-        }
-        let touched: Vec<_> =
-            self.0.range(from.clone()..=to.clone()).map(|(start, _)| start.clone()).collect();
-        for start in touched {
-            if let Some(end) = self.0.remove(&start) {
-                to = to.max(end);
-            }
-        }
-        self.0.insert(from, to);
-    }
-
-    fn contain(&self, key: &[u8]) -> bool {
-        let at_or_before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
-        at_or_before.is_some_and(|(_, end)| key < &end[..])
+        let is_deleted = self.deletes.cover(key, &RangeEnd::Single);
+        if is_deleted || !self.puts.insert(key) { Err(Duplicate) } else { Ok(()) }
     }
 }

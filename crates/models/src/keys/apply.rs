@@ -20,14 +20,14 @@ use super::compact::Physical;
 use super::moves;
 use super::ops::Leaf;
 use super::query::RangeResume;
-use super::reply::{Event, KeyValue, KeysError, OpReply, Reply, TxnReply};
+use super::reply::{Event, KeyValue, KeysError, OpReply, Reply};
 use super::rows::{
     Rev, compacted_revision, current_revision, importing, set_compacted_revision, set_current_revision,
 };
 use super::txn::{Blocked, choose_path, flatten, nest_replies};
 use super::watch::{REVISION_EVENTS_BYTES_MAX, RevisionEvents, event_bytes};
 use crate::accounts::{Asked, users_state};
-use crate::varint::{Reader, put_varint};
+use crate::varint::{Reader, put_varint, put_varints};
 use crate::{Cursor, Stamps, Step};
 
 /// The keys model. Holds caches only: [`Keys::open`] rebuilds them.
@@ -39,8 +39,8 @@ pub struct Keys {
     pub(super) importing: Option<Rev>,
     pub(super) scratch: Vec<u8>,
     pub(super) running: Running,
-    /// Whether clients are asked who they are.
-    pub(super) asked: Asked,
+    /// Whether clients are asked who they are: what commands of all models are held against.
+    pub(crate) asked: Asked,
     events: Vec<Arc<RevisionEvents>>,
 }
 
@@ -94,10 +94,6 @@ pub(super) struct Position {
 const POSITION_VERSION: u8 = 1;
 
 impl Position {
-    pub(super) fn start(revision: Revision) -> Self {
-        Self { next: Rev { main: revision.next().0, sub: 0 }, leaf: 0, deleted: 0, path: Vec::new() }
-    }
-
     pub(super) fn changed(&self) -> bool {
         self.next.sub > 0
     }
@@ -117,9 +113,7 @@ impl Position {
     fn write(&self, out: &mut Vec<u8>) {
         out.clear();
         out.push(POSITION_VERSION);
-        for number in [self.next.main, u64::from(self.next.sub), self.leaf as u64, self.deleted] {
-            put_varint(out, number);
-        }
+        put_varints(out, [self.next.main, u64::from(self.next.sub), self.leaf as u64, self.deleted]);
         put_varint(out, self.path.len() as u64);
         for bits in self.path.chunks(8) {
             out.push(bits.iter().enumerate().fold(0, |byte, (at, bit)| byte | u8::from(*bit) << at));
@@ -189,20 +183,31 @@ impl Keys {
         if let Some(step) = self.while_importing(command) {
             return step;
         }
-        let position = self.resume(stamps.index, cursor);
+        let mut position = self.resume(stamps.index, cursor);
         let command = command.bare();
         match command {
             Command::Put(put) => self.run(tables, command, &[Leaf::Put(put)], cursor, position),
             Command::DeleteRange(delete) => {
                 self.run(tables, command, &[Leaf::Delete(delete)], cursor, position)
             }
-            Command::Txn(_) => self.run_txn(tables, command, cursor, position),
+            Command::Txn(txn) => {
+                if cursor.is_at_start()
+                    && let Err(blocked) = choose_path(tables, txn, &cursor.loaded, &mut position.path)
+                {
+                    return match blocked {
+                        Blocked::Need(bodies) => Step::Need(bodies),
+                        Blocked::Refused(error) => self.refused(error),
+                    };
+                }
+                let mut leaves = Vec::new();
+                flatten(txn, &mut position.path.iter().copied(), &mut leaves);
+                self.run(tables, command, &leaves, cursor, position)
+            }
             Command::Move(_) => self.run_move(tables, command, cursor, position),
             Command::LeaseRevoke { .. } | Command::LeaseExpire { .. } => {
-                let position = position.unwrap_or_else(|| Position::start(self.revision));
                 self.end_leases(tables, command, stamps.term, position, cursor)
             }
-            _ if position.is_some() => unreachable!("the other commands have one slice"),
+            _ if !cursor.is_at_start() => unreachable!("the other commands have one slice"),
             Command::ChangeUsers { change, .. } => Step::Done(self.change_users(tables, change)),
             Command::Authorised { .. } => {
                 unreachable!("a command on somebody's behalf carries a bare one")
@@ -221,11 +226,12 @@ impl Keys {
         }
     }
 
-    /// Where the command stands, if it is not at its start.
-    fn resume(&mut self, index: LogIndex, cursor: &Cursor) -> Option<Position> {
-        if cursor.state.is_empty() {
+    /// Where the command stands.
+    fn resume(&mut self, index: LogIndex, cursor: &Cursor) -> Position {
+        if cursor.is_at_start() {
             self.running = Running { index, ..Running::default() };
-            return None;
+            let next = Rev { main: self.revision.next().0, sub: 0 };
+            return Position { next, leaf: 0, deleted: 0, path: Vec::new() };
         }
         let position = Position::read(&cursor.state).expect("the cursor was written by this model");
         assert_eq!(
@@ -236,44 +242,16 @@ impl Keys {
         if self.running.index != index {
             self.running = Running { index, events_lost: true, answer_lost: true, ..Running::default() };
         }
-        Some(position)
+        position
     }
 
     pub(super) fn refused(&self, error: KeysError) -> Step<Reply> {
         Step::Done(Reply::Refused { revision: self.revision, error })
     }
 
-    pub(super) fn blocked(&self, blocked: Blocked) -> Step<Reply> {
-        match blocked {
-            Blocked::Need(bodies) => Step::Need(bodies),
-            Blocked::Refused(error) => self.refused(error),
-        }
-    }
-
     pub(super) fn pause(&self, position: &Position, cursor: &mut Cursor) -> Step<Reply> {
         position.write(&mut cursor.state);
         Step::More
-    }
-
-    fn run_txn(
-        &mut self,
-        tables: &mut Tables,
-        command: &Command,
-        cursor: &mut Cursor,
-        position: Option<Position>,
-    ) -> Step<Reply> {
-        let Command::Txn(txn) = command else { unreachable!("called for transactions alone") };
-        let first = position.is_none();
-        let mut position = position.unwrap_or_else(|| Position::start(self.revision));
-        if first && let Err(blocked) = choose_path(tables, txn, &cursor.loaded, &mut position.path) {
-            return self.blocked(blocked);
-        }
-        let mut leaves = Vec::new();
-        flatten(txn, &mut position.path.iter().copied(), &mut leaves);
-        if first && let Err(blocked) = self.check(tables, &leaves) {
-            return self.blocked(blocked);
-        }
-        self.run_checked(tables, command, &leaves, cursor, position)
     }
 
     pub(super) fn run(
@@ -282,25 +260,13 @@ impl Keys {
         command: &Command,
         leaves: &[Leaf<'_>],
         cursor: &mut Cursor,
-        position: Option<Position>,
-    ) -> Step<Reply> {
-        if position.is_none()
-            && let Err(blocked) = self.check(tables, leaves)
-        {
-            return self.blocked(blocked);
-        }
-        let position = position.unwrap_or_else(|| Position::start(self.revision));
-        self.run_checked(tables, command, leaves, cursor, position)
-    }
-
-    fn run_checked(
-        &mut self,
-        tables: &mut Tables,
-        command: &Command,
-        leaves: &[Leaf<'_>],
-        cursor: &mut Cursor,
         mut position: Position,
     ) -> Step<Reply> {
+        if cursor.is_at_start()
+            && let Err(error) = self.check(tables, leaves)
+        {
+            return self.refused(error);
+        }
         let need = self.need(tables, leaves.get(position.leaf..).unwrap_or_default(), &mut cursor.loaded);
         if !need.is_empty() {
             return Step::Need(need);
@@ -318,9 +284,7 @@ impl Keys {
         let mut results = results.into_iter();
         Step::Done(match command {
             Command::Txn(txn) => {
-                let reply: TxnReply =
-                    nest_replies(txn, &mut position.path.iter().copied(), &mut results, revision);
-                Reply::Txn(reply)
+                Reply::Txn(nest_replies(txn, &mut position.path.iter().copied(), &mut results, revision))
             }
             Command::Move(_) => moves::reply(revision, results),
             _ => match results.next() {

@@ -13,7 +13,7 @@ use super::command::{
     ImportedPut, Move, Op, Put, RangeEnd, RangeQuery, SortOrder, SortTarget, Txn,
 };
 use crate::Authority;
-use crate::parts::{self, put_bytes};
+use crate::parts::{self, put_bytes, tagged};
 use crate::varint::{put_varint, unzigzag, zigzag};
 
 /// Transactions nest at most this deep. (protobuf's own bound on messages allows about 50.)
@@ -51,18 +51,11 @@ type Input<'a> = parts::Input<'a, DecodeError>;
 pub fn encode(command: &Command) -> Bytes {
     let mut out = Vec::with_capacity(64 + payload_len(command));
     match command {
-        Command::Put(put) => {
-            out.extend_from_slice(&[kind::PUT, VERSION]);
-            encode_put(&mut out, put);
-        }
+        Command::Put(put) => encode_put(tagged(&mut out, [kind::PUT, VERSION]), put),
         Command::DeleteRange(delete) => {
-            out.extend_from_slice(&[kind::DELETE_RANGE, VERSION]);
-            encode_delete(&mut out, delete);
+            encode_delete(tagged(&mut out, [kind::DELETE_RANGE, VERSION]), delete)
         }
-        Command::Txn(txn) => {
-            out.extend_from_slice(&[kind::TXN, VERSION]);
-            encode_txn(&mut out, txn);
-        }
+        Command::Txn(txn) => encode_txn(tagged(&mut out, [kind::TXN, VERSION]), txn),
         Command::Move(Move { from, to, replace, count }) => {
             let flags = u8::from(*replace) | u8::from(count.is_some()) << 1;
             out.extend_from_slice(&[kind::MOVE, VERSION, flags]);
@@ -70,18 +63,14 @@ pub fn encode(command: &Command) -> Bytes {
             put_bytes(&mut out, to);
             count.iter().for_each(|count| put_varint(&mut out, *count));
         }
-        Command::Compact { revision } => {
-            out.extend_from_slice(&[kind::COMPACT, VERSION]);
-            put_varint(&mut out, revision.0);
-        }
+        Command::Compact { revision } => put_varint(tagged(&mut out, [kind::COMPACT, VERSION]), revision.0),
         Command::LeaseGrant { id, ttl_seconds } => {
             out.extend_from_slice(&[kind::LEASE_GRANT, VERSION]);
             put_varint(&mut out, zigzag(*id));
             put_varint(&mut out, zigzag(*ttl_seconds));
         }
         Command::LeaseRevoke { id } => {
-            out.extend_from_slice(&[kind::LEASE_REVOKE, VERSION]);
-            put_varint(&mut out, zigzag(*id));
+            put_varint(tagged(&mut out, [kind::LEASE_REVOKE, VERSION]), zigzag(*id))
         }
         Command::LeaseExpire { term, ids } => {
             out.extend_from_slice(&[kind::LEASE_EXPIRE, VERSION]);
@@ -89,10 +78,7 @@ pub fn encode(command: &Command) -> Bytes {
             put_varint(&mut out, ids.len() as u64);
             ids.iter().for_each(|id| put_varint(&mut out, zigzag(*id)));
         }
-        Command::Import(import) => {
-            out.extend_from_slice(&[kind::IMPORT, VERSION]);
-            encode_import(&mut out, import);
-        }
+        Command::Import(import) => encode_import(tagged(&mut out, [kind::IMPORT, VERSION]), import),
         Command::EndImport { revision, compacted } => {
             out.extend_from_slice(&[kind::END_IMPORT, VERSION]);
             put_varint(&mut out, revision.0);
@@ -163,10 +149,7 @@ fn payload_len(command: &Command) -> usize {
 fn encode_end(out: &mut Vec<u8>, end: &RangeEnd) {
     match end {
         RangeEnd::Single => out.push(0),
-        RangeEnd::Before(end) => {
-            out.push(1);
-            put_bytes(out, end);
-        }
+        RangeEnd::Before(end) => put_bytes(tagged(out, [1]), end),
         RangeEnd::Unbounded => out.push(2),
     }
 }
@@ -204,22 +187,14 @@ fn encode_range(out: &mut Vec<u8>, query: &RangeQuery) {
 fn encode_compare(out: &mut Vec<u8>, compare: &Compare) {
     out.push(compare.op as u8);
     match &compare.target {
-        CompareTarget::Version(number) => encode_target(out, 0, *number),
-        CompareTarget::Create(number) => encode_target(out, 1, *number),
-        CompareTarget::Mod(number) => encode_target(out, 2, *number),
-        CompareTarget::Value(value) => {
-            out.push(3);
-            put_bytes(out, value);
-        }
-        CompareTarget::Lease(number) => encode_target(out, 4, *number),
+        CompareTarget::Version(number) => put_varint(tagged(out, [0]), zigzag(*number)),
+        CompareTarget::Create(number) => put_varint(tagged(out, [1]), zigzag(*number)),
+        CompareTarget::Mod(number) => put_varint(tagged(out, [2]), zigzag(*number)),
+        CompareTarget::Value(value) => put_bytes(tagged(out, [3]), value),
+        CompareTarget::Lease(number) => put_varint(tagged(out, [4]), zigzag(*number)),
     }
     put_bytes(out, &compare.key);
     encode_end(out, &compare.end);
-}
-
-fn encode_target(out: &mut Vec<u8>, tag: u8, number: i64) {
-    out.push(tag);
-    put_varint(out, zigzag(number));
 }
 
 fn encode_txn(out: &mut Vec<u8>, txn: &Txn) {
@@ -229,22 +204,10 @@ fn encode_txn(out: &mut Vec<u8>, txn: &Txn) {
         put_varint(out, branch.len() as u64);
         for op in branch {
             match op {
-                Op::Range(query) => {
-                    out.push(kind::RANGE);
-                    encode_range(out, query);
-                }
-                Op::Put(put) => {
-                    out.push(kind::PUT);
-                    encode_put(out, put);
-                }
-                Op::DeleteRange(delete) => {
-                    out.push(kind::DELETE_RANGE);
-                    encode_delete(out, delete);
-                }
-                Op::Txn(txn) => {
-                    out.push(kind::TXN);
-                    encode_txn(out, txn);
-                }
+                Op::Range(query) => encode_range(tagged(out, [kind::RANGE]), query),
+                Op::Put(put) => encode_put(tagged(out, [kind::PUT]), put),
+                Op::DeleteRange(delete) => encode_delete(tagged(out, [kind::DELETE_RANGE]), delete),
+                Op::Txn(txn) => encode_txn(tagged(out, [kind::TXN]), txn),
             }
         }
     }
@@ -342,13 +305,10 @@ impl Input<'_> {
 
     fn put(&mut self) -> Result<Put, DecodeError> {
         let flags = self.flags(7, "a put's flags")?;
-        let lease = self.signed("a lease")?;
-        let key = self.slice("a key")?;
-        let value = self.slice("a value")?;
         Ok(Put {
-            key,
-            value,
-            lease,
+            lease: self.signed("a lease")?,
+            key: self.slice("a key")?,
+            value: self.slice("a value")?,
             prev_kv: flags & 1 != 0,
             ignore_value: flags & 2 != 0,
             ignore_lease: flags & 4 != 0,
@@ -363,28 +323,21 @@ impl Input<'_> {
     fn range(&mut self) -> Result<RangeQuery, DecodeError> {
         use SortTarget::{Create, Key, Mod, Value, Version};
         let flags = self.flags(3, "a range's flags")?;
-        let sort_order =
-            self.one_of(&[SortOrder::None, SortOrder::Ascend, SortOrder::Descend], "a sort order")?;
-        let sort_target = self.one_of(&[Key, Version, Create, Mod, Value], "a sort target")?;
-        let limit = self.varint("a limit")?;
-        let revision = self.revision()?;
-        let min_mod_revision = self.revision()?;
-        let max_mod_revision = self.revision()?;
-        let min_create_revision = self.revision()?;
-        let max_create_revision = self.revision()?;
+        // The fields are read in the order in which they stand here.
         Ok(RangeQuery {
-            key: self.slice("a key")?,
-            end: self.end()?,
-            limit,
-            revision,
-            sort_order,
-            sort_target,
             keys_only: flags & 1 != 0,
             count_only: flags & 2 != 0,
-            min_mod_revision,
-            max_mod_revision,
-            min_create_revision,
-            max_create_revision,
+            sort_order: self
+                .one_of(&[SortOrder::None, SortOrder::Ascend, SortOrder::Descend], "a sort order")?,
+            sort_target: self.one_of(&[Key, Version, Create, Mod, Value], "a sort target")?,
+            limit: self.varint("a limit")?,
+            revision: self.revision()?,
+            min_mod_revision: self.revision()?,
+            max_mod_revision: self.revision()?,
+            min_create_revision: self.revision()?,
+            max_create_revision: self.revision()?,
+            key: self.slice("a key")?,
+            end: self.end()?,
         })
     }
 
@@ -408,23 +361,18 @@ impl Input<'_> {
             return Err(DecodeError::TooDeep);
         }
         // Grown as they are read: a count alone reserves nothing.
-        let mut compare = Vec::new();
-        for _ in 0..self.count("compares")? {
-            compare.push(self.compare()?);
-        }
-        let mut branches = [Vec::new(), Vec::new()];
-        for branch in &mut branches {
-            for _ in 0..self.count("operations")? {
-                branch.push(match self.byte("an operation")? {
-                    kind::RANGE => Op::Range(self.range()?),
-                    kind::PUT => Op::Put(self.put()?),
-                    kind::DELETE_RANGE => Op::DeleteRange(self.delete()?),
-                    kind::TXN => Op::Txn(Box::new(self.txn(depth + 1)?)),
-                    kind => return Err(DecodeError::Unknown { kind, version: VERSION }),
-                });
-            }
-        }
-        let [success, failure] = branches;
-        Ok(Txn { compare, success, failure })
+        let compare = (0..self.count("compares")?).map(|_| self.compare()).collect::<Result<_, _>>()?;
+        let mut branch = || (0..self.count("operations")?).map(|_| self.op(depth)).collect::<Result<_, _>>();
+        Ok(Txn { compare, success: branch()?, failure: branch()? })
+    }
+
+    fn op(&mut self, depth: usize) -> Result<Op, DecodeError> {
+        Ok(match self.byte("an operation")? {
+            kind::RANGE => Op::Range(self.range()?),
+            kind::PUT => Op::Put(self.put()?),
+            kind::DELETE_RANGE => Op::DeleteRange(self.delete()?),
+            kind::TXN => Op::Txn(Box::new(self.txn(depth + 1)?)),
+            kind => return Err(DecodeError::Unknown { kind, version: VERSION }),
+        })
     }
 }

@@ -127,9 +127,10 @@ impl ImportedChange {
 }
 
 /// The end of a range of keys.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum RangeEnd {
     /// Just the one key.
+    #[default]
     Single,
     /// Keys below this one (etcd's plain `range_end`).
     Before(Bytes),
@@ -148,6 +149,14 @@ pub struct Put {
     pub ignore_value: bool,
     /// Keep the current lease; the key must exist and `lease` be 0.
     pub ignore_lease: bool,
+}
+
+impl Put {
+    /// Writes value and lease, and asks for nothing else.
+    #[must_use]
+    pub fn new(key: Bytes, value: Bytes, lease: i64) -> Self {
+        Self { key, value, lease, prev_kv: false, ignore_value: false, ignore_lease: false }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -206,7 +215,7 @@ pub enum SortTarget {
 }
 
 /// A read. Fields mean what etcd's RangeRequest says.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct RangeQuery {
     pub key: Bytes,
     pub end: RangeEnd,
@@ -234,7 +243,8 @@ pub struct Txn {
 
 impl Txn {
     /// Whether either branch puts anything, nested ones included.
-    fn puts(&self) -> bool {
+    #[must_use]
+    pub fn puts(&self) -> bool {
         self.success.iter().chain(&self.failure).any(|op| match op {
             Op::Put(_) => true,
             Op::Txn(txn) => txn.puts(),

@@ -17,7 +17,7 @@ use super::reply::EventKind;
 use super::rows::{HistoryRow, KeyRow, Rev, history_key, long_key, read_rev};
 use crate::keys::tables::{GRAVEYARD, HISTORY, HISTORY_KEYS, KEYS, KEYS_LOCAL};
 use crate::scans;
-use crate::varint::{Reader, put_varint};
+use crate::varint::{Reader, put_varint, put_varints};
 
 const LOCAL_PASS: &[u8] = b"p";
 
@@ -56,9 +56,7 @@ impl Physical {
         scratch.clear();
         put_varint(scratch, self.done);
         if let Some(Pass { target, next }) = self.pass {
-            put_varint(scratch, target);
-            put_varint(scratch, next.main);
-            put_varint(scratch, u64::from(next.sub));
+            put_varints(scratch, [target, next.main, u64::from(next.sub)]);
         }
         tables.put(KEYS_LOCAL, LOCAL_PASS, scratch, None);
     }

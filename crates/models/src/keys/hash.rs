@@ -9,7 +9,7 @@ use super::query::{Progress, RANGE_SLICE_KEYS, RangeResume, load_value, range_sl
 use super::reply::KeysError;
 use super::rows::{compacted_revision, current_revision};
 
-/// What a [`HashScan`] came to.
+/// What [`hash_kv`] came to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeysHash {
     /// CRC-32C over key, create and mod revision, version, lease and value of each key, in order.
@@ -21,33 +21,19 @@ pub struct KeysHash {
     pub revision: Revision,
 }
 
-/// A hash in the making. The caller paces it: [`HashScan::step`] reads at most [`RANGE_SLICE_KEYS`] keys.
-pub struct HashScan {
-    query: RangeQuery,
-    resume: RangeResume,
-    result: KeysHash,
-}
-
-impl HashScan {
-    /// Pins `revision` (0: the newest).
-    pub fn start(store: &Store, revision: Revision) -> Result<Self, KeysError> {
-        let tables = store.read();
-        let result = KeysHash {
-            hash: 0,
-            hash_revision: resolve_revision(&tables, revision)?,
-            compact_revision: compacted_revision(&tables),
-            revision: current_revision(&tables),
-        };
-        let query = RangeQuery::new(bytes::Bytes::new(), RangeEnd::Unbounded);
-        Ok(Self { query, resume: RangeResume::default(), result })
-    }
-
-    /// Hashes some more keys. Reads the disk where it must: never call it with the store's lock held.
-    pub fn step(&mut self, store: &Store) -> Result<Progress, KeysError> {
-        let _pin = store.pin();
-        let at = self.result.hash_revision;
-        let progress = range_slice(&store.read(), &self.query, at, &mut self.resume, RANGE_SLICE_KEYS)?;
-        for kv in self.resume.take_found() {
+/// The hash at `revision` (0: the newest). The caller paces it: `pause` is called after each [`RANGE_SLICE_KEYS`] keys. Reads the
+/// disk where it must: never call it with the store's lock held.
+pub fn hash_kv(store: &Store, revision: Revision, mut pause: impl FnMut()) -> Result<KeysHash, KeysError> {
+    let _pin = store.pin();
+    let tables = store.read();
+    let at = resolve_revision(&tables, revision)?;
+    let (compact_revision, revision) = (compacted_revision(&tables), current_revision(&tables));
+    drop(tables);
+    let query = RangeQuery::new(bytes::Bytes::new(), RangeEnd::Unbounded);
+    let (mut resume, mut hash) = (RangeResume::default(), 0);
+    loop {
+        let progress = range_slice(&store.read(), &query, at, &mut resume, RANGE_SLICE_KEYS)?;
+        for kv in resume.take_found() {
             let value = load_value(store, &kv.value)?;
             let mut head = [0; 48];
             let numbers = [
@@ -62,22 +48,12 @@ impl HashScan {
                 place.copy_from_slice(&number.to_le_bytes());
             }
             for part in [&head[..], &kv.key, &value] {
-                self.result.hash = crc32c::crc32c_append(self.result.hash, part);
+                hash = crc32c::crc32c_append(hash, part);
             }
         }
-        Ok(progress)
+        if progress == Progress::Done {
+            return Ok(KeysHash { hash, hash_revision: at, compact_revision, revision });
+        }
+        pause();
     }
-
-    /// The result; meaningful after [`Progress::Done`].
-    #[must_use]
-    pub fn result(&self) -> KeysHash {
-        self.result
-    }
-}
-
-/// The whole hash at `revision` (0: the newest), without a pause.
-pub fn hash_kv(store: &Store, revision: Revision) -> Result<KeysHash, KeysError> {
-    let mut scan = HashScan::start(store, revision)?;
-    while scan.step(store)? == Progress::More {}
-    Ok(scan.result())
 }

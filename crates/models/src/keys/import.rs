@@ -12,11 +12,11 @@ use quorate_store::Tables;
 use super::apply::Keys;
 use super::command::{Command, Import, ImportedChange};
 use super::leases;
-use super::ops::{RECORD_BYTES_MAX, dig_up};
+use super::ops::{check_lengths, dig_up};
 use super::reply::{KeysError, Reply};
 use super::rows::{
-    HistoryRow, KeyRow, REVISION_FIRST, Rev, USER_KEY_BYTES_MAX, set_compacted_revision,
-    set_current_revision, set_importing, write_rev,
+    HistoryRow, KeyRow, REVISION_FIRST, Rev, set_compacted_revision, set_current_revision, set_importing,
+    write_rev,
 };
 use crate::Step;
 use crate::keys::tables::{GRAVEYARD, KEYS};
@@ -65,18 +65,10 @@ impl Keys {
         let mut last = self.importing.unwrap_or(Rev { main: REVISION_FIRST.0, sub: u32::MAX });
         for change in &import.changes {
             let rev = change.rev();
-            if change.key.len() > USER_KEY_BYTES_MAX {
-                return Err(KeysError::KeyTooLong { len: change.key.len(), max: USER_KEY_BYTES_MAX });
-            }
-            let mut makes_sense = rev > last && rev.main > REVISION_FIRST.0 && rev.main < u64::MAX;
-            if let Some(put) = &change.put {
-                let (len, max) = (change.key.len() + put.value.len(), RECORD_BYTES_MAX);
-                if len > max {
-                    return Err(KeysError::ValueTooLong { len, max });
-                }
-                makes_sense &= put.create.0 <= rev.main && put.version > 0;
-            }
-            if !makes_sense {
+            let put = change.put.as_ref();
+            check_lengths(&change.key, put.map_or(&[], |put| &put.value[..]))?;
+            let follows = rev > last && rev.main > REVISION_FIRST.0 && rev.main < u64::MAX;
+            if !follows || put.is_some_and(|put| put.create.0 > rev.main || put.version == 0) {
                 return Err(KeysError::ImportOrder { revision: change.revision, sub: change.sub });
             }
             last = rev;

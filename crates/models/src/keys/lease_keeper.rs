@@ -61,15 +61,9 @@ impl Leader<Keys> for LeaseKeeper {
         if self.clock.is_some() {
             return;
         }
-        let mut clock = LeaseClock::default();
-        let mut after = None;
-        loop {
-            let leases = leases(&store.read(), after, LEASES_PER_HOLD_MAX);
-            let Some(last) = leases.last() else { break };
-            after = Some(last.id);
-            leases.iter().for_each(|lease| clock.granted(lease.id, lease.ttl_seconds, now));
-        }
-        self.clock = Some(clock);
+        let after = |id| leases(&store.read(), id, LEASES_PER_HOLD_MAX);
+        let slices = std::iter::successors(Some(after(None)), |slice| Some(after(Some(slice.last()?.id))));
+        self.clock = Some(LeaseClock::start(slices.flatten(), now));
     }
 
     fn saw(

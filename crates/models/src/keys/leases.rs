@@ -62,13 +62,6 @@ pub(super) fn move_key(tables: &mut Tables, key: &[u8], from: i64, to: i64) {
     }
 }
 
-/// One lease.
-#[must_use]
-pub fn lease(tables: &Tables, id: i64) -> Option<Lease> {
-    let key = lease_row_key(id);
-    tables.get(LEASES, &key).map(|entry| read_lease(&key, entry.row))
-}
-
 /// Up to `budget` leases after `after` (`None`: from the first), in the order of their ids as unsigned numbers.
 #[must_use]
 pub fn leases(tables: &Tables, after: Option<i64>, budget: usize) -> Vec<Lease> {

@@ -36,14 +36,14 @@ pub use command::{
 };
 pub use compact::forgotten_revision;
 pub use copy::{CopiedChange, Copy, CopyScan};
-pub use hash::{HashScan, KeysHash, hash_kv};
+pub use hash::{KeysHash, hash_kv};
 pub use history::{HistoryResume, history_slice, load_previous};
 pub use lease_clock::LeaseClock;
 pub use lease_keeper::{LeaseAnswer, LeaseKeeper, LeaseQuestion};
-pub use leases::{LEASE_BYTES, Lease, alarms, data_bytes, lease, lease_keys, leases};
+pub use leases::{LEASE_BYTES, Lease, alarms, data_bytes, lease_keys, leases};
 pub use query::{
     Progress, RANGE_SLICE_KEYS, RangeResume, finish_range, load_value, newest_version, range, range_slice,
-    resolve_revision,
+    resolve_revision, unreadable, value_in,
 };
 pub use read_txn::{ReadStep, ReadTxn};
 pub use reply::{

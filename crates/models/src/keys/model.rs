@@ -39,7 +39,7 @@ impl Model for Keys {
 
     fn restart(&self, feed: &Feed) {
         feed.restart(self.revision());
-        feed.set_accounts(self.asked());
+        feed.set_accounts(self.asked);
     }
 
     fn decode(command: &Bytes) -> Result<Command, DecodeError> {
@@ -74,7 +74,7 @@ impl Model for Keys {
 
     fn publish(&mut self, reply: &Reply, feed: &Feed) -> bool {
         if matches!(reply, Reply::UsersChanged { .. }) {
-            feed.set_accounts(self.asked());
+            feed.set_accounts(self.asked);
         }
         self.take_events().into_iter().for_each(|events| feed.push(events));
         if matches!(reply, Reply::Import { .. }) && feed.next_revision() <= self.revision() {

@@ -63,8 +63,8 @@ impl Move {
     }
 }
 
-fn count(tables: &Tables, prefix: &Bytes) -> u64 {
-    let bounds = Bounds::new(prefix, &RangeEnd::of_prefix(prefix));
+fn count(tables: &Tables, key: &Bytes, end: &RangeEnd) -> u64 {
+    let bounds = Bounds::new(key, end);
     tables.count(KEYS, &bounds.from, bounds.to.as_deref())
 }
 
@@ -75,11 +75,11 @@ impl Keys {
         tables: &mut Tables,
         command: &Command,
         cursor: &mut Cursor,
-        position: Option<Position>,
+        position: Position,
     ) -> Step<Reply> {
         let Command::Move(moving) = command else { unreachable!("called for moves alone") };
         let cleared = moving.cleared();
-        if position.is_none()
+        if cursor.is_at_start()
             && let Some(error) = refusal(tables, moving, &cleared)
         {
             return self.refused(error);
@@ -109,16 +109,9 @@ impl Keys {
         more |= batch.len() > room;
         batch.truncate(room);
         for (key, row, at) in batch {
-            let suffix = &key[moving.from.len()..];
-            let put = Put {
-                key: [&moving.to[..], suffix].concat().into(),
-                value: value_in_memory(tables, at, loaded).expect("its body was asked for"),
-                lease: 0,
-                prev_kv: false,
-                ignore_value: false,
-                ignore_lease: false,
-            };
-            self.put(tables, &put, position, loaded);
+            let moved = [&moving.to[..], &key[moving.from.len()..]].concat().into();
+            let value = value_in_memory(tables, at, loaded).expect("its body was asked for");
+            self.put(tables, &Put::new(moved, value, 0), position, loaded);
             self.delete_key(tables, key, &row, at, position);
             position.deleted += 1;
         }
@@ -149,22 +142,19 @@ fn refusal(tables: &Tables, moving: &Move, cleared: &[DeleteRange]) -> Option<Ke
     if to.starts_with(from) || to.len() > from.len() {
         return Some(KeysError::MoveIntoItself);
     }
+    let with_prefix = |prefix: &Bytes| count(tables, prefix, &RangeEnd::of_prefix(prefix));
     // A key that would come to stand under `from` again.
     if let Some(rest) = from.strip_prefix(&to[..])
-        && count(tables, &[&from[..], rest].concat().into()) > 0
+        && with_prefix(&[&from[..], rest].concat().into()) > 0
     {
         return Some(KeysError::MoveIntoItself);
     }
-    let found = count(tables, from);
+    let found = with_prefix(from);
     if let Some(wanted) = *wanted
         && wanted != found
     {
         return Some(KeysError::MoveIncomplete { found, wanted });
     }
-    let there: u64 = cleared
-        .iter()
-        .map(|range| Bounds::new(&range.key, &range.end))
-        .map(|bounds| tables.count(KEYS, &bounds.from, bounds.to.as_deref()))
-        .sum();
+    let there: u64 = cleared.iter().map(|range| count(tables, &range.key, &range.end)).sum();
     (!replace && there > 0).then_some(KeysError::MoveOntoKeys { count: there })
 }

@@ -4,11 +4,11 @@
 //! version it supersedes has a HISTORY row (put back where compaction dropped it), and the new row names it.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
+use std::convert::Infallible;
 
 use bytes::Bytes;
 use quorate_ids::Revision;
-use quorate_store::{BODY_BYTES_MAX, Body, Location, Owners, Tables};
+use quorate_store::{BODY_BYTES_MAX, Body, Entry, Location, Owners, Tables};
 
 use super::apply::{Keys, Position};
 use super::command::{DeleteRange, Move, Put, RangeEnd, RangeQuery};
@@ -20,16 +20,15 @@ use super::rows::{
     HistoryRow, KEY_IN_ROW_BYTES_MAX, KeyRow, Rev, USER_KEY_BYTES_MAX, long_key, read_rev, value_of_body,
     write_rev,
 };
-use super::txn::Blocked;
-use crate::SLICE_RECORDS_MAX;
 use crate::keys::tables::{GRAVEYARD, HISTORY, HISTORY_KEYS, KEYS};
 use crate::varint::put_varint;
+use crate::{SLICE_RECORDS_MAX, scans};
 
 /// Cold bodies that one [`crate::Step::Need`] asks for at most.
 pub(super) const NEED_BODIES_MAX: usize = 1024;
 
 /// Key and value of one record together, in bytes: a record's body has a length in front of them.
-pub(super) const RECORD_BYTES_MAX: usize = BODY_BYTES_MAX - 10;
+const RECORD_BYTES_MAX: usize = BODY_BYTES_MAX - 10;
 
 /// One operation of a command.
 #[derive(Clone, Copy)]
@@ -57,16 +56,15 @@ pub(super) type Loaded = BTreeMap<Location, Bytes>;
 
 impl Keys {
     /// Whether the operations may run, judged by the tables as they are before any of them.
-    pub(super) fn check(&self, tables: &Tables, leaves: &[Leaf<'_>]) -> Result<(), Blocked> {
+    pub(super) fn check(&self, tables: &Tables, leaves: &[Leaf<'_>]) -> Result<(), KeysError> {
         for leaf in leaves {
             match leaf {
                 Leaf::Put(put) => self.check_put(tables, put)?,
                 Leaf::Range(query) if query.revision > self.revision => {
-                    let (asked, current) = (query.revision, self.revision);
-                    return Err(Blocked::Refused(KeysError::FutureRevision { asked, current }));
+                    return Err(KeysError::FutureRevision { asked: query.revision, current: self.revision });
                 }
                 Leaf::Range(query) if query.revision != Revision::ZERO => {
-                    check_compacted(tables, query.revision).map_err(Blocked::Refused)?;
+                    check_compacted(tables, query.revision)?;
                 }
                 Leaf::Range(_) | Leaf::Delete(_) | Leaf::Move(_) => {}
             }
@@ -74,20 +72,13 @@ impl Keys {
         Ok(())
     }
 
-    fn check_put(&self, tables: &Tables, put: &Put) -> Result<(), Blocked> {
-        if put.key.len() > USER_KEY_BYTES_MAX {
-            let (len, max) = (put.key.len(), USER_KEY_BYTES_MAX);
-            return Err(Blocked::Refused(KeysError::KeyTooLong { len, max }));
-        }
-        let (len, max) = (put.key.len() + put.value.len(), RECORD_BYTES_MAX);
-        if len > max {
-            return Err(Blocked::Refused(KeysError::ValueTooLong { len, max }));
-        }
+    fn check_put(&self, tables: &Tables, put: &Put) -> Result<(), KeysError> {
+        check_lengths(&put.key, &put.value)?;
         if (put.ignore_value || put.ignore_lease) && tables.get(KEYS, &put.key).is_none() {
-            return Err(Blocked::Refused(KeysError::KeyNotFound));
+            return Err(KeysError::KeyNotFound);
         }
         if put.lease != 0 && !put.ignore_lease && !super::leases::exists(tables, put.lease) {
-            return Err(Blocked::Refused(KeysError::LeaseNotFound { id: put.lease }));
+            return Err(KeysError::LeaseNotFound { id: put.lease });
         }
         Ok(())
     }
@@ -184,13 +175,8 @@ impl Keys {
             *budget = 0;
             return None;
         }
-        let value_of = &mut |value: &Value| -> Result<Bytes, std::convert::Infallible> {
-            Ok(match value {
-                Value::Here(bytes) => bytes.clone(),
-                Value::At(at) => value_in_memory(tables, *at, loaded).unwrap_or_default(),
-                Value::Absent => Bytes::new(),
-            })
-        };
+        let in_memory = |at| value_in_memory(tables, at, loaded).unwrap_or_default();
+        let value_of = &mut |value: &Value| Ok::<_, Infallible>(value.at_hand().unwrap_or_else(in_memory));
         let Ok(reply) = finish_range(query, resume, revision, value_of);
         Some(OpReply::Range(reply))
     }
@@ -230,21 +216,10 @@ impl Keys {
         if row.lease != old_lease {
             super::leases::move_key(tables, &put.key, old_lease, row.lease);
         }
-        let previous = old.map(|(old, at)| (old.meta(), at));
-        self.running.event(Event {
-            kind: EventKind::Put,
-            kv: KeyValue { key: put.key.clone(), meta: row.meta(), value: Value::Here(value) },
-            previous: previous.map(|(meta, at)| KeyValue {
-                key: put.key.clone(),
-                meta,
-                value: Value::At(at),
-            }),
-        });
-        let previous = previous.filter(|_| put.prev_kv).map(|(meta, at)| KeyValue {
-            key: put.key.clone(),
-            meta,
-            value: value_at(tables, at),
-        });
+        let version = |row: KeyRow, value| KeyValue { key: put.key.clone(), meta: row.meta(), value };
+        let previous = old.map(|(old, at)| version(old, Value::At(at)));
+        self.running.event(Event { kind: EventKind::Put, kv: version(row, Value::Here(value)), previous });
+        let previous = old.filter(|_| put.prev_kv).map(|(old, at)| version(old, value_at(tables, at)));
         PutReply { revision: position.revision(), previous }
     }
 
@@ -299,29 +274,20 @@ impl Keys {
         position: &mut Position,
         budget: &mut usize,
     ) -> Option<OpReply> {
-        let mut doomed: Vec<(Bytes, KeyRow, Location)> = Vec::new();
-        let mut left = false;
-        let mut visit = |key: Bytes, row: &[u8], body: Option<Location>| {
-            doomed.push((key, KeyRow::read(row), body.expect("a version has a body")));
+        let version = |key: Bytes, entry: Entry<'_>| {
+            (key, KeyRow::read(entry.row), entry.body.expect("a version has a body"))
         };
-        if delete.end == RangeEnd::Single {
-            if let Some(entry) = tables.get(KEYS, &delete.key) {
-                visit(delete.key.clone(), entry.row, entry.body);
-            }
+        let mut doomed = if delete.end == RangeEnd::Single {
+            Vec::from_iter(tables.get(KEYS, &delete.key).map(|entry| version(delete.key.clone(), entry)))
         } else {
             // What was deleted before is gone from KEYS, so each slice starts at the front.
-            let bounds = Bounds::new(&delete.key, &delete.end);
-            let mut room = *budget;
-            tables.scan(KEYS, &bounds.from, bounds.to.as_deref(), &mut |key, entry| {
-                if room == 0 {
-                    left = true;
-                    return ControlFlow::Break(());
-                }
-                room -= 1;
-                visit(Bytes::copy_from_slice(key), entry.row, entry.body);
-                ControlFlow::Continue(())
-            });
-        }
+            let Bounds { from, to } = Bounds::new(&delete.key, &delete.end);
+            scans::take(tables, KEYS, (&from, to.as_deref()), *budget + 1, |key, entry| {
+                version(Bytes::copy_from_slice(key), entry)
+            })
+        };
+        let left = doomed.len() > *budget;
+        doomed.truncate(*budget);
         *budget -= doomed.len();
         position.deleted += doomed.len() as u64;
         for (key, row, at) in doomed {
@@ -367,6 +333,15 @@ impl Keys {
             previous: Some(previous),
         });
     }
+}
+
+/// Whether a key and its value fit a record.
+pub(super) fn check_lengths(key: &[u8], value: &[u8]) -> Result<(), KeysError> {
+    if key.len() > USER_KEY_BYTES_MAX {
+        return Err(KeysError::KeyTooLong { len: key.len(), max: USER_KEY_BYTES_MAX });
+    }
+    let (len, max) = (key.len() + value.len(), RECORD_BYTES_MAX);
+    if len > max { Err(KeysError::ValueTooLong { len, max }) } else { Ok(()) }
 }
 
 /// Takes a key's tombstone out of the graveyard: the version that recreates it links to it.

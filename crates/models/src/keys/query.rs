@@ -140,23 +140,12 @@ impl RangeQuery {
     /// A range at the newest revision, without limit, order or filter.
     #[must_use]
     pub fn new(key: Bytes, end: RangeEnd) -> Self {
-        Self {
-            key,
-            end,
-            limit: 0,
-            revision: Revision::ZERO,
-            sort_order: SortOrder::None,
-            sort_target: SortTarget::Key,
-            keys_only: false,
-            count_only: false,
-            min_mod_revision: Revision::ZERO,
-            max_mod_revision: Revision::ZERO,
-            min_create_revision: Revision::ZERO,
-            max_create_revision: Revision::ZERO,
-        }
+        Self { key, end, ..Self::default() }
     }
 
-    fn filtered(&self) -> bool {
+    /// Whether it has a bound on revisions.
+    #[must_use]
+    pub fn filtered(&self) -> bool {
         [self.min_mod_revision, self.max_mod_revision, self.min_create_revision, self.max_create_revision]
             .iter()
             .any(|bound| *bound != Revision::ZERO)
@@ -591,18 +580,15 @@ pub fn range(store: &Store, query: &RangeQuery) -> Result<RangeReply, KeysError>
 
 /// A value wherever it lies. Reads the disk where it must: never with the store's lock held.
 pub fn load_value(store: &Store, value: &Value) -> Result<Bytes, KeysError> {
-    match value {
-        Value::Here(bytes) => Ok(bytes.clone()),
-        Value::Absent => Ok(Bytes::new()),
-        Value::At(location) => value_in(&store.load(*location).map_err(unreadable)?),
-    }
+    value.at_hand().or_else(|at| value_in(&store.load(at).map_err(unreadable)?))
 }
 
 /// The value in a version's body.
-pub(super) fn value_in(body: &Bytes) -> Result<Bytes, KeysError> {
+pub fn value_in(body: &Bytes) -> Result<Bytes, KeysError> {
     value_of_body(body).map(|(_, value)| value).map_err(unreadable)
 }
 
-pub(super) fn unreadable(error: impl ToString) -> KeysError {
+/// The error for a body that can't be read.
+pub fn unreadable(error: impl ToString) -> KeysError {
     KeysError::Unreadable { reason: error.to_string() }
 }

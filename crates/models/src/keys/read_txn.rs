@@ -6,6 +6,7 @@
 //! the values that compares look at, at most a slice's are held.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 
 use bytes::Bytes;
 use quorate_ids::Revision;
@@ -199,11 +200,7 @@ impl<'a> ReadTxn<'a> {
 
     /// A value that is at hand.
     fn value(&self, value: &Value) -> Result<Option<Bytes>, KeysError> {
-        Ok(match value {
-            Value::Here(bytes) => Some(bytes.clone()),
-            Value::Absent => Some(Bytes::new()),
-            Value::At(at) => self.loaded.get(at).map(value_in).transpose()?,
-        })
+        value.at_hand().map(Some).or_else(|at| self.loaded.get(&at).map(value_in).transpose())
     }
 
     fn missing(&self) -> Vec<Location> {
@@ -234,12 +231,8 @@ impl<'a> ReadTxn<'a> {
                 return Ok(ReadStep::Need(need));
             }
             let resume = std::mem::take(&mut self.resume);
-            let value_of = &mut |value: &Value| -> Result<Bytes, std::convert::Infallible> {
-                Ok(match value {
-                    Value::Here(bytes) => bytes.clone(),
-                    Value::At(_) => unreachable!("values to sort by were loaded"),
-                    Value::Absent => Bytes::new(),
-                })
+            let value_of = &mut |value: &Value| {
+                Ok::<_, Infallible>(value.at_hand().expect("values to sort by were loaded"))
             };
             let Ok(reply) = finish_range(query, resume, self.at, value_of);
             self.results.push(OpReply::Range(reply));

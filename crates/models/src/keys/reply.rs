@@ -16,6 +16,17 @@ pub enum Value {
     Absent,
 }
 
+impl Value {
+    /// Its bytes, which are none where it is absent; or else where it lies.
+    pub fn at_hand(&self) -> Result<Bytes, Location> {
+        match self {
+            Self::Here(bytes) => Ok(bytes.clone()),
+            Self::Absent => Ok(Bytes::new()),
+            Self::At(at) => Err(*at),
+        }
+    }
+}
+
 /// What is known of a version without its value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyMeta {

@@ -11,8 +11,9 @@ use quorate_store::{KEY_BYTES_MAX, Tables};
 
 use super::reply::{EventKind, KeyMeta};
 use crate::keys::tables::{HISTORY_KEYS, KEYS_META};
+use crate::parts::bit;
 use crate::scans;
-use crate::varint::{Reader, put_varint, unzigzag, zigzag};
+use crate::varint::{Reader, put_varint, put_varints, unzigzag, zigzag};
 
 /// A user's key is at most this long: a row of HISTORY_KEYS names it behind a revision.
 pub const USER_KEY_BYTES_MAX: usize = KEY_BYTES_MAX - REV_BYTES;
@@ -81,12 +82,9 @@ impl KeyRow {
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.clear();
-        put_varint(out, self.rev.main);
-        put_varint(out, self.rev.main - self.create);
-        put_varint(out, self.version);
         let shape =
             u64::from(self.value_len) << 2 | u64::from(self.lease != 0) << 1 | u64::from(self.rev.sub != 0);
-        put_varint(out, shape);
+        put_varints(out, [self.rev.main, self.rev.main - self.create, self.version, shape]);
         if self.rev.sub != 0 {
             put_varint(out, u64::from(self.rev.sub));
         }
@@ -157,19 +155,11 @@ impl<'a> HistoryRow<'a> {
 
     pub(super) fn write(&self, rev: Rev, out: &mut Vec<u8>) {
         out.clear();
-        let mut flags = 0;
-        if self.kind == EventKind::Delete {
-            flags |= FLAG_DELETE;
-        }
-        if let Some(previous) = self.previous {
-            flags |= FLAG_PREVIOUS | if previous.sub != 0 { FLAG_PREVIOUS_SUB } else { 0 };
-        }
-        if self.lease != 0 {
-            flags |= FLAG_LEASE;
-        }
-        if self.key.is_none() {
-            flags |= FLAG_LONG_KEY;
-        }
+        let flags = bit(self.kind == EventKind::Delete, FLAG_DELETE)
+            | bit(self.previous.is_some(), FLAG_PREVIOUS)
+            | bit(self.previous.is_some_and(|previous| previous.sub != 0), FLAG_PREVIOUS_SUB)
+            | bit(self.lease != 0, FLAG_LEASE)
+            | bit(self.key.is_none(), FLAG_LONG_KEY);
         out.push(flags);
         if let Some(previous) = self.previous {
             put_varint(out, rev.main - previous.main);
@@ -178,9 +168,7 @@ impl<'a> HistoryRow<'a> {
             }
         }
         if self.kind == EventKind::Put {
-            put_varint(out, rev.main - self.create);
-            put_varint(out, self.version);
-            put_varint(out, u64::from(self.value_len));
+            put_varints(out, [rev.main - self.create, self.version, u64::from(self.value_len)]);
             if self.lease != 0 {
                 put_varint(out, zigzag(self.lease));
             }
@@ -242,8 +230,7 @@ pub(super) fn history_key(tables: &Tables, rev: Rev, row: &HistoryRow<'_>) -> By
 /// A change that a row names: of a tombstone in GRAVEYARD, of the last import in KEYS_META.
 pub(super) fn write_rev(rev: Rev, out: &mut Vec<u8>) {
     out.clear();
-    put_varint(out, rev.main);
-    put_varint(out, u64::from(rev.sub));
+    put_varints(out, [rev.main, u64::from(rev.sub)]);
 }
 
 pub(super) fn read_rev(row: &[u8]) -> Rev {

@@ -18,11 +18,6 @@ pub(super) fn warrant(command: &Command) -> Warrant {
 }
 
 impl Keys {
-    /// What commands of all models are held against.
-    pub(crate) fn asked(&self) -> Asked {
-        self.asked
-    }
-
     pub(super) fn change_users(&mut self, tables: &mut Tables, wanted: &UsersChange) -> Reply {
         let revision = self.revision;
         match accounts::change(tables, wanted) {

@@ -15,11 +15,11 @@ use quorate_ids::{ClusterTime, LogIndex, TreeIndex, WallTime};
 use quorate_store::{BODY_BYTES_MAX, Tables};
 
 use super::auth::{self, AuthChange, AuthRevision};
-use super::change::{Change, Content, clean, trim, written};
+use super::change::{Change, clean, trim};
 use super::command::{Command, Conditions, HISTORY_EVENTS_MAX, ImportedNode, Write};
 use super::nodes::{Found, find, find_directories, is_empty_dir, look_up, node_of, path_of, value_at};
 use super::path::Path;
-use super::reply::{Action, CompareFailure, Event, ImportFault, Reply, Statistics, TreeError, Value};
+use super::reply::{Action, CompareFailure, Event, ImportFault, Node, Reply, Statistics, TreeError, Value};
 use super::rows::{DirId, Lifetime, NodeRow, State, statistics, write_statistics};
 use super::{history, import};
 use crate::mutants::planted;
@@ -169,7 +169,6 @@ impl Tree {
     ) -> Step<Reply> {
         let position = (!cursor.state.is_empty())
             .then(|| Position::read(&cursor.state).expect("the cursor was written by this model"));
-        let mut budget = self.slice_records;
         if position.is_none()
             && let Command::Authorised { authority, .. } = command
             && let Some(refusal) = self.outdated(tables, authority.revision)
@@ -179,7 +178,7 @@ impl Tree {
         let step = match (command.bare(), position) {
             (_, Some(Position::Changed(index))) => {
                 let event = self.event_under_way(tables, stamps.index, index);
-                self.end(tables, event, budget, cursor)
+                self.end(tables, event, cursor)
             }
             (Command::Expire { term, nodes_max }, position) => {
                 let expired = if let Some(Position::Expired(nodes)) = position { nodes } else { 0 };
@@ -187,23 +186,21 @@ impl Tree {
                 let nodes_max = if is_due { u64::from(*nodes_max) } else { 0 };
                 self.expire(tables, stamps, nodes_max, expired, cursor)
             }
-            (Command::SetHistoryWindow { events }, position) => {
-                self.set_window(tables, *events, position.is_some(), &mut budget, cursor)
-            }
+            (Command::SetHistoryWindow { events }, _) => self.set_window(tables, *events, cursor),
             (Command::Begin { index }, _) => Step::Done(self.begin(tables, *index)),
             (Command::Import { nodes }, _) => Step::Done(self.import(tables, nodes, stamps)),
-            (Command::EndImport { index }, _) => self.end_import(tables, *index, &mut budget, cursor),
+            (Command::EndImport { index }, _) => self.end_import(tables, *index, cursor),
             (Command::ChangeAuth { at, change }, _) => Step::Done(self.change_auth(tables, *at, change)),
             (command, _) => match self.change(tables, command, stamps, cursor) {
                 Ok(event) => {
                     self.count(tables, command, true);
                     self.running = Some((stamps.index, event.clone()));
-                    self.end(tables, event, budget, cursor)
+                    self.end(tables, event, cursor)
                 }
                 Err(Blocked::Need(at)) => return Step::Need(vec![at]),
                 Err(Blocked::Refused(error)) => {
                     self.count(tables, command, false);
-                    Step::Done(Reply::Refused { index: self.index(), error })
+                    Step::Done(self.refused(error))
                 }
             },
         };
@@ -217,7 +214,7 @@ impl Tree {
     fn count(&mut self, tables: &mut Tables, command: &Command, success: bool) {
         if let Some((successes, failures)) = counters(command, &mut self.statistics) {
             *if success { successes } else { failures } += 1;
-            write_statistics(tables, &mut self.statistics, &mut self.scratch);
+            write_statistics(tables, &self.statistics, &mut self.scratch);
         }
     }
 
@@ -232,15 +229,9 @@ impl Tree {
     }
 
     /// What a change leaves to be done, as far as the budget goes.
-    fn end(
-        &mut self,
-        tables: &mut Tables,
-        event: Arc<Event>,
-        mut budget: usize,
-        cursor: &mut Cursor,
-    ) -> Step<Reply> {
-        let done = self.tidy(tables, &mut budget);
-        if done {
+    fn end(&mut self, tables: &mut Tables, event: Arc<Event>, cursor: &mut Cursor) -> Step<Reply> {
+        let mut budget = self.slice_records;
+        if self.tidy(tables, &mut budget) {
             return Step::Done(Reply::Changed(event));
         }
         Position::Changed(event.index.0).write(cursor);
@@ -278,10 +269,13 @@ impl Tree {
                 self.write(tables, Action::CompareAndSwap, write, Some(conditions), stamps, cursor)
             }
             Command::Delete { path, dir, recursive } => {
-                self.delete(tables, path, *dir || *recursive, *recursive, stamps)
+                let found = deletable(tables, path, *dir || *recursive, *recursive)?;
+                Ok(self.remove(tables, Action::Delete, path, &found, stamps))
             }
             Command::CompareAndDelete { path, conditions } => {
-                self.compare_and_delete(tables, path, conditions, stamps, cursor)
+                let found = deletable(tables, path, false, false)?;
+                compare(tables, &found, conditions, cursor)?;
+                Ok(self.remove(tables, Action::CompareAndDelete, path, &found, stamps))
             }
             Command::Expire { .. }
             | Command::Begin { .. }
@@ -338,20 +332,26 @@ impl Tree {
         let previous = old.as_ref().map(|old| old.node(tables, write.path.clone()));
         let mut change = self.change_of(tables, stamps.wall_time);
         let index = change.index();
-        let updates = matches!(action, Action::Update | Action::CompareAndSwap);
-        let created = old.as_ref().filter(|_| updates).map(|old| old.row.created);
-        let node = match &old {
+        let created = old.as_ref().filter(|_| !makes).map_or(index, |old| old.row.created);
+        let value = match &old {
             Some(old) if old.row.dir.is_some() => {
                 change.set_lifetime(old, lifetime);
-                written(path(), Value::Absent, old.row.created, index, lifetime)
+                None
             }
             _ => {
                 let dir = change.make_directories(&parent, directories);
-                let content = if write.dir && makes { Content::Dir } else { Content::File(&value) };
-                let shown = if write.dir && makes { Value::Absent } else { Value::Here(value.clone()) };
-                change.write_node(dir, write.path.name(), &content, lifetime, old.as_ref(), created);
-                written(path(), shown, created.unwrap_or(index), index, lifetime)
+                let value = if write.dir && makes { None } else { Some(value) };
+                change.write_node(dir, write.path.name(), value.as_deref(), lifetime, old.as_ref(), created);
+                value
             }
+        };
+        let node = Node {
+            path: path(),
+            dir: value.is_none(),
+            value: value.map_or(Value::Absent, Value::Here),
+            created: TreeIndex(created),
+            modified: TreeIndex(index),
+            expiration: lifetime.map(|lifetime| lifetime.expiration),
         };
         let event = change.record(action, write.refresh, node, previous);
         self.publish(&event);
@@ -363,48 +363,6 @@ impl Tree {
             return self.events.push(Arc::new(Event { refresh: true, ..Event::clone(event) }));
         }
         self.events.push(event.clone());
-    }
-
-    fn delete(
-        &mut self,
-        tables: &mut Tables,
-        path: &Path,
-        dir: bool,
-        recursive: bool,
-        stamps: &Stamps,
-    ) -> Result<Arc<Event>, Blocked> {
-        if path.is_root() {
-            return Err(TreeError::RootReadOnly.into());
-        }
-        let found = find(tables, path)?;
-        if let Some(number) = found.row.dir {
-            if !dir {
-                return Err(TreeError::NotFile { path: path.clone() }.into());
-            }
-            if !recursive && !is_empty_dir(tables, number) {
-                return Err(TreeError::NotEmpty { path: path.clone() }.into());
-            }
-        }
-        Ok(self.remove(tables, Action::Delete, path, &found, stamps))
-    }
-
-    fn compare_and_delete(
-        &mut self,
-        tables: &mut Tables,
-        path: &Path,
-        conditions: &Conditions,
-        stamps: &Stamps,
-        cursor: &Cursor,
-    ) -> Result<Arc<Event>, Blocked> {
-        if path.is_root() {
-            return Err(TreeError::RootReadOnly.into());
-        }
-        let found = find(tables, path)?;
-        if found.row.dir.is_some() {
-            return Err(TreeError::NotFile { path: path.clone() }.into());
-        }
-        compare(tables, &found, conditions, cursor)?;
-        Ok(self.remove(tables, Action::CompareAndDelete, path, &found, stamps))
     }
 
     fn remove(
@@ -451,7 +409,7 @@ impl Tree {
             let found = Found::of(key, entry);
             self.remove(tables, Action::Expire, &path, &found, stamps);
             self.statistics.expire_count += 1;
-            write_statistics(tables, &mut self.statistics, &mut self.scratch);
+            write_statistics(tables, &self.statistics, &mut self.scratch);
             expired += 1;
             budget -= 1;
         }
@@ -466,8 +424,8 @@ impl Tree {
         Reply::Began { index: self.index() }
     }
 
-    fn refused(&self, fault: ImportFault) -> Reply {
-        Reply::Refused { index: self.index(), error: fault.into() }
+    fn refused(&self, error: impl Into<TreeError>) -> Reply {
+        Reply::Refused { index: self.index(), error: error.into() }
     }
 
     fn import(&mut self, tables: &mut Tables, nodes: &[ImportedNode], stamps: &Stamps) -> Reply {
@@ -484,13 +442,7 @@ impl Tree {
         Reply::Imported { index: self.index() }
     }
 
-    fn end_import(
-        &mut self,
-        tables: &mut Tables,
-        index: TreeIndex,
-        budget: &mut usize,
-        cursor: &mut Cursor,
-    ) -> Step<Reply> {
+    fn end_import(&mut self, tables: &mut Tables, index: TreeIndex, cursor: &mut Cursor) -> Step<Reply> {
         if self.state.index != 0 {
             return Step::Done(self.refused(ImportFault::Changed));
         }
@@ -498,7 +450,7 @@ impl Tree {
         if modified > index {
             return Step::Done(self.refused(ImportFault::EndsBefore { index, modified }));
         }
-        if !import::forget_values(tables, budget) {
+        if !import::forget_values(tables, self.slice_records) {
             Position::Importing.write(cursor);
             return Step::More;
         }
@@ -518,36 +470,38 @@ impl Tree {
         if let Some(refusal) = self.outdated(tables, at) {
             return refusal;
         }
-        let index = self.index();
         match auth::apply(tables, change) {
-            Some(state) => Reply::AuthChanged { index, revision: state.revision },
-            None => {
-                let error = TreeError::TooManyAuthRecords { max: auth::AUTH_RECORDS_MAX };
-                Reply::Refused { index, error }
-            }
+            Some(state) => Reply::AuthChanged { index: self.index(), revision: state.revision },
+            None => self.refused(TreeError::TooManyAuthRecords { max: auth::AUTH_RECORDS_MAX }),
         }
     }
 
-    fn set_window(
-        &mut self,
-        tables: &mut Tables,
-        events: u64,
-        goes_on: bool,
-        budget: &mut usize,
-        cursor: &mut Cursor,
-    ) -> Step<Reply> {
+    fn set_window(&mut self, tables: &mut Tables, events: u64, cursor: &mut Cursor) -> Step<Reply> {
         if !(1..=HISTORY_EVENTS_MAX).contains(&events) {
-            let error = TreeError::HistoryWindow { events, max: HISTORY_EVENTS_MAX };
-            return Step::Done(Reply::Refused { index: self.index(), error });
+            return Step::Done(self.refused(TreeError::HistoryWindow { events, max: HISTORY_EVENTS_MAX }));
         }
-        if !goes_on {
-            self.state.window = events;
-        }
-        if self.tidy(tables, budget) {
+        self.state.window = events;
+        let mut budget = self.slice_records;
+        if self.tidy(tables, &mut budget) {
             return Step::Done(Reply::HistoryWindow { index: self.index(), events });
         }
         Position::Window.write(cursor);
         Step::More
+    }
+}
+
+/// The node at `path`, if it may go: a directory where `dir` is set, with what is in it where `recursive` is.
+fn deletable(tables: &Tables, path: &Path, dir: bool, recursive: bool) -> Result<Found, TreeError> {
+    if path.is_root() {
+        return Err(TreeError::RootReadOnly);
+    }
+    let found = find(tables, path)?;
+    match found.row.dir {
+        Some(_) if !dir => Err(TreeError::NotFile { path: path.clone() }),
+        Some(number) if !recursive && !is_empty_dir(tables, number) => {
+            Err(TreeError::NotEmpty { path: path.clone() })
+        }
+        _ => Ok(found),
     }
 }
 

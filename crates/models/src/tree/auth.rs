@@ -7,13 +7,13 @@
 
 use quorate_store::Tables;
 
-use super::rows::bit;
+use crate::parts::bit;
 use crate::records::{self, below, counted, record_key, remove_below, text};
 pub use crate::records::{
     AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AUTH_RECORDS_MAX, AuthRevision, Authority,
 };
 use crate::tree::tables::TREE_AUTH;
-use crate::varint::{Reader, put_varint};
+use crate::varint::{Reader, put_varints};
 
 /// A pattern of keys that a role may read or write is at most this long.
 pub const AUTH_PATTERN_BYTES_MAX: usize = 32 * 1024;
@@ -154,9 +154,7 @@ pub(super) fn apply(tables: &mut Tables, change: &AuthChange) -> Option<AuthStat
     }
     state.revision.0 += 1;
     let mut row = Vec::new();
-    for number in [state.revision.0, u64::from(state.enabled), state.users, state.roles] {
-        put_varint(&mut row, number);
-    }
+    put_varints(&mut row, [state.revision.0, u64::from(state.enabled), state.users, state.roles]);
     tables.put(TREE_AUTH, STATE, &row, None);
     Some(state)
 }

@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quorate_ids::{TreeIndex, WallTime};
 use quorate_store::{Location, Owners, Tables};
 
@@ -20,12 +19,6 @@ use super::rows::{
 };
 use crate::scans;
 use crate::tree::tables::{TREE, TREE_DEADLINES, TREE_DIRS, TREE_EVENTS, TREE_ORPHANS, TREE_VALUES};
-
-/// What is written into a node.
-pub(super) enum Content<'a> {
-    File(&'a Bytes),
-    Dir,
-}
 
 /// One change in the making: it takes the index after the current one.
 pub(super) struct Change<'a> {
@@ -92,31 +85,26 @@ impl Change<'_> {
         }
     }
 
-    /// Writes the node `name` of `parent`. A node that was there is a file, and is `old`.
-    /// `created`: `None` makes a new node, else the old one goes on.
+    /// Writes the node `name` of `parent`: a file that counts as made at `created`, or without a value a new directory. A node
+    /// that was there is a file, and is `old`.
     pub(super) fn write_node(
         &mut self,
         parent: DirId,
         name: &[u8],
-        content: &Content<'_>,
+        value: Option<&[u8]>,
         lifetime: Option<Lifetime>,
         old: Option<&Found>,
-        created: Option<u64>,
+        created: u64,
     ) {
         let key = node_key(parent, name);
         if let Some(old) = old {
             self.drop_deadline(&key, &old.row);
             self.supersede(old);
         }
-        let index = self.index();
-        match content {
-            Content::Dir => {
-                self.make_directory(parent, name, lifetime);
-            }
-            Content::File(value) => {
-                let row = NodeRow { created: created.unwrap_or(index), modified: index, dir: None, lifetime };
-                self.put_file(&key, &row, value);
-            }
+        let row = NodeRow { created, modified: self.index(), dir: None, lifetime };
+        match value {
+            Some(value) => self.put_file(&key, &row, value),
+            None => _ = self.make_directory(parent, name, lifetime),
         }
     }
 
@@ -176,24 +164,6 @@ impl Change<'_> {
         self.tables.put(TREE_EVENTS, &event_key(index, &node.path), self.scratch, None);
         let wall_time = self.wall_time;
         Arc::new(Event { action, index: TreeIndex(index), node, previous, wall_time, refresh })
-    }
-}
-
-/// What an event's answer says of the node that it wrote.
-pub(super) fn written(
-    path: Path,
-    value: Value,
-    created: u64,
-    index: u64,
-    lifetime: Option<Lifetime>,
-) -> Node {
-    Node {
-        path,
-        dir: value == Value::Absent,
-        value,
-        created: TreeIndex(created),
-        modified: TreeIndex(index),
-        expiration: lifetime.map(|lifetime| lifetime.expiration),
     }
 }
 

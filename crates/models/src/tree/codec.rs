@@ -12,8 +12,7 @@ use super::auth::{
 };
 use super::command::{Command, Conditions, IMPORTED_PER_COMMAND_MAX, ImportedNode, NameStyle, Write};
 use super::path::Path;
-use super::rows::bit;
-use crate::parts::{self, put_bytes, put_optional, put_text};
+use crate::parts::{self, bit, put_bytes, put_optional, put_text, tagged};
 use crate::varint::put_varint;
 
 const VERSION: u8 = 1;
@@ -65,100 +64,64 @@ type Input<'a> = parts::Input<'a, DecodeError>;
 /// Encodes a command.
 #[must_use]
 pub fn encode(command: &Command) -> Bytes {
-    let mut out = Vec::with_capacity(64 + payload_len(command));
-    let mut start = |kind| out.extend_from_slice(&[kind, VERSION]);
+    let mut bytes = Vec::with_capacity(64 + payload_len(command));
+    let out = &mut bytes;
     match command {
-        Command::Set(write) => {
-            start(kind::SET);
-            encode_write(&mut out, write);
-        }
-        Command::Create(write) => {
-            start(kind::CREATE);
-            encode_write(&mut out, write);
-        }
+        Command::Set(write) => encode_write(tagged(out, [kind::SET, VERSION]), write),
+        Command::Create(write) => encode_write(tagged(out, [kind::CREATE, VERSION]), write),
         Command::CreateInOrder { write, style } => {
-            start(kind::CREATE_IN_ORDER);
-            out.push(*style as u8);
-            encode_write(&mut out, write);
+            encode_write(tagged(out, [kind::CREATE_IN_ORDER, VERSION, *style as u8]), write)
         }
-        Command::Update(write) => {
-            start(kind::UPDATE);
-            encode_write(&mut out, write);
-        }
+        Command::Update(write) => encode_write(tagged(out, [kind::UPDATE, VERSION]), write),
         Command::CompareAndSwap { write, conditions } => {
-            start(kind::COMPARE_AND_SWAP);
-            encode_conditions(&mut out, conditions);
-            encode_write(&mut out, write);
+            encode_conditions(tagged(out, [kind::COMPARE_AND_SWAP, VERSION]), conditions);
+            encode_write(out, write);
         }
         Command::Delete { path, dir, recursive } => {
-            start(kind::DELETE);
-            out.push(bit(*dir, DELETE_DIR) | bit(*recursive, DELETE_RECURSIVE));
-            put_bytes(&mut out, path.as_bytes());
+            let flags = bit(*dir, DELETE_DIR) | bit(*recursive, DELETE_RECURSIVE);
+            put_bytes(tagged(out, [kind::DELETE, VERSION, flags]), path.as_bytes());
         }
         Command::CompareAndDelete { path, conditions } => {
-            start(kind::COMPARE_AND_DELETE);
-            encode_conditions(&mut out, conditions);
-            put_bytes(&mut out, path.as_bytes());
+            encode_conditions(tagged(out, [kind::COMPARE_AND_DELETE, VERSION]), conditions);
+            put_bytes(out, path.as_bytes());
         }
         Command::Expire { term, nodes_max } => {
-            start(kind::EXPIRE);
-            put_varint(&mut out, term.0);
-            put_varint(&mut out, u64::from(*nodes_max));
+            put_varint(tagged(out, [kind::EXPIRE, VERSION]), term.0);
+            put_varint(out, u64::from(*nodes_max));
         }
-        Command::Begin { index } => {
-            start(kind::BEGIN);
-            put_varint(&mut out, index.0);
-        }
+        Command::Begin { index } => put_varint(tagged(out, [kind::BEGIN, VERSION]), index.0),
         Command::SetHistoryWindow { events } => {
-            start(kind::SET_HISTORY_WINDOW);
-            put_varint(&mut out, *events);
+            put_varint(tagged(out, [kind::SET_HISTORY_WINDOW, VERSION]), *events)
         }
         Command::Import { nodes } => {
-            start(kind::IMPORT);
-            put_varint(&mut out, nodes.len() as u64);
-            nodes.iter().for_each(|node| encode_node(&mut out, node));
+            put_varint(tagged(out, [kind::IMPORT, VERSION]), nodes.len() as u64);
+            nodes.iter().for_each(|node| encode_node(out, node));
         }
-        Command::EndImport { index } => {
-            start(kind::END_IMPORT);
-            put_varint(&mut out, index.0);
-        }
+        Command::EndImport { index } => put_varint(tagged(out, [kind::END_IMPORT, VERSION]), index.0),
         Command::Authorised { authority, command } => {
-            start(kind::AUTHORISED);
-            parts::put_authority(&mut out, authority);
+            parts::put_authority(tagged(out, [kind::AUTHORISED, VERSION]), authority);
             out.extend_from_slice(&encode(command));
         }
         Command::ChangeAuth { at, change } => {
-            start(kind::CHANGE_AUTH);
-            put_varint(&mut out, at.0);
-            encode_auth(&mut out, change);
+            put_varint(tagged(out, [kind::CHANGE_AUTH, VERSION]), at.0);
+            encode_auth(out, change);
         }
     }
-    out.into()
+    bytes.into()
 }
 
 fn encode_auth(out: &mut Vec<u8>, change: &AuthChange) {
     match change {
         AuthChange::PutUser(user) => {
-            out.push(auth_kind::PUT_USER);
-            put_text(out, &user.name);
+            put_text(tagged(out, [auth_kind::PUT_USER]), &user.name);
             put_text(out, &user.password);
             put_optional(out, user.roles.as_deref(), put_texts);
         }
-        AuthChange::RemoveUser(name) => {
-            out.push(auth_kind::REMOVE_USER);
-            put_text(out, name);
-        }
-        AuthChange::PutRole(role) => {
-            out.push(auth_kind::PUT_ROLE);
-            encode_role(out, role);
-        }
-        AuthChange::RemoveRole(name) => {
-            out.push(auth_kind::REMOVE_ROLE);
-            put_text(out, name);
-        }
+        AuthChange::RemoveUser(name) => put_text(tagged(out, [auth_kind::REMOVE_USER]), name),
+        AuthChange::PutRole(role) => encode_role(tagged(out, [auth_kind::PUT_ROLE]), role),
+        AuthChange::RemoveRole(name) => put_text(tagged(out, [auth_kind::REMOVE_ROLE]), name),
         AuthChange::Enable { role } => {
-            out.push(auth_kind::ENABLE);
-            put_optional(out, role.as_ref(), encode_role);
+            put_optional(tagged(out, [auth_kind::ENABLE]), role.as_ref(), encode_role)
         }
         AuthChange::Disable => out.push(auth_kind::DISABLE),
     }

@@ -88,9 +88,8 @@ impl Change<'_> {
 }
 
 /// Lets go of the values' second owner, up to `budget` of them; whether all are gone.
-pub(super) fn forget_values(tables: &mut Tables, budget: &mut usize) -> bool {
-    let keys = scans::take(tables, TREE_VALUES, (&[], None), *budget, |key, _| key.to_vec());
-    *budget -= keys.len();
+pub(super) fn forget_values(tables: &mut Tables, budget: usize) -> bool {
+    let keys = scans::take(tables, TREE_VALUES, (&[], None), budget, |key, _| key.to_vec());
     for key in &keys {
         tables.remove(TREE_VALUES, key);
     }

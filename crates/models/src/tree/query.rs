@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_ids::TreeIndex;
-use quorate_store::{BodyError, Location, Pin, Store, Tables};
+use quorate_store::{Location, Pin, Store, Tables};
 
 use super::history;
 use super::nodes::{find, is_empty_dir, look_up, node_of, root_row, value_at};
@@ -331,12 +331,10 @@ pub fn load_value(store: &Store, value: &Value) -> Result<Bytes, TreeError> {
     match value {
         Value::Here(bytes) => Ok(bytes.clone()),
         Value::Absent => Ok(Bytes::new()),
-        Value::At(at) => store.load(*at).map_err(|error| unreadable(*at, &error)),
+        Value::At(at) => store.load(*at).map_err(|error| TreeError::Unreadable {
+            reason: format!("{} bytes in segment {}: {error}", at.len, at.segment),
+        }),
     }
-}
-
-fn unreadable(at: Location, error: &BodyError) -> TreeError {
-    TreeError::Unreadable { reason: format!("{} bytes in segment {}: {error}", at.len, at.segment) }
 }
 
 /// An event with both its values in memory, for a face that sends it. Reads the disk where it must: never call it with
@@ -344,36 +342,27 @@ fn unreadable(at: Location, error: &BodyError) -> TreeError {
 /// value is looked up again in history; once history has forgotten it too, that is the error.
 pub fn load_event(store: &Store, event: &Event) -> Result<Event, TreeError> {
     let _pin = store.pin();
-    match loaded(store, event) {
-        Ok(loaded) => Ok(loaded),
-        Err(error) => {
-            let (again, oldest) = {
-                let tables = store.read();
-                (history::event(&tables, event.index), history::history_start(&tables))
-            };
-            match again {
-                Some(again) => loaded(store, &again),
-                None if event.index < oldest => Err(TreeError::HistoryCleared { oldest, asked: event.index }),
-                None => Err(error),
-            }
+    loaded(store, event).or_else(|error| {
+        let (again, oldest) = {
+            let tables = store.read();
+            (history::event(&tables, event.index), history::history_start(&tables))
+        };
+        match again {
+            Some(again) => loaded(store, &again),
+            None if event.index < oldest => Err(TreeError::HistoryCleared { oldest, asked: event.index }),
+            None => Err(error),
         }
-    }
+    })
 }
 
 fn loaded(store: &Store, event: &Event) -> Result<Event, TreeError> {
     let mut event = event.clone();
-    event.node.value = load_node(store, &event.node)?;
-    if let Some(previous) = &mut event.previous {
-        previous.value = load_node(store, previous)?;
+    for node in std::iter::once(&mut event.node).chain(&mut event.previous) {
+        if let Value::At(_) = node.value {
+            node.value = Value::Here(load_value(store, &node.value)?);
+        }
     }
     Ok(event)
-}
-
-fn load_node(store: &Store, node: &Node) -> Result<Value, TreeError> {
-    match &node.value {
-        Value::Absent => Ok(Value::Absent),
-        value => load_value(store, value).map(Value::Here),
-    }
 }
 
 #[cfg(test)]

@@ -216,8 +216,8 @@ pub enum TreeError {
 }
 
 /// What commands came to since the tree began: part of the replicated state, so it outlives restarts and is equal on
-/// all members. Reads and watchers are no commands: each member counts its own.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// all members. Reads and watchers are no commands: each member counts its own. The order of the fields is part of the format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Statistics {
     pub set_success: u64,
     pub set_fail: u64,

@@ -8,16 +8,12 @@ use quorate_store::Tables;
 
 use super::path::Path;
 use super::reply::{Action, Statistics};
+use crate::parts::bit;
 use crate::tree::tables::TREE_META;
-use crate::varint::{Reader, put_varint};
+use crate::varint::{Reader, put_varint, put_varints};
 
 /// Events that history keeps, unless a command says otherwise: as many as etcd's.
 pub const HISTORY_EVENTS_DEFAULT: u64 = 1000;
-
-/// `flag` where it is on, else nothing.
-pub(super) fn bit(on: bool, flag: u8) -> u8 {
-    if on { flag } else { 0 }
-}
 
 /// A directory's number. Never used again; the root's is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,14 +65,12 @@ impl NodeRow {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.clear();
         out.push(bit(self.dir.is_some(), NODE_DIR) | bit(self.lifetime.is_some(), NODE_LIFETIME));
-        put_varint(out, self.modified);
-        put_varint(out, self.modified - self.created);
+        put_varints(out, [self.modified, self.modified - self.created]);
         if let Some(dir) = self.dir {
             put_varint(out, dir.0);
         }
         if let Some(lifetime) = self.lifetime {
-            put_varint(out, lifetime.deadline.0);
-            put_varint(out, lifetime.expiration.0);
+            put_varints(out, [lifetime.deadline.0, lifetime.expiration.0]);
         }
     }
 
@@ -140,14 +134,12 @@ impl EventRow {
                 | bit(previous.expiration.is_some(), PREVIOUS_EXPIRATION);
         }
         out.push(flags);
-        put_varint(out, index - self.created);
-        put_varint(out, self.wall_time.0);
+        put_varints(out, [index - self.created, self.wall_time.0]);
         if let Some(expiration) = self.expiration {
             put_varint(out, expiration.0);
         }
         if let Some(previous) = &self.previous {
-            put_varint(out, index - previous.modified);
-            put_varint(out, previous.modified - previous.created);
+            put_varints(out, [index - previous.modified, previous.modified - previous.created]);
             if let Some(expiration) = previous.expiration {
                 put_varint(out, expiration.0);
             }
@@ -164,10 +156,7 @@ impl EventRow {
         let flags = reader.byte()?;
         let created = index.checked_sub(reader.varint()?)?;
         let wall_time = WallTime(reader.varint()?);
-        let mut time = |flag| {
-            if flags & flag == 0 { Some(None) } else { reader.varint().map(|time| Some(WallTime(time))) }
-        };
-        let expiration = time(EVENT_EXPIRATION)?;
+        let expiration = if flags & EVENT_EXPIRATION != 0 { Some(WallTime(reader.varint()?)) } else { None };
         let mut previous = None;
         if flags & EVENT_PREVIOUS != 0 {
             let modified = index.checked_sub(reader.varint()?)?;
@@ -278,9 +267,7 @@ impl State {
 
     pub(super) fn write(&self, tables: &mut Tables, scratch: &mut Vec<u8>) {
         scratch.clear();
-        for number in [self.index, self.first, self.window, self.next_dir] {
-            put_varint(scratch, number);
-        }
+        put_varints(scratch, [self.index, self.first, self.window, self.next_dir]);
         if let Some(modified) = self.importing {
             put_varint(scratch, modified);
         }
@@ -303,41 +290,15 @@ pub fn history_window(tables: &Tables) -> u64 {
 /// What commands came to so far.
 #[must_use]
 pub fn statistics(tables: &Tables) -> Statistics {
-    let mut statistics = Statistics::default();
-    if let Some(entry) = tables.get(TREE_META, META_COUNTERS) {
-        let mut reader = Reader { bytes: entry.row };
-        for counter in counters(&mut statistics) {
-            *counter = reader.varint().expect("a row of TREE_META parses");
-        }
-    }
-    statistics
+    let Some(entry) = tables.get(TREE_META, META_COUNTERS) else { return Statistics::default() };
+    postcard::from_bytes(entry.row).expect("a row of TREE_META parses")
 }
 
-pub(super) fn write_statistics(tables: &mut Tables, statistics: &mut Statistics, scratch: &mut Vec<u8>) {
+/// A varint for each counter, which is how postcard writes them.
+pub(super) fn write_statistics(tables: &mut Tables, statistics: &Statistics, scratch: &mut Vec<u8>) {
     scratch.clear();
-    for counter in counters(statistics) {
-        put_varint(scratch, *counter);
-    }
+    *scratch = postcard::to_extend(statistics, std::mem::take(scratch)).expect("numbers can be written");
     tables.put(TREE_META, META_COUNTERS, scratch, None);
-}
-
-/// In the order of the row.
-fn counters(statistics: &mut Statistics) -> [&mut u64; 13] {
-    [
-        &mut statistics.set_success,
-        &mut statistics.set_fail,
-        &mut statistics.create_success,
-        &mut statistics.create_fail,
-        &mut statistics.update_success,
-        &mut statistics.update_fail,
-        &mut statistics.compare_and_swap_success,
-        &mut statistics.compare_and_swap_fail,
-        &mut statistics.delete_success,
-        &mut statistics.delete_fail,
-        &mut statistics.compare_and_delete_success,
-        &mut statistics.compare_and_delete_fail,
-        &mut statistics.expire_count,
-    ]
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use quorate_ids::{ClusterTime, Monotonic, Revision, Term};
 use quorate_models::keys::{
-    Command, KeysError, Lease, LeaseClock, Put, RangeQuery, Reply, alarms, lease, lease_keys, leases,
+    Command, KeysError, Lease, LeaseClock, Put, RangeQuery, Reply, alarms, lease_keys, leases,
 };
 
 use crate::machine::{Machine, bytes, put};
@@ -71,7 +71,7 @@ fn a_revoked_lease_takes_its_keys_in_one_revision() {
     assert_eq!(machine.apply(&Command::LeaseRevoke { id: 9 }), Reply::LeaseRevoke { revision: Revision(6) });
     assert_eq!(machine.range(&RangeQuery::point(bytes("a"))).count, 0);
     assert_eq!(machine.range(&RangeQuery::point(bytes("b"))).count, 1);
-    assert_eq!(lease(&machine.store.read(), 9), None);
+    assert!(leases(&machine.store.read(), None, usize::MAX).iter().all(|lease| lease.id != 9));
     let error = KeysError::LeaseNotFound { id: 9 };
     let refused = Reply::Refused { revision: Revision(6), error };
     assert_eq!(machine.apply(&Command::LeaseRevoke { id: 9 }), refused);

@@ -350,7 +350,7 @@ pub fn check(doings: Vec<Doing>) {
     machine.compact_fully();
     check_everything(&machine, &reference);
     check_events(&machine, &reference);
-    let hash = |machine: &Machine| keys::hash_kv(&machine.store, Revision(0)).expect("a hash").hash;
+    let hash = |machine: &Machine| keys::hash_kv(&machine.store, Revision(0), || ()).expect("a hash").hash;
     assert_eq!(hash(&machine), hash(&other));
 }
 

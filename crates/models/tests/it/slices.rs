@@ -201,7 +201,7 @@ fn restarts_between_slices_change_nothing_that_members_compare() {
         assert!(steady.slices > 1, "{command:?} takes slices");
         apply_with_restarts(&mut restarted, &command);
         assert_eq!(steady.hashes(), restarted.hashes(), "{command:?}");
-        let hash = |machine: &Machine| keys::hash_kv(&machine.store, Revision(0)).expect("a hash");
+        let hash = |machine: &Machine| keys::hash_kv(&machine.store, Revision(0), || ()).expect("a hash");
         assert_eq!(hash(&steady), hash(&restarted));
         let changes = |machine: &Machine| -> Vec<_> {
             let from = machine.keys.revision();

@@ -87,7 +87,10 @@ fn cut_short(s: &mut Script) -> Checked {
                 .all(|member| forgotten(s, member) == Some(compacted) && s.is_compacted(member))
     })?;
     let hashes: Vec<_> = (0..s.members())
-        .map(|member| s.store(member).map(|store| (hash_kv(store, Revision(0)), hash_kv(store, compacted))))
+        .map(|member| {
+            s.store(member)
+                .map(|store| (hash_kv(store, Revision(0), || ()), hash_kv(store, compacted, || ())))
+        })
         .collect();
     ensure!(hashes.iter().all(|hash| hash == &hashes[0]), "members differ after the compaction: {hashes:?}");
     // What is left of the past is what the log says, on each.

@@ -1,12 +1,11 @@
 //! What one user may do, made ready to be asked often.
-//!
-//! Invariant: the ranges of [`Ranges`] are sorted, disjoint and do not touch, so a range is covered exactly where one of
-//! them covers it.
 
-use bytes::Bytes;
 use quorate_models::accounts::{self, Permission};
 use quorate_models::keys::{Command, Op, RangeEnd, RangeQuery, Txn};
 use quorate_store::Tables;
+
+use crate::etcd3::ranges::Ranges;
+use crate::etcd3::requests::range_end;
 
 /// The user that has to be there before clients are asked who they are, and the role that may do everything.
 pub const ROOT: &str = "root";
@@ -90,14 +89,11 @@ impl Rights {
 
 /// The leases whose keys a command touches or joins.
 pub fn leases_of(command: &Command) -> Vec<i64> {
-    fn of_ops(ops: &[Op], found: &mut Vec<i64>) {
-        for op in ops {
+    fn of_txn(txn: &Txn, found: &mut Vec<i64>) {
+        for op in txn.success.iter().chain(&txn.failure) {
             match op {
                 Op::Put(put) if put.lease != 0 => found.push(put.lease),
-                Op::Txn(txn) => {
-                    of_ops(&txn.success, found);
-                    of_ops(&txn.failure, found);
-                }
+                Op::Txn(txn) => of_txn(txn, found),
                 Op::Put(_) | Op::Range(_) | Op::DeleteRange(_) => {}
             }
         }
@@ -107,8 +103,7 @@ pub fn leases_of(command: &Command) -> Vec<i64> {
         Command::LeaseRevoke { id } => vec![*id],
         Command::Txn(txn) => {
             let mut found = Vec::new();
-            of_ops(&txn.success, &mut found);
-            of_ops(&txn.failure, &mut found);
+            of_txn(txn, &mut found);
             found.sort_unstable();
             found.dedup();
             found
@@ -117,56 +112,13 @@ pub fn leases_of(command: &Command) -> Vec<i64> {
     }
 }
 
-/// Start and end of each range; `None` has no end.
-#[derive(Debug, Default)]
-struct Ranges(Vec<(Bytes, Option<Bytes>)>);
-
-/// Where a range ends, as the first key behind it.
-fn behind(key: &[u8], end: &RangeEnd) -> Option<Bytes> {
-    match end {
-        RangeEnd::Single => Some([key, b"\0"].concat().into()),
-        RangeEnd::Before(end) => Some(end.clone()),
-        RangeEnd::Unbounded => None,
-    }
-}
-
 impl<'a> FromIterator<&'a Permission> for Ranges {
     fn from_iter<I: IntoIterator<Item = &'a Permission>>(permissions: I) -> Self {
-        let mut all: Vec<(Bytes, Option<Bytes>)> = permissions
-            .into_iter()
-            .map(|permission| {
-                let end = behind(&permission.key, &super::super::requests::range_end(permission.end.clone()));
-                (permission.key.clone(), end)
-            })
-            .filter(|(from, to)| to.as_ref().is_none_or(|to| from < to))
-            .collect();
-        all.sort();
-        let mut merged: Vec<(Bytes, Option<Bytes>)> = Vec::new();
-        for (from, to) in all {
-            match merged.last_mut() {
-                Some((_, last)) if last.as_ref().is_none_or(|last| *last >= from) => {
-                    *last = match (last.take(), to) {
-                        (Some(last), Some(to)) => Some(last.max(to)),
-                        _ => None,
-                    };
-                }
-                _ => merged.push((from, to)),
-            }
+        let mut ranges = Self::default();
+        for permission in permissions {
+            ranges.add(&permission.key, &range_end(permission.end.clone()));
         }
-        Self(merged)
-    }
-}
-
-impl Ranges {
-    fn cover(&self, key: &[u8], end: &RangeEnd) -> bool {
-        let at = self.0.partition_point(|(from, _)| &from[..] <= key);
-        let Some((_, to)) = at.checked_sub(1).map(|at| &self.0[at]) else { return false };
-        let Some(to) = to else { return true };
-        match end {
-            RangeEnd::Single => key < &to[..],
-            RangeEnd::Before(end) => key < &to[..] && end <= to,
-            RangeEnd::Unbounded => false,
-        }
+        ranges
     }
 }
 

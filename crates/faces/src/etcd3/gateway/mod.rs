@@ -15,7 +15,7 @@ use ::http::{HeaderMap, HeaderName, HeaderValue, Method as Verb, Request, Respon
 use bytes::{Buf as _, Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use prost::Message as _;
-use prost_reflect::DescriptorPool;
+use prost_reflect::{DescriptorPool, MessageDescriptor};
 use serde_json::json;
 use tokio::sync::mpsc;
 
@@ -134,8 +134,13 @@ async fn respond(
         };
     }
     let (outgoing, body) = outgoing();
-    let streaming = Streaming { output: types.output, further, answers, outgoing };
-    tokio::spawn(streaming.run(first));
+    tokio::spawn(async move {
+        if let Err(status) = stream(&types.output, first, answers, further, &outgoing).await {
+            let line = json!({ "error": error_of(&status, true) });
+            outgoing.push(format!("{line}\n").into());
+        }
+        outgoing.close();
+    });
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
     Ok(response)
@@ -248,52 +253,31 @@ impl Further {
     }
 }
 
-/// A call whose answers go to the client as they come.
-struct Streaming {
-    output: prost_reflect::MessageDescriptor,
-    further: Further,
-    answers: Answers,
-    outgoing: Outgoing,
-}
-
-impl Streaming {
-    async fn run(mut self, first: Answer) {
-        match self.stream(first).await {
-            Ok(()) => self.outgoing.close(),
-            Err(status) => {
-                let line = json!({ "error": error_of(&status, true) });
-                self.outgoing.push(format!("{line}\n").into());
-                self.outgoing.close();
-            }
-        }
-    }
-
-    /// Ends with the call, or when the client is gone.
-    async fn stream(&mut self, first: Answer) -> Result<(), Status> {
-        self.push(first)?;
-        loop {
-            tokio::select! {
-                answer = self.answers.next() => {
-                    let Some(answer) = answer? else { return Ok(()) };
-                    self.push(answer)?;
-                    if !self.outgoing.below(QUEUED_BYTES_MAX).await {
-                        return Ok(());
-                    }
+/// Sends a call's answers as they come. Ends with the call, or when the client is gone.
+async fn stream(
+    output: &MessageDescriptor,
+    first: Answer,
+    mut answers: Answers,
+    mut further: Further,
+    outgoing: &Outgoing,
+) -> Result<(), Status> {
+    let push = |answer: Answer| {
+        let text = json::text(output.clone(), answer.message)?;
+        Ok::<_, Status>(outgoing.push([&b"{\"result\":"[..], &text, b"}\n"].concat().into()))
+    };
+    push(first)?;
+    loop {
+        tokio::select! {
+            answer = answers.next() => {
+                let Some(answer) = answer? else { return Ok(()) };
+                push(answer)?;
+                if !outgoing.below(QUEUED_BYTES_MAX).await {
+                    return Ok(());
                 }
-                status = self.further.pass_on() => return Err(status),
-                () = self.outgoing.gone() => return Ok(()),
             }
+            status = further.pass_on() => return Err(status),
+            () = outgoing.gone() => return Ok(()),
         }
-    }
-
-    fn push(&self, answer: Answer) -> Result<(), Status> {
-        let text = json::text(self.output.clone(), answer.message)?;
-        let mut line = Vec::with_capacity(text.len() + 12);
-        line.extend_from_slice(b"{\"result\":");
-        line.extend_from_slice(&text);
-        line.extend_from_slice(b"}\n");
-        self.outgoing.push(line.into());
-        Ok(())
     }
 }
 

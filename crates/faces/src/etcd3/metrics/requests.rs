@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
@@ -67,11 +67,11 @@ pub struct Requests {
     not_promoted: IntCounterVec,
     check: IntGaugeVec,
     checks: IntCounterVec,
-    snapshot_seconds: Histogram,
+    pub snapshot_seconds: Histogram,
     defragment_seconds: Histogram,
     defragmenting: IntGauge,
-    hash_seconds: Histogram,
-    hash_kv_seconds: Histogram,
+    pub hash_seconds: Histogram,
+    pub hash_kv_seconds: Histogram,
 }
 
 impl Requests {
@@ -83,9 +83,8 @@ impl Requests {
         let histogram = |name: &str, help: &str, first: f64, count: usize| {
             add(registry, Histogram::with_opts(options(name, help, first, count)))
         };
-        let counters = |name: &str, help: &str, labels: &[&str]| {
-            add(registry, IntCounterVec::new(Opts::new(name, help), labels))
-        };
+        let counters =
+            |name: &str, help: &str, labels: &[&str]| super::counters(registry, name, help, labels);
         let seconds = options(
             "etcd_server_request_duration_seconds",
             "How long requests took, by their kind.",
@@ -207,10 +206,6 @@ impl Requests {
         self.checks.with_label_values(&[endpoint, check, status]).inc();
     }
 
-    pub fn snapshot_sent(&self, took: Duration) {
-        self.snapshot_seconds.observe(took.as_secs_f64());
-    }
-
     pub fn defragment<T>(&self, work: impl FnOnce() -> T) -> T {
         self.defragmenting.inc();
         let since = Instant::now();
@@ -218,11 +213,6 @@ impl Requests {
         self.defragment_seconds.observe(since.elapsed().as_secs_f64());
         self.defragmenting.dec();
         done
-    }
-
-    pub fn hashed(&self, took: Duration, of_revision: bool) {
-        let seconds = if of_revision { &self.hash_kv_seconds } else { &self.hash_seconds };
-        seconds.observe(took.as_secs_f64());
     }
 }
 

@@ -4,7 +4,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+use prost::encoding::encoded_len_varint;
 use quorate_ids::Revision;
 use quorate_member::Handle;
 use quorate_models::keys::watch::RevisionEvents;
@@ -48,10 +48,7 @@ pub async fn events(handle: &Handle, revision: &RevisionEvents) -> Result<Vec<By
     let here = |event: &Event| !matches!(event.kv.value, Value::At(_));
     if revision.events().iter().all(here) {
         let encode = |events: &[Event]| {
-            let value = |event: &Event| match &event.kv.value {
-                Value::Here(value) => value.clone(),
-                Value::At(_) | Value::Absent => Bytes::new(),
-            };
+            let value = |event: &Event| event.kv.value.at_hand().unwrap_or_default();
             events.iter().map(|event| encode_event(event, &value(event))).collect()
         };
         return Ok(revision.encoded(encode).to_vec());
@@ -67,12 +64,8 @@ pub async fn events(handle: &Handle, revision: &RevisionEvents) -> Result<Vec<By
 fn encode_event(event: &Event, value: &[u8]) -> Bytes {
     let kv_len = answers::key_value_len(&event.kv, value.len());
     let mut out = BytesMut::with_capacity(kv_len + 16);
-    if event.kind == EventKind::Delete {
-        encode_key(tag::EVENT_TYPE, WireType::Varint, &mut out);
-        out.put_u8(1);
-    }
-    encode_key(tag::EVENT_KV, WireType::LengthDelimited, &mut out);
-    encode_varint(kv_len as u64, &mut out);
+    answers::put_number(&mut out, tag::EVENT_TYPE, u64::from(event.kind == EventKind::Delete));
+    answers::put_len(&mut out, tag::EVENT_KV, kv_len);
     answers::put_key_value(&mut out, &event.kv, value);
     out.freeze()
 }
@@ -98,8 +91,7 @@ pub async fn previous(handle: &Handle, event: &Event) -> Result<Bytes, Status> {
     };
     let kv_len = answers::key_value_len(&kv, value.len());
     let mut out = BytesMut::with_capacity(kv_len + 8);
-    encode_key(tag::EVENT_PREV_KV, WireType::LengthDelimited, &mut out);
-    encode_varint(kv_len as u64, &mut out);
+    answers::put_len(&mut out, tag::EVENT_PREV_KV, kv_len);
     answers::put_key_value(&mut out, &kv, &value);
     Ok(out.freeze())
 }
@@ -157,8 +149,7 @@ fn message(header: &pb::ResponseHeader, watch_id: i64, events: &[&EventBytes], f
     grpc::put_prefix(&mut out, len);
     head.encode_raw(&mut out);
     for event in events {
-        encode_key(tag::RESPONSE_EVENTS, WireType::LengthDelimited, &mut out);
-        encode_varint(event.len() as u64, &mut out);
+        answers::put_len(&mut out, tag::RESPONSE_EVENTS, event.len());
         out.put_slice(&event.event);
         out.put_slice(&event.previous);
     }

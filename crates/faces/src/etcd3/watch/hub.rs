@@ -121,7 +121,8 @@ impl Hub {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn open(&self, outgoing: Arc<Outgoing>) -> StreamId {
+    /// `parked` rings when a watcher of the stream was parked.
+    pub fn open(&self, outgoing: Arc<Outgoing>, parked: Arc<Notify>) -> StreamId {
         let mut state = self.lock();
         let id = state.next_stream;
         state.next_stream += 1;
@@ -130,7 +131,7 @@ impl Hub {
             watchers: BTreeMap::new(),
             readers: BTreeMap::new(),
             next_watch_id: 0,
-            parked: Arc::new(Notify::new()),
+            parked,
         };
         state.streams.insert(id, stream);
         self.shared.metrics.watch_streams.inc();
@@ -159,19 +160,8 @@ impl Hub {
         }
     }
 
-    /// Rings when a watcher of the stream was parked.
-    pub fn parked(&self, id: StreamId) -> Arc<Notify> {
-        self.lock().streams.get(&id).map_or_else(Arc::default, |stream| Arc::clone(&stream.parked))
-    }
-
     fn header(&self, revision: Revision) -> pb::ResponseHeader {
-        let identity = self.shared.handle.identity();
-        pb::ResponseHeader {
-            cluster_id: identity.cluster.0,
-            member_id: identity.member.0,
-            revision: answers::signed(revision),
-            raft_term: self.shared.handle.visible().borrow().term.0,
-        }
+        self.shared.header(revision, self.shared.handle.visible().borrow().term)
     }
 
     fn answer(&self, stream: &Stream, at: Revision, response: pb::WatchResponse) {
@@ -353,13 +343,8 @@ impl Hub {
             match feed.since(from, FEED_REVISIONS) {
                 Ok(revisions) if revisions.is_empty() => return false,
                 Ok(revisions) => {
-                    let batch: Vec<_> = revisions
-                        .into_iter()
-                        .map(|revision| {
-                            let matches = state.set.deliver(&revision);
-                            (revision, matches)
-                        })
-                        .collect();
+                    let deliver = |revision: Arc<RevisionEvents>| (state.set.deliver(&revision), revision);
+                    let batch: Vec<_> = revisions.into_iter().map(deliver).collect();
                     (batch, Revision(state.set.next_revision().0 - 1))
                 }
                 Err(_) => {
@@ -368,7 +353,7 @@ impl Hub {
                 }
             }
         };
-        self.send(batch.iter().map(|(revision, matches)| (&**revision, matches)), reached).await;
+        self.send(batch.iter().map(|(matches, revision)| (&**revision, matches)), reached).await;
         true
     }
 
@@ -510,11 +495,7 @@ impl Hub {
                 Place::Parked(_) => false,
             });
             if synced {
-                self.answer(
-                    stream,
-                    reached,
-                    pb::WatchResponse { watch_id: NO_WATCH_ID, ..Default::default() },
-                );
+                self.answer(stream, reached, progress_of(NO_WATCH_ID));
             }
             !synced
         });
@@ -533,11 +514,15 @@ impl Hub {
             if let Some(stream) = state.streams.get(&target.stream)
                 && stream.outgoing.queued_bytes() < self.shared.config.watch_queue_bytes_max
             {
-                let watch_id = target.watch_id;
-                self.answer(stream, reached, pb::WatchResponse { watch_id, ..Default::default() });
+                self.answer(stream, reached, progress_of(target.watch_id));
             }
         }
     }
+}
+
+/// An answer whose header says all.
+fn progress_of(watch_id: i64) -> pb::WatchResponse {
+    pb::WatchResponse { watch_id, ..Default::default() }
 }
 
 /// The answer to a watcher that is not made.

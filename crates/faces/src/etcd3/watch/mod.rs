@@ -17,6 +17,7 @@ use quorate_ids::Revision;
 use quorate_models::keys::RangeEnd;
 use quorate_models::keys::watch::Watcher;
 use quorate_wire::etcdserverpb as pb;
+use tokio::sync::Notify;
 
 use super::Thread;
 use super::access::{Call, Need};
@@ -43,9 +44,10 @@ pub fn serve(
     let (outgoing, body) = outgoing();
     let outgoing = Arc::new(outgoing);
     tokio::spawn(async move {
-        let stream = thread.hub.open(Arc::clone(&outgoing));
+        let parked = Arc::new(Notify::new());
+        let stream = thread.hub.open(Arc::clone(&outgoing), Arc::clone(&parked));
         let mut serving = Serving { thread, head, outgoing, messages, started, stream };
-        let Err(status) = serving.run(needs_leader).await;
+        let Err(status) = serving.run(needs_leader, &parked).await;
         serving.thread.hub.close(serving.stream);
         serving.started.end(status.code);
         serving.outgoing.finish(grpc::trailers(&status));
@@ -64,12 +66,11 @@ struct Serving {
 
 impl Serving {
     /// Ends with the client's going away, or a failure.
-    async fn run(&mut self, needs_leader: bool) -> Result<Infallible, Status> {
+    async fn run(&mut self, needs_leader: bool, parked: &Notify) -> Result<Infallible, Status> {
         let queue_bytes_max = self.thread.shared.config.watch_queue_bytes_max;
         let look_every = self.thread.shared.config.election_timeout.max(Duration::from_millis(10));
         let mut look = tokio::time::interval(look_every);
         let mut looks_without_leader = 0;
-        let parked = self.thread.hub.parked(self.stream);
         let thread = Arc::clone(&self.thread);
         let stopping = thread.stopping.begun();
         let replayed = thread.handle().replay_ends();
@@ -141,20 +142,16 @@ impl Serving {
         let call = Call { thread: &self.thread, head: &self.head };
         match call.authorise(&Need::Read(&watcher.key, &watcher.end)).await {
             Ok(_) if is_empty(&watcher) => self.thread.hub.refuse(self.stream, WATCH_EMPTY_RANGE),
-            Ok(who) => self.thread.hub.create(
-                self.stream,
-                Create {
-                    reader: who.map(|who| Reader {
-                        user: who.name,
-                        key: watcher.key.clone(),
-                        end: watcher.end.clone(),
-                    }),
-                    watcher,
-                    watch_id: request.watch_id,
-                    progress_notify: request.progress_notify,
-                    fragment: request.fragment,
-                },
-            ),
+            Ok(who) => {
+                let reader = who.map(|who| Reader {
+                    user: who.name,
+                    key: watcher.key.clone(),
+                    end: watcher.end.clone(),
+                });
+                let pb::WatchCreateRequest { watch_id, progress_notify, fragment, .. } = request;
+                let create = Create { reader, watcher, watch_id, progress_notify, fragment };
+                self.thread.hub.create(self.stream, create);
+            }
             Err(status) => self.thread.hub.refuse(self.stream, &status.in_words()),
         }
     }

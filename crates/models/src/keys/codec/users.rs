@@ -6,7 +6,7 @@ use crate::accounts::{
     UsersChange,
 };
 use crate::keys::command::Command;
-use crate::parts::{put_bytes, put_optional, put_text};
+use crate::parts::{put_bytes, put_optional, put_text, tagged};
 use crate::varint::put_varint;
 use crate::{AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AuthRevision};
 
@@ -27,13 +27,9 @@ pub(super) fn version(change: &UsersChange) -> u8 {
 }
 
 pub(super) fn encode_change(out: &mut Vec<u8>, change: &UsersChange) {
-    let named = |out: &mut Vec<u8>, kind, name: &str| {
-        out.push(kind);
-        put_text(out, name);
-    };
     match change {
         UsersChange::PutUser(user) => {
-            named(out, PUT_USER, &user.name);
+            put_text(tagged(out, [PUT_USER]), &user.name);
             put_optional(out, user.password.as_deref(), put_text);
             put_varint(out, user.roles.len() as u64);
             user.roles.iter().for_each(|role| put_text(out, role));
@@ -42,9 +38,9 @@ pub(super) fn encode_change(out: &mut Vec<u8>, change: &UsersChange) {
                 put_text(out, &user.full_name);
             }
         }
-        UsersChange::RemoveUser(name) => named(out, REMOVE_USER, name),
+        UsersChange::RemoveUser(name) => put_text(tagged(out, [REMOVE_USER]), name),
         UsersChange::PutRole(role) => {
-            named(out, PUT_ROLE, &role.name);
+            put_text(tagged(out, [PUT_ROLE]), &role.name);
             put_varint(out, role.permissions.len() as u64);
             for permission in &role.permissions {
                 out.push(permission.access as u8);
@@ -52,11 +48,8 @@ pub(super) fn encode_change(out: &mut Vec<u8>, change: &UsersChange) {
                 put_bytes(out, &permission.end);
             }
         }
-        UsersChange::RemoveRole(name) => named(out, REMOVE_ROLE, name),
-        UsersChange::Enable { secret } => {
-            out.push(ENABLE);
-            put_bytes(out, secret);
-        }
+        UsersChange::RemoveRole(name) => put_text(tagged(out, [REMOVE_ROLE]), name),
+        UsersChange::Enable { secret } => put_bytes(tagged(out, [ENABLE]), secret),
         UsersChange::Disable => out.push(DISABLE),
     }
 }
