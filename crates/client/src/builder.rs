@@ -3,14 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::Client;
 use crate::credentials::Credentials;
 use crate::error::Error;
-use crate::pool::Pool;
+use crate::pool::{Pool, Settings};
 use crate::tls::ClientTls;
-use crate::{Client, Inner};
-
-pub(crate) const CONNECT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
-pub(crate) const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 
 /// The settings of a [`Client`].
 ///
@@ -30,55 +27,47 @@ pub(crate) const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 #[must_use]
 pub struct ClientBuilder {
     endpoints: Vec<String>,
-    connect_timeout: Duration,
-    request_timeout: Duration,
-    tls: Option<ClientTls>,
+    settings: Settings,
     user: Option<(String, String)>,
 }
 
 impl ClientBuilder {
     pub(crate) fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        Self {
-            endpoints: endpoints.into_iter().map(Into::into).collect(),
-            connect_timeout: CONNECT_TIMEOUT_DEFAULT,
-            request_timeout: REQUEST_TIMEOUT_DEFAULT,
-            tls: None,
-            user: None,
-        }
+        let endpoints = endpoints.into_iter().map(Into::into).collect();
+        Self { endpoints, settings: Settings::default(), user: None }
     }
 
     /// How long to wait for one connection, TLS included. 2 s by default.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
-        self.connect_timeout = timeout;
+        self.settings.connect_timeout = timeout;
         self
     }
 
     /// How long a request may take, with all attempts. 5 s by default.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
-        self.request_timeout = timeout;
+        self.settings.request_timeout = timeout;
         self
     }
 
     /// TLS settings for `https://` endpoints; endpoints without a scheme are taken for such then.
     pub fn tls(mut self, tls: ClientTls) -> Self {
-        self.tls = Some(tls);
+        self.settings.tls = Some(tls);
         self
     }
 
     /// The user that the client is, and its password. See [`Client::as_user`].
-    pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        self.user = Some((name.into(), password.into()));
-        self
+    pub fn user(self, name: impl Into<String>, password: impl Into<String>) -> Self {
+        Self { user: Some((name.into(), password.into())), ..self }
     }
 
     /// Checks the settings. Nothing is connected yet.
     pub fn build(self) -> Result<Client, Error> {
-        if self.connect_timeout.is_zero() || self.request_timeout.is_zero() {
+        if self.settings.connect_timeout.is_zero() || self.settings.request_timeout.is_zero() {
             return Err(Error::config("a timeout of zero leaves no time for anything"));
         }
-        let pool = Pool::new(&self.endpoints, self.tls, self.connect_timeout)?;
         let credentials = self.user.map(|(name, password)| Arc::new(Credentials::new(name, password)));
-        let pool = pool.with(credentials);
-        Ok(Client { inner: Arc::new(Inner { pool, request_timeout: self.request_timeout }) })
+        let pool = Pool::of([], Settings { credentials, ..self.settings });
+        pool.replace(&self.endpoints)?;
+        Ok(Client { pool })
     }
 }

@@ -3,8 +3,6 @@
 //! Invariant: a write is sent again only if it certainly had no effect: it was not sent, or the member said that it
 //! did nothing with it.
 
-use std::future::Future;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -18,28 +16,15 @@ use crate::pool::{Member, Pool};
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// What sending a request twice would do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
-    /// Nothing: it only reads, or a second time changes nothing.
-    None,
-    /// It changes something each time.
-    Changes,
-}
-
 /// How a call is made.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Plan {
-    pub effect: Effect,
-    /// A member without a leader is to refuse at once.
-    pub require_leader: bool,
-}
-
-impl Plan {
-    pub const READ: Self = Self { effect: Effect::None, require_leader: true };
-    /// What each member answers from what it has.
-    pub const LOCAL_READ: Self = Self { effect: Effect::None, require_leader: false };
-    pub const WRITE: Self = Self { effect: Effect::Changes, require_leader: true };
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Plan {
+    /// It only reads, or a second time changes nothing. A member without a leader is to refuse at once.
+    Read,
+    /// What each member answers from what it has, with or without a leader.
+    LocalRead,
+    /// It changes something each time. A member without a leader is to refuse at once.
+    Write,
 }
 
 /// Times between attempts that double, up to a limit.
@@ -60,12 +45,13 @@ impl Backoff {
     }
 }
 
-/// Makes a call, moving on to other members as far as that is safe, within `timeout`.
-pub(crate) async fn call<T, F, Fut>(pool: &Pool, timeout: Duration, plan: Plan, send: F) -> Result<T, Error>
+/// Makes a call, moving on to other members as far as that is safe, within the time for a request.
+pub(crate) async fn call<T, F, Fut>(pool: &Pool, plan: Plan, send: F) -> Result<T, Error>
 where
     F: Fn(Connection) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
+    let timeout = pool.settings.request_timeout;
     let deadline = Instant::now() + timeout;
     let mut backoff = Backoff::new();
     let mut last: Option<Error> = None;
@@ -79,11 +65,10 @@ where
                     return Ok(answer);
                 }
                 Err(error) if error.is_hopeless() => return Err(error),
-                Err(error) if may_go_on(plan.effect, &error) => last = Some(error),
-                Err(error) if plan.effect == Effect::None => {
-                    return Err(error.with_outcome(Outcome::NotApplied));
-                }
-                Err(error) => return Err(error),
+                Err(error) if error.is_refused_by_this_member() => last = Some(error),
+                Err(error) if plan == Plan::Write => return Err(error),
+                Err(error) if error.is_passing() => last = Some(error),
+                Err(error) => return Err(error.with_outcome(Outcome::NotApplied)),
             }
             if Instant::now() >= deadline {
                 break;
@@ -98,21 +83,14 @@ where
     }
 }
 
-fn may_go_on(effect: Effect, error: &Error) -> bool {
-    match effect {
-        Effect::None => error.is_passing(),
-        Effect::Changes => error.is_refused_by_this_member(),
-    }
-}
-
 fn timed_out(after: Duration) -> Error {
     Error::new(ErrorKind::Timeout, format!("no answer within {after:?}")).with_outcome(Outcome::Unknown)
 }
 
 /// Asks one member.
-pub(crate) async fn attempt<T, F, Fut>(
+async fn attempt<T, F, Fut>(
     pool: &Pool,
-    member: &Arc<Member>,
+    member: &Member,
     deadline: Instant,
     plan: Plan,
     others: bool,
@@ -123,15 +101,16 @@ where
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
     let left = deadline.saturating_duration_since(Instant::now());
-    let connection = pool.connect(member, left).await?.requiring_leader(plan.require_leader);
+    let connection = pool.connect(member, left).await?.requiring_leader(plan != Plan::LocalRead);
     let left = deadline.saturating_duration_since(Instant::now());
     // What may be asked again elsewhere leaves time for that.
-    let patience = if others && plan.effect == Effect::None { left / 2 } else { left };
+    let patience = if others && plan != Plan::Write { left / 2 } else { left };
     match tokio::time::timeout(patience, send(connection)).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => {
-            let error = Error::from_status(status).at(member.endpoint.to_string());
-            let error = if pool.credentials.is_some() { error.for_client_with_password() } else { error };
+            let error = Error::from_status(status).at(&member.endpoint);
+            let error =
+                if pool.settings.credentials.is_some() { error.for_client_with_password() } else { error };
             if error.is_passing() && error.kind() != ErrorKind::InvalidAuthToken {
                 member.mark_failed();
             }
@@ -141,7 +120,7 @@ where
             // It may hang rather than be slow: the next request starts afresh.
             member.mark_failed();
             member.forget_connection().await;
-            Err(timed_out(patience).at(member.endpoint.to_string()))
+            Err(timed_out(patience).at(&member.endpoint))
         }
     }
 }

@@ -19,14 +19,13 @@ pub struct MemberUpdated {
 impl Client {
     /// The members, as the newest state has them.
     pub async fn member_list(&self) -> Result<MemberListResponse, Error> {
-        let request = pb::MemberListRequest { linearizable: true };
-        unary!(self, Plan::READ, ClusterClient, member_list, request)
+        unary!(self, Plan::Read, ClusterClient, member_list, pb::MemberListRequest { linearizable: true })
     }
 
     /// The members as the asked member knows them, answered without a leader too.
     pub async fn member_list_local(&self) -> Result<MemberListResponse, Error> {
         let request = pb::MemberListRequest { linearizable: false };
-        unary!(self, Plan::LOCAL_READ, ClusterClient, member_list, request)
+        unary!(self, Plan::LocalRead, ClusterClient, member_list, request)
     }
 
     /// Adds a member that will be reached at these peer URLs, as a voter or, to catch up first, as a learner. Start it
@@ -38,13 +37,12 @@ impl Client {
     ) -> Result<MemberAddResponse, Error> {
         let peer_ur_ls = peer_urls.into_iter().map(Into::into).collect();
         let request = pb::MemberAddRequest { peer_ur_ls, is_learner: as_learner };
-        unary!(self, Plan::WRITE, ClusterClient, member_add, request)
+        unary!(self, Plan::Write, ClusterClient, member_add, request)
     }
 
     /// Removes a member for good.
     pub async fn member_remove(&self, id: u64) -> Result<MemberUpdated, Error> {
-        let request = pb::MemberRemoveRequest { id };
-        let answer = unary!(self, Plan::WRITE, ClusterClient, member_remove, request)?;
+        let answer = unary!(self, Plan::Write, ClusterClient, member_remove, pb::MemberRemoveRequest { id })?;
         Ok(MemberUpdated { header: answer.header, members: answer.members })
     }
 
@@ -56,14 +54,14 @@ impl Client {
     ) -> Result<MemberUpdated, Error> {
         let peer_ur_ls = peer_urls.into_iter().map(Into::into).collect();
         let request = pb::MemberUpdateRequest { id, peer_ur_ls };
-        let answer = unary!(self, Plan::WRITE, ClusterClient, member_update, request)?;
+        let answer = unary!(self, Plan::Write, ClusterClient, member_update, request)?;
         Ok(MemberUpdated { header: answer.header, members: answer.members })
     }
 
     /// Makes a learner that has caught up a voter.
     pub async fn member_promote(&self, id: u64) -> Result<MemberUpdated, Error> {
         let request = pb::MemberPromoteRequest { id };
-        let answer = unary!(self, Plan::WRITE, ClusterClient, member_promote, request)?;
+        let answer = unary!(self, Plan::Write, ClusterClient, member_promote, request)?;
         Ok(MemberUpdated { header: answer.header, members: answer.members })
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a request that fails says whether it can have reached the member ([`TransportError`]).
 
-use std::future::Future;
+use std::error::Error as StdError;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,7 +17,6 @@ use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
-use tokio_rustls::TlsConnector;
 use tonic::body::Body;
 
 use crate::credentials::Credentials;
@@ -57,15 +56,8 @@ pub(crate) struct Connection {
     require_leader: bool,
     /// Who asks, and what it shows for that.
     shown: Option<(Arc<Credentials>, Option<HeaderValue>)>,
-    /// Once it is over: why.
-    ended: watch::Receiver<Option<Ended>>,
-}
-
-/// How a connection ended: an error's text, or nothing.
-#[derive(Clone, Debug)]
-struct Ended {
-    why: String,
-    untrusted: bool,
+    /// Why the member refused our certificate, once the connection has ended for that. Closed once it is over.
+    distrust: watch::Receiver<Option<String>>,
 }
 
 impl Connection {
@@ -75,7 +67,7 @@ impl Connection {
             Ok(connected) => connected,
             Err(_) => Err(unreachable_because(format!("no connection within {timeout:?}"))),
         }
-        .map_err(|error| error.at(endpoint.to_string()))
+        .map_err(|error| error.at(endpoint))
     }
 
     async fn dial(endpoint: &Endpoint, tls: &ClientTls) -> Result<Self, Error> {
@@ -121,12 +113,7 @@ impl Connection {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let Some(config) = config else { return Self::handshake(stream, endpoint).await };
-        let name = tls.expected_name(host)?;
-        let stream = TlsConnector::from(Arc::new(config))
-            .connect(name, stream)
-            .await
-            .map_err(|error| unreachable_because(format!("TLS: {error}")))?;
-        Self::handshake(stream, endpoint).await
+        Self::handshake(tls.connect(config, host, stream).await?, endpoint).await
     }
 
     async fn handshake<S>(stream: S, endpoint: &Endpoint) -> Result<Self, Error>
@@ -144,17 +131,14 @@ impl Connection {
             .await
             .map_err(|error| unreachable_because(format!("HTTP/2: {error}")))?;
         let shown = endpoint.to_string();
-        let (tell, ended) = watch::channel(None);
+        let (tell, distrust) = watch::channel(None);
         tokio::spawn(async move {
-            let outcome = driver.await;
-            if let Err(error) = &outcome {
+            if let Err(error) = driver.await {
                 tracing::debug!(endpoint = shown, %error, "connection ended");
+                tell.send_replace(untrusted(&error).then(|| told(&error)));
             }
-            let ended = |error| Ended { why: told(&error), untrusted: untrusted(&error) };
-            let nothing = Ended { why: String::new(), untrusted: false };
-            tell.send_replace(Some(outcome.err().map_or(nothing, ended)));
         });
-        Ok(Self { sender, origin: endpoint.origin.clone(), require_leader: false, shown: None, ended })
+        Ok(Self { sender, origin: endpoint.origin.clone(), require_leader: false, shown: None, distrust })
     }
 
     /// Whether it can still take requests.
@@ -163,15 +147,13 @@ impl Connection {
     }
 
     /// Each request shows this token.
-    pub fn showing(mut self, credentials: Arc<Credentials>, token: Option<HeaderValue>) -> Self {
-        self.shown = Some((credentials, token));
-        self
+    pub fn showing(self, credentials: Arc<Credentials>, token: Option<HeaderValue>) -> Self {
+        Self { shown: Some((credentials, token)), ..self }
     }
 
     /// Asks the member to refuse what it can't do without a leader, rather than to wait.
-    pub fn requiring_leader(mut self, yes: bool) -> Self {
-        self.require_leader = yes;
-        self
+    pub fn requiring_leader(self, yes: bool) -> Self {
+        Self { require_leader: yes, ..self }
     }
 }
 
@@ -198,7 +180,7 @@ impl tonic::codegen::Service<Request<Body>> for Connection {
         }
         let credentials = self.shown.as_ref().map(|(credentials, _)| Arc::clone(credentials));
         let sending = self.sender.try_send_request(request);
-        let ended = self.ended.clone();
+        let mut distrust = self.distrust.clone();
         Box::pin(async move {
             let mut failed = match sending.await {
                 Ok(response) => {
@@ -217,33 +199,25 @@ impl tonic::codegen::Service<Request<Body>> for Connection {
             }
             // A connection that is over knows why, and the request does not.
             if error.is_canceled()
-                && let Some(Ended { why, untrusted: true }) = end_of(ended).await
+                && let Ok(Ok(why)) =
+                    tokio::time::timeout(END_TIMEOUT, distrust.wait_for(Option::is_some)).await
             {
-                return Err(TransportError::Untrusted(why));
+                return Err(TransportError::Untrusted(why.clone().unwrap_or_default()));
             }
             Err(TransportError::Unsent(error))
         })
     }
 }
 
-/// How a connection ended that is ending now.
-async fn end_of(mut ended: watch::Receiver<Option<Ended>>) -> Option<Ended> {
-    let end = tokio::time::timeout(END_TIMEOUT, ended.wait_for(Option::is_some)).await;
-    end.ok()?.ok()?.clone()
+/// What is behind an error, the nearest cause first.
+pub(crate) fn causes(error: &dyn StdError) -> impl Iterator<Item = &(dyn StdError + 'static)> {
+    std::iter::successors(error.source(), |&cause| cause.source())
 }
 
 /// An error and what is behind it.
 fn told(error: &hyper::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = std::error::Error::source(error);
-    while let Some(error) = source {
-        let why = error.to_string();
-        if !text.ends_with(&why) {
-            text = format!("{text}: {why}");
-        }
-        source = error.source();
-    }
-    text
+    let add = |text: String, why: String| if text.ends_with(&why) { text } else { format!("{text}: {why}") };
+    causes(error).map(ToString::to_string).fold(error.to_string(), add)
 }
 
 /// The member ended the handshake because of our certificate: no request of this connection was looked at. HTTP/2 hands
@@ -267,7 +241,8 @@ fn untrusted(error: &hyper::Error) -> bool {
 
 /// The member's HTTP/2 said that it did not begin with the request.
 fn refused(error: &hyper::Error) -> bool {
-    std::error::Error::source(error)
+    error
+        .source()
         .and_then(|source| source.downcast_ref::<h2::Error>())
         .is_some_and(|error| error.is_remote() && error.reason() == Some(h2::Reason::REFUSED_STREAM))
 }

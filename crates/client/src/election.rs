@@ -89,7 +89,7 @@ impl Leadership {
             .when([Compare::create_revision(&key, Is::Equal, self.revision())])
             .and_then([Op::put_with(&key, value, put)]);
         // Not repeated: an attempt that comes late could undo what was proclaimed after it.
-        if self.client.txn_planned(txn, Plan::WRITE).await?.succeeded {
+        if self.client.txn_planned(txn, Plan::Write).await?.succeeded {
             return Ok(());
         }
         Err(Error::new(ErrorKind::LeaseNotFound, "the leadership is lost"))
@@ -126,28 +126,24 @@ impl Observation {
     /// The leader, once there is one that was not told of yet.
     pub async fn next(&mut self) -> Result<KeyValue, Error> {
         loop {
-            match &mut self.leader {
-                Some(led) => match led.next().await? {
-                    Some(proclaimed) => return Ok(proclaimed),
-                    None => self.leader = None,
-                },
-                None => {
-                    let (leader, header) = self.client.leader_and_header(&self.name).await?;
-                    let from = WatchOptions::new().start_revision(header.revision + 1);
-                    match leader {
-                        Some(leader) => {
-                            let watch = match self.client.watch(&leader.key, from).await {
-                                Ok(watch) => watch,
-                                Err(error) if error.kind() == ErrorKind::Compacted => continue,
-                                Err(error) => return Err(error),
-                            };
-                            self.leader = Some(Led { watch, events: VecDeque::new() });
-                            return Ok(leader);
-                        }
-                        None => self.client.wait_for_event(candidates(&self.name), from.no_deletes()).await?,
-                    }
-                }
+            if let Some(led) = &mut self.leader
+                && let Some(proclaimed) = led.next().await?
+            {
+                return Ok(proclaimed);
             }
+            self.leader = None;
+            let (leader, header) = self.client.leader_and_header(&self.name).await?;
+            let from = WatchOptions::new().start_revision(header.revision + 1);
+            let Some(leader) = leader else {
+                self.client.wait_for_event(candidates(&self.name), from.no_deletes()).await?;
+                continue;
+            };
+            let watch = match self.client.watch(&leader.key, from).await {
+                Err(error) if error.kind() == ErrorKind::Compacted => continue,
+                watch => watch?,
+            };
+            self.leader = Some(Led { watch, events: VecDeque::new() });
+            return Ok(leader);
         }
     }
 }

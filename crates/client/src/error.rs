@@ -6,7 +6,8 @@ use std::fmt;
 
 use tonic::{Code, Status};
 
-use crate::connection::TransportError;
+use crate::connection::{TransportError, causes};
+use crate::endpoint::Endpoint;
 
 /// Whether a request that failed had an effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -199,24 +200,21 @@ impl Error {
         Self::new(ErrorKind::Config, message)
     }
 
-    pub(crate) fn at(mut self, endpoint: impl Into<String>) -> Self {
-        self.endpoint = Some(endpoint.into());
-        self
+    pub(crate) fn at(self, endpoint: &Endpoint) -> Self {
+        Self { endpoint: Some(endpoint.to_string()), ..self }
     }
 
-    pub(crate) fn with_outcome(mut self, outcome: Outcome) -> Self {
-        self.outcome = outcome;
-        self
+    pub(crate) fn with_outcome(self, outcome: Outcome) -> Self {
+        Self { outcome, ..self }
     }
 
-    pub(crate) fn compacted_at(mut self, revision: i64) -> Self {
-        self.compact_revision = Some(revision);
-        self
+    pub(crate) fn compacted_at(self, revision: i64) -> Self {
+        Self { compact_revision: Some(revision), ..self }
     }
 
     /// What a status of a unary call or a stream means.
     pub(crate) fn from_status(status: Status) -> Self {
-        let transport = transport_error(&status);
+        let transport = causes(&status).find_map(|cause| cause.downcast_ref::<TransportError>());
         let kind = match transport {
             Some(TransportError::Unsent(_) | TransportError::Untrusted(_)) => ErrorKind::Unreachable,
             Some(TransportError::Lost(_)) => ErrorKind::ConnectionLost,
@@ -280,17 +278,6 @@ impl Error {
             )
             || self.status().is_some_and(|status| status.code() == Code::Unavailable)
     }
-}
-
-fn transport_error(status: &Status) -> Option<&TransportError> {
-    let mut source = std::error::Error::source(status);
-    while let Some(error) = source {
-        if let Some(found) = error.downcast_ref::<TransportError>() {
-            return Some(found);
-        }
-        source = error.source();
-    }
-    None
 }
 
 fn kind_of(code: Code, text: &str) -> ErrorKind {

@@ -35,12 +35,8 @@ pub enum LeaseLost {
     NotRenewed,
 }
 
-#[derive(Clone, Debug)]
-enum State {
-    /// As of this renewal.
-    Alive(LeaseKeepAliveResponse),
-    Lost(LeaseLost),
-}
+/// The last renewal, or why there will be none.
+type State = Result<LeaseKeepAliveResponse, LeaseLost>;
 
 /// Keeps a lease alive until it is dropped. Dropping it does not revoke the lease: it ends when its time is over.
 #[derive(Debug)]
@@ -66,32 +62,21 @@ impl KeepAlive {
     /// The last renewal as it was answered, with its header; `None` once the lease is lost.
     #[must_use]
     pub fn last_renewal(&self) -> Option<LeaseKeepAliveResponse> {
-        match &*self.state.borrow() {
-            State::Alive(renewal) => Some(*renewal),
-            State::Lost(_) => None,
-        }
+        self.state.borrow().ok()
     }
 
     /// Waits until the lease is lost.
     pub async fn lost(&self) -> LeaseLost {
         let mut state = self.state.clone();
-        let found = state.wait_for(|state| matches!(state, State::Lost(_))).await;
-        match found.as_deref() {
-            Ok(State::Lost(why)) => *why,
-            // The task ended with its runtime: nobody renews it any more.
-            _ => LeaseLost::NotRenewed,
-        }
+        let why = state.wait_for(Result::is_err).await.ok().and_then(|state| state.err());
+        // Without a reason the task ended with its runtime: nobody renews it any more.
+        why.unwrap_or(LeaseLost::NotRenewed)
     }
 
     /// Waits for the next renewal, and answers the time to live that it gave.
     pub async fn renewed(&mut self) -> Result<i64, LeaseLost> {
-        if self.state.changed().await.is_err() {
-            return Err(LeaseLost::NotRenewed);
-        }
-        match &*self.state.borrow_and_update() {
-            State::Alive(renewal) => Ok(renewal.ttl),
-            State::Lost(why) => Err(*why),
-        }
+        self.state.changed().await.map_err(|_| LeaseLost::NotRenewed)?;
+        self.state.borrow_and_update().map(|renewal| renewal.ttl)
     }
 }
 
@@ -115,7 +100,7 @@ impl Client {
 
     /// The same as it was answered, with its header.
     pub async fn lease_keep_alive_once_answer(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
-        let deadline = Instant::now() + self.inner.request_timeout;
+        let deadline = Instant::now() + self.pool.settings.request_timeout;
         let (renewal, _, _) = self.renew_by(id, deadline).await?;
         Ok(renewal)
     }
@@ -135,10 +120,10 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn lease_keep_alive(&self, id: i64) -> Result<KeepAlive, Error> {
-        let deadline = Instant::now() + self.inner.request_timeout;
+        let deadline = Instant::now() + self.pool.settings.request_timeout;
         let (renewal, sent, renewals) = self.renew_by(id, deadline).await?;
         let ttl_seconds = renewal.ttl;
-        let (state, receiver) = watch::channel(State::Alive(renewal));
+        let (state, receiver) = watch::channel(Ok(renewal));
         let keeper = Keeper { client: self.clone(), id, ttl_seconds, sent, state };
         let task = tokio::spawn(keeper.run(renewals));
         Ok(KeepAlive { id, state: receiver, task })
@@ -170,11 +155,11 @@ impl Client {
 
     /// Opens a stream to the first member that takes it, and renews the lease over it.
     async fn open_renewals(&self, id: i64) -> Result<(LeaseKeepAliveResponse, Instant, Renewals), Error> {
-        let pool = &self.inner.pool;
+        let pool = &self.pool;
         let members = pool.current();
         let mut last = None;
         for member in members.in_turn() {
-            let connection = match pool.connect(&member, pool.connect_timeout).await {
+            let connection = match pool.connect(&member, pool.settings.connect_timeout).await {
                 Ok(connection) => connection.requiring_leader(true),
                 Err(error) if error.is_hopeless() => return Err(error),
                 Err(error) => {
@@ -196,19 +181,16 @@ impl Client {
                 Ok::<_, Error>((renewal, renewals))
             };
             // A member that hangs must not use up the lease's time.
-            let outcome = match tokio::time::timeout(ANSWER_TIMEOUT_MAX / 2, first).await {
-                Ok(outcome) => outcome,
-                Err(_) => Err(Error::new(ErrorKind::Timeout, "no answer to a renewal")),
-            };
-            match outcome {
+            let outcome = tokio::time::timeout(ANSWER_TIMEOUT_MAX / 2, first).await;
+            match outcome.unwrap_or_else(|_| Err(Error::new(ErrorKind::Timeout, "no answer to a renewal"))) {
                 Ok((renewal, renewals)) => {
                     members.prefer(&member);
                     return Ok((renewal, sent, renewals));
                 }
-                Err(error) if !error.is_passing() => return Err(error.at(member.endpoint.to_string())),
+                Err(error) if !error.is_passing() => return Err(error.at(&member.endpoint)),
                 Err(error) => {
                     member.mark_failed();
-                    last = Some(error.at(member.endpoint.to_string()));
+                    last = Some(error.at(&member.endpoint));
                 }
             }
         }
@@ -254,7 +236,7 @@ impl Keeper {
 
     async fn run(mut self, renewals: Renewals) {
         let why = self.keep(renewals).await;
-        self.state.send_replace(State::Lost(why));
+        let _ = self.state.send_replace(Err(why));
     }
 
     /// Ends when the lease is lost.
@@ -267,7 +249,7 @@ impl Keeper {
             match outcome {
                 Ok(Ok((renewal, sent))) => {
                     (self.ttl_seconds, self.sent) = (renewal.ttl, sent);
-                    self.state.send_replace(State::Alive(renewal));
+                    let _ = self.state.send_replace(Ok(renewal));
                 }
                 Ok(Err(error)) if error.kind() == ErrorKind::LeaseNotFound => return LeaseLost::Gone,
                 Ok(Err(error)) => {

@@ -12,6 +12,7 @@ use bytes::Bytes;
 /// assert_eq!(Keys::prefix(""), Keys::all());
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[must_use]
 pub struct Keys {
     pub(crate) key: Bytes,
     pub(crate) range_end: Bytes,
@@ -22,19 +23,16 @@ const LEAST: &[u8] = b"\0";
 
 impl Keys {
     /// The one key.
-    #[must_use]
     pub fn one(key: impl AsRef<[u8]>) -> Self {
         Self { key: Bytes::copy_from_slice(key.as_ref()), range_end: Bytes::new() }
     }
 
     /// From `start` to before `end`.
-    #[must_use]
     pub fn range(start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Self {
         Self { range_end: Bytes::copy_from_slice(end.as_ref()), ..Self::one(start) }
     }
 
     /// All keys that begin with these bytes; with none, all keys.
-    #[must_use]
     pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
         let prefix = prefix.as_ref();
         if prefix.is_empty() {
@@ -51,7 +49,6 @@ impl Keys {
 
     /// The keys that begin with `prefix`, from `start` on. To page through a prefix, start at the last key and a zero
     /// byte.
-    #[must_use]
     pub fn prefix_from(prefix: impl AsRef<[u8]>, start: impl AsRef<[u8]>) -> Self {
         let all = Self::prefix(prefix);
         let start = start.as_ref();
@@ -59,14 +56,12 @@ impl Keys {
     }
 
     /// This key and all that come after it.
-    #[must_use]
     pub fn starting_at(key: impl AsRef<[u8]>) -> Self {
         let key = key.as_ref();
         Self::range(if key.is_empty() { LEAST } else { key }, LEAST)
     }
 
     /// All keys.
-    #[must_use]
     pub fn all() -> Self {
         Self::range(LEAST, LEAST)
     }

@@ -30,38 +30,34 @@ pub enum SortBy {
 
 /// How a range is read. By default: the newest state that any member acknowledged, all keys, in their order.
 #[derive(Clone, Debug, Default, PartialEq)]
+#[must_use]
 pub struct RangeOptions {
     request: pb::RangeRequest,
 }
 
 impl RangeOptions {
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// At most this many keys; 0: all.
-    #[must_use]
     pub fn limit(mut self, keys: i64) -> Self {
         self.request.limit = keys;
         self
     }
 
     /// As of this revision; 0: the newest.
-    #[must_use]
     pub fn revision(mut self, revision: i64) -> Self {
         self.request.revision = revision;
         self
     }
 
     /// Sorted by something, rising.
-    #[must_use]
     pub fn ascending(self, by: SortBy) -> Self {
         self.sorted(by, SortOrder::Ascend)
     }
 
     /// Sorted by something, falling.
-    #[must_use]
     pub fn descending(self, by: SortBy) -> Self {
         self.sorted(by, SortOrder::Descend)
     }
@@ -80,28 +76,24 @@ impl RangeOptions {
     }
 
     /// What the asked member has, which may be behind: faster, and answered without a majority too.
-    #[must_use]
     pub fn serializable(mut self) -> Self {
         self.request.serializable = true;
         self
     }
 
     /// Without the values.
-    #[must_use]
     pub fn keys_only(mut self) -> Self {
         self.request.keys_only = true;
         self
     }
 
     /// Only how many keys there are.
-    #[must_use]
     pub fn count_only(mut self) -> Self {
         self.request.count_only = true;
         self
     }
 
     /// Only keys last changed in these revisions; 0 leaves a side open.
-    #[must_use]
     pub fn mod_revisions(mut self, min: i64, max: i64) -> Self {
         self.request.min_mod_revision = min;
         self.request.max_mod_revision = max;
@@ -109,7 +101,6 @@ impl RangeOptions {
     }
 
     /// Only keys created in these revisions; 0 leaves a side open.
-    #[must_use]
     pub fn create_revisions(mut self, min: i64, max: i64) -> Self {
         self.request.min_create_revision = min;
         self.request.max_create_revision = max;
@@ -123,39 +114,35 @@ impl RangeOptions {
 
 /// How a key is written.
 #[derive(Clone, Debug, Default, PartialEq)]
+#[must_use]
 pub struct PutOptions {
     request: pb::PutRequest,
 }
 
 impl PutOptions {
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// The key dies with this lease.
-    #[must_use]
     pub fn lease(mut self, id: i64) -> Self {
         self.request.lease = id;
         self
     }
 
     /// Answers what was there before.
-    #[must_use]
     pub fn previous(mut self) -> Self {
         self.request.prev_kv = true;
         self
     }
 
     /// Keeps the value, which must exist; the one given must be empty.
-    #[must_use]
     pub fn keep_value(mut self) -> Self {
         self.request.ignore_value = true;
         self
     }
 
     /// Keeps the lease of the key, which must exist.
-    #[must_use]
     pub fn keep_lease(mut self) -> Self {
         self.request.ignore_lease = true;
         self
@@ -172,18 +159,17 @@ impl PutOptions {
 
 /// How keys are deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[must_use]
 pub struct DeleteOptions {
     previous: bool,
 }
 
 impl DeleteOptions {
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// Answers what was there before.
-    #[must_use]
     pub fn previous(mut self) -> Self {
         self.previous = true;
         self
@@ -213,7 +199,7 @@ impl Client {
     /// Several keys at one revision.
     pub async fn range(&self, keys: impl Into<Keys>, options: RangeOptions) -> Result<RangeResponse, Error> {
         let request = options.request(keys.into());
-        let plan = if request.serializable { Plan::LOCAL_READ } else { Plan::READ };
+        let plan = if request.serializable { Plan::LocalRead } else { Plan::Read };
         unary!(self, plan, KvClient, range, request)
     }
 
@@ -229,8 +215,7 @@ impl Client {
         value: impl AsRef<[u8]>,
         options: PutOptions,
     ) -> Result<PutResponse, Error> {
-        let request = options.request(key, value);
-        unary!(self, Plan::WRITE, KvClient, put, request)
+        unary!(self, Plan::Write, KvClient, put, options.request(key, value))
     }
 
     /// Deletes keys. Answers how many there were.
@@ -244,13 +229,11 @@ impl Client {
         keys: impl Into<Keys>,
         options: DeleteOptions,
     ) -> Result<DeleteRangeResponse, Error> {
-        let request = options.request(keys.into());
-        unary!(self, Plan::WRITE, KvClient, delete_range, request)
+        unary!(self, Plan::Write, KvClient, delete_range, options.request(keys.into()))
     }
 
     /// Forgets the history before `revision`. With `physical` it answers when the space is free.
     pub async fn compact(&self, revision: i64, physical: bool) -> Result<CompactionResponse, Error> {
-        let request = pb::CompactionRequest { revision, physical };
-        unary!(self, Plan::WRITE, KvClient, compact, request)
+        unary!(self, Plan::Write, KvClient, compact, pb::CompactionRequest { revision, physical })
     }
 }

@@ -31,14 +31,12 @@ impl Client {
 
     /// Grants a lease with an id of one's own; fails with [`crate::ErrorKind::LeaseExists`] where there is one.
     pub async fn lease_grant_with_id(&self, ttl_seconds: i64, id: i64) -> Result<LeaseGrantResponse, Error> {
-        let request = pb::LeaseGrantRequest { ttl: ttl_seconds, id };
-        unary!(self, Plan::WRITE, LeaseClient, lease_grant, request)
+        unary!(self, Plan::Write, LeaseClient, lease_grant, pb::LeaseGrantRequest { ttl: ttl_seconds, id })
     }
 
     /// Ends a lease; its keys are deleted.
     pub async fn lease_revoke(&self, id: i64) -> Result<LeaseRevokeResponse, Error> {
-        let request = pb::LeaseRevokeRequest { id };
-        unary!(self, Plan::WRITE, LeaseClient, lease_revoke, request)
+        unary!(self, Plan::Write, LeaseClient, lease_revoke, pb::LeaseRevokeRequest { id })
     }
 
     /// How long a lease has left; `None` where there is no such lease.
@@ -59,12 +57,11 @@ impl Client {
         with_keys: bool,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         let request = pb::LeaseTimeToLiveRequest { id, keys: with_keys };
-        unary!(self, Plan::READ, LeaseClient, lease_time_to_live, request)
+        unary!(self, Plan::Read, LeaseClient, lease_time_to_live, request)
     }
 
     /// All leases.
     pub async fn lease_list(&self) -> Result<LeaseLeasesResponse, Error> {
-        let request = pb::LeaseLeasesRequest {};
-        unary!(self, Plan::READ, LeaseClient, lease_leases, request)
+        unary!(self, Plan::Read, LeaseClient, lease_leases, pb::LeaseLeasesRequest {})
     }
 }

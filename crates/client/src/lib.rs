@@ -25,20 +25,16 @@
 
 /// Makes a unary call: client, plan, the service's client, its method, the request (cloned for each attempt).
 macro_rules! unary {
-    ($client:expr, $plan:expr, $service:ident, $method:ident, $request:ident) => {
-        $client
-            .call($plan, |connection| {
-                let request = $request.clone();
-                let origin = connection.origin.clone();
-                async move {
-                    $service::with_origin(connection, origin)
-                        .max_decoding_message_size($crate::kv::MESSAGE_BYTES_MAX)
-                        .$method(request)
-                        .await
-                }
-            })
-            .await
-    };
+    ($client:expr, $plan:expr, $service:ident, $method:ident, $request:expr) => {{
+        let request = $request;
+        $crate::call::call(&$client.pool, $plan, |connection| {
+            let (request, origin) = (request.clone(), connection.origin.clone());
+            let service = $service::with_origin(connection, origin);
+            let mut service = service.max_decoding_message_size($crate::kv::MESSAGE_BYTES_MAX);
+            async move { service.$method(request).await }
+        })
+        .await
+    }};
 }
 
 mod builder;
@@ -62,13 +58,10 @@ mod txn;
 mod users;
 mod watch;
 
-use std::future::Future;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::io::DuplexStream;
-use tonic::{Response, Status};
 
 pub use builder::ClientBuilder;
 pub use channel::Channel;
@@ -98,21 +91,13 @@ pub use users::{
 };
 pub use watch::{Event, EventKind, Watch, WatchOptions, WatchResponse};
 
-use call::Plan;
-use connection::Connection;
-use endpoint::{Dial, Endpoint};
-use pool::Pool;
+use endpoint::{Address, Dial, Endpoint};
+use pool::{Pool, Settings};
 
 /// A handle on a cluster. Clones share connections and endpoints.
 #[derive(Clone, Debug)]
 pub struct Client {
-    inner: Arc<Inner>,
-}
-
-#[derive(Debug)]
-struct Inner {
-    pool: Pool,
-    request_timeout: Duration,
+    pool: Arc<Pool>,
 }
 
 impl Client {
@@ -134,29 +119,27 @@ impl Client {
         connect: impl Fn() -> io::Result<DuplexStream> + Send + Sync + 'static,
     ) -> Self {
         let endpoint = Endpoint::local(name.into(), Dial(Arc::new(connect)));
-        let pool = Pool::of_one(endpoint, builder::CONNECT_TIMEOUT_DEFAULT);
-        Self { inner: Arc::new(Inner { pool, request_timeout: builder::REQUEST_TIMEOUT_DEFAULT }) }
+        Self { pool: Pool::of([endpoint], Settings::default()) }
     }
 
     /// The same client as a user of the cluster, with connections of its own where it is over the network. It shows the
     /// password when it first needs to, and again by itself where a member asks for that.
     #[must_use]
     pub fn as_user(&self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        let credentials = Arc::new(credentials::Credentials::new(name.into(), password.into()));
-        let pool = self.inner.pool.again().with(Some(credentials));
-        Self { inner: Arc::new(Inner { pool, request_timeout: self.inner.request_timeout }) }
+        let credentials = Some(Arc::new(credentials::Credentials::new(name.into(), password.into())));
+        Self { pool: Pool::of(self.pool.endpoints(), Settings { credentials, ..self.pool.settings.clone() }) }
     }
 
     /// The endpoints in use, as they were given.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
-        self.inner.pool.endpoints()
+        self.pool.endpoints().into_iter().map(|endpoint| endpoint.text).collect()
     }
 
     /// Replaces the endpoints, for all clones. Running requests end where they are; a bad list changes nothing.
     pub fn set_endpoints(&self, endpoints: impl IntoIterator<Item = impl Into<String>>) -> Result<(), Error> {
         let endpoints: Vec<String> = endpoints.into_iter().map(Into::into).collect();
-        self.inner.pool.replace(&endpoints)
+        self.pool.replace(&endpoints)
     }
 
     /// Replaces the endpoints by the client URLs that the cluster's members announce.
@@ -169,24 +152,14 @@ impl Client {
         self.set_endpoints(urls)
     }
 
-    async fn call<T, F, Fut>(&self, plan: Plan, send: F) -> Result<T, Error>
-    where
-        F: Fn(Connection) -> Fut,
-        Fut: Future<Output = Result<Response<T>, Status>>,
-    {
-        call::call(&self.inner.pool, self.inner.request_timeout, plan, send).await
-    }
-
     /// A client of the member at one endpoint alone, with the same settings. The endpoint need not be one of the client's.
     pub fn at(&self, endpoint: &str) -> Result<Self, Error> {
-        let Inner { pool, request_timeout } = &*self.inner;
-        if let Some(local @ Endpoint { address: endpoint::Address::Local(_), .. }) = pool.known(endpoint) {
-            let pool = Pool::of_one(local, pool.connect_timeout).with(pool.credentials.clone());
-            return Ok(Self { inner: Arc::new(Inner { pool, request_timeout: *request_timeout }) });
-        }
-        let tls = pool.tls_default.then(|| pool.tls.clone());
-        let credentials = pool.credentials.clone();
-        let pool = Pool::new(&[endpoint.to_owned()], tls, pool.connect_timeout)?.with(credentials);
-        Ok(Self { inner: Arc::new(Inner { pool, request_timeout: *request_timeout }) })
+        let is_local =
+            |known: &Endpoint| known.text == endpoint && matches!(known.address, Address::Local(_));
+        let endpoint = match self.pool.endpoints().into_iter().find(is_local) {
+            Some(local) => local,
+            None => Endpoint::parse(endpoint, self.pool.settings.tls.is_some())?,
+        };
+        Ok(Self { pool: Pool::of([endpoint], self.pool.settings.clone()) })
     }
 }

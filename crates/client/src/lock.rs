@@ -100,7 +100,7 @@ impl Client {
             .and_then([Op::put_with(key, value, crate::PutOptions::new().lease(lease))])
             .or_else([Op::get(key)]);
         // A second time it finds its own key, so it may be repeated.
-        let answer = self.txn_planned(txn, Plan::READ).await?;
+        let answer = self.txn_planned(txn, Plan::Read).await?;
         let found = match answer.responses.first() {
             Some(OpResponse::Put(_)) => answer.header.map(|header| header.revision),
             Some(OpResponse::Get(found)) => found.kvs.first().map(|kv| kv.create_revision),
@@ -120,19 +120,21 @@ impl Client {
         Ok(true)
     }
 
-    /// Waits until a key is deleted, from a revision on. It may return without: look again.
-    async fn wait_for_delete(&self, key: &[u8], from: i64) -> Result<(), Error> {
+    /// Waits until a key is deleted, from a revision on. False: it returns without; look again.
+    async fn wait_for_delete(&self, key: &[u8], from: i64) -> Result<bool, Error> {
         self.wait_for_event(Keys::one(key), WatchOptions::new().start_revision(from).no_puts()).await
     }
 
     /// Waits until the key that `revision` created is gone.
-    async fn wait_gone(&self, key: &[u8], revision: i64) -> Result<(), Error> {
+    pub async fn wait_gone(&self, key: &[u8], revision: i64) -> Result<(), Error> {
         loop {
             let found = self.range(Keys::one(key), RangeOptions::new()).await?;
             let own = found.kvs.first().filter(|kv| kv.create_revision == revision);
             let Some(own) = own else { return Ok(()) };
             let seen_at = found.header.map_or(own.mod_revision, |header| header.revision);
-            self.wait_for_delete(key, seen_at + 1).await?;
+            if self.wait_for_delete(key, seen_at + 1).await? {
+                return Ok(());
+            }
         }
     }
 }
@@ -189,12 +191,12 @@ impl Lock {
             .when([Compare::create_revision(&self.key, Is::Equal, self.revision)])
             .and_then([Op::delete(&self.key)]);
         // A second time it finds nothing, so it may be repeated.
-        self.client.txn_planned(txn, Plan::READ).await?;
-        if self.alive.is_some() {
-            match self.client.lease_revoke(self.lease).await {
-                Err(error) if error.kind() != ErrorKind::LeaseNotFound => return Err(error),
-                _ => {}
-            }
+        self.client.txn_planned(txn, Plan::Read).await?;
+        if self.alive.is_some()
+            && let Err(error) = self.client.lease_revoke(self.lease).await
+            && error.kind() != ErrorKind::LeaseNotFound
+        {
+            return Err(error);
         }
         Ok(())
     }

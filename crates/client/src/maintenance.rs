@@ -4,6 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use quorate_wire::etcdserverpb as pb;
+use quorate_wire::etcdserverpb::alarm_request::AlarmAction;
 use quorate_wire::etcdserverpb::maintenance_client::MaintenanceClient;
 pub use quorate_wire::etcdserverpb::{
     AlarmMember, AlarmResponse, DowngradeInfo, HashKvResponse, StatusResponse,
@@ -58,41 +59,32 @@ impl Snapshot {
 impl Client {
     /// Asks a member for all keys as they are now. The member checks that it has everything that was acknowledged.
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
-        let request = pb::SnapshotRequest {};
-        let answers = unary!(self, Plan::LOCAL_READ, MaintenanceClient, snapshot, request)?;
+        let answers = unary!(self, Plan::LocalRead, MaintenanceClient, snapshot, pb::SnapshotRequest {})?;
         Ok(Snapshot { answers, version: String::new() })
     }
 
     /// The state of the member at one endpoint. The endpoint need not be one of the client's.
     pub async fn status(&self, endpoint: &str) -> Result<StatusResponse, Error> {
-        let request = pb::StatusRequest {};
         let client = self.at(endpoint)?;
-        unary!(client, Plan::LOCAL_READ, MaintenanceClient, status, request)
+        unary!(client, Plan::LocalRead, MaintenanceClient, status, pb::StatusRequest {})
     }
 
     /// The hash of one member's keys as of a revision (0: the newest). Equal revisions have equal hashes on all
     /// members.
     pub async fn hash_kv(&self, endpoint: &str, revision: i64) -> Result<HashKvResponse, Error> {
-        let request = pb::HashKvRequest { revision };
         let client = self.at(endpoint)?;
-        unary!(client, Plan::LOCAL_READ, MaintenanceClient, hash_kv, request)
+        unary!(client, Plan::LocalRead, MaintenanceClient, hash_kv, pb::HashKvRequest { revision })
     }
 
     /// Asks the member at one endpoint to defragment its store. Quorate's members have no need to, and do nothing.
     pub async fn defragment(&self, endpoint: &str) -> Result<(), Error> {
-        let request = pb::DefragmentRequest {};
         let client = self.at(endpoint)?;
-        unary!(client, Plan::LOCAL_READ, MaintenanceClient, defragment, request).map(drop)
+        unary!(client, Plan::LocalRead, MaintenanceClient, defragment, pb::DefragmentRequest {}).map(drop)
     }
 
     /// The alarms that are on.
     pub async fn alarm_list(&self) -> Result<AlarmResponse, Error> {
-        let request = pb::AlarmRequest {
-            action: pb::alarm_request::AlarmAction::Get.into(),
-            member_id: 0,
-            alarm: pb::AlarmType::None.into(),
-        };
-        unary!(self, Plan::READ, MaintenanceClient, alarm, request)
+        self.alarm(AlarmAction::Get, 0, pb::AlarmType::None).await
     }
 
     /// Turns one alarm of one member off. Off twice is off, so it is repeated where a member fails. Answers what was
@@ -102,20 +94,20 @@ impl Client {
             Alarm::NoSpace => pb::AlarmType::Nospace,
             Alarm::Corrupt => pb::AlarmType::Corrupt,
         };
-        let request = pb::AlarmRequest {
-            action: pb::alarm_request::AlarmAction::Deactivate.into(),
-            member_id,
-            alarm: kind.into(),
-        };
-        unary!(self, Plan::READ, MaintenanceClient, alarm, request)
+        self.alarm(AlarmAction::Deactivate, member_id, kind).await
+    }
+
+    async fn alarm(&self, action: AlarmAction, id: u64, kind: pb::AlarmType) -> Result<AlarmResponse, Error> {
+        let request = pb::AlarmRequest { action: action.into(), member_id: id, alarm: kind.into() };
+        unary!(self, Plan::Read, MaintenanceClient, alarm, request)
     }
 
     /// Moves leadership to a member. The leader is looked for among the endpoints, then among the members' client URLs.
     pub async fn move_leader(&self, to: u64) -> Result<(), Error> {
         let leader = self.leader_endpoint().await?;
-        let request = pb::MoveLeaderRequest { target_id: to };
         let client = self.at(&leader)?;
-        unary!(client, Plan::WRITE, MaintenanceClient, move_leader, request).map(drop)
+        let request = pb::MoveLeaderRequest { target_id: to };
+        unary!(client, Plan::Write, MaintenanceClient, move_leader, request).map(drop)
     }
 
     /// An endpoint at which the leader answers.
@@ -135,22 +127,15 @@ impl Client {
     }
 
     async fn leader_among(&self, endpoints: &[String]) -> Option<String> {
+        // One attempt only, within the time for a connection.
+        let patience = self.pool.settings.connect_timeout;
         for endpoint in endpoints {
-            if let Ok(status) = self.status_once(endpoint).await
+            if let Ok(Ok(status)) = tokio::time::timeout(patience, self.status(endpoint)).await
                 && status.header.is_some_and(|header| header.member_id == status.leader)
             {
                 return Some(endpoint.clone());
             }
         }
         None
-    }
-
-    /// One attempt only, within the time for a connection.
-    async fn status_once(&self, endpoint: &str) -> Result<StatusResponse, Error> {
-        let patience = self.inner.pool.connect_timeout;
-        let asking = self.status(endpoint);
-        tokio::time::timeout(patience, asking).await.unwrap_or_else(|_| {
-            Err(Error::new(ErrorKind::Unreachable, format!("no answer within {patience:?}")))
-        })
     }
 }

@@ -13,6 +13,8 @@ use crate::endpoint::Endpoint;
 use crate::error::{Error, ErrorKind};
 use crate::tls::ClientTls;
 
+const CONNECT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// How long a member that could not be reached is passed over.
 const PASS_OVER: Duration = Duration::from_secs(1);
 
@@ -30,23 +32,15 @@ impl Member {
     }
 
     /// The open connection, or a new one.
-    pub async fn connect(&self, tls: &ClientTls, timeout: Duration) -> Result<Connection, Error> {
+    async fn connect(&self, tls: Option<&ClientTls>, timeout: Duration) -> Result<Connection, Error> {
         let mut slot = self.connection.lock().await;
         if let Some(open) = slot.as_ref().filter(|connection| connection.is_open()) {
             return Ok(open.clone());
         }
         *slot = None;
-        match Connection::open(&self.endpoint, tls, timeout).await {
-            Ok(connection) => {
-                *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner) = None;
-                *slot = Some(connection.clone());
-                Ok(connection)
-            }
-            Err(error) => {
-                self.mark_failed();
-                Err(error)
-            }
-        }
+        let opened = Connection::open(&self.endpoint, tls.unwrap_or(&ClientTls::new()), timeout).await;
+        *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner) = opened.is_err().then(Instant::now);
+        Ok(slot.insert(opened?).clone())
     }
 
     /// Others are asked first for a moment.
@@ -93,58 +87,36 @@ impl Members {
     }
 }
 
+/// How members are reached, and as whom.
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    /// With it, endpoints without a scheme have TLS.
+    pub tls: Option<ClientTls>,
+    pub connect_timeout: Duration,
+    pub request_timeout: Duration,
+    pub credentials: Option<Arc<Credentials>>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        let (connect_timeout, request_timeout) = (CONNECT_TIMEOUT_DEFAULT, REQUEST_TIMEOUT_DEFAULT);
+        Self { tls: None, connect_timeout, request_timeout, credentials: None }
+    }
+}
+
 /// The members, replaceable while requests run.
 #[derive(Debug)]
 pub(crate) struct Pool {
     current: RwLock<Arc<Members>>,
-    pub tls: ClientTls,
-    pub tls_default: bool,
-    pub connect_timeout: Duration,
-    pub credentials: Option<Arc<Credentials>>,
+    pub settings: Settings,
 }
 
 impl Pool {
-    pub fn new(
-        endpoints: &[String],
-        tls: Option<ClientTls>,
-        connect_timeout: Duration,
-    ) -> Result<Self, Error> {
-        Ok(Self::of(members(endpoints, tls.is_some(), &[])?, tls, connect_timeout))
-    }
-
-    fn of(members: Members, tls: Option<ClientTls>, connect_timeout: Duration) -> Self {
-        Self {
-            current: RwLock::new(Arc::new(members)),
-            tls_default: tls.is_some(),
-            tls: tls.unwrap_or_default(),
-            connect_timeout,
-            credentials: None,
-        }
-    }
-
-    /// The same, for who shows these.
-    pub fn with(self, credentials: Option<Arc<Credentials>>) -> Self {
-        Self { credentials, ..self }
-    }
-
-    /// The same endpoints and settings, with connections of their own.
-    pub fn again(&self) -> Self {
-        let members =
-            self.current().members.iter().map(|member| Member::new(member.endpoint.clone())).collect();
-        let members = Members { members, preferred: AtomicUsize::new(0) };
-        Self::of(members, self.tls_default.then(|| self.tls.clone()), self.connect_timeout)
-    }
-
-    /// One member, without settings of TLS.
-    pub fn of_one(endpoint: Endpoint, connect_timeout: Duration) -> Self {
-        let members = Members { members: vec![Member::new(endpoint)], preferred: AtomicUsize::new(0) };
-        Self::of(members, None, connect_timeout)
-    }
-
-    /// The endpoint in use that was given as `text`.
-    pub fn known(&self, text: &str) -> Option<Endpoint> {
-        let members = self.current();
-        members.members.iter().map(|member| &member.endpoint).find(|known| known.text == text).cloned()
+    /// These members, with connections of their own.
+    pub fn of(endpoints: impl IntoIterator<Item = Endpoint>, settings: Settings) -> Arc<Self> {
+        let members = endpoints.into_iter().map(Member::new).collect();
+        let current = RwLock::new(Arc::new(Members { members, preferred: AtomicUsize::new(0) }));
+        Arc::new(Self { current, settings })
     }
 
     pub fn current(&self) -> Arc<Members> {
@@ -154,24 +126,23 @@ impl Pool {
     /// Replaces the endpoints. Connections to those that stay, stay.
     pub fn replace(&self, endpoints: &[String]) -> Result<(), Error> {
         let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
-        *current = Arc::new(members(endpoints, self.tls_default, &current.members)?);
+        *current = Arc::new(members(endpoints, self.settings.tls.is_some(), &current.members)?);
         Ok(())
     }
 
-    pub fn endpoints(&self) -> Vec<String> {
-        self.current().members.iter().map(|member| member.endpoint.to_string()).collect()
+    pub fn endpoints(&self) -> Vec<Endpoint> {
+        self.current().members.iter().map(|member| member.endpoint.clone()).collect()
     }
 
     pub async fn connect(&self, member: &Member, within: Duration) -> Result<Connection, Error> {
-        let connection = member.connect(&self.tls, self.connect_timeout.min(within)).await?;
-        let Some(credentials) = &self.credentials else { return Ok(connection) };
-        let token = match tokio::time::timeout(within, credentials.token(&connection)).await {
-            Ok(token) => token.map_err(|error| error.at(member.endpoint.to_string()))?,
-            Err(_) => {
-                let why = format!("the member did not say within {within:?} whether the password is right");
-                return Err(Error::new(ErrorKind::Unreachable, why).at(member.endpoint.to_string()));
-            }
-        };
+        let Settings { tls, connect_timeout, credentials, .. } = &self.settings;
+        let connection = member.connect(tls.as_ref(), within.min(*connect_timeout)).await?;
+        let Some(credentials) = credentials else { return Ok(connection) };
+        let token = tokio::time::timeout(within, credentials.token(&connection)).await.unwrap_or_else(|_| {
+            let why = format!("the member did not say within {within:?} whether the password is right");
+            Err(Error::new(ErrorKind::Unreachable, why))
+        });
+        let token = token.map_err(|error| error.at(&member.endpoint))?;
         Ok(connection.showing(Arc::clone(credentials), token))
     }
 }
@@ -213,13 +184,14 @@ mod tests {
     #[test]
     fn members_that_stay_keep_their_connections() {
         let texts = |texts: &[&str]| texts.iter().map(|&text| text.to_owned()).collect::<Vec<_>>();
-        let pool = Pool::new(&texts(&["a:1", "b:1"]), None, Duration::from_secs(1)).expect("fine");
+        let client = crate::Client::new(["a:1", "b:1"]).expect("fine");
+        let pool = &client.pool;
         let before = pool.current().in_turn();
         pool.replace(&texts(&["c:1", "b:1", "c:1"])).expect("fine");
         let after = pool.current().in_turn();
-        assert_eq!(pool.endpoints(), ["c:1", "b:1"]);
+        assert_eq!(client.endpoints(), ["c:1", "b:1"]);
         assert!(Arc::ptr_eq(&before[1], &after[1]));
         assert!(pool.replace(&[]).is_err() && pool.replace(&texts(&["x:y"])).is_err());
-        assert_eq!(pool.endpoints(), ["c:1", "b:1"], "a bad list changes nothing");
+        assert_eq!(client.endpoints(), ["c:1", "b:1"], "a bad list changes nothing");
     }
 }

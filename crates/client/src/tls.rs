@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_tls::{Anyone, taking_own};
+use quorate_tls::{taking_anyone, taking_own};
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
@@ -27,6 +27,7 @@ use crate::error::{Error, ErrorKind};
 /// # let _ = tls;
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[must_use]
 pub struct ClientTls {
     ca_file: Option<PathBuf>,
     certificate: Option<(PathBuf, PathBuf)>,
@@ -36,37 +37,28 @@ pub struct ClientTls {
 
 impl ClientTls {
     /// Trusts nobody yet: see [`ClientTls::ca_file`].
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// Trusts the servers whose certificates lead to one of the CA certificates in this PEM file.
-    #[must_use]
-    pub fn ca_file(mut self, file: impl Into<PathBuf>) -> Self {
-        self.ca_file = Some(file.into());
-        self
+    pub fn ca_file(self, file: impl Into<PathBuf>) -> Self {
+        Self { ca_file: Some(file.into()), ..self }
     }
 
     /// Shows this certificate (PEM, the leaf first) with this key (PEM) to servers that ask for one.
-    #[must_use]
-    pub fn certificate_files(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
-        self.certificate = Some((certificate.into(), key.into()));
-        self
+    pub fn certificate_files(self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        Self { certificate: Some((certificate.into(), key.into())), ..self }
     }
 
     /// Expects this name in the server's certificate, rather than the endpoint's host.
-    #[must_use]
-    pub fn server_name(mut self, name: impl Into<String>) -> Self {
-        self.server_name = Some(name.into());
-        self
+    pub fn server_name(self, name: impl Into<String>) -> Self {
+        Self { server_name: Some(name.into()), ..self }
     }
 
     /// Trusts whoever answers. Anyone in between can then read and change everything: for trying things out only.
-    #[must_use]
-    pub fn insecure_trust_anyone(mut self) -> Self {
-        self.trust_anyone = true;
-        self
+    pub fn insecure_trust_anyone(self) -> Self {
+        Self { trust_anyone: true, ..self }
     }
 
     /// TLS on a connection to the server called `host`, for programs that speak HTTP/1 on it.
@@ -84,16 +76,21 @@ impl ClientTls {
     {
         let mut config = self.load()?;
         config.alpn_protocols = vec![protocol.into()];
-        let connector = TlsConnector::from(Arc::new(config));
-        let connected = connector.connect(self.expected_name(host)?, stream).await;
-        connected.map_err(|error| Error::new(ErrorKind::Unreachable, format!("TLS: {error}")))
+        self.connect(config, host, stream).await
     }
 
-    /// The name to expect of a server reached as `host`.
-    pub(crate) fn expected_name(&self, host: &str) -> Result<ServerName<'static>, Error> {
+    /// The handshake with the server that was reached as `host`.
+    pub(crate) async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        config: ClientConfig,
+        host: &str,
+        stream: S,
+    ) -> Result<TlsStream<S>, Error> {
         let name = self.server_name.as_deref().unwrap_or(host);
-        ServerName::try_from(name.to_owned())
-            .map_err(|_| Error::config(format!("{name:?} is no name that a certificate can hold")))
+        let name = ServerName::try_from(name.to_owned())
+            .map_err(|_| Error::config(format!("{name:?} is no name that a certificate can hold")))?;
+        let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
+        connected.map_err(|error| Error::new(ErrorKind::Unreachable, format!("TLS: {error}")))
     }
 
     /// Reads the files.
@@ -102,15 +99,15 @@ impl ClientTls {
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| Error::config(format!("TLS: {error}")))?;
-        let builder = if self.trust_anyone {
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(Anyone { provider }))
+        let verifier = if self.trust_anyone {
+            taking_anyone()
         } else {
             let (roots, trusted) = self.roots()?;
             let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
-            let verifier = verifier.map_err(|error| Error::config(format!("TLS: {error}")))?;
             // A self-signed certificate is a CA's, too, where openssl made it.
-            builder.dangerous().with_custom_certificate_verifier(taking_own(verifier, trusted))
+            taking_own(verifier.map_err(|error| Error::config(format!("TLS: {error}")))?, trusted)
         };
+        let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = match &self.certificate {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {

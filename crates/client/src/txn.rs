@@ -26,6 +26,7 @@ pub enum Is {
 
 /// One comparison. Of a range of keys, each key must satisfy it.
 #[derive(Clone, Debug, PartialEq)]
+#[must_use]
 pub struct Compare(pb::Compare);
 
 impl Compare {
@@ -46,32 +47,27 @@ impl Compare {
     }
 
     /// The value. Never true of a key that does not exist.
-    #[must_use]
     pub fn value(keys: impl Into<Keys>, is: Is, value: impl AsRef<[u8]>) -> Self {
         let value = TargetUnion::Value(Bytes::copy_from_slice(value.as_ref()));
         Self::new(keys.into(), is, CompareTarget::Value, value)
     }
 
     /// How often the key was written since it was created; 0 where it does not exist.
-    #[must_use]
     pub fn version(keys: impl Into<Keys>, is: Is, version: i64) -> Self {
         Self::new(keys.into(), is, CompareTarget::Version, TargetUnion::Version(version))
     }
 
     /// The revision that created the key; 0 where it does not exist.
-    #[must_use]
     pub fn create_revision(keys: impl Into<Keys>, is: Is, revision: i64) -> Self {
         Self::new(keys.into(), is, CompareTarget::Create, TargetUnion::CreateRevision(revision))
     }
 
     /// The revision that changed the key last; 0 where it does not exist.
-    #[must_use]
     pub fn mod_revision(keys: impl Into<Keys>, is: Is, revision: i64) -> Self {
         Self::new(keys.into(), is, CompareTarget::Mod, TargetUnion::ModRevision(revision))
     }
 
     /// The key's lease; 0 where it has none or does not exist.
-    #[must_use]
     pub fn lease(keys: impl Into<Keys>, is: Is, id: i64) -> Self {
         Self::new(keys.into(), is, CompareTarget::Lease, TargetUnion::Lease(id))
     }
@@ -79,6 +75,7 @@ impl Compare {
 
 /// One operation of a transaction.
 #[derive(Clone, Debug, PartialEq)]
+#[must_use]
 pub struct Op(pb::RequestOp);
 
 impl Op {
@@ -86,38 +83,31 @@ impl Op {
         Self(pb::RequestOp { request: Some(request) })
     }
 
-    #[must_use]
     pub fn get(keys: impl Into<Keys>) -> Self {
         Self::get_with(keys, RangeOptions::new())
     }
 
-    #[must_use]
     pub fn get_with(keys: impl Into<Keys>, options: RangeOptions) -> Self {
         Self::new(Request::RequestRange(options.request(keys.into())))
     }
 
-    #[must_use]
     pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
         Self::put_with(key, value, PutOptions::new())
     }
 
-    #[must_use]
     pub fn put_with(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, options: PutOptions) -> Self {
         Self::new(Request::RequestPut(options.request(key, value)))
     }
 
-    #[must_use]
     pub fn delete(keys: impl Into<Keys>) -> Self {
         Self::delete_with(keys, DeleteOptions::new())
     }
 
-    #[must_use]
     pub fn delete_with(keys: impl Into<Keys>, options: DeleteOptions) -> Self {
         Self::new(Request::RequestDeleteRange(options.request(keys.into())))
     }
 
     /// A transaction inside a transaction.
-    #[must_use]
     pub fn txn(txn: Txn) -> Self {
         Self::new(Request::RequestTxn(txn.request))
     }
@@ -139,32 +129,29 @@ impl Op {
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug, Default, PartialEq)]
+#[must_use]
 pub struct Txn {
     request: pb::TxnRequest,
 }
 
 impl Txn {
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// All of these must hold; with none, they do.
-    #[must_use]
     pub fn when(mut self, compares: impl IntoIterator<Item = Compare>) -> Self {
         self.request.compare.extend(compares.into_iter().map(|compare| compare.0));
         self
     }
 
     /// What is done if the comparisons hold.
-    #[must_use]
     pub fn and_then(mut self, ops: impl IntoIterator<Item = Op>) -> Self {
         self.request.success.extend(ops.into_iter().map(|op| op.0));
         self
     }
 
     /// What is done if they do not.
-    #[must_use]
     pub fn or_else(mut self, ops: impl IntoIterator<Item = Op>) -> Self {
         self.request.failure.extend(ops.into_iter().map(|op| op.0));
         self
@@ -216,19 +203,18 @@ fn only_reads(request: &pb::TxnRequest) -> bool {
 impl Client {
     /// Carries out a transaction. One that only reads is repeated like a read where a member fails.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, Error> {
-        let plan = if only_reads(&txn.request) { Plan::READ } else { Plan::WRITE };
+        let plan = if only_reads(&txn.request) { Plan::Read } else { Plan::Write };
         self.txn_planned(txn, plan).await
     }
 
     /// Carries out a transaction of which the caller knows that a second time changes nothing: where a member fails, it
     /// is sent to the next one, even if the first may have carried it out.
     pub async fn txn_repeatable(&self, txn: Txn) -> Result<TxnResponse, Error> {
-        self.txn_planned(txn, Plan::READ).await
+        self.txn_planned(txn, Plan::Read).await
     }
 
     /// For transactions of which the caller knows that a second time changes nothing.
     pub(crate) async fn txn_planned(&self, txn: Txn, plan: Plan) -> Result<TxnResponse, Error> {
-        let request = txn.request;
-        TxnResponse::read(unary!(self, plan, KvClient, txn, request)?)
+        TxnResponse::read(unary!(self, plan, KvClient, txn, txn.request)?)
     }
 }

@@ -4,6 +4,7 @@
 //! them: the watch goes on elsewhere from the first revision that was not delivered whole.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use crate::call::Backoff;
 use crate::error::{Error, ErrorKind};
 use crate::keys::Keys;
 use crate::kv::{KeyValue, MESSAGE_BYTES_MAX, ResponseHeader};
+use crate::pool::Member;
 
 /// Responses that wait for the reader; beyond that the member keeps them.
 const RESPONSES_QUEUED_MAX: usize = 16;
@@ -68,46 +70,41 @@ impl WatchResponse {
 
 /// How keys are watched. By default: from now on, puts and deletes.
 #[derive(Clone, Debug, Default, PartialEq)]
+#[must_use]
 pub struct WatchOptions {
     request: pb::WatchCreateRequest,
 }
 
 impl WatchOptions {
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// From this revision on, past ones included; 0: from now on.
-    #[must_use]
     pub fn start_revision(mut self, revision: i64) -> Self {
         self.request.start_revision = revision;
         self
     }
 
     /// With what was there before.
-    #[must_use]
     pub fn previous(mut self) -> Self {
         self.request.prev_kv = true;
         self
     }
 
     /// Signs of progress from time to time while there are no events.
-    #[must_use]
     pub fn progress(mut self) -> Self {
         self.request.progress_notify = true;
         self
     }
 
     /// Without puts.
-    #[must_use]
     pub fn no_puts(mut self) -> Self {
         self.request.filters.push(FilterType::Noput.into());
         self
     }
 
     /// Without deletes.
-    #[must_use]
     pub fn no_deletes(mut self) -> Self {
         self.request.filters.push(FilterType::Nodelete.into());
         self
@@ -162,7 +159,7 @@ impl Client {
         let request = pb::WatchCreateRequest { key: keys.key, range_end: keys.range_end, ..options.request };
         let mut watcher = Watcher { client: self.clone(), next_revision: request.start_revision, request };
         let opening = watcher.open_anywhere();
-        let patience = self.inner.request_timeout;
+        let patience = self.pool.settings.request_timeout;
         let link = tokio::time::timeout(patience, opening).await.unwrap_or_else(|_| {
             Err(Error::new(ErrorKind::Timeout, format!("no member confirmed the watch within {patience:?}")))
         })?;
@@ -172,39 +169,30 @@ impl Client {
         Ok(Watch { responses, progress })
     }
 
-    /// Returns at the first event, or where history is compacted that may have had one.
-    pub(crate) async fn wait_for_event(&self, keys: Keys, options: WatchOptions) -> Result<(), Error> {
-        let mut watch = match self.watch(keys, options).await {
-            Ok(watch) => watch,
-            // What was missed is seen by looking again.
-            Err(error) if error.kind() == ErrorKind::Compacted => return Ok(()),
-            Err(error) => return Err(error),
-        };
-        loop {
-            match watch.next().await {
-                Some(Ok(response)) if response.is_progress() => {}
-                Some(Err(error)) if error.kind() != ErrorKind::Compacted => return Err(error),
-                _ => return Ok(()),
+    /// Returns true at the first event, or false where history is compacted that may have had one.
+    pub(crate) async fn wait_for_event(&self, keys: Keys, options: WatchOptions) -> Result<bool, Error> {
+        let seen = async {
+            let mut watch = self.watch(keys, options).await?;
+            while let Some(response) = watch.next().await {
+                if !response?.is_progress() {
+                    return Ok(true);
+                }
             }
-        }
+            Ok::<_, Error>(false)
+        };
+        // What was missed is seen by looking again.
+        seen.await.or_else(|error| if error.kind() == ErrorKind::Compacted { Ok(false) } else { Err(error) })
     }
 }
+
+/// The way to whoever reads the watch.
+type Responses = mpsc::Sender<Result<WatchResponse, Error>>;
 
 /// The watch on one member.
 struct Link {
     requests: mpsc::Sender<pb::WatchRequest>,
     answers: Streaming<pb::WatchResponse>,
-    member: std::sync::Arc<crate::pool::Member>,
-}
-
-/// Why the watch left a member.
-enum Left {
-    /// Nobody reads any more.
-    Dropped,
-    /// It can't go on, here or elsewhere.
-    Ended(Error),
-    /// It may go on elsewhere.
-    Broken(Error),
+    member: Arc<Member>,
 }
 
 /// What runs in the background.
@@ -216,22 +204,12 @@ struct Watcher {
 }
 
 impl Watcher {
-    async fn run(
-        mut self,
-        first: Link,
-        responses: mpsc::Sender<Result<WatchResponse, Error>>,
-        mut progress: mpsc::Receiver<()>,
-    ) {
-        let mut link = first;
-        loop {
-            let why = match self.follow(&mut link, &responses, &mut progress).await {
-                Left::Dropped => return,
-                Left::Ended(error) => {
-                    let _ = responses.send(Err(error)).await;
-                    return;
-                }
-                Left::Broken(error) => error,
-            };
+    async fn run(mut self, mut link: Link, responses: Responses, mut progress: mpsc::Receiver<()>) {
+        let error = loop {
+            let Err(why) = self.follow(&mut link, &responses, &mut progress).await else { return };
+            if is_final(&why) {
+                break why;
+            }
             tracing::debug!(revision = self.next_revision, error = %why, "a watch moves on");
             link.member.mark_failed();
             let opened = tokio::select! {
@@ -240,53 +218,37 @@ impl Watcher {
             };
             match opened {
                 Ok(opened) => link = opened,
-                Err(error) => {
-                    let _ = responses.send(Err(error)).await;
-                    return;
-                }
+                Err(error) => break error,
             }
-        }
+        };
+        let _ = responses.send(Err(error)).await;
     }
 
-    /// Delivers what one member sends.
+    /// Delivers what one member sends, until that fails or nobody reads any more.
     async fn follow(
         &mut self,
         link: &mut Link,
-        responses: &mpsc::Sender<Result<WatchResponse, Error>>,
+        responses: &Responses,
         progress: &mut mpsc::Receiver<()>,
-    ) -> Left {
-        let mut asks = true;
+    ) -> Result<(), Error> {
         loop {
             let answer = tokio::select! {
-                answer = link.answers.message() => answer,
-                asked = progress.recv(), if asks => {
-                    asks = asked.is_some();
-                    if asks {
-                        let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-                        // A full queue already holds what asks for more than one sign would.
-                        let _ = link.requests.try_send(pb::WatchRequest { request_union: Some(request) });
-                    }
+                answer = link.answers.message() => answer.map_err(Error::from_status)?,
+                Some(()) = progress.recv() => {
+                    let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
+                    // A full queue already holds what asks for more than one sign would.
+                    let _ = link.requests.try_send(pb::WatchRequest { request_union: Some(request) });
                     continue;
                 }
-                () = responses.closed() => return Left::Dropped,
+                () = responses.closed() => return Ok(()),
             };
-            let answer = match answer {
-                Ok(Some(answer)) => answer,
-                Ok(None) => {
-                    return Left::Broken(Error::new(ErrorKind::ConnectionLost, "the member ended the watch"));
-                }
-                Err(status) => return broken_or_ended(Error::from_status(status)),
-            };
+            let answer =
+                answer.ok_or_else(|| Error::new(ErrorKind::ConnectionLost, "the member ended the watch"))?;
             if answer.canceled {
-                return broken_or_ended(canceled(&answer));
+                return Err(canceled(&answer));
             }
-            match self.take(answer) {
-                Ok(response) => {
-                    if responses.send(Ok(response)).await.is_err() {
-                        return Left::Dropped;
-                    }
-                }
-                Err(error) => return Left::Ended(error),
+            if responses.send(Ok(self.take(answer)?)).await.is_err() {
+                return Ok(());
             }
         }
     }
@@ -315,7 +277,7 @@ impl Watcher {
     async fn open_anywhere(&mut self) -> Result<Link, Error> {
         let mut backoff = Backoff::new();
         loop {
-            let members = self.client.inner.pool.current();
+            let members = self.client.pool.current();
             for member in members.in_turn() {
                 match self.open(&member).await {
                     Ok(link) => {
@@ -333,9 +295,9 @@ impl Watcher {
         }
     }
 
-    async fn open(&mut self, member: &std::sync::Arc<crate::pool::Member>) -> Result<Link, Error> {
-        let pool = &self.client.inner.pool;
-        let connection = pool.connect(member, pool.connect_timeout).await?.requiring_leader(true);
+    async fn open(&mut self, member: &Arc<Member>) -> Result<Link, Error> {
+        let pool = &self.client.pool;
+        let connection = pool.connect(member, pool.settings.connect_timeout).await?.requiring_leader(true);
         let (requests, receiver) = mpsc::channel(REQUESTS_QUEUED_MAX);
         let create = pb::WatchCreateRequest { start_revision: self.next_revision, ..self.request.clone() };
         let create = RequestUnion::CreateRequest(create);
@@ -352,11 +314,11 @@ impl Watcher {
             Ok(confirmed) => confirmed.map_err(Error::from_status),
             Err(_) => Err(Error::new(ErrorKind::Timeout, "the member did not confirm the watch")),
         }
-        .map_err(|error| error.at(member.endpoint.to_string()))?;
+        .map_err(|error| error.at(&member.endpoint))?;
         let first =
             first.ok_or_else(|| Error::new(ErrorKind::ConnectionLost, "the member refused the watch"))?;
         if first.canceled {
-            return Err(canceled(&first).at(member.endpoint.to_string()));
+            return Err(canceled(&first).at(&member.endpoint));
         }
         if !first.created || !first.events.is_empty() {
             return Err(Error::new(ErrorKind::Other, "the server did not confirm the watch first"));
@@ -365,7 +327,7 @@ impl Watcher {
             // Where it is opened again, it goes on from here: nothing after this moment is missed.
             self.next_revision = first.header.map_or(0, |header| header.revision) + 1;
         }
-        Ok(Link { requests, answers, member: std::sync::Arc::clone(member) })
+        Ok(Link { requests, answers, member: Arc::clone(member) })
     }
 }
 
@@ -382,32 +344,20 @@ fn read(event: mvccpb::Event) -> Result<Event, Error> {
 }
 
 fn canceled(answer: &pb::WatchResponse) -> Error {
-    if answer.compact_revision > 0 {
-        return Error::new(
-            ErrorKind::Compacted,
-            format!(
-                "the revisions to watch have been compacted away; {} is the oldest that is left",
-                answer.compact_revision
-            ),
-        )
-        .compacted_at(answer.compact_revision);
+    let oldest = answer.compact_revision;
+    if oldest > 0 {
+        let why =
+            format!("the revisions to watch have been compacted away; {oldest} is the oldest that is left");
+        return Error::new(ErrorKind::Compacted, why).compacted_at(oldest);
     }
     Error::from_cancel_reason(&answer.cancel_reason)
 }
 
-fn broken_or_ended(error: Error) -> Left {
-    if is_final(&error) { Left::Ended(error) } else { Left::Broken(error) }
-}
-
 /// Whether no member will answer otherwise.
 fn is_final(error: &Error) -> bool {
-    if error.is_passing() {
-        return false;
-    }
     // A status that a dying server or a proxy may give does not end a watch.
-    !error
-        .status()
-        .is_some_and(|status| matches!(status.code(), Code::Unknown | Code::Internal | Code::Cancelled))
+    let code = error.status().map(tonic::Status::code);
+    !error.is_passing() && !matches!(code, Some(Code::Unknown | Code::Internal | Code::Cancelled))
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use crate::address;
 use crate::allowed::{Allowed, AllowedClients};
 use crate::exact::Exact;
 use crate::explain::Names;
-use crate::pem::{self, Validity};
+use crate::pem;
 use crate::reload::Reloading;
 use crate::{AddressError, HandshakeError, Identity, Port, Settings, Stream, TlsError, ciphers, provider};
 
@@ -145,8 +145,7 @@ fn server_config(
     alpn: &[Vec<u8>],
 ) -> Result<Loaded, TlsError> {
     let setup = |error: rustls::Error| TlsError::Setup(error.to_string());
-    let key = identity.load()?;
-    warn_if_not_valid(identity, &key);
+    let key = identity.load_to_show()?;
     let expiry = pem::expiry_of(&key.cert);
     let builder = ServerConfig::builder_with_provider(ciphers::limited_by(settings)?)
         .with_protocol_versions(&settings.versions.supported())
@@ -165,16 +164,6 @@ fn server_config(
         config.send_tls13_tickets = 0;
     }
     Ok(Loaded { config: Arc::new(config), expiry })
-}
-
-pub(crate) fn warn_if_not_valid(identity: &Identity, key: &rustls::sign::CertifiedKey) {
-    let Some(certificate) = key.cert.first() else { return };
-    let cert = identity.shown();
-    match pem::validity(certificate) {
-        Validity::Valid => {}
-        Validity::Expired => tracing::warn!(cert, "this certificate has expired: others will refuse it"),
-        Validity::NotYet => tracing::warn!(cert, "this certificate is not valid yet: others will refuse it"),
-    }
 }
 
 pub(crate) fn client_verifier(
@@ -196,8 +185,7 @@ pub(crate) fn client_verifier(
         builder = builder.allow_unauthenticated();
     }
     let inner = builder.build().map_err(|error| unusable(port, settings, path, &error))?;
-    let allowed = allowed(port, settings)?;
-    Ok(Arc::new(AllowedClients { inner, exact, allowed }))
+    Ok(Arc::new(AllowedClients { inner, exact, allowed: allowed(port, settings)? }))
 }
 
 /// The certificates that are trusted as they are, and what is revoked.
@@ -209,11 +197,10 @@ pub(crate) fn exact(port: Port, settings: &Settings, ca: &Path) -> Result<Exact,
 
 /// Which of the files a verifier could not be made from.
 pub(crate) fn unusable(port: Port, settings: &Settings, ca: &Path, error: &VerifierBuilderError) -> TlsError {
-    let (setting, path) = match (error, &settings.crl_file) {
-        (VerifierBuilderError::InvalidCrl(_), Some(crl)) => (port.crl().to_owned(), crl.clone()),
-        _ => (port.setting("trusted-ca-file"), ca.to_owned()),
-    };
-    TlsError::Unusable { setting, path, reason: error.to_string() }
+    match (error, &settings.crl_file) {
+        (VerifierBuilderError::InvalidCrl(_), Some(crl)) => pem::unusable(port.crl(), crl, error),
+        _ => pem::unusable(&port.setting("trusted-ca-file"), ca, error),
+    }
 }
 
 pub(crate) fn allowed(port: Port, settings: &Settings) -> Result<Allowed, TlsError> {

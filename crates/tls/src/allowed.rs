@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
+use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
@@ -13,7 +14,7 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::exact::{Exact, Usage};
-use crate::pem;
+use crate::{pem, provider};
 
 /// The names of which a certificate has to carry one.
 #[derive(Clone, Debug, Default)]
@@ -102,9 +103,17 @@ impl ClientCertVerifier for AllowedClients {
 
 #[derive(Debug)]
 pub(crate) struct AllowedServers {
-    pub inner: Arc<dyn ServerCertVerifier>,
-    pub exact: Exact,
-    pub allowed: Allowed,
+    /// `None`: any server is taken that holds the key of the certificate that it shows.
+    inner: Option<Arc<WebPkiServerVerifier>>,
+    exact: Exact,
+    allowed: Allowed,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl AllowedServers {
+    pub fn new(inner: Option<Arc<WebPkiServerVerifier>>, exact: Exact, allowed: Allowed) -> Arc<Self> {
+        Arc::new(Self { inner, exact, allowed, algorithms: provider().signature_verification_algorithms })
+    }
 }
 
 impl ServerCertVerifier for AllowedServers {
@@ -116,9 +125,10 @@ impl ServerCertVerifier for AllowedServers {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified =
-            self.inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        if let Err(reason) = verified {
+        let Some(inner) = &self.inner else { return Ok(ServerCertVerified::assertion()) };
+        if let Err(reason) =
+            inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        {
             self.exact.judge(end_entity, Usage::Server, now, reason)?;
             rustls::client::verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
         }
@@ -132,7 +142,7 @@ impl ServerCertVerifier for AllowedServers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, cert, dss)
+        verify_tls12_signature(message, cert, dss, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -141,52 +151,10 @@ impl ServerCertVerifier for AllowedServers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, cert, dss)
+        verify_tls13_signature(message, cert, dss, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
-    }
-}
-
-/// Takes any server that holds the key of the certificate that it shows. Only for peers whose certificates are made at
-/// start, where there is nothing to check those against, and for clients that are told to trust anyone.
-#[derive(Debug)]
-pub struct Anyone {
-    pub provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for Anyone {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }

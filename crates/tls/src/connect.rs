@@ -13,8 +13,8 @@ use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::client::TlsStream;
 
-use crate::accept::{allowed, exact, unusable, warn_if_not_valid};
-use crate::allowed::{Allowed, AllowedServers, Anyone};
+use crate::accept::{allowed, exact, unusable};
+use crate::allowed::{Allowed, AllowedServers};
 use crate::exact::Exact;
 use crate::explain::Names;
 use crate::reload::Reloading;
@@ -88,11 +88,17 @@ impl Connector {
 /// shows as its own where it is one of them: the library never does.
 #[must_use]
 pub fn taking_own(
-    inner: Arc<dyn ServerCertVerifier>,
+    inner: Arc<WebPkiServerVerifier>,
     trusted: Vec<CertificateDer<'static>>,
 ) -> Arc<dyn ServerCertVerifier> {
-    let exact = Exact { trusted, revoked: Vec::new() };
-    Arc::new(AllowedServers { inner, exact, allowed: Allowed::default() })
+    AllowedServers::new(Some(inner), Exact { trusted, revoked: Vec::new() }, Allowed::default())
+}
+
+/// Takes any server that holds the key of the certificate that it shows. Only for peers whose certificates are made at
+/// start, where there is nothing to check those against, and for clients that are told to trust anyone.
+#[must_use]
+pub fn taking_anyone() -> Arc<dyn ServerCertVerifier> {
+    AllowedServers::new(None, Exact::default(), Allowed::default())
 }
 
 fn client_config(
@@ -109,9 +115,7 @@ fn client_config(
         .with_custom_certificate_verifier(server_verifier(port, settings)?);
     let mut config = match shown {
         Some(identity) => {
-            let key = identity.load()?;
-            warn_if_not_valid(identity, &key);
-            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.load_to_show()?)))
         }
         None => builder.with_no_client_auth(),
     };
@@ -122,7 +126,7 @@ fn client_config(
 
 fn server_verifier(port: Port, settings: &Settings) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
     if settings.is_self_signed() {
-        return Ok(Arc::new(Anyone { provider: provider() }));
+        return Ok(taking_anyone());
     }
     let setting = port.setting("trusted-ca-file");
     let Some(path) = &settings.trusted_ca_file else {
@@ -135,6 +139,5 @@ fn server_verifier(port: Port, settings: &Settings) -> Result<Arc<dyn ServerCert
         builder = builder.with_crls(exact.revoked.clone()).allow_unknown_revocation_status();
     }
     let inner = builder.build().map_err(|error| unusable(port, settings, path, &error))?;
-    let allowed = allowed(port, settings)?;
-    Ok(Arc::new(AllowedServers { inner, exact, allowed }))
+    Ok(AllowedServers::new(Some(inner), exact, allowed(port, settings)?))
 }

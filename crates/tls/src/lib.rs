@@ -32,10 +32,8 @@ use rustls::crypto::CryptoProvider;
 
 pub use accept::{Acceptor, common_names_in, common_names_of};
 pub use address::AddressError;
-pub use allowed::Anyone;
-pub use connect::{Connector, taking_own};
+pub use connect::{Connector, taking_anyone, taking_own};
 pub use error::{HandshakeError, TlsError};
-pub use made::SelfSigned;
 pub use pem::{expiry_in, expiry_of};
 pub use reload::LOOK_INTERVAL;
 pub use settings::{Identity, Port, Settings, Version, Versions};

@@ -12,7 +12,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
 use crate::TlsError;
-use crate::pem::{Validity, validity};
+use crate::pem::{Validity, unusable, validity};
 
 const CERT_FILE: &str = "cert.pem";
 const KEY_FILE: &str = "key.pem";
@@ -20,7 +20,7 @@ const YEAR_DAYS: i64 = 365;
 
 /// A self-signed certificate with its key, as PEM.
 #[derive(Clone)]
-pub struct SelfSigned {
+pub(crate) struct SelfSigned {
     pub cert_pem: String,
     pub key_pem: String,
 }
@@ -69,13 +69,8 @@ pub(crate) fn in_folder(
             }
             Ok(_) => return Ok((cert, key)),
             Err(error) => {
-                return Err(TlsError::Unusable {
-                    setting: setting.to_owned(),
-                    path: cert,
-                    reason: format!(
-                        "no certificate of an earlier start ({error}); remove it to get a new one"
-                    ),
-                });
+                let why = format!("no certificate of an earlier start ({error}); remove it to get a new one");
+                return Err(unusable(setting, &cert, why));
             }
         }
     }

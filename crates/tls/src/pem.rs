@@ -15,22 +15,32 @@ const PEM_START: &[u8] = b"-----BEGIN ";
 /// A file longer than this is no certificate or key.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
+fn unreadable(setting: &str, path: &Path, reason: impl ToString) -> TlsError {
+    TlsError::Unreadable { setting: setting.to_owned(), path: path.to_owned(), reason: reason.to_string() }
+}
+
+pub(crate) fn unusable(setting: &str, path: &Path, reason: impl ToString) -> TlsError {
+    TlsError::Unusable { setting: setting.to_owned(), path: path.to_owned(), reason: reason.to_string() }
+}
+
 fn read(setting: &str, path: &Path) -> Result<Vec<u8>, TlsError> {
-    let failed =
-        |reason: String| TlsError::Unreadable { setting: setting.to_owned(), path: path.to_owned(), reason };
-    let len = std::fs::metadata(path).map_err(|error| failed(error.to_string()))?.len();
+    let failed = |error| unreadable(setting, path, error);
+    let len = std::fs::metadata(path).map_err(failed)?.len();
     if len > FILE_BYTES_MAX {
-        return Err(failed(format!("it has {len} bytes, more than any certificate or key")));
+        return Err(unreadable(
+            setting,
+            path,
+            format!("it has {len} bytes, more than any certificate or key"),
+        ));
     }
-    std::fs::read(path).map_err(|error| failed(error.to_string()))
+    std::fs::read(path).map_err(failed)
 }
 
 /// The certificates of a file, in its order.
 pub(crate) fn certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let bytes = read(setting, path)?;
-    let chain = CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>().map_err(|error| {
-        TlsError::Unusable { setting: setting.to_owned(), path: path.to_owned(), reason: error.to_string() }
-    })?;
+    let chain = CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>();
+    let chain = chain.map_err(|error| unusable(setting, path, error))?;
     if chain.is_empty() {
         return Err(TlsError::NoCertificate { setting: setting.to_owned(), path: path.to_owned() });
     }
@@ -42,11 +52,7 @@ pub(crate) fn trusted(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'
     if !path.is_dir() {
         return certificates(setting, path);
     }
-    let failed = |error: std::io::Error| TlsError::Unreadable {
-        setting: setting.to_owned(),
-        path: path.to_owned(),
-        reason: error.to_string(),
-    };
+    let failed = |error| unreadable(setting, path, error);
     let mut found = Vec::new();
     for entry in std::fs::read_dir(path).map_err(failed)? {
         let file = entry.map_err(failed)?.path();
@@ -68,11 +74,9 @@ pub(crate) fn trusted(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'
 pub(crate) fn roots(setting: &str, path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in trusted(setting, path)? {
-        roots.add(certificate).map_err(|error| TlsError::Unusable {
-            setting: setting.to_owned(),
-            path: path.to_owned(),
-            reason: format!("no usable CA certificate: {error}"),
-        })?;
+        roots
+            .add(certificate)
+            .map_err(|error| unusable(setting, path, format!("no usable CA certificate: {error}")))?;
     }
     Ok(roots)
 }
@@ -83,16 +87,14 @@ pub(crate) fn revoked(
     path: &Path,
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
     let bytes = read(setting, path)?;
-    let unusable =
-        |reason: String| TlsError::Unusable { setting: setting.to_owned(), path: path.to_owned(), reason };
     if !bytes.windows(PEM_START.len()).any(|part| part == PEM_START) {
         return Ok(vec![CertificateRevocationListDer::from(bytes)]);
     }
     let lists = CertificateRevocationListDer::pem_slice_iter(&bytes)
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| unusable(error.to_string()))?;
+        .map_err(|error| unusable(setting, path, error))?;
     if lists.is_empty() {
-        return Err(unusable("it holds no list of revoked certificates (BEGIN X509 CRL)".to_owned()));
+        return Err(unusable(setting, path, "it holds no list of revoked certificates (BEGIN X509 CRL)"));
     }
     Ok(lists)
 }
@@ -110,11 +112,9 @@ pub(crate) fn identity(
     let private = PrivateKeyDer::from_pem_slice(&key_bytes).map_err(|_| no_key())?;
     CertifiedKey::from_der(chain, private, &provider()).map_err(|error| match error {
         Error::InconsistentKeys(_) => TlsError::Mismatch { cert: cert.to_owned(), key: key.to_owned() },
-        Error::InvalidCertificate(error) => TlsError::Unusable {
-            setting: cert_setting.to_owned(),
-            path: cert.to_owned(),
-            reason: format!("no usable certificate: {error}"),
-        },
+        Error::InvalidCertificate(error) => {
+            unusable(cert_setting, cert, format!("no usable certificate: {error}"))
+        }
         _ => no_key(),
     })
 }

@@ -63,11 +63,10 @@ impl<T> Reloading<T> {
                 state.complained = None;
             }
             // Tried again at the next look: what failed may be the reading, not the file.
+            Err(error) if state.complained.as_ref() == Some(&error) => {}
             Err(error) => {
-                if state.complained.as_ref() != Some(&error) {
-                    tracing::error!(%error, "changed certificates can't be used; those read before stay in use");
-                    state.complained = Some(error);
-                }
+                tracing::error!(%error, "changed certificates can't be used; those read before stay in use");
+                state.complained = Some(error);
             }
         }
         Arc::clone(&state.current)

@@ -1,13 +1,12 @@
 //! The TLS settings of one port, as etcd names them, and what they come to.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use rustls::SupportedProtocolVersion;
 use rustls::sign::CertifiedKey;
 
 use crate::made::{self, SelfSigned};
-use crate::pem;
+use crate::pem::{self, Validity};
 use crate::{TlsError, accept, ciphers};
 
 /// Which port settings are for: it decides how they are named.
@@ -255,63 +254,70 @@ impl Settings {
             return Ok(None);
         }
         let setting = port.setting("auto-tls");
-        let identity = match folder {
-            Some(folder) => {
-                let (cert, key) = made::in_folder(&setting, folder, hosts, self.self_signed_years)?;
-                Identity::files(setting.clone(), setting, cert, key)
-            }
-            None => Identity {
-                cert_setting: setting.clone(),
-                key_setting: setting.clone(),
-                source: Source::Made(made::make(&setting, hosts, self.self_signed_years)?),
-            },
+        let Some(folder) = folder else {
+            let made = made::make(&setting, hosts, self.self_signed_years)?;
+            return Ok(Some(Identity(Source::Made { setting, made })));
         };
-        Ok(Some(identity))
+        let (cert, key) = made::in_folder(&setting, folder, hosts, self.self_signed_years)?;
+        Ok(Some(Identity::files(setting.clone(), setting, cert, key)))
     }
 }
 
 /// A certificate with its key, and where both come from.
 #[derive(Clone, Debug)]
-pub struct Identity {
-    cert_setting: String,
-    key_setting: String,
-    source: Source,
-}
+pub struct Identity(Source);
 
+/// Errors name the settings.
 #[derive(Clone, Debug)]
 enum Source {
-    Files { cert: PathBuf, key: PathBuf },
-    Made(SelfSigned),
+    Files { cert_setting: String, key_setting: String, cert: PathBuf, key: PathBuf },
+    Made { setting: String, made: SelfSigned },
 }
 
 impl Identity {
     /// A certificate and its key in files, named in errors by their settings.
     #[must_use]
     pub fn files(cert_setting: String, key_setting: String, cert: PathBuf, key: PathBuf) -> Self {
-        Self { cert_setting, key_setting, source: Source::Files { cert, key } }
+        Self(Source::Files { cert_setting, key_setting, cert, key })
     }
 
     pub(crate) fn paths(&self) -> Vec<PathBuf> {
-        match &self.source {
-            Source::Files { cert, key } => vec![cert.clone(), key.clone()],
-            Source::Made(_) => Vec::new(),
+        match &self.0 {
+            Source::Files { cert, key, .. } => vec![cert.clone(), key.clone()],
+            Source::Made { .. } => Vec::new(),
         }
     }
 
     /// How the certificate is named in messages.
     pub(crate) fn shown(&self) -> String {
-        match &self.source {
+        match &self.0 {
             Source::Files { cert, .. } => cert.display().to_string(),
-            Source::Made(_) => "made at start".to_owned(),
+            Source::Made { .. } => "made at start".to_owned(),
         }
     }
 
     /// Reads both, and checks that they belong together.
-    pub(crate) fn load(&self) -> Result<Arc<CertifiedKey>, TlsError> {
-        match &self.source {
-            Source::Files { cert, key } => pem::identity(&self.cert_setting, cert, &self.key_setting, key),
-            Source::Made(made) => pem::made_identity(&self.cert_setting, made),
+    fn load(&self) -> Result<CertifiedKey, TlsError> {
+        match &self.0 {
+            Source::Files { cert_setting, key_setting, cert, key } => {
+                pem::identity(cert_setting, cert, key_setting, key)
+            }
+            Source::Made { setting, made } => pem::made_identity(setting, made),
         }
-        .map(Arc::new)
+    }
+
+    /// The same for handshakes: it is logged where the certificate is not valid now.
+    pub(crate) fn load_to_show(&self) -> Result<CertifiedKey, TlsError> {
+        let (key, cert) = (self.load()?, self.shown());
+        match key.cert.first().map(pem::validity) {
+            None | Some(Validity::Valid) => {}
+            Some(Validity::Expired) => {
+                tracing::warn!(cert, "this certificate has expired: others will refuse it")
+            }
+            Some(Validity::NotYet) => {
+                tracing::warn!(cert, "this certificate is not valid yet: others will refuse it")
+            }
+        }
+        Ok(key)
     }
 }
