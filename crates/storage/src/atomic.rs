@@ -4,7 +4,6 @@
 //! is made of them here, once, so that it means the same everywhere.
 
 use std::fmt;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -62,13 +61,13 @@ pub enum Is {
 
 /// A condition on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use]
 pub struct Condition {
     pub key: Bytes,
     pub is: Is,
 }
 
 impl Condition {
-    #[must_use]
     pub fn new(key: impl AsRef<[u8]>, is: Is) -> Self {
         Self { key: Bytes::copy_from_slice(key.as_ref()), is }
     }
@@ -108,21 +107,19 @@ impl Write {
     }
 
     pub(crate) fn key_bytes(&self) -> &Bytes {
-        match self {
-            Self::Put { key, .. } | Self::Delete { key } => key,
-        }
+        let (Self::Put { key, .. } | Self::Delete { key }) = self;
+        key
     }
 
-    pub(crate) fn map_key(self, map: impl FnOnce(&[u8]) -> Bytes) -> Self {
-        match self {
-            Self::Put { key, value, lease } => Self::Put { key: map(&key), value, lease },
-            Self::Delete { key } => Self::Delete { key: map(&key) },
-        }
+    pub(crate) fn key_mut(&mut self) -> &mut Bytes {
+        let (Self::Put { key, .. } | Self::Delete { key }) = self;
+        key
     }
 }
 
 /// Changes that are made together, if all conditions hold and all tokens are those of held locks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[must_use]
 pub struct Commit {
     pub conditions: Vec<Condition>,
     pub tokens: Vec<FencingToken>,
@@ -135,16 +132,13 @@ pub struct Commit {
 }
 
 impl Commit {
-    #[must_use]
     pub fn new(conditions: Vec<Condition>, writes: Vec<Write>) -> Self {
         Self { conditions, writes, ..Self::default() }
     }
 
     /// See [`Commit::repeatable`].
-    #[must_use]
-    pub fn repeatable(mut self) -> Self {
-        self.repeatable = true;
-        self
+    pub fn repeatable(self) -> Self {
+        Self { repeatable: true, ..self }
     }
 
     pub(crate) fn size_bytes(&self) -> usize {
@@ -286,7 +280,7 @@ pub trait AtomicStorage: Send + Sync {
 #[derive(Debug)]
 pub struct LeaseGuard {
     pub(crate) lost: watch::Receiver<Option<LockLost>>,
-    pub(crate) task: AbortHandle,
+    task: AbortHandle,
 }
 
 impl LeaseGuard {
@@ -298,10 +292,14 @@ impl LeaseGuard {
 
     /// Waits until the lease is lost.
     pub async fn lost(&self) -> LockLost {
-        let mut lost = self.lost.clone();
-        let why = lost.wait_for(Option::is_some).await.ok().and_then(|why| *why);
-        why.unwrap_or(LockLost::NotRenewed)
+        why_lost(self.lost.clone()).await
     }
+}
+
+/// Waits until `lost` has a reason. Where nobody is left to give one, nobody renews either.
+pub(crate) async fn why_lost(mut lost: watch::Receiver<Option<LockLost>>) -> LockLost {
+    let why = lost.wait_for(Option::is_some).await.ok().and_then(|why| *why);
+    why.unwrap_or(LockLost::NotRenewed)
 }
 
 impl Drop for LeaseGuard {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_client::{
-    Client, Compare, ErrorKind, EventKind, Is as Comparison, KeyValue, Keys, LeaseLost, Op, OpResponse,
-    PutOptions, RangeOptions, StatusResponse, Txn, TxnResponse, WatchOptions,
+    Client, Compare, ErrorKind, Is as Comparison, KeyValue, Keys, LeaseLost, Op, OpResponse, PutOptions,
+    RangeOptions, StatusResponse, Txn, TxnResponse,
 };
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -18,7 +18,7 @@ use crate::atomic::{
 };
 use crate::error::StorageError;
 use crate::limits::Limits;
-use crate::lock::LockLost;
+use crate::lock::{FencingToken, LockLost};
 
 /// Keys of one request of a scan.
 const SCAN_KEYS: i64 = 1000;
@@ -110,13 +110,6 @@ impl Cluster {
         probing
     }
 
-    async fn read_keys(&self, keys: &[Bytes]) -> Result<Reading, StorageError> {
-        self.limits.check_keys(keys.iter().map(|key| &key[..]))?;
-        let txn = Txn::new().and_then(keys.iter().map(Op::get));
-        let answer = self.client.txn(txn).await?;
-        reading(answer.header.map_or(0, |header| header.revision), answer.responses, keys.len())
-    }
-
     async fn read_page(
         &self,
         prefix: &[u8],
@@ -135,20 +128,6 @@ impl Cluster {
         Ok(Page { revision, more: answer.more, entries: answer.kvs.into_iter().map(entry).collect() })
     }
 
-    async fn scan(&self, prefix: &[u8]) -> Result<Vec<Entry>, StorageError> {
-        let mut scans = 1;
-        loop {
-            match self.scan_once(prefix).await {
-                Err(StorageError::Refused { source })
-                    if source.kind() == ErrorKind::Compacted && scans < SCANS_MAX =>
-                {
-                    scans += 1;
-                }
-                outcome => return outcome,
-            }
-        }
-    }
-
     /// All pages as of the first one's revision.
     async fn scan_once(&self, prefix: &[u8]) -> Result<Vec<Entry>, StorageError> {
         let mut page = self.read_page(prefix, None, SCAN_KEYS, 0).await?;
@@ -161,71 +140,10 @@ impl Cluster {
         }
         Ok(entries)
     }
-
-    async fn send_commit(&self, commit: Commit) -> Result<Committed, StorageError> {
-        self.limits.check(&commit)?;
-        let txn = Txn::new()
-            .when(commit.conditions.iter().map(compare))
-            .when(
-                commit
-                    .tokens
-                    .iter()
-                    .map(|token| Compare::create_revision(&token.key, Comparison::Equal, token.revision)),
-            )
-            .and_then(commit.writes.iter().map(op))
-            .or_else(commit.conditions.iter().map(|condition| Op::get(&condition.key)))
-            .or_else(commit.tokens.iter().map(|token| Op::get(&token.key)));
-        let sent = match commit.repeatable {
-            true => self.client.txn_repeatable(txn).await,
-            false => self.client.txn(txn).await,
-        };
-        match sent {
-            Ok(answer) => committed(&commit, answer),
-            Err(error) => Err(refused(&commit, self.limits, error)),
-        }
-    }
-
-    /// Whether the key as created by this revision is still there, and the revision that says so.
-    async fn exists(&self, key: &[u8], create_revision: i64) -> Result<Option<i64>, StorageError> {
-        let answer = self.client.range(Keys::one(key), RangeOptions::new()).await?;
-        let revision = answer.header.map_or(0, |header| header.revision);
-        let same = answer.kvs.first().is_some_and(|kv| kv.create_revision == create_revision);
-        Ok(same.then_some(revision))
-    }
-
-    async fn watch_until_gone(&self, key: &[u8], create_revision: i64) -> Result<(), StorageError> {
-        while let Some(revision) = self.exists(key, create_revision).await? {
-            let options = WatchOptions::new().start_revision(revision + 1).no_puts();
-            let mut watch = match self.client.watch(Keys::one(key), options).await {
-                Ok(watch) => watch,
-                // What was missed is seen by looking again.
-                Err(error) if error.kind() == ErrorKind::Compacted => continue,
-                Err(error) => return Err(error.into()),
-            };
-            loop {
-                match watch.next().await {
-                    Some(Ok(response)) => {
-                        if response.events.iter().any(|event| event.kind == EventKind::Delete) {
-                            return Ok(());
-                        }
-                    }
-                    Some(Err(error)) if error.kind() != ErrorKind::Compacted => return Err(error.into()),
-                    Some(Err(_)) | None => break,
-                }
-            }
-        }
-        Ok(())
-    }
 }
 
-fn entry(kv: KeyValue) -> Entry {
-    Entry {
-        key: kv.key,
-        value: kv.value,
-        create_revision: kv.create_revision,
-        mod_revision: kv.mod_revision,
-        lease: kv.lease,
-    }
+fn entry(KeyValue { key, value, create_revision, mod_revision, lease, .. }: KeyValue) -> Entry {
+    Entry { key, value, create_revision, mod_revision, lease }
 }
 
 fn compare(condition: &Condition) -> Compare {
@@ -296,7 +214,12 @@ fn refused(commit: &Commit, limits: Limits, error: quorate_client::Error) -> Sto
 
 impl AtomicStorage for Cluster {
     fn read<'a>(&'a self, keys: &'a [Bytes]) -> Answer<'a, Reading> {
-        Box::pin(self.read_keys(keys))
+        Box::pin(async move {
+            self.limits.check_keys(keys.iter().map(|key| &key[..]))?;
+            let txn = Txn::new().and_then(keys.iter().map(Op::get));
+            let answer = self.client.txn(txn).await?;
+            reading(answer.header.map_or(0, |header| header.revision), answer.responses, keys.len())
+        })
     }
 
     fn page<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, limit: usize) -> Answer<'a, Page> {
@@ -305,11 +228,35 @@ impl AtomicStorage for Cluster {
     }
 
     fn get_prefix<'a>(&'a self, prefix: &'a [u8]) -> Answer<'a, Vec<Entry>> {
-        Box::pin(self.scan(prefix))
+        Box::pin(async move {
+            for _ in 1..SCANS_MAX {
+                match self.scan_once(prefix).await {
+                    Err(StorageError::Refused { source }) if source.kind() == ErrorKind::Compacted => {}
+                    outcome => return outcome,
+                }
+            }
+            self.scan_once(prefix).await
+        })
     }
 
     fn commit(&self, commit: Commit) -> Answer<'_, Committed> {
-        Box::pin(self.send_commit(commit))
+        Box::pin(async move {
+            self.limits.check(&commit)?;
+            let held = |token: &FencingToken| {
+                Compare::create_revision(&token.key, Comparison::Equal, token.revision)
+            };
+            let txn = Txn::new()
+                .when(commit.conditions.iter().map(compare))
+                .when(commit.tokens.iter().map(held))
+                .and_then(commit.writes.iter().map(op))
+                .or_else(commit.conditions.iter().map(|condition| Op::get(&condition.key)))
+                .or_else(commit.tokens.iter().map(|token| Op::get(&token.key)));
+            let sent = match commit.repeatable {
+                true => self.client.txn_repeatable(txn).await,
+                false => self.client.txn(txn).await,
+            };
+            committed(&commit, sent.map_err(|error| refused(&commit, self.limits, error))?)
+        })
     }
 }
 
@@ -359,7 +306,7 @@ impl LeaseStorage for Cluster {
         const PAUSE: Duration = Duration::from_millis(200);
         Box::pin(async move {
             loop {
-                match self.watch_until_gone(key, create_revision).await {
+                match self.client.wait_gone(key, create_revision).await.map_err(StorageError::from) {
                     Err(StorageError::Unavailable { .. } | StorageError::OutcomeUnknown { .. }) => {
                         tokio::time::sleep(PAUSE).await;
                     }

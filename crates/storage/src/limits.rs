@@ -48,19 +48,14 @@ impl Limits {
 
     /// Whether a commit can be sent at all.
     pub(crate) fn check(&self, commit: &Commit) -> Result<(), StorageError> {
-        let compared: Vec<&[u8]> = commit
-            .conditions
-            .iter()
-            .map(|condition| &condition.key[..])
-            .chain(commit.tokens.iter().map(|token| &token.key[..]))
-            .collect();
-        self.check_keys(compared.iter().copied())?;
+        let conditions = commit.conditions.iter().map(|condition| &condition.key[..]);
+        let compared: Vec<&[u8]> =
+            conditions.chain(commit.tokens.iter().map(|token| &token.key[..])).collect();
+        self.check_keys(compared.into_iter())?;
         self.check_keys(commit.writes.iter().map(Write::key))?;
         let mut written = BTreeSet::new();
-        for write in &commit.writes {
-            if !written.insert(write.key()) {
-                return Err(StorageError::DuplicateKey { key: write.key_bytes().clone() });
-            }
+        if let Some(twice) = commit.writes.iter().find(|write| !written.insert(write.key())) {
+            return Err(StorageError::DuplicateKey { key: twice.key_bytes().clone() });
         }
         self.check_bytes(commit.size_bytes())
     }

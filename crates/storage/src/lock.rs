@@ -11,10 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
-use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
-use crate::atomic::{Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Write};
+use crate::atomic::{Commit, Committed, Condition, Entry, Is, LeaseGuard, LeaseStorage, Write, why_lost};
 use crate::error::{StorageError, shown};
 
 /// The time to live of a lock's lease, if nothing else is said.
@@ -91,9 +90,8 @@ impl Locks {
 
     /// How long a lock outlives its holder, in whole seconds, at least one. The cluster may lengthen it.
     #[must_use]
-    pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.ttl = ttl;
-        self
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self { ttl, ..self }
     }
 
     /// Takes the lock if nobody has it; else [`LockError::Held`] says who does.
@@ -103,14 +101,9 @@ impl Locks {
             return Err(self.held(name, holder));
         }
         let place = self.enqueue(name).await?;
-        let front = self.front(name, &place).await?;
-        match front {
-            None => Ok(place.into_lock(name)),
-            Some(front) => {
-                place.leave().await?;
-                Err(self.held(name, front))
-            }
-        }
+        let Some(front) = self.front(name, &place).await? else { return Ok(place.into_lock(name)) };
+        place.leave().await?;
+        Err(self.held(name, front))
     }
 
     /// Waits for the lock for up to `patience`; then [`LockError::Held`] says who has it.
@@ -223,10 +216,12 @@ struct Place {
 }
 
 impl Place {
-    async fn leave(mut self) -> Result<(), StorageError> {
-        let done = release(&*self.storage, &self.key, self.revision, self.lease).await;
-        self.kept = done.is_err();
-        done.map(drop)
+    /// Takes the key out of the queue and ends its lease. Answers whether the key was still there.
+    async fn leave(mut self) -> Result<bool, StorageError> {
+        let held = remove(&*self.storage, &self.key, self.revision).await?;
+        self.storage.revoke_lease(self.lease).await?;
+        self.kept = false;
+        Ok(held)
     }
 
     fn into_lock(self, name: &[u8]) -> Lock {
@@ -237,26 +232,21 @@ impl Place {
         let lease = self.guard.lost.clone();
         let task = tokio::spawn(async move {
             let why = tokio::select! {
-                why = lease_lost(lease.clone()) => why,
+                why = why_lost(lease.clone()) => why,
                 gone = storage.wait_gone(&key, revision) => match gone {
                     Ok(()) => why_gone(&*storage, &lease, id).await,
                     // It can't be watched; the lease alone tells then.
                     Err(error) => {
                         tracing::warn!(lock = shown(&key), %error, "cannot watch a lock's key");
-                        lease_lost(lease.clone()).await
+                        why_lost(lease.clone()).await
                     }
                 },
             };
             sender.send_replace(Some(why));
         });
-        let task = task.abort_handle();
-        Lock { name: Bytes::copy_from_slice(name), token, place: Some(self), lost, task }
+        let watching = LeaseGuard::new(lost, task.abort_handle());
+        Lock { name: Bytes::copy_from_slice(name), token, watching, place: self }
     }
-}
-
-async fn lease_lost(mut lease: watch::Receiver<Option<LockLost>>) -> LockLost {
-    let why = lease.wait_for(Option::is_some).await.ok().and_then(|why| *why);
-    why.unwrap_or(LockLost::NotRenewed)
 }
 
 /// A key goes with its lease or without it.
@@ -275,28 +265,24 @@ async fn why_gone(
     }
 }
 
-/// Takes the key out of the queue and ends its lease. Answers whether the key was still there.
-async fn release(
+/// Takes the key that `revision` created out of its queue. Answers whether it was still there.
+pub(crate) async fn remove(
     storage: &dyn LeaseStorage,
     key: &[u8],
     revision: i64,
-    lease: i64,
 ) -> Result<bool, StorageError> {
     let condition = Condition::new(key, Is::CreateRevision(revision));
     // A second time it finds nothing to delete.
     let commit = Commit::new(vec![condition], vec![Write::delete(key)]).repeatable();
-    let held = matches!(storage.commit(commit).await?, Committed::Yes { .. });
-    storage.revoke_lease(lease).await?;
-    Ok(held)
+    Ok(matches!(storage.commit(commit).await?, Committed::Yes { .. }))
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        if !self.kept {
-            return;
-        }
         // Without a runtime it frees itself when its lease ends.
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        if self.kept
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
             let (storage, key, lease) = (self.storage.clone(), self.key.clone(), self.lease);
             runtime.spawn(async move {
                 if let Err(error) = storage.revoke_lease(lease).await {
@@ -311,9 +297,9 @@ impl Drop for Place {
 pub struct Lock {
     name: Bytes,
     token: FencingToken,
-    place: Option<Place>,
-    lost: watch::Receiver<Option<LockLost>>,
-    task: AbortHandle,
+    /// Tells when the lease or the key is gone. It ends before the place is given up.
+    watching: LeaseGuard,
+    place: Place,
 }
 
 impl fmt::Debug for Lock {
@@ -338,34 +324,21 @@ impl Lock {
     /// certain.
     #[must_use]
     pub fn why_lost(&self) -> Option<LockLost> {
-        *self.lost.borrow()
+        *self.watching.lost.borrow()
     }
 
     /// Waits until the lock is lost.
     pub async fn lost(&self) -> LockLost {
-        let mut lost = self.lost.clone();
-        let why = lost.wait_for(Option::is_some).await.ok().and_then(|why| *why);
-        why.unwrap_or(LockLost::NotRenewed)
+        self.watching.lost().await
     }
 
     /// Frees the lock. Answers whether it was still held. Where this fails, it frees itself when its lease ends.
-    pub async fn unlock(mut self) -> Result<bool, StorageError> {
-        let Some(mut place) = self.place.take() else { return Ok(false) };
-        let done = release(&*place.storage, &place.key, place.revision, place.lease).await;
-        place.kept = done.is_err();
-        done
+    pub async fn unlock(self) -> Result<bool, StorageError> {
+        self.place.leave().await
     }
 
     /// Lets go of the lock without freeing it, as a crash would: it frees itself when its lease ends.
     pub fn abandon(mut self) {
-        if let Some(place) = &mut self.place {
-            place.kept = false;
-        }
-    }
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        self.task.abort();
+        self.place.kept = false;
     }
 }

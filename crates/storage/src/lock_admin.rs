@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::atomic::{Commit, Condition, Entry, Is, LeaseStorage, Write};
+use crate::atomic::{Entry, LeaseStorage};
 use crate::error::StorageError;
-use crate::lock::{FencingToken, Holder, holder, lock_name, queue};
+use crate::lock::{FencingToken, Holder, holder, lock_name, queue, remove};
 
 /// A lock that is held.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,9 +66,7 @@ pub async fn force_unlock(
     if only.is_some_and(|only| *only != found.token) {
         return Ok(None);
     }
-    let condition = Condition::new(&front.key, Is::CreateRevision(front.create_revision));
-    let commit = Commit::new(vec![condition], vec![Write::delete(&front.key)]).repeatable();
     // Where it is not there any more it was freed in this moment, or deleted by the first of two sendings.
-    storage.commit(commit).await?;
+    remove(storage, &front.key, front.create_revision).await?;
     Ok(Some(found))
 }

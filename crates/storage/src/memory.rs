@@ -39,16 +39,9 @@ struct Shared {
 
 struct State {
     revision: i64,
-    keys: BTreeMap<Bytes, Row>,
+    keys: BTreeMap<Bytes, Entry>,
     leases: BTreeMap<i64, Lease>,
     last_lease: i64,
-}
-
-struct Row {
-    value: Bytes,
-    create_revision: i64,
-    mod_revision: i64,
-    lease: i64,
 }
 
 struct Lease {
@@ -86,50 +79,24 @@ impl Memory {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.shared.state()
-    }
-
-    fn read_now(&self, keys: &[Bytes]) -> Result<Reading, StorageError> {
-        self.shared.limits.check_keys(keys.iter().map(|key| &key[..]))?;
-        Ok(self.state().read(keys.iter()))
-    }
-
-    fn commit_now(&self, commit: Commit) -> Result<Committed, StorageError> {
-        self.shared.limits.check(&commit)?;
-        let done = self.state().commit(commit)?;
-        if matches!(done, Committed::Yes { .. }) {
-            self.shared.changed.send_replace(());
-        }
-        Ok(done)
-    }
-}
-
-impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.shared.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.expire(Instant::now());
         state
     }
 
     /// Renews a lease; whether it still exists.
     fn renew(&self, id: i64) -> bool {
-        match self.state().leases.get_mut(&id) {
-            Some(lease) => {
-                lease.ends = Instant::now() + lease.ttl;
-                true
-            }
-            None => false,
-        }
+        let mut state = self.state();
+        let Some(lease) = state.leases.get_mut(&id) else { return false };
+        lease.ends = Instant::now() + lease.ttl;
+        true
     }
 }
 
 impl State {
-    fn entry(&self, key: &Bytes) -> Option<Entry> {
-        self.keys.get(key).map(|row| row.entry(key))
-    }
-
     fn read<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Reading {
-        Reading { revision: self.revision, entries: keys.map(|key| self.entry(key)).collect(), source: 0 }
+        let entries = keys.map(|key| self.keys.get(key).cloned()).collect();
+        Reading { revision: self.revision, entries, source: 0 }
     }
 
     fn holds(&self, condition: &Condition) -> bool {
@@ -182,7 +149,7 @@ impl State {
         if let Some(lease) = self.leases.get_mut(&lease) {
             lease.keys.insert(key.clone());
         }
-        self.keys.insert(key, Row { value, create_revision, mod_revision: revision, lease });
+        self.keys.insert(key.clone(), Entry { key, value, create_revision, mod_revision: revision, lease });
     }
 
     fn delete(&mut self, key: &Bytes) -> bool {
@@ -226,26 +193,17 @@ impl State {
             .range::<[u8], _>((from, Bound::Unbounded))
             .take_while(|(key, _)| key.starts_with(prefix));
         let limit = if limit == 0 { usize::MAX } else { limit };
-        let entries = found.by_ref().take(limit).map(|(key, row)| row.entry(key)).collect();
+        let entries = found.by_ref().take(limit).map(|(_, row)| row.clone()).collect();
         Page { revision: self.revision, entries, more: found.next().is_some() }
-    }
-}
-
-impl Row {
-    fn entry(&self, key: &Bytes) -> Entry {
-        Entry {
-            key: key.clone(),
-            value: self.value.clone(),
-            create_revision: self.create_revision,
-            mod_revision: self.mod_revision,
-            lease: self.lease,
-        }
     }
 }
 
 impl AtomicStorage for Memory {
     fn read<'a>(&'a self, keys: &'a [Bytes]) -> Answer<'a, Reading> {
-        Box::pin(async move { self.read_now(keys) })
+        Box::pin(async move {
+            self.shared.limits.check_keys(keys.iter().map(|key| &key[..]))?;
+            Ok(self.state().read(keys.iter()))
+        })
     }
 
     fn page<'a>(&'a self, prefix: &'a [u8], after: Option<&'a [u8]>, limit: usize) -> Answer<'a, Page> {
@@ -257,7 +215,14 @@ impl AtomicStorage for Memory {
     }
 
     fn commit(&self, commit: Commit) -> Answer<'_, Committed> {
-        Box::pin(async move { self.commit_now(commit) })
+        Box::pin(async move {
+            self.shared.limits.check(&commit)?;
+            let done = self.state().commit(commit)?;
+            if matches!(done, Committed::Yes { .. }) {
+                self.shared.changed.send_replace(());
+            }
+            Ok(done)
+        })
     }
 }
 
@@ -279,9 +244,9 @@ impl LeaseStorage for Memory {
                 None => return Err(StorageError::NoLease { lease }),
             };
             let (sender, lost) = watch::channel(None);
-            let shared = self.shared.clone();
+            let memory = self.clone();
             let task = tokio::spawn(async move {
-                while shared.renew(lease) {
+                while memory.renew(lease) {
                     sleep(pause).await;
                 }
                 sender.send_replace(Some(LockLost::LeaseEnded));
@@ -308,15 +273,12 @@ impl LeaseStorage for Memory {
 
     fn wait_gone<'a>(&'a self, key: &'a [u8], create_revision: i64) -> Answer<'a, ()> {
         Box::pin(async move {
-            let key = Bytes::copy_from_slice(key);
             let mut changed = self.shared.changed.subscribe();
             loop {
                 let ends = {
                     let state = self.state();
-                    let Some(row) = state.keys.get(&key) else { return Ok(()) };
-                    if row.create_revision != create_revision {
-                        return Ok(());
-                    }
+                    let row = state.keys.get(key).filter(|row| row.create_revision == create_revision);
+                    let Some(row) = row else { return Ok(()) };
                     state.leases.get(&row.lease).map(|lease| lease.ends)
                 };
                 let over = async {

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use crate::atomic::{
-    Answer, AtomicStorage, Commit, Committed, Condition, Entry, LeaseGuard, LeaseStorage, Page, Reading,
+    Answer, AtomicStorage, Commit, Committed, Entry, LeaseGuard, LeaseStorage, Page, Reading, Write,
 };
 use crate::error::StorageError;
 
@@ -47,9 +47,8 @@ impl<S> Prefixed<S> {
     }
 
     fn stripped_reading(&self, reading: Reading) -> Reading {
-        let Reading { revision, entries, source } = reading;
-        let entries = entries.into_iter().map(|entry| entry.map(|entry| self.stripped(entry))).collect();
-        Reading { revision, entries, source }
+        let entries = reading.entries.into_iter().map(|entry| entry.map(|entry| self.stripped(entry)));
+        Reading { entries: entries.collect(), ..reading }
     }
 }
 
@@ -77,19 +76,13 @@ impl<S: AtomicStorage> AtomicStorage for Prefixed<S> {
         })
     }
 
-    fn commit(&self, commit: Commit) -> Answer<'_, Committed> {
+    fn commit(&self, mut commit: Commit) -> Answer<'_, Committed> {
         Box::pin(async move {
-            let Commit { conditions, tokens, writes, repeatable, source } = commit;
-            let map = |condition: Condition| {
-                Ok(Condition { key: self.full_key(&condition.key)?, is: condition.is })
-            };
-            let conditions = conditions.into_iter().map(map).collect::<Result<_, StorageError>>()?;
-            if writes.iter().any(|write| write.key().is_empty()) {
-                return Err(StorageError::EmptyKey);
-            }
-            let writes = writes.into_iter().map(|write| write.map_key(|key| self.full(key))).collect();
             // Tokens name their keys as the undermost storage has them, so that they hold across prefixes.
-            let commit = Commit { conditions, tokens, writes, repeatable, source };
+            let compared = commit.conditions.iter_mut().map(|condition| &mut condition.key);
+            for key in compared.chain(commit.writes.iter_mut().map(Write::key_mut)) {
+                *key = self.full_key(key)?;
+            }
             Ok(match self.storage.commit(commit).await? {
                 Committed::No { reading, tokens_hold } => {
                     Committed::No { reading: self.stripped_reading(reading), tokens_hold }

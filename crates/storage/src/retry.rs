@@ -5,6 +5,7 @@ use std::time::Duration;
 
 /// When a transaction whose keys were changed by others is given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
 pub struct RetryPolicy {
     /// Attempts in all; at least one is made.
     pub attempts_max: u32,
@@ -30,27 +31,21 @@ impl Default for RetryPolicy {
 
 impl RetryPolicy {
     /// One attempt: a transaction whose keys were changed by others fails at once.
-    #[must_use]
     pub fn once() -> Self {
         Self { attempts_max: 1, ..Self::default() }
     }
 
     /// So many attempts.
-    #[must_use]
-    pub fn attempts(mut self, max: u32) -> Self {
-        self.attempts_max = max;
-        self
+    pub fn attempts(self, max: u32) -> Self {
+        Self { attempts_max: max, ..self }
     }
 
     /// No new attempt after this time.
-    #[must_use]
-    pub fn deadline(mut self, after: Duration) -> Self {
-        self.deadline = after;
-        self
+    pub fn deadline(self, after: Duration) -> Self {
+        Self { deadline: after, ..self }
     }
 
     /// Waits up to `min` before the second attempt, twice as long before each further one, and never longer than `max`.
-    #[must_use]
     pub fn backoff(mut self, min: Duration, max: Duration) -> Self {
         (self.backoff_min, self.backoff_max) = (min, max.max(min));
         self

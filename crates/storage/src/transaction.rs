@@ -1,6 +1,5 @@
 //! Transactions: keys are read, a function decides, and its changes are committed only if none of the keys changed.
 
-use std::future::Future;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -143,6 +142,7 @@ impl<E> Outcome<E> {
 
 /// What a transaction is about, and how often it is tried.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[must_use]
 pub struct Plan {
     pub(crate) keys: Vec<Bytes>,
     pub(crate) tokens: Vec<FencingToken>,
@@ -152,7 +152,6 @@ pub struct Plan {
 impl Plan {
     /// The keys that the transaction reads, and that must not change until it commits. One that is named twice counts
     /// once.
-    #[must_use]
     pub fn on(keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
         let mut plan = Self::default();
         for key in keys {
@@ -164,16 +163,13 @@ impl Plan {
     }
 
     /// Commits only while the lock is held that the token is of.
-    #[must_use]
     pub fn fenced_by(mut self, token: &FencingToken) -> Self {
         self.tokens.push(token.clone());
         self
     }
 
-    #[must_use]
-    pub fn retry(mut self, policy: RetryPolicy) -> Self {
-        self.retry = policy;
-        self
+    pub fn retry(self, policy: RetryPolicy) -> Self {
+        Self { retry: policy, ..self }
     }
 }
 

@@ -54,6 +54,7 @@ pub enum TypedDecision<K, V, E> {
 
 /// What a typed transaction is about; see [`Plan`].
 #[derive(Clone, Debug, Default)]
+#[must_use]
 pub struct TypedPlan<K> {
     keys: Vec<K>,
     tokens: Vec<FencingToken>,
@@ -61,22 +62,18 @@ pub struct TypedPlan<K> {
 }
 
 impl<K> TypedPlan<K> {
-    #[must_use]
     pub fn on(keys: impl IntoIterator<Item = K>) -> Self {
         Self { keys: keys.into_iter().collect(), tokens: Vec::new(), retry: RetryPolicy::default() }
     }
 
     /// Commits only while the lock is held that the token is of.
-    #[must_use]
     pub fn fenced_by(mut self, token: &FencingToken) -> Self {
         self.tokens.push(token.clone());
         self
     }
 
-    #[must_use]
-    pub fn retry(mut self, policy: RetryPolicy) -> Self {
-        self.retry = policy;
-        self
+    pub fn retry(self, policy: RetryPolicy) -> Self {
+        Self { retry: policy, ..self }
     }
 }
 
@@ -186,14 +183,10 @@ impl<K, V, KC: Codec<K>, VC: Codec<V>> Typed<K, V, KC, VC> {
     {
         let keys: Vec<Bytes> = plan.keys.iter().map(|key| self.key(key)).collect::<Result<_, _>>()?;
         let untyped = Plan { tokens: plan.tokens, retry: plan.retry, ..Plan::on(keys) };
-        let decide = |snapshot: &Snapshot| {
-            let decision = decide(&TypedSnapshot { snapshot, typed: self })?;
-            match decision {
-                TypedDecision::Abort(why) => Ok(Decision::Abort(why)),
-                TypedDecision::Commit(writes) => {
-                    let writes = writes.iter().map(|write| self.write(write)).collect::<Result<_, _>>()?;
-                    Ok(Decision::Commit(writes))
-                }
+        let decide = |snapshot: &Snapshot| match decide(&TypedSnapshot { snapshot, typed: self })? {
+            TypedDecision::Abort(why) => Ok(Decision::Abort(why)),
+            TypedDecision::Commit(writes) => {
+                writes.iter().map(|write| self.write(write)).collect::<Result<_, _>>().map(Decision::Commit)
             }
         };
         self.storage.execute(&untyped, decide).await
