@@ -21,11 +21,7 @@ const LEVELS_MAX: usize = 64;
 
 /// Where the bytes are.
 pub trait Source {
-    fn len(&self) -> u64;
-
-    fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
+    fn bytes(&self) -> u64;
 
     /// Fills `bytes` with what is at `at`, which is within the length.
     fn read(&self, at: u64, bytes: &mut [u8]) -> io::Result<()>;
@@ -39,7 +35,7 @@ pub struct FileSource {
 }
 
 impl Source for FileSource {
-    fn len(&self) -> u64 {
+    fn bytes(&self) -> u64 {
         self.len
     }
 
@@ -49,8 +45,8 @@ impl Source for FileSource {
 }
 
 impl Source for &[u8] {
-    fn len(&self) -> u64 {
-        <[u8]>::len(self) as u64
+    fn bytes(&self) -> u64 {
+        self.len() as u64
     }
 
     fn read(&self, at: u64, bytes: &mut [u8]) -> io::Result<()> {
@@ -87,7 +83,7 @@ impl<S: Source> Database<S> {
     pub fn open(source: S) -> Result<Self, Error> {
         let meta = |at: u64| -> Result<Option<Meta>, Error> {
             let mut bytes = [0; META_BYTES];
-            if source.len() < at + (HEADER_BYTES + META_BYTES) as u64 {
+            if source.bytes() < at + (HEADER_BYTES + META_BYTES) as u64 {
                 return Ok(None);
             }
             source.read(at + HEADER_BYTES as u64, &mut bytes)?;
@@ -103,13 +99,8 @@ impl<S: Source> Database<S> {
     }
 
     #[must_use]
-    pub fn len(&self) -> u64 {
-        self.source.len()
-    }
-
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.source.is_empty()
+    pub fn bytes(&self) -> u64 {
+        self.source.bytes()
     }
 
     /// The tree that names the buckets.
@@ -150,7 +141,7 @@ impl<S: Source> Database<S> {
         let size = u64::from(self.meta.page_bytes);
         let is_there = |pages: u64| {
             let end = id.checked_add(pages);
-            end.is_some_and(|end| end <= self.meta.pages && end <= self.source.len() / size)
+            end.is_some_and(|end| end <= self.meta.pages && end <= self.source.bytes() / size)
         };
         if !is_there(1) {
             return Err(damaged("it is beyond the end of the file, which may have been cut short"));

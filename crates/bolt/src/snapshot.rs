@@ -63,7 +63,7 @@ pub struct Status {
 
 /// Reads all of a snapshot.
 pub fn status<S: Source>(database: &Database<S>) -> Result<Status, Error> {
-    let mut status = Status { hash: 0, revision: 0, keys: 0, bytes: database.len() };
+    let mut status = Status { hash: 0, revision: 0, keys: 0, bytes: database.bytes() };
     let mut buckets = Walk::new(database.root());
     while let Some(bucket) = buckets.next(database)? {
         status.hash = crc32c::crc32c_append(status.hash, &bucket.key);

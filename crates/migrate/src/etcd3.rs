@@ -162,36 +162,38 @@ pub fn folder(folder: &Path, wal: Option<&Path>) -> Result<Keys, Error> {
     }
 }
 
-/// All messages of a small bucket; none where there is no such bucket.
-fn messages<M: Message + Default>(
+/// All values of a small bucket, each decoded as `what`; none where there is no such bucket.
+fn values<T, E: ToString>(
     database: &Database<FileSource>,
     file: &Path,
     bucket: &str,
     what: &'static str,
-) -> Result<Vec<M>, Error> {
-    let mut all = Vec::new();
-    let Some(bucket) = database.bucket(bucket.as_bytes()).map_err(Error::database(file))? else {
-        return Ok(all);
-    };
+    decode: impl Fn(Bytes) -> Result<T, E>,
+) -> Result<Vec<T>, Error> {
+    let (mut all, damaged) = (Vec::new(), Error::database(file));
+    let Some(bucket) = database.bucket(bucket.as_bytes()).map_err(&damaged)? else { return Ok(all) };
     let mut walk = Walk::new(bucket);
-    while let Some(entry) = walk.next(database).map_err(Error::database(file))? {
-        all.push(M::decode(entry.value).map_err(|error| Fault::malformed(what, error).at(file, 0))?);
+    while let Some(entry) = walk.next(database).map_err(&damaged)? {
+        all.push(decode(entry.value).map_err(|error| Fault::malformed(what, error).at(file, 0))?);
     }
     Ok(all)
 }
 
+/// From the first change on.
+fn changes(database: &Database<FileSource>, file: &Path) -> Result<Walk, Error> {
+    let changes = database.bucket(KEYS.as_bytes()).map_err(Error::database(file))?;
+    changes.map(Walk::new).ok_or_else(|| Error::NoBucket { file: file.to_owned() })
+}
+
 impl Keys {
     fn new(file: &Path, database: Database<FileSource>) -> Result<Self, Error> {
-        let Some(changes) = database.bucket(KEYS.as_bytes()).map_err(Error::database(file))? else {
-            return Err(Error::NoBucket { file: file.to_owned() });
-        };
-        let changes = Walk::new(changes);
-        let leases: Vec<Lease> = messages(&database, file, LEASES, "a lease")?;
+        let changes = changes(&database, file)?;
+        let leases = values(&database, file, LEASES, "a lease", Lease::decode)?;
         let leases = leases.into_iter().map(|lease| (lease.id, lease.ttl)).collect();
         let access = Access {
             enabled: false,
-            users: messages(&database, file, USERS, "a user")?,
-            roles: messages(&database, file, ROLES, "a role")?,
+            users: values(&database, file, USERS, "a user", Message::decode)?,
+            roles: values(&database, file, ROLES, "a role", Message::decode)?,
         };
         let mut keys = Self {
             file: file.to_owned(),
@@ -246,8 +248,7 @@ impl Keys {
 
     /// Begins with the first change again.
     pub fn rewind(&mut self) -> Result<(), Error> {
-        let changes = self.database.bucket(KEYS.as_bytes()).map_err(Error::database(&self.file))?;
-        self.changes = Walk::new(changes.ok_or_else(|| Error::NoBucket { file: self.file.clone() })?);
+        self.changes = changes(&self.database, &self.file)?;
         Ok(())
     }
 

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use crate::error::Fault;
-use crate::moment;
 use crate::replay::Store;
+use crate::{Node, moment};
 
 /// A path of Quorate has 1024 parts at most, and each is two objects.
 const NESTING_MAX: usize = 4096;
@@ -38,10 +38,8 @@ struct SavedNode {
 pub(crate) fn store(json: &[u8], fixed: &[&'static [u8]]) -> Result<Store, Fault> {
     let depth = nesting(json);
     if depth > NESTING_MAX {
-        return Err(Fault::malformed(
-            "the store",
-            format!("it nests {depth} deep; at most {NESTING_MAX} can be read"),
-        ));
+        let why = format!("it nests {depth} deep; at most {NESTING_MAX} can be read");
+        return Err(Fault::malformed("the store", why));
     }
     std::thread::scope(|scope| {
         let parsing = std::thread::Builder::new()
@@ -74,7 +72,8 @@ fn restore(store: &mut Store, parent: &[u8], name: &str, node: SavedNode) -> Res
     let path = [parent, b"/", name.as_bytes()].concat();
     let expires = moment::parse(&node.expire_time).map_err(|why| Fault::malformed("an expiration", why))?;
     let value = node.children.is_none().then(|| node.value.into_bytes());
-    store.restore(path.clone(), value, (node.created_index, node.modified_index), expires);
+    let (created, modified) = (node.created_index, node.modified_index);
+    store.restore(Node { path: path.clone(), value, created, modified, expires });
     for (name, child) in node.children.into_iter().flatten() {
         restore(store, &path, &name, child)?;
     }

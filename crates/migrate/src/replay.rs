@@ -58,6 +58,13 @@ pub(crate) struct Store {
     fixed: Vec<&'static [u8]>,
 }
 
+/// A snapshot that was read.
+pub(crate) struct Found {
+    pub index: u64,
+    pub term: u64,
+    pub store: Store,
+}
+
 /// The path that text means: under the root, without `.` and `..`.
 pub(crate) fn clean(text: &[u8]) -> Vec<u8> {
     let mut parts: Vec<&[u8]> = Vec::new();
@@ -73,9 +80,9 @@ pub(crate) fn clean(text: &[u8]) -> Vec<u8> {
     parts.iter().flat_map(|part| [b"/", *part].concat()).collect()
 }
 
-fn parent(path: &[u8]) -> &[u8] {
-    let slash = path.iter().rposition(|byte| *byte == b'/').unwrap_or(0);
-    &path[..slash]
+/// The directories on the way to a path, the nearest first and the root last.
+fn above(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    (0..path.len()).rev().filter(|at| path[*at] == b'/').map(|slash| &path[..slash])
 }
 
 impl Store {
@@ -94,14 +101,7 @@ impl Store {
     }
 
     /// Puts a node of a snapshot; directories come before what is in them.
-    pub fn restore(
-        &mut self,
-        path: Vec<u8>,
-        value: Option<Vec<u8>>,
-        indexes: (u64, u64),
-        expires: Option<u64>,
-    ) {
-        let (created, modified) = indexes;
+    pub fn restore(&mut self, Node { path, value, created, modified, expires }: Node) {
         let dir = value.is_none();
         self.put(path, Known { dir, value: value.unwrap_or_default(), created, modified, expires });
     }
@@ -138,26 +138,12 @@ impl Store {
 
     /// Whether every directory on the way is one, or not there.
     fn can_hold(&self, path: &[u8]) -> bool {
-        let mut at = parent(path);
-        loop {
-            if self.nodes.get(at).is_some_and(|known| !known.dir) {
-                return false;
-            }
-            if at.is_empty() {
-                return true;
-            }
-            at = parent(at);
-        }
+        above(path).all(|at| self.nodes.get(at).is_none_or(|known| known.dir))
     }
 
     fn make(&mut self, path: Vec<u8>, write: Write) -> bool {
         let index = self.index + 1;
-        let mut lacking: Vec<Vec<u8>> = Vec::new();
-        let mut at = parent(&path);
-        while !self.is_there(at) {
-            lacking.push(at.to_vec());
-            at = parent(at);
-        }
+        let lacking: Vec<_> = above(&path).take_while(|at| !self.is_there(at)).map(<[u8]>::to_vec).collect();
         let made = Known { dir: true, created: index, modified: index, ..Known::default() };
         for directory in lacking {
             self.put(directory, made.clone());
@@ -269,18 +255,11 @@ impl Store {
 
     /// What is in a directory, with paths from there on; nothing of what `leaves_out` says.
     pub fn nodes(&self, directory: &[u8], leaves_out: impl Fn(&[u8]) -> bool) -> Vec<Node> {
-        let paths = self.below(directory).filter(|path| !leaves_out(&path[directory.len()..]));
-        paths
-            .map(|path| {
-                let known = &self.nodes[path];
-                Node {
-                    path: path[directory.len()..].to_vec(),
-                    value: (!known.dir).then(|| known.value.clone()),
-                    created: known.created,
-                    modified: known.modified,
-                    expires: known.expires,
-                }
-            })
-            .collect()
+        let node = |path: &[u8]| {
+            let Known { dir, ref value, created, modified, expires } = self.nodes[path];
+            let (path, value) = (path[directory.len()..].to_vec(), (!dir).then(|| value.clone()));
+            Node { path, value, created, modified, expires }
+        };
+        self.below(directory).filter(|path| !leaves_out(&path[directory.len()..])).map(node).collect()
     }
 }

@@ -1,5 +1,6 @@
 //! What the commands of etcd 0.4's log do to the tree, the cluster's own commands included: they take indexes, too.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -14,9 +15,8 @@ const ACTIVE_SIZE_DEFAULT: u64 = 9;
 const ACTIVE_SIZE_MIN: u64 = 3;
 
 /// A change of a key. Commands have some of these.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[derive(Default)]
 struct Change {
     key: String,
     value: String,
@@ -29,17 +29,9 @@ struct Change {
 }
 
 impl Change {
-    fn expires(&self) -> Result<Option<u64>, Fault> {
-        self.expire_time.as_deref().map_or(Ok(None), expiration)
-    }
-
     fn write(&self) -> Result<Write, Fault> {
-        Ok(Write {
-            value: self.value.clone().into_bytes(),
-            dir: self.dir,
-            expires: self.expires()?,
-            refresh: false,
-        })
+        let expires = self.expire_time.as_deref().map_or(Ok(None), expiration)?;
+        Ok(Write { value: self.value.clone().into_bytes(), dir: self.dir, expires, refresh: false })
     }
 
     fn conditions(&self) -> Conditions {
@@ -134,19 +126,8 @@ fn of(directory: &[u8], name: &str) -> Vec<u8> {
 
 /// The value of a machine's file: a form, its keys in order.
 fn registration(member: &Member) -> Write {
-    let encoded = |text: &str| {
-        let mut out = String::new();
-        for byte in text.bytes() {
-            match byte {
-                b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                    out.push(char::from(byte))
-                }
-                b' ' => out.push('+'),
-                _ => out.push_str(&format!("%{byte:02X}")),
-            }
-        }
-        out
-    };
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+    let encoded = |text: &str| utf8_percent_encode(text, ESCAPED).to_string().replace("%20", "+");
     let value = format!("etcd={}&raft={}", encoded(&member.client_url), encoded(&member.peer_url));
     Write { value: value.into_bytes(), ..Write::default() }
 }

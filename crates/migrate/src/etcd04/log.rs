@@ -73,15 +73,14 @@ pub(crate) fn read(file: &Path, notes: &mut Vec<String>) -> Result<Vec<Entry>, E
 /// The data of the entry that `rest` begins with; `None` where the file ends before the entry does.
 fn whole(rest: &[u8]) -> Result<Option<&[u8]>, Fault> {
     let Some((length, rest)) = rest.split_at_checked(LENGTH_BYTES) else { return Ok(None) };
-    let digits = std::str::from_utf8(length).ok().and_then(|text| text.strip_suffix('\n'));
-    let length = digits.and_then(|digits| usize::from_str_radix(digits.trim_start(), 16).ok());
-    let Some(length) = length else {
-        return Err(Fault::malformed(
-            "an entry's length",
-            "it is not eight hexadecimal digits and a line's end",
-        ));
-    };
-    Ok(rest.get(..length))
+    Ok(rest.get(..hex_line(length, "an entry's length")? as usize))
+}
+
+/// The number that is written as eight hexadecimal digits and a line's end.
+pub(super) fn hex_line(line: &[u8], what: &'static str) -> Result<u32, Fault> {
+    let digits = std::str::from_utf8(line).ok().and_then(|text| text.strip_suffix('\n'));
+    let number = digits.and_then(|digits| u32::from_str_radix(digits.trim_start(), 16).ok());
+    number.ok_or_else(|| Fault::malformed(what, "it is not eight hexadecimal digits and a line's end"))
 }
 
 /// Whether an entry with a greater index than `last` begins within: then what is before it was not the end of the log.

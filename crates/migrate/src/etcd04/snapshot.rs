@@ -6,16 +6,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
+use super::log::hex_line;
 use crate::error::{Error, Fault};
 use crate::json;
-use crate::replay::Store;
-
-/// A snapshot that was read.
-pub(crate) struct Found {
-    pub index: u64,
-    pub term: u64,
-    pub store: Store,
-}
+use crate::replay::Found;
 
 #[derive(Deserialize)]
 struct Saved {
@@ -73,12 +67,7 @@ fn load(file: &Path) -> Result<Found, Error> {
     let Some((checksum, json)) = bytes.split_at_checked(CHECKSUM_BYTES) else {
         return Err(damaged(0)(Fault::Short { what: "the snapshot" }));
     };
-    let digits = std::str::from_utf8(checksum).ok().and_then(|text| text.strip_suffix('\n'));
-    let expected = digits.and_then(|digits| u32::from_str_radix(digits.trim_start(), 16).ok());
-    let Some(expected) = expected else {
-        let why = "it is not eight hexadecimal digits and a line's end";
-        return Err(damaged(0)(Fault::malformed("the checksum", why)));
-    };
+    let expected = hex_line(checksum, "the checksum").map_err(damaged(0))?;
     let found = crc32fast::hash(json);
     if found != expected {
         return Err(damaged(CHECKSUM_BYTES)(Fault::Checksum { found, expected }));

@@ -8,14 +8,7 @@ use super::FIXED;
 use super::records::{Snapshot, SnapshotFile};
 use crate::error::{Error, Fault};
 use crate::json;
-use crate::replay::Store;
-
-/// A snapshot that was read.
-pub(crate) struct Found {
-    pub index: u64,
-    pub term: u64,
-    pub store: Store,
-}
+use crate::replay::Found;
 
 /// The newest snapshot of a folder that is whole. As etcd itself, it goes back to the one before where a crash cut the
 /// newest short; whether the log still goes on from there is seen when it is read.

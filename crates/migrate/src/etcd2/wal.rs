@@ -145,19 +145,14 @@ fn may_be_short(bytes: &[u8]) -> bool {
 /// Whether a crash may have left a record like this: a part of it was never written. `start` is where it lies. Where
 /// that is not its data but its beginning, it is no record.
 fn may_be_torn(data: &[u8], start: usize, fault: &Fault) -> bool {
-    let first = data.len().min(SECTOR_BYTES - start % SECTOR_BYTES);
-    if !matches!(fault, Fault::Checksum { .. }) {
-        return data[..first].iter().all(|byte| *byte == 0);
-    }
-    let mut at = 0;
-    while at < data.len() {
-        let end = data.len().min(at + SECTOR_BYTES - (start + at) % SECTOR_BYTES);
-        if data[at..end].iter().all(|byte| *byte == 0) {
-            return true;
+    let is_zeros = |piece: &[u8]| piece.iter().all(|byte| *byte == 0);
+    let (first, rest) = data.split_at(data.len().min(SECTOR_BYTES - start % SECTOR_BYTES));
+    match fault {
+        Fault::Checksum { .. } => {
+            !data.is_empty() && (is_zeros(first) || rest.chunks(SECTOR_BYTES).any(is_zeros))
         }
-        at = end;
+        _ => is_zeros(first),
     }
-    false
 }
 
 /// How long a record is as etcd writes it: numbers stand there where they are 0, too.

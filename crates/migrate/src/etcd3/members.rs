@@ -4,11 +4,11 @@ use std::path::Path;
 
 use prost::Message;
 use quorate_bolt::etcd::{KEYS, MEMBERS, RevisionKey};
-use quorate_bolt::read::{Database, FileSource, Walk};
+use quorate_bolt::read::{Database, FileSource};
 use quorate_bolt::snapshot;
 use serde::Deserialize;
 
-use super::database_of;
+use super::{database_of, values};
 use crate::error::{Error, Fault};
 use crate::etcd2::wal;
 
@@ -34,15 +34,8 @@ pub struct Owner {
 
 /// All members, in the order of their names.
 pub(super) fn members(database: &Database<FileSource>, file: &Path) -> Result<Vec<Member>, Error> {
-    let Some(bucket) = database.bucket(MEMBERS.as_bytes()).map_err(Error::database(file))? else {
-        return Ok(Vec::new());
-    };
-    let mut members: Vec<Member> = Vec::new();
-    let mut walk = Walk::new(bucket);
-    while let Some(entry) = walk.next(database).map_err(Error::database(file))? {
-        let member = serde_json::from_slice(&entry.value);
-        members.push(member.map_err(|error| Fault::malformed("a member", error).at(file, 0))?);
-    }
+    let mut members: Vec<Member> =
+        values(database, file, MEMBERS, "a member", |json| serde_json::from_slice(&json))?;
     members.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
     Ok(members)
 }
