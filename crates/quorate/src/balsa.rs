@@ -2,8 +2,6 @@
 //!
 //! It is a [`Server`] like any other, with balsa's face, and a console that tells people what goes on.
 
-use std::fs::File;
-use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,9 +15,9 @@ use quorate_tls::Settings as TlsSettings;
 
 use crate::config::Config;
 use crate::migrate::refuse;
-use crate::plan::{ConfigError, Plan};
+use crate::plan::ConfigError;
 use crate::ports::{etcd_faces, listen_config};
-use crate::server::{Composition, Server, Shows, StartError};
+use crate::server::{Composition, Server, StartError};
 use crate::tls;
 use crate::traces::Exporter;
 
@@ -157,10 +155,22 @@ pub fn start(settings: &Settings, sink: Arc<dyn Sink>) -> Result<Server, StartEr
         console,
         ..face::Config::default()
     };
-    let faces = Faces::default();
-    let mut listen = listen_config(&plan, client_tls.as_ref(), &faces);
-    let shows = Box::new(NodePort { plan: plan.clone(), face, faces, local: Faces::default() });
-    listen.local = shows.local.clone();
+    // What the HTTP port shows, and what this program itself sees.
+    let (port, local) = (Faces::default(), Faces::default());
+    let mut listen = listen_config(&plan, client_tls.as_ref(), &port);
+    listen.local = local.clone();
+    let of_faces = plan.clone();
+    let shows = Box::new(move |member: &Running| {
+        let (etcd, _) = etcd_faces(&member.handle(), &of_faces, None);
+        let mut faces: Vec<Arc<dyn Face>> = vec![Arc::new(Balsa::new(member.handle(), face.clone()))];
+        // Clients of etcd could not show a token.
+        if face.token.is_none() {
+            faces.extend(etcd.iter().cloned());
+        }
+        port.replace(faces);
+        local.replace(etcd);
+        Ok(())
+    });
     let exporter = Exporter::of(&plan)?;
     Server::compose(Composition { plan, member, listen, shows, exporter })
 }
@@ -170,56 +180,21 @@ pub fn start(settings: &Settings, sink: Arc<dyn Sink>) -> Result<Server, StartEr
 fn told_on(console: Arc<Console>) -> Result<Observer, quorate_member::StartError> {
     let (observer, events) = observer(EVENTS_WAITING_MAX);
     let thread = std::thread::Builder::new().name("quorate-console".to_owned());
-    match thread.spawn(move || console.follow(&events)) {
-        Ok(_) => Ok(observer),
-        Err(source) => {
-            Err(quorate_member::StartError::Io { what: "starting the console".to_owned(), source })
-        }
-    }
-}
-
-/// The HTTP port of a node.
-struct NodePort {
-    plan: Plan,
-    face: face::Config,
-    faces: Faces,
-    /// What this program itself sees.
-    local: Faces,
-}
-
-impl Shows for NodePort {
-    fn show(&self, member: &Running) -> Result<(), StartError> {
-        let handle = member.handle();
-        let (etcd, _) = etcd_faces(&handle, &self.plan, None);
-        let mut faces: Vec<Arc<dyn Face>> = vec![Arc::new(Balsa::new(handle, self.face.clone()))];
-        // Clients of etcd could not show a token.
-        if self.face.token.is_none() {
-            faces.extend(etcd.iter().cloned());
-        }
-        self.faces.replace(faces);
-        self.local.replace(etcd);
-        Ok(())
-    }
+    let failed = |source| quorate_member::StartError::Io { what: "starting the console".to_owned(), source };
+    thread.spawn(move || console.follow(&events)).map_err(failed)?;
+    Ok(observer)
 }
 
 /// The token with which this volume founds its cluster: new for each empty volume, so that a node that was wiped never
 /// founds the cluster anew that it once was of. It stays until the founding is complete, whatever crashes.
 fn founding_token(volume: &Path) -> std::io::Result<String> {
-    let path = volume.join(TOKEN_FILE);
-    match std::fs::read_to_string(&path) {
+    match std::fs::read_to_string(volume.join(TOKEN_FILE)) {
         Ok(token) if !token.is_empty() => return Ok(token),
-        Ok(_) => {}
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+        _ => {}
     }
-    quorate_member::private_folder(volume)?;
     let token = format!("{:032x}", quorate_tls::random());
-    let new = volume.join(format!("{TOKEN_FILE}.new"));
-    let mut file = File::create(&new)?;
-    file.write_all(token.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(&new, &path)?;
-    File::open(volume)?.sync_all()?;
+    crate::etcd2::replace_file(volume, TOKEN_FILE, &token)?;
     Ok(token)
 }
 

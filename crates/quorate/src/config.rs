@@ -67,6 +67,7 @@ impl Default for ClientLimits {
 /// # let _ = config;
 /// ```
 #[derive(Clone, Debug)]
+#[must_use]
 pub struct Config {
     /// What the member takes as it is. Addresses, founders and TLS are put to it once they are checked.
     pub(crate) member: quorate_member::Config,
@@ -94,7 +95,6 @@ pub struct Config {
 impl Config {
     /// The settings of etcd's defaults: client port 2379 and peer port 2380 on localhost, a cluster of one, data in
     /// `<name>.etcd`.
-    #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
         let mut member = quorate_member::Config::new(name);
         member.data_dir = Some(PathBuf::from(format!("{}.etcd", member.name)));
@@ -122,7 +122,6 @@ impl Config {
     }
 
     /// Keeps the data in this folder.
-    #[must_use]
     pub fn data_dir(mut self, folder: impl Into<PathBuf>) -> Self {
         self.member.data_dir = Some(folder.into());
         self.member.wal_dir = None;
@@ -130,14 +129,12 @@ impl Config {
     }
 
     /// Keeps the write-ahead log in a folder of its own. Without effect on a memory-only member.
-    #[must_use]
     pub fn wal_dir(mut self, folder: impl Into<PathBuf>) -> Self {
         self.member.wal_dir = self.member.data_dir.is_some().then(|| folder.into());
         self
     }
 
     /// Keeps nothing on disk.
-    #[must_use]
     pub fn memory_only(mut self) -> Self {
         self.member.data_dir = None;
         self.member.wal_dir = None;
@@ -145,128 +142,102 @@ impl Config {
     }
 
     /// Where to listen for clients. Port 0 takes a free one.
-    #[must_use]
-    pub fn listen_client_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.listen_client_urls = urls.into_iter().map(Into::into).collect();
-        self
+    pub fn listen_client_urls(self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { listen_client_urls: urls.into_iter().map(Into::into).collect(), ..self }
     }
 
     /// Where to listen for clients that speak HTTP without gRPC. Those of [`Config::listen_client_urls`] are for gRPC alone
     /// then.
-    #[must_use]
-    pub fn listen_client_http_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.listen_client_http_urls = urls.into_iter().map(Into::into).collect();
-        self
+    pub fn listen_client_http_urls(self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { listen_client_http_urls: urls.into_iter().map(Into::into).collect(), ..self }
     }
 
     /// Where else to serve metrics and health, and nothing else.
-    #[must_use]
-    pub fn listen_metrics_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.listen_metrics_urls = urls.into_iter().map(Into::into).collect();
-        self
+    pub fn listen_metrics_urls(self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { listen_metrics_urls: urls.into_iter().map(Into::into).collect(), ..self }
     }
 
     /// Where to listen for the other members. Port 0 takes a free one; only for a cluster of one.
-    #[must_use]
-    pub fn listen_peer_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.listen_peer_urls = urls.into_iter().map(Into::into).collect();
-        self
+    pub fn listen_peer_urls(self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { listen_peer_urls: urls.into_iter().map(Into::into).collect(), ..self }
     }
 
     /// The client URLs that clients are told; those listened on, if not set.
-    #[must_use]
-    pub fn advertise_client_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.advertise_client_urls = Some(urls.into_iter().map(Into::into).collect());
-        self
+    pub fn advertise_client_urls(self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { advertise_client_urls: Some(urls.into_iter().map(Into::into).collect()), ..self }
     }
 
     /// The peer URLs that the other members are told; those listened on, if not set.
-    #[must_use]
-    pub fn advertise_peer_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.advertise_peer_urls = Some(urls.into_iter().map(Into::into).collect());
-        self
+    pub fn advertise_peer_urls(self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { advertise_peer_urls: Some(urls.into_iter().map(Into::into).collect()), ..self }
     }
 
     /// The founding members, `name=peer-url` separated by commas; this member alone, if not set.
-    #[must_use]
-    pub fn initial_cluster(mut self, members: impl Into<String>) -> Self {
-        self.initial_cluster = Some(members.into());
-        self
+    pub fn initial_cluster(self, members: impl Into<String>) -> Self {
+        Self { initial_cluster: Some(members.into()), ..self }
     }
 
     /// The founding members by a peer URL of each, where their names are not known; in place of [`Config::initial_cluster`].
     /// Each has to have that URL alone, and tells its name once it runs.
-    #[must_use]
-    pub fn founding_peer_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.founding_peer_urls = urls.into_iter().map(Into::into).collect();
-        self
+    pub fn founding_peer_urls(self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { founding_peer_urls: urls.into_iter().map(Into::into).collect(), ..self }
     }
 
     /// Keeps clusters apart that are founded with equal names and URLs.
-    #[must_use]
     pub fn initial_cluster_token(mut self, token: impl Into<String>) -> Self {
         self.member.initial_cluster_token = token.into();
         self
     }
 
     /// Whether a member without data founds the cluster or joins one.
-    #[must_use]
     pub fn initial_state(mut self, state: InitialState) -> Self {
         self.member.initial_state = state;
         self
     }
 
     /// Time between a leader's heartbeats.
-    #[must_use]
     pub fn heartbeat_interval(mut self, interval: Duration) -> Self {
         self.member.heartbeat_interval = interval;
         self
     }
 
     /// Time without a leader after which a member stands for election.
-    #[must_use]
     pub fn election_timeout(mut self, timeout: Duration) -> Self {
         self.member.election_timeout = timeout;
         self
     }
 
     /// Whether members ask for votes tentatively first.
-    #[must_use]
     pub fn pre_vote(mut self, on: bool) -> Self {
         self.member.pre_vote = on;
         self
     }
 
     /// Bytes that one request may have.
-    #[must_use]
     pub fn request_bytes_max(mut self, bytes: usize) -> Self {
         self.member.request_bytes_max = bytes;
         self
     }
 
     /// Operations that one transaction may have.
-    #[must_use]
     pub fn txn_ops_max(mut self, ops: usize) -> Self {
         self.etcd3.txn_ops_max = ops;
         self
     }
 
     /// Whether membership changes that would cost the majority are refused.
-    #[must_use]
     pub fn strict_reconfig_check(mut self, on: bool) -> Self {
         self.member.strict_membership = on;
         self
     }
 
     /// Learners that the cluster may have at a time.
-    #[must_use]
     pub fn learners_max(mut self, learners: usize) -> Self {
         self.member.learners_max = learners;
         self
     }
 
     /// Whether learners become voters by themselves once they have caught up, while this member leads.
-    #[must_use]
     pub fn promote_learners(mut self, on: bool) -> Self {
         self.member.promote_learners = on;
         self
@@ -274,21 +245,18 @@ impl Config {
 
     /// Whom this member has a part in admitting besides those that were added to the member list, and whether another
     /// cluster's word moves it: nobody, and none, if not set.
-    #[must_use]
     pub fn admits(mut self, admits: Admits) -> Self {
         self.member.admits = admits;
         self
     }
 
     /// Asks a running cluster to admit this member, where it has no data; it founds nothing then.
-    #[must_use]
     pub fn join(mut self, join: JoinConfig) -> Self {
         self.member.join = Some(join);
         self
     }
 
     /// Entries after which a checkpoint is cut; it is cut earlier where much data has changed.
-    #[must_use]
     pub fn checkpoint_entries(mut self, entries: u64) -> Self {
         self.member.checkpoint_entries = entries;
         self
@@ -296,71 +264,55 @@ impl Config {
 
     /// Puts are refused while the data that something still needs has so many bytes; `None`: no limit. etcd's default,
     /// 2 GiB, if not set.
-    #[must_use]
     pub fn quota_bytes(mut self, bytes: Option<u64>) -> Self {
         self.etcd3.quota_bytes = bytes.unwrap_or(0);
         self
     }
 
     /// What history is compacted without being asked for; nothing, if not set.
-    #[must_use]
     pub fn auto_compaction(mut self, rule: AutoCompaction) -> Self {
         self.etcd3.auto_compaction = rule;
         self
     }
 
     /// Whether the metrics tell how long each kind of call takes: many time series.
-    #[must_use]
     pub fn metrics_extensive(mut self, on: bool) -> Self {
         self.etcd3.metrics_extensive = on;
         self
     }
 
     /// Whether the client ports speak etcd's v2 API, too, as 2.x does.
-    #[must_use]
-    pub fn enable_v2(mut self, on: bool) -> Self {
-        self.enable_v2 = on;
-        self
+    pub fn enable_v2(self, on: bool) -> Self {
+        Self { enable_v2: on, ..self }
     }
 
     /// Events that the whole cluster keeps for watchers of the v2 API that begin in the past; 0: as many as so far,
     /// 1,000 in a new cluster.
-    #[must_use]
-    pub fn v2_history_events(mut self, events: u64) -> Self {
-        self.v2_history_events = Some(events).filter(|events| *events > 0);
-        self
+    pub fn v2_history_events(self, events: u64) -> Self {
+        Self { v2_history_events: Some(events).filter(|events| *events > 0), ..self }
     }
 
     /// How clients are dealt with.
-    #[must_use]
-    pub fn client_limits(mut self, limits: ClientLimits) -> Self {
-        self.clients = limits;
-        self
+    pub fn client_limits(self, limits: ClientLimits) -> Self {
+        Self { clients: limits, ..self }
     }
 
     /// TLS on the client URLs that start with `https://`.
-    #[must_use]
-    pub fn client_tls(mut self, settings: TlsSettings) -> Self {
-        self.client_tls = settings;
-        self
+    pub fn client_tls(self, settings: TlsSettings) -> Self {
+        Self { client_tls: settings, ..self }
     }
 
     /// TLS on the peer URLs that start with `https://`, and to the peers that have such.
-    #[must_use]
-    pub fn peer_tls(mut self, settings: TlsSettings) -> Self {
-        self.peer_tls = settings;
-        self
+    pub fn peer_tls(self, settings: TlsSettings) -> Self {
+        Self { peer_tls: settings, ..self }
     }
 
     /// Sends traces of clients' calls to a collector of OpenTelemetry.
-    #[must_use]
-    pub fn traces(mut self, settings: impl Into<Option<TraceSettings>>) -> Self {
-        self.traces = settings.into();
-        self
+    pub fn traces(self, settings: impl Into<Option<TraceSettings>>) -> Self {
+        Self { traces: settings.into(), ..self }
     }
 
     /// What takes longer to apply is logged; `None`: nothing is. 100 ms, if not set.
-    #[must_use]
     pub fn slow_apply(mut self, limit: Option<Duration>) -> Self {
         self.member.slow_apply = limit;
         self
@@ -368,14 +320,12 @@ impl Config {
 
     /// Leaves it to the system when it writes to disk: quick, and a crash of the machine loses acknowledged writes, or all
     /// data. For tests.
-    #[must_use]
     pub fn unsafe_no_sync(mut self, yes: bool) -> Self {
         self.member.unsafe_no_sync = yes;
         self
     }
 
     /// The operator's word that damaged data may be given up; the member returns as a new incarnation.
-    #[must_use]
     pub fn give_up_data(mut self, yes: bool) -> Self {
         self.member.give_up_data = yes;
         self
@@ -383,21 +333,17 @@ impl Config {
 
     /// The operator's word, after a majority of the members was lost for good, that this member's data is a cluster of one
     /// from now on: all others are removed, at every start that says so. Without data the start fails.
-    #[must_use]
     pub fn force_new_cluster(mut self, yes: bool) -> Self {
         self.member.force_new_cluster = yes;
         self
     }
 
     /// Whether the client ports serve balsa's endpoints, too, and with which prefix of its keys. `/readyz` stays etcd's.
-    #[must_use]
-    pub fn balsa(mut self, key_prefix: impl Into<String>) -> Self {
-        self.balsa_prefix = Some(key_prefix.into());
-        self
+    pub fn balsa(self, key_prefix: impl Into<String>) -> Self {
+        Self { balsa_prefix: Some(key_prefix.into()), ..self }
     }
 
     /// Further ports, which show a face of their own.
-    #[must_use]
     pub fn face_port(mut self, port: FacePort) -> Self {
         self.face_ports.push(port);
         self
@@ -405,10 +351,8 @@ impl Config {
 
     /// Serves the console for browsers, with the TLS and the users of the client ports: at `HOST:PORT`, at a `PORT` of
     /// 127.0.0.1, or with `true` at 127.0.0.1:2384. Empty or `false`: nowhere, as if not set.
-    #[must_use]
-    pub fn console(mut self, address: impl Into<String>) -> Self {
-        self.console = address.into();
-        self
+    pub fn console(self, address: impl Into<String>) -> Self {
+        Self { console: address.into(), ..self }
     }
 
     /// The peer URLs that the other members are told.

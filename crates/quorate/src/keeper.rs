@@ -5,12 +5,12 @@
 //! error by the old member's faces, and no request is sent again; dropped, the keeper stops its thread and its member.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate_member::{Handle, Running, Stopped, with_callers_log};
+use quorate_member::{Handle, Running, Stopped};
 use tokio::sync::watch;
 
+use crate::background::{Background, Stop};
 use crate::server::{MemberStopped, Shows, StartError};
 
 /// Between two tries to make a member's name and addresses known in the cluster that it moved to.
@@ -23,9 +23,9 @@ const REMOVED: &str = "the member has been permanently removed from the cluster;
 
 /// The thread that keeps a member running, and the way to the member.
 pub(crate) struct Keeper {
+    // The order matters: the thread ends before the member.
+    thread: Background,
     kept: Arc<Kept>,
-    stop: watch::Sender<bool>,
-    thread: Option<JoinHandle<()>>,
 }
 
 /// What the keeper's thread and the server share.
@@ -49,13 +49,10 @@ impl Keeper {
         let handle = Mutex::new(member.handle());
         let kept = Kept { member: Mutex::new(Some(member)), handle, ended: watch::Sender::new(None) };
         let kept = Arc::new(kept);
-        let (stop, stopping) = watch::channel(false);
         let shared = Arc::clone(&kept);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-        let keep = move || runtime.block_on(keep(&shared, &serves, stopping));
-        let thread =
-            std::thread::Builder::new().name("quorate-keeper".to_owned()).spawn(with_callers_log(keep))?;
-        Ok(Self { kept, stop, thread: Some(thread) })
+        let keep = move |stopping| runtime.block_on(keep(&shared, &serves, stopping));
+        Ok(Self { thread: Background::start("quorate-keeper", "keeps the member", keep)?, kept })
     }
 
     /// The member's handle: a new one after it moved.
@@ -69,24 +66,9 @@ impl Keeper {
     }
 
     /// Ends the keeping: the member, if there is one, is the caller's to stop.
-    pub fn release(mut self) -> Option<Running> {
-        self.end();
+    pub fn release(self) -> Option<Running> {
+        drop(self.thread);
         lock(&self.kept.member).take()
-    }
-
-    fn end(&mut self) {
-        self.stop.send_replace(true);
-        if let Some(thread) = self.thread.take()
-            && thread.join().is_err()
-        {
-            tracing::error!("the thread that keeps the member had panicked");
-        }
-    }
-}
-
-impl Drop for Keeper {
-    fn drop(&mut self) {
-        self.end();
     }
 }
 
@@ -94,11 +76,11 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn keep(kept: &Kept, serves: &Serves, mut stopping: watch::Receiver<bool>) {
+async fn keep(kept: &Kept, serves: &Serves, mut stopping: Stop) {
     loop {
         let Some(stopped) = lock(&kept.member).as_ref().map(Running::stopped) else { return };
         let why = tokio::select! {
-            _ = stopping.wait_for(|stop| *stop) => return,
+            _ = &mut stopping => return,
             why = why(stopped) => why,
         };
         let (reason, removed) = match why {
@@ -114,7 +96,7 @@ async fn keep(kept: &Kept, serves: &Serves, mut stopping: watch::Receiver<bool>)
                         *lock(&kept.handle) = handle.clone();
                         *lock(&kept.member) = Some(member);
                         tokio::select! {
-                            _ = stopping.wait_for(|stop| *stop) => return,
+                            _ = &mut stopping => return,
                             () = publish(&handle, serves) => {}
                         }
                         continue;

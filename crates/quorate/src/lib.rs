@@ -35,6 +35,7 @@
 
 #![forbid(unsafe_code)]
 
+mod background;
 pub mod balsa;
 mod cluster;
 pub mod colonies;
@@ -74,5 +75,7 @@ pub use quorate_replica::{RequestError, joining::Admits};
 pub use quorate_storage as storage;
 pub use quorate_tls::{Settings as TlsSettings, TlsError, Version as TlsVersion, Versions as TlsVersions};
 pub use server::{MemberStopped, Server, StartError};
+#[doc(hidden)]
+pub use snet::duration::go_nanoseconds;
 pub use traces::TraceSettings;
 pub use url::{Url, UrlError};

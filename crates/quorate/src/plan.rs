@@ -109,8 +109,7 @@ impl Config {
     /// Checks everything that can be checked without opening a socket or changing a file; it reads certificates. The
     /// founding members only count as long as the member has no data: afterwards its log knows the cluster.
     pub fn check(&self) -> Result<Plan, ConfigError> {
-        self.check_name()?;
-        self.check_times_and_sizes()?;
+        self.check_name_times_and_sizes()?;
         let listen_client = parse_all("listen-client-urls", &self.listen_client_urls)?;
         let listen_peer = parse_all("listen-peer-urls", &self.listen_peer_urls)?;
         let advertise_client = advertised("advertise-client-urls", self.advertise_client_urls.as_deref())?;
@@ -178,53 +177,27 @@ impl Config {
         std::fs::read_dir(data_dir).is_ok_and(|mut entries| entries.any(is_data))
     }
 
-    fn check_name(&self) -> Result<(), ConfigError> {
-        if self.member.name.is_empty() {
-            return Err(ConfigError::NoName);
-        }
-        if self.member.name.contains([',', '=']) {
-            return Err(ConfigError::BadName(self.member.name.clone()));
-        }
-        Ok(())
-    }
-
-    fn check_times_and_sizes(&self) -> Result<(), ConfigError> {
-        if self.member.heartbeat_interval < Duration::from_millis(1) {
-            return Err(ConfigError::HeartbeatTooShort);
-        }
+    fn check_name_times_and_sizes(&self) -> Result<(), ConfigError> {
+        let Self { member, clients, .. } = self;
         let (election_ms, heartbeat_ms) =
-            (self.member.election_timeout.as_millis(), self.member.heartbeat_interval.as_millis());
-        if election_ms < heartbeat_ms * u128::from(HEARTBEATS_PER_ELECTION_MIN) {
-            return Err(ConfigError::ElectionTooShort { election_ms, heartbeat_ms });
-        }
-        if self.member.election_timeout > ELECTION_TIMEOUT_MAX {
-            return Err(ConfigError::ElectionTooLong { election_ms });
-        }
-        if !(1..=REQUEST_BYTES_MAX).contains(&self.member.request_bytes_max) {
-            return Err(ConfigError::RequestBytes);
-        }
-        if self.etcd3.txn_ops_max == 0 {
-            return Err(ConfigError::TxnOps);
-        }
-        if self.clients.watch_progress_interval.is_zero() {
-            return Err(ConfigError::WatchProgress);
-        }
-        if !(4..=31).contains(&self.clients.bcrypt_cost) {
-            return Err(ConfigError::BcryptCost);
-        }
-        if self.clients.token_time_to_live.is_zero() {
-            return Err(ConfigError::TokenTimeToLive);
-        }
-        if self.traces.as_ref().is_some_and(|traces| traces.sampled_per_million > 1_000_000) {
-            return Err(ConfigError::SamplingRate);
-        }
-        if self.member.checkpoint_entries == 0 {
-            return Err(ConfigError::CheckpointEntries);
-        }
-        if self.v2_history_events.is_some_and(|events| events > HISTORY_EVENTS_MAX) {
-            return Err(ConfigError::HistoryWindow);
-        }
-        Ok(())
+            (member.election_timeout.as_millis(), member.heartbeat_interval.as_millis());
+        let election_ms_min = heartbeat_ms * u128::from(HEARTBEATS_PER_ELECTION_MIN);
+        let sampled = self.traces.as_ref().map_or(0, |traces| traces.sampled_per_million);
+        first_fault([
+            (member.name.is_empty(), ConfigError::NoName),
+            (member.name.contains([',', '=']), ConfigError::BadName(member.name.clone())),
+            (heartbeat_ms == 0, ConfigError::HeartbeatTooShort),
+            (election_ms < election_ms_min, ConfigError::ElectionTooShort { election_ms, heartbeat_ms }),
+            (member.election_timeout > ELECTION_TIMEOUT_MAX, ConfigError::ElectionTooLong { election_ms }),
+            (!(1..=REQUEST_BYTES_MAX).contains(&member.request_bytes_max), ConfigError::RequestBytes),
+            (self.etcd3.txn_ops_max == 0, ConfigError::TxnOps),
+            (clients.watch_progress_interval.is_zero(), ConfigError::WatchProgress),
+            (!(4..=31).contains(&clients.bcrypt_cost), ConfigError::BcryptCost),
+            (clients.token_time_to_live.is_zero(), ConfigError::TokenTimeToLive),
+            (sampled > 1_000_000, ConfigError::SamplingRate),
+            (member.checkpoint_entries == 0, ConfigError::CheckpointEntries),
+            (self.v2_history_events > Some(HISTORY_EVENTS_MAX), ConfigError::HistoryWindow),
+        ])
     }
 
     /// The founding members have to know this one by its name and by the URLs that it advertises.
@@ -295,6 +268,11 @@ impl Plan {
     }
 }
 
+/// The first of these errors whose condition holds.
+pub(crate) fn first_fault<E>(faults: impl IntoIterator<Item = (bool, E)>) -> Result<(), E> {
+    faults.into_iter().try_for_each(|(holds, error)| if holds { Err(error) } else { Ok(()) })
+}
+
 fn parse_all(setting: &'static str, texts: &[String]) -> Result<Vec<Url>, ConfigError> {
     if texts.is_empty() {
         return Err(ConfigError::NoUrl { setting });
@@ -315,11 +293,8 @@ fn advertised(setting: &'static str, texts: Option<&[String]>) -> Result<Option<
     let Some(texts) = texts else { return Ok(None) };
     let urls = parse_all(setting, texts)?;
     for url in &urls {
-        url.check_advertised().map_err(|reason| ConfigError::Url {
-            setting,
-            text: url.to_string(),
-            reason,
-        })?;
+        let bad = |reason| ConfigError::Url { setting, text: url.to_string(), reason };
+        url.check_advertised().map_err(bad)?;
     }
     Ok(Some(urls))
 }

@@ -19,7 +19,7 @@ use quorate_tls::{Acceptor, TlsError};
 
 use crate::config::Config;
 use crate::plan::Plan;
-use crate::server::{Shows, StartError};
+use crate::server::Shows;
 use crate::tls::{self, Places};
 
 /// An interval of zero asks for no signs of life at all.
@@ -70,58 +70,42 @@ impl fmt::Debug for FacePort {
     }
 }
 
-/// The ports of `quorate server`.
-pub(crate) struct EtcdPorts {
-    plan: Plan,
-    /// Where traces of calls go.
+/// The ports of `quorate server`, in the order that [`Addrs::new`] expects, and what has them show a member. `traces`: where
+/// traces of calls go.
+pub(crate) fn etcd_ports(
+    plan: &Plan,
+    tls: Option<&Arc<Acceptor>>,
     traces: Option<Traces>,
-    /// What all clients see that have no port of their own.
-    clients: Faces,
-    observation: Faces,
-    /// Of each of [`Plan::listen_faces`].
-    own: Vec<Faces>,
-}
-
-impl Shows for EtcdPorts {
-    fn show(&self, member: &Running) -> Result<(), StartError> {
+) -> Result<(ListenConfig, Box<dyn Shows>), TlsError> {
+    // What all clients see that have no port of their own, and what those see who look after the member.
+    let (clients, observation) = (Faces::default(), Faces::default());
+    let own: Vec<Faces> = plan.listen_faces.iter().map(|_| Faces::default()).collect();
+    let mut config = listen_config(plan, tls, &clients);
+    let is_split = !plan.listen_http.is_empty();
+    config.ports.iter_mut().for_each(|port| port.only = is_split.then_some(Only::Grpc));
+    let mut http = ports(&plan.listen_http, tls, &clients);
+    http.iter_mut().for_each(|port| port.only = Some(Only::Web));
+    let mut metrics = ports(&plan.listen_metrics, tls, &observation);
+    metrics.iter_mut().for_each(|port| port.reserve = METRICS_RESERVE);
+    config.ports.extend(http.into_iter().chain(metrics));
+    config.ports.iter_mut().for_each(|port| port.web = Some(plan.config.clients.web.clone()));
+    for ((port, places), faces) in plan.config.face_ports.iter().zip(&plan.listen_faces).zip(&own) {
+        let own = port.tls.clone().filter(|_| tls::has_tls(places));
+        let own = own.map(|settings| tls::acceptor(plan, &tls::Listen { places: places.clone(), settings }));
+        config.ports.extend(ports(places, own.transpose()?.as_ref().or(tls), faces));
+    }
+    let plan = plan.clone();
+    let shows = move |member: &Running| {
         let handle = &member.handle();
-        let (faces, observation) = etcd_faces(handle, &self.plan, self.traces.as_ref());
-        self.clients.replace(faces);
-        self.observation.replace(vec![observation]);
-        for (port, faces) in self.plan.config.face_ports.iter().zip(&self.own) {
-            faces.replace(vec![(port.face)(handle, &self.plan.bodies)]);
+        let (faces, observed) = etcd_faces(handle, &plan, traces.as_ref());
+        clients.replace(faces);
+        observation.replace(vec![observed]);
+        for (port, faces) in plan.config.face_ports.iter().zip(&own) {
+            faces.replace(vec![(port.face)(handle, &plan.bodies)]);
         }
         Ok(())
-    }
-}
-
-impl EtcdPorts {
-    /// They show nothing before [`Shows::show`].
-    pub fn new(plan: Plan, traces: Option<Traces>) -> Self {
-        let own = plan.listen_faces.iter().map(|_| Faces::default()).collect();
-        Self { plan, traces, clients: Faces::default(), observation: Faces::default(), own }
-    }
-
-    /// What is listened on, in the order that [`Addrs::new`] expects.
-    pub fn listen(&self, tls: Option<&Arc<Acceptor>>) -> Result<ListenConfig, TlsError> {
-        let plan = &self.plan;
-        let mut config = listen_config(plan, tls, &self.clients);
-        let is_split = !plan.listen_http.is_empty();
-        config.ports.iter_mut().for_each(|port| port.only = is_split.then_some(Only::Grpc));
-        let mut http = ports(&plan.listen_http, tls, &self.clients);
-        http.iter_mut().for_each(|port| port.only = Some(Only::Web));
-        let mut metrics = ports(&plan.listen_metrics, tls, &self.observation);
-        metrics.iter_mut().for_each(|port| port.reserve = METRICS_RESERVE);
-        config.ports.extend(http.into_iter().chain(metrics));
-        config.ports.iter_mut().for_each(|port| port.web = Some(plan.config.clients.web.clone()));
-        for ((port, places), faces) in plan.config.face_ports.iter().zip(&plan.listen_faces).zip(&self.own) {
-            let own = port.tls.clone().filter(|_| tls::has_tls(places));
-            let own =
-                own.map(|settings| tls::acceptor(plan, &tls::Listen { places: places.clone(), settings }));
-            config.ports.extend(ports(places, own.transpose()?.as_ref().or(tls), faces));
-        }
-        Ok(config)
-    }
+    };
+    Ok((config, Box::new(shows)))
 }
 
 /// Where a server's clients are listened for.
@@ -133,7 +117,7 @@ pub(crate) struct Addrs {
 }
 
 impl Addrs {
-    /// `bound` are the places of the ports of [`EtcdPorts::listen`].
+    /// `bound` are the places of the ports of [`etcd_ports`].
     pub fn new(plan: &Plan, bound: &[Place]) -> Self {
         let mut rest = bound.iter();
         let mut next = |count: usize| rest.by_ref().take(count).filter_map(Place::addr).collect::<Vec<_>>();

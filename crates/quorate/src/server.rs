@@ -8,7 +8,6 @@
 //! is joined to another cluster goes on there behind the same ports ([`crate::keeper`]).
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use quorate_client::Client;
@@ -22,7 +21,7 @@ use crate::etcd2::{Marker, MarkerError};
 use crate::keeper::{Keeper, Serves};
 use crate::migrate::{TakeoverError, take_over};
 use crate::plan::{ConfigError, Plan};
-use crate::ports::{Addrs, EtcdPorts};
+use crate::ports::{Addrs, etcd_ports};
 use crate::tls;
 use crate::traces::Exporter;
 
@@ -60,13 +59,9 @@ pub(crate) trait Shows: Send + Sync + 'static {
     fn show(&self, member: &Running) -> Result<(), StartError>;
 }
 
-/// Adds to the metrics of each member that is shown.
-struct WithExpiries(Box<dyn Shows>, Expiries);
-
-impl Shows for WithExpiries {
+impl<F: Fn(&Running) -> Result<(), StartError> + Send + Sync + 'static> Shows for F {
     fn show(&self, member: &Running) -> Result<(), StartError> {
-        self.1.register(&member.handle());
-        self.0.show(member)
+        self(member)
     }
 }
 
@@ -79,17 +74,6 @@ pub(crate) struct Composition {
     pub shows: Box<dyn Shows>,
     /// Sends what faces trace.
     pub exporter: Option<Exporter>,
-}
-
-/// A folder that another command's member marked as its own is not this one's to open.
-fn check_folder(folder: Option<&Path>) -> Result<(), StartError> {
-    let Some(folder) = folder else { return Ok(()) };
-    match Marker::read(folder)? {
-        None => Ok(()),
-        Some(marker) => {
-            Err(StartError::OtherProtocol { folder: folder.display().to_string(), found: marker.protocol })
-        }
-    }
 }
 
 /// The member stopped by itself.
@@ -122,12 +106,17 @@ impl Server {
         let client_tls = tls::client(&plan).map_err(ConfigError::from)?;
         let peer_tls = tls::peers(&plan).map_err(ConfigError::from)?;
         let member = plan.member(peer_tls);
-        check_folder(member.data_dir.as_deref())?;
+        // A folder that another command's member marked as its own is not this one's to open.
+        if let Some(folder) = &member.data_dir
+            && let Some(Marker { protocol: found, .. }) = Marker::read(folder)?
+        {
+            return Err(StartError::OtherProtocol { folder: folder.display().to_string(), found });
+        }
         take_over(&plan)?;
         let exporter = Exporter::of(&plan)?;
-        let shown = EtcdPorts::new(plan.clone(), exporter.as_ref().map(Exporter::traces));
-        let listen = shown.listen(client_tls.as_ref()).map_err(ConfigError::from)?;
-        Self::compose(Composition { plan, member, listen, shows: Box::new(shown), exporter })
+        let traces = exporter.as_ref().map(Exporter::traces);
+        let (listen, shows) = etcd_ports(&plan, client_tls.as_ref(), traces).map_err(ConfigError::from)?;
+        Self::compose(Composition { plan, member, listen, shows, exporter })
     }
 
     /// Starts the member, shows it, opens the ports, and keeps all of it going.
@@ -135,8 +124,11 @@ impl Server {
         let Composition { plan, member, mut listen, shows, exporter } = composition;
         let shows = crate::console::add(&plan, &mut listen, shows);
         let of_clients = listen.ports.iter().filter_map(|port| port.tls.clone()).collect();
-        let shows =
-            Box::new(WithExpiries(shows, Expiries::new(of_clients, member.peer_tls.acceptor.clone())));
+        let expiries = Expiries::new(of_clients, member.peer_tls.acceptor.clone());
+        let shows = Box::new(move |member: &Running| {
+            expiries.register(&member.handle());
+            shows.show(member)
+        });
         listen.traces = exporter.as_ref().map(Exporter::traces);
         let scheme =
             if listen.ports.last().is_some_and(|port| port.tls.is_some()) { "https" } else { "http" };
@@ -164,11 +156,11 @@ impl Server {
         let ended = self.keeper.ended();
         loop {
             let handle = self.keeper.handle();
-            let outcome = match handle.read_index().await {
-                Ok(_) => handle.publish(&self.name, &self.advertise_client_urls).await,
-                Err(error) => Err(error),
+            let published = async {
+                handle.read_index().await?;
+                handle.publish(&self.name, &self.advertise_client_urls).await
             };
-            match outcome {
+            match published.await {
                 Ok(()) => return Ok(()),
                 Err(_) if ended.borrow().is_some() => return Err(self.stopped().await),
                 // No leader yet, a change of it, or a member that moves: published again, the same names and URLs change

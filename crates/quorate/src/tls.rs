@@ -56,18 +56,15 @@ impl Listen {
     /// Logs what of the settings has no effect, and what has less than it may seem.
     fn notice(&self, port: Port) {
         let (cert, auto) = (port.setting("cert-file"), port.setting("auto-tls"));
-        for (place, _) in self.places.iter().filter(|(_, has_tls)| !has_tls) {
-            if self.settings.has_certificate() {
-                tracing::warn!(%place, "this port is plain text (http://): {cert} and {auto} are not used on it");
-            }
-            if self.settings.client_cert_auth {
-                tracing::warn!(%place, "this port is plain text (http://): {} is not used on it", port.demanding());
-            }
-            if self.settings.crl_file.is_some() {
-                tracing::warn!(%place, "this port is plain text (http://): {} is not used on it", port.crl());
-            }
-            if !self.settings.cipher_suites.is_empty() {
-                tracing::warn!(%place, "this port is plain text (http://): cipher-suites is not used on it");
+        let unused = [
+            (self.settings.has_certificate(), format!("{cert} and {auto} are")),
+            (self.settings.client_cert_auth, format!("{} is", port.demanding())),
+            (self.settings.crl_file.is_some(), format!("{} is", port.crl())),
+            (!self.settings.cipher_suites.is_empty(), "cipher-suites is".to_owned()),
+        ];
+        for place in self.places_with(false) {
+            for (_, what) in unused.iter().filter(|(is_given, _)| *is_given) {
+                tracing::warn!(%place, "this port is plain text (http://): {what} not used on it");
             }
         }
         if self.settings.auto && !self.settings.is_self_signed() {
@@ -176,15 +173,8 @@ fn identity(
     let folder = plan.config.member.data_dir.as_ref().map(|data_dir| data_dir.join(MADE_FOLDER).join(own));
     // A certificate made at start is for every name under which the member may be called.
     let mut hosts: BTreeSet<String> = ["localhost".to_owned(), "127.0.0.1".to_owned()].into();
-    hosts.extend(
-        listen
-            .places_with(true)
-            .iter()
-            .filter_map(Place::addr)
-            .map(|addr| addr.ip())
-            .filter(|ip| !ip.is_unspecified())
-            .map(|ip| ip.to_string()),
-    );
+    let ips = listen.places_with(true).into_iter().filter_map(|place| Some(place.addr()?.ip()));
+    hosts.extend(ips.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
     hosts.extend(advertised.unwrap_or_default().iter().filter_map(|url| url.host().map(str::to_owned)));
     let hosts: Vec<String> = hosts.into_iter().collect();
     listen.settings.identity(port, folder.as_deref(), &hosts)

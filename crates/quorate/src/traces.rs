@@ -3,7 +3,6 @@
 //! Invariants: spans go in batches, a bounded number at a time; a collector that does not answer costs its spans and nothing
 //! else; the sender's thread ends within [`EXPORT_TIMEOUT`] once it is told to.
 
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,11 +13,10 @@ use hyper::{Method, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate_faces::grpc::framed;
 use quorate_faces::traces::{Ended, Traces, Value as AttributeValue, attribute, traces};
-use quorate_member::with_callers_log;
 use quorate_wire::otlp::{ExportTraceServiceRequest, Resource, ResourceSpans, Scope, ScopeSpans, Span};
 use tokio::net::TcpStream;
-use tokio::sync::oneshot;
 
+use crate::background::{Background, Stop};
 use crate::plan::Plan;
 use crate::server::StartError;
 
@@ -46,9 +44,8 @@ pub struct TraceSettings {
 
 /// Sends what was traced. Dropped, it sends the rest and ends.
 pub(crate) struct Exporter {
+    _thread: Background,
     traces: Traces,
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
 }
 
 impl Exporter {
@@ -63,25 +60,14 @@ impl Exporter {
 
     fn start(settings: &TraceSettings) -> std::io::Result<Self> {
         let (traces, ended) = traces(settings.sampled_per_million);
-        let (stop, stopped) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let collector = Collector::new(settings);
-        let run = with_callers_log(move || runtime.block_on(run(collector, ended, stopped)));
-        let thread = std::thread::Builder::new().name("quorate-traces".to_owned()).spawn(run)?;
-        Ok(Self { traces, stop: Some(stop), thread: Some(thread) })
+        let run = move |stopped| runtime.block_on(run(collector, ended, stopped));
+        Ok(Self { _thread: Background::start("quorate-traces", "sends traces", run)?, traces })
     }
 }
 
-impl Drop for Exporter {
-    fn drop(&mut self) {
-        drop(self.stop.take());
-        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the thread that sends traces had panicked");
-        }
-    }
-}
-
-async fn run(mut collector: Collector, mut ended: Ended, mut stopped: oneshot::Receiver<()>) {
+async fn run(mut collector: Collector, mut ended: Ended, mut stopped: Stop) {
     let mut complained: Option<Instant> = None;
     loop {
         let (batch, stopping) = gather(&mut ended, &mut stopped).await;
@@ -108,7 +94,7 @@ async fn run(mut collector: Collector, mut ended: Ended, mut stopped: oneshot::R
 }
 
 /// The next batch, and whether it is the last one.
-async fn gather(ended: &mut Ended, stopped: &mut oneshot::Receiver<()>) -> (Vec<Span>, bool) {
+async fn gather(ended: &mut Ended, stopped: &mut Stop) -> (Vec<Span>, bool) {
     let mut batch = Vec::new();
     // The first one opens a batch; then it fills, until its time is over.
     let mut stopping = tokio::select! {
@@ -159,20 +145,20 @@ impl Collector {
             }],
         };
         let outcome = tokio::time::timeout(EXPORT_TIMEOUT, self.call(&message)).await;
-        let outcome =
-            outcome.unwrap_or_else(|_| Err(format!("no answer within {} s", EXPORT_TIMEOUT.as_secs())));
-        if outcome.is_err() {
-            self.connection = None;
-        }
+        let late = |_| Err(format!("no answer within {} s", EXPORT_TIMEOUT.as_secs()).into());
         outcome
+            .unwrap_or_else(late)
+            .map_err(|error| error.to_string())
+            .inspect_err(|_| self.connection = None)
     }
 
-    async fn call(&mut self, message: &ExportTraceServiceRequest) -> Result<(), String> {
-        let said = |error: &dyn std::fmt::Display| error.to_string();
+    async fn call(
+        &mut self,
+        message: &ExportTraceServiceRequest,
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         if self.connection.as_ref().is_none_or(SendRequest::is_closed) {
-            let stream = TcpStream::connect(&self.address).await.map_err(|error| said(&error))?;
-            let (sender, driver) =
-                handshake(TokioExecutor::new(), TokioIo::new(stream)).await.map_err(|error| said(&error))?;
+            let stream = TcpStream::connect(&self.address).await?;
+            let (sender, driver) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
             // Its error is the request's as well.
             tokio::spawn(async move { drop(driver.await) });
             self.connection = Some(sender);
@@ -183,16 +169,14 @@ impl Collector {
             .uri(format!("http://{}{PATH}", self.address))
             .header(CONTENT_TYPE, "application/grpc")
             .header(TE, "trailers")
-            .body(Full::new(framed(message)))
-            .map_err(|error| said(&error))?;
-        let response = sender.send_request(request).await.map_err(|error| said(&error))?;
+            .body(Full::new(framed(message)))?;
+        let response = sender.send_request(request).await?;
         if !response.status().is_success() {
-            return Err(format!("it answered with HTTP status {}", response.status()));
+            return Err(format!("it answered with HTTP status {}", response.status()).into());
         }
         let head = response.headers().clone();
-        let answer = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-        let answer = answer.map_err(|error| said(&error))?;
-        status(answer.trailers().unwrap_or(&head))
+        let answer = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await?;
+        Ok(status(answer.trailers().unwrap_or(&head))?)
     }
 }
 

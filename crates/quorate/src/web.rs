@@ -63,7 +63,7 @@ pub struct WebError {
 }
 
 /// What is asked.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Ask {
     pub method: Method,
     pub url: String,
@@ -77,14 +77,7 @@ pub(crate) struct Ask {
 
 impl Ask {
     pub fn get(url: impl Into<String>) -> Self {
-        Self {
-            method: Method::GET,
-            url: url.into(),
-            content_type: "",
-            body: Bytes::new(),
-            proxy: String::new(),
-            proven_name: None,
-        }
+        Self { method: Method::GET, url: url.into(), ..Self::default() }
     }
 
     /// Puts one field of a form.
@@ -118,10 +111,8 @@ impl Ask {
             }
             Err(failed(format!("more than {REDIRECTS_MAX} redirects")))
         };
-        match tokio::time::timeout(REQUEST_TIMEOUT, all).await {
-            Ok(outcome) => outcome,
-            Err(_) => Err(failed(format!("no answer within {} s", REQUEST_TIMEOUT.as_secs()))),
-        }
+        let outcome = tokio::time::timeout(REQUEST_TIMEOUT, all).await;
+        outcome.map_err(|_| failed(format!("no answer within {} s", REQUEST_TIMEOUT.as_secs())))?
     }
 
     async fn once(&self, tls: Option<&Connector>) -> Result<Once, Failure> {
@@ -148,10 +139,8 @@ impl Ask {
             (true, None) => return Err(Failure::NoTls),
         };
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let driving = tokio::spawn(async move {
-            // Its error is the request's as well.
-            let _ = connection.await;
-        });
+        // Its error is the request's as well.
+        let driving = tokio::spawn(connection);
         let path = match uri.path_and_query().map_or("/", |path| path.as_str()) {
             // A proxy has to be told where the request goes.
             _ if !secure && !self.proxy.is_empty() => self.url.as_str(),

@@ -32,19 +32,15 @@ pub(super) async fn complete(
     let urls: Vec<String> = founders.iter().map(|(scheme, record)| url(scheme, record)).collect();
     tracing::info!(domain, ?urls, "found the founding members by their SRV records");
     let own = own_addrs(&config).await;
-    let mut mine = Vec::new();
     for ((scheme, record), url) in founders.iter().zip(&urls) {
         let addrs = resolved(&record.host, record.port).await;
         if own.iter().any(|(tls, addr)| *tls == (*scheme == "https") && addrs.contains(addr)) {
-            mine.push(url.clone());
+            // The others know this member by what its record says.
+            return Ok(config.advertise_peer_urls([url]).founding_peer_urls(&urls));
         }
     }
-    let Some(mine) = mine.into_iter().next() else {
-        let (own, found) = (config.own_peer_urls().join(","), urls.join(","));
-        return Err(DiscoveryError::NotAmongRecords { domain: domain.to_owned(), own, found });
-    };
-    // The others know this member by what its record says.
-    Ok(config.advertise_peer_urls([mine]).founding_peer_urls(urls))
+    let (own, found) = (config.own_peer_urls().join(","), urls.join(","));
+    Err(DiscoveryError::NotAmongRecords { domain: domain.to_owned(), own, found })
 }
 
 fn url(scheme: &str, record: &Record) -> String {

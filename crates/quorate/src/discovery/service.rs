@@ -79,17 +79,10 @@ impl Service {
 
 /// Asks until somebody answers: a service that is away for a while does not end a start.
 async fn answered<T, F: Future<Output = Result<T, Error>>>(ask: impl Fn() -> F) -> Result<T, Error> {
+    use ErrorKind::{ConnectionLost, NoLeader, Timeout, Unreachable};
     loop {
         match ask().await {
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    ErrorKind::Unreachable
-                        | ErrorKind::ConnectionLost
-                        | ErrorKind::Timeout
-                        | ErrorKind::NoLeader
-                ) =>
-            {
+            Err(error) if matches!(error.kind(), Unreachable | ConnectionLost | Timeout | NoLeader) => {
                 tracing::warn!(%error, "the discovery service does not answer; trying again");
                 tokio::time::sleep(RETRY).await;
             }

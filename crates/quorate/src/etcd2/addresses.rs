@@ -73,13 +73,8 @@ impl Address {
 pub(crate) fn peer_url(setting: &'static str, text: &str, tls: bool) -> Result<String, AddressError> {
     let (wanted, other) = if tls { ("https://", "http://") } else { ("http://", "https://") };
     if text.starts_with(other) {
-        let named = |tls| if tls { "TLS" } else { "none" };
-        return Err(AddressError::Scheme {
-            setting,
-            text: text.to_owned(),
-            found: named(!tls),
-            wanted: if tls { "has" } else { "has none" },
-        });
+        let (found, wanted) = if tls { ("none", "has") } else { ("TLS", "has none") };
+        return Err(AddressError::Scheme { setting, text: text.to_owned(), found, wanted });
     }
     let bare = text.strip_prefix(wanted).unwrap_or(text);
     Ok(Address::advertised(setting, bare.strip_suffix('/').unwrap_or(bare))?.url(tls))
@@ -111,17 +106,11 @@ fn split(setting: &'static str, text: &str) -> Result<(String, Option<u16>), Add
             None => (text_trimmed, None),
         }
     };
-    let port = match port {
-        None => None,
-        Some(digits) if !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) => {
-            match digits.parse() {
-                Ok(0) | Err(_) => return Err(AddressError::Port { setting, text: text.to_owned() }),
-                Ok(port) => Some(port),
-            }
-        }
-        Some(_) => return Err(AddressError::Port { setting, text: text.to_owned() }),
+    let number = |digits: &str| {
+        let port = digits.parse().ok().filter(|port| *port != 0 && !digits.starts_with('+'));
+        port.ok_or_else(|| AddressError::Port { setting, text: text.to_owned() })
     };
-    Ok((host.to_ascii_lowercase(), port))
+    Ok((host.to_ascii_lowercase(), port.map(number).transpose()?))
 }
 
 #[cfg(test)]

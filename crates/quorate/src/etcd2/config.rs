@@ -151,24 +151,18 @@ impl Config {
 
     /// Checks everything that can be checked without opening a socket or changing a file; it reads certificates.
     pub fn check(&self) -> Result<Plan, ConfigError> {
-        if self.name.is_empty() {
-            return Err(ConfigError::NoName);
-        }
-        if self.name.contains(['/', ',', '=']) || self.name.starts_with('.') {
-            return Err(ConfigError::Name(self.name.clone()));
-        }
-        if self.join_attempts == 0 {
-            return Err(ConfigError::NoAttempts);
-        }
-        if self.history_events.is_some_and(|events| !(1..=HISTORY_EVENTS_MAX).contains(&events)) {
-            return Err(ConfigError::HistoryWindow { max: HISTORY_EVENTS_MAX });
-        }
-        if !(ELECTION_TIMEOUT_MIN..=plan::ELECTION_TIMEOUT_MAX).contains(&self.election_timeout) {
-            return Err(ConfigError::ElectionTimeout {
-                min: ELECTION_TIMEOUT_MIN.as_millis(),
-                max: plan::ELECTION_TIMEOUT_MAX.as_millis(),
-            });
-        }
+        let is_bad_name = self.name.contains(['/', ',', '=']) || self.name.starts_with('.');
+        let is_bad_window =
+            self.history_events.is_some_and(|events| !(1..=HISTORY_EVENTS_MAX).contains(&events));
+        let (min, max) = (ELECTION_TIMEOUT_MIN, plan::ELECTION_TIMEOUT_MAX);
+        let bad_timeout = ConfigError::ElectionTimeout { min: min.as_millis(), max: max.as_millis() };
+        plan::first_fault([
+            (self.name.is_empty(), ConfigError::NoName),
+            (is_bad_name, ConfigError::Name(self.name.clone())),
+            (self.join_attempts == 0, ConfigError::NoAttempts),
+            (is_bad_window, ConfigError::HistoryWindow { max: HISTORY_EVENTS_MAX }),
+            (!(min..=max).contains(&self.election_timeout), bad_timeout),
+        ])?;
         check_files("", &self.client_tls)?;
         check_files("peer-", &self.peer_tls)?;
         if self.peer_tls.is_tls() && self.peer_tls.ca.is_none() {
@@ -231,13 +225,10 @@ fn random_token() -> String {
 }
 
 fn check_files(prefix: &'static str, files: &TlsFiles) -> Result<(), ConfigError> {
-    if files.cert.is_some() != files.key.is_some() {
-        return Err(ConfigError::HalfACertificate { prefix });
-    }
-    if files.ca.is_some() && !files.is_tls() {
-        return Err(ConfigError::CaAlone { prefix });
-    }
-    Ok(())
+    plan::first_fault([
+        (files.cert.is_some() != files.key.is_some(), ConfigError::HalfACertificate { prefix }),
+        (files.ca.is_some() && !files.is_tls(), ConfigError::CaAlone { prefix }),
+    ])
 }
 
 /// Settings that passed every check.

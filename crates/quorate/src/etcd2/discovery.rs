@@ -66,13 +66,13 @@ impl Discovery {
     pub async fn find(&self) -> Result<Found, DiscoveryError> {
         self.register().await?;
         let state = format!("{}/_state?prevExist=false", self.base);
-        let answer = self.send(Ask::put_form(&state, "value", "started")).await?;
+        let answer = Ask::put_form(&state, "value", "started").send(self.tls.as_ref()).await?;
         match answer.status {
             200 | 201 => return Ok(Found::First),
             412 => {}
             _ => return Err(self.unexpected(&state, &answer)),
         }
-        let answer = self.send(Ask::get(&self.base)).await?;
+        let answer = Ask::get(&self.base).send(self.tls.as_ref()).await?;
         if answer.status != 200 {
             return Err(self.unexpected(&self.base, &answer));
         }
@@ -83,15 +83,11 @@ impl Discovery {
     /// Says that this machine is there; to be repeated every [`RENEWAL`].
     pub async fn register(&self) -> Result<(), DiscoveryError> {
         let url = format!("{}/{}?ttl={REGISTRATION_SECONDS}", self.base, percent_encoded(&self.name));
-        let answer = self.send(Ask::put_form(&url, "value", &self.peer_url)).await?;
+        let answer = Ask::put_form(&url, "value", &self.peer_url).send(self.tls.as_ref()).await?;
         match answer.status {
             200 | 201 => Ok(()),
             _ => Err(self.unexpected(&url, &answer)),
         }
-    }
-
-    async fn send(&self, ask: Ask) -> Result<Answer, WebError> {
-        ask.send(self.tls.as_ref()).await
     }
 
     fn unexpected(&self, url: &str, answer: &Answer) -> DiscoveryError {

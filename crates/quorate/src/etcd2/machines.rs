@@ -1,21 +1,20 @@
 //! What a machine does beside serving: it makes itself known, says where it is when it comes back, remembers where the
 //! others are, renews its registration for discovery, and does the leader's work while it leads.
 
-use std::ops::Deref;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate_faces::etcd2::peer::{self, ClusterSettings, Registry};
+use quorate_faces::etcd2::peer::{self, Registry};
 use quorate_member::Handle;
 use quorate_replica::{Member, MembershipRequest};
 use quorate_tls::Connector;
 use tokio::sync::watch;
 
+use super::config::Plan;
 use super::discovery::{Discovery, RENEWAL};
 use super::marker::Marker;
 use super::server::PROTOCOL;
+use crate::background::Background;
 use crate::web::Ask;
 
 /// Between two tries of what did not work for want of a majority or of a peer.
@@ -26,71 +25,37 @@ const OWN_FIRST_MAX: Duration = Duration::from_secs(5);
 
 /// What is to be known of a machine for it.
 pub(crate) struct Machine {
-    pub name: String,
-    pub client_url: String,
-    pub peer_url: String,
+    pub plan: Plan,
     /// Peers that were named at the start, or are remembered from before.
     pub peers: Vec<String>,
-    pub data_dir: PathBuf,
     pub tls: Option<Arc<Connector>>,
-    pub founded: ClusterSettings,
     pub discovery: Option<Discovery>,
 }
 
-/// The thread that does it. Dropped, it stops.
-pub(crate) struct Background {
-    stop: watch::Sender<bool>,
-    known: watch::Receiver<bool>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl Background {
-    pub fn start(machine: Arc<Machine>, handle: Handle) -> std::io::Result<Self> {
-        let machine = Working { machine, handle };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (stop, mut stopping) = watch::channel(false);
-        let (tell, known) = watch::channel(false);
-        let thread = std::thread::Builder::new().name("quorate-etcd2".to_owned()).spawn(move || {
-            runtime.block_on(async {
-                tokio::select! {
-                    () = machine.run(tell) => {}
-                    _ = stopping.wait_for(|stopping| *stopping) => {}
-                }
-            });
-            // A name that does not resolve may hold a thread of the runtime up.
-            runtime.shutdown_background();
-        })?;
-        Ok(Self { stop, known, thread: Some(thread) })
-    }
-
-    /// Turns true once the tree lists this machine, and everybody knows where it is.
-    pub fn known(&self) -> watch::Receiver<bool> {
-        self.known.clone()
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        self.stop.send_replace(true);
-        if let Some(thread) = self.thread.take() {
-            // A panic was reported where it happened.
-            let _ = thread.join();
-        }
-    }
+/// Starts the thread that does it. What comes with it turns true once the tree lists this machine, and everybody knows where it is.
+pub(crate) fn start(
+    machine: Arc<Machine>,
+    handle: Handle,
+) -> std::io::Result<(Background, watch::Receiver<bool>)> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (tell, known) = watch::channel(false);
+    let thread = Background::start("quorate-etcd2", "looks after the machine", move |stopping| {
+        runtime.block_on(async {
+            tokio::select! {
+                () = Working { machine, handle }.run(tell) => {}
+                _ = stopping => {}
+            }
+        });
+        // A name that does not resolve may hold a thread of the runtime up.
+        runtime.shutdown_background();
+    })?;
+    Ok((thread, known))
 }
 
 /// A machine while its member runs.
 struct Working {
     machine: Arc<Machine>,
     handle: Handle,
-}
-
-impl Deref for Working {
-    type Target = Machine;
-
-    fn deref(&self) -> &Machine {
-        &self.machine
-    }
 }
 
 impl Working {
@@ -108,7 +73,7 @@ impl Working {
             () = async {
                 // What this machine is about to say of itself is listed once, not before and after.
                 let _ = tokio::time::timeout(OWN_FIRST_MAX, is_told.wait_for(|told| *told)).await;
-                peer::keep(self.handle.clone(), self.founded).await;
+                peer::keep(self.handle.clone(), self.machine.plan.config.cluster.raised()).await;
             } => {}
             () = self.remember_peers() => {}
             () = self.renew() => {}
@@ -122,17 +87,15 @@ impl Working {
 
     /// Makes name and client URL known, where the member list has others.
     async fn publish(&self) {
-        let client_urls = vec![self.client_url.clone()];
+        let Plan { config, client_url, .. } = &self.machine.plan;
+        let (name, client_urls) = (&config.name, vec![client_url.clone()]);
         loop {
             let is_current = self.handle.read_index().await.is_ok();
             match self.own() {
-                Some(own) if own.name == self.name && own.client_urls == client_urls => return,
+                Some(own) if own.name == *name && own.client_urls == client_urls => return,
                 Some(own) if is_current => {
-                    let request = MembershipRequest::Publish {
-                        id: own.id,
-                        name: self.name.clone(),
-                        client_urls: client_urls.clone(),
-                    };
+                    let (name, client_urls) = (name.clone(), client_urls.clone());
+                    let request = MembershipRequest::Publish { id: own.id, name, client_urls };
                     if let Err(error) = self.handle.change_membership(request).await {
                         tracing::debug!(%error, "this machine's client address is not published yet");
                     }
@@ -146,14 +109,15 @@ impl Working {
     /// Where the member list has another peer URL: tells the cluster the new one. The others dial the old one, so that
     /// this machine hears nothing of them: it asks them over HTTP.
     async fn say_where(&self) {
-        let here = [self.peer_url.clone()];
+        let Plan { config, client_url, peer_url, .. } = &self.machine.plan;
+        let here = [peer_url.clone()];
         let is_told = || self.own().is_some_and(|own| own.peer_urls == here);
         if is_told() {
             return;
         }
-        tracing::info!(url = self.peer_url, "this machine has a new peer address; telling the others");
+        tracing::info!(url = peer_url, "this machine has a new peer address; telling the others");
         let me = self.handle.identity();
-        let body = peer::announcement(me.cluster, me.member, &self.peer_url, &self.client_url);
+        let body = peer::announcement(me.cluster, me.member, peer_url, client_url);
         let mut told_by: Option<String> = None;
         while !is_told() {
             if self.handle.status().is_leader {
@@ -163,8 +127,8 @@ impl Working {
                 }
             }
             for url in self.others() {
-                let url = format!("{}/v2/admin/machines/{}", url.trim_end_matches('/'), self.name);
-                let answer = Ask::put_json(&url, body.clone()).send(self.tls.as_deref()).await;
+                let url = format!("{}/v2/admin/machines/{}", url.trim_end_matches('/'), config.name);
+                let answer = Ask::put_json(&url, body.clone()).send(self.machine.tls.as_deref()).await;
                 let said = match &answer {
                     Ok(answer) if answer.status == 200 => break,
                     Ok(answer) => answer.text(),
@@ -179,16 +143,18 @@ impl Working {
         }
     }
 
+    /// The peer URLs of all members but this one.
+    fn peers_among(&self, members: &[Member]) -> Vec<String> {
+        let me = self.handle.identity().member;
+        members.iter().filter(|member| member.id != me).flat_map(|member| member.peer_urls.clone()).collect()
+    }
+
     /// Where other machines may be.
     fn others(&self) -> Vec<String> {
-        let mut urls = self.peers.clone();
-        let me = self.handle.identity().member;
-        for member in self.handle.members().iter().filter(|member| member.id != me) {
-            urls.extend(member.peer_urls.iter().cloned());
-        }
+        let mut urls = [self.machine.peers.clone(), self.peers_among(&self.handle.members())].concat();
         urls.sort();
         urls.dedup();
-        urls.retain(|url| *url != self.peer_url);
+        urls.retain(|url| *url != self.machine.plan.peer_url);
         urls
     }
 
@@ -196,7 +162,7 @@ impl Working {
         let registry = Registry { handle: self.handle.clone() };
         let mut visible = self.handle.visible();
         loop {
-            match registry.is_known(&self.name).await {
+            match registry.is_known(&self.machine.plan.config.name).await {
                 Ok(true) => return,
                 Ok(false) => {}
                 Err(error) => tracing::debug!(%error, "the list of machines can't be read yet"),
@@ -213,14 +179,9 @@ impl Working {
         loop {
             let members = self.handle.members();
             if written.as_ref().is_none_or(|known| !Arc::ptr_eq(known, &members)) {
-                let me = self.handle.identity().member;
-                let others = members.iter().filter(|member| member.id != me);
-                let peers: Vec<String> = others.flat_map(|member| member.peer_urls.clone()).collect();
-                let is_written = Marker::read(&self.data_dir)
-                    .is_ok_and(|marker| marker.is_some_and(|marker| marker.peers == peers));
-                if !is_written
-                    && let Err(error) = (Marker { peers, ..Marker::new(PROTOCOL) }).write(&self.data_dir)
-                {
+                let (peers, folder) = (self.peers_among(&members), &self.machine.plan.config.data_dir);
+                let is_written = matches!(Marker::read(folder), Ok(Some(marker)) if marker.peers == peers);
+                if !is_written && let Err(error) = (Marker { peers, ..Marker::new(PROTOCOL) }).write(folder) {
                     tracing::warn!(%error, "the other machines' addresses are not remembered");
                 }
                 written = Some(members);
@@ -230,7 +191,7 @@ impl Working {
     }
 
     async fn renew(&self) {
-        let Some(discovery) = &self.discovery else { return std::future::pending().await };
+        let Some(discovery) = &self.machine.discovery else { return std::future::pending().await };
         loop {
             tokio::time::sleep(RENEWAL).await;
             if let Err(error) = discovery.register().await {

@@ -8,11 +8,11 @@
 //!
 //! `peers` are the URLs at which the other members were last known, to be asked about what happened in the meantime.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 pub(super) const FILE: &str = "protocol";
-const FILE_NEW: &str = "protocol.new";
 
 /// What the file says.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,21 +53,8 @@ impl Marker {
 
     /// Writes the marker, durably and as a whole. Makes the folder where it lacks.
     pub fn write(&self, folder: &Path) -> Result<(), MarkerError> {
-        let path = folder.join(FILE);
-        let written = (|| {
-            quorate_member::private_folder(folder)?;
-            let beside = folder.join(FILE_NEW);
-            let mut file = std::fs::File::create(&beside)?;
-            io::Write::write_all(&mut file, self.text().as_bytes())?;
-            file.sync_all()?;
-            std::fs::rename(&beside, &path)?;
-            std::fs::File::open(folder)?.sync_all()
-        })();
-        written.map_err(|source| MarkerError::Io { path, source })
-    }
-
-    fn text(&self) -> String {
-        format!("protocol {}\npeers {}\n", self.protocol, self.peers.join(","))
+        let text = format!("protocol {}\npeers {}\n", self.protocol, self.peers.join(","));
+        replace(folder, FILE, &text).map_err(|source| MarkerError::Io { path: folder.join(FILE), source })
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -83,6 +70,17 @@ impl Marker {
         }
         Some(marker)
     }
+}
+
+/// Writes a small file durably and as a whole, by way of `NAME.new`. Makes the folder where it lacks.
+pub(crate) fn replace(folder: &Path, name: &str, text: &str) -> io::Result<()> {
+    quorate_member::private_folder(folder)?;
+    let new = folder.join(format!("{name}.new"));
+    let mut file = File::create(&new)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    std::fs::rename(&new, folder.join(name))?;
+    File::open(folder)?.sync_all()
 }
 
 #[cfg(test)]

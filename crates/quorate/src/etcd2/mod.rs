@@ -14,6 +14,7 @@ pub use addresses::AddressError;
 pub use beside::port_beside;
 pub use config::{Config, ConfigError, TlsFiles};
 pub use discovery::DiscoveryError;
+pub(crate) use marker::replace as replace_file;
 pub use marker::{Marker, MarkerError};
 pub use quorate_faces::etcd2::peer::ClusterSettings;
 pub(crate) use server::PROTOCOL;

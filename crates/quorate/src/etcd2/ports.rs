@@ -12,7 +12,8 @@ use quorate_faces::listener::{Faces, Handed};
 use quorate_member::{Handle, HttpConnection, PeerHttp, Running};
 
 use super::config::Plan;
-use super::machines::{Background, Machine};
+use super::machines::{self, Machine};
+use crate::background::Background;
 use crate::ports::etcd_faces;
 use crate::server::{Shows, StartError};
 
@@ -20,7 +21,6 @@ use crate::server::{Shows, StartError};
 const LOOK: Duration = Duration::from_millis(20);
 
 pub(crate) struct MachinePorts {
-    plan: Plan,
     machine: Arc<Machine>,
     pub clients: Faces,
     /// What this program itself sees.
@@ -34,10 +34,9 @@ pub(crate) struct MachinePorts {
 }
 
 impl MachinePorts {
-    pub fn new(machine: Machine, plan: Plan, is_new: bool) -> Self {
+    pub fn new(machine: Machine, is_new: bool) -> Self {
         let peers = Faces::default();
         Self {
-            plan,
             machine: Arc::new(machine),
             clients: Faces::default(),
             local: Faces::default(),
@@ -60,17 +59,13 @@ impl MachinePorts {
     }
 
     fn peer_face(&self, handle: Handle) -> peer::Peer {
-        let config = peer::Config {
-            name: self.plan.config.name.clone(),
-            client_url: self.plan.client_url.clone(),
-            founded: self.plan.config.cluster.raised(),
-            closed: self.plan.config.closed,
-        };
-        peer::Peer::new(handle, config)
+        let Plan { config, client_url, .. } = &self.machine.plan;
+        let (name, client_url, founded) = (config.name.clone(), client_url.clone(), config.cluster.raised());
+        peer::Peer::new(handle, peer::Config { name, client_url, founded, closed: config.closed })
     }
 
     fn client_face(&self, handle: Handle) -> Etcd2 {
-        let Plan { config, server, .. } = &self.plan;
+        let Plan { config, server, .. } = &self.machine.plan;
         let config = etcd2::Config {
             forward: config.forward,
             history_events: config.history_events,
@@ -88,9 +83,8 @@ impl Shows for MachinePorts {
     fn show(&self, member: &Running) -> Result<(), StartError> {
         let handle = member.handle();
         self.peers.replace(vec![Arc::new(self.peer_face(handle.clone()))]);
-        let background = Background::start(Arc::clone(&self.machine), handle.clone());
-        let background = background.map_err(StartError::Thread)?;
-        let known = background.known();
+        let started = machines::start(Arc::clone(&self.machine), handle.clone());
+        let (background, known) = started.map_err(StartError::Thread)?;
         *self.background.lock().unwrap_or_else(PoisonError::into_inner) = Some(background);
         if self.is_new.swap(false, Ordering::Relaxed) {
             let stopped = member.stopped();
@@ -101,7 +95,7 @@ impl Shows for MachinePorts {
                 std::thread::sleep(LOOK);
             }
         }
-        self.local.replace(etcd_faces(&handle, &self.plan.server, None).0);
+        self.local.replace(etcd_faces(&handle, &self.machine.plan.server, None).0);
         self.clients.replace(vec![Arc::new(self.client_face(handle))]);
         Ok(())
     }

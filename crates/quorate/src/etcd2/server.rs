@@ -64,6 +64,7 @@ impl From<server::StartError> for StartError {
 /// first time blocks until its cluster knows it; with data it returns before a leader is known.
 pub fn start(config: &Config) -> Result<Server, StartError> {
     let plan = config.check()?;
+    let tls_failed = |url: &str, source| StartError::Tls { url: url.to_owned(), source };
     let client_tls = tls::client(&plan.server).map_err(|source| tls_failed(&plan.client_url, source))?;
     let peer_tls = tls::peers(&plan.server).map_err(|source| tls_failed(&plan.peer_url, source))?;
     let remembered = marked(&config.data_dir)?;
@@ -71,11 +72,7 @@ pub fn start(config: &Config) -> Result<Server, StartError> {
     let connector = peer_tls.connector.clone();
     let mut member = plan.server.member(peer_tls);
     let is_new = !quorate_member::has_data(&member).map_err(server::StartError::from)?;
-    let discovery = match &config.discovery {
-        Some(url) => Discovery::new(url, &config.name, &plan.peer_url).map(Some),
-        None => Ok(None),
-    };
-    let (mut peers, discovery) = discover(&plan, discovery, is_new)?;
+    let (mut peers, discovery) = discover(&plan, is_new)?;
     if !is_new {
         peers.extend(remembered);
     }
@@ -89,20 +86,7 @@ pub fn start(config: &Config) -> Result<Server, StartError> {
             ..JoinConfig::new(peers.iter().cloned())
         });
     }
-    let ports = MachinePorts::new(
-        Machine {
-            name: config.name.clone(),
-            client_url: plan.client_url.clone(),
-            peer_url: plan.peer_url.clone(),
-            peers,
-            data_dir: config.data_dir.clone(),
-            tls: connector,
-            founded: config.cluster.raised(),
-            discovery,
-        },
-        plan.clone(),
-        is_new,
-    );
+    let ports = MachinePorts::new(Machine { plan: plan.clone(), peers, tls: connector, discovery }, is_new);
     member.peer_http = Some(ports.peer_http());
     let mut listen = listen_config(&plan.server, client_tls.as_ref(), &ports.clients);
     listen.local = ports.local.clone();
@@ -111,28 +95,19 @@ pub fn start(config: &Config) -> Result<Server, StartError> {
     Ok(Server::compose(composition)?)
 }
 
-fn tls_failed(url: &str, source: quorate_tls::TlsError) -> StartError {
-    StartError::Tls { url: url.to_owned(), source }
-}
-
 /// Checks whose data folder it is, and marks a new one. Returns the peers that are remembered there.
 fn marked(folder: &Path) -> Result<Vec<String>, StartError> {
-    match Marker::read(folder)? {
-        Some(marker) if marker.protocol == PROTOCOL => Ok(marker.peers),
-        Some(marker) => {
-            Err(StartError::OtherProtocol { folder: folder.display().to_string(), found: marker.protocol })
-        }
-        None => {
-            refuse(folder, PROTOCOL)?;
-            // Ours has its marker before its data.
-            if folder.join(LOG_FOLDER).is_dir() {
-                let (folder, found) = (folder.display().to_string(), "server".to_owned());
-                return Err(StartError::OtherProtocol { folder, found });
-            }
-            Marker::new(PROTOCOL).write(folder)?;
-            Ok(Vec::new())
-        }
+    let other = |found| Err(StartError::OtherProtocol { folder: folder.display().to_string(), found });
+    if let Some(marker) = Marker::read(folder)? {
+        return if marker.protocol == PROTOCOL { Ok(marker.peers) } else { other(marker.protocol) };
     }
+    refuse(folder, PROTOCOL)?;
+    // Ours has its marker before its data.
+    if folder.join(LOG_FOLDER).is_dir() {
+        return other("server".to_owned());
+    }
+    Marker::new(PROTOCOL).write(folder)?;
+    Ok(Vec::new())
 }
 
 /// Removes what a machine of ours left in its data folder, so that the next start is its first.
@@ -167,15 +142,11 @@ fn check_free(plan: &Plan) -> Result<(), StartError> {
 }
 
 /// The peers to join through: those that a discovery service knows, and those that were named.
-fn discover(
-    plan: &Plan,
-    discovery: Result<Option<Discovery>, DiscoveryError>,
-    is_new: bool,
-) -> Result<(Vec<String>, Option<Discovery>), StartError> {
+fn discover(plan: &Plan, is_new: bool) -> Result<(Vec<String>, Option<Discovery>), StartError> {
     let named = plan.peers.clone();
-    let discovery = match discovery {
-        Ok(None) => return Ok((named, None)),
-        Ok(Some(discovery)) => discovery,
+    let Some(url) = &plan.config.discovery else { return Ok((named, None)) };
+    let discovery = match Discovery::new(url, &plan.config.name, &plan.peer_url) {
+        Ok(discovery) => discovery,
         Err(error) if named.is_empty() && is_new => return Err(error.into()),
         Err(error) => {
             tracing::warn!(%error, "going on without discovery");

@@ -52,12 +52,10 @@ pub(super) const UNDER_WAY: &str = "migrating";
 /// Refuses what no command has room for; `bytes` is what it takes in one. The log begins behind what a member is founded with, so
 /// it need not fit an entry.
 pub(super) fn fits_command(bytes: usize) -> Result<(), String> {
-    let is_too_long = bytes > COMMAND_BYTES_MAX;
-    if is_too_long {
-        Err(format!("it has {bytes} bytes; at most {COMMAND_BYTES_MAX} are possible"))
-    } else {
-        Ok(())
+    if bytes > COMMAND_BYTES_MAX {
+        return Err(format!("it has {bytes} bytes; at most {COMMAND_BYTES_MAX} are possible"));
     }
+    Ok(())
 }
 
 impl Place {
@@ -98,34 +96,27 @@ impl Place {
 
     /// All founders, in the same way on each of their machines.
     fn members(&self) -> Result<Vec<Member>, MigrateError> {
-        let mut own = self.own_urls()?;
-        let founders = match &self.initial_cluster {
-            None => vec![(self.name.clone(), own)],
-            Some(text) => {
-                let founders = cluster::parse(text)?.into_iter();
-                let founders: Vec<(String, Vec<String>)> = founders
-                    .map(|founder| {
-                        (founder.name, founder.peer_urls.iter().map(ToString::to_string).collect())
-                    })
-                    .collect();
-                let listed = founders.iter().find(|(name, _)| *name == self.name);
-                let mut listed = listed.map(|(_, urls)| urls.clone()).unwrap_or_default();
-                own.sort();
-                listed.sort();
-                if listed != own {
-                    let (name, own) = (self.name.clone(), own.join(","));
-                    return Err(MigrateError::NotInCluster { name, own, cluster: text.clone() });
-                }
-                founders
-            }
-        };
-        let member = |(name, peer_urls): (String, Vec<String>)| Member {
+        let member = |name: &str, peer_urls: Vec<String>| Member {
             id: member_id(&peer_urls, &self.initial_cluster_token, None),
-            name,
+            name: name.to_owned(),
             peer_urls,
             ..Member::default()
         };
-        Ok(founders.into_iter().map(member).collect())
+        let mut own = self.own_urls()?;
+        let Some(text) = &self.initial_cluster else { return Ok(vec![member(&self.name, own)]) };
+        let founders = cluster::parse(text)?.into_iter();
+        let members: Vec<Member> = founders
+            .map(|one| member(&one.name, one.peer_urls.iter().map(Url::to_string).collect()))
+            .collect();
+        let listed = members.iter().find(|member| member.name == self.name);
+        let mut listed = listed.map(|member| member.peer_urls.clone()).unwrap_or_default();
+        own.sort();
+        listed.sort();
+        if listed != own {
+            let (name, own) = (self.name.clone(), own.join(","));
+            return Err(MigrateError::NotInCluster { name, own, cluster: text.clone() });
+        }
+        Ok(members)
     }
 
     fn founders(&self, ids: Ids) -> Result<Founders, MigrateError> {

@@ -17,7 +17,7 @@ use quorate_models::keys::{
 use sha2::{Digest, Sha256};
 
 use super::commands::{CHUNK_BYTES, OVERHEAD_BYTES};
-use super::founding::{Ids, Place, fits_command, found};
+use super::founding::{Commands, Ids, Place, fits_command, found};
 use super::{MigrateError, ReadError, within};
 
 /// Where revisions go on.
@@ -47,11 +47,7 @@ pub struct Restored {
 /// Blocks until it is durable.
 pub fn restore(keys: Keys, place: &Place, revisions: Revisions) -> Result<Restored, MigrateError> {
     place.check()?;
-    let mut content = Content::new(keys, revisions)?;
-    let (digest, restored) = content.look()?;
-    let mut again = Restored::default();
-    found(place, Ids::WithData { digest }, &mut content.commands(&mut again)?, &|_| Ok(()))?;
-    Ok(restored)
+    import(keys, revisions, |ids, commands| found(place, ids, commands, &|_| Ok(())))
 }
 
 /// As [`restore`], within the data folder of the etcd that the keys are of: its own files stay where they are. `wal_dir`: where
@@ -64,58 +60,27 @@ pub fn restore_within(
 ) -> Result<Restored, MigrateError> {
     place.check_settings()?;
     within::check(&place.data_dir, wal_dir)?;
-    let mut content = Content::new(keys, revisions)?;
-    let (digest, restored) = content.look()?;
-    let mut again = Restored::default();
-    within::found(place, wal_dir, Ids::WithData { digest }, &mut content.commands(&mut again)?)?;
-    Ok(restored)
+    import(keys, revisions, |ids, commands| within::found(place, wal_dir, ids, commands))
 }
 
-/// What a store has, as the commands that bring it into another one: as often as they are asked for.
-pub(super) struct Content {
-    keys: Keys,
-    access: Vec<Command>,
+/// Has `found` make a member from the commands that bring what a store has, with ids that follow from all of them. Everything is
+/// read once before that, so what can't be taken over is known before anything is written.
+pub(super) fn import(
+    mut keys: Keys,
     revisions: Revisions,
-}
-
-impl Content {
-    pub fn new(keys: Keys, revisions: Revisions) -> Result<Self, MigrateError> {
-        let access = access(&keys.access)?;
-        Ok(Self { keys, access, revisions })
+    found: impl FnOnce(Ids, &mut Commands<'_>) -> Result<(), MigrateError>,
+) -> Result<Restored, MigrateError> {
+    let access = access(&keys.access)?;
+    let (mut digest, mut first) = (Sha256::new(), Imports::new(&mut keys, access.clone(), revisions)?);
+    for command in &mut first {
+        let (_, command) = command?;
+        digest.update((command.len() as u64).to_le_bytes());
+        digest.update(&command);
     }
-
-    /// Reads everything once: a digest of all commands, and what they bring. So what can't be taken over is known before
-    /// anything is written.
-    pub fn look(&mut self) -> Result<([u8; 32], Restored), MigrateError> {
-        let mut restored = Restored {
-            leases: self.keys.leases.len(),
-            users: self.keys.access.users.len(),
-            roles: self.keys.access.roles.len(),
-            asks: self.keys.access.enabled,
-            ..Restored::default()
-        };
-        let mut digest = Sha256::new();
-        for command in self.commands(&mut restored)? {
-            let (_, command) = command?;
-            digest.update((command.len() as u64).to_le_bytes());
-            digest.update(&command);
-        }
-        Ok((digest.finalize().into(), restored))
-    }
-
-    /// All of them, in order; `restored` counts along.
-    pub fn commands<'a>(&'a mut self, restored: &'a mut Restored) -> Result<Imports<'a>, MigrateError> {
-        self.keys.rewind()?;
-        Ok(Imports {
-            leases: self.keys.leases.clone(),
-            compacted: self.keys.compacted,
-            changes: Changes(&mut self.keys).peekable(),
-            revisions: self.revisions,
-            access: self.access.clone().into_iter(),
-            restored,
-            ended: false,
-        })
-    }
+    let (ids, restored) = (Ids::WithData { digest: digest.finalize().into() }, first.restored);
+    drop(first);
+    found(ids, &mut Imports::new(&mut keys, access, revisions)?)?;
+    Ok(restored)
 }
 
 struct Changes<'a>(&'a mut Keys);
@@ -163,13 +128,14 @@ fn access(access: &Access) -> Result<Vec<Command>, MigrateError> {
 }
 
 /// The commands that import everything: leases, changes, the end; then who may do what.
-pub(super) struct Imports<'a> {
+struct Imports<'a> {
     leases: Vec<(i64, i64)>,
     compacted: u64,
     changes: Peekable<Changes<'a>>,
     access: std::vec::IntoIter<Command>,
     revisions: Revisions,
-    restored: &'a mut Restored,
+    /// What the commands so far bring.
+    restored: Restored,
     ended: bool,
 }
 
@@ -186,7 +152,16 @@ impl Iterator for Imports<'_> {
     }
 }
 
-impl Imports<'_> {
+impl<'a> Imports<'a> {
+    fn new(keys: &'a mut Keys, access: Vec<Command>, revisions: Revisions) -> Result<Self, MigrateError> {
+        keys.rewind()?;
+        let (leases, compacted) = (keys.leases.clone(), keys.compacted);
+        let (users, roles, asks) = (keys.access.users.len(), keys.access.roles.len(), keys.access.enabled);
+        let restored = Restored { leases: leases.len(), users, roles, asks, ..Restored::default() };
+        let (changes, access) = (Changes(keys).peekable(), access.into_iter());
+        Ok(Self { leases, compacted, changes, access, revisions, restored, ended: false })
+    }
+
     fn command(&mut self) -> Result<Command, MigrateError> {
         if !self.leases.is_empty() {
             let rest = self.leases.len().saturating_sub(IMPORTED_PER_COMMAND_MAX);

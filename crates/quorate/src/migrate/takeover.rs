@@ -10,7 +10,7 @@ use quorate_migrate::etcd3::{self, Keys, Member};
 use super::commands::Prepared;
 use super::folders::{Holds, holds};
 use super::founding::{Ids, Place};
-use super::restore::{Content, Restored, Revisions};
+use super::restore::{Restored, Revisions, import};
 use super::within::{self, Beside};
 use super::{Form, MigrateError, now, read};
 use crate::plan::Plan;
@@ -176,13 +176,10 @@ fn copy(
     } else {
         None
     };
-    let mut content = Content::new(keys, Revisions::default())?;
-    let (digest, restored) = content.look()?;
-    let mut again = Restored::default();
-    let of_the_tree = tree.iter().flat_map(|tree| tree.commands().map(Ok));
-    let mut commands = content.commands(&mut again)?.chain(of_the_tree);
-    within::found(place, wal_dir, kept.unwrap_or(Ids::WithData { digest }), &mut commands)?;
-    Ok(restored)
+    import(keys, Revisions::default(), |ids, commands| {
+        let of_the_tree = tree.iter().flat_map(|tree| tree.commands().map(Ok));
+        within::found(place, wal_dir, kept.unwrap_or(ids), &mut commands.chain(of_the_tree))
+    })
 }
 
 /// Where the etcd's peers were told that it is; it need not be said at each start.

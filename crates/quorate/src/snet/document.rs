@@ -4,42 +4,27 @@
 //! field of a section that nobody reads is told as unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::time::Duration;
 
 use serde_json::Value;
+use strsim::levenshtein;
 
 use super::duration;
 
 /// A setting that can't be used: which, why, and what to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{field}: {reason}")]
 pub struct Problem {
     pub field: String,
     pub reason: String,
 }
 
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.field, self.reason)
-    }
-}
-
 /// All settings that can't be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
 pub struct SettingsError {
     pub problems: Vec<Problem>,
 }
-
-impl fmt::Display for SettingsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, problem) in self.problems.iter().enumerate() {
-            write!(f, "{}{problem}", if place == 0 { "" } else { "\n" })?;
-        }
-        Ok(())
-    }
-}
-
-impl std::error::Error for SettingsError {}
 
 /// What a reading has found out besides the settings.
 #[derive(Debug, Default)]
@@ -68,16 +53,11 @@ impl Findings {
 /// Some JSON, with all keys in lower case.
 pub(super) fn parse(what: &str, text: &str, findings: &mut Findings) -> BTreeMap<String, Value> {
     match serde_json::from_str::<Value>(text) {
-        Ok(Value::Object(map)) => lower(what, map, findings),
-        Ok(_) => {
-            findings.problem(what, "it is no JSON object: it has to begin with {");
-            BTreeMap::new()
-        }
-        Err(error) => {
-            findings.problem(what, format!("it is no JSON: {error}"));
-            BTreeMap::new()
-        }
+        Ok(Value::Object(map)) => return lower(what, map, findings),
+        Ok(_) => findings.problem(what, "it is no JSON object: it has to begin with {"),
+        Err(error) => findings.problem(what, format!("it is no JSON: {error}")),
     }
+    BTreeMap::new()
 }
 
 fn lower(
@@ -141,7 +121,7 @@ impl<'a> Section<'a> {
     }
 
     /// The field, from the environment if that has it.
-    pub fn take(&mut self, name: &str) -> Option<Value> {
+    fn take(&mut self, name: &str) -> Option<Value> {
         self.read.insert(name.to_owned());
         let path = self.name_of(name).to_uppercase();
         let variable = |path: &str| self.variables.get(&format!("SNET_{path}"));
@@ -151,88 +131,77 @@ impl<'a> Section<'a> {
         self.fields.get(name).filter(|value| !value.is_null()).cloned()
     }
 
+    /// The field as `convert` understands it; what that has against its value is noted.
+    fn field<T>(
+        &mut self,
+        name: &str,
+        findings: &mut Findings,
+        convert: impl FnOnce(&Value) -> Result<T, String>,
+    ) -> Option<T> {
+        let value = self.take(name)?;
+        convert(&value).map_err(|why| findings.problem(self.name_of(name), format!("{value} is {why}"))).ok()
+    }
+
     /// A text; the empty one counts as not given.
     pub fn text(&mut self, name: &str, findings: &mut Findings) -> Option<String> {
-        match self.take(name)? {
-            Value::String(text) => Some(text.trim().to_owned()).filter(|text| !text.is_empty()),
-            Value::Number(number) => Some(number.to_string()),
-            other => {
-                findings.problem(self.name_of(name), format!("{other} is no text: write it in quotes"));
-                None
-            }
-        }
+        let text = self.field(name, findings, |value| match value {
+            Value::String(text) => Ok(text.trim().to_owned()),
+            Value::Number(number) => Ok(number.to_string()),
+            _ => Err("no text: write it in quotes".to_owned()),
+        });
+        text.filter(|text| !text.is_empty())
     }
 
     pub fn flag(&mut self, name: &str, findings: &mut Findings) -> Option<bool> {
-        match self.take(name)? {
-            Value::Bool(flag) => Some(flag),
-            Value::String(text) if matches!(text.to_lowercase().as_str(), "true" | "t" | "1") => Some(true),
-            Value::String(text) if matches!(text.to_lowercase().as_str(), "false" | "f" | "0") => Some(false),
-            other => {
-                findings.problem(self.name_of(name), format!("{other} is neither true nor false"));
-                None
-            }
-        }
+        self.field(name, findings, |value| match value {
+            Value::Bool(flag) => Ok(*flag),
+            Value::String(text) if matches!(text.to_lowercase().as_str(), "true" | "t" | "1") => Ok(true),
+            Value::String(text) if matches!(text.to_lowercase().as_str(), "false" | "f" | "0") => Ok(false),
+            _ => Err("neither true nor false".to_owned()),
+        })
     }
 
     pub fn port(&mut self, name: &str, findings: &mut Findings) -> Option<u16> {
-        let value = self.take(name)?;
-        let port = match &value {
-            Value::Number(number) => number.as_u64().and_then(|port| u16::try_from(port).ok()),
-            Value::String(text) => text.trim().parse().ok(),
-            _ => None,
-        };
-        if port.is_none() {
-            findings
-                .problem(self.name_of(name), format!("{value} is no port: write a number from 0 to 65535"));
-        }
-        port
+        self.field(name, findings, |value| {
+            let number = value.as_u64().and_then(|port| u16::try_from(port).ok());
+            let port = number.or_else(|| value.as_str()?.trim().parse().ok());
+            port.ok_or_else(|| "no port: write a number from 0 to 65535".to_owned())
+        })
     }
 
     /// A length of time; zero counts as not given, as the daemon has it.
     pub fn duration(&mut self, name: &str, findings: &mut Findings) -> Option<Duration> {
-        let value = self.take(name)?;
-        let parsed = match &value {
-            Value::String(text) => duration::parse(text),
+        let duration = self.field(name, findings, |value| match value {
+            Value::String(text) => duration::parse(text).map_err(|why| format!("no length of time: {why}")),
             Value::Number(number) if number.as_u64() == Some(0) => Ok(Duration::ZERO),
-            _ => Err("a length of time is a text with a unit, such as \"5s\""),
-        };
-        match parsed {
-            Ok(duration) => Some(duration).filter(|duration| !duration.is_zero()),
-            Err(why) => {
-                findings.problem(self.name_of(name), format!("{value} is no length of time: {why}"));
-                None
-            }
-        }
+            _ => Err("no length of time: a length of time is a text with a unit, such as \"5s\"".to_owned()),
+        });
+        duration.filter(|duration| !duration.is_zero())
     }
 
     /// A list, or a text that stands for one; empty counts as not given.
     pub fn list(&mut self, name: &str, findings: &mut Findings) -> Option<Vec<String>> {
-        let value = self.take(name)?;
-        let items: Option<Vec<String>> = match &value {
-            Value::String(text) => {
-                let split = text.split(|c: char| c == ',' || c.is_whitespace());
-                Some(split.filter(|item| !item.is_empty()).map(str::to_owned).collect())
-            }
-            Value::Array(items) => {
-                items.iter().map(|item| item.as_str().map(|item| item.trim().to_owned())).collect()
-            }
-            _ => None,
-        };
-        if items.is_none() {
-            findings.problem(
-                self.name_of(name),
-                format!("{value} is no list of texts: write [\"...\", \"...\"]"),
-            );
-        }
+        let items = self.field(name, findings, |value| {
+            let items: Option<Vec<String>> = match value {
+                Value::String(text) => {
+                    let split = text.split(|c: char| c == ',' || c.is_whitespace());
+                    Some(split.filter(|item| !item.is_empty()).map(str::to_owned).collect())
+                }
+                Value::Array(items) => {
+                    items.iter().map(|item| Some(item.as_str()?.trim().to_owned())).collect()
+                }
+                _ => None,
+            };
+            items.ok_or_else(|| "no list of texts: write [\"...\", \"...\"]".to_owned())
+        });
         items.filter(|items| !items.is_empty())
     }
 
     /// Notes the fields that nobody has read; of the whole document those that `ours` says are meant for us.
     pub fn report_unknown(&self, findings: &mut Findings, ours: impl Fn(&str) -> bool) {
         for name in self.fields.keys().filter(|name| !self.read.contains(*name) && ours(name)) {
-            let known = self.read.iter().min_by_key(|known| distance(known, name));
-            let hint = known.filter(|known| distance(known, name) <= TYPO_LETTERS_MAX);
+            let known = self.read.iter().min_by_key(|known| levenshtein(known, name));
+            let hint = known.filter(|known| levenshtein(known, name) <= TYPO_LETTERS_MAX);
             let hint = hint.map(|known| format!("; is {known} meant?")).unwrap_or_default();
             findings
                 .notices
@@ -243,19 +212,3 @@ impl<'a> Section<'a> {
 
 /// Letters by which a misspelt name may differ.
 pub(super) const TYPO_LETTERS_MAX: usize = 2;
-
-/// How many letters have to be put in, taken out or changed to make one word the other.
-pub(super) fn distance(one: &str, other: &str) -> usize {
-    let other: Vec<char> = other.chars().collect();
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (line, letter) in one.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = line + 1;
-        for (column, wanted) in other.iter().enumerate() {
-            let changed = diagonal + usize::from(letter != *wanted);
-            diagonal = row[column + 1];
-            row[column + 1] = changed.min(diagonal + 1).min(row[column] + 1);
-        }
-    }
-    row[other.len()]
-}

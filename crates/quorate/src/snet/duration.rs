@@ -17,6 +17,22 @@ const NANOS: [(&str, f64); 8] = [
 /// What Go's type holds: 292 years.
 const NANOS_MAX: f64 = i64::MAX as f64;
 
+/// What numbers with their units come to, without a sign before them. `None`: it is something else.
+#[must_use]
+pub fn go_nanoseconds(mut rest: &str) -> Option<f64> {
+    let mut nanos = 0.0;
+    loop {
+        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);
+        let end = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
+        let (_, unit) = NANOS.iter().find(|(name, _)| *name == &after[..end])?;
+        nanos += number.parse::<f64>().ok()? * unit;
+        rest = &after[end..];
+        if rest.is_empty() {
+            return Some(nanos);
+        }
+    }
+}
+
 pub(super) fn parse(text: &str) -> Result<Duration, &'static str> {
     let text = text.trim();
     if text == "0" {
@@ -25,20 +41,7 @@ pub(super) fn parse(text: &str) -> Result<Duration, &'static str> {
     if text.starts_with('-') {
         return Err("it must not be negative");
     }
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
-    if rest.is_empty() {
-        return Err(FORM);
-    }
-    let mut nanos = 0.0;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or(FORM)?;
-        let number: f64 = rest[..digits].parse().map_err(|_| FORM)?;
-        rest = &rest[digits..];
-        let end = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
-        let (_, unit) = NANOS.iter().find(|(name, _)| *name == &rest[..end]).ok_or(FORM)?;
-        nanos += number * unit;
-        rest = &rest[end..];
-    }
+    let nanos = go_nanoseconds(text.strip_prefix('+').unwrap_or(text)).ok_or(FORM)?;
     if nanos > NANOS_MAX { Err("it is too long") } else { Ok(Duration::from_nanos(nanos.round() as u64)) }
 }
 

@@ -15,7 +15,7 @@
 
 mod client;
 mod document;
-mod duration;
+pub(crate) mod duration;
 mod embedded;
 mod endpoints;
 mod open;

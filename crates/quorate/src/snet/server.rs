@@ -6,6 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use quorate_tls::Settings as PortTls;
+use tracing::level_filters::LevelFilter;
 
 use super::document::{Findings, Section, SettingsError};
 use super::settings::TlsFiles;
@@ -41,8 +42,7 @@ impl FromStr for LogLevel {
 
 impl LogLevel {
     #[must_use]
-    pub fn filter(self) -> tracing::level_filters::LevelFilter {
-        use tracing::level_filters::LevelFilter;
+    pub fn filter(self) -> LevelFilter {
         match self {
             Self::Error => LevelFilter::ERROR,
             Self::Warn => LevelFilter::WARN,
@@ -156,8 +156,7 @@ impl ServerSettings {
 
     fn url(&self, port: u16) -> String {
         let host = self.host.trim_start_matches('[').trim_end_matches(']');
-        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-        format!("{}://{host}:{port}", self.scheme())
+        Url::Tcp { tls: self.tls, host: host.to_owned(), port }.to_string()
     }
 
     /// Checks the settings as they are now, also those that a program has changed: the error names each field that can't
@@ -171,6 +170,7 @@ impl ServerSettings {
 
     fn check(&self, findings: &mut Findings) {
         self.check_addresses(findings);
+        let field = |name: &str| format!("{SECTION}.{name}");
         let blanks = [
             ("id", self.id.trim().is_empty()),
             ("token", self.token.is_empty()),
@@ -178,16 +178,11 @@ impl ServerSettings {
             ("log_outputs", self.log_outputs.iter().all(|output| output.is_empty())),
         ];
         for (name, _) in blanks.iter().filter(|(_, blank)| *blank) {
-            findings.problem(
-                format!("{SECTION}.{name}"),
-                "it is empty: give it, or leave it out for its default",
-            );
+            findings.problem(field(name), "it is empty: give it, or leave it out for its default");
         }
         if self.startup_timeout.is_zero() {
-            findings.problem(
-                format!("{SECTION}.startup_timeout"),
-                "it is zero, and no server starts in no time: write one such as 1m",
-            );
+            let reason = "it is zero, and no server starts in no time: write one such as 1m";
+            findings.problem(field("startup_timeout"), reason);
         }
         if self.tls && self.enabled {
             let alone = self.cluster.as_deref().is_none_or(|cluster| !cluster.contains(','));
@@ -289,7 +284,6 @@ impl ServerSettings {
     }
 
     /// The member's settings.
-    #[must_use]
     pub fn config(&self) -> Config {
         let mut config = Config::new(&self.id)
             .data_dir(&self.data_dir)

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
+use strsim::levenshtein;
 
 use super::client::{self, ClientSettings};
-use super::document::{self, Findings, Section, SettingsError, TYPO_LETTERS_MAX, distance};
+use super::document::{self, Findings, Problem, Section, SettingsError, TYPO_LETTERS_MAX};
 use super::server::{self, ServerSettings};
 
 /// The group that a daemon belongs to, if its configuration does not say.
@@ -14,6 +15,7 @@ const GROUP_DEFAULT: &str = "default_group";
 
 /// Where settings come from.
 #[derive(Clone, Debug, Default)]
+#[must_use]
 pub struct Sources {
     json: String,
     variables: BTreeMap<String, String>,
@@ -22,7 +24,6 @@ pub struct Sources {
 
 impl Sources {
     /// The text of the daemon's configuration file.
-    #[must_use]
     pub fn json(text: impl Into<String>) -> Self {
         Self { json: text.into(), ..Self::default() }
     }
@@ -30,16 +31,13 @@ impl Sources {
     /// The daemon's configuration file.
     pub fn file(path: &Path) -> Result<Self, SettingsError> {
         std::fs::read_to_string(path).map(Self::json).map_err(|error| {
-            let mut findings = Findings::default();
-            findings
-                .problem(path.display().to_string(), format!("cannot read the configuration file: {error}"));
-            SettingsError { problems: findings.problems }
+            let reason = format!("cannot read the configuration file: {error}");
+            SettingsError { problems: vec![Problem { field: path.display().to_string(), reason }] }
         })
     }
 
     /// The environment: variables whose names begin with `SNET_` beat the file. `SNET_PAYMENT_CHANNEL_STORAGE_TYPE`, and
     /// `SNET_PAYMENT_CHANNEL_STORAGE_SERVER_ID` for a field of a section (a point before the field will do too).
-    #[must_use]
     pub fn variables(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Self {
         let ours = variables.into_iter().map(|(name, text)| (name.to_uppercase(), text));
         self.variables = ours.filter(|(name, _)| name.starts_with("SNET_")).collect();
@@ -47,10 +45,8 @@ impl Sources {
     }
 
     /// The organization's metadata, as JSON.
-    #[must_use]
-    pub fn metadata(mut self, text: impl Into<String>) -> Self {
-        self.metadata = Some(text.into());
-        self
+    pub fn metadata(self, text: impl Into<String>) -> Self {
+        Self { metadata: Some(text.into()), ..self }
     }
 }
 
@@ -92,7 +88,6 @@ impl TlsFiles {
                 format!("{field} has https:// endpoints: name the CA file that their certificates lead to");
             findings.problem(CA, reason);
         }
-        self.check_pair(findings);
         self.check_files(findings);
     }
 
@@ -108,11 +103,10 @@ impl TlsFiles {
                 format!("{WHY}, and other members: name the CA file that their certificates lead to");
             findings.problem(CA, reason);
         }
-        self.check_pair(findings);
         self.check_files(findings);
     }
 
-    fn check_pair(&self, findings: &mut Findings) {
+    fn check_files(&self, findings: &mut Findings) {
         match (&self.cert, &self.key) {
             (Some(_), None) => findings.problem(KEY, format!("{CERT} is given, so its key is needed too")),
             (None, Some(_)) => {
@@ -120,9 +114,6 @@ impl TlsFiles {
             }
             _ => {}
         }
-    }
-
-    fn check_files(&self, findings: &mut Findings) {
         for (field, path) in [(CERT, &self.cert), (KEY, &self.key), (CA, &self.ca)] {
             let Some(path) = path else { continue };
             if let Err(error) = std::fs::File::open(path)
@@ -173,18 +164,12 @@ impl Settings {
         let server = server::read(&mut server, there, &tls, &mut findings);
         root.report_unknown(&mut findings, is_meant_for_storage);
         report_unknown_variables(&sources.variables, &mut findings);
-        let (metadata_kind, metadata_client) = match &sources.metadata {
-            Some(text) => metadata(text, &group, &mut findings),
-            None => (None, client::Said::default()),
-        };
+        let of_group = sources.metadata.as_ref().and_then(|text| metadata(text, &group, &mut findings));
+        let (metadata_kind, metadata_client) = of_group.unwrap_or_default();
         let client = client::merge(client, metadata_client, &tls, &mut findings);
         let storage = storage_kind(enabled, kind.or(metadata_kind), &mut findings);
-        let Findings { problems, notices } = findings;
-        if problems.is_empty() {
-            Ok(Self { storage, client, server, notices })
-        } else {
-            Err(SettingsError { problems })
-        }
+        let notices = std::mem::take(&mut findings.notices);
+        findings.problems().map(|()| Self { storage, client, server, notices })
     }
 }
 
@@ -214,11 +199,12 @@ fn is_meant_for_storage(name: &str) -> bool {
         KEY,
         CA,
     ];
-    name.starts_with("payment_channel_") || OURS.iter().any(|ours| distance(ours, name) <= TYPO_LETTERS_MAX)
+    name.starts_with("payment_channel_")
+        || OURS.iter().any(|ours| levenshtein(ours, name) <= TYPO_LETTERS_MAX)
 }
 
 fn report_unknown_variables(variables: &BTreeMap<String, String>, findings: &mut Findings) {
-    const FIELDS: [&str; 19] = [
+    const FIELDS: [&str; 18] = [
         "TYPE",
         "CLIENT.CONNECTION_TIMEOUT",
         "CLIENT.REQUEST_TIMEOUT",
@@ -237,32 +223,29 @@ fn report_unknown_variables(variables: &BTreeMap<String, String>, findings: &mut
         "SERVER.LOG_LEVEL",
         "SERVER.LOG_OUTPUTS",
         "SERVER.ENABLED",
-        "SERVER",
     ];
     for name in variables.keys() {
         let Some(field) = name.strip_prefix("SNET_PAYMENT_CHANNEL_STORAGE_") else { continue };
-        let known = FIELDS.iter().any(|known| *known == field || known.replace('.', "_") == field);
-        if !known || field == "SERVER" {
+        if !FIELDS.iter().any(|known| *known == field || known.replace('.', "_") == field) {
             findings.notices.push(format!("the variable {name} is not known and has no effect"));
         }
     }
 }
 
 /// What the organization's metadata says for a group.
-fn metadata(text: &str, group: &str, findings: &mut Findings) -> (Option<String>, client::Said) {
+fn metadata(text: &str, group: &str, findings: &mut Findings) -> Option<(Option<String>, client::Said)> {
     const WHAT: &str = "the organization metadata";
-    let nothing = (None, client::Said::default());
     let problems = findings.problems.len();
     let document = document::parse(WHAT, text, findings);
     if findings.problems.len() > problems {
-        return nothing;
+        return None;
     }
     let groups = match document.get("groups") {
         Some(Value::Array(groups)) => groups.as_slice(),
         None => &[],
         Some(_) => {
             findings.problem(WHAT, "groups is no list");
-            return nothing;
+            return None;
         }
     };
     let named = |found: &&Value| found.get("group_name").and_then(Value::as_str) == Some(group);
@@ -271,7 +254,7 @@ fn metadata(text: &str, group: &str, findings: &mut Findings) -> (Option<String>
             "group name {group} in config is invalid, there was no group found with this name in the metadata"
         );
         findings.problem("daemon_group_name", reason);
-        return nothing;
+        return None;
     };
     let path = format!("{WHAT}, groups[{group}]");
     let fields = found.iter().map(|(key, value)| (key.to_lowercase(), value.clone())).collect();
@@ -279,5 +262,5 @@ fn metadata(text: &str, group: &str, findings: &mut Findings) -> (Option<String>
     let (mut payment, _) = found.section("payment", findings);
     let kind = payment.text("payment_channel_storage_type", findings);
     let (mut client, _) = payment.section("payment_channel_storage_client", findings);
-    (kind, client::read(&mut client, findings))
+    Some((kind, client::read(&mut client, findings)))
 }

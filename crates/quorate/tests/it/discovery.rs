@@ -65,7 +65,7 @@ async fn members_register_with_a_running_cluster() {
     b.ready().await.expect("ready");
     assert_eq!(names(&a).await, ["a", "b"]);
     // One that was stopped before it founded finds its place again; a third has none.
-    discovery.complete(member("a", &one)).await.expect("registered already");
+    let _ = discovery.complete(member("a", &one)).await.expect("registered already");
     let late = discovery.complete(member("c", &free_url())).await.expect_err("two have registered");
     assert!(matches!(late, DiscoveryError::Full { size: 2 }), "{late}");
     a.shutdown().await;
@@ -86,7 +86,7 @@ async fn members_register_in_a_directory_of_the_v2_api() {
     let (a, b) = tokio::join!(discovery.complete(member("a", &one)), discovery.complete(member("b", &two)));
     let (a, b) = (a.expect("found").check(), b.expect("found").check());
     assert!(a.is_ok() && b.is_ok(), "{a:?} {b:?}");
-    discovery.complete(member("a", &one)).await.expect("registered already");
+    let _ = discovery.complete(member("a", &one)).await.expect("registered already");
     let late = discovery.complete(member("c", &free_url())).await.expect_err("two have registered");
     assert!(matches!(late, DiscoveryError::Full { size: 2 }), "{late}");
     running.shutdown().await;
