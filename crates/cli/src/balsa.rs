@@ -10,9 +10,8 @@ use quorate_settings::balsa::Environment;
 use tracing::{error, info};
 
 use crate::logging::{self, Format};
-use crate::memory;
 use crate::print;
-use crate::process::{self, StopSignals};
+use crate::process;
 use crate::version;
 
 pub const USAGE: &str = "\
@@ -81,13 +80,10 @@ pub fn main(arguments: &[String]) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match run(&environment) {
-        Ok(status) => status,
-        Err(error) => {
-            eprintln!("quorate balsa: {}", print::causes(&error));
-            ExitCode::FAILURE
-        }
-    }
+    run(&environment).unwrap_or_else(|error| {
+        eprintln!("quorate balsa: {}", print::causes(&error));
+        ExitCode::FAILURE
+    })
 }
 
 /// The terminal that the process was started on. A line that can't be written must not stop the node.
@@ -105,10 +101,7 @@ impl Sink for Terminal {
 
 fn run(environment: &Environment) -> anyhow::Result<ExitCode> {
     logging::install(&logging::on_stderr(environment.log_level, Format::Console))?;
-    process::raise_open_files();
-    memory::give_back();
-    process::runtime()?.block_on(async {
-        let mut signals = StopSignals::install()?;
+    process::serve(async |signals| {
         let mut settings = environment.settings.clone();
         settings.traces = quorate_settings::traces::from_environment().map_err(anyhow::Error::msg)?;
         // It may ask other nodes to admit it, for a while; a signal ends that.

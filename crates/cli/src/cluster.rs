@@ -7,7 +7,7 @@ use clap::{Parser, Subcommand};
 use quorate::client::{Client, Member, StatusResponse};
 use serde_json::{Value, json};
 
-use crate::ctl::{self, Connection, Form, Output, Printer, Table, environment};
+use crate::ctl::{self, Connection, Form, Output, Printer, environment};
 use crate::process;
 
 /// Look at a cluster as a whole.
@@ -43,13 +43,9 @@ fn run(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     process::runtime()?.block_on(async {
         let client = settings.client()?;
         let members = client.member_list_local().await?.members;
-        let ask = |member: Member| {
-            let (client, patience) = (client.clone(), settings.dial_timeout);
-            async move {
-                let status =
-                    tokio::time::timeout(patience, status(&client, &member)).await.ok().and_then(Result::ok);
-                Row { member, status }
-            }
+        let ask = async |member: Member| {
+            let status = tokio::time::timeout(settings.dial_timeout, status(&client, &member)).await;
+            Row { member, status: status.ok().and_then(Result::ok) }
         };
         let mut rows = ctl::each(members, ask).await;
         rows.sort_by(|one, other| one.member.name.cmp(&other.member.name));
@@ -124,18 +120,12 @@ fn print(rows: &[Row], out: &mut Printer) -> anyhow::Result<()> {
         let members: Vec<Value> = rows.iter().map(|row| to_json(row, leads(row))).collect();
         return out.json(&json!({ "members": members }));
     }
-    let mut table = Table::new(&["NAME", "HOST", "CLIENTPORT", "PEERPORT", "STATE", "LEADER"]);
-    for row in rows {
-        table.row([
-            row.member.name.clone(),
-            row.host(),
-            ports(&row.member.client_ur_ls),
-            ports(&row.member.peer_ur_ls),
-            row.state().to_owned(),
-            if leads(row) { "True" } else { "False" }.to_owned(),
-        ]);
-    }
-    out.table(&table)
+    let cells = |row: &Row| {
+        let (clients, peers) = (ports(&row.member.client_ur_ls), ports(&row.member.peer_ur_ls));
+        let leads = if leads(row) { "True" } else { "False" };
+        [row.member.name.clone(), row.host(), clients, peers, row.state().to_owned(), leads.to_owned()]
+    };
+    out.rows(["NAME", "HOST", "CLIENTPORT", "PEERPORT", "STATE", "LEADER"], rows.iter().map(cells))
 }
 
 fn to_json(row: &Row, leads: bool) -> Value {

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use clap::{Arg, ArgAction, Command, CommandFactory, Parser, ValueEnum};
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use clap::{Arg, ArgAction, Command, CommandFactory, Parser};
 use clap_complete::Shell;
 
 use crate::{backup, balsa, cluster, colonies, ctl, dev, doctor, gateway, migrate, restore};
@@ -23,14 +24,8 @@ const ABOUT: &str = "A replicated store that speaks the protocols of the systems
     fish: quorate completions fish > ~/.config/fish/completions/quorate.fish"
 )]
 pub struct Completions {
-    shell: ShellName,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum ShellName {
-    Bash,
-    Zsh,
-    Fish,
+    #[arg(value_parser = PossibleValuesParser::new(["bash", "zsh", "fish"]).try_map(|name| name.parse::<Shell>()))]
+    shell: Shell,
 }
 
 /// Print the manual page of a command, or write those of all commands.
@@ -48,11 +43,6 @@ pub struct Man {
 /// Runs `quorate completions`.
 pub fn completions(arguments: &[String]) -> ExitCode {
     ctl::command("quorate completions", arguments, |Completions { shell }| {
-        let shell = match shell {
-            ShellName::Bash => Shell::Bash,
-            ShellName::Zsh => Shell::Zsh,
-            ShellName::Fish => Shell::Fish,
-        };
         let mut script = Vec::new();
         clap_complete::generate(shell, &mut tree(), "quorate", &mut script);
         ctl::write(&script).map(|()| ExitCode::SUCCESS)
@@ -142,11 +132,8 @@ fn text(name: &'static str, placeholder: &'static str, help: &'static str) -> Ar
 
 fn server() -> Command {
     let flags = flags::all().map(|flag| {
-        let arg = Arg::new(flag.name)
-            .long(flag.name)
-            .help(flags::text_of(flag))
-            .help_heading(flag.group.title())
-            .required(false);
+        let arg =
+            Arg::new(flag.name).long(flag.name).help(flags::text_of(flag)).help_heading(flag.group.title());
         let arg = match flag.kind {
             Kind::Bool => arg.action(ArgAction::SetTrue),
             Kind::Choice(choices) => arg.value_parser(choices.to_vec()),

@@ -14,9 +14,8 @@ use tracing::level_filters::LevelFilter;
 
 use crate::colonies::Trial;
 use crate::logging::{self, Format};
-use crate::memory;
 use crate::print;
-use crate::process::{self, StopSignals};
+use crate::process;
 
 pub const USAGE: &str = "\
 Run a cluster of three members in this process. Started again, it finds its data again.
@@ -83,13 +82,10 @@ pub fn main(arguments: &[String]) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    match run(&options) {
-        Ok(status) => status,
-        Err(error) => {
-            eprintln!("quorate dev: {}", print::causes(&error));
-            ExitCode::FAILURE
-        }
-    }
+    run(&options).unwrap_or_else(|error| {
+        eprintln!("quorate dev: {}", print::causes(&error));
+        ExitCode::FAILURE
+    })
 }
 
 impl Options {
@@ -100,19 +96,16 @@ impl Options {
         while let Some(argument) = rest.next() {
             let body = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'));
             let body = body.ok_or_else(|| format!("{argument:?} is not a valid flag"))?;
-            let (name, inline) = match body.split_once('=') {
-                Some((name, value)) => (name, Some(value.to_owned())),
-                None => (body, None),
-            };
+            let (name, inline) =
+                body.split_once('=').map_or((body, None), |(name, value)| (name, Some(value)));
             if !matches!(name, "data-dir" | "port-base" | "log-level") {
                 return Err(format!("flag provided but not defined: -{name}"));
             }
-            let value = inline
-                .or_else(|| rest.next().cloned())
-                .ok_or_else(|| format!("flag needs an argument: -{name}"))?;
+            let value = inline.or_else(|| rest.next().map(String::as_str));
+            let value = value.ok_or_else(|| format!("flag needs an argument: -{name}"))?;
             match name {
                 "data-dir" => options.data_dir = value.into(),
-                "port-base" => options.port_base = port_base(&value)?,
+                "port-base" => options.port_base = port_base(value)?,
                 _ => {
                     options.level = value
                         .parse()
@@ -140,17 +133,13 @@ fn run(options: &Options) -> anyhow::Result<ExitCode> {
         format!("cannot create {}; choose another folder with --data-dir", options.data_dir.display())
     })?;
     let trial = Trial::open(&options.data_dir, table[0].colonies)?;
-    process::raise_open_files();
-    memory::give_back();
-    process::runtime()?.block_on(async {
-        let mut signals = StopSignals::install()?;
+    process::serve(async |signals| {
         let mut servers = Vec::new();
         for config in configs(options, &table) {
             let name = config.name().to_owned();
             let config =
                 config.traces(quorate_settings::traces::from_environment().map_err(anyhow::Error::msg)?);
-            let server = Server::start(config).with_context(|| format!("cannot start {name}"))?;
-            servers.push(server);
+            servers.push(Server::start(config).with_context(|| format!("cannot start {name}"))?);
         }
         let ready = async {
             for server in &servers {
@@ -181,36 +170,38 @@ fn run(options: &Options) -> anyhow::Result<ExitCode> {
 }
 
 fn configs(options: &Options, table: &[Ports]) -> Vec<Config> {
-    let name = |number: usize| format!("m{}", number + 1);
-    let founders: Vec<String> = table
-        .iter()
-        .enumerate()
-        .map(|(number, ports)| format!("{}=http://127.0.0.1:{}", name(number), ports.peer))
-        .collect();
-    table
-        .iter()
-        .enumerate()
-        .map(|(number, ports)| {
-            Config::new(name(number))
-                .data_dir(options.data_dir.join(name(number)))
-                .listen_client_urls([format!("http://127.0.0.1:{}", ports.client)])
-                .listen_peer_urls([format!("http://127.0.0.1:{}", ports.peer)])
-                .initial_cluster(founders.join(","))
-                .initial_cluster_token("quorate-dev")
-                .balsa("balsa/")
-                .face_port(etcd2::port_beside(&name(number), [format!("http://127.0.0.1:{}", ports.etcd2)]))
-                .face_port(colonies_port(table, ports))
-                .face_port(eventstore_port(table, ports))
-                .console(ports.console.to_string())
-                // Nodes of balsa may be joined to it.
-                .admits(Admits::Named)
-        })
-        .collect()
+    let founder = |(number, ports): (usize, &Ports)| format!("{}={}", name(number), url(ports.peer));
+    let founders = table.iter().enumerate().map(founder).collect::<Vec<_>>().join(",");
+    let config = |(number, ports): (usize, &Ports)| {
+        Config::new(name(number))
+            .data_dir(options.data_dir.join(name(number)))
+            .listen_client_urls([url(ports.client)])
+            .listen_peer_urls([url(ports.peer)])
+            .initial_cluster(&founders)
+            .initial_cluster_token("quorate-dev")
+            .balsa("balsa/")
+            .face_port(etcd2::port_beside(&name(number), [url(ports.etcd2)]))
+            .face_port(colonies_port(table, ports))
+            .face_port(eventstore_port(table, ports))
+            .console(ports.console.to_string())
+            // Nodes of balsa may be joined to it.
+            .admits(Admits::Named)
+    };
+    table.iter().enumerate().map(config).collect()
+}
+
+/// The name of member `number`, counted from 0.
+fn name(number: usize) -> String {
+    format!("m{}", number + 1)
+}
+
+fn url(port: u16) -> String {
+    format!("http://127.0.0.1:{port}")
 }
 
 fn colonies_port(table: &[Ports], own: &Ports) -> FacePort {
     let server = |(number, ports): (usize, &Ports)| colonies::ServerPorts {
-        name: format!("m{}", number + 1),
+        name: name(number),
         host: "127.0.0.1".to_owned(),
         api: ports.colonies,
         peer: ports.peer,
@@ -226,16 +217,12 @@ fn colonies_port(table: &[Ports], own: &Ports) -> FacePort {
 
 fn eventstore_port(table: &[Ports], own: &Ports) -> FacePort {
     let node = |(number, ports): (usize, &Ports)| eventstore::Node {
-        name: format!("m{}", number + 1),
+        name: name(number),
         host: "127.0.0.1".to_owned(),
         port: ports.eventstore,
     };
     let nodes = table.iter().enumerate().map(node).collect();
-    eventstore::port(
-        [format!("http://127.0.0.1:{}", own.eventstore)],
-        nodes,
-        Some(eventstore::Projections::by_this_program()),
-    )
+    eventstore::port([url(own.eventstore)], nodes, Some(eventstore::Projections::by_this_program()))
 }
 
 /// Says at once which port is taken and which flag helps, instead of failing halfway.
@@ -270,16 +257,10 @@ fn welcome(options: &Options, table: &[Ports], trial: &Trial) -> String {
          Event Store\n",
     );
     for (number, ports) in table.iter().enumerate() {
-        let _ = writeln!(
-            text,
-            "  m{:<8} {:<24} {:<17} {:<24} {:<24} http://127.0.0.1:{}",
-            number + 1,
-            format!("http://127.0.0.1:{}", ports.client),
-            format!("127.0.0.1:{}", ports.peer),
-            format!("http://127.0.0.1:{}", ports.etcd2),
-            format!("http://127.0.0.1:{}", ports.colonies),
-            ports.eventstore
-        );
+        let [client, etcd2, colonies, events] =
+            [ports.client, ports.etcd2, ports.colonies, ports.eventstore].map(url);
+        let (name, peer) = (name(number), format!("127.0.0.1:{}", ports.peer));
+        let _ = writeln!(text, "  {name:<9} {client:<24} {peer:<17} {etcd2:<24} {colonies:<24} {events}");
     }
     let _ = write!(text, "\nConsole: http://127.0.0.1:{}/", table[0].console);
     let _ = write!(text, "\nData: {}\nTry, one line for each:\n", options.data_dir.display());

@@ -6,12 +6,11 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use quorate::Server;
 use quorate::etcd2::{self, Config, wipe};
+use quorate_settings::Notice;
 use quorate_settings::etcd2::{SYSTEM_FILE, Values, log, machine, page};
-use quorate_settings::{Notice, Severity};
 use tracing::{error, info, warn};
 
 use crate::logging;
-use crate::memory;
 use crate::print;
 use crate::process::{self, StopSignals};
 
@@ -39,13 +38,10 @@ pub fn main(arguments: &[String], chosen: Option<Notice>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match run(&values, &config, chosen) {
-        Ok(status) => status,
-        Err(error) => {
-            error!("the machine stops: {}", print::causes(&error));
-            ExitCode::FAILURE
-        }
-    }
+    run(&values, &config, chosen).unwrap_or_else(|error| {
+        error!("the machine stops: {}", print::causes(&error));
+        ExitCode::FAILURE
+    })
 }
 
 fn run(values: &Values, config: &Config, chosen: Option<Notice>) -> anyhow::Result<ExitCode> {
@@ -53,25 +49,15 @@ fn run(values: &Values, config: &Config, chosen: Option<Notice>) -> anyhow::Resu
         eprintln!("quorate etcd2: {error}");
         return Ok(ExitCode::FAILURE);
     }
-    for notice in chosen.iter().chain(values.notices()) {
-        match notice.severity {
-            Severity::Info => info!("{}", notice.text),
-            Severity::Warning => warn!("{}", notice.text),
-        }
-    }
+    logging::tell(chosen.iter().chain(values.notices()));
     let traces = quorate_settings::traces::from_environment().map_err(anyhow::Error::msg)?;
     if values.bool("f") || values.bool("force") {
         warn!("starting afresh, as asked: what {} holds is removed", config.data_dir.display());
         wipe(&config.data_dir)?;
     }
-    process::raise_open_files();
-    memory::give_back();
-    process::runtime()?.block_on(async {
-        let mut signals = StopSignals::install()?;
-        let starting = {
-            let config = Config { traces, ..config.clone() };
-            tokio::task::spawn_blocking(move || etcd2::start(&config))
-        };
+    process::serve(async |signals| {
+        let machine = Config { traces, ..config.clone() };
+        let starting = tokio::task::spawn_blocking(move || etcd2::start(&machine));
         let server = tokio::select! {
             started = starting => started.context("starting the machine")??,
             signal = signals.next() => {
@@ -88,22 +74,21 @@ fn run(values: &Values, config: &Config, chosen: Option<Notice>) -> anyhow::Resu
             clients = ?server.client_addrs(),
             "machine started"
         );
-        serve(server, &mut signals).await
+        serve(server, signals).await
     })
 }
 
 async fn serve(server: Server, signals: &mut StopSignals) -> anyhow::Result<ExitCode> {
+    let running = async {
+        if let Err(stopped) = server.ready().await {
+            return stopped;
+        }
+        info!("ready to serve client requests");
+        process::notify_ready();
+        server.stopped().await
+    };
     let stopped = tokio::select! {
-        stopped = async {
-            match server.ready().await {
-                Ok(()) => {
-                    info!("ready to serve client requests");
-                    process::notify_ready();
-                    server.stopped().await
-                }
-                Err(stopped) => stopped,
-            }
-        } => stopped,
+        stopped = running => stopped,
         signal = signals.next() => {
             info!("received {signal}; stopping");
             let status = signals.stop_with(server.shutdown()).await;

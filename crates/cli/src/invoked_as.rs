@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use quorate::etcd2::Marker;
 
 use quorate_settings::etcd2::{host_name, table};
-use quorate_settings::{Notice, Severity, server as flags};
+use quorate_settings::{Notice, server as flags};
 
 /// A command chosen by the program's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,27 +20,19 @@ pub struct Chosen {
     pub notice: Notice,
 }
 
-/// Whether the binary is called by the name of etcd's server.
-pub fn is_etcd(program: Option<&OsStr>) -> bool {
-    program.map(Path::new).and_then(Path::file_name) == Some(OsStr::new("etcd"))
-}
-
 /// The command that `program` stands for; `None` for a name that stands for nothing, such as `quorate`.
 pub fn chosen(
     program: Option<&OsStr>,
     arguments: &[String],
     variables: &BTreeMap<String, String>,
 ) -> Option<Chosen> {
-    let name = Path::new(program?).file_name()?.to_str()?;
-    let (command, why) = match name {
-        "etcd" => which_etcd(arguments, variables),
-        _ => return None,
-    };
+    let name = Path::new(program?).file_name()?.to_str().filter(|name| *name == "etcd")?;
+    let (command, why) = which_etcd(arguments, variables);
     let text = format!(
         "called as '{name}': running 'quorate {command}', because {why}. To choose yourself, call 'quorate server' \
          (etcd 3) or 'quorate etcd2' (etcd 0.4)"
     );
-    Some(Chosen { command, notice: Notice { severity: Severity::Info, text } })
+    Some(Chosen { command, notice: Notice::info(text) })
 }
 
 fn which_etcd(arguments: &[String], variables: &BTreeMap<String, String>) -> (&'static str, String) {
@@ -49,8 +41,7 @@ fn which_etcd(arguments: &[String], variables: &BTreeMap<String, String>) -> (&'
             return (command, format!("the data folder {} is of it", folder.display()));
         }
     }
-    let of_0_4 = names(arguments).find(|name| table::is_of_0_4_alone(name));
-    if let Some(name) = of_0_4 {
+    if let Some((name, _)) = named(arguments).find(|(name, _)| table::is_of_0_4_alone(name)) {
         return ("etcd2", format!("-{name} is a flag of etcd 0.4 alone"));
     }
     if let Some(variable) = variables.keys().find(|variable| is_variable_of_0_4_alone(variable)) {
@@ -70,13 +61,13 @@ fn command_of(folder: &Path) -> Option<&'static str> {
     }
 }
 
-/// The flags that are named, without their values.
-fn names(arguments: &[String]) -> impl Iterator<Item = &str> {
-    arguments
-        .iter()
-        .filter_map(|argument| argument.strip_prefix('-'))
-        .map(|body| body.strip_prefix('-').unwrap_or(body))
-        .map(|body| body.split_once('=').map_or(body, |(name, _)| name))
+/// The flags that are named, each with what is its value if it takes one.
+fn named(arguments: &[String]) -> impl Iterator<Item = (&str, Option<&str>)> {
+    arguments.iter().enumerate().filter_map(|(place, argument)| {
+        let body = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'))?;
+        let next = arguments.get(place + 1).map(String::as_str);
+        Some(body.split_once('=').map_or((body, next), |(name, value)| (name, Some(value))))
+    })
 }
 
 fn is_variable_of_0_4_alone(variable: &str) -> bool {
@@ -87,31 +78,18 @@ fn is_variable_of_0_4_alone(variable: &str) -> bool {
 /// Where the data may be: where it is said, or else in the folder that either etcd takes by itself.
 fn data_folders(arguments: &[String], variables: &BTreeMap<String, String>) -> Vec<PathBuf> {
     let given = |names: [&str; 2], variable: &str| {
-        value(arguments, &names).or_else(|| variables.get(variable).cloned()).filter(|text| !text.is_empty())
+        let last =
+            named(arguments).filter(|(name, _)| names.contains(name)).last().and_then(|(_, value)| value);
+        last.or(variables.get(variable).map(String::as_str)).filter(|text| !text.is_empty())
     };
     if let Some(folder) = given(["data-dir", "d"], "ETCD_DATA_DIR") {
         return vec![folder.into()];
     }
     let own = |name: &str| PathBuf::from(format!("{name}.etcd"));
     match given(["name", "n"], "ETCD_NAME") {
-        Some(name) => vec![own(&name)],
+        Some(name) => vec![own(name)],
         None => std::iter::once("default".to_owned()).chain(host_name()).map(|name| own(&name)).collect(),
     }
-}
-
-/// The last value that one of these flags is given.
-fn value(arguments: &[String], names: &[&str]) -> Option<String> {
-    let mut found = None;
-    for (place, argument) in arguments.iter().enumerate() {
-        let Some(body) = argument.strip_prefix('-') else { continue };
-        let body = body.strip_prefix('-').unwrap_or(body);
-        match body.split_once('=') {
-            Some((name, value)) if names.contains(&name) => found = Some(value.to_owned()),
-            None if names.contains(&body) => found = arguments.get(place + 1).cloned(),
-            _ => {}
-        }
-    }
-    found
 }
 
 #[cfg(test)]

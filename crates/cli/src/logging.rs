@@ -1,6 +1,7 @@
 //! The process's log. This is the only place that installs one for the whole process; libraries only emit events.
 
 pub use quorate::logging::{Format, Settings};
+use quorate_settings::{Notice, Severity};
 use tracing::level_filters::LevelFilter;
 
 /// Installs the process's log.
@@ -12,4 +13,14 @@ pub fn install(settings: &Settings) -> anyhow::Result<()> {
 /// A log on standard error alone.
 pub fn on_stderr(level: LevelFilter, format: Format) -> Settings {
     Settings { level, format, outputs: vec!["stderr".to_owned()], rotation: None }
+}
+
+/// Logs what was to be said about the settings.
+pub fn tell<'a>(notices: impl IntoIterator<Item = &'a Notice>) {
+    for Notice { severity, text } in notices {
+        match severity {
+            Severity::Info => tracing::info!("{text}"),
+            Severity::Warning => tracing::warn!("{text}"),
+        }
+    }
 }

@@ -32,7 +32,7 @@ mod server;
 mod snet;
 mod version;
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -70,8 +70,7 @@ fn main() -> ExitCode {
     resolver::load_no_modules();
     let mut arguments = std::env::args_os();
     let program = arguments.next();
-    let mut arguments = arguments.map(|argument| argument.into_string());
-    let arguments: Vec<String> = match arguments.by_ref().collect() {
+    let arguments: Vec<String> = match arguments.map(OsString::into_string).collect() {
         Ok(arguments) => arguments,
         Err(bad) => return misused(&format!("the argument {bad:?} is not valid UTF-8")),
     };
@@ -83,14 +82,11 @@ fn main() -> ExitCode {
         Some("balsa") => return balsa::main(&arguments),
         Some("colonies") => return colonies::main(&arguments),
         Some(name) if eventstore::NAMES.contains(&name) => return eventstore::main(&arguments),
+        // The commands of etcd that run no member.
+        Some("etcd") if matches!(arguments.first().map(String::as_str), Some("gateway" | "grpc-proxy")) => {
+            return run(&arguments[0], &arguments[1..]);
+        }
         _ => {}
-    }
-    // The commands of etcd that run no member.
-    if let [command, rest @ ..] = &arguments[..]
-        && matches!(command.as_str(), "gateway" | "grpc-proxy")
-        && invoked_as::is_etcd(program.as_deref())
-    {
-        return run(command, rest);
     }
     if let Some(chosen) = invoked_as::chosen(program.as_deref(), &arguments, &process::variables().collect())
     {
@@ -99,12 +95,9 @@ fn main() -> ExitCode {
             _ => server::main(&arguments, Some(chosen.notice)),
         };
     }
-    let (command, rest) = match arguments.split_first() {
-        Some((command, rest)) => (command.as_str(), rest),
-        None => {
-            eprint!("{USAGE}");
-            return ExitCode::from(2);
-        }
+    let Some((command, rest)) = arguments.split_first() else {
+        eprint!("{USAGE}");
+        return ExitCode::from(2);
     };
     run(command, rest)
 }
@@ -120,7 +113,10 @@ fn run(command: &str, rest: &[String]) -> ExitCode {
         "ctl" => ctl::main(rest),
         "doctor" => doctor::main(rest),
         "gateway" => gateway::main(rest),
-        "grpc-proxy" => no_grpc_proxy(),
+        "grpc-proxy" => {
+            eprintln!("quorate: {}", gateway::NO_GRPC_PROXY);
+            ExitCode::FAILURE
+        }
         "cluster" => cluster::main(rest),
         "migrate" => migrate::main(rest),
         "backup" => backup::main(rest),
@@ -131,11 +127,6 @@ fn run(command: &str, rest: &[String]) -> ExitCode {
         "help" | "--help" | "-help" | "-h" => help(rest),
         other => misused(&format!("{other:?} is no command of quorate")),
     }
-}
-
-fn no_grpc_proxy() -> ExitCode {
-    eprintln!("quorate: {}", gateway::NO_GRPC_PROXY);
-    ExitCode::FAILURE
 }
 
 fn help(topics: &[String]) -> ExitCode {
@@ -149,14 +140,12 @@ fn help(topics: &[String]) -> ExitCode {
         Some(
             command @ ("colonies" | "ctl" | "doctor" | "gateway" | "cluster" | "migrate" | "backup"
             | "restore" | "completions" | "man"),
-        ) => run(command, &asking_for_help(topics)),
+        ) => {
+            // The command line that answers 'help ctl get' is 'ctl get --help'.
+            run(command, &[&topics[1..], &["--help".to_owned()]].concat())
+        }
         Some(other) => misused(&format!("there is no help on {other:?}")),
     }
-}
-
-/// The command line that answers 'help ctl get' is 'ctl get --help'.
-fn asking_for_help(topics: &[String]) -> Vec<String> {
-    topics.iter().skip(1).cloned().chain(["--help".to_owned()]).collect()
 }
 
 fn misused(what: &str) -> ExitCode {

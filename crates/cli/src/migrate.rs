@@ -95,16 +95,11 @@ pub fn main(arguments: &[String]) -> ExitCode {
 }
 
 fn run(asked: &Migrate) -> anyhow::Result<ExitCode> {
-    let target = |kind: Kind| -> anyhow::Result<Option<Target>> {
-        let Some(data_dir) = asked.data_dir.clone().filter(|_| !asked.dry_run) else { return Ok(None) };
-        let target = asked.target(data_dir, kind)?;
-        target.place.check()?;
-        Ok(Some(target))
-    };
     let from = asked.from.as_deref().context("--from is needed")?;
     let source = read(from, asked.wal_dir.as_deref())?;
     ctl::write(told(&source, from).as_bytes())?;
-    if let Some(target) = target(source.kind)? {
+    if let Some(data_dir) = asked.data_dir.clone().filter(|_| !asked.dry_run) {
+        let target = asked.target(data_dir, source.kind)?;
         let written = migrate(&source, &target)?;
         ctl::write(done(&source, &target, written).as_bytes())?;
     }
@@ -123,13 +118,8 @@ impl Migrate {
             (None, Command::Etcd2) => quorate_settings::etcd2::host_name()
                 .context("--name: this host has no name; give the machine one")?,
         };
-        let peer_url = self.peer_url.clone().unwrap_or_else(|| {
-            match command {
-                Command::Etcd2 => "http://127.0.0.1:7001",
-                Command::Server => "http://localhost:2380",
-            }
-            .to_owned()
-        });
+        let usual = if command == Command::Etcd2 { "http://127.0.0.1:7001" } else { "http://localhost:2380" };
+        let peer_url = self.peer_url.clone().unwrap_or_else(|| usual.to_owned());
         let prefix = self.prefix.clone();
         let form = match self.to {
             Api::V2 => Form::Tree,

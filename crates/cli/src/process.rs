@@ -1,13 +1,13 @@
 //! What a serving process does whatever it serves: it waits for signals, says when it is ready, and stops cleanly.
 
-use std::future::Future;
-use std::os::unix::net::UnixDatagram;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tracing::{debug, info, warn};
+use tracing::{debug, error, info, warn};
 
 /// The signals that ask the process to end.
 pub struct StopSignals {
@@ -50,6 +50,26 @@ pub fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
         .enable_all()
         .build()
         .context("cannot start the main runtime")
+}
+
+/// Readies the process for serving, and runs `work` on the main thread.
+pub fn serve(
+    work: impl AsyncFnOnce(&mut StopSignals) -> anyhow::Result<ExitCode>,
+) -> anyhow::Result<ExitCode> {
+    raise_open_files();
+    crate::memory::give_back();
+    runtime()?.block_on(async { work(&mut StopSignals::install()?).await })
+}
+
+/// The exit status of a member that stopped by itself, which is logged. As etcd's: who restarts what failed must not restart a
+/// member that was removed.
+pub fn status_of(stopped: &quorate::MemberStopped) -> ExitCode {
+    if stopped.removed {
+        info!("{stopped}");
+        return ExitCode::SUCCESS;
+    }
+    error!("{stopped}");
+    ExitCode::FAILURE
 }
 
 /// Lifts this process's limit on open files to what it may have, as etcd's runtime does: what a shell gives by default is
@@ -116,18 +136,11 @@ pub fn notify_ready() {
 }
 
 fn send_ready(path: &std::ffi::OsStr) -> std::io::Result<()> {
-    let socket = UnixDatagram::unbound()?;
-    match path.to_str().and_then(|path| path.strip_prefix('@')) {
-        Some(name) => {
-            use std::os::linux::net::SocketAddrExt as _;
-            let address = std::os::unix::net::SocketAddr::from_abstract_name(name)?;
-            socket.send_to_addr(b"READY=1", &address)?;
-        }
-        None => {
-            socket.send_to(b"READY=1", path)?;
-        }
-    }
-    Ok(())
+    let address = match path.to_str().and_then(|path| path.strip_prefix('@')) {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(path)?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(b"READY=1", &address).map(drop)
 }
 
 /// The environment, without what is not UTF-8.

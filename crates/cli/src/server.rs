@@ -3,23 +3,20 @@
 use std::process::ExitCode;
 
 use quorate::Server;
+use quorate_settings::Notice;
 use quorate_settings::server::{self as flags, Reading, Settings};
-use quorate_settings::{Notice, Severity};
-use tracing::{error, info, warn};
+use tracing::{error, info};
 
 use crate::logging;
-use crate::memory;
 use crate::print;
-use crate::process::{self, StopSignals};
+use crate::process;
 use crate::snet;
 use crate::version;
 
 /// Runs the command. `chosen` says why it runs, where the program's name decided.
 pub fn main(arguments: &[String], chosen: Option<Notice>) -> ExitCode {
     let flag_values = match flags::read(arguments) {
-        Ok(Reading::Help) => {
-            return print::text(&flags::page());
-        }
+        Ok(Reading::Help) => return print::text(&flags::page()),
         Ok(Reading::Values(values)) => values,
         Err(error) => {
             eprintln!("quorate server: {error}\n{}", flags::USAGE_HINT);
@@ -33,43 +30,29 @@ pub fn main(arguments: &[String], chosen: Option<Notice>) -> ExitCode {
         return snet::main(&file, &flag_values);
     }
     let settings = match Settings::gather(flag_values, process::variables()) {
-        Ok(mut settings) => {
-            settings.notices.extend(chosen);
-            settings
-        }
+        Ok(settings) => settings,
         Err(error) => {
             eprintln!("quorate server: {error}\n{}", flags::USAGE_HINT);
             return ExitCode::FAILURE;
         }
     };
-    match run(settings) {
-        Ok(status) => status,
-        Err(error) => {
-            error!("the member stops: {}", print::causes(&error));
-            ExitCode::FAILURE
-        }
-    }
+    run(settings, chosen).unwrap_or_else(|error| {
+        error!("the member stops: {}", print::causes(&error));
+        ExitCode::FAILURE
+    })
 }
 
-fn run(settings: Settings) -> anyhow::Result<ExitCode> {
+fn run(settings: Settings, chosen: Option<Notice>) -> anyhow::Result<ExitCode> {
     if let Err(error) = logging::install(&settings.log) {
         eprintln!("quorate server: {error}");
         return Ok(ExitCode::FAILURE);
     }
-    for notice in &settings.notices {
-        match notice.severity {
-            Severity::Info => info!("{}", notice.text),
-            Severity::Warning => warn!("{}", notice.text),
-        }
-    }
+    logging::tell(settings.notices.iter().chain(&chosen));
     let name = settings.config.name().to_owned();
-    process::raise_open_files();
-    memory::give_back();
-    if settings.lock_memory {
-        process::lock_memory()?;
-    }
-    process::runtime()?.block_on(async {
-        let mut signals = StopSignals::install()?;
+    process::serve(async |signals| {
+        if settings.lock_memory {
+            process::lock_memory()?;
+        }
         let config = match &settings.discovery {
             None => settings.config,
             Some(discovery) => tokio::select! {
@@ -104,14 +87,9 @@ fn run(settings: Settings) -> anyhow::Result<ExitCode> {
         tokio::select! {
             signal = signals.next() => info!("received {signal}; stopping"),
             stopped = server.stopped() => {
-                if stopped.removed {
-                    info!("{stopped}");
-                } else {
-                    error!("{stopped}");
-                }
+                let status = process::status_of(&stopped);
                 signals.stop_with(server.shutdown()).await;
-                // As etcd's: who restarts what failed must not restart a member that was removed.
-                return Ok(if stopped.removed { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+                return Ok(status);
             }
         }
         let status = signals.stop_with(server.shutdown()).await;

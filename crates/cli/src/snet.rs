@@ -7,9 +7,8 @@ use quorate::snet::{EmbeddedServer, Settings, Sources};
 use tracing::{error, info, warn};
 
 use crate::logging::{self, Format};
-use crate::memory;
 use crate::print;
-use crate::process::{self, StopSignals};
+use crate::process;
 use quorate_settings::server::{self as flags, Values};
 
 const FLAG: &str = "snet-config";
@@ -17,8 +16,7 @@ const VARIABLE: &str = "QUORATE_SNET_CONFIG";
 
 /// The configuration file, where one is given.
 pub fn file(values: &Values) -> Option<PathBuf> {
-    let named = Some(values.text(FLAG)).filter(|text| !text.is_empty());
-    named.map(PathBuf::from).or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from))
+    values.some_text(FLAG).map(PathBuf::from).or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from))
 }
 
 /// Runs the member.
@@ -58,13 +56,10 @@ pub fn main(file: &Path, values: &Values) -> ExitCode {
     if let Err(error) = logging::install(&log) {
         return refuse(&error.to_string());
     }
-    match run(&settings) {
-        Ok(status) => status,
-        Err(error) => {
-            error!("the member stops: {}", print::causes(&error));
-            ExitCode::FAILURE
-        }
-    }
+    run(&settings).unwrap_or_else(|error| {
+        error!("the member stops: {}", print::causes(&error));
+        ExitCode::FAILURE
+    })
 }
 
 fn run(settings: &Settings) -> anyhow::Result<ExitCode> {
@@ -72,10 +67,7 @@ fn run(settings: &Settings) -> anyhow::Result<ExitCode> {
         warn!("{notice}");
     }
     let log = tracing::dispatcher::get_default(Clone::clone);
-    process::raise_open_files();
-    memory::give_back();
-    process::runtime()?.block_on(async {
-        let mut signals = StopSignals::install()?;
+    process::serve(async |signals| {
         let server = tokio::select! {
             started = EmbeddedServer::start_with_log(&settings.server, log) => started?,
             signal = signals.next() => {
@@ -89,12 +81,7 @@ fn run(settings: &Settings) -> anyhow::Result<ExitCode> {
             signal = signals.next() => info!("received {signal}; stopping"),
             stopped = server.stopped() => {
                 signals.stop_with(server.stop()).await;
-                if stopped.removed {
-                    info!("{stopped}");
-                    return Ok(ExitCode::SUCCESS);
-                }
-                error!("{stopped}");
-                return Ok(ExitCode::FAILURE);
+                return Ok(process::status_of(&stopped));
             }
         }
         let status = signals.stop_with(server.stop()).await;

@@ -75,13 +75,8 @@ impl Reader<'_> {
 
     /// A variable that is set, be it to nothing.
     fn text(&mut self, name: &str) -> Option<String> {
-        match (self.lookup)(name)?.into_string() {
-            Ok(text) => Some(text),
-            Err(text) => {
-                self.problem(format!("{name}: {text:?} is not valid UTF-8"));
-                None
-            }
-        }
+        let text = (self.lookup)(name)?.into_string();
+        text.map_err(|text| self.problem(format!("{name}: {text:?} is not valid UTF-8"))).ok()
     }
 
     /// A variable that is set to something.
@@ -90,13 +85,10 @@ impl Reader<'_> {
     }
 
     fn needed(&mut self, name: &str) -> String {
-        match self.given(name) {
-            Some(text) => text,
-            None => {
-                self.problem(format!("{name} is not set"));
-                String::new()
-            }
-        }
+        self.given(name).unwrap_or_else(|| {
+            self.problem(format!("{name} is not set"));
+            String::new()
+        })
     }
 
     fn port(&mut self, name: &str) -> u16 {

@@ -30,24 +30,13 @@ impl ReadError {
     }
 }
 
-/// What a table of flags says of a name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Known {
-    /// It may stand alone.
-    Bool,
-    /// A value follows.
-    Valued,
-    /// It may stand alone, or before a value.
-    Either,
-    No,
-}
-
-/// Walks over `arguments`, which come after the subcommand, and hands each flag with its text to `take`, in order.
-/// Returns false where help is asked for by a flag that the table does not have.
-pub fn walk(
+/// Walks over `arguments`, which come after the subcommand, and hands each flag with its name and text to `take`, in order; that
+/// says why it refuses a text. `find` knows a table's flags, and which of them are booleans. Returns false where help is asked for
+/// by a flag that the table does not have.
+pub fn walk<F>(
     arguments: &[String],
-    known: impl Fn(&str) -> Known,
-    mut take: impl FnMut(&str, String) -> Result<(), ReadError>,
+    find: impl Fn(&str) -> Option<(F, bool)>,
+    mut take: impl FnMut(F, &str, &str) -> Result<(), String>,
 ) -> Result<bool, ReadError> {
     let mut rest = arguments.iter().peekable();
     while let Some(argument) = rest.next() {
@@ -56,29 +45,30 @@ pub fn walk(
         };
         let body = body.strip_prefix('-').unwrap_or(body);
         if body.is_empty() {
-            return match rest.next() {
-                Some(extra) => Err(ReadError::Extra(extra.clone())),
-                None => Ok(true),
-            };
+            return rest.next().map_or(Ok(true), |extra| Err(ReadError::Extra(extra.clone())));
         }
         if body.starts_with('-') || body.starts_with('=') {
             return Err(ReadError::Syntax(argument.clone()));
         }
-        let (name, inline) = match body.split_once('=') {
-            Some((name, value)) => (name, Some(value)),
-            None => (body, None),
+        let (name, inline) = body.split_once('=').map_or((body, None), |(name, value)| (name, Some(value)));
+        let Some((flag, is_bool)) = find(name) else {
+            return if matches!(name, "h" | "help") {
+                Ok(false)
+            } else {
+                Err(ReadError::Unknown(name.to_owned()))
+            };
         };
-        let text = match (inline, known(name)) {
-            (_, Known::No) if name == "h" || name == "help" => return Ok(false),
-            (_, Known::No) => return Err(ReadError::Unknown(name.to_owned())),
-            (Some(value), _) => value.to_owned(),
-            (None, Known::Bool) => "true".to_owned(),
-            (None, Known::Either) => {
-                rest.next_if(|next| !next.starts_with('-')).map_or("true", |next| next).to_owned()
+        let text = match inline {
+            Some(value) => value,
+            None if is_bool => "true",
+            // It may stand alone, or before a value.
+            None if name == "console" => {
+                rest.next_if(|next| !next.starts_with('-')).map_or("true", |next| next)
             }
-            (None, Known::Valued) => rest.next().ok_or_else(|| ReadError::NoValue(name.to_owned()))?.clone(),
+            None => rest.next().ok_or_else(|| ReadError::NoValue(name.to_owned()))?,
         };
-        take(name, text)?;
+        let bad = |reason| ReadError::BadValue { name: name.to_owned(), text: text.to_owned(), reason };
+        take(flag, name, text).map_err(bad)?;
     }
     Ok(true)
 }

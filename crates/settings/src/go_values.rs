@@ -37,39 +37,17 @@ pub fn uint(text: &str) -> Result<u64, String> {
     u64::from_str_radix(&plain, radix).map_err(|_| "the number is out of range".to_owned())
 }
 
-const NANOSECOND: f64 = 1.0;
-
 /// A length of time such as `300ms`, `1.5h` or `2h45m`; returns nanoseconds.
 pub fn duration(text: &str) -> Result<i64, String> {
-    let malformed = || "must be a length of time such as 300ms, 1.5h or 2h45m".to_owned();
-    let (sign, mut rest) = match text.strip_prefix('-') {
+    let (sign, rest) = match text.strip_prefix('-') {
         Some(rest) => (-1.0, rest),
         None => (1.0, text.strip_prefix('+').unwrap_or(text)),
     };
     if rest == "0" {
         return Ok(0);
     }
-    if rest.is_empty() {
-        return Err(malformed());
-    }
-    let mut total = 0.0;
-    while !rest.is_empty() {
-        let number_end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(malformed)?;
-        let number: f64 = rest[..number_end].parse().map_err(|_| malformed())?;
-        rest = &rest[number_end..];
-        let unit_end = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
-        let unit = match &rest[..unit_end] {
-            "ns" => NANOSECOND,
-            "us" | "µs" | "μs" => NANOSECOND * 1e3,
-            "ms" => NANOSECOND * 1e6,
-            "s" => NANOSECOND * 1e9,
-            "m" => NANOSECOND * 60e9,
-            "h" => NANOSECOND * 3600e9,
-            _ => return Err(malformed()),
-        };
-        total += number * unit;
-        rest = &rest[unit_end..];
-    }
+    let total =
+        quorate::go_nanoseconds(rest).ok_or("must be a length of time such as 300ms, 1.5h or 2h45m")?;
     if total > i64::MAX as f64 {
         return Err("the length of time is out of range".to_owned());
     }

@@ -57,17 +57,16 @@ fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Gives the text of a variable.
+pub type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
+
 /// A variable of the process.
 pub fn environment(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|text| !text.is_empty())
 }
 
 /// The value behind an option: the variable's name, for errors, and its text.
-pub fn variable(
-    lookup: &dyn Fn(&str) -> Option<String>,
-    ours: &str,
-    theirs: &str,
-) -> Option<(String, String)> {
+pub fn variable(lookup: Lookup<'_>, ours: &str, theirs: &str) -> Option<(String, String)> {
     [format!("QUORATE_{ours}"), format!("ETCDCTL_{theirs}")]
         .into_iter()
         .find_map(|name| lookup(&name).map(|text| (name, text)))
@@ -86,7 +85,7 @@ pub struct Settings {
 
 impl Connection {
     /// Completes the options from the environment.
-    pub fn resolve(&self, lookup: &dyn Fn(&str) -> Option<String>) -> anyhow::Result<Settings> {
+    pub fn resolve(&self, lookup: Lookup<'_>) -> anyhow::Result<Settings> {
         let text = |name: &str| variable(lookup, name, name).map(|(_, text)| text);
         let time = |given: Option<Duration>, name: &str, default| match given {
             Some(given) => Ok(given),
@@ -106,7 +105,7 @@ impl Connection {
     }
 
     /// `None` where nothing says anything of a user.
-    fn user(&self, lookup: &dyn Fn(&str) -> Option<String>) -> anyhow::Result<Option<(String, String)>> {
+    fn user(&self, lookup: Lookup<'_>) -> anyhow::Result<Option<(String, String)>> {
         let text = |name: &str| variable(lookup, name, name).map(|(_, text)| text);
         let password = self.password.clone().or_else(|| text("PASSWORD"));
         let Some(user) = self.user.clone().or_else(|| text("USER")) else {
@@ -123,7 +122,7 @@ impl Connection {
     }
 
     /// `None` where nothing says anything of TLS.
-    fn tls(&self, lookup: &dyn Fn(&str) -> Option<String>) -> anyhow::Result<Option<ClientTls>> {
+    fn tls(&self, lookup: Lookup<'_>) -> anyhow::Result<Option<ClientTls>> {
         let text = |name: &str| variable(lookup, name, name).map(|(_, text)| text);
         let path =
             |given: &Option<PathBuf>, name: &str| given.clone().or_else(|| text(name).map(PathBuf::from));
@@ -160,17 +159,15 @@ impl Connection {
 impl Settings {
     /// A client; nothing is connected yet.
     pub fn client(&self) -> anyhow::Result<Client> {
-        let builder = Client::builder(self.endpoints.iter().cloned())
+        let mut builder = Client::builder(&self.endpoints)
             .connect_timeout(self.dial_timeout)
             .request_timeout(self.command_timeout);
-        let builder = match &self.tls {
-            Some(tls) => builder.tls(tls.clone()),
-            None => builder,
-        };
-        let builder = match &self.user {
-            Some((name, password)) => builder.user(name, password),
-            None => builder,
-        };
+        if let Some(tls) = &self.tls {
+            builder = builder.tls(tls.clone());
+        }
+        if let Some((name, password)) = &self.user {
+            builder = builder.user(name, password);
+        }
         Ok(builder.build()?)
     }
 }

@@ -1,17 +1,14 @@
 //! The state of the members at the endpoints, each asked by itself and all at the same time.
 
-use std::future::Future;
 use std::time::Instant;
 
-use anyhow::bail;
+use anyhow::ensure;
 use clap::{Args, Subcommand};
 use quorate::client::{Client, Error, ErrorKind, HashKvResponse, StatusResponse};
 use serde_json::json;
-use tokio::task::JoinSet;
 
 use super::json::{self, Object};
 use super::printer::{Output, Printer};
-use super::table::Table;
 
 /// A key to read for its own sake.
 const KEY_OF_HEALTH: &str = "health";
@@ -47,89 +44,62 @@ impl All {
         }
         let members = client.member_list().await?.members;
         let urls: Vec<String> = members.into_iter().flat_map(|member| member.client_ur_ls).collect();
-        if urls.is_empty() {
-            bail!("the members announce no client URLs");
-        }
+        ensure!(!urls.is_empty(), "the members announce no client URLs");
         Ok(urls)
     }
 
     /// Asks all of them at once; each endpoint with its answer.
-    pub async fn ask<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+    pub async fn ask<T>(
         &self,
         client: &Client,
-        ask: impl Fn(Client, String) -> F,
+        ask: impl AsyncFn(&str) -> T,
     ) -> anyhow::Result<Vec<(String, T)>> {
         let endpoints = self.endpoints(client).await?;
-        let answers = each(endpoints.clone(), |endpoint| ask(client.clone(), endpoint)).await;
+        let answers = each(&endpoints, |endpoint| ask(endpoint)).await;
         Ok(endpoints.into_iter().zip(answers).collect())
+    }
+
+    /// Asks all of them, says of those that failed to do `what` why, and prints what the others answered.
+    pub async fn show<T>(
+        &self,
+        client: &Client,
+        what: impl Fn(&str) -> String,
+        ask: impl AsyncFn(&str) -> Result<T, Error>,
+        print: impl FnOnce(&[(String, T)]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let answers = self.ask(client, ask).await?;
+        let (asked, mut found) = (answers.len(), Vec::new());
+        for (endpoint, answer) in answers {
+            match answer {
+                Ok(answer) => found.push((endpoint, answer)),
+                Err(error) => eprintln!("Failed to {} ({})", what(&endpoint), error.message()),
+            }
+        }
+        print(&found)?;
+        ensure!(found.len() == asked, "{} of {asked} endpoints did not answer", asked - found.len());
+        Ok(())
     }
 }
 
 /// Asks all at the same time; the answers are in the order of those asked.
-pub async fn each<W, T, F, Fut>(whom: impl IntoIterator<Item = W>, ask: F) -> Vec<T>
-where
-    T: Send + 'static,
-    F: Fn(W) -> Fut,
-    Fut: Future<Output = T> + Send + 'static,
-{
-    let mut asking = JoinSet::new();
-    for (number, whom) in whom.into_iter().enumerate() {
-        let answer = ask(whom);
-        asking.spawn(async move { (number, answer.await) });
-    }
-    let mut answers = asking.join_all().await;
-    answers.sort_by_key(|(number, _)| *number);
-    answers.into_iter().map(|(_, answer)| answer).collect()
+pub async fn each<W, F: Future>(whom: impl IntoIterator<Item = W>, ask: impl Fn(W) -> F) -> Vec<F::Output> {
+    futures_util::future::join_all(whom.into_iter().map(ask)).await
 }
 
 impl Endpoint {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
         match self {
             Self::Status(all) => {
-                let ask = |client: Client, endpoint: String| async move { client.status(&endpoint).await };
-                let answers = successes("status", all.ask(client, ask).await?);
-                print_status(&answers.found, out)?;
-                answers.complete()
+                let what = |at: &str| format!("get the status of endpoint {at}");
+                all.show(client, what, async |at| client.status(at).await, |found| print_status(found, out))
+                    .await
             }
             Self::Health(all) => health(&all, client, out).await,
             Self::Hashkv { rev, all } => {
-                let ask =
-                    |client: Client, endpoint: String| async move { client.hash_kv(&endpoint, rev).await };
-                let answers = successes("hash", all.ask(client, ask).await?);
-                print_hashes(&answers.found, out)?;
-                answers.complete()
+                let what = |at: &str| format!("get the hash of endpoint {at}");
+                let ask = async |at: &str| client.hash_kv(at, rev).await;
+                all.show(client, what, ask, |found| print_hashes(found, out)).await
             }
-        }
-    }
-}
-
-/// Those that answered, and whether others did not.
-struct Answers<T> {
-    found: Vec<(String, T)>,
-    failed: usize,
-}
-
-/// Says of those that failed why.
-fn successes<T>(what: &str, answers: Vec<(String, Result<T, Error>)>) -> Answers<T> {
-    let mut found = Vec::new();
-    let mut failed = 0;
-    for (endpoint, answer) in answers {
-        match answer {
-            Ok(answer) => found.push((endpoint, answer)),
-            Err(error) => {
-                eprintln!("Failed to get the {what} of endpoint {endpoint} ({})", error.message());
-                failed += 1;
-            }
-        }
-    }
-    Answers { found, failed }
-}
-
-impl<T> Answers<T> {
-    fn complete(&self) -> anyhow::Result<()> {
-        match self.failed {
-            0 => Ok(()),
-            failed => bail!("{failed} of {} endpoints did not answer", failed + self.found.len()),
         }
     }
 }
@@ -181,11 +151,8 @@ fn print_status(answers: &[(String, StatusResponse)], out: &mut Printer) -> anyh
     };
     match out.output() {
         Output::Json => {
-            let all: Vec<_> = answers
-                .iter()
-                .map(|(endpoint, status)| json!({ "Endpoint": endpoint, "Status": json::status(status) }))
-                .collect();
-            out.json(&all.into())
+            let all = answers.iter().map(|(at, of)| json!({ "Endpoint": at, "Status": json::status(of) }));
+            out.json(&all.collect())
         }
         Output::Table | Output::Simple => {
             let heads = [
@@ -225,7 +192,7 @@ fn print_hashes(answers: &[(String, HashKvResponse)], out: &mut Printer) -> anyh
                     .end();
                 json!({ "Endpoint": endpoint, "HashKV": hash })
             };
-            out.json(&answers.iter().map(one).collect::<Vec<_>>().into())
+            out.json(&answers.iter().map(one).collect())
         }
         Output::Table | Output::Simple => {
             let rows = answers.iter().map(|(endpoint, answer)| {
@@ -257,34 +224,29 @@ async fn probe(client: &Client, endpoint: &str) -> Result<(), String> {
 }
 
 async fn health(all: &All, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-    let ask = |client: Client, endpoint: String| async move {
+    let ask = async |endpoint: &str| {
         let start = Instant::now();
-        (probe(&client, &endpoint).await, start.elapsed())
+        (probe(client, endpoint).await, start.elapsed())
     };
     let answers = all.ask(client, ask).await?;
     match out.output() {
         Output::Json => {
             let one = |(endpoint, (outcome, took)): &(String, (Result<(), String>, _))| {
-                Object::new()
+                Object::default()
                     .always("endpoint", endpoint.as_str())
                     .always("health", outcome.is_ok())
                     .always("took", format!("{took:?}"))
                     .some("error", outcome.as_ref().err().cloned())
                     .end()
             };
-            out.json(&answers.iter().map(one).collect::<Vec<_>>().into())?;
+            out.json(&answers.iter().map(one).collect())?;
         }
         Output::Table => {
-            let mut table = Table::new(&["ENDPOINT", "HEALTH", "TOOK", "ERROR"]);
-            for (endpoint, (outcome, took)) in &answers {
-                table.row([
-                    endpoint.clone(),
-                    outcome.is_ok().to_string(),
-                    format!("{took:?}"),
-                    outcome.as_ref().err().cloned().unwrap_or_default(),
-                ]);
-            }
-            out.table(&table)?;
+            let rows = answers.iter().map(|(endpoint, (outcome, took))| {
+                let why = outcome.clone().err().unwrap_or_default();
+                [endpoint.clone(), outcome.is_ok().to_string(), format!("{took:?}"), why]
+            });
+            out.rows(["ENDPOINT", "HEALTH", "TOOK", "ERROR"], rows)?;
         }
         Output::Fields => out.fields(|fields| {
             for (endpoint, (outcome, took)) in &answers {
@@ -306,9 +268,7 @@ async fn health(all: &All, client: &Client, out: &mut Printer) -> anyhow::Result
             }
         }
     }
-    if answers.iter().any(|(_, (outcome, _))| outcome.is_err()) {
-        bail!("unhealthy cluster");
-    }
+    ensure!(answers.iter().all(|(_, (outcome, _))| outcome.is_ok()), "unhealthy cluster");
     Ok(())
 }
 

@@ -11,7 +11,6 @@ use quorate::client::{
 use super::maintenance::alarm_name;
 
 /// Lines under construction.
-#[derive(Default)]
 pub struct Fields {
     text: String,
     /// Ids as hexadecimal digits.
@@ -212,16 +211,10 @@ fn quoted(bytes: &[u8]) -> String {
                 '\t' => out += "\\t",
                 '\x0b' => out += "\\v",
                 ' '..='~' => out.push(char),
-                char if char.is_ascii() => {
-                    let _ = write!(out, "\\x{:02x}", char as u32);
-                }
+                char if char.is_ascii() => out += &format!("\\x{:02x}", char as u32),
                 char if is_printable(char) => out.push(char),
-                char if (char as u32) < 0x1_0000 => {
-                    let _ = write!(out, "\\u{:04x}", char as u32);
-                }
-                char => {
-                    let _ = write!(out, "\\U{:08x}", char as u32);
-                }
+                char if (char as u32) < 0x1_0000 => out += &format!("\\u{:04x}", char as u32),
+                char => out += &format!("\\U{:08x}", char as u32),
             }
         }
         for byte in chunk.invalid() {

@@ -1,11 +1,10 @@
 //! Locks and elections: what is held while a command runs, or until a signal comes.
 
-use std::future::Future;
 use std::process::{ExitCode, ExitStatus};
 
 use anyhow::{Context as _, bail};
 use clap::Args;
-use quorate::client::{Client, LockLost};
+use quorate::client::{Client, KeyValue, Lock as Held, LockLost};
 use serde_json::json;
 
 use super::json;
@@ -50,16 +49,13 @@ impl Lock {
             lock = client.lock(&name, self.ttl) => lock?,
             signal = signals.next() => bail!("{signal} came before the lock was free"),
         };
-        let key = String::from_utf8_lossy(lock.key()).into_owned();
         let status = if self.command.is_empty() {
             let json = json!({ "key": json::base64(lock.key()), "revision": lock.revision() });
-            out.either(&key, &json)?;
+            out.either(String::from_utf8_lossy(lock.key()), &json)?;
             until_signal(&mut signals, lock.lost()).await.context("the lock was lost")?;
             ExitCode::SUCCESS
         } else {
-            let revision = lock.revision().to_string();
-            let variables = [("ETCD_LOCK_KEY", key.as_str()), ("ETCD_LOCK_REV", revision.as_str())];
-            run(&self.command, &variables, &mut signals, lock.lost()).await?
+            run(&self.command, &lock, &mut signals).await?
         };
         lock.unlock().await.context("the lock is not freed before its time is over")?;
         Ok(status)
@@ -77,19 +73,15 @@ async fn until_signal(
 }
 
 /// Runs a command to its end. A signal to end is passed on to it; so is the loss of what it runs under.
-async fn run(
-    command: &[String],
-    variables: &[(&str, &str)],
-    signals: &mut StopSignals,
-    lost: impl Future<Output = LockLost>,
-) -> anyhow::Result<ExitCode> {
+async fn run(command: &[String], lock: &Held, signals: &mut StopSignals) -> anyhow::Result<ExitCode> {
     let (program, arguments) = command.split_first().context("no command was given")?;
     let mut child = tokio::process::Command::new(program)
         .args(arguments)
-        .envs(variables.iter().copied())
+        .env("ETCD_LOCK_KEY", &*String::from_utf8_lossy(lock.key()))
+        .env("ETCD_LOCK_REV", lock.revision().to_string())
         .spawn()
         .with_context(|| format!("cannot run {program}"))?;
-    tokio::pin!(lost);
+    let mut lost = std::pin::pin!(lock.lost());
     let mut why_lost = None;
     let status = loop {
         tokio::select! {
@@ -145,30 +137,25 @@ pub struct Elect {
 
 impl Elect {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<ExitCode> {
-        let Some(proposal) = &self.proposal else { return self.listen(client, out).await };
+        let Some(proposal) = &self.proposal else {
+            let mut leaders = client.observe_election(&self.name);
+            loop {
+                print_leader(&leaders.next().await?, out)?;
+            }
+        };
         let mut signals = StopSignals::install()?;
         let leadership = tokio::select! {
             leadership = client.campaign(&self.name, proposal, self.ttl) => leadership?,
             signal = signals.next() => bail!("{signal} came before this one was elected"),
         };
         let kv = client.get(leadership.key()).await?.context("the leadership was lost at once")?;
-        match out.output() {
-            Output::Json => out.json(&json::key_value(&kv))?,
-            _ => out.key_and_value(&kv)?,
-        }
+        print_leader(&kv, out)?;
         until_signal(&mut signals, leadership.lost()).await.context("the leadership was lost")?;
         leadership.resign().await.context("the leadership does not end before its time is over")?;
         Ok(ExitCode::SUCCESS)
     }
+}
 
-    async fn listen(&self, client: &Client, out: &mut Printer) -> anyhow::Result<ExitCode> {
-        let mut leaders = client.observe_election(&self.name);
-        loop {
-            let kv = leaders.next().await?;
-            match out.output() {
-                Output::Json => out.json(&json::key_value(&kv))?,
-                _ => out.key_and_value(&kv)?,
-            }
-        }
-    }
+fn print_leader(kv: &KeyValue, out: &mut Printer) -> anyhow::Result<()> {
+    if out.output() == Output::Json { out.json(&json::key_value(kv)) } else { out.key_and_value(kv) }
 }

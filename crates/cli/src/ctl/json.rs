@@ -13,10 +13,6 @@ use serde_json::{Map, Value, json};
 pub struct Object(Map<String, Value>);
 
 impl Object {
-    pub fn new() -> Self {
-        Self::default()
-    }
-
     /// A field that is always there.
     pub fn always(mut self, name: &str, value: impl Into<Value>) -> Self {
         self.0.insert(name.to_owned(), value.into());
@@ -48,23 +44,21 @@ pub fn base64(bytes: &[u8]) -> String {
 
 /// An object that begins with the header of an answer, if it has one.
 pub fn with_header(of: Option<&ResponseHeader>) -> Object {
-    Object::new().some("header", of.is_some().then(|| with_header_fields(of).end()))
+    Object::default().some("header", of.is_some().then(|| with_header_fields(of).end()))
 }
 
 /// An answer that has its header's fields among its own, as etcdctl shows those of leases.
 pub fn with_header_fields(of: Option<&ResponseHeader>) -> Object {
-    match of {
-        None => Object::new(),
-        Some(header) => Object::new()
-            .some("cluster_id", header.cluster_id)
-            .some("member_id", header.member_id)
-            .some("revision", header.revision)
-            .some("raft_term", header.raft_term),
-    }
+    let header = of.copied().unwrap_or_default();
+    Object::default()
+        .some("cluster_id", header.cluster_id)
+        .some("member_id", header.member_id)
+        .some("revision", header.revision)
+        .some("raft_term", header.raft_term)
 }
 
 pub fn key_value(kv: &KeyValue) -> Value {
-    Object::new()
+    Object::default()
         .some("key", base64(&kv.key))
         .some("create_revision", kv.create_revision)
         .some("mod_revision", kv.mod_revision)
@@ -110,7 +104,7 @@ pub fn txn(answer: &TxnResponse) -> Value {
 }
 
 fn event(event: &Event) -> Value {
-    Object::new()
+    Object::default()
         .some("type", u8::from(event.kind == EventKind::Delete))
         .always("kv", key_value(&event.kv))
         .some("prev_kv", event.previous.as_ref().map(key_value))
@@ -125,7 +119,7 @@ pub fn watch(answer: &WatchResponse) -> Value {
 }
 
 pub fn member(member: &Member) -> Value {
-    Object::new()
+    Object::default()
         .always("ID", member.id)
         .some("name", member.name.as_str())
         .some("peerURLs", member.peer_ur_ls.clone())
@@ -156,7 +150,7 @@ pub fn status(answer: &StatusResponse) -> Value {
 }
 
 fn downgrade(info: &DowngradeInfo) -> Value {
-    Object::new().some("enabled", info.enabled).some("targetVersion", info.target_version.as_str()).end()
+    Object::default().some("enabled", info.enabled).some("targetVersion", info.target_version.as_str()).end()
 }
 
 #[cfg(test)]

@@ -5,12 +5,11 @@ use std::io::Read as _;
 use anyhow::{Context as _, bail};
 use clap::{Args, ValueEnum};
 use quorate::client::{
-    Client, DeleteOptions, DeleteRangeResponse, Keys, Op, PutOptions, PutResponse, RangeOptions,
+    Client, DeleteOptions, DeleteRangeResponse, KeyValue, Keys, Op, PutOptions, PutResponse, RangeOptions,
     RangeResponse, SortBy,
 };
 
 use super::printer::{Output, Printer};
-use super::table::Table;
 use super::{json, lease};
 
 /// Which keys.
@@ -29,13 +28,18 @@ pub struct Which {
 }
 
 impl Which {
-    pub fn keys(&self) -> Keys {
-        match &self.range_end {
-            Some(end) => Keys::range(&self.key, end),
-            None if self.prefix => Keys::prefix(&self.key),
-            None if self.from_key => Keys::starting_at(&self.key),
-            None => Keys::one(&self.key),
-        }
+    fn keys(&self) -> Keys {
+        chosen(&self.key, self.range_end.as_deref(), self.prefix, self.from_key)
+    }
+}
+
+/// The keys that a command line names: by a key and an end, `--prefix` or `--from-key`.
+pub fn chosen(key: &str, end: Option<&str>, prefix: bool, from_key: bool) -> Keys {
+    match end {
+        Some(end) => Keys::range(key, end),
+        None if prefix => Keys::prefix(key),
+        None if from_key => Keys::starting_at(key),
+        None => Keys::one(key),
     }
 }
 
@@ -152,7 +156,7 @@ impl Get {
             Output::Json => out.json(&json::range(&answer)),
             Output::Fields => out.fields(|fields| fields.range(&answer)),
             _ if self.count_only => out.line(answer.count.to_string()),
-            Output::Table => out.table(&table(&answer)),
+            Output::Table => out.rows(HEADS, answer.kvs.iter().map(cells)),
             Output::Simple if self.print_value_only => answer.kvs.iter().try_for_each(|kv| out.value(kv)),
             Output::Simple => print_range(&answer, out),
         }
@@ -163,19 +167,12 @@ pub fn print_range(answer: &RangeResponse, out: &mut Printer) -> anyhow::Result<
     answer.kvs.iter().try_for_each(|kv| out.key_and_value(kv))
 }
 
-fn table(answer: &RangeResponse) -> Table {
-    let mut table = Table::new(&["KEY", "VALUE", "CREATED AT", "CHANGED AT", "VERSION", "LEASE"]);
-    for kv in &answer.kvs {
-        table.row([
-            String::from_utf8_lossy(&kv.key).into_owned(),
-            String::from_utf8_lossy(&kv.value).into_owned(),
-            kv.create_revision.to_string(),
-            kv.mod_revision.to_string(),
-            kv.version.to_string(),
-            if kv.lease == 0 { String::new() } else { lease::shown(kv.lease) },
-        ]);
-    }
-    table
+const HEADS: [&str; 6] = ["KEY", "VALUE", "CREATED AT", "CHANGED AT", "VERSION", "LEASE"];
+
+fn cells(kv: &KeyValue) -> [String; 6] {
+    let [key, value] = [&kv.key, &kv.value].map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+    let lease = if kv.lease == 0 { String::new() } else { lease::shown(kv.lease) };
+    [key, value, kv.create_revision.to_string(), kv.mod_revision.to_string(), kv.version.to_string(), lease]
 }
 
 /// Write a key.

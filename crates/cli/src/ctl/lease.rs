@@ -55,10 +55,6 @@ pub struct KeepAlive {
 }
 
 impl Lease {
-    pub fn has_table(&self) -> bool {
-        matches!(self, Self::List)
-    }
-
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
         match self {
             Self::Grant { ttl } => {

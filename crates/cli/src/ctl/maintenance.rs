@@ -7,7 +7,6 @@ use serde_json::json;
 use super::endpoint::All;
 use super::json;
 use super::printer::{Output, Printer};
-use super::table::Table;
 
 #[derive(Debug, Subcommand)]
 pub enum Alarm {
@@ -30,10 +29,6 @@ pub fn alarm_name(alarm: &AlarmMember) -> &'static str {
 }
 
 impl Alarm {
-    pub fn has_table(&self) -> bool {
-        matches!(self, Self::List)
-    }
-
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
         let mut answer = client.alarm_list().await?;
         if matches!(self, Self::Disarm) {
@@ -58,20 +53,14 @@ fn print(answer: &AlarmResponse, out: &mut Printer) -> anyhow::Result<()> {
     let alarms = &answer.alarms;
     match out.output() {
         Output::Json => {
-            let all: Vec<_> = alarms
-                .iter()
-                .map(|alarm| json!({ "memberID": alarm.member_id, "alarm": alarm.alarm }))
-                .collect();
-            let json = json::with_header(answer.header.as_ref());
-            out.json(&json.some("alarms", all).end())
+            let all = alarms.iter().map(|alarm| json!({ "memberID": alarm.member_id, "alarm": alarm.alarm }));
+            out.json(&json::with_header(answer.header.as_ref()).some("alarms", all.collect::<Vec<_>>()).end())
         }
         Output::Fields => out.fields(|fields| fields.alarms(answer.header.as_ref(), alarms)),
         Output::Table => {
-            let mut table = Table::new(&["MEMBER", "ALARM"]);
-            for alarm in alarms {
-                table.row([format!("{:x}", alarm.member_id), alarm_name(alarm).to_owned()]);
-            }
-            out.table(&table)
+            let cells =
+                |alarm: &AlarmMember| [format!("{:x}", alarm.member_id), alarm_name(alarm).to_owned()];
+            out.rows(["MEMBER", "ALARM"], alarms.iter().map(cells))
         }
         Output::Simple => alarms.iter().try_for_each(|alarm| {
             out.line(format!("memberID:{} alarm:{}", alarm.member_id, alarm_name(alarm)))
@@ -90,23 +79,13 @@ pub struct Defrag {
 
 impl Defrag {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-        let ask = |client: Client, endpoint: String| async move { client.defragment(&endpoint).await };
-        let answers = self.all.ask(client, ask).await?;
-        let asked = answers.len();
-        let mut failed = 0;
-        for (endpoint, answer) in answers {
-            match answer {
-                Ok(()) => out.either(
-                    format!("Finished defragmenting etcd member[{endpoint}]"),
-                    &json!({ "Endpoint": endpoint }),
-                )?,
-                Err(error) => {
-                    failed += 1;
-                    eprintln!("Failed to defragment etcd member[{endpoint}] ({})", error.message());
-                }
-            }
-        }
-        anyhow::ensure!(failed == 0, "{failed} of {asked} endpoints did not answer");
+        let print = |found: &[(String, ())]| {
+            found.iter().try_for_each(|(at, ())| {
+                out.either(format!("Finished defragmenting etcd member[{at}]"), &json!({ "Endpoint": at }))
+            })
+        };
+        let what = |at: &str| format!("defragment etcd member[{at}]");
+        self.all.show(client, what, async |at| client.defragment(at).await, print).await?;
         eprintln!("(A member of Quorate gives space back by itself: there was nothing to do there.)");
         Ok(())
     }

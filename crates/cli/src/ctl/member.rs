@@ -52,10 +52,6 @@ pub struct Add {
 }
 
 impl Member {
-    pub fn has_table(&self) -> bool {
-        matches!(self, Self::List)
-    }
-
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
         match self {
             Self::List => list(client, out).await,

@@ -107,12 +107,10 @@ impl Command {
     /// What it prints with `--output table`, if that is a table.
     fn has_table(&self) -> bool {
         match self {
-            Self::Get(_) | Self::Endpoint(_) => true,
-            Self::Member(command) => command.has_table(),
-            Self::Lease(command) => command.has_table(),
+            Self::Get(_) | Self::Endpoint(_) | Self::Snapshot(snapshot::Snapshot::Status { .. }) => true,
+            Self::Member(member::Member::List) | Self::Lease(lease::Lease::List) => true,
+            Self::Alarm(maintenance::Alarm::List) => true,
             Self::Lock(command) => command.has_table(),
-            Self::Alarm(command) => command.has_table(),
-            Self::Snapshot(command) => command.has_table(),
             _ => false,
         }
     }
@@ -122,8 +120,8 @@ impl Command {
         match self {
             Self::Get(_) | Self::Put(_) | Self::Del(_) | Self::Txn(_) | Self::Watch(_) => true,
             Self::Compaction(_) | Self::Lease(_) | Self::Endpoint(_) | Self::Alarm(_) | Self::Role(_) => true,
-            Self::Member(command) => command.has_table(),
-            Self::User(command) => command.has_fields(),
+            Self::Member(member::Member::List) => true,
+            Self::User(user) => !matches!(user, users::User::Get { detail: false, .. } | users::User::List),
             _ => false,
         }
     }
@@ -167,14 +165,10 @@ pub fn command<T: Parser>(
     arguments: &[String],
     run: impl FnOnce(T) -> anyhow::Result<ExitCode>,
 ) -> ExitCode {
-    parse(name, arguments).map_or_else(|status| status, |asked| finish(run(asked)))
-}
-
-fn finish(outcome: anyhow::Result<ExitCode>) -> ExitCode {
-    match outcome {
-        Ok(status) => status,
-        Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
-        Err(error) => {
+    match parse(name, arguments).map(run) {
+        Ok(Ok(status)) | Err(status) => status,
+        Ok(Err(error)) if is_broken_pipe(&error) => ExitCode::SUCCESS,
+        Ok(Err(error)) => {
             eprintln!("Error: {}", crate::print::causes(&error));
             ExitCode::FAILURE
         }

@@ -1,14 +1,13 @@
 //! What commands print, and where to.
 
-use std::fmt::Write as _;
 use std::io::Write as _;
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use clap::{Args, ValueEnum};
 use quorate::client::{KeyValue, ResponseHeader};
 use serde_json::Value;
 
-use super::connection::variable;
+use super::connection::{Lookup, variable};
 use super::fields::Fields;
 use super::json;
 use super::table::Table;
@@ -40,18 +39,11 @@ pub struct Form {
 
 impl Form {
     /// A printer on standard output, for the options and the environment.
-    pub fn printer(
-        &self,
-        lookup: &dyn Fn(&str) -> Option<String>,
-        default: Output,
-    ) -> anyhow::Result<Printer> {
+    pub fn printer(&self, lookup: Lookup<'_>, default: Output) -> anyhow::Result<Printer> {
         let output = match (self.output, variable(lookup, "OUTPUT", "WRITE_OUT")) {
-            (Some(output), _) => output,
-            (None, None) => default,
-            (None, Some((name, text))) => match Output::from_str(&text, false) {
-                Ok(output) => output,
-                Err(_) => bail!("{name}={text}: must be one of simple, json, table, fields"),
-            },
+            (None, Some((name, text))) => Output::from_str(&text, false)
+                .map_err(|_| anyhow!("{name}={text}: must be one of simple, json, table, fields"))?,
+            (given, _) => given.unwrap_or(default),
         };
         if self.hex && !matches!(output, Output::Simple | Output::Fields) {
             bail!("--hex is for --output simple and --output fields");
@@ -91,11 +83,6 @@ impl Printer {
         self.line(value.to_string())
     }
 
-    /// Writes a table.
-    pub fn table(&mut self, table: &Table) -> anyhow::Result<()> {
-        write(table.to_string().as_bytes())
-    }
-
     /// Rows as a table where that is asked for; else a line for each, with commas between its cells.
     pub fn rows<const N: usize>(
         &mut self,
@@ -107,7 +94,7 @@ impl Printer {
         }
         let mut table = Table::new(&heads);
         rows.into_iter().for_each(|row| table.row(row));
-        self.table(&table)
+        write(table.to_string().as_bytes())
     }
 
     /// Writes the fields of an answer.
@@ -134,11 +121,7 @@ impl Printer {
     /// A key or a value as it is shown, and the end of its line.
     fn field(&self, bytes: &[u8], into: &mut Vec<u8>) {
         if self.hex {
-            let mut text = String::with_capacity(bytes.len() * 4);
-            for byte in bytes {
-                let _ = write!(text, "\\x{byte:02x}");
-            }
-            into.extend_from_slice(text.as_bytes());
+            into.extend(bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()));
         } else {
             into.extend_from_slice(bytes);
         }

@@ -28,10 +28,6 @@ pub enum Snapshot {
 }
 
 impl Snapshot {
-    pub fn has_table(&self) -> bool {
-        matches!(self, Self::Status { .. })
-    }
-
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
         match self {
             Self::Save { file } => {

@@ -18,13 +18,9 @@ impl Table {
     /// Adds a row. Control characters are shown as escapes, so that no cell breaks the frame.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         let plain = |cell: String| -> String {
-            cell.chars()
-                .flat_map(|char| {
-                    let escaped: Vec<char> =
-                        if char.is_control() { char.escape_default().collect() } else { vec![char] };
-                    escaped
-                })
-                .collect()
+            let shown =
+                |char: char| if char.is_control() { char.escape_default().to_string() } else { char.into() };
+            cell.chars().map(shown).collect()
         };
         self.rows.push(cells.into_iter().map(plain).collect());
     }
@@ -37,21 +33,17 @@ impl fmt::Display for Table {
             self.rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max()
         };
         let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();
-        let frame: String = widths
-            .iter()
-            .map(|width| format!("+{}", "-".repeat(width + 2)))
-            .chain(["+".to_owned()])
-            .collect();
+        let frame: String = widths.iter().map(|width| format!("+{}", "-".repeat(width + 2))).collect();
         for (number, row) in self.rows.iter().enumerate() {
             if number < 2 {
-                writeln!(f, "{frame}")?;
+                writeln!(f, "{frame}+")?;
             }
             for (cell, width) in row.iter().zip(&widths) {
                 write!(f, "| {cell:<width$} ")?;
             }
             writeln!(f, "|")?;
         }
-        writeln!(f, "{frame}")
+        writeln!(f, "{frame}+")
     }
 }
 

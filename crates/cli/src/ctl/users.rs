@@ -3,8 +3,6 @@
 use std::io::IsTerminal as _;
 
 use anyhow::{Context as _, bail};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand, ValueEnum};
 use quorate::client::{
     Access, AuthStatusResponse, Client, ErrorKind, Keys, Permission, ResponseHeader, RoleGetResponse,
@@ -37,12 +35,10 @@ impl Auth {
                             Err(error) if error.kind() != ErrorKind::RoleExists => return Err(error.into()),
                             _ => client.user_grant_role(ROOT, ROOT).await?,
                         };
-                        client.auth_enable().await?;
+                        client.auth_enable().await?
                     }
-                    other => {
-                        other?;
-                    }
-                }
+                    other => other?,
+                };
                 out.either("Authentication Enabled", &json!({ "enabled": true }))
             }
             Self::Disable => {
@@ -125,10 +121,6 @@ pub enum User {
 }
 
 impl User {
-    pub fn has_fields(&self) -> bool {
-        !matches!(self, Self::Get { detail: false, .. } | Self::List)
-    }
-
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
         match self {
             Self::Add { name, password, no_password } => {
@@ -221,12 +213,7 @@ pub struct Range {
 
 impl Range {
     fn keys(&self) -> Keys {
-        match &self.end {
-            Some(end) => Keys::range(&self.key, end),
-            None if self.prefix => Keys::prefix(&self.key),
-            None if self.from_key => Keys::starting_at(&self.key),
-            None => Keys::one(&self.key),
-        }
+        super::keys::chosen(&self.key, self.end.as_deref(), self.prefix, self.from_key)
     }
 }
 
@@ -310,8 +297,8 @@ fn described(permission: &Permission) -> serde_json::Value {
         Access::Write => 1,
         Access::ReadWrite => 2,
     };
-    let (key, end) = (STANDARD.encode(&permission.key), STANDARD.encode(&permission.range_end));
-    Object::new().some("permType", access).some("key", key).some("range_end", end).end()
+    let (key, end) = (json::base64(&permission.key), json::base64(&permission.range_end));
+    Object::default().some("permType", access).some("key", key).some("range_end", end).end()
 }
 
 /// etcdctl's lines for a role.

@@ -2,10 +2,10 @@
 
 use anyhow::{Context as _, bail};
 use clap::Args;
-use quorate::client::{Client, Event, EventKind, Keys, WatchOptions};
+use quorate::client::{Client, Event, EventKind, WatchOptions};
 
-use super::json;
 use super::printer::{Output, Printer};
+use super::{json, keys};
 
 /// Print the changes of a key, or of the keys of a range, as they happen.
 ///
@@ -35,11 +35,7 @@ pub struct Watch {
 
 impl Watch {
     pub async fn run(self, client: &Client, out: &mut Printer) -> anyhow::Result<()> {
-        let keys = match &self.range_end {
-            Some(end) => Keys::range(&self.key, end),
-            None if self.prefix => Keys::prefix(&self.key),
-            None => Keys::one(&self.key),
-        };
+        let keys = keys::chosen(&self.key, self.range_end.as_deref(), self.prefix, false);
         let mut options = WatchOptions::new().start_revision(self.rev);
         if self.prev_kv {
             options = options.previous();

@@ -88,12 +88,8 @@ fn run(start: &Start) -> anyhow::Result<ExitCode> {
             let addrs = tokio::net::lookup_host((member.host.as_str(), member.port))
                 .await
                 .with_context(|| format!("failed to resolve endpoint host: {}", member.host))?;
-            ensure!(
-                !addrs.into_iter().any(|addr| addr == own),
-                "the endpoint {}:{} is the gateway's own address",
-                member.host,
-                member.port
-            );
+            let is_own = addrs.into_iter().any(|addr| addr == own);
+            ensure!(!is_own, "the endpoint {}:{} is the gateway's own address", member.host, member.port);
         }
         let endpoints: Vec<String> =
             members.iter().map(|member| format!("{}:{}", member.host, member.port)).collect();

@@ -27,10 +27,7 @@ struct Remote {
 impl Remote {
     async fn dial(&self) -> std::io::Result<TcpStream> {
         let dial = TcpStream::connect((self.record.host.as_str(), self.record.port));
-        match tokio::time::timeout(DIAL_TIMEOUT, dial).await {
-            Ok(stream) => stream,
-            Err(_) => Err(std::io::ErrorKind::TimedOut.into()),
-        }
+        tokio::time::timeout(DIAL_TIMEOUT, dial).await.map_err(|_| std::io::ErrorKind::TimedOut)?
     }
 
     fn name(&self) -> String {

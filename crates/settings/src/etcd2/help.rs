@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::table::{ALIASES, Effect, FLAGS, Flag};
+use super::table::{ALIASES, FLAGS, Flag};
 use crate::help::wrapped;
 
 /// What stands above the flags.
@@ -47,9 +47,9 @@ pub fn page() -> String {
 /// What a flag does here.
 #[must_use]
 pub fn text_of(flag: &Flag) -> String {
-    match flag.effect {
-        Effect::Used => flag.help.to_owned(),
-        Effect::Nothing(why) => format!("{} Accepted without effect: {why}.", flag.help),
+    match flag.ignored {
+        None => flag.help.to_owned(),
+        Some(why) => format!("{} Accepted without effect: {why}.", flag.help),
     }
 }
 

@@ -25,51 +25,48 @@ impl Kind {
     }
 }
 
-/// What a flag does here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
-    /// What its help says.
-    Used,
-    /// Accepted; the log says that it has no meaning here, for this reason.
-    Nothing(&'static str),
-}
-
 /// One flag.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {
     pub name: &'static str,
     pub kind: Kind,
-    /// Its key in the configuration file, with the section before a dot; empty: none.
-    pub key: &'static str,
     pub default: &'static str,
-    pub effect: Effect,
+    /// It is accepted, and the log says that it has no meaning here, for this reason.
+    pub ignored: Option<&'static str>,
     pub help: &'static str,
 }
 
-const fn flag(
-    name: &'static str,
-    kind: Kind,
-
-    key: &'static str,
-    default: &'static str,
-    help: &'static str,
-) -> Flag {
-    Flag { name, kind, key, default, effect: Effect::Used, help }
+const fn flag(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
+    Flag { name, kind, default, ignored: None, help }
 }
 
 impl Flag {
     const fn ignored(self, why: &'static str) -> Self {
-        Self { effect: Effect::Nothing(why), ..self }
+        Self { ignored: Some(why), ..self }
+    }
+
+    /// Its key in the configuration file, if it has one, with the section before a dot.
+    pub(super) fn key(&self) -> Option<String> {
+        let name = match self.name {
+            "config" | "f" | "force" | "version" | "help" | "h" => return None,
+            "cpuprofile" => "cpu-profile-file",
+            "v" => "verbose",
+            "vv" => "very-verbose",
+            "vvv" => "very-very-verbose",
+            name => name,
+        };
+        let in_section = matches!(name.split_once('-'), Some(("peer" | "cluster", _)));
+        Some(name.replacen('-', if in_section { "." } else { "_" }, 1).replace('-', "_"))
     }
 
     /// Its environment variables, the one that counts most last. They are named after its key.
     #[must_use]
     pub fn variables(&self) -> Vec<String> {
-        let own = format!("ETCD_{}", self.key.to_uppercase().replace('.', "_"));
-        match self.key {
-            "" => Vec::new(),
+        let Some(key) = self.key() else { return Vec::new() };
+        let own = format!("ETCD_{}", key.to_uppercase().replace('.', "_"));
+        match self.name {
             "cors" => vec!["ETCD_CORS_ORIGINS".to_owned(), own],
-            "snapshot_count" => vec![own, "ETCD_SNAPSHOTCOUNT".to_owned()],
+            "snapshot-count" => vec![own, "ETCD_SNAPSHOTCOUNT".to_owned()],
             _ => vec![own],
         }
     }
@@ -80,123 +77,88 @@ const NO_PROFILES: &str = "there is no profiler in it; the metrics of 'quorate s
 use Kind::{Bool, Count, List, Seconds, Text};
 
 pub const FLAGS: &[Flag] = &[
-    flag("name", Text, "name", "", "The machine's name; the host's, if not given."),
-    flag(
-        "data-dir",
-        Text,
-        "data_dir",
-        "",
-        "Folder of the machine's log and data; <name>.etcd, if not given.",
-    ),
-    flag("addr", Text, "addr", "127.0.0.1:4001", "HOST:PORT by which clients reach it."),
+    flag("name", Text, "", "The machine's name; the host's, if not given."),
+    flag("data-dir", Text, "", "Folder of the machine's log and data; <name>.etcd, if not given."),
+    flag("addr", Text, "127.0.0.1:4001", "HOST:PORT by which clients reach it."),
     flag(
         "bind-addr",
         Text,
-        "bind_addr",
         "",
         "HOST:PORT to listen on for clients; every address, if not given. A host alone takes the port of -addr.",
     ),
-    flag("peer-addr", Text, "peer.addr", "127.0.0.1:7001", "HOST:PORT by which the other machines reach it."),
+    flag("peer-addr", Text, "127.0.0.1:7001", "HOST:PORT by which the other machines reach it."),
     flag(
         "peer-bind-addr",
         Text,
-        "peer.bind_addr",
         "",
         "HOST:PORT to listen on for the other machines. A host alone takes the port of -peer-addr.",
     ),
-    flag(
-        "peers",
-        List,
-        "peers",
-        "",
-        "Peer addresses of machines of the cluster to join. One that answers is enough.",
-    ),
-    flag("peers-file", Text, "peers_file", "", "File with such addresses; it replaces -peers."),
+    flag("peers", List, "", "Peer addresses of machines of the cluster to join. One that answers is enough."),
+    flag("peers-file", Text, "", "File with such addresses; it replaces -peers."),
     flag(
         "discovery",
         Text,
-        "discovery",
         "",
         "URL at a discovery service where the machines of a new cluster find each other.",
     ),
     flag(
         "ca-file",
         Text,
-        "ca_file",
         "",
         "CA that clients' certificates are checked with. Given, clients have to show one.",
     ),
-    flag("cert-file", Text, "cert_file", "", "Certificate for clients."),
-    flag("key-file", Text, "key_file", "", "Its key."),
+    flag("cert-file", Text, "", "Certificate for clients."),
+    flag("key-file", Text, "", "Its key."),
     flag(
         "peer-ca-file",
         Text,
-        "peer.ca_file",
         "",
         "CA that the other machines' certificates are checked with, in both directions.",
     ),
-    flag("peer-cert-file", Text, "peer.cert_file", "", "Certificate between machines, for both directions."),
-    flag("peer-key-file", Text, "peer.key_file", "", "Its key."),
-    flag("cors", List, "cors", "", "Origins whose pages may call the client port."),
-    flag(
-        "max-retry-attempts",
-        Count,
-        "max_retry_attempts",
-        "3",
-        "How often the peers are tried before joining is given up.",
-    ),
-    flag("retry-interval", Seconds, "retry_interval", "10", "Seconds between two tries."),
-    flag(
-        "snapshot-count",
-        Count,
-        "snapshot_count",
-        "10000",
-        "Log entries after which a checkpoint is written.",
-    ),
-    flag("snapshot", Bool, "snapshot", "true", "Write snapshots.")
+    flag("peer-cert-file", Text, "", "Certificate between machines, for both directions."),
+    flag("peer-key-file", Text, "", "Its key."),
+    flag("cors", List, "", "Origins whose pages may call the client port."),
+    flag("max-retry-attempts", Count, "3", "How often the peers are tried before joining is given up."),
+    flag("retry-interval", Seconds, "10", "Seconds between two tries."),
+    flag("snapshot-count", Count, "10000", "Log entries after which a checkpoint is written."),
+    flag("snapshot", Bool, "true", "Write snapshots.")
         .ignored("checkpoints are always written, beside the running service"),
-    flag("max-result-buffer", Count, "max_result_buffer", "1024", "Size of a result buffer.")
+    flag("max-result-buffer", Count, "1024", "Size of a result buffer.")
         .ignored("etcd 0.4 did not use it either"),
     flag(
         "peer-heartbeat-interval",
         Count,
-        "peer.heartbeat_interval",
         "50",
         "Milliseconds between the leader's heartbeats; lowered to a fifth of the election timeout.",
     ),
     flag(
         "peer-election-timeout",
         Count,
-        "peer.election_timeout",
         "500",
         "Milliseconds without a leader after which a machine stands for election.",
     ),
     flag(
         "cluster-active-size",
         Count,
-        "cluster.active_size",
         "9",
         "Machines that vote. Counts where the machine founds a cluster; afterwards /v2/admin/config has it.",
     ),
     flag(
         "cluster-remove-delay",
         Seconds,
-        "cluster.remove_delay",
         "1800",
         "Seconds after which a silent machine may be replaced. Counts where a cluster is founded.",
     ),
     flag(
         "cluster-sync-interval",
         Seconds,
-        "cluster.sync_interval",
         "5",
         "Seconds between two looks of a standby at the cluster. Counts where a cluster is founded.",
     ),
-    flag("console", Text, "console", "", crate::CONSOLE_HELP),
+    flag("console", Text, "", crate::CONSOLE_HELP),
     flag(
         "closed",
         Bool,
-        "closed",
         "false",
         "Admit no machine, and take no changes of the cluster on the peer port. For when all machines are there. etcd 0.4 \
          does not have it.",
@@ -204,40 +166,31 @@ pub const FLAGS: &[Flag] = &[
     flag(
         "forward",
         Bool,
-        "forward",
         "false",
         "Pass clients' requests on to the leader instead of telling them where it is. etcd 0.4 does not have it.",
     ),
     flag(
         "history-window",
         Count,
-        "history_window",
         "0",
         "Events that the cluster keeps for watchers that begin in the past; 0 leaves it as it is: 1000, in a new \
          cluster. etcd 0.4 does not have it.",
     ),
-    flag(
-        "http-read-timeout",
-        Seconds,
-        "http_read_timeout",
-        "300",
-        "Seconds that a client may take to send a request.",
-    ),
-    flag("http-write-timeout", Seconds, "http_write_timeout", "300", "Seconds that an answer may take.")
+    flag("http-read-timeout", Seconds, "300", "Seconds that a client may take to send a request."),
+    flag("http-write-timeout", Seconds, "300", "Seconds that an answer may take.")
         .ignored("a watch may wait as long as its client does"),
-    flag("trace", Text, "trace", "", "Serve /debug/metrics and profiles.").ignored(NO_PROFILES),
-    flag("graphite-host", Text, "graphite_host", "", "Send metrics there.")
-        .ignored("metrics are not pushed anywhere"),
-    flag("cpuprofile", Text, "cpu_profile_file", "", "Write a profile.").ignored(NO_PROFILES),
-    flag("config", Text, "", "", "Configuration file in TOML, read after /etc/etcd/etcd.conf."),
-    flag("f", Bool, "", "false", "Start afresh: what the data folder holds is removed."),
-    flag("force", Bool, "", "false", "The same."),
-    flag("v", Bool, "verbose", "false", "Log details."),
-    flag("vv", Bool, "very_verbose", "false", "The same."),
-    flag("vvv", Bool, "very_very_verbose", "false", "The same; there is no finer level."),
-    flag("version", Bool, "", "false", "Print the version."),
-    flag("help", Bool, "", "false", "Print this page."),
-    flag("h", Bool, "", "false", "Print this page."),
+    flag("trace", Text, "", "Serve /debug/metrics and profiles.").ignored(NO_PROFILES),
+    flag("graphite-host", Text, "", "Send metrics there.").ignored("metrics are not pushed anywhere"),
+    flag("cpuprofile", Text, "", "Write a profile.").ignored(NO_PROFILES),
+    flag("config", Text, "", "Configuration file in TOML, read after /etc/etcd/etcd.conf."),
+    flag("f", Bool, "false", "Start afresh: what the data folder holds is removed."),
+    flag("force", Bool, "false", "The same."),
+    flag("v", Bool, "false", "Log details."),
+    flag("vv", Bool, "false", "The same."),
+    flag("vvv", Bool, "false", "The same; there is no finer level."),
+    flag("version", Bool, "false", "Print the version."),
+    flag("help", Bool, "false", "Print this page."),
+    flag("h", Bool, "false", "Print this page."),
 ];
 
 /// Older names, and the flags that they stand for.

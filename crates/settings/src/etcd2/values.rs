@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::table::{ALIASES, Effect, FLAGS, Flag, Kind, find};
-use crate::go_flags::{Known, ReadError, walk};
+use super::table::{FLAGS, Flag, Kind, find};
+use crate::Notice;
+use crate::go_flags::{ReadError, walk};
 use crate::go_values;
-use crate::{Notice, Severity};
 
 /// Read where it exists.
 pub const SYSTEM_FILE: &str = "/etc/etcd/etcd.conf";
@@ -71,24 +71,12 @@ impl Values {
 
     fn flags(&mut self, arguments: &[String]) -> Result<Vec<(&'static Flag, String)>, ValueError> {
         let mut taken = Vec::new();
-        let known = |name: &str| match find(name).map(|flag| flag.kind) {
-            Some(Kind::Bool) => Known::Bool,
-            Some(_) if name == "console" => Known::Either,
-            Some(_) => Known::Valued,
-            None => Known::No,
-        };
-        let older_names = &mut self.older_names;
-        walk(arguments, known, |name, text| {
-            let flag = find(name).ok_or_else(|| ReadError::Unknown(name.to_owned()))?;
-            if let Some((old, now)) = ALIASES.iter().find(|(old, _)| *old == name) {
-                older_names.push(format!("[deprecated] use -{now}, not -{old}"));
+        let known = |name: &str| find(name).map(|flag| (flag, flag.kind == Kind::Bool));
+        walk(arguments, known, |flag, name, text| {
+            if name != flag.name {
+                self.older_names.push(format!("[deprecated] use -{}, not -{name}", flag.name));
             }
-            let text = checked(flag.kind, &text).map_err(|reason| ReadError::BadValue {
-                name: name.to_owned(),
-                text,
-                reason,
-            })?;
-            taken.push((flag, text));
+            taken.push((flag, checked(flag.kind, text)?));
             Ok(())
         })?;
         Ok(taken)
@@ -148,37 +136,29 @@ impl Values {
                 self.section(path, &format!("{name}."), inner)?;
                 continue;
             }
-            let Some(flag) = FLAGS.iter().find(|flag| !flag.key.is_empty() && flag.key == key) else {
+            let Some(flag) = FLAGS.iter().find(|flag| flag.key().as_ref() == Some(&key)) else {
                 self.warn(format!("unknown key {key:?} in the configuration file {}", path.display()));
                 continue;
             };
             let text = scalar(flag.kind, value).and_then(|text| checked(flag.kind, &text));
-            let text = text.map_err(|reason| ValueError::FileValue {
-                path: path.to_owned(),
-                key: key.clone(),
-                reason,
-            })?;
+            let text = text.map_err(|reason| ValueError::FileValue { path: path.to_owned(), key, reason })?;
             self.given.insert(flag.name, text);
         }
         Ok(())
     }
 
     fn name_what_has_no_meaning(&mut self) {
-        let useless: Vec<String> = FLAGS
-            .iter()
-            .filter(|flag| self.given.get(flag.name).is_some_and(|text| text != flag.default))
-            .filter_map(|flag| match flag.effect {
-                Effect::Used => None,
-                Effect::Nothing(why) => {
-                    Some(format!("-{} is accepted, but has no meaning here: {why}", flag.name))
-                }
-            })
-            .collect();
-        useless.into_iter().for_each(|text| self.warn(text));
+        for flag in FLAGS {
+            if let Some(why) = flag.ignored
+                && self.text(flag.name) != flag.default
+            {
+                self.warn(format!("-{} is accepted, but has no meaning here: {why}", flag.name));
+            }
+        }
     }
 
-    pub fn warn(&mut self, text: String) {
-        self.notices.push(Notice { severity: Severity::Warning, text });
+    fn warn(&mut self, text: String) {
+        self.notices.push(Notice::warning(text));
     }
 
     /// What etcd 0.4 says on standard error of older names, before there is a log.
@@ -195,10 +175,7 @@ impl Values {
     /// The value, or the default.
     #[must_use]
     pub fn text(&self, name: &str) -> &str {
-        match self.given.get(name) {
-            Some(text) => text,
-            None => find(name).map_or("", |flag| flag.default),
-        }
+        self.given.get(name).map_or_else(|| find(name).map_or("", |flag| flag.default), String::as_str)
     }
 
     /// The value, unless it is empty.
@@ -258,11 +235,8 @@ fn scalar(kind: Kind, value: &toml::Value) -> Result<String, String> {
     match (kind, value) {
         (Kind::Text | Kind::List, toml::Value::String(text)) => Ok(text.clone()),
         (Kind::List, toml::Value::Array(items)) => {
-            let items: Result<Vec<&str>, String> = items
-                .iter()
-                .map(|item| item.as_str().ok_or_else(|| "must be a list of strings".to_owned()))
-                .collect();
-            Ok(items?.join(","))
+            let items: Option<Vec<&str>> = items.iter().map(toml::Value::as_str).collect();
+            Ok(items.ok_or("must be a list of strings")?.join(","))
         }
         (Kind::Text, _) => Err("must be a string".to_owned()),
         (Kind::List, _) => Err("must be a list of strings".to_owned()),

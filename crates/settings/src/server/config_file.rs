@@ -74,6 +74,7 @@ pub fn parse(text: &str, path: &Path) -> Result<Values, FileError> {
     };
     let mut values = Values::default();
     for (key, node) in &root {
+        let bad = |reason| FileError::BadValue { path: path.to_owned(), key: key.clone(), reason };
         match (key.as_str(), node) {
             (CLIENT_SECTION | PEER_SECTION | DISCOVERY_SECTION, Node::Null) => {}
             (section @ (CLIENT_SECTION | PEER_SECTION | DISCOVERY_SECTION), Node::Map(inner)) => {
@@ -88,11 +89,7 @@ pub fn parse(text: &str, path: &Path) -> Result<Values, FileError> {
                 }
             }
             (CLIENT_SECTION | PEER_SECTION | DISCOVERY_SECTION, _) => {
-                return Err(FileError::BadValue {
-                    path: path.to_owned(),
-                    key: key.clone(),
-                    reason: "must be a section: keys with values of their own".to_owned(),
-                });
+                return Err(bad("must be a section: keys with values of their own".to_owned()));
             }
             (gone, _) if GONE.contains(&gone) => {
                 values.warn(format!(
@@ -100,15 +97,9 @@ pub fn parse(text: &str, path: &Path) -> Result<Values, FileError> {
                 ));
             }
             ("feature-gates", Node::Map(gates)) => {
-                let gates: Vec<String> = gates
-                    .iter()
-                    .map(|(gate, node)| scalar(node, Kind::Text).map(|on| format!("{gate}={on}")))
-                    .collect::<Result<_, _>>()
-                    .map_err(|reason| FileError::BadValue {
-                        path: path.to_owned(),
-                        key: key.clone(),
-                        reason,
-                    })?;
+                let gates =
+                    gates.iter().map(|(gate, on)| scalar(on, Kind::Text).map(|on| format!("{gate}={on}")));
+                let gates = gates.collect::<Result<Vec<_>, _>>().map_err(bad)?;
                 take(&mut values, find(key), key, &Node::Text(gates.join(",")), path)?;
             }
             _ => take(&mut values, find(key), key, node, path)?,

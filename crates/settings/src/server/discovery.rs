@@ -64,22 +64,17 @@ fn service(values: &Values) -> Result<Service, DiscoverySettingsError> {
 }
 
 fn tls(values: &Values) -> Result<ClientTls, DiscoverySettingsError> {
-    let mut tls = match values.text("discovery-cacert") {
+    let tls = match values.some_text("discovery-cacert") {
         _ if values.bool("discovery-insecure-skip-tls-verify") => ClientTls::new().insecure_trust_anyone(),
-        file if file.is_empty() => {
-            let file = system_cas().map_err(|error| DiscoverySettingsError::NoCa(error.to_string()))?;
-            ClientTls::new().ca_file(file)
-        }
-        file => ClientTls::new().ca_file(file),
+        Some(file) => ClientTls::new().ca_file(file),
+        None => ClientTls::new()
+            .ca_file(system_cas().map_err(|error| DiscoverySettingsError::NoCa(error.to_string()))?),
     };
-    let (certificate, key) = (values.text("discovery-cert"), values.text("discovery-key"));
-    if certificate.is_empty() != key.is_empty() {
-        return Err(DiscoverySettingsError::HalfACertificate);
+    match (values.some_text("discovery-cert"), values.some_text("discovery-key")) {
+        (Some(certificate), Some(key)) => Ok(tls.certificate_files(certificate, key)),
+        (None, None) => Ok(tls),
+        _ => Err(DiscoverySettingsError::HalfACertificate),
     }
-    if !certificate.is_empty() {
-        tls = tls.certificate_files(certificate, key);
-    }
-    Ok(tls)
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use super::all;
 use super::values::{Source, Values};
+use crate::Notice;
 
 /// A variable whose value can't be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -19,7 +20,7 @@ const NO_FLAGS: [&str; 2] = ["ETCD_VERIFY", "ETCD_UNSUPPORTED_ARCH"];
 const SECRETS: [&str; 2] = ["discovery-user", "discovery-password"];
 
 /// What `quorate ctl` and the like read, each behind `QUORATE_`.
-pub const COMMAND_VARIABLES: [&str; 9] = [
+const COMMAND_VARIABLES: [&str; 9] = [
     "ENDPOINTS",
     "CACERT",
     "CERT",
@@ -45,12 +46,9 @@ pub fn apply(
     variables.sort();
     for (variable, text) in variables {
         let Some(flag) = all().find(|flag| flag.variable() == variable) else {
-            if is_of_commands(&variable) {
-                continue;
-            }
             if NO_FLAGS.contains(&variable.as_str()) {
                 values.warn(format!("{variable} is accepted, but has no meaning here"));
-            } else {
+            } else if !is_of_commands(&variable) {
                 values.warn(format!("unrecognized environment variable {variable}"));
             }
             continue;
@@ -59,13 +57,11 @@ pub fn apply(
             values.warn(format!("{variable} is not used, because --{} is given", flag.name));
             continue;
         }
-        match values.set(flag, &text, Source::Environment) {
-            Ok(()) if SECRETS.contains(&flag.name) => {
-                values.inform(format!("recognized and used environment variable {variable}"));
-            }
-            Ok(()) => values.inform(format!("recognized and used environment variable {variable}={text}")),
-            Err(reason) => return Err(BadVariable { variable, text, reason }),
+        if let Err(reason) = values.set(flag, &text, Source::Environment) {
+            return Err(BadVariable { variable, text, reason });
         }
+        let shown = if SECRETS.contains(&flag.name) { variable } else { format!("{variable}={text}") };
+        values.notices.push(Notice::info(format!("recognized and used environment variable {shown}")));
     }
     Ok(())
 }

@@ -31,8 +31,8 @@ ETCD_DATA_DIR. A flag wins over its variable; a configuration file replaces both
 #[must_use]
 pub fn page() -> String {
     let mut page = String::from(INTRODUCTION);
-    for group in Group::ALL {
-        let _ = writeln!(page, "\n{}:", group.title());
+    for (group, title) in Group::ALL {
+        let _ = writeln!(page, "\n{title}:");
         for flag in all().filter(|flag| flag.group == group) {
             describe(&mut page, flag);
         }

@@ -18,7 +18,7 @@ use super::discovery::{self, DiscoverySettingsError};
 use super::environment::{self, BadVariable};
 use super::feature_gates;
 use super::values::{NotSupported, Values};
-use crate::{Notice, Severity};
+use crate::Notice;
 
 /// The variable that names a configuration file where no flag does.
 const FILE_VARIABLE: &str = "ETCD_CONFIG_FILE";
@@ -67,22 +67,14 @@ impl Settings {
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, SettingsError> {
         let variables: Vec<(String, String)> = variables.into_iter().collect();
-        let file = match values.text("config-file") {
-            path if path.is_empty() => {
-                let named = variables.iter().find(|(name, _)| name == FILE_VARIABLE);
-                named.map(|(_, path)| path.clone()).unwrap_or_default()
-            }
-            path => path,
-        };
-        if file.is_empty() {
+        let named = variables.iter().find(|(name, _)| name == FILE_VARIABLE).map(|(_, path)| path.clone());
+        let Some(file) = values.some_text("config-file").or(named).filter(|file| !file.is_empty()) else {
             environment::apply(&mut values, variables)?;
             return Self::of(&values);
-        }
+        };
         let mut settings = Self::of(&config_file::read(Path::new(&file))?)?;
-        settings.notices.push(Notice {
-            severity: Severity::Info,
-            text: format!("settings come from {file}; other flags and variables are ignored"),
-        });
+        let text = format!("settings come from {file}; other flags and variables are ignored");
+        settings.notices.push(Notice::info(text));
         Ok(settings)
     }
 
@@ -94,13 +86,11 @@ impl Settings {
     fn of(values: &Values) -> Result<Self, SettingsError> {
         let mut notices = values.review()?;
         if values.is_given("log-rotation-config-json") && !values.bool("enable-log-rotation") {
-            notices.push(Notice {
-                severity: Severity::Warning,
-                text: "--log-rotation-config-json has no effect without --enable-log-rotation".to_owned(),
-            });
+            notices.push(Notice::warning(
+                "--log-rotation-config-json has no effect without --enable-log-rotation",
+            ));
         }
-        let warn = |text| Notice { severity: Severity::Warning, text };
-        notices.extend(feature_gates::said(&values.text("feature-gates")).into_iter().map(warn));
+        notices.extend(feature_gates::said(&values.text("feature-gates")).into_iter().map(Notice::warning));
         let config = config(values)?;
         config.check()?;
         let (discovery, lock_memory) = (discovery::of(values)?, values.bool("memory-mlock"));
@@ -165,12 +155,10 @@ fn config(values: &Values) -> Result<Config, SettingsError> {
                 .unwrap_or(u32::MAX),
         });
     }
-    let data_dir = values.text("data-dir");
-    if !data_dir.is_empty() {
+    if let Some(data_dir) = values.some_text("data-dir") {
         config = config.data_dir(data_dir);
     }
-    let wal_dir = values.text("wal-dir");
-    if !wal_dir.is_empty() {
+    if let Some(wal_dir) = values.some_text("wal-dir") {
         config = config.wal_dir(wal_dir);
     }
     Ok(config)
@@ -202,14 +190,9 @@ fn client_limits(values: &Values) -> Result<ClientLimits, TokenError> {
 /// The TLS settings of the port whose flags start with `prefix`.
 fn tls(values: &Values, prefix: &str) -> Result<TlsSettings, TlsError> {
     let peer = !prefix.is_empty();
-    let path = |name: &str| {
-        let text = values.text(&format!("{prefix}{name}"));
-        (!text.is_empty()).then(|| PathBuf::from(text))
-    };
-    let version = |setting: &'static str, default| match values.text(setting) {
-        text if text.is_empty() => Ok(default),
-        text => TlsVersion::parse(setting, &text),
-    };
+    let path = |name: &str| values.some_text(&format!("{prefix}{name}")).map(PathBuf::from);
+    let version =
+        |name, default| values.some_text(name).map_or(Ok(default), |text| TlsVersion::parse(name, &text));
     Ok(TlsSettings {
         cert_file: path("cert-file"),
         key_file: path("key-file"),
@@ -219,11 +202,8 @@ fn tls(values: &Values, prefix: &str) -> Result<TlsSettings, TlsError> {
         client_cert_auth: values.bool(&format!("{prefix}client-cert-auth")),
         auto: values.bool(&format!("{prefix}auto-tls")),
         allowed_common_names: if peer { values.list("peer-cert-allowed-cn") } else { Vec::new() },
-        allowed_hostnames: values.list(if peer {
-            "peer-cert-allowed-hostname"
-        } else {
-            "client-cert-allowed-hostname"
-        }),
+        allowed_hostnames: values
+            .list(&format!("{}-cert-allowed-hostname", if peer { "peer" } else { "client" })),
         check_addresses: peer && !values.bool("peer-skip-client-san-verification"),
         crl_file: path(if peer { "crl-file" } else { "client-crl-file" }),
         cipher_suites: values.list("cipher-suites"),

@@ -22,7 +22,7 @@ pub use auth_token::TokenError;
 pub use auto_compaction::RetentionError;
 pub use config_file::FileError;
 pub use discovery::DiscoverySettingsError;
-pub use environment::{BadVariable, COMMAND_VARIABLES};
+pub use environment::BadVariable;
 pub use help::{INTRODUCTION, USAGE_HINT, page, text_of};
 pub use member::{Settings, SettingsError};
 pub use reader::{Reading, read};
@@ -49,20 +49,20 @@ pub enum Group {
 }
 
 impl Group {
-    /// In the order of the help page.
-    pub const ALL: [Self; 12] = [
-        Self::Member,
-        Self::Clustering,
-        Self::Logging,
-        Self::Limits,
-        Self::Quorate,
-        Self::Security,
-        Self::Auth,
-        Self::Observability,
-        Self::Features,
-        Self::Discovery,
-        Self::Unsafe,
-        Self::Legacy,
+    /// With their titles, in the order of the help page.
+    const ALL: [(Self, &'static str); 12] = [
+        (Self::Member, "Member"),
+        (Self::Clustering, "Clustering"),
+        (Self::Logging, "Logging"),
+        (Self::Limits, "Limits and timeouts"),
+        (Self::Quorate, "Quorate's own (environment: QUORATE_...)"),
+        (Self::Security, "Transport security"),
+        (Self::Auth, "Users and tokens"),
+        (Self::Observability, "Metrics, profiles and traces"),
+        (Self::Features, "Compaction, checks and feature gates"),
+        (Self::Discovery, "Discovery"),
+        (Self::Unsafe, "Unsafe"),
+        (Self::Legacy, "Older flags"),
     ];
 
     /// A flag of this group that does what its help says.
@@ -71,21 +71,8 @@ impl Group {
     }
 
     #[must_use]
-    pub const fn title(self) -> &'static str {
-        match self {
-            Self::Member => "Member",
-            Self::Clustering => "Clustering",
-            Self::Security => "Transport security",
-            Self::Auth => "Users and tokens",
-            Self::Logging => "Logging",
-            Self::Observability => "Metrics, profiles and traces",
-            Self::Limits => "Limits and timeouts",
-            Self::Features => "Compaction, checks and feature gates",
-            Self::Unsafe => "Unsafe",
-            Self::Discovery => "Discovery",
-            Self::Quorate => "Quorate's own (environment: QUORATE_...)",
-            Self::Legacy => "Older flags",
-        }
+    pub fn title(self) -> &'static str {
+        Self::ALL.iter().find(|(group, _)| *group == self).expect("every group is on the help page").1
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::values::{Source, Values};
 use super::{Kind, find};
-use crate::go_flags::{Known, ReadError, walk};
+use crate::go_flags::{ReadError, walk};
 
 /// What a command line asks for.
 #[derive(Debug)]
@@ -15,20 +15,8 @@ pub enum Reading {
 /// Reads the arguments of `quorate server`.
 pub fn read(arguments: &[String]) -> Result<Reading, ReadError> {
     let mut values = Values::default();
-    let known = |name: &str| match find(name).map(|flag| flag.kind) {
-        Some(Kind::Bool) => Known::Bool,
-        Some(_) if name == "console" => Known::Either,
-        Some(_) => Known::Valued,
-        None => Known::No,
-    };
-    let read = walk(arguments, known, |name, text| {
-        let flag = find(name).ok_or_else(|| ReadError::Unknown(name.to_owned()))?;
-        values.set(flag, &text, Source::Flag).map_err(|reason| ReadError::BadValue {
-            name: name.to_owned(),
-            text,
-            reason,
-        })
-    })?;
+    let known = |name: &str| find(name).map(|flag| (flag, flag.kind == Kind::Bool));
+    let read = walk(arguments, known, |flag, _, text| values.set(flag, text, Source::Flag))?;
     Ok(if read { Reading::Values(values) } else { Reading::Help })
 }
 

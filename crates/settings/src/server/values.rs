@@ -1,11 +1,10 @@
 //! The values that were given, their sources, and what is to be said about them once logging runs.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use super::{Flag, Status, Value, find};
-use crate::{Notice, Severity};
+use crate::Notice;
 
 /// Where a value came from. A later variant wins over an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,7 +23,7 @@ pub struct NotSupported(&'static str, &'static str);
 #[derive(Clone, Debug, Default)]
 pub struct Values {
     given: BTreeMap<&'static str, (Value, Source)>,
-    notices: Vec<Notice>,
+    pub(super) notices: Vec<Notice>,
 }
 
 impl Values {
@@ -38,11 +37,8 @@ impl Values {
             }
             _ => flag.name,
         };
-        match self.given.get(target) {
-            Some((_, stronger)) if *stronger > source => {}
-            _ => {
-                self.given.insert(target, (value, source));
-            }
+        if self.source(target) <= Some(source) {
+            self.given.insert(target, (value, source));
         }
         Ok(())
     }
@@ -65,6 +61,12 @@ impl Values {
             Value::Text(text) => text,
             other => unreachable!("--{name} is no text but {other:?}"),
         }
+    }
+
+    /// The text, unless it is empty.
+    #[must_use]
+    pub fn some_text(&self, name: &str) -> Option<String> {
+        Some(self.text(name)).filter(|text| !text.is_empty())
     }
 
     /// The items of a comma-separated list, without the empty ones.
@@ -115,12 +117,8 @@ impl Values {
         }
     }
 
-    pub(super) fn inform(&mut self, text: impl fmt::Display) {
-        self.notices.push(Notice { severity: Severity::Info, text: text.to_string() });
-    }
-
-    pub(super) fn warn(&mut self, text: impl fmt::Display) {
-        self.notices.push(Notice { severity: Severity::Warning, text: text.to_string() });
+    pub(super) fn warn(&mut self, text: String) {
+        self.notices.push(Notice::warning(text));
     }
 
     /// Refuses what is not supported, and returns what is to be logged: older names, flags without a meaning
@@ -134,10 +132,8 @@ impl Values {
                 Status::Renamed(_) => unreachable!("a renamed flag's value goes to its target"),
                 Status::Refused(_) if *value == flag.default_value() || is_off(value) => {}
                 Status::Refused(why) => return Err(NotSupported(name, why)),
-                Status::Ignored(why) => notices.push(Notice {
-                    severity: Severity::Warning,
-                    text: format!("--{name} is accepted, but has no meaning here: {why}"),
-                }),
+                Status::Ignored(why) => notices
+                    .push(Notice::warning(format!("--{name} is accepted, but has no meaning here: {why}"))),
             }
         }
         Ok(notices)
