@@ -9,9 +9,8 @@ from pathlib import Path
 
 from machines import GATEWAY, Machine, bootstrap, container, network
 from page import Page
-from sandbox import API_SERVER_IS_READY, SCRATCH, api_server_flags, certificate, eventually, main, sh, start, stop
+from sandbox import API_SERVER_IS_READY, PACKAGES, api_server_flags, certificate, eventually, main, sh, start, stop
 
-PACKAGES = SCRATCH.parents[1] / "packages"
 NEEDED = {"debootstrap": "debootstrap", "systemd-nspawn": "systemd-container", "runc": "runc", "umoci": "umoci",
           "skopeo": "skopeo", "dnsmasq": "dnsmasq-base", "qemu-aarch64": "qemu-user", "ip": "iproute2"}
 DOMAIN = "store-members.default.svc.cluster.local"

@@ -9,6 +9,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 SCRATCH = Path(os.environ["SCRATCH"])
+PACKAGES = SCRATCH.parents[1] / "packages"
 PATIENCE_SECONDS = 240
 
 
@@ -78,8 +79,8 @@ def enter():
     os.environ.clear()
     os.environ.update(kept, PATH=path, HOME=os.getcwd(), LANG="C.UTF-8")
     sh("ip link set lo up; mkdir -p private/{tmp,run,var/lib,var/log}")
-    for needed in {ROOT, SCRATCH, (SCRATCH / "bin/quorate").resolve().parent}:
-        if needed.is_relative_to("/tmp"):
+    for needed in {ROOT, SCRATCH, PACKAGES, (SCRATCH / "bin/quorate").resolve().parent}:
+        if needed.is_relative_to("/tmp") and needed.exists():
             sh(f"mkdir -p private{needed}; mount -n --rbind {needed} private{needed}")
     sh("for place in /run /var/lib /var/log /tmp; do mount -n --rbind private$place $place; done")
 
