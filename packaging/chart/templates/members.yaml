@@ -30,6 +30,8 @@ spec:
   replicas: {{ .Values.members }}
   # None is ready before a majority runs. Updates still go one by one.
   podManagementPolicy: Parallel
+  # A new pod is ready once it has the leader. The others may not find its address until the cache of DNS (30 s) and a dial (5 s) are over.
+  minReadySeconds: 40
   selector:
     matchLabels: {{ include "quorate.labels" . }}
   template:

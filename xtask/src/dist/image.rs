@@ -77,7 +77,11 @@ fn index(manifests: &[Value]) -> Value {
 /// Puts the images of all architectures under one name.
 pub fn archive(shop: &Workshop, manifests: &[Value]) -> anyhow::Result<()> {
     let mut all = document(shop, "index", &index(manifests))?;
-    all["annotations"] = json!({"org.opencontainers.image.ref.name": VERSION});
+    all["annotations"] = json!({
+        "org.opencontainers.image.ref.name": VERSION,
+        // What an engine calls it that loads the archive; without it, Podman takes the version for the name.
+        "io.containerd.image.name": format!("localhost/quorate:{VERSION}"),
+    });
     let layout = shop.scratch.join("image");
     put(&layout.join("index.json"), index(&[all]).to_string())?;
     put(&layout.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
