@@ -217,12 +217,19 @@ fn added(object: &impl Serialize, time: &str) -> Value {
 async fn insert(transaction: &Transaction<'_>, table: &Table, objects: Vec<Value>) -> anyhow::Result<()> {
     /// A statement ends with the row that makes it longer.
     const STATEMENT_BYTES: usize = 8 << 20;
+    /// Who makes a hypertable of a table has to add a time to its key.
+    const PRIMARY_KEY: &str = "SELECT string_agg(quote_ident(attname), ', ') FROM pg_index JOIN pg_attribute \
+        ON attrelid = indrelid AND attnum = ANY(indkey) WHERE indrelid = $1::text::regclass AND indisprimary";
+    if objects.is_empty() {
+        return Ok(());
+    }
+    let statement = table.insert(transaction.query_one(PRIMARY_KEY, &[&table.name]).await?.try_get(0)?);
     let (mut rows, mut objects) = (String::new(), objects.into_iter().peekable());
     while let Some(object) = objects.next() {
         rows.push(if rows.is_empty() { '[' } else { ',' });
         rows += &table.row(&object).to_string();
         if rows.len() > STATEMENT_BYTES || objects.peek().is_none() {
-            let inserted = transaction.execute(&table.insert(), &[&(std::mem::take(&mut rows) + "]")]).await;
+            let inserted = transaction.execute(&statement, &[&(std::mem::take(&mut rows) + "]")]).await;
             inserted.with_context(|| format!("cannot write to {}", table.name))?;
         }
     }

@@ -79,17 +79,18 @@ impl Table {
         )
     }
 
-    /// The statement that adds a JSON array of rows, in place of those with the same keys.
-    pub fn insert(&self) -> String {
+    /// The statement that adds a JSON array of rows, in place of those with the same keys. `primary_key`: the one that it has now.
+    pub fn insert(&self, primary_key: Option<&str>) -> String {
         let (Self { name, key, .. }, columns) = (self, self.each(|name, _| name.to_owned()));
         let rows = format!("{columns} FROM json_populate_recordset(NULL::{name}, $1::text::json)");
         if key.is_empty() {
             return format!("INSERT INTO {name} ({columns}) SELECT {rows}");
         }
         let changes = self.each(|name, _| format!("{name} = excluded.{name}"));
+        let unique = primary_key.unwrap_or(key);
         format!(
             "INSERT INTO {name} ({columns}) SELECT DISTINCT ON ({key}) {rows} \
-             ON CONFLICT ({key}) DO UPDATE SET {changes}"
+             ON CONFLICT ({unique}) DO UPDATE SET {changes}"
         )
     }
 

@@ -94,6 +94,11 @@ pub fn history(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
         match tenth {
             2 => postgres.process = None,
             6 => postgres.start().and_then(|()| servers.kill_leader())?,
+            // As for a hypertable.
+            7 => {
+                postgres.holds("count(*) > 0 FROM prod_processes")?;
+                postgres.ask("ALTER TABLE prod_processes DROP CONSTRAINT prod_processes_pkey, ADD PRIMARY KEY (process_id, submission_time)")?;
+            }
             1 | 4 | 8 => servers.kill_leader()?,
             _ => {}
         }
