@@ -1,14 +1,15 @@
 //! The streams among the models.
 
 use bytes::Bytes;
+use quorate_ids::LogIndex;
 use quorate_store::{Cold, Tables};
 
-use super::append::Appending;
+use super::append::{Appending, Judged};
 use super::codec::{APPEND, AUTHORISED, DecodeError, GROUP, IMPORT, RECLAIM, UPLOAD, UPLOAD_EXPIRE, decode};
 use super::command::{Command, Reply};
 use super::groups::{Due, Turn};
 use super::leader::StreamsLeader;
-use super::reclaim::reclaim;
+use super::reclaim::{Search, reclaim};
 use super::tables;
 use super::uploads::{Upload, Uploads};
 use crate::accounts::Warrant;
@@ -19,6 +20,16 @@ use crate::{AuthRevision, Cursor, Kind, Level, Model, ModelId, Stamps, Step, Tab
 pub struct Streams {
     pub(super) due: Due,
     pub(super) uploads: Uploads,
+    /// Of the entry that waits for a leaf.
+    waiting: Option<(LogIndex, Progress)>,
+}
+
+/// What a command has worked out before it has changed anything. It may look at more leaves than the store holds for it: if it began anew
+/// for each that is missing, it would never end.
+#[derive(Debug, Default)]
+struct Progress {
+    judged: Judged,
+    search: Option<Search>,
 }
 
 impl Model for Streams {
@@ -37,7 +48,7 @@ impl Model for Streams {
     type Leader = StreamsLeader;
 
     fn open(tables: &Tables) -> Self {
-        Self { due: Due::open(tables), uploads: Uploads::open(tables) }
+        Self { due: Due::open(tables), uploads: Uploads::open(tables), waiting: None }
     }
 
     fn feed(_: usize) {}
@@ -77,33 +88,37 @@ impl Model for Streams {
         tables: &mut Tables,
         command: &Command,
         stamps: &Stamps,
-        _: &mut Cursor,
+        cursor: &mut Cursor,
     ) -> Step<Reply> {
-        match command.bare() {
+        // The store has the leaves that were loaded.
+        cursor.loaded.clear();
+        let own = self.waiting.take().filter(|(index, _)| *index == stamps.index);
+        let mut progress = own.map(|(_, progress)| progress).unwrap_or_default();
+        let Progress { judged, search } = &mut progress;
+        let reply = match command.bare() {
             Command::Group(command) => {
-                let reply = Turn { tables, due: &mut self.due, stamps }.apply(command);
-                Step::Done(Reply::Group(reply))
+                Ok(Reply::Group(Turn { tables, due: &mut self.due, stamps }.apply(command)))
             }
-            Command::Append(append) => done(Appending::new(tables, stamps).append(append)),
+            Command::Append(append) => Appending::new(tables, stamps).append(append, judged),
             Command::Tombstone { stream, expected, event } => {
-                Step::Done(Appending::new(tables, stamps).tombstone(stream, *expected, event))
+                Ok(Appending::new(tables, stamps).tombstone(stream, *expected, event))
             }
-            Command::Upload(upload) => done(self.uploads.apply(tables, upload, stamps)),
-            Command::Import(import) => Step::Done(Appending::new(tables, stamps).import(import)),
-            Command::Reclaim { term, from } if *term == stamps.term => done(reclaim(tables, from, stamps)),
-            Command::Reclaim { .. } => Step::Done(Reply::Reclaimed { next: None, events: 0, expires: false }),
+            Command::Upload(upload) => self.uploads.apply(tables, upload, stamps, judged),
+            Command::Import(import) => Ok(Appending::new(tables, stamps).import(import)),
+            Command::Reclaim { term, from } if *term == stamps.term => reclaim(tables, from, stamps, search),
+            Command::Reclaim { .. } => Ok(Reply::Reclaimed { next: None, events: 0, expires: false }),
             Command::Authorised { .. } => unreachable!("a command on somebody's behalf carries a bare one"),
+        };
+        match reply {
+            Ok(reply) => Step::Done(reply),
+            Err(Cold(leaf)) => {
+                self.waiting = Some((stamps.index, progress));
+                Step::Need(vec![leaf])
+            }
         }
     }
 
     fn publish(&mut self, _: &Reply, (): &()) -> bool {
         false
-    }
-}
-
-fn done(reply: Result<Reply, Cold>) -> Step<Reply> {
-    match reply {
-        Ok(reply) => Step::Done(reply),
-        Err(cold) => Step::Need(vec![cold.0]),
     }
 }

@@ -6,7 +6,8 @@
 //! streams and events at a time, with pauses, until it has been through all. Invariant: what was given up can't be read again,
 //! whatever is said of its stream later ([`freed`]).
 
-use std::ops::ControlFlow;
+use std::collections::VecDeque;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use quorate_ids::{Monotonic, Term};
@@ -34,50 +35,79 @@ pub(super) fn freed(tables: &Tables, stream: &[u8]) -> u64 {
 }
 
 /// What of one stream is to go.
+#[derive(Debug)]
 struct Gone {
     stream: Bytes,
     row: StreamRow,
-    until: u64,
-    events: Vec<Found>,
+    revisions: Range<u64>,
 }
 
-/// Looks at streams from the name `from` on. Nothing is changed where a leaf has to be loaded first.
-pub(super) fn reclaim(tables: &mut Tables, from: &[u8], stamps: &Stamps) -> Result<Reply, Cold> {
+/// How far a command has looked for events to give up. It holds no place on disk: those change while leaves are waited for.
+#[derive(Debug, Default)]
+pub(super) struct Search {
+    /// Streams that hide events, and are still to be looked at.
+    limited: VecDeque<(Bytes, StreamRow)>,
+    gone: Vec<Gone>,
+    events: u64,
+    expires: bool,
+    next: Option<Bytes>,
+}
+
+impl Search {
+    fn begin(tables: &Tables, from: &[u8]) -> Self {
+        let (mut search, mut seen) = (Self::default(), 0);
+        tables.scan(STREAMS, from, None, &mut |key, entry| {
+            if seen == STREAMS_PER_COMMAND {
+                search.next = Some(Bytes::copy_from_slice(key));
+                return ControlFlow::Break(());
+            }
+            seen += 1;
+            let row: StreamRow = read(entry.row);
+            if !row.is_list && row.count > 0 && row.hides() {
+                search.limited.push_back((Bytes::copy_from_slice(key), row));
+            }
+            ControlFlow::Continue(())
+        });
+        search
+    }
+
+    fn go_on(&mut self, tables: &Tables, stamps: &Stamps) -> Result<(), Cold> {
+        while let Some((stream, row)) = self.limited.front() {
+            self.expires |= row.limits.expire_events();
+            let from = freed(tables, stream);
+            let until = hidden_until(tables, row, from, EVENTS_PER_COMMAND - self.events, stamps)?;
+            if until > from {
+                self.gone.push(Gone { stream: stream.clone(), row: row.clone(), revisions: from..until });
+                self.events += until - from;
+            }
+            if self.events == EVENTS_PER_COMMAND {
+                self.next = Some(stream.clone());
+                self.limited.clear();
+            }
+            self.limited.pop_front();
+        }
+        Ok(())
+    }
+}
+
+/// Looks at streams from the name `from` on. Nothing is changed where a leaf has to be loaded first, and the next try goes on with `search`.
+pub(super) fn reclaim(
+    tables: &mut Tables,
+    from: &[u8],
+    stamps: &Stamps,
+    search: &mut Option<Search>,
+) -> Result<Reply, Cold> {
     if stamps.wall_time.0 < super::import_progress(tables).awaited_until {
         return Ok(Reply::Reclaimed { next: None, events: 0, expires: true });
     }
-    let (mut seen, mut next) = (0, None);
-    let mut limited: Vec<(Bytes, StreamRow)> = Vec::new();
-    tables.scan(STREAMS, from, None, &mut |key, entry| {
-        if seen == STREAMS_PER_COMMAND {
-            next = Some(Bytes::copy_from_slice(key));
-            return ControlFlow::Break(());
-        }
-        seen += 1;
-        let row: StreamRow = read(entry.row);
-        if !row.is_list && row.count > 0 && row.hides() {
-            limited.push((Bytes::copy_from_slice(key), row));
-        }
-        ControlFlow::Continue(())
-    });
-    let (mut left, mut expires, mut all) = (EVENTS_PER_COMMAND, false, Vec::new());
-    for (stream, row) in limited {
-        expires |= row.limits.expire_events();
-        let from = freed(tables, &stream);
-        let until = hidden_until(tables, &row, from, left, stamps)?;
-        if until > from {
-            let events = of_stream(tables, &row, from, until - from, false)?;
-            all.push(Gone { stream: stream.clone(), row, until, events });
-            left -= until - from;
-        }
-        if left == 0 {
-            next = Some(stream);
-            break;
-        }
-    }
-    let events = EVENTS_PER_COMMAND - left;
-    all.into_iter().for_each(|gone| give_up(tables, gone));
-    Ok(Reply::Reclaimed { next, events, expires })
+    let search = search.get_or_insert_with(|| Search::begin(tables, from));
+    search.go_on(tables, stamps)?;
+    let events_of = |Gone { row, revisions, .. }: &Gone| {
+        of_stream(tables, row, revisions.start, revisions.end - revisions.start, false)
+    };
+    let found: Vec<_> = search.gone.iter().map(events_of).collect::<Result<_, _>>()?;
+    search.gone.drain(..).zip(found).for_each(|(gone, events)| give_up(tables, gone, events));
+    Ok(Reply::Reclaimed { next: search.next.take(), events: search.events, expires: search.expires })
 }
 
 /// The first event from `from` on that can be read, or that is too far away for this command.
@@ -102,8 +132,8 @@ fn hidden_until(
     Ok(until)
 }
 
-fn give_up(tables: &mut Tables, gone: Gone) {
-    let Gone { stream, mut row, until, events } = gone;
+fn give_up(tables: &mut Tables, gone: Gone, events: Vec<Found>) {
+    let Gone { stream, mut row, revisions: Range { end: until, .. } } = gone;
     for Found { position, row: mut event, body, .. } in events {
         let key = position.to_be_bytes();
         if let Some(uploaded) = event.uploaded.take() {

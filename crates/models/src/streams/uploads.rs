@@ -16,7 +16,7 @@ use quorate_ids::{ClusterTime, LogIndex};
 use quorate_store::{Cold, Location, Owners, Tables};
 use serde::{Deserialize, Serialize};
 
-use super::append::{Appending, meta, read, written};
+use super::append::{Appending, Judged, meta, read, written};
 use super::tables::{EVENTS_PIECES, UPLOADS};
 use super::{Append, Reply};
 use crate::Stamps;
@@ -174,7 +174,13 @@ impl Uploads {
     }
 
     /// Nothing is changed where a leaf has to be loaded first.
-    pub fn apply(&mut self, tables: &mut Tables, command: &Upload, stamps: &Stamps) -> Result<Reply, Cold> {
+    pub fn apply(
+        &mut self,
+        tables: &mut Tables,
+        command: &Upload,
+        stamps: &Stamps,
+        judged: &mut Judged,
+    ) -> Result<Reply, Cold> {
         let until = stamps.cluster_time.0.saturating_add(KEPT_NANOS);
         Ok(Reply::Upload(match command {
             Upload::Begin { bytes } if self.has_room(*bytes) => {
@@ -183,7 +189,7 @@ impl Uploads {
             }
             Upload::Begin { .. } => UploadReply::Full,
             Upload::Pieces { upload, pieces } => self.take(tables, *upload, pieces, until)?,
-            Upload::Append { upload, append } => return self.append(tables, *upload, append, stamps),
+            Upload::Append { upload, append } => return self.append(tables, *upload, append, stamps, judged),
             Upload::Expire => {
                 if let Some((&name, _)) = self.0.iter().find(|(_, open)| open.until <= stamps.cluster_time.0)
                 {
@@ -232,11 +238,12 @@ impl Uploads {
         name: LogIndex,
         append: &Append,
         stamps: &Stamps,
+        judged: &mut Judged,
     ) -> Result<Reply, Cold> {
         let Some(open) = self.0.get(&name) else { return Ok(Reply::Upload(UploadReply::Lost)) };
         let before = meta(tables).position;
         let reply = if open.taken_bytes == open.reserved_bytes || planted!(AppendHalfUploaded) {
-            Appending::new(tables, stamps).of_upload(name).append(append)?
+            Appending::new(tables, stamps).of_upload(name).append(append, judged)?
         } else {
             Reply::Upload(UploadReply::Lost)
         };

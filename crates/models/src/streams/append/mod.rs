@@ -27,6 +27,26 @@ enum Verdict {
     No(Refusal),
 }
 
+/// How far an append is judged.
+#[derive(Debug, Default)]
+pub(super) struct Judged {
+    checks: usize,
+    writes: usize,
+    /// Of those writes, the ones that were there already.
+    again: Vec<(Option<u64>, u64)>,
+    /// The rows as the others will leave them.
+    foreseen: BTreeMap<Bytes, StreamRow>,
+    /// Of the next write.
+    found: FoundAgain,
+}
+
+/// So many first events of a write are there already; the position of the last of them.
+#[derive(Debug, Default)]
+struct FoundAgain {
+    events: usize,
+    position: u64,
+}
+
 const BY_ID: u8 = 0;
 const BY_POSITION: u8 = 1;
 
@@ -94,43 +114,53 @@ impl<'a> Appending<'a> {
         Self { uploaded: Some(Uploaded { upload: name.0, event: 0 }), ..self }
     }
 
-    /// Nothing is changed where a leaf has to be loaded first.
-    pub fn append(mut self, append: &Append) -> Result<Reply, Cold> {
-        for (at, check) in append.checks.iter().enumerate() {
-            let row = stream(self.tables, &check.stream);
-            if let Some(refusal) = unmet(row.as_ref(), check.expected) {
-                return Ok(Reply::Refused { place: Place::Check(at), refusal });
-            }
-        }
-        let (mut again, unchanged) = (Vec::new(), self.meta);
-        for (at, write) in append.writes.iter().enumerate() {
-            match self.judge(write)? {
-                Verdict::No(refusal) => return Ok(Reply::Refused { place: Place::Write(at), refusal }),
-                Verdict::Again(revision, position) => again.push((revision, position)),
-                Verdict::New if append.writes.len() == 1 => {}
-                Verdict::New => self.foresee(write),
-            }
-        }
-        if !again.is_empty() {
-            // All of it, or none of it, was there before: commands are applied whole.
-            if again.len() < append.writes.len() {
-                let at = append.writes.len() - 1;
-                let refusal = Refusal::Unexpected(self.last_revision(&append.writes[at].stream));
-                return Ok(Reply::Refused { place: Place::Write(at), refusal });
-            }
-            let position = again.iter().map(|(_, position)| *position).max().unwrap_or(0);
-            return Ok(Reply::Done {
-                position,
-                revisions: again.iter().map(|(revision, _)| *revision).collect(),
-            });
-        }
+    /// Nothing is changed where a leaf has to be loaded first, and the next try goes on with `judged`.
+    pub fn append(mut self, append: &Append, judged: &mut Judged) -> Result<Reply, Cold> {
+        let unchanged = self.meta;
+        self.streams = std::mem::take(&mut judged.foreseen);
+        let ended = self.judge_all(append, judged);
         // What was foreseen has no events yet.
-        self.streams.clear();
-        self.meta = unchanged;
+        (judged.foreseen, self.meta) = (std::mem::take(&mut self.streams), unchanged);
+        if let Some(reply) = ended? {
+            return Ok(reply);
+        }
         let revisions = append.writes.iter().map(|write| self.write(write)).collect();
         let position = self.meta.position;
         self.keep();
         Ok(Reply::Done { position, revisions })
+    }
+
+    /// The reply, where nothing is to be written.
+    fn judge_all(&mut self, append: &Append, judged: &mut Judged) -> Result<Option<Reply>, Cold> {
+        for (at, check) in append.checks.iter().enumerate().skip(judged.checks) {
+            let row = stream(self.tables, &check.stream);
+            if let Some(refusal) = unmet(row.as_ref(), check.expected) {
+                return Ok(Some(Reply::Refused { place: Place::Check(at), refusal }));
+            }
+            judged.checks += 1;
+        }
+        for (at, write) in append.writes.iter().enumerate().skip(judged.writes) {
+            match self.judge(write, &mut judged.found)? {
+                Verdict::No(refusal) => return Ok(Some(Reply::Refused { place: Place::Write(at), refusal })),
+                Verdict::Again(revision, position) => judged.again.push((revision, position)),
+                Verdict::New if append.writes.len() == 1 => {}
+                Verdict::New => self.foresee(write),
+            }
+            (judged.writes, judged.found) = (at + 1, FoundAgain::default());
+        }
+        let Some(position) = judged.again.iter().map(|(_, position)| *position).max() else {
+            return Ok(None);
+        };
+        // All of it, or none of it, was there before: commands are applied whole.
+        if judged.again.len() < append.writes.len() {
+            let at = append.writes.len() - 1;
+            let refusal = Refusal::Unexpected(self.last_revision(&append.writes[at].stream));
+            return Ok(Some(Reply::Refused { place: Place::Write(at), refusal }));
+        }
+        Ok(Some(Reply::Done {
+            position,
+            revisions: judged.again.iter().map(|(revision, _)| *revision).collect(),
+        }))
     }
 
     fn row(&self, name: &Bytes) -> Option<StreamRow> {
@@ -168,7 +198,7 @@ impl<'a> Appending<'a> {
         self.streams.get_mut(name).expect("it was put there")
     }
 
-    fn judge(&self, write: &Write) -> Result<Verdict, Cold> {
+    fn judge(&self, write: &Write, found: &mut FoundAgain) -> Result<Verdict, Cold> {
         let row = self.row(&write.stream);
         let row = row.as_ref();
         if row.is_some_and(|row| row.is_tombstoned) {
@@ -176,9 +206,9 @@ impl<'a> Appending<'a> {
         }
         if let Some(row) = row
             && !write.events.is_empty()
-            && let Some(found) = self.found_again(row, write)?
+            && let Some(verdict) = self.found_again(row, write, found)?
         {
-            return Ok(found);
+            return Ok(verdict);
         }
         if let Some(refusal) = unmet(row, write.expected) {
             return Ok(Verdict::No(refusal));
@@ -188,7 +218,12 @@ impl<'a> Appending<'a> {
     }
 
     /// Events that a client sends again, since it did not hear what became of them.
-    fn found_again(&self, row: &StreamRow, write: &Write) -> Result<Option<Verdict>, Cold> {
+    fn found_again(
+        &self,
+        row: &StreamRow,
+        write: &Write,
+        found: &mut FoundAgain,
+    ) -> Result<Option<Verdict>, Cold> {
         let first = match write.expected {
             Expected::Revision(revision) => Some(revision.saturating_add(1)),
             Expected::NoStream => Some(0),
@@ -199,22 +234,21 @@ impl<'a> Appending<'a> {
         let Some(first) = first.filter(|first| *first < row.count && !planted!(AppendTwice)) else {
             return Ok(None);
         };
-        let mut last = (None, 0);
-        for (event, revision) in write.events.iter().zip(first..) {
-            let found = match self.recent(row, event) {
+        for (event, revision) in write.events[found.events..].iter().zip(first + found.events as u64..) {
+            let position = match self.recent(row, event) {
                 Some(recent) if recent.revision == revision => Some(recent.position),
                 _ => numbered(self.tables, row, revision)?
                     .filter(|(_, found)| found.id == event.id)
                     .map(|(position, _)| position),
             };
-            match found {
-                Some(position) => last = (Some(revision), position),
+            match position {
+                Some(position) => *found = FoundAgain { events: found.events + 1, position },
                 // The first one is another: the client does not say it again.
-                None if last.0.is_none() => return Ok(None),
+                None if found.events == 0 => return Ok(None),
                 None => return Ok(Some(Verdict::No(Refusal::Unexpected(row.count.checked_sub(1))))),
             }
         }
-        Ok(Some(Verdict::Again(last.0, last.1)))
+        Ok(Some(Verdict::Again(Some(first + found.events as u64 - 1), found.position)))
     }
 
     fn recent(&self, row: &StreamRow, event: &Event) -> Option<Recent> {

@@ -32,6 +32,8 @@ struct Machine {
     reference: reference::Streams,
     groups: group_reference::Groups,
     now: u64,
+    /// After so many leaves the store lets go of those that it holds for a command.
+    held_max: usize,
 }
 
 fn name(text: &str) -> Bytes {
@@ -71,6 +73,7 @@ impl Machine {
             reference: reference::Streams::default(),
             groups: Default::default(),
             now: 0,
+            held_max: usize::MAX,
         }
     }
 
@@ -84,13 +87,18 @@ impl Machine {
             ..Stamps::default()
         };
         self.store.write().begin(stamps.index);
-        let mut cursor = Cursor::default();
+        let (mut cursor, mut loads) = (Cursor::default(), 0);
         let reply = loop {
             let step = self.streams.apply(&mut self.store.write(), command, &stamps, &mut cursor);
             match step {
                 Step::Done(reply) => break reply,
                 Step::More => {}
                 Step::Need(leaves) => {
+                    loads += 1;
+                    assert!(loads < 10_000, "it does not come to its end");
+                    if loads % self.held_max == 0 {
+                        self.store.write().begin(stamps.index);
+                    }
                     for at in leaves {
                         self.store.load(at).expect("a leaf");
                     }
@@ -487,5 +495,30 @@ fn groups_are_what_they_should_be_whatever_is_asked() {
         let held = groups::consumers(&tables, *number).into_iter().map(|(_, consumer)| consumer.held.len());
         let waiting = groups::waiting(&tables, *number, usize::MAX).len();
         assert_eq!(held.sum::<usize>() + waiting, group.events.len());
+    }
+}
+
+#[test]
+fn a_command_that_looks_at_more_leaves_than_are_held_for_it_comes_to_its_end() {
+    let (mut machine, mut ids) = (Machine::new(), 1..);
+    for one in 0..100 {
+        let own = format!("s{one}");
+        // The first stream's event is too old in the end; no other is.
+        let limits = Limits { max_age_secs: if one == 0 { 1 } else { 1000 }, ..Limits::default() };
+        let governing = Write { governs: Some((name(&own), limits)), ..write(&own, Expected::Any, [0]) };
+        // With one id for all, what is recent tells nothing of them.
+        let again =
+            write("again", if one == 0 { Expected::NoStream } else { Expected::Revision(one - 1) }, [0]);
+        machine.append(vec![governing, again, write("between", Expected::Any, ids.by_ref().take(200))]);
+    }
+    machine.checkpoint();
+    machine.held_max = 30;
+    let reclaimed = machine.apply(&Command::Reclaim { term: Term(0), from: Bytes::new() });
+    assert_eq!(reclaimed, Reply::Reclaimed { next: None, events: 1, expires: true });
+    let at_once = vec![write("again", Expected::NoStream, [0; 100])];
+    let singly = (0..99).map(|after| write("again", Expected::Revision(after), [0])).collect();
+    for writes in [at_once, singly] {
+        let Reply::Done { revisions, .. } = machine.append(writes) else { panic!("they are there") };
+        assert_eq!(revisions.last(), Some(&Some(99)));
     }
 }
