@@ -250,7 +250,9 @@ fn workflow(graph: &objects::ProcessGraph, members: &[wire::Run]) -> Result<Thin
     let member = |member: &wire::Run| {
         let mut run = run(member)?;
         // A parent that is gone had succeeded: no others go for their age.
-        run.job.parents = member.process.parents.iter().filter_map(|id| places.get(id).copied()).collect();
+        run.job.parents = specs::each_once(
+            member.process.parents.iter().filter_map(|id| places.get(id).copied()).collect(),
+        );
         Ok((known_by(&member.process.processid), run))
     };
     Ok(Thing::Graph {

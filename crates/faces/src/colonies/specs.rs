@@ -13,6 +13,8 @@ const PRIORITY_MAX: i64 = 50_000;
 /// Each variable of a function is shown as an attribute, each dependency of a workflow as an edge: a hundred times what was sent.
 const VARIABLES_MAX: usize = 10_000;
 const DEPENDENCIES_MAX: usize = 100_000;
+/// A process waits in a lane for each executor that it names: so many in a whole workflow, and a tenth for one function.
+const EXECUTOR_NAMES_MAX: usize = 10_000;
 
 fn check_count(whose: &str, count: usize, what: &str, max: usize) -> Result<(), Refused> {
     if count <= max {
@@ -54,6 +56,7 @@ pub(super) fn job(mut spec: FunctionSpec) -> Result<Job, Refused> {
     let mut executors = if any { Vec::new() } else { names("executornames", &conditions.executornames)? };
     executors.sort_unstable();
     executors.dedup();
+    check_count("function", executors.len(), "names of executors", EXECUTOR_NAMES_MAX / 10)?;
     let placement = Placement {
         executor_type: name("executortype", &conditions.executortype)?,
         location: name("locationname", &conditions.locationname)?,
@@ -96,10 +99,7 @@ pub(super) fn jobs(workflow: WorkflowSpec) -> Result<Vec<Job>, Refused> {
         spec.conditions.colonyname.clone_from(&colonyname);
         let parents: Option<Vec<u32>> =
             spec.conditions.dependencies.iter().map(|parent| places.get(parent).copied()).collect();
-        let (mut parents, mut named) =
-            (parents.ok_or_else(|| Refused::bad_request(unknown))?, HashSet::new());
-        // What is named again would hand its output on again.
-        parents.retain(|parent| named.insert(*parent));
+        let parents = each_once(parents.ok_or_else(|| Refused::bad_request(unknown))?);
         jobs.push(Job { parents, ..job(spec)? });
     }
     check_count(
@@ -108,12 +108,25 @@ pub(super) fn jobs(workflow: WorkflowSpec) -> Result<Vec<Job>, Refused> {
         "dependencies",
         DEPENDENCIES_MAX,
     )?;
+    check_count(
+        "workflow",
+        jobs.iter().map(|job| job.executors.len()).sum(),
+        "names of executors",
+        EXECUTOR_NAMES_MAX,
+    )?;
     if has_cycle(&jobs) {
         return Err(Refused::bad_request(
             "Failed to submit workflow, its functions depend on each other in a circle",
         ));
     }
     Ok(jobs)
+}
+
+/// A parent that is named again would hand its output on again.
+pub(super) fn each_once(mut parents: Vec<u32>) -> Vec<u32> {
+    let mut named = HashSet::new();
+    parents.retain(|parent| named.insert(*parent));
+    parents
 }
 
 fn has_cycle(jobs: &[Job]) -> bool {
@@ -189,6 +202,9 @@ mod tests {
         let env = names.iter().map(|name| (name.clone(), String::new())).collect();
         let refused = job(FunctionSpec { env, ..FunctionSpec::default() }).expect_err("too many");
         assert!(refused.message.contains("10001 variables"), "{refused:?}");
+        let mut picky = FunctionSpec::default();
+        picky.conditions.executornames = names[..1001].to_vec();
+        assert!(job(picky).expect_err("too many").message.contains("1001 names of executors"));
         let names: Vec<&str> = names[..450].iter().map(String::as_str).collect();
         let dense: Vec<_> = names.iter().enumerate().map(|(at, name)| (*name, &names[..at])).collect();
         assert!(jobs(workflow(&dense)).expect_err("too many").message.contains("101025 dependencies"));

@@ -3,6 +3,7 @@
 //!
 //! - A slice never ends within a process or a workflow that goes: only their logs, attributes and channels go ahead of them.
 //! - What a blueprint starts counts against the colony's bound of open processes.
+//! - Crons and generators hand on no more than [`COPIED_BYTES_MAX`](super::rows::COPIED_BYTES_MAX).
 
 use quorate_store::Tables;
 

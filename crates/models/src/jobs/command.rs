@@ -401,7 +401,7 @@ pub enum Action {
 
     /// From now on numbers keep up with the wall clock, so that none is given out again after data were lost.
     NumberByTime,
-    /// From now on processes and workflows go whole, and blueprints keep to the bound of open processes.
+    /// From now on processes and workflows go whole, blueprints keep to the bound of open processes, and less is handed on.
     Amend,
 }
 

@@ -12,7 +12,7 @@ use super::objects::{self, Found, Object as _, What};
 use super::parties::{File, Snapshot};
 use super::reply::{Refusal, Reply};
 use super::rows::{self, Name};
-use super::turn::{Done, Turn};
+use super::turn::{BEYOND_A_SLICE, Done, Turn};
 
 /// The newest revision of each file under a label, by name.
 #[must_use]
@@ -58,7 +58,7 @@ impl Turn<'_> {
         let mut revisions = Vec::new();
         objects::list::<File>(self.tables, colony.number, &Name::keys(&[label, name]), |file| {
             revisions.push(file);
-            ControlFlow::Continue(())
+            if revisions.len() < BEYOND_A_SLICE { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         for file in revisions {
             self.spend()?;
@@ -99,7 +99,7 @@ impl Turn<'_> {
 
     pub(super) fn remove_snapshots(&mut self, colony: &Name) -> Done {
         let (colony, _) = access::member(self.tables, colony, self.by, true)?;
-        for number in objects::some_of(self.tables, What::Snapshot, colony.number, usize::MAX) {
+        for number in objects::some_of(self.tables, What::Snapshot, colony.number, BEYOND_A_SLICE) {
             self.spend()?;
             if let Some(snapshot) = objects::get::<Snapshot>(self.tables, number) {
                 objects::remove(self.tables, &snapshot);

@@ -86,11 +86,16 @@ impl Turn<'_> {
     fn packed(&self, generator: &Found<Generator>) -> Result<(Recurring, Vec<String>), Stop> {
         let keys = rows::keys_below(self.tables, JOBS_PACKED, &generator.number.key(), usize::MAX);
         let places = keys.iter().filter_map(|key| self.tables.get(JOBS_PACKED, key)?.body);
-        let places = rows::fitting(places, rows::HANDED_ON_BYTES_MAX);
-        let bodies = self.bodies(generator.body.into_iter().chain(places))?;
-        let (starts, arguments) = bodies.split_first().expect("a generator has a body");
+        let starts = Recurring::read(self.bodies(generator.body)?.first().expect("a generator has a body"));
+        // Servers let nobody pack so much, but it may have been imported.
+        let bytes_max = if super::is_amended(self.tables) {
+            rows::COPIED_BYTES_MAX / starts.roots() as u64
+        } else {
+            rows::HANDED_ON_BYTES_MAX
+        };
+        let arguments = self.bodies(rows::fitting(places, bytes_max))?;
         let text = |body: &bytes::Bytes| String::from_utf8_lossy(body).into_owned();
-        Ok((rows::read(starts), arguments.iter().map(text).collect()))
+        Ok((starts, arguments.iter().map(text).collect()))
     }
 
     fn start_generator(&mut self, generator: &Found<Generator>, starts: &Recurring, arguments: &[String]) {

@@ -21,7 +21,7 @@ use super::reply::{Refusal, Reply};
 use super::rows::{self, Name};
 use super::space::Way;
 use super::tables::{JOBS_EDGES, JOBS_IDENTITIES, JOBS_LISTS, JOBS_OUTCOMES, JOBS_TARGETS};
-use super::turn::{Done, Stop, Turn};
+use super::turn::{BEYOND_A_SLICE, Done, Stop, Turn};
 use super::workflows::Role;
 
 /// Between two looks at what is old; sooner where there was more than one look could take.
@@ -187,7 +187,7 @@ impl Turn<'_> {
             })?;
         }
         for what in What::IN_COLONY {
-            for number in objects::some_of(self.tables, what, colony.number, usize::MAX) {
+            for number in objects::some_of(self.tables, what, colony.number, BEYOND_A_SLICE) {
                 self.spend()?;
                 self.forget_object(what, number);
             }

@@ -18,6 +18,9 @@ use super::rows;
 use super::tables::JOBS_META;
 use crate::{Cursor, SLICE_RECORDS_MAX, Stamps};
 
+/// Who lists so many to remove them has more than a slice takes: the next one lists the rest.
+pub(super) const BEYOND_A_SLICE: usize = SLICE_RECORDS_MAX + 1;
+
 /// Why an action goes no further for now.
 #[derive(Debug)]
 pub(super) enum Stop {

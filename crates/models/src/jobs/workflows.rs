@@ -1,5 +1,7 @@
 //! Workflows: processes that wait for one another.
 
+use std::collections::BTreeSet;
+
 use super::access;
 use super::command::{Child, Job};
 use super::graph::{Graph, GraphBody};
@@ -120,11 +122,15 @@ impl Turn<'_> {
     pub(super) fn go_on_in_graph(&mut self, number: Number, process: &Process, state: State) {
         let children = edges(self.tables, number, Role::Child);
         if state == State::Successful {
-            for child in children {
+            let mut seen = BTreeSet::new();
+            // An import may have named one many times.
+            for child in children.into_iter().filter(|child| seen.insert(*child)) {
                 self.stop_waiting(child);
             }
         } else if !children.is_empty()
             && let Some(graph) = process.graph
+            // A lease that ends fails many at once: each would look at all.
+            && graph_of(self.tables, graph).is_some_and(|graph| graph.counts[State::Waiting as usize] > 0)
         {
             self.end_members(graph, State::Failed, |process| process.state == State::Waiting);
         }

@@ -5,7 +5,7 @@ use quorate_models::jobs::{
     graphs_of, members_of_graph, process_and_body,
 };
 
-use super::machine::{COLONY, Machine, OWNER, USER, job, name};
+use super::machine::{COLONY, Machine, OWNER, SERVER, USER, job, name};
 
 fn cron(every_secs: u32, waits_for_previous: bool) -> NewCron {
     NewCron {
@@ -115,4 +115,20 @@ fn a_generator_starts_with_what_was_packed() {
         OWNER,
         Action::RemoveGraphs(quorate_models::jobs::Which::All { colony: name(COLONY), state: None }),
     );
+}
+
+#[test]
+fn what_is_too_large_to_be_copied_to_each_first_process_is_not_handed_on() {
+    let mut machine = Machine::new(1);
+    machine.done(SERVER, Action::Amend);
+    let starts = Recurring { text: "{}".to_owned(), jobs: vec![job("worker"); 1000] };
+    let cron = machine.made(USER, Action::AddCron(NewCron { starts, ..cron(10, false) }));
+    machine.made(USER, Action::RunCron { cron });
+    for out in ["[1]".to_owned(), format!("[\"{}\"]", "x".repeat(140_000))] {
+        let process = machine.assign(0).expect("one waits");
+        machine.succeed(0, process, &out);
+    }
+    machine.made(USER, Action::RunCron { cron });
+    let first = members_of_graph(&machine.store.read(), graphs(&machine)[1])[0];
+    assert!(submitted(&machine, first).input == "[1]");
 }
