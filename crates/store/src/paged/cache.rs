@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::leaf::Leaf;
 use crate::{Location, TableId};
 
-/// So many leaves are held for a command: more than one slice of it may touch.
+/// So many leaves are held for a command. One that looks at more must not need the first ones again.
 const HELD_MAX: usize = 8192;
 /// Bodies whose places were lost with a leaf, and that were asked for since: so many are remembered.
 const LOST_MAX: usize = 4096;
@@ -22,6 +22,8 @@ struct Slot {
     used: bool,
     /// The running command needs it.
     held: bool,
+    /// It came to the front while it was held, and is out of the queue until it is let go.
+    set_aside: bool,
 }
 
 #[derive(Default)]
@@ -29,7 +31,7 @@ pub(crate) struct LeafCache {
     bytes_max: u64,
     bytes: u64,
     slots: BTreeMap<Location, Slot>,
-    /// Every slot once; leaves that went away since may be left in it.
+    /// Every slot once, but those that are set aside; leaves that went away since may be left in it.
     queue: VecDeque<Location>,
     held: VecDeque<Location>,
     /// Whose bodies are at places that nothing is at; see [`super::LOST_SEGMENT`].
@@ -61,7 +63,7 @@ impl LeafCache {
             Some(slot) => slot.held |= held,
             None => {
                 self.bytes += leaf.memory_bytes() as u64;
-                self.slots.insert(at, Slot { leaf, used: false, held });
+                self.slots.insert(at, Slot { leaf, used: false, held, set_aside: false });
                 self.queue.push_back(at);
             }
         }
@@ -101,18 +103,20 @@ impl LeafCache {
     fn let_go(&mut self, at: Location) {
         if let Some(slot) = self.slots.get_mut(&at) {
             slot.held = false;
+            if std::mem::take(&mut slot.set_aside) {
+                self.queue.push_back(at);
+            }
         }
     }
 
     fn shrink(&mut self) {
-        // Each is passed over once if it was used, and always while it is held.
-        let mut turns = 2 * self.queue.len();
-        while self.bytes > self.bytes_max && turns > 0 {
-            turns -= 1;
-            let Some(at) = self.queue.pop_front() else { break };
-            let spared =
-                self.slots.get_mut(&at).is_some_and(|slot| std::mem::take(&mut slot.used) || slot.held);
-            if spared {
+        while self.bytes > self.bytes_max
+            && let Some(at) = self.queue.pop_front()
+        {
+            let Some(slot) = self.slots.get_mut(&at) else { continue };
+            if slot.held {
+                slot.set_aside = true;
+            } else if std::mem::take(&mut slot.used) {
                 self.queue.push_back(at);
             } else {
                 self.remove(at);
@@ -167,6 +171,7 @@ mod tests {
         // A command that needs more than the budget has it while it runs.
         (300..400).for_each(|n| cache.insert(at(n), leaf(), true));
         assert!((300..400).all(|n| cache.peek(at(n)).is_some()));
+        assert!(cache.queue.is_empty(), "they are not looked at again for each further one");
         cache.release();
         assert!(cache.bytes() <= each * 10);
     }
