@@ -13,16 +13,20 @@ pub const EXAMPLE: Step =
 
 /// What of `examples/counter` goes where.
 const COPIED: [(&str, &str); 3] = [
-    ("model", "crates/models/src/counter"),
-    ("face", "crates/faces/src/counter"),
+    ("model", "crates/core/models/src/counter"),
+    ("face", "crates/api/faces/src/counter"),
     ("main.rs", "crates/quorate/examples/counter.rs"),
 ];
 
 /// All that changes in files that are there: the file, a line of it, and the line that is added behind that.
 const ADDED: [(&str, &str, &str); 3] = [
-    ("crates/models/src/lib.rs", "pub mod keys;", "pub mod counter;"),
-    ("crates/models/src/list.rs", "models! {", "COUNTER = 9, Counter in counter: crate::counter::Counter;"),
-    ("crates/faces/src/lib.rs", "pub mod balsa;", "pub mod counter;"),
+    ("crates/core/models/src/lib.rs", "pub mod keys;", "pub mod counter;"),
+    (
+        "crates/core/models/src/list.rs",
+        "models! {",
+        "COUNTER = 9, Counter in counter: crate::counter::Counter;",
+    ),
+    ("crates/api/faces/src/lib.rs", "pub mod balsa;", "pub mod counter;"),
 ];
 
 fn add_counters(job: &mut Job) -> anyhow::Result<Outcome> {

@@ -72,7 +72,7 @@ pub use quorate_faces::listener::WebRules;
 pub use quorate_member::{Handle, InitialState, JoinConfig};
 pub use quorate_replica::joining::{Admitted, JoinError, JoinRefusal};
 pub use quorate_replica::{RequestError, joining::Admits};
-pub use quorate_storage as storage;
+pub use quorate_snet_storage as storage;
 pub use quorate_tls::{Settings as TlsSettings, TlsError, Version as TlsVersion, Versions as TlsVersions};
 pub use server::{MemberStopped, Server, StartError};
 #[doc(hidden)]

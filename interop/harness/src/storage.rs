@@ -7,8 +7,8 @@ use std::sync::Arc;
 use anyhow::{Context as _, ensure};
 use quorate_client::Client;
 use quorate_interop::{Cluster, Process, free_port, http_get, wait_until};
-use quorate_storage::conformance::{self, CASES};
-use quorate_storage::{AtomicStorage as _, Cluster as Storage, Locks};
+use quorate_snet_storage::conformance::{self, CASES};
+use quorate_snet_storage::{AtomicStorage as _, Cluster as Storage, Locks};
 
 use crate::scenarios::SIZE;
 use crate::tools::Tools;
@@ -70,7 +70,7 @@ async fn both_ways(tools: &Tools, endpoints: &str) -> anyhow::Result<()> {
     let child = waiter.spawn().context("etcdctl lock")?;
     let mut waiting = 0;
     while waiting == 0 {
-        let state = quorate_storage::inspect_lock(&*storage, b"net//lock").await?.context("the lock")?;
+        let state = quorate_snet_storage::inspect_lock(&*storage, b"net//lock").await?.context("the lock")?;
         ensure!(state.holder.owner == "library", "{state:?}");
         waiting = state.waiting;
     }

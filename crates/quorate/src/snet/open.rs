@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_client::{Client, ClientTls};
-use quorate_storage::{Cluster, LeaseStorage, Memory};
+use quorate_snet_storage::{Cluster, LeaseStorage, Memory};
 
 use super::client::ClientSettings;
 use super::settings::{Settings, StorageKind};

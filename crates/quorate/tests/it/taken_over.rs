@@ -1,6 +1,6 @@
 //! A server that is started with the data folder of a stopped etcd 3.
 
-#[path = "../../../migrate/tests/it/written.rs"]
+#[path = "../../../tools/migrate/tests/it/written.rs"]
 #[allow(dead_code, reason = "the readers' own tests write more than these")]
 mod written;
 
