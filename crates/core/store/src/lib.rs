@@ -23,6 +23,7 @@ mod config;
 mod error;
 mod fields;
 mod front;
+mod guard;
 mod hash;
 mod manifest;
 mod mend;
@@ -44,7 +45,7 @@ mod suspects;
 mod tables;
 mod transfer;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
 use quorate_disk::Disk;
 use quorate_ids::LogIndex;
@@ -57,6 +58,7 @@ pub use config::{
     Unpaced, generation_folder,
 };
 pub use error::{BodyError, OpenError, StoreError};
+pub use guard::{TablesReadGuard, TablesWriteGuard};
 use manifest::Manifest;
 pub use mend::{MendError, Verified, Wanted};
 pub use open::Opened;
@@ -136,13 +138,23 @@ impl Store {
     }
 
     /// Locks for reading. Hold it for at most a few hundred keys or 50 us, then resume by key.
-    pub fn read(&self) -> RwLockReadGuard<'_, Tables> {
-        self.shared.tables.read().unwrap_or_else(PoisonError::into_inner)
+    ///
+    /// # Panics
+    /// In builds with debug assertions, if this thread already holds the lock. Other builds may deadlock instead.
+    #[must_use]
+    #[track_caller]
+    pub fn read(&self) -> TablesReadGuard<'_> {
+        TablesReadGuard::acquire(&self.shared.tables)
     }
 
     /// Locks for writing: the apply stage, for one slice of a command.
-    pub fn write(&self) -> RwLockWriteGuard<'_, Tables> {
-        self.shared.tables.write().unwrap_or_else(PoisonError::into_inner)
+    ///
+    /// # Panics
+    /// In builds with debug assertions, if this thread already holds the lock. Other builds may deadlock instead.
+    #[must_use]
+    #[track_caller]
+    pub fn write(&self) -> TablesWriteGuard<'_> {
+        TablesWriteGuard::acquire(&self.shared.tables)
     }
 
     /// Whether nobody holds the tables' lock at this moment.

@@ -374,8 +374,7 @@ impl Shared {
         let missing = || Refused::not_found("Blueprint not found");
         self.fresh().await?;
         let id = call.message.text("blueprintid");
-        let found = jobs::get::<jobs::Blueprint>(&self.handle.store().read(), self.numbered(id))
-            .ok_or_else(missing)?;
+        let found = self.object_by_id::<jobs::Blueprint>(id).ok_or_else(missing)?;
         let colony = self.name_of(found.is.colony);
         self.member_or_owner(call.by, &colony)?;
         let limit = usize::try_from(call.message.number("limit")?).unwrap_or(0);

@@ -201,6 +201,13 @@ impl Shared {
             .unwrap_or_default()
     }
 
+    /// Returns the object with the given ID, if it exists.
+    pub(super) fn object_by_id<O: jobs::Object>(&self, id: &str) -> Option<jobs::Found<O>> {
+        // Resolving the ID locks the tables, so it must finish before they are locked for the lookup.
+        let number = self.numbered(id);
+        jobs::get(&self.handle.store().read(), number)
+    }
+
     /// The colony in which the caller is a member.
     pub(super) fn member(
         &self,

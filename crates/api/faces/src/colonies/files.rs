@@ -51,7 +51,7 @@ impl Shared {
         let (id, label, name) =
             (call.message.text("fileid"), call.message.name("label")?, call.message.name("name")?);
         let found = if !id.is_empty() {
-            let file = jobs::get::<jobs::File>(&self.handle.store().read(), self.numbered(id));
+            let file = self.object_by_id::<jobs::File>(id);
             vec![
                 file.filter(|file| file.is.colony == number)
                     .ok_or_else(|| Refused::bad_request("Failed to get file"))?,
@@ -168,7 +168,7 @@ impl Shared {
         let (colony, _) = self.member(call.by, &call.message.name("colonyname")?, true)?;
         let (id, name) = (call.message.text("snapshotid"), call.message.name("name")?);
         let found = match () {
-            () if !id.is_empty() => jobs::get(&self.handle.store().read(), self.numbered(id)),
+            () if !id.is_empty() => self.object_by_id(id),
             () if !name.is_empty() => self.found(colony, &name),
             () => return Err(Refused::new(500, format!("Failed to {verb} snapshot, malformatted msg"))),
         };

@@ -124,7 +124,7 @@ impl Shared {
         missing: &str,
     ) -> Result<(Name, Found<O>), Refused> {
         self.fresh().await?;
-        let found = jobs::get::<O>(&self.handle.store().read(), self.numbered(call.message.text(id)));
+        let found = self.object_by_id::<O>(call.message.text(id));
         let found = found.ok_or_else(|| Refused::new(500, missing))?;
         let colony = self.name_of(found.is.colony());
         self.member(call.by, &colony, true)?;

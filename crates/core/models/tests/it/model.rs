@@ -236,8 +236,8 @@ fn change(store: &Store, event: &Event) -> Change {
 fn range_slowly(store: &Store, query: &RangeQuery, at: Revision, budget: usize) -> RangeReply {
     let mut resume = RangeResume::default();
     while range_slice(&store.read(), query, at, &mut resume, budget).expect("readable") == Progress::More {}
-    finish_range(query, resume, keys::current_revision(&store.read()), &mut |value| load_value(store, value))
-        .expect("values")
+    let current = keys::current_revision(&store.read());
+    finish_range(query, resume, current, &mut |value| load_value(store, value)).expect("values")
 }
 
 /// A read-only transaction beside the log, in slices; `between` runs between them.
@@ -278,11 +278,11 @@ fn check_read_txn(machine: &Machine, reference: &Reference, txn: &Txn) {
 
 fn check_history(machine: &Machine, reference: &Reference, budget: usize) {
     let from = reference.compacted.max(2);
-    let tables = machine.store.read();
     let mut resume = HistoryResume::from(Revision(from));
     let mut changes: Vec<(u64, Change)> = Vec::new();
     while resume.revision().0 <= reference.revision() {
-        let slice = history_slice(&tables, &mut resume, Revision(u64::MAX - 1), budget).expect("readable");
+        let slice = history_slice(&machine.store.read(), &mut resume, Revision(u64::MAX - 1), budget)
+            .expect("readable");
         for part in slice {
             let part_changes =
                 part.events().iter().map(|event| (part.revision.0, change(&machine.store, event)));

@@ -246,7 +246,8 @@ fn a_large_transaction_reads_its_own_writes_and_judges_all_compares_first() {
         range.kvs.iter().map(|kv| kv.key.clone()).collect::<Vec<_>>(),
         [bytes("zz"), bytes("zz/nested")]
     );
-    let (tables, history) = (machine.store.read(), history(&machine.store, before.next()));
+    let history = history(&machine.store, before.next());
+    let tables = machine.store.read();
     assert_eq!(history.len(), MANY + 2);
     assert!(keys::lease_keys(&tables, 1, None, 1).is_empty(), "deleted keys leave their lease");
 }

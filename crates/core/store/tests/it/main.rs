@@ -5,6 +5,7 @@ mod damage;
 mod durability;
 mod fault_disk;
 mod full_disk;
+mod locking;
 mod many_bodies;
 mod paged;
 mod paged_damage;

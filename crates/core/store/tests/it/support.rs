@@ -128,7 +128,8 @@ pub fn check(store: &Store, expected: &BTreeMap<TableId, Rows>) {
         assert_eq!(found.len(), rows.len(), "rows of {table:?}");
         assert_eq!(store.read().len(table), rows.len() as u64);
         assert_eq!(store.read().count(table, b"", None), rows.len() as u64);
-        assert_eq!(store.read().hash(table), store.read().rehash(table));
+        let hash = store.read().hash(table);
+        assert_eq!(hash, store.read().rehash(table));
         for ((key, row, at), (expected_key, (expected_row, body))) in found.iter().zip(rows) {
             assert_eq!((key, row), (expected_key, expected_row));
             let loaded = at.map(|at| store.load(at).expect("a body"));

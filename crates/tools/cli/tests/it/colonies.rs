@@ -184,6 +184,24 @@ fn a_command_passes_over_a_server_that_takes_connections_and_never_answers() {
     assert!(trial.json(&format!("colony ls --host {frozen},{}", trial.address)).is_array());
 }
 
+/// These requests once locked the tables twice, which deadlocked beside a writer. A debug build panics if they do.
+#[test]
+fn lookups_by_id_lock_the_tables_only_once() {
+    let (_guard, dir) = scratch();
+    let trial = Trial::start(&dir);
+    let (colony, unknown_id) = (trial.variable("COLONIES_COLONY_NAME"), "0".repeat(64));
+    for (request, id_field) in [
+        ("getcronmsg", "cronid"),
+        ("getfilemsg", "fileid"),
+        ("getsnapshotmsg", "snapshotid"),
+        ("getblueprinthistorymsg", "blueprintid"),
+    ] {
+        let (status, text) =
+            trial.call(&json!({ "msgtype": request, "colonyname": colony, id_field: unknown_id }));
+        assert!(matches!(status, 400 | 404 | 500), "{request}: {status} {text}");
+    }
+}
+
 #[test]
 fn what_would_swell_in_a_server_is_refused() {
     let (_guard, folder) = scratch();

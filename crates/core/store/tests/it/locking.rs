@@ -1,0 +1,29 @@
+//! Builds with debug assertions detect a thread that locks the tables twice.
+
+use std::sync::Arc;
+
+use quorate_disk::MemoryDisk;
+use quorate_store::Store;
+
+use crate::support::{identity, small};
+
+fn new_store() -> Store {
+    Store::create(Arc::new(MemoryDisk::new()), small(), identity(1), 0).expect("a new store")
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "already holds the lock on the tables")]
+fn a_nested_read_lock_panics_even_if_no_writer_waits() {
+    let store = new_store();
+    let _outer = store.read();
+    let _inner = store.read();
+}
+
+#[test]
+fn a_thread_may_lock_two_stores_and_release_them_in_any_order() {
+    let (first, second) = (new_store(), new_store());
+    let (first_guard, _second_guard) = (first.read(), second.read());
+    drop(first_guard);
+    drop(first.write());
+}
