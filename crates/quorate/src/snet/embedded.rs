@@ -6,11 +6,11 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use quorate_logging::{self as logging, Format, LogError};
 use tracing::instrument::WithSubscriber as _;
 
 use super::document::SettingsError;
 use super::server::ServerSettings;
-use crate::logging::{self, Format, LogError};
 use crate::server::{MemberStopped, Server, StartError};
 
 /// Why a server did not start.

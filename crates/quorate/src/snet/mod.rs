@@ -26,5 +26,6 @@ pub use client::ClientSettings;
 pub use document::{Problem, SettingsError};
 pub use embedded::{EmbeddedError, EmbeddedServer};
 pub use open::{OpenError, OpenStorage};
+pub use quorate_logging::LogError;
 pub use server::{LogLevel, ServerSettings};
 pub use settings::{Settings, Sources, StorageKind, TlsFiles};

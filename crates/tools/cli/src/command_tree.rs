@@ -8,8 +8,12 @@ use anyhow::Context as _;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Arg, ArgAction, Command, CommandFactory, Parser};
 use clap_complete::Shell;
-
-use crate::{backup, balsa, cluster, colonies, ctl, dev, doctor, gateway, migrate, restore};
+use quorate_admin_cli::{cluster, doctor, migrate};
+use quorate_backup::{backup, restore};
+use quorate_colonies_cli as colonies;
+use quorate_command::{command_line, print};
+use quorate_ctl as ctl;
+use quorate_servers::{balsa, dev, gateway};
 use quorate_settings::etcd2;
 use quorate_settings::server::{self as flags, Kind};
 
@@ -42,19 +46,19 @@ pub struct Man {
 
 /// Runs `quorate completions`.
 pub fn completions(arguments: &[String]) -> ExitCode {
-    ctl::command("quorate completions", arguments, |Completions { shell }| {
+    command_line::command("quorate completions", arguments, |Completions { shell }| {
         let mut script = Vec::new();
         clap_complete::generate(shell, &mut tree(), "quorate", &mut script);
-        ctl::write(&script).map(|()| ExitCode::SUCCESS)
+        print::write(&script).map(|()| ExitCode::SUCCESS)
     })
 }
 
 /// Runs `quorate man`.
 pub fn man(arguments: &[String]) -> ExitCode {
-    ctl::command("quorate man", arguments, |Man { command, dir }| {
+    command_line::command("quorate man", arguments, |Man { command, dir }| {
         let outcome = match dir {
             Some(dir) => write_pages(&dir),
-            None => page(&command).and_then(|page| ctl::write(&page)),
+            None => page(&command).and_then(|page| print::write(&page)),
         };
         outcome.map(|()| ExitCode::SUCCESS)
     })

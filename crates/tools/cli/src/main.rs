@@ -4,38 +4,22 @@
 
 #![deny(unsafe_code)]
 
-mod backup;
-mod balsa;
-mod cluster;
-mod colonies;
 mod command_tree;
-mod ctl;
-mod dev;
-mod doctor;
-mod etcd2;
-mod eventstore;
-mod gateway;
-mod http;
 mod invoked_as;
-mod logging;
-#[allow(unsafe_code, reason = "the C library's allocator is told to give memory back")]
-mod memory;
-mod migrate;
-mod print;
-mod process;
-mod remote;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 #[allow(unsafe_code, reason = "the C library is told where names come from")]
 mod resolver;
-mod restore;
-mod server;
-mod snet;
-mod version;
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::ExitCode;
 
+use quorate_admin_cli::{cluster, doctor, migrate};
+use quorate_backup::{backup, restore};
+use quorate_colonies_cli as colonies;
+use quorate_command::{print, process, version};
+use quorate_ctl as ctl;
+use quorate_servers::{balsa, dev, etcd2, eventstore, gateway, server};
 use quorate_settings as settings;
 
 const USAGE: &str = "\

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate::etcd2::{ClusterSettings, Config, ConfigError, TlsFiles};
-use quorate::logging::{self, Format};
+use quorate_logging::{self as logging, Format};
 use tracing::level_filters::LevelFilter;
 
 pub use help::{INTRODUCTION, page, text_of};

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate::discovery::Discovery;
-use quorate::logging::{self, Format, Rotation, RotationError};
 use quorate::{
     ClientLimits, Config, ConfigError, InitialState, TlsError, TlsSettings, TlsVersion, TlsVersions,
     TraceSettings, WebRules,
 };
+use quorate_logging::{self as logging, Format, Rotation, RotationError};
 use tracing::level_filters::LevelFilter;
 
 use super::auth_token::{self, TokenError};

@@ -1,0 +1,17 @@
+//! The support code that the commands of the `quorate` binary share: argument parsing, output, logger installation, signal
+//! handling and process limits.
+//!
+//! Much of it changes the whole process, so libraries that applications embed must not depend on this crate.
+
+#![deny(unsafe_code)]
+
+pub mod command_line;
+pub mod http;
+pub mod logging;
+#[allow(unsafe_code, reason = "the C library's allocator is told to give memory back")]
+pub mod memory;
+pub mod print;
+pub mod process;
+pub mod remote;
+pub mod table;
+pub mod version;

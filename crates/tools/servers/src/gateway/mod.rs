@@ -1,0 +1,160 @@
+//! `quorate gateway start`: passes connections on to the members of a cluster, with the flags of `etcd gateway start`.
+
+mod proxy;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use clap::{Args, Parser, Subcommand};
+use quorate::discovery::{Record, Resolver, Trust, clients};
+use quorate_command::command_line;
+use quorate_command::logging::{self, Format};
+use quorate_command::process::{self, StopSignals};
+use quorate_settings::duration;
+use tokio::net::TcpListener;
+use tracing::info;
+use tracing::level_filters::LevelFilter;
+
+use self::proxy::Proxy;
+
+/// The port of clients where none is named.
+const CLIENT_PORT: u16 = 2379;
+
+/// What is said where etcd's other proxy is asked for.
+pub const NO_GRPC_PROXY: &str = "\
+there is no grpc-proxy. Its clients can go to the members themselves: those share watches and keep-alives among their \
+clients without it. Where one address is needed, 'quorate gateway start --endpoints HOST:PORT,...' passes connections on, \
+and for a namespace there are users with rights to a prefix (quorate ctl role grant-permission --prefix)";
+
+/// Pass connections on to the members of a cluster.
+#[derive(Debug, Parser)]
+#[command(name = "quorate-gateway", bin_name = "quorate gateway")]
+pub struct Gateway {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Listen, and pass each connection on to a member that answers.
+    ///
+    /// TLS goes through untouched: clients see the members' certificates.
+    Start(Start),
+}
+
+#[derive(Debug, Args)]
+struct Start {
+    /// Where to listen
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:23790")]
+    listen_addr: String,
+    /// The members, comma-separated
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', default_value = "127.0.0.1:2379")]
+    endpoints: Vec<String>,
+    /// A domain whose SRV records name the members (_etcd-client-ssl._tcp, _etcd-client._tcp)
+    #[arg(long, value_name = "DOMAIN", default_value = "")]
+    discovery_srv: String,
+    /// Suffix of the records' names: _etcd-client-SUFFIX._tcp
+    #[arg(long, value_name = "SUFFIX", default_value = "")]
+    discovery_srv_name: String,
+    /// Take records whose endpoints do not prove themselves by a certificate
+    #[arg(long)]
+    insecure_discovery: bool,
+    /// CA certificates that the endpoints of the records are checked against; the system's if not given
+    #[arg(long, value_name = "FILE")]
+    trusted_ca_file: Option<PathBuf>,
+    /// How often a member that did not answer is tried again
+    #[arg(long, value_name = "DURATION", default_value = "1m0s", value_parser = duration)]
+    retry_delay: Duration,
+}
+
+/// Runs the command.
+pub fn main(arguments: &[String]) -> ExitCode {
+    command_line::command("quorate gateway", arguments, |Gateway { command: Command::Start(start) }| {
+        run(&start)
+    })
+}
+
+fn run(start: &Start) -> anyhow::Result<ExitCode> {
+    logging::install(&logging::on_stderr(LevelFilter::INFO, Format::Json))?;
+    process::raise_open_files();
+    process::runtime()?.block_on(async {
+        let mut signals = StopSignals::install()?;
+        let members = members(start).await?;
+        let listener = TcpListener::bind(&start.listen_addr)
+            .await
+            .with_context(|| format!("--listen-addr: can't listen on {}", start.listen_addr))?;
+        let own = listener.local_addr()?;
+        for member in &members {
+            let addrs = tokio::net::lookup_host((member.host.as_str(), member.port))
+                .await
+                .with_context(|| format!("failed to resolve endpoint host: {}", member.host))?;
+            let is_own = addrs.into_iter().any(|addr| addr == own);
+            ensure!(!is_own, "the endpoint {}:{} is the gateway's own address", member.host, member.port);
+        }
+        let endpoints: Vec<String> =
+            members.iter().map(|member| format!("{}:{}", member.host, member.port)).collect();
+        info!(listen = %own, ?endpoints, "ready to proxy client requests");
+        process::notify_ready();
+        let proxy = Proxy::new(members, start.retry_delay);
+        tokio::select! {
+            () = proxy.run(listener) => {}
+            signal = signals.next() => info!("received {signal}; stopping"),
+        }
+        Ok(ExitCode::SUCCESS)
+    })
+}
+
+/// Those that the domain names, else those that were given.
+async fn members(start: &Start) -> anyhow::Result<Vec<Record>> {
+    if !start.discovery_srv.is_empty() {
+        let trust = match start.insecure_discovery {
+            true => Trust::Anything,
+            false => Trust::Certificates(start.trusted_ca_file.clone()),
+        };
+        let (domain, suffix) = (&start.discovery_srv, &start.discovery_srv_name);
+        let found = clients(domain, suffix, &Resolver::of_system(), &trust).await?;
+        ensure!(
+            !found.is_empty(),
+            "--discovery-srv: no endpoint of {domain} can be used; those without TLS need --insecure-discovery"
+        );
+        return Ok(found);
+    }
+    start.endpoints.iter().map(|text| endpoint(text)).collect()
+}
+
+fn endpoint(text: &str) -> anyhow::Result<Record> {
+    let bare = text.trim().split_once("://").map_or(text.trim(), |(_, rest)| rest).trim_end_matches('/');
+    let (host, port) = match bare.rsplit_once(':') {
+        Some((host, port)) if !port.ends_with(']') => (
+            host,
+            port.parse().with_context(|| format!("--endpoints: {text:?} has no port that is a number"))?,
+        ),
+        _ => (bare, CLIENT_PORT),
+    };
+    let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+    ensure!(!host.is_empty(), "--endpoints: {text:?} names no host");
+    Ok(Record { host, port, priority: 0, weight: 0 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoints_may_have_schemes_and_lack_ports() {
+        for (text, host, port) in [
+            ("10.0.0.1:2379", "10.0.0.1", 2379),
+            ("https://db.example/", "db.example", 2379),
+            ("[::1]:1", "::1", 1),
+            ("http://[::1]", "::1", 2379),
+        ] {
+            let record = endpoint(text).expect(text);
+            assert_eq!((record.host.as_str(), record.port), (host, port), "{text}");
+        }
+        for bad in ["", ":1", "h:x"] {
+            assert!(endpoint(bad).is_err(), "{bad:?}");
+        }
+    }
+}

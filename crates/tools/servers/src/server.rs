@@ -1,0 +1,99 @@
+//! `quorate server`: one member, configured by flags, environment or file.
+
+use std::process::ExitCode;
+
+use quorate::Server;
+use quorate_command::logging;
+use quorate_command::print;
+use quorate_command::process;
+use quorate_command::version;
+use quorate_settings::Notice;
+use quorate_settings::server::{self as flags, Reading, Settings};
+use tracing::{error, info};
+
+use crate::snet;
+
+/// Runs the command. `chosen` says why it runs, where the program's name decided.
+pub fn main(arguments: &[String], chosen: Option<Notice>) -> ExitCode {
+    let flag_values = match flags::read(arguments) {
+        Ok(Reading::Help) => return print::text(&flags::page()),
+        Ok(Reading::Values(values)) => values,
+        Err(error) => {
+            eprintln!("quorate server: {error}\n{}", flags::USAGE_HINT);
+            return ExitCode::from(error.exit_status());
+        }
+    };
+    if flag_values.bool("version") {
+        return print::line(&version::text());
+    }
+    if let Some(file) = snet::file(&flag_values) {
+        return snet::main(&file, &flag_values);
+    }
+    let settings = match Settings::gather(flag_values, process::variables()) {
+        Ok(settings) => settings,
+        Err(error) => {
+            eprintln!("quorate server: {error}\n{}", flags::USAGE_HINT);
+            return ExitCode::FAILURE;
+        }
+    };
+    run(settings, chosen).unwrap_or_else(|error| {
+        error!("the member stops: {}", print::causes(&error));
+        ExitCode::FAILURE
+    })
+}
+
+fn run(settings: Settings, chosen: Option<Notice>) -> anyhow::Result<ExitCode> {
+    if let Err(error) = logging::install(&settings.log) {
+        eprintln!("quorate server: {error}");
+        return Ok(ExitCode::FAILURE);
+    }
+    logging::tell(settings.notices.iter().chain(&chosen));
+    let name = settings.config.name().to_owned();
+    process::serve(async |signals| {
+        if settings.lock_memory {
+            process::lock_memory()?;
+        }
+        let config = match &settings.discovery {
+            None => settings.config,
+            Some(discovery) => tokio::select! {
+                found = discovery.complete(settings.config) => found?,
+                signal = signals.next() => {
+                    info!("received {signal} while the founding members were looked for; stopping");
+                    return Ok(ExitCode::SUCCESS);
+                }
+            },
+        };
+        let server = Server::start(config)?;
+        info!(
+            name,
+            member = %server.member_id(),
+            cluster = %server.cluster_id(),
+            peers = ?server.peer_places(),
+            clients = ?server.client_addrs(),
+            metrics = ?server.metrics_addrs(),
+            "member started"
+        );
+        tokio::select! {
+            ready = server.ready() => {
+                ready?;
+                info!("ready to serve client requests");
+                process::notify_ready();
+            }
+            signal = signals.next() => {
+                info!("received {signal} before a leader was known; stopping");
+                return Ok(signals.stop_with(server.shutdown()).await);
+            }
+        }
+        tokio::select! {
+            signal = signals.next() => info!("received {signal}; stopping"),
+            stopped = server.stopped() => {
+                let status = process::status_of(&stopped);
+                signals.stop_with(server.shutdown()).await;
+                return Ok(status);
+            }
+        }
+        let status = signals.stop_with(server.shutdown()).await;
+        info!("stopped");
+        Ok(status)
+    })
+}

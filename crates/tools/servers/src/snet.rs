@@ -1,0 +1,90 @@
+//! `quorate server --snet-config`: the member that an snet-daemon's configuration describes, as a process of its own.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use quorate::snet::{EmbeddedServer, Settings, Sources};
+use quorate_command::logging::{self, Format};
+use quorate_command::print;
+use quorate_command::process;
+use quorate_settings::server::{self as flags, Values};
+use tracing::{error, info, warn};
+
+const FLAG: &str = "snet-config";
+const VARIABLE: &str = "QUORATE_SNET_CONFIG";
+
+/// The configuration file, where one is given.
+pub fn file(values: &Values) -> Option<PathBuf> {
+    values.some_text(FLAG).map(PathBuf::from).or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from))
+}
+
+/// Runs the member.
+pub fn main(file: &Path, values: &Values) -> ExitCode {
+    let refuse = |what: &str| {
+        eprintln!("quorate server: {what}");
+        ExitCode::FAILURE
+    };
+    if let Some(other) =
+        flags::all().find(|flag| ![FLAG, "console"].contains(&flag.name) && values.is_given(flag.name))
+    {
+        return refuse(&format!(
+            "--{} can't be given together with --{FLAG}: the member is as {} describes it",
+            other.name,
+            file.display()
+        ));
+    }
+    let read =
+        Sources::file(file).and_then(|sources| Settings::read(&sources.variables(process::variables())));
+    let mut settings = match read {
+        Ok(settings) => settings,
+        Err(error) => return refuse(&format!("{} can't be used:\n{error}", file.display())),
+    };
+    settings.server.console = values.text("console");
+    if !settings.server.enabled {
+        return refuse(&format!(
+            "{}: payment_channel_storage_server is not there or not enabled; set its enabled to true",
+            file.display()
+        ));
+    }
+    let log = logging::Settings {
+        level: settings.server.log_level.filter(),
+        format: Format::Console,
+        outputs: settings.server.log_outputs.clone(),
+        rotation: None,
+    };
+    if let Err(error) = logging::install(&log) {
+        return refuse(&error.to_string());
+    }
+    run(&settings).unwrap_or_else(|error| {
+        error!("the member stops: {}", print::causes(&error));
+        ExitCode::FAILURE
+    })
+}
+
+fn run(settings: &Settings) -> anyhow::Result<ExitCode> {
+    for notice in &settings.notices {
+        warn!("{notice}");
+    }
+    let log = tracing::dispatcher::get_default(Clone::clone);
+    process::serve(async |signals| {
+        let server = tokio::select! {
+            started = EmbeddedServer::start_with_log(&settings.server, log) => started?,
+            signal = signals.next() => {
+                info!("received {signal} before the member served; stopping");
+                return Ok(ExitCode::SUCCESS);
+            }
+        };
+        info!("ready to serve client requests");
+        process::notify_ready();
+        tokio::select! {
+            signal = signals.next() => info!("received {signal}; stopping"),
+            stopped = server.stopped() => {
+                signals.stop_with(server.stop()).await;
+                return Ok(process::status_of(&stopped));
+            }
+        }
+        let status = signals.stop_with(server.stop()).await;
+        info!("stopped");
+        Ok(status)
+    })
+}
