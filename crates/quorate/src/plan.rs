@@ -103,6 +103,8 @@ pub enum ConfigError {
          host, or keep the console on loopback and reach it by a tunnel"
     )]
     ConsoleExposed { console: std::net::SocketAddr, clients: String },
+    #[error("data-dir: {0}")]
+    DataFormat(quorate_member::UnsupportedFormat),
 }
 
 impl Config {
@@ -110,6 +112,11 @@ impl Config {
     /// founding members only count as long as the member has no data: afterwards its log knows the cluster.
     pub fn check(&self) -> Result<Plan, ConfigError> {
         self.check_name_times_and_sizes()?;
+        // Starting a server may write certificates and marker files before the member opens its data.
+        if let Some(data_dir) = &self.member.data_dir {
+            quorate_member::check_data_format(data_dir, self.member.wal_dir.as_deref())
+                .map_err(ConfigError::DataFormat)?;
+        }
         let listen_client = parse_all("listen-client-urls", &self.listen_client_urls)?;
         let listen_peer = parse_all("listen-peer-urls", &self.listen_peer_urls)?;
         let advertise_client = advertised("advertise-client-urls", self.advertise_client_urls.as_deref())?;

@@ -39,7 +39,7 @@ impl Model for Counter {
     const ID: ModelId = ModelId::COUNTER;
     const TABLES: &'static [Table] = &[Table::compared(COUNTERS, Self::ID).filled_by(NEXT)];
     const KINDS: &'static [Kind] =
-        &[Kind { model: Self::ID, first: NEXT, last: NEXT, version: VERSION, since: Level(11) }];
+        &[Kind { model: Self::ID, first: NEXT, last: NEXT, version: VERSION, since: Level(2) }];
     type Command = Next;
     type Reply = u64;
     type DecodeError = Malformed;

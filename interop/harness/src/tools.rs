@@ -86,7 +86,7 @@ pub struct Tools {
     pub promtool: Option<PathBuf>,
     /// The library that moves a process's clock.
     pub faketime: Option<PathBuf>,
-    /// Another build of the binary under test, of another version perhaps.
+    /// Another build of the binary under test. Its feature version may differ; its storage format and peer protocol must not.
     pub other_binary: Option<PathBuf>,
     /// Puts of the scenario in which a member falls far behind.
     pub bulk_puts: usize,

@@ -4,9 +4,12 @@
 
 #![forbid(unsafe_code)]
 
+mod format;
 mod planting;
 
 use std::fmt;
+
+pub use format::UnsupportedFormat;
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident, $display:literal) => {

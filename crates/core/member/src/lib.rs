@@ -23,10 +23,11 @@ pub use last_requests::LastRequests;
 pub use metrics::Metrics;
 pub use observer::{Events, Observer, observer};
 pub use quorate_disk::{MemoryDisk, private_folder};
+pub use quorate_ids::UnsupportedFormat;
 pub use quorate_store::{BACKUP_MAGIC, Backup, BackupError};
 pub use seldom::Seldom;
 pub use shell::{
-    FoundError, Founders, HttpConnection, LOCK_FILE, PeerHttp, Running, StartError, Stopped, found_from,
-    found_with, has_data, lend_thread, start, with_callers_log,
+    FoundError, Founders, HttpConnection, LOCK_FILE, PeerHttp, Running, StartError, Stopped,
+    check_data_format, found_from, found_with, has_data, lend_thread, start, with_callers_log,
 };
 pub use socket::{Caller, Place, Socket, SocketFile, listen_on_unix};

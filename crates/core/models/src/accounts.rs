@@ -49,9 +49,8 @@ pub struct User {
 }
 
 impl User {
-    /// It has what programs that know no such things would lose.
-    #[must_use]
-    pub fn has_details(&self) -> bool {
+    /// Returns true if the user needs a row for its full name and disabled flag.
+    fn has_details(&self) -> bool {
         self.is_disabled || !self.full_name.is_empty()
     }
 }

@@ -23,7 +23,7 @@ impl ModelId {
 pub struct Level(pub u16);
 
 impl Level {
-    /// Everything that there was before members told each other their levels.
+    /// The first feature version, which every binary supports.
     pub const BASE: Self = Self(1);
 }
 
@@ -65,7 +65,7 @@ impl Table {
         Self { id, model, compared: false, filled_by: None, is_larger_than_memory: false }
     }
 
-    /// One that came later, with the command of this kind.
+    /// Marks the table as empty until a command of this kind is applied, so that it can be introduced together with that kind.
     #[must_use]
     pub const fn filled_by(self, kind: u8) -> Self {
         Self { filled_by: Some(kind), ..self }

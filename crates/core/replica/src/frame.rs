@@ -20,7 +20,7 @@ use crate::roster::Pass;
 /// The longest frame, in bytes: the record of the longest command, for a peer that lost it, with room to spare.
 pub const FRAME_BYTES_MAX: usize = COMMAND_BYTES_MAX + 16 * 1024 * 1024;
 /// The protocol of this file; a peer with another is refused at the handshake.
-pub const PROTOCOL_VERSION: u16 = 1;
+pub const PROTOCOL_VERSION: u16 = 2;
 /// Length, CRC, kind and group.
 pub const FRAME_HEADER_BYTES: usize = 4 + 4 + 1 + 1;
 /// A snapshot chunk carries at most this many bytes of a file.
@@ -188,7 +188,7 @@ pub enum Frame {
     JoinAnswer(Bytes),
     /// Asks the leader of `term` to hand leadership to `to`.
     Transfer { term: Term, to: MemberId },
-    /// How much of what may stand in the log the sender knows; see [`crate::kinds`]. A program of level 1 sends none.
+    /// How much of what may stand in the log the sender knows; see [`crate::kinds`].
     Level(Level),
     /// Shown behind the hello of whoever dials. See [`crate::roster::Passes`].
     Pass(Pass),

@@ -1,11 +1,11 @@
 //! Which kinds of commands a cluster may have in its log.
 //!
 //! A member that meets a kind that it does not know stops applying; so one is proposed only once every member knows it.
-//! Programs have a *level*, and each model says since which level programs know its kinds ([`Kind`]). Members tell each
-//! other their levels, all the time, and keep what they are told (`roster/levels.rs`); one that tells none is of
-//! [`Level::BASE`], as the programs are that came before this rule. The leader refuses what a member does not know, unless
-//! the log holds such already, and a follower passes nothing on that its leader would not know. Adding a kind, or a version
-//! of one: a row in its model, at a level of its own.
+//! Each binary has a feature version, and each model lists the feature version that introduced each of its kinds ([`Kind`]).
+//! Members announce their feature versions periodically and store those of the others (`roster/levels.rs`). The leader rejects
+//! a command that some member does not support, unless the log already contains one of that feature version. A follower does
+//! not forward a command that its leader does not support. To add a kind, or a version of one, add a row to its model with
+//! the next feature version.
 //!
 //! Invariant: what a member tells of itself is what its models go up to, so a kind is in no log before all members that
 //! were ever heard of could apply it. One that is added later, or comes back, with an older program stops, and says so.
@@ -151,6 +151,6 @@ mod tests {
         let commit = staged::Cut::new(ModelId::KEYS, compact).commit(quorate_ids::LogIndex(7));
         let needs = |own| Kinds { of_models: STAGING_IS_OLD, own }.needs(ModelId::STAGED, &commit);
         assert_eq!((needs(Level(2)), needs(Level(1))), (Some(Level(2)), None));
-        assert_eq!(Kinds::default().needs(ModelId::STAGED, &commit), Some(Level(4)));
+        assert_eq!(Kinds::default().needs(ModelId::STAGED, &commit), Some(Level::BASE));
     }
 }

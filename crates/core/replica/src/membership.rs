@@ -390,16 +390,6 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_the_first_version_is_read() {
-        let list = MemberList::founded_by([member(1, "http://a")]);
-        let mut bytes = list.encode().to_vec();
-        bytes[0] = 1;
-        // Version, count, id and flags, then the incarnation that version 1 did not have.
-        bytes.drain(14..22);
-        assert_eq!(MemberList::decode(&bytes), Ok(list));
-    }
-
-    #[test]
     fn lists_and_requests_read_back_as_written() {
         let mut list = MemberList::founded_by([member(1, "http://a"), member(2, "http://b")]);
         list.judge(&MembershipRequest::Remove { id: MemberId(2) }).expect("known");

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_disk::Disk;
+use quorate_ids::UnsupportedFormat;
 
 use crate::manifest::Manifest;
 use crate::transfer::files_of;
@@ -17,7 +18,7 @@ use crate::{
 
 /// What a backup begins with.
 pub const BACKUP_MAGIC: &[u8; 8] = b"QUORBAK\0";
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 const MANIFEST_BYTES_MAX: u32 = 256 << 20;
 
 /// Why a backup is of no use.
@@ -25,6 +26,8 @@ const MANIFEST_BYTES_MAX: u32 = 256 << 20;
 pub enum BackupError {
     #[error("it is no backup that this version of Quorate reads")]
     Unknown,
+    #[error(transparent)]
+    Version(#[from] UnsupportedFormat),
     #[error("the backup was cut short: take another one")]
     Short,
     #[error("the backup is damaged, in {0}: take another one")]
@@ -66,8 +69,12 @@ impl Backup {
         for field in [&mut magic[..], &mut version, &mut len] {
             from.read_exact(field)?;
         }
-        let len = u32::from_le_bytes(len);
-        if magic != *BACKUP_MAGIC || version != VERSION.to_le_bytes() || len > MANIFEST_BYTES_MAX {
+        let (version, len) = (u32::from_le_bytes(version), u32::from_le_bytes(len));
+        if magic == *BACKUP_MAGIC && version != VERSION {
+            let file = "the backup".to_owned();
+            return Err(UnsupportedFormat { file, found: version, supported: VERSION }.into());
+        }
+        if magic != *BACKUP_MAGIC || len > MANIFEST_BYTES_MAX {
             return Err(BackupError::Unknown);
         }
         let mut manifest = vec![0; len as usize];

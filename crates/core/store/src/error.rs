@@ -67,10 +67,8 @@ pub enum OpenError {
     Missing { folder: String },
     #[error("{folder} holds a store already; it was left untouched")]
     Exists { folder: String },
-    #[error(
-        "{path}: format version {found}, this program reads {known}; use the version that wrote it or a newer one"
-    )]
-    Version { path: String, found: u32, known: u32 },
+    #[error(transparent)]
+    Version(#[from] quorate_ids::UnsupportedFormat),
     #[error(
         "{path}: belongs to {what} {found:x}, not {expected:x}; point this member to its own data folder"
     )]

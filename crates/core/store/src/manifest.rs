@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_disk::{Disk, Mode};
-use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
+use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term, UnsupportedFormat};
 
 use crate::config::{METADATA_BYTES_MAX, SEGMENT_BLOCK_BYTES};
 use crate::fields::{Fields, put_bytes};
@@ -19,10 +19,8 @@ use crate::{CheckpointMeta, Identity, OpenError, StoreError, TableId, generation
 pub(crate) const MANIFEST_NAME: &str = "manifest";
 pub(crate) const COPY_NAME: &str = "manifest.copy";
 const MANIFEST_MAGIC: &[u8; 8] = b"QUORMAN\0";
-/// The version of a manifest without paged tables.
-const MANIFEST_VERSION: u32 = 1;
-/// With them: a program that does not know of them must not take their rows for whole tables.
-const MANIFEST_VERSION_PAGED: u32 = 2;
+/// The only format version that this code writes and reads. It also covers the layout of the rows.
+const MANIFEST_VERSION: u32 = 3;
 /// Magic, version, length of the rest, checksum of the rest.
 const PREFIX_BYTES: usize = 8 + 4 + 4 + 4;
 /// A million segments are 64 TB.
@@ -105,15 +103,11 @@ impl Manifest {
             out.extend_from_slice(&segment.weight_total.to_le_bytes());
             out.extend_from_slice(&segment.weight_live.to_le_bytes());
         }
-        let mut version = MANIFEST_VERSION;
-        if !self.paged.is_empty() {
-            version = MANIFEST_VERSION_PAGED;
-            out.extend_from_slice(&(self.paged.len() as u32).to_le_bytes());
-            out.extend(self.paged.iter().map(|table| table.0));
-        }
+        out.extend_from_slice(&(self.paged.len() as u32).to_le_bytes());
+        out.extend(self.paged.iter().map(|table| table.0));
         let (prefix, rest) = out.split_at_mut(PREFIX_BYTES);
         prefix[..8].copy_from_slice(MANIFEST_MAGIC);
-        prefix[8..12].copy_from_slice(&version.to_le_bytes());
+        prefix[8..12].copy_from_slice(&MANIFEST_VERSION.to_le_bytes());
         prefix[12..16].copy_from_slice(&(rest.len() as u32).to_le_bytes());
         let crc = crc32c::crc32c_append(crc32c::crc32c(&prefix[..16]), rest);
         prefix[16..].copy_from_slice(&crc.to_le_bytes());
@@ -132,22 +126,19 @@ impl Manifest {
         let mut fields = Fields::new(&prefix[8..]);
         let mut field = || fields.u32().expect("the prefix is long enough");
         let (version, len, crc) = (field(), field(), field());
-        if version > MANIFEST_VERSION_PAGED {
-            let path = path.to_owned();
-            return Err(OpenError::Version { path, found: version, known: MANIFEST_VERSION_PAGED });
-        }
         if len as usize != rest.len() || crc32c::crc32c_append(crc32c::crc32c(&prefix[..16]), rest) != crc {
             return Err(damaged("the manifest does not match its checksum"));
         }
-        if version < MANIFEST_VERSION {
-            return Err(damaged("no manifest has such a version"));
+        // The checksum covers the version, so a corrupt version field is not mistaken for another format.
+        if version != MANIFEST_VERSION {
+            let file = path.to_owned();
+            return Err(UnsupportedFormat { file, found: version, supported: MANIFEST_VERSION }.into());
         }
-        let manifest = Self::decode_rest(rest, version == MANIFEST_VERSION_PAGED)
-            .ok_or_else(|| damaged("the manifest is malformed"))?;
+        let manifest = Self::decode_rest(rest).ok_or_else(|| damaged("the manifest is malformed"))?;
         manifest.is_sound().then_some(manifest).ok_or_else(|| damaged("the manifest contradicts itself"))
     }
 
-    fn decode_rest(rest: &[u8], has_paged: bool) -> Option<Self> {
+    fn decode_rest(rest: &[u8]) -> Option<Self> {
         let mut fields = Fields::new(rest);
         let identity = Identity {
             cluster: ClusterId(fields.u64()?),
@@ -186,10 +177,8 @@ impl Manifest {
             };
             read.segments.insert(number, segment);
         }
-        if has_paged {
-            for _ in 0..fields.u32()? {
-                read.paged.insert(TableId(fields.u8()?));
-            }
+        for _ in 0..fields.u32()? {
+            read.paged.insert(TableId(fields.u8()?));
         }
         fields.rest().is_empty().then_some(read)
     }
@@ -236,9 +225,10 @@ impl Manifest {
     pub(crate) fn read(disk: &dyn Disk, generation: u64) -> Result<Option<Found>, OpenError> {
         match Self::read_named(disk, generation, MANIFEST_NAME) {
             Ok(found) => Ok(found.map(|manifest| Found { manifest, damaged: None })),
-            Err(error @ (OpenError::Version { .. } | OpenError::Store(StoreError::Corrupt { .. }))) => {
+            Err(error @ OpenError::Store(StoreError::Corrupt { .. })) => {
                 match Self::read_named(disk, generation, COPY_NAME) {
                     Ok(Some(manifest)) => Ok(Some(Found { manifest, damaged: Some(error.to_string()) })),
+                    Err(version @ OpenError::Version(_)) => Err(version),
                     // What is wrong with the copy says less than what is wrong with the manifest.
                     Ok(None) | Err(_) => Err(error),
                 }

@@ -62,6 +62,15 @@ impl Store {
         Ok((Self::assemble(disk, tables, manifest), opened))
     }
 
+    /// Checks the format version in the manifest of a generation, without writing anything. All other faults are left for
+    /// [`Self::open`] to report.
+    pub fn check_format(disk: &dyn Disk, generation: u64) -> Result<(), quorate_ids::UnsupportedFormat> {
+        match Manifest::read(disk, generation) {
+            Err(OpenError::Version(error)) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// An empty store on a disk in memory, for tests and memory-only members.
     #[must_use]
     pub fn in_memory() -> Self {

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use quorate_ids::LogIndex;
+use quorate_ids::{LogIndex, UnsupportedFormat};
 
 use crate::Identity;
 
@@ -27,6 +27,9 @@ pub enum WalError {
         "{file} at byte {offset} was written by a newer version ({what}); start the newer version of quorate"
     )]
     NewerFormat { file: String, offset: u64, what: String },
+
+    #[error(transparent)]
+    UnsupportedFormat(#[from] UnsupportedFormat),
 
     #[error("{file} belongs to {found}, but this is {expected}; point the member at its own data folder")]
     WrongIdentity { file: String, expected: Identity, found: Identity },

@@ -21,8 +21,8 @@ pub const RECORD_HEADER_BYTES: usize = 40;
 pub const RECORD_ALIGN_BYTES: usize = 8;
 /// Where in a record its position stands.
 pub const POSITION_OFFSET: usize = 24;
-/// The format that this code writes, and the newest that it reads.
-pub const FORMAT_VERSION: u32 = 1;
+/// The only format version that this code writes and reads. It also covers the meaning of the log entries.
+pub const FORMAT_VERSION: u32 = 2;
 
 const MAGIC: [u8; 8] = *b"QRTEWAL\n";
 /// In the first sector, so that a header is replaced whole or not at all where the disk writes whole sectors.
@@ -263,7 +263,7 @@ pub enum HeaderBlock {
     /// Nothing that this log ever wrote.
     Foreign,
     /// Whole, and of a format that this code does not read.
-    Newer { version: u32 },
+    OtherVersion { version: u32 },
     /// Whole; whether its numbers make sense is not judged yet.
     Valid(SegmentHeader),
 }
@@ -309,6 +309,11 @@ fn header_crc(block: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&block[..HEADER_CRC_OFFSET]), &block[HEADER_CRC_OFFSET + 4..])
 }
 
+/// Returns the error for a segment whose header is [`HeaderBlock::OtherVersion`].
+pub fn unsupported_version(file: String, found: u32) -> quorate_ids::UnsupportedFormat {
+    quorate_ids::UnsupportedFormat { file, found, supported: FORMAT_VERSION }
+}
+
 /// Judges the first block of a file.
 pub fn decode_header(block: &[u8]) -> HeaderBlock {
     if block.len() != SEGMENT_HEADER_BYTES {
@@ -326,7 +331,7 @@ pub fn decode_header(block: &[u8]) -> HeaderBlock {
     }
     let version = u32_at(block, 8).unwrap_or(0);
     if version != FORMAT_VERSION {
-        return HeaderBlock::Newer { version };
+        return HeaderBlock::OtherVersion { version };
     }
     let word = |i: usize| u64_at(block, 16 + i * 8).unwrap_or(0);
     HeaderBlock::Valid(SegmentHeader {

@@ -17,8 +17,7 @@ use crate::buffer::TailBuffer;
 use crate::echo::{LastBytes, read_last};
 use crate::files::{Folder, Listing, SegmentFile};
 use crate::format::{
-    self, BLOCK_BYTES, Content, FORMAT_VERSION, HeaderBlock, RawRecord, SEGMENT_HEADER_BYTES, SegmentHeader,
-    Unusable,
+    self, BLOCK_BYTES, Content, HeaderBlock, RawRecord, SEGMENT_HEADER_BYTES, SegmentHeader, Unusable,
 };
 use crate::mutants::Mutant;
 use crate::scan::{Chain, Survey, displaced, survey};
@@ -107,9 +106,8 @@ fn read_headers(folder: &Folder, listing: &Listing, expected: Option<Identity>) 
                 found.headless.insert(0, file);
             }
             HeaderBlock::Foreign => foreign = Some(file),
-            HeaderBlock::Newer { version } => {
-                let what = format!("format {version}; this version reads {FORMAT_VERSION}");
-                return Err(WalError::NewerFormat { file: file.path, offset: 0, what });
+            HeaderBlock::OtherVersion { version } => {
+                return Err(format::unsupported_version(file.path, version).into());
             }
             HeaderBlock::Valid(header) => {
                 let expected = *expected.get_or_insert(header.identity);

@@ -154,7 +154,7 @@ impl Wal {
     /// Removes what a crash left half made. A torn tail is overwritten by the first append.
     ///
     /// Errors: [`WalError::Missing`], [`WalError::WrongIdentity`] (where `expected` is given),
-    /// [`WalError::NewerFormat`], [`WalError::Foreign`], [`WalError::Damaged`].
+    /// [`WalError::UnsupportedFormat`], [`WalError::NewerFormat`], [`WalError::Foreign`], [`WalError::Damaged`].
     pub fn open(
         disk: Arc<dyn Disk>,
         config: Config,
@@ -167,6 +167,21 @@ impl Wal {
     /// True where the folder has a log, be it whole or damaged. A creation that a crash cut short left none.
     pub fn exists(disk: &dyn Disk, config: &Config) -> io::Result<bool> {
         Ok(disk.list(&config.folder)?.iter().any(|listed| listed.path.ends_with(".wal")))
+    }
+
+    /// Checks the format version in every intact segment header, without writing anything. All other faults are left for
+    /// [`Self::open`] to report.
+    pub fn check_format(disk: &dyn Disk, config: &Config) -> Result<(), quorate_ids::UnsupportedFormat> {
+        let mut block = vec![0; SEGMENT_HEADER_BYTES];
+        for listed in disk.list(&config.folder).unwrap_or_default() {
+            let file = disk.open(&listed.path, quorate_disk::Mode { read_only: true, ..Default::default() });
+            if file.and_then(|file| file.read_at(&mut block, 0)).is_ok()
+                && let format::HeaderBlock::OtherVersion { version } = format::decode_header(&block)
+            {
+                return Err(format::unsupported_version(listed.path, version));
+            }
+        }
+        Ok(())
     }
 
     /// Removes every file of the log, for a member that gives up its data. Durable when this returns.

@@ -121,19 +121,11 @@ async fn prepare(client: &mut Client, cluster: &str, is_timescale: bool) -> anyh
         }
     }
     if !has_table(&transaction, "quorate_history").await? {
-        let create = "CREATE TABLE quorate_history (cluster text PRIMARY KEY, position bigint NOT NULL)";
+        let create = "CREATE TABLE quorate_history (cluster text PRIMARY KEY, position bigint NOT NULL, time_nanos bigint NOT NULL)";
         transaction.batch_execute(create).await?;
     }
-    // Older versions move the position alone: a time counts for the position that it was written with.
-    let has_times =
-        "SELECT FROM pg_attribute WHERE attrelid = 'quorate_history'::regclass AND attname = 'time_nanos'";
-    if transaction.query_opt(has_times, &[]).await?.is_none() {
-        transaction
-            .batch_execute("ALTER TABLE quorate_history ADD time_nanos bigint, ADD time_position bigint")
-            .await?;
-    }
     transaction
-        .execute("INSERT INTO quorate_history VALUES ($1, 0) ON CONFLICT DO NOTHING", &[&cluster])
+        .execute("INSERT INTO quorate_history VALUES ($1, 0, 0) ON CONFLICT DO NOTHING", &[&cluster])
         .await?;
     Ok(transaction.commit().await?)
 }
@@ -156,11 +148,10 @@ async fn partition_logs(transaction: &Transaction<'_>) -> anyhow::Result<()> {
 
 async fn write_page(client: &mut Client, history: &History) -> anyhow::Result<()> {
     let (transaction, cluster) = (begin(client).await?, history.cluster());
-    let lock = "SELECT position, CASE WHEN time_position = position THEN time_nanos END FROM quorate_history \
-                WHERE cluster = $1 FOR UPDATE";
+    let lock = "SELECT position, time_nanos FROM quorate_history WHERE cluster = $1 FOR UPDATE";
     let row = transaction.query_one(lock, &[&cluster]).await?;
-    let (position, at): (i64, Option<i64>) = (row.try_get(0)?, row.try_get(1)?);
-    let mark = Mark { position: position.try_into()?, at: at.map(i64::cast_unsigned) };
+    let (position, at): (i64, i64) = (row.try_get(0)?, row.try_get(1)?);
+    let mark = Mark { position: position.try_into()?, at: at.cast_unsigned() };
     let Page { through, mark, missed, processes, graphs, logs } = history.page(mark).await?;
     if !processes.is_empty() {
         // A process that was imported while it was open has left some here, under other ids.
@@ -179,11 +170,8 @@ async fn write_page(client: &mut Client, history: &History) -> anyhow::Result<()
     insert(&transaction, &ATTRIBUTES, attributes).await?;
     insert(&transaction, &GRAPHS, graphs.iter().map(|graph| json!(graph)).collect()).await?;
     insert(&transaction, &LOGS, logs.iter().map(|log| added(log, &time(log.timestamp))).collect()).await?;
-    let advance =
-        "UPDATE quorate_history SET position = $2, time_position = $2, time_nanos = $3 WHERE cluster = $1";
-    transaction
-        .execute(advance, &[&cluster, &i64::try_from(mark.position)?, &mark.at.map(u64::cast_signed)])
-        .await?;
+    let advance = "UPDATE quorate_history SET position = $2, time_nanos = $3 WHERE cluster = $1";
+    transaction.execute(advance, &[&cluster, &i64::try_from(mark.position)?, &mark.at.cast_signed()]).await?;
     transaction.commit().await?;
     if missed > 0 {
         warn!(

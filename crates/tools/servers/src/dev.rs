@@ -128,6 +128,10 @@ fn run(options: &Options) -> anyhow::Result<ExitCode> {
     logging::install(&logging::on_stderr(options.level, Format::Console))?;
     let table: Vec<Ports> = (0..MEMBERS).filter_map(|number| ports(options.port_base, number)).collect();
     check_free(&table, options.port_base)?;
+    // Nothing may be written to a data directory that a member would refuse.
+    for config in configs(options, &table) {
+        config.check().with_context(|| format!("cannot start {}", config.name()))?;
+    }
     std::fs::create_dir_all(&options.data_dir).with_context(|| {
         format!("cannot create {}; choose another folder with --data-dir", options.data_dir.display())
     })?;

@@ -236,10 +236,8 @@ impl<'a> Chaos<'a> {
         let before = self.clients.as_ref().context("clients run")?.answered();
         self.world.last(faults, hold)?;
         self.none_ended()?;
-        // A leader of an older version may need all of them.
         if let [fault] = faults
             && hold >= LONG
-            && self.world.tools.other_binary.is_none()
             && let Some(struck) = fault.strikes_one()
         {
             self.others_serve(struck, &before)?;

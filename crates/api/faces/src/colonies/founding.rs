@@ -3,7 +3,6 @@
 use quorate_member::Handle;
 use quorate_models::jobs::{self, Action, Command, Identity, Jobs, Refusal, Reply, Salt};
 use quorate_replica::RequestError;
-use quorate_store::Tables;
 
 /// Whose a cluster is, and what its servers are started with.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,33 +83,14 @@ pub async fn found(handle: &Handle, terms: &Terms) -> Result<(), FoundingError> 
         act(handle, Identity::default(), Action::Configure(settings)).await?;
     }
     set_policy(handle, terms).await?;
-    set_space(handle, terms.history_bytes_max).await?;
-    switch_on(handle, jobs::numbers_by_time, Action::NumberByTime).await?;
-    switch_on(handle, jobs::is_amended, Action::Amend).await
-}
-
-async fn switch_on(handle: &Handle, is_on: fn(&Tables) -> bool, action: Action) -> Result<(), FoundingError> {
-    if is_on(&handle.store().read()) {
-        return Ok(());
-    }
-    match act(handle, Identity::default(), action).await {
-        // The server that is upgraded last says it again.
-        Err(FoundingError::Request(RequestError::TooNew)) => Ok(()),
-        outcome => outcome,
-    }
+    set_space(handle, terms.history_bytes_max).await
 }
 
 async fn set_space(handle: &Handle, bytes_max: u64) -> Result<(), FoundingError> {
-    if jobs::space_max(&handle.store().read()) == Some(bytes_max) {
+    if jobs::space_max(&handle.store().read()) == bytes_max {
         return Ok(());
     }
-    match act(handle, Identity::default(), Action::SetSpace { bytes_max }).await {
-        Err(FoundingError::Request(RequestError::TooNew)) => {
-            tracing::warn!("nonces and COLONIES_RETENTION_BYTES take effect once all servers are upgraded");
-            Ok(())
-        }
-        outcome => outcome,
-    }
+    act(handle, Identity::default(), Action::SetSpace { bytes_max }).await
 }
 
 async fn set_policy(handle: &Handle, terms: &Terms) -> Result<(), FoundingError> {
@@ -126,13 +106,7 @@ async fn set_policy(handle: &Handle, terms: &Terms) -> Result<(), FoundingError>
     if policy == known {
         return Ok(());
     }
-    match act(handle, Identity::default(), Action::SetPolicy(policy)).await {
-        // An upgrade is under way, and nothing was asked for that can't wait for a later start.
-        Err(FoundingError::Request(RequestError::TooNew)) if backlog_max == 0 && terms.lease_secs == 0 => {
-            Ok(())
-        }
-        outcome => outcome,
-    }
+    act(handle, Identity::default(), Action::SetPolicy(policy)).await
 }
 
 async fn act(handle: &Handle, by: Identity, action: Action) -> Result<(), FoundingError> {

@@ -38,13 +38,13 @@ impl From<Refused> for HistoryError {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
     pub position: u64,
-    /// Nanoseconds of wall time. `None`: a writer of an older version did not keep it.
-    pub at: Option<u64>,
+    /// Nanoseconds of wall time.
+    pub at: u64,
 }
 
 impl Mark {
     fn covers(self, entry: &Unwritten) -> bool {
-        (entry.at, entry.position) <= (self.at.unwrap_or(entry.at), self.position)
+        (entry.at, entry.position) <= (self.at, self.position)
     }
 }
 
@@ -119,28 +119,17 @@ impl History {
     /// The oldest entries that wait, but for those that the history has by `mark`.
     pub async fn page(&self, mark: Mark) -> Result<Page, HistoryError> {
         self.shared.fresh().await?;
-        let (entries, through, last) = {
+        let (entries, through) = {
             let tables = self.shared.handle.store().read();
-            (
-                jobs::backlog(&tables, 0, PAGE_ENTRIES_MAX),
-                jobs::written_position(&tables),
-                jobs::last_position(&tables),
-            )
+            (jobs::backlog(&tables, 0, PAGE_ENTRIES_MAX), jobs::written_position(&tables))
         };
-        if mark.at.is_none() && mark.position > last {
-            return Err(HistoryError(format!(
-                "the history is at position {}, and the cluster only at {last}: if it was started from older data, delete its \
-                 row of quorate_history and start the leader again",
-                mark.position
-            )));
-        }
         let missed = entries.first().map_or(0, |_| through.saturating_sub(mark.position));
         let (mut page, mut bytes) = (Page { through, mark, missed, ..Page::default() }, 0);
         for entry in entries {
             page.through = entry.position;
             if !mark.covers(&entry) {
                 bytes += self.add(&mut page, entry).await?;
-                page.mark = Mark { position: entry.position, at: Some(entry.at) };
+                page.mark = Mark { position: entry.position, at: entry.at };
             }
             if bytes > PAGE_BYTES {
                 break;
@@ -223,10 +212,8 @@ mod tests {
     #[test]
     fn a_position_that_is_given_out_again_later_is_not_taken_for_written() {
         let entry = |position, at| Unwritten { position, at, what: Ended::Process(Number(1)) };
-        let mark = Mark { position: 12, at: Some(100) };
+        let mark = Mark { position: 12, at: 100 };
         assert!(mark.covers(&entry(5, 90)) && mark.covers(&entry(12, 100)));
         assert!(!mark.covers(&entry(13, 100)) && !mark.covers(&entry(6, 101)));
-        let of_older = Mark { at: None, ..mark };
-        assert!(of_older.covers(&entry(12, 101)) && !of_older.covers(&entry(13, 90)));
     }
 }

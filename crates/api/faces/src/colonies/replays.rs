@@ -73,7 +73,7 @@ impl Shared {
             );
             return Err(Refused::new(403, format!("The message was issued at {issued}, {why}")));
         }
-        if call.only_reads() || !self.keeps_nonce(call.by, is_demanded).await? {
+        if call.only_reads() || !self.keeps_nonce(call.by).await? {
             return Ok(());
         }
         let mut attempt = Attempt::default();
@@ -88,12 +88,9 @@ impl Shared {
         self.insist(call.by, Action::UseNonce(nonce)).await.map(drop).map_err(|failure| failure.say(replayed))
     }
 
-    /// Not of strangers, whom the call itself refuses; and while a cluster is upgraded it can't yet.
-    async fn keeps_nonce(&self, of: Identity, is_demanded: bool) -> Result<bool, Refused> {
-        let keeps = || {
-            let tables = self.handle.store().read();
-            jobs::is_known(&tables, of) && (is_demanded || jobs::space_max(&tables).is_some())
-        };
+    /// Nonces are stored only for known identities; the request itself rejects all others.
+    async fn keeps_nonce(&self, of: Identity) -> Result<bool, Refused> {
+        let keeps = || jobs::is_known(&self.handle.store().read(), of);
         if !keeps() {
             self.fresh().await?;
         }

@@ -32,11 +32,6 @@ impl Shared {
             }
             _ => self.send_encoded(checked(encode_for(authority, command))?).await,
         };
-        let sent = match sent {
-            // Members of an older version have no accounts for streams: it was judged here.
-            Err(RequestError::TooNew) => self.send_encoded(encode(command)).await,
-            sent => sent,
-        };
         match sent {
             Ok(Reply::Upload(_)) => Err(RequestError::PieceLost.into()),
             // Clients look for another node where this one is not ready, and only there.
@@ -61,16 +56,14 @@ impl Shared {
     ) -> Result<Result<Reply, RequestError>, Refused> {
         // The records are shared, not copied.
         let (command, turn) = match self.upload(append.clone()).await {
-            Ok((upload, turn)) => (Command::Upload(upload), Some(turn)),
-            // Members of an older version take it as one command.
-            Err(RequestError::TooNew) => (Command::Append(append.clone()), None),
+            Ok((upload, turn)) => (Command::Upload(upload), turn),
             Err(error) => return Ok(Err(error)),
         };
         // The other clients of this thread do not wait for that.
         let authority = authority.clone();
         let encoded = tokio::task::spawn_blocking(move || checked(encode_for(&authority, &command)));
         let sent = self.send_encoded(encoded.await.map_err(|_| STOPPED)??).await;
-        if let (Some(turn), Ok(Reply::Done { .. } | Reply::Refused { .. })) = (turn, &sent) {
+        if let Ok(Reply::Done { .. } | Reply::Refused { .. }) = &sent {
             turn.finish();
         }
         Ok(sent)

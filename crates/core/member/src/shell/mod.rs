@@ -11,6 +11,7 @@ mod alarm;
 mod applying;
 mod background;
 mod carrying;
+mod data_format;
 mod folder_lock;
 mod in_place;
 mod inbox;
@@ -30,6 +31,7 @@ mod timed_disk;
 mod transport;
 mod urls;
 
+pub use data_format::check_data_format;
 pub use folder_lock::LOCK_FILE;
 pub use in_place::lend_thread;
 pub(crate) use in_place::{LogQueue, is_lent};

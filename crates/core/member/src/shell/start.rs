@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use quorate_disk::{Disk, RealDisk};
-use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId};
+use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, UnsupportedFormat};
 use quorate_models::Feeds;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::envelope;
@@ -22,6 +22,7 @@ use quorate_replica::{Identity, Status};
 use quorate_wal::Wal;
 use tokio::sync::watch;
 
+use super::data_format::check_data_format;
 use super::folder_lock::lock_folder;
 use super::in_place::{LogQueue, Seat};
 use super::inbox::Inbox;
@@ -50,6 +51,8 @@ pub enum StartError {
     Io { what: String, source: std::io::Error },
     #[error(transparent)]
     Open(#[from] OpenError),
+    #[error(transparent)]
+    UnsupportedFormat(#[from] UnsupportedFormat),
     #[error("the initial cluster does not name this member: no entry {name}={urls}")]
     NotInCluster { name: String, urls: String },
     #[error(
@@ -213,6 +216,7 @@ pub(super) fn disks(config: &Config) -> Result<Disks, StartError> {
         let disk: Arc<dyn Disk> = Arc::new(config.memory.clone().unwrap_or_default());
         return Ok(Disks { wal: disk.clone(), data: disk, _lock: None });
     };
+    check_data_format(data_dir, config.wal_dir.as_deref())?;
     let real = |path: &PathBuf| -> Result<Arc<dyn Disk>, StartError> {
         let disk = RealDisk::new(path)
             .map(|disk| if config.unsafe_no_sync { disk.without_sync() } else { disk })

@@ -171,17 +171,18 @@ fn a_member_that_was_removed_while_it_was_away_is_told_when_it_returns_and_ends(
 }
 
 /// Says hello to a member as `who`; returns what it answers.
-fn hello(port: u16, who: Identity, to: Identity) -> Frame {
+fn hello(port: u16, version: u16, who: Identity, to: Identity) -> Frame {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("connected");
     let hello = Frame::Hello(Hello {
-        version: PROTOCOL_VERSION,
+        version,
         cluster: who.cluster,
         member: who.member,
         incarnation: who.incarnation,
         lane: Lane::Control,
         to: to.member,
     });
-    stream.write_all(&hello.encode()).expect("written");
+    let pass = Frame::Pass(quorate_replica::roster::Pass(1));
+    stream.write_all(&[hello.encode(), pass.encode()].concat()).expect("written");
     let mut answer = Vec::new();
     let mut byte = [0];
     while Frame::len_of(&answer).expect("a frame") != Some(answer.len()) {
@@ -200,7 +201,7 @@ fn strangers_and_wiped_members_are_refused_by_their_reason() {
         }
     });
     let (me, peer) = (members[0].handle().identity(), members[1].handle().identity());
-    let refused = |who: Identity| match hello(ports[0].1, who, me) {
+    let refused = |who: Identity| match hello(ports[0].1, PROTOCOL_VERSION, who, me) {
         Frame::Refused { reason } => reason,
         other => panic!("{who:?} was answered {other:?}"),
     };
@@ -215,6 +216,16 @@ fn strangers_and_wiped_members_are_refused_by_their_reason() {
     assert!(reason.contains("cluster ID mismatch"), "{reason}");
     let unknown = Identity { member: quorate_ids::MemberId(1), ..peer };
     assert!(refused(unknown).contains("not known here"));
+    // A joining member, which has no cluster ID yet, is checked too.
+    let joining = Identity { cluster: quorate_ids::ClusterId(0), ..peer };
+    for (version, who) in
+        [(PROTOCOL_VERSION - 1, peer), (PROTOCOL_VERSION + 1, peer), (PROTOCOL_VERSION - 1, joining)]
+    {
+        let Frame::Refused { reason } = hello(ports[0].1, version, who, me) else {
+            panic!("protocol version {version} was accepted")
+        };
+        assert!(reason.contains(&format!("protocol version {version}")), "{reason}");
+    }
     members.into_iter().for_each(Running::stop);
 }
 

@@ -1,14 +1,12 @@
 //! By which attempt each process that runs was assigned.
 //!
 //! A server that did not hear what became of an assignment asks again with the same attempt, and gives a process back by it. An
-//! executor may have many under way at once; its own row knows the last one alone, which is all that clusters have that keep no
-//! [space](super::space) yet.
+//! executor may have many attempts in flight at once.
 
 use super::command::Attempt;
 use super::ids::Number;
 use super::objects::Found;
 use super::parties::Executor;
-use super::space;
 use super::tables::JOBS_ATTEMPTS;
 use super::turn::Turn;
 
@@ -20,17 +18,13 @@ impl Turn<'_> {
     /// The process that an executor got by this attempt, and still runs.
     pub(super) fn assigned_by(&self, executor: &Found<Executor>, attempt: Attempt) -> Option<Number> {
         let noted = self.tables.get(JOBS_ATTEMPTS, &key(executor.number, attempt));
-        let last = executor.is.last.filter(|(last, _)| *last == attempt).map(|(_, process)| process);
-        let process = noted.map(|entry| Number::of_key(entry.row)).or(last);
-        process.filter(|process| self.runs(*process, executor.number))
+        noted.map(|entry| Number::of_key(entry.row)).filter(|process| self.runs(*process, executor.number))
     }
 
     pub(super) fn note_attempt(&mut self, executor: Number, attempt: Attempt, process: Number) {
-        if space::space_max(self.tables).is_some() {
-            let key = key(executor, attempt);
-            self.tables.put(JOBS_ATTEMPTS, &key, &process.key(), None);
-            self.tables.put(JOBS_ATTEMPTS, &process.key(), &key, None);
-        }
+        let key = key(executor, attempt);
+        self.tables.put(JOBS_ATTEMPTS, &key, &process.key(), None);
+        self.tables.put(JOBS_ATTEMPTS, &process.key(), &key, None);
     }
 
     /// The process runs no more.

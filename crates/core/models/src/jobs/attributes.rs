@@ -1,13 +1,12 @@
 //! Attributes: what executors and users note on a process.
 //!
-//! Clients work out the id of an attribute themselves, so it is looked up: in clusters that have a policy, and so that table.
+//! Clients work out the id of an attribute themselves, so a table maps each ID to its process.
 
 use quorate_store::Tables;
 use sha3::{Digest as _, Sha3_256};
 
 use super::aliases::id_of;
 use super::ids::{Id, Number};
-use super::policy;
 use super::reply::Reply;
 use super::rows::{self, Name};
 use super::tables::{JOBS_ATTRIBUTE_IDS, JOBS_ATTRIBUTES};
@@ -36,10 +35,8 @@ impl Turn<'_> {
     pub(super) fn put_attribute(&mut self, process: Number, (kind, key): (u8, &Name), value: &str) {
         let key = [&process.key()[..], &[kind], key.as_str().as_bytes()].concat();
         rows::put_with_body(self.tables, JOBS_ATTRIBUTES, &key, &[], value.as_bytes());
-        if policy::is_set(self.tables) {
-            let id = self.id_of_attribute(&key);
-            self.tables.put(JOBS_ATTRIBUTE_IDS, &id.0, &process.key(), None);
-        }
+        let id = self.id_of_attribute(&key);
+        self.tables.put(JOBS_ATTRIBUTE_IDS, &id.0, &process.key(), None);
     }
 
     /// Of the row with this key: process, kind, name.

@@ -75,7 +75,7 @@ impl Turn<'_> {
 
     /// A removal is never refused: it starts one process for a blueprint that there was room for.
     fn check_room_to_look_after(&self, colony: Number, new: &NewBlueprint) -> Result<(), Refusal> {
-        if new.job.is_some() && super::is_amended(self.tables) { self.check_room(colony, 1) } else { Ok(()) }
+        if new.job.is_some() { self.check_room(colony, 1) } else { Ok(()) }
     }
 
     fn look_after(&mut self, colony: Number, new: &NewBlueprint, number: Number, by: &Initiator) {

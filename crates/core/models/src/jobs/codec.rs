@@ -5,16 +5,8 @@ use bytes::Bytes;
 use super::command::{Action, Command, GRAPH_PROCESSES_MAX, Job};
 use super::import::Thing;
 
-/// The kind of most commands.
+/// All commands of this model have one kind. A new action needs a new kind, so that it can have its own feature version.
 pub(super) const KIND: u8 = 1;
-/// The kind of those for history, leases and imports.
-pub(super) const UPKEEP: u8 = 2;
-/// The kind of those for space and nonces.
-pub(super) const GUARDS: u8 = 3;
-/// The kind of the one that has numbers follow the clock.
-pub(super) const NUMBERING: u8 = 4;
-/// The kind of the one that puts amended rules in force.
-pub(super) const AMENDING: u8 = 5;
 const VERSION: u8 = 1;
 
 /// Why bytes are no command of this model.
@@ -32,31 +24,21 @@ pub enum DecodeError {
     Graph,
 }
 
-fn kind_of(action: &Action) -> u8 {
-    match action {
-        Action::SetPolicy(_) | Action::Written { .. } | Action::Renew | Action::Import(_) => UPKEEP,
-        Action::SetSpace { .. } | Action::UseNonce(_) => GUARDS,
-        Action::NumberByTime => NUMBERING,
-        Action::Amend => AMENDING,
-        _ => KIND,
-    }
-}
-
 #[must_use]
 pub fn encode(command: &Command) -> Bytes {
-    let written = postcard::to_extend(command, vec![kind_of(&command.action), VERSION]);
+    let written = postcard::to_extend(command, vec![KIND, VERSION]);
     written.expect("the model's types can be written").into()
 }
 
 pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
     match bytes.get(..2) {
-        Some(&[KIND | UPKEEP | GUARDS | NUMBERING | AMENDING, VERSION]) => {}
+        Some(&[KIND, VERSION]) => {}
         Some(&[kind, version]) => return Err(DecodeError::Unknown { kind, version }),
         _ => return Err(DecodeError::Unreadable),
     }
     let (command, rest): (Command, _) =
         postcard::take_from_bytes(&bytes[2..]).map_err(|_| DecodeError::Unreadable)?;
-    if !rest.is_empty() || bytes[0] != kind_of(&command.action) {
+    if !rest.is_empty() {
         return Err(DecodeError::Unreadable);
     }
     let jobs = match &command.action {

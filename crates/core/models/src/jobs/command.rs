@@ -393,16 +393,11 @@ pub enum Action {
     Import(Batch),
 
     // ---- space and nonces ----
-    /// The bytes of history that each colony may keep; 0: any. From the first one on, all attempts are known.
+    /// The bytes of history that each colony may keep; 0: any.
     SetSpace {
         bytes_max: u64,
     },
     UseNonce(Nonce),
-
-    /// From now on numbers keep up with the wall clock, so that none is given out again after data were lost.
-    NumberByTime,
-    /// From now on processes and workflows go whole, blueprints keep to the bound of open processes, and less is handed on.
-    Amend,
 }
 
 impl Action {
@@ -439,8 +434,6 @@ impl Action {
                 | Self::Renew
                 | Self::SetSpace { .. }
                 | Self::UseNonce(_)
-                | Self::NumberByTime
-                | Self::Amend
         )
     }
 

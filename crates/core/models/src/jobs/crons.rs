@@ -118,9 +118,8 @@ impl Turn<'_> {
         let leaves = cron.is.previous.map(|graph| self.leaves(graph)).unwrap_or_default();
         let outcomes = leaves.iter().filter_map(|leaf| self.tables.get(JOBS_OUTCOMES, &leaf.key())?.body);
         let starts = Recurring::read(self.bodies(cron.body)?.first().expect("a cron has a body"));
-        let copied_max =
-            if super::is_amended(self.tables) { rows::COPIED_BYTES_MAX } else { rows::HANDED_ON_BYTES_MAX };
-        let outcomes = self.bodies(rows::fitting(outcomes, copied_max / starts.roots() as u64))?;
+        let outcomes =
+            self.bodies(rows::fitting(outcomes, rows::COPIED_BYTES_MAX / starts.roots() as u64))?;
         let outs: Vec<String> = outcomes.iter().filter_map(|body| out_of(body)).collect();
         let input = joined(outs.iter().map(String::as_str));
         let by = Initiator { id: cron.is.by, name: cron.is.by_name.clone() };

@@ -33,7 +33,6 @@ impl Turn<'_> {
             state: ExecutorState::Pending,
             commissioned: self.now(),
             heard: 0,
-            last: None,
             running: 0,
             ..executor.clone()
         };

@@ -88,11 +88,7 @@ impl Turn<'_> {
         let places = keys.iter().filter_map(|key| self.tables.get(JOBS_PACKED, key)?.body);
         let starts = Recurring::read(self.bodies(generator.body)?.first().expect("a generator has a body"));
         // Servers let nobody pack so much, but it may have been imported.
-        let bytes_max = if super::is_amended(self.tables) {
-            rows::COPIED_BYTES_MAX / starts.roots() as u64
-        } else {
-            rows::HANDED_ON_BYTES_MAX
-        };
+        let bytes_max = rows::COPIED_BYTES_MAX / starts.roots() as u64;
         let arguments = self.bodies(rows::fitting(places, bytes_max))?;
         let text = |body: &bytes::Bytes| String::from_utf8_lossy(body).into_owned();
         Ok((starts, arguments.iter().map(text).collect()))

@@ -230,7 +230,7 @@ impl Turn<'_> {
     }
 
     fn take_executor(&mut self, colony: Number, row: Executor, document: &Kept) -> Option<Number> {
-        let row = Executor { colony, last: None, running: 0, ..row };
+        let row = Executor { colony, running: 0, ..row };
         match row.state {
             ExecutorState::Unregistered => self.keep(&row, document),
             // Never heard of here: it is not stale, however long the move takes.

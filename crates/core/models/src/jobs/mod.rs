@@ -15,7 +15,6 @@
 
 mod access;
 mod aliases;
-mod amendments;
 mod attempts;
 mod attributes;
 mod backlog;
@@ -57,7 +56,6 @@ mod workflows;
 
 pub use access::{Denied, Member, colony_owner, member, server_owner};
 pub use aliases::{id_of, imported_as};
-pub use amendments::is_amended;
 pub use attributes::{attribute_id, process_with};
 pub use backlog::{Ended, Unwritten, backlog, last_position, written_position};
 pub use blueprints::reconciling;
@@ -77,7 +75,7 @@ pub use leases::busy_executors;
 pub use logs::{Log, LogQuery, LogsOf, log, logs};
 pub use model::Jobs;
 pub use nonces::{Nonce, is_known};
-pub use numbering::{number_at, numbers_by_time};
+pub use numbering::number_at;
 pub use objects::{Found, Object, What, find, get, list, number_of_objects};
 pub use parties::{
     Blueprint, Change, Colony, Cron, Definition, Executor, ExecutorState, File, Function, Generator,

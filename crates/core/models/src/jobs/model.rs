@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_ids::{ClusterTime, WallTime};
 use quorate_store::Tables;
 
-use super::codec::{AMENDING, GUARDS, KIND, NUMBERING, UPKEEP, decode};
+use super::codec::{KIND, decode};
 use super::feed::{Event, Feed};
 use super::indexes::{Clock, parse_deadline};
 use super::objects;
@@ -55,13 +55,8 @@ impl Jobs {
 impl Model for Jobs {
     const ID: ModelId = ModelId::JOBS;
     const TABLES: &'static [Table] = tables::TABLES;
-    const KINDS: &'static [Kind] = &[
-        Kind { model: Self::ID, first: KIND, last: KIND, version: 1, since: Level(3) },
-        Kind { model: Self::ID, first: UPKEEP, last: UPKEEP, version: 1, since: Level(6) },
-        Kind { model: Self::ID, first: GUARDS, last: GUARDS, version: 1, since: Level(7) },
-        Kind { model: Self::ID, first: NUMBERING, last: NUMBERING, version: 1, since: Level(9) },
-        Kind { model: Self::ID, first: AMENDING, last: AMENDING, version: 1, since: Level(10) },
-    ];
+    const KINDS: &'static [Kind] =
+        &[Kind { model: Self::ID, first: KIND, last: KIND, version: 1, since: Level::BASE }];
     /// On the heap, so that commands of other models do not carry room for it.
     type Command = Box<Command>;
     type Reply = Reply;

@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::command::Attempt;
 use super::ids::{Identity, Number};
 use super::objects::{Object, What};
 use super::rows::{self, Name};
@@ -37,8 +36,6 @@ pub struct Executor {
     pub state: ExecutorState,
     pub commissioned: u64,
     pub heard: u64,
-    /// The last try that brought it work, and that work.
-    pub last: Option<(Attempt, Number)>,
     /// Processes that it runs.
     pub running: u32,
 }
@@ -234,7 +231,6 @@ mod tests {
             state: ExecutorState::Unregistered,
             commissioned: most,
             heard: most,
-            last: Some((Attempt([u8::MAX; 16]), colony)),
             running: u32::MAX,
         };
         // The longest name of a time zone has 32 letters.

@@ -26,10 +26,6 @@ pub fn policy(tables: &Tables) -> Policy {
     rows::mark(tables, KEY)
 }
 
-pub(super) fn is_set(tables: &Tables) -> bool {
-    tables.get(JOBS_MARKS, KEY).is_some()
-}
-
 impl Turn<'_> {
     pub(super) fn set_policy(&mut self, policy: Policy) -> Done {
         if policy.backlog_max == 0 {
@@ -45,6 +41,6 @@ impl Turn<'_> {
 
     /// Whether anything goes by itself.
     pub(super) fn sweeps(&self) -> bool {
-        self.meta.sweeps() || policy(self.tables).logs_max > 0 || super::space_max(self.tables) > Some(0)
+        self.meta.sweeps() || policy(self.tables).logs_max > 0 || super::space_max(self.tables) > 0
     }
 }

@@ -1,6 +1,7 @@
 //! What goes for good: processes with all that belongs to them, workflows, whole colonies; and by itself what is old.
 //!
 //! What is many goes in slices: what belongs to a thing before the thing itself, so that the next slice finds the rest.
+//! A slice never ends in the middle of a process or a workflow: only their logs, attributes and channels are removed ahead of them.
 
 use std::ops::ControlFlow;
 
@@ -74,10 +75,8 @@ impl Turn<'_> {
                 process_of(turn.tables, member).map_or(Ok(()), |process| forget(turn, member, &process))
             })
         };
-        if super::is_amended(self.tables) {
-            self.spend()?;
-            each(self, Self::forget_additions)?;
-        }
+        self.spend()?;
+        each(self, Self::forget_additions)?;
         // Without some of its processes it would be in another state, and be looked for in vain.
         self.at_once(|turn| {
             each(turn, Self::forget_process)?;

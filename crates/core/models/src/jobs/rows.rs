@@ -4,7 +4,7 @@
 //! varints.
 
 use bytes::Bytes;
-use quorate_store::{BODY_BYTES_MAX, Body, Location, TableId, Tables};
+use quorate_store::{Body, Location, TableId, Tables};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -114,8 +114,6 @@ pub(super) fn body(tables: &Tables, cursor: &Cursor, at: Location) -> Result<Byt
     }
 }
 
-/// What a process may be handed on by others, in bytes: all that is known of it has to fit into one body.
-pub(super) const HANDED_ON_BYTES_MAX: u64 = BODY_BYTES_MAX as u64 - (64 << 20);
 /// What a cron or a generator hands on to the first processes of a workflow, of which each gets a copy: all copies together, in bytes.
 pub(super) const COPIED_BYTES_MAX: u64 = 128 << 20;
 

@@ -49,10 +49,10 @@ fn meter(tables: &Tables) -> Option<Meter> {
     tables.get(JOBS_SPACE, b"").map(|entry| rows::read(entry.row))
 }
 
-/// The bytes of history that each colony may keep; 0: any. `None`: the cluster was never told.
+/// The bytes of history that each colony may keep; 0: any.
 #[must_use]
-pub fn space_max(tables: &Tables) -> Option<u64> {
-    meter(tables).map(|meter| meter.bytes_max)
+pub fn space_max(tables: &Tables) -> u64 {
+    meter(tables).map_or(0, |meter| meter.bytes_max)
 }
 
 /// The bytes of history that a colony has, as far as they are weighed.

@@ -3,7 +3,7 @@
 use quorate_store::TableId;
 
 use super::Jobs;
-use super::codec::{AMENDING, GUARDS, KIND, NUMBERING, UPKEEP};
+use super::codec::KIND;
 use crate::{Model, Table};
 
 /// Who owns the cluster, its salt and settings, and the next number.
@@ -54,10 +54,6 @@ pub const JOBS_SPACE: TableId = TableId(0x65);
 pub const JOBS_ATTEMPTS: TableId = TableId(0x66);
 /// Nonces of recent calls, by time.
 pub const JOBS_NONCES: TableId = TableId(0x67);
-/// One empty row, once numbers keep up with the clock.
-pub const JOBS_NUMBERING: TableId = TableId(0x68);
-/// One empty row, once the amended rules hold.
-pub const JOBS_AMENDMENTS: TableId = TableId(0x69);
 
 const fn table(id: TableId) -> Table {
     Table::compared(id, Jobs::ID).filled_by(KIND)
@@ -80,14 +76,12 @@ pub(super) const TABLES: &[Table] = &[
     table(JOBS_LOGS),
     table(JOBS_CHANNELS),
     table(JOBS_PACKED),
-    table(JOBS_MARKS).filled_by(UPKEEP),
-    table(JOBS_BACKLOG).filled_by(UPKEEP),
-    table(JOBS_ALIASES).filled_by(UPKEEP),
-    table(JOBS_LEASES).filled_by(UPKEEP),
-    table(JOBS_ATTRIBUTE_IDS).filled_by(UPKEEP),
-    table(JOBS_SPACE).filled_by(GUARDS),
-    table(JOBS_ATTEMPTS).filled_by(GUARDS),
-    table(JOBS_NONCES).filled_by(GUARDS),
-    table(JOBS_NUMBERING).filled_by(NUMBERING),
-    table(JOBS_AMENDMENTS).filled_by(AMENDING),
+    table(JOBS_MARKS),
+    table(JOBS_BACKLOG),
+    table(JOBS_ALIASES),
+    table(JOBS_LEASES),
+    table(JOBS_ATTRIBUTE_IDS),
+    table(JOBS_SPACE),
+    table(JOBS_ATTEMPTS),
+    table(JOBS_NONCES),
 ];

@@ -162,8 +162,6 @@ impl<'a> Turn<'a> {
             Action::Import(batch) => self.import(batch),
             Action::SetSpace { bytes_max } => self.set_space(*bytes_max),
             Action::UseNonce(nonce) => self.use_nonce(nonce),
-            Action::NumberByTime => self.number_by_time(),
-            Action::Amend => self.amend(),
         }
     }
 
@@ -189,9 +187,6 @@ impl<'a> Turn<'a> {
 
     /// Removes what one command could make, and what must not be left half: the slice ends behind it at the earliest.
     pub fn at_once(&mut self, remove: impl FnOnce(&mut Self) -> Result<(), Stop>) -> Result<(), Stop> {
-        if !super::is_amended(self.tables) {
-            return remove(self);
-        }
         let left = std::mem::replace(&mut self.left, usize::MAX);
         let removed = remove(self);
         self.left = left.saturating_sub(usize::MAX - self.left);

@@ -127,8 +127,7 @@ impl Turn<'_> {
         // Its load has changed meanwhile.
         let executor: objects::Found<Executor> =
             objects::get(self.tables, executor.number).expect("it was there a moment ago");
-        let last = first.map(|process| (attempt, process)).or(executor.is.last);
-        objects::change(self.tables, executor.number, &Executor { heard: self.now(), last, ..executor.is });
+        objects::change(self.tables, executor.number, &Executor { heard: self.now(), ..executor.is });
         self.extend_lease(executor.number);
         Ok(match first {
             Some(process) => Reply::Assigned(process),
@@ -331,8 +330,7 @@ impl Turn<'_> {
         self.forget_functions(executor.is.colony, &executor.is.name);
         let identity = access::identity_key(executor.is.id, executor.is.colony);
         self.tables.remove(super::tables::JOBS_IDENTITIES, &identity);
-        let gone =
-            Executor { state: ExecutorState::Unregistered, last: None, running: 0, ..executor.is.clone() };
+        let gone = Executor { state: ExecutorState::Unregistered, running: 0, ..executor.is.clone() };
         objects::change(self.tables, executor.number, &gone);
     }
 

@@ -192,7 +192,6 @@ impl Turn<'_> {
 
     fn replace_parent(&mut self, of: Number, before: Number, after: Number) {
         let place = edges(self.tables, of, Role::Parent).iter().position(|parent| *parent == before);
-        // Before the amendments a removal could leave half of a workflow.
         if let Some(place) = place {
             self.put_edge(of, Role::Parent, place as u32, after);
         }

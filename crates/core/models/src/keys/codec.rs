@@ -90,7 +90,7 @@ pub fn encode(command: &Command) -> Bytes {
         }
         Command::Authorised { authority, command } => return encode_for(Some(authority), command),
         Command::ChangeUsers { at, change } => {
-            out.extend_from_slice(&[kind::CHANGE_USERS, users::version(change)]);
+            out.extend_from_slice(&[kind::CHANGE_USERS, VERSION]);
             put_varint(&mut out, at.0);
             users::encode_change(&mut out, change);
         }
@@ -218,8 +218,7 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
     let mut input = Input::new(bytes);
     let kind = input.byte("its kind")?;
     let version = input.byte("its version")?;
-    let is_known = version == VERSION || (kind, version) == (kind::CHANGE_USERS, users::VERSION_OF_DETAILS);
-    if !is_known {
+    if version != VERSION {
         return Err(DecodeError::Unknown { kind, version });
     }
     let command = match kind {
@@ -251,7 +250,7 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
         kind::IMPORT => Command::Import(input.import()?),
         kind::END_IMPORT => Command::EndImport { revision: input.revision()?, compacted: input.revision()? },
         kind::AUTHORISED => return input.authorised(),
-        kind::CHANGE_USERS => input.change_users(version)?,
+        kind::CHANGE_USERS => input.change_users()?,
         _ => return Err(DecodeError::Unknown { kind, version }),
     };
     match input.left() {

@@ -9,19 +9,18 @@ use super::{Command, DecodeError, Keys, LeaseKeeper, REVISION_FIRST, Reply, tabl
 use crate::accounts::{Warrant, users_state};
 use crate::{AuthRevision, Cursor, Kind, Level, Model, ModelId, Stamps, Step, Table};
 
-const fn kinds(first: u8, last: u8, since: Level) -> Kind {
-    Kind { model: Keys::ID, first, last, version: 1, since }
+const fn kinds(first: u8, last: u8) -> Kind {
+    Kind { model: Keys::ID, first, last, version: 1, since: Level::BASE }
 }
 
 impl Model for Keys {
     const ID: ModelId = ModelId::KEYS;
     const TABLES: &'static [Table] = tables::TABLES;
     const KINDS: &'static [Kind] = &[
-        kinds(kind::PUT, kind::ALARM, Level::BASE),
-        kinds(kind::MOVE, kind::MOVE, Level::BASE),
-        kinds(kind::AUTHORISED, kind::CHANGE_USERS, Level(2)),
-        kinds(kind::IMPORT, kind::END_IMPORT, Level(2)),
-        Kind { version: 2, ..kinds(kind::CHANGE_USERS, kind::CHANGE_USERS, Level(6)) },
+        kinds(kind::PUT, kind::ALARM),
+        kinds(kind::MOVE, kind::MOVE),
+        kinds(kind::AUTHORISED, kind::CHANGE_USERS),
+        kinds(kind::IMPORT, kind::END_IMPORT),
     ];
     type Command = Command;
     type Reply = Reply;

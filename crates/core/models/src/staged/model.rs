@@ -208,7 +208,7 @@ impl Model for Staged {
     const ID: ModelId = ModelId::STAGED;
     const TABLES: &'static [Table] = &[Table::compared(STAGED, Self::ID).filled_by(kind::BEGIN)];
     const KINDS: &'static [Kind] =
-        &[Kind { model: Self::ID, first: kind::BEGIN, last: kind::EXPIRE, version: 1, since: Level(4) }];
+        &[Kind { model: Self::ID, first: kind::BEGIN, last: kind::EXPIRE, version: 1, since: Level::BASE }];
     type Command = Command;
     type Reply = Reply;
     type DecodeError = DecodeError;

@@ -15,11 +15,11 @@ use crate::varint::put_varint;
 pub(super) const APPEND: u8 = 1;
 pub(super) const TOMBSTONE: u8 = 2;
 /// All about subscription groups, as postcard writes it.
-pub(super) const GROUP: u8 = 3;
-pub(super) const RECLAIM: u8 = 4;
+const GROUP: u8 = 3;
+const RECLAIM: u8 = 4;
 pub(super) const AUTHORISED: u8 = 5;
-pub(super) const IMPORT: u8 = 6;
-pub(super) const UPLOAD: u8 = 7;
+const IMPORT: u8 = 6;
+const UPLOAD: u8 = 7;
 const UPLOAD_PIECES: u8 = 8;
 const UPLOAD_APPEND: u8 = 9;
 pub(super) const UPLOAD_EXPIRE: u8 = 10;

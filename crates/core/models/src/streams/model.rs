@@ -5,7 +5,7 @@ use quorate_ids::LogIndex;
 use quorate_store::{Cold, Tables};
 
 use super::append::{Appending, Judged};
-use super::codec::{APPEND, AUTHORISED, DecodeError, GROUP, IMPORT, RECLAIM, UPLOAD, UPLOAD_EXPIRE, decode};
+use super::codec::{APPEND, AUTHORISED, DecodeError, UPLOAD_EXPIRE, decode};
 use super::command::{Command, Reply};
 use super::groups::{Due, Turn};
 use super::leader::StreamsLeader;
@@ -35,11 +35,8 @@ struct Progress {
 impl Model for Streams {
     const ID: ModelId = ModelId::STREAMS;
     const TABLES: &'static [Table] = tables::TABLES;
-    const KINDS: &'static [Kind] = &[
-        Kind { model: Self::ID, first: APPEND, last: GROUP, version: 1, since: Level(5) },
-        Kind { model: Self::ID, first: RECLAIM, last: IMPORT, version: 1, since: Level(6) },
-        Kind { model: Self::ID, first: UPLOAD, last: UPLOAD_EXPIRE, version: 1, since: Level(8) },
-    ];
+    const KINDS: &'static [Kind] =
+        &[Kind { model: Self::ID, first: APPEND, last: UPLOAD_EXPIRE, version: 1, since: Level::BASE }];
     type Command = Command;
     type Reply = Reply;
     type DecodeError = DecodeError;
@@ -71,7 +68,7 @@ impl Model for Streams {
         }
     }
 
-    /// Programs that had no accounts for streams name none.
+    /// Commands that a member proposes on its own behalf carry no auth revision.
     fn warrant(command: &Command) -> Warrant {
         match command {
             Command::Authorised { authority, .. } => Warrant::At(authority.revision),

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_store::{Cold, Location, Tables};
 
 use super::append::meta;
+use super::append::read;
 use super::chain::{jump_of, nearest_root};
 use super::rows::{EventRow, StreamRow};
 use super::tables::EVENTS;
@@ -76,7 +77,7 @@ pub fn last_position(tables: &Tables) -> u64 {
 /// The row of an event, and where what it says is, if it was not given up.
 fn row_at(tables: &Tables, position: u64) -> Result<Option<(EventRow, Option<Location>)>, Cold> {
     let found = tables.look(EVENTS, &position.to_be_bytes())?;
-    Ok(found.map(|found| (EventRow::read(&found.row), found.body)))
+    Ok(found.map(|found| (read::<EventRow>(&found.row), found.body)))
 }
 
 /// The event at a position.
@@ -169,7 +170,7 @@ pub fn all(tables: &Tables, position: u64, max: usize, backwards: bool) -> Resul
         let position = u64::from_be_bytes(key.try_into().expect("events lie by their positions"));
         rows += 1;
         if let Some(body) = entry.body {
-            let mut row = EventRow::read(entry.row);
+            let mut row: EventRow = read(entry.row);
             if !row.take_given_up() {
                 events.push(Found::new(tables, position, row.revision(), row, body));
             }

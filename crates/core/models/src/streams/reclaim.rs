@@ -144,7 +144,7 @@ fn give_up(tables: &mut Tables, gone: Gone, events: Vec<Found>) {
             event.give_up();
             tables.append(Owners { first: (EVENTS, &key), second: None }, &[&head(&stream)])
         });
-        tables.put(EVENTS, &key, &event.written(), name);
+        tables.put(EVENTS, &key, &written(&event), name);
         tables.retire(body);
     }
     tables.put(STREAMS_FREED, &stream, &written(&until), None);

@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::append::{read, written};
 use super::command::{EventId, Limits};
 use super::uploads::Uploaded;
 use super::{DELETED, chain};
@@ -84,22 +83,11 @@ pub struct EventRow {
     pub created: u64,
     /// Its own stream, then the lists that it is in.
     pub(super) stands: Vec<Stands>,
-    /// Stands behind the others where there is one.
-    #[serde(skip)]
+    /// Set if the payload was uploaded in chunks.
     pub(super) uploaded: Option<Uploaded>,
 }
 
 impl EventRow {
-    pub(super) fn read(row: &[u8]) -> Self {
-        let (event, rest) =
-            postcard::take_from_bytes(row).expect("the model wrote it, and the store checked it");
-        Self { uploaded: (!rest.is_empty()).then(|| read(rest)), ..event }
-    }
-
-    pub(super) fn written(&self) -> Vec<u8> {
-        self.uploaded.map_or_else(|| written(self), |uploaded| written(&(self, uploaded)))
-    }
-
     /// Its revision in its own stream.
     #[must_use]
     pub fn revision(&self) -> u64 {

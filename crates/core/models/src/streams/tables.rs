@@ -3,7 +3,7 @@
 use quorate_store::TableId;
 
 use super::Streams;
-use super::codec::{APPEND, GROUP, RECLAIM, UPLOAD};
+use super::codec::APPEND;
 use crate::{Model, Table};
 
 /// The next position, and the next number of a stream.
@@ -36,20 +36,16 @@ const fn table(id: TableId) -> Table {
     Table::compared(id, Streams::ID).filled_by(APPEND)
 }
 
-const fn of_groups(id: TableId) -> Table {
-    Table::compared(id, Streams::ID).filled_by(GROUP)
-}
-
 pub(super) const TABLES: &[Table] = &[
     table(STREAMS_META),
     table(STREAMS),
     table(EVENTS).larger_than_memory(),
     table(EVENTS_RECENT),
-    of_groups(GROUPS),
-    of_groups(GROUPS_CONSUMERS),
-    of_groups(GROUPS_WAITING),
-    of_groups(GROUPS_SESSIONS),
-    Table::compared(STREAMS_FREED, Streams::ID).filled_by(RECLAIM),
-    Table::compared(UPLOADS, Streams::ID).filled_by(UPLOAD),
-    Table::compared(EVENTS_PIECES, Streams::ID).filled_by(UPLOAD).larger_than_memory(),
+    table(GROUPS),
+    table(GROUPS_CONSUMERS),
+    table(GROUPS_WAITING),
+    table(GROUPS_SESSIONS),
+    table(STREAMS_FREED),
+    table(UPLOADS),
+    table(EVENTS_PIECES).larger_than_memory(),
 ];

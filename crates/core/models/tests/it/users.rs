@@ -59,11 +59,11 @@ fn a_command_that_older_records_allowed_or_nobody_is_refused_unchanged() {
     assert!(matches!(machine.apply(&put("7")), Reply::Put(_)));
 }
 
-/// The tables that were compared by programs that did not know users of the keys: five of the keys, eight of the tree.
+/// The number of tables that are compared even while they are empty: five of the keys model and eight of the tree model.
 const COMPARED_AT_FIRST: usize = 13;
 
 #[test]
-fn members_of_older_programs_come_to_the_same_hashes_while_nobody_has_users() {
+fn the_users_table_is_compared_only_once_it_has_rows() {
     let mut machine = Machine::new();
     let compared = |machine: &Machine| table_hashes(&machine.store.read(), |_| true).count();
     machine.apply(&put("1"));

@@ -135,11 +135,6 @@ impl Frame {
         Ok(Some(len))
     }
 
-    /// Whether the frame that begins so is a pass; `None` if too little of it is there.
-    pub fn is_pass(header: &[u8]) -> Option<bool> {
-        header.get(..FRAME_HEADER_BYTES).map(|header| header[FRAME_HEADER_BYTES - 2] == PASS)
-    }
-
     /// Reads one whole frame, header included.
     pub fn decode(mut frame: Bytes) -> Result<Self, FrameError> {
         if Self::len_of(&frame)? != Some(frame.len()) || frame.len() < FRAME_HEADER_BYTES {

@@ -12,7 +12,7 @@ use crate::request::MembershipRefusal;
 use crate::roster::Pass;
 
 const MAGIC: u32 = 0x514a_4f49;
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 pub(super) type Reader<'a> = fields::Reader<&'a [u8], JoinDecodeError>;
 type Decoded<T> = Result<T, JoinDecodeError>;

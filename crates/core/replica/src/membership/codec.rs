@@ -28,8 +28,7 @@ impl MemberList {
 
     pub fn decode(bytes: &[u8]) -> Result<Self, MembershipDecodeError> {
         let mut r = Reader { rest: bytes, error: MembershipDecodeError };
-        let version = r.u8()?;
-        if !(1..=LIST_VERSION).contains(&version) {
+        if r.u8()? != LIST_VERSION {
             return Err(MembershipDecodeError);
         }
         let mut list = Self::default();
@@ -38,8 +37,7 @@ impl MemberList {
             if flags & !(LEARNER | WANTS_VOTE | JOINING) != 0 {
                 return Err(MembershipDecodeError);
             }
-            // Version 1 had no incarnations.
-            let incarnation = if version == 1 { Incarnation::ZERO } else { Incarnation(r.u64()?) };
+            let incarnation = Incarnation(r.u64()?);
             let (name, peer_urls, client_urls) = (r.string()?, r.strings()?, r.strings()?);
             let member = Member {
                 id,

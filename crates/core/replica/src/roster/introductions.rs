@@ -5,7 +5,7 @@
 //! others are back, two histories would become one. But both logs name somebody who lost a data folder, each with another one.
 //!
 //! Invariant: consensus hears no peer whose log contradicts the own one. A peer's list comes first on each connection; until then
-//! its messages are kept, for a while: programs from before this say nothing.
+//! its messages are held back, but only until a timeout, because the frame with the list may have been dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,7 +99,7 @@ mod tests {
         assert_eq!(introductions.agree(PEER), ["vote", "entry"]);
         assert!(introductions.hears(PEER, &Bytes::new(), Monotonic(0), 10));
         assert!(!introductions.hears(OTHER, &Bytes::new(), Monotonic(9), 10));
-        assert!(introductions.hears(OTHER, &Bytes::new(), Monotonic(10), 10), "it is of an older program");
+        assert!(introductions.hears(OTHER, &Bytes::new(), Monotonic(10), 10), "its list was lost");
     }
 
     #[test]

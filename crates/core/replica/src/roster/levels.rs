@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! - What a member said of itself counts until it says otherwise, whether it is there or not, and after a start of this
-//!   member too. One that is heard for long and says nothing runs a program that knows no more than [`Level::BASE`].
+//!   member too.
 //! - A member of which nothing was ever heard holds nothing that could be lost: it is like one that is added later, and
 //!   stops, and says so, where it turns out to be older than the log.
 //! - Whoever can't apply a kind does not get past its first entry. So what is in the log already may come again, whoever
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use quorate_disk::Disk;
-use quorate_ids::{MemberId, Monotonic};
+use quorate_ids::MemberId;
 
 use crate::kinds::Level;
 use crate::mutants::planted;
@@ -42,13 +42,6 @@ pub enum Fitness {
     TooNewFor(MemberId),
 }
 
-/// A member that is heard again and again, from then until then.
-#[derive(Clone, Copy, Debug)]
-struct Heard {
-    since: Monotonic,
-    last: Monotonic,
-}
-
 /// The feature level of each member.
 #[derive(Debug, Default)]
 pub struct Levels {
@@ -56,7 +49,7 @@ pub struct Levels {
     /// Who said its level since the connection to it was last lost.
     said: BTreeSet<MemberId>,
     /// Who was heard since then, and has not.
-    silent: BTreeMap<MemberId, Heard>,
+    silent: BTreeSet<MemberId>,
     /// The greatest level of what the log held.
     logged: Option<Level>,
     /// For whose sake something was refused since it last said its level.
@@ -84,15 +77,10 @@ impl Levels {
         self.told.insert(by, level) != Some(level)
     }
 
-    /// Something else came from a member. After a pause of more than `pause_nanos_max` its time to say its level begins anew: a
-    /// member that stood still had none.
-    pub fn heard(&mut self, from: MemberId, now: Monotonic, pause_nanos_max: u64) {
+    /// Records that a member sent something other than its feature version.
+    pub fn heard(&mut self, from: MemberId) {
         if !self.said.contains(&from) {
-            let heard = self.silent.entry(from).or_insert(Heard { since: now, last: now });
-            if now.since(heard.last) > pause_nanos_max {
-                heard.since = now;
-            }
-            heard.last = now;
+            self.silent.insert(from);
         }
     }
 
@@ -105,22 +93,13 @@ impl Levels {
         }
     }
 
-    /// Who was heard for longer than `patience_nanos` without saying anything knows no more than all do. True where that is
-    /// news, to be kept.
-    #[must_use]
-    pub fn wait_no_longer(&mut self, patience_nanos: u64) -> bool {
-        let silent = self.silent.iter().filter(|(_, heard)| heard.last.since(heard.since) > patience_nanos);
-        let silent: Vec<MemberId> = silent.map(|(member, _)| *member).collect();
-        silent.into_iter().filter(|member| self.told(*member, Level::BASE)).count() > 0
-    }
-
     /// Only these are members. True where others were forgotten, which is to be kept.
     #[must_use]
     pub fn keep_only(&mut self, is_member: impl Fn(MemberId) -> bool) -> bool {
         let before = self.told.len();
         self.told.retain(|member, _| is_member(*member));
         self.said.retain(|member| is_member(*member));
-        self.silent.retain(|member, _| is_member(*member));
+        self.silent.retain(|member| is_member(*member));
         self.told.len() != before
     }
 
@@ -153,7 +132,7 @@ impl Levels {
             match self.told.get(&member) {
                 Some(told) if *told < level => return Fitness::TooNewFor(member),
                 Some(_) => {}
-                None if self.silent.contains_key(&member) => fitness = Fitness::NotYetTold,
+                None if self.silent.contains(&member) => fitness = Fitness::NotYetTold,
                 None if planted!(ForgetLevels) => return Fitness::TooNewFor(member),
                 None => {}
             }
@@ -239,12 +218,9 @@ mod tests {
         let mut levels = Levels::new(Told::new(), Level::BASE);
         assert!(levels.told(OTHERS[0], NEW));
         assert_eq!(judge(&levels), Fitness::Known);
-        levels.heard(OTHERS[1], Monotonic(10), 3);
+        levels.heard(OTHERS[1]);
         assert_eq!(judge(&levels), Fitness::NotYetTold);
-        levels.heard(OTHERS[1], Monotonic(13), 3);
-        assert!(!levels.wait_no_longer(5));
-        levels.heard(OTHERS[1], Monotonic(16), 3);
-        assert!(levels.wait_no_longer(5), "it runs a program that says nothing");
+        assert!(levels.told(OTHERS[1], Level::BASE));
         assert_eq!(judge(&levels), Fitness::TooNewFor(OTHERS[1]));
         assert!(levels.keep_only(|member| member == OTHERS[0]), "it was removed");
         assert_eq!(judge(&levels), Fitness::Known);
@@ -255,11 +231,7 @@ mod tests {
         let mut levels = Levels::new(Told::new(), Level::BASE);
         assert!(levels.told(OTHERS[0], NEW) && levels.told(OTHERS[1], NEW));
         levels.lost(OTHERS[1]);
-        // What was on its way when it stopped, and the first that it says when it goes on.
-        levels.heard(OTHERS[1], Monotonic(10), 3);
-        assert!(!levels.wait_no_longer(5));
-        levels.heard(OTHERS[1], Monotonic(4000), 3);
-        assert!(!levels.wait_no_longer(5));
+        levels.heard(OTHERS[1]);
         assert_eq!(judge(&levels), Fitness::Known);
     }
 

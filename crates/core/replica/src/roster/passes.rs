@@ -4,9 +4,6 @@
 //! a *pass* for each other one when it starts, and shows it behind its hello. Whoever does not know the pass yet asks the member
 //! itself, at its address in the member list, whether it is its own. Invariant: nobody speaks for a member who cannot answer at
 //! its address. With certificates between members the address is proven by them; without, it is what the network makes of it.
-//!
-//! Programs from before passes show none, and do not understand the question: that is what tells them apart, and they are
-//! believed as they were.
 
 use std::collections::BTreeMap;
 

@@ -66,10 +66,7 @@ fn any_flipped_bit_of_the_manifest_stops_the_open_where_its_copy_is_damaged_too(
     for offset in 0..*len {
         flip(&disk, path, offset);
         match Store::open(Arc::new(disk.clone()), cold(), identity(1), 0).map(|_| ()) {
-            Err(
-                OpenError::Store(StoreError::Corrupt { path: named, .. })
-                | OpenError::Version { path: named, .. },
-            ) => {
+            Err(OpenError::Store(StoreError::Corrupt { path: named, .. })) => {
                 assert_eq!(named, *path);
             }
             other => panic!("byte {offset} of the manifest: {other:?}"),

@@ -331,17 +331,11 @@ fn a_full_disk_loses_no_row_and_folding_goes_on_afterwards() {
 }
 
 #[test]
-fn a_directory_that_contradicts_itself_stops_the_open() {
-    // A program that does not page this table would write to it as to any other: it must not open it at all.
+fn a_table_stays_paged_even_if_the_config_no_longer_lists_it() {
     let disk = MemoryDisk::new();
     let mut events = Events::create(Arc::new(disk.clone()), config());
     events.put(b"a", b"row", None);
     events.checkpoint();
-    let manifest = format!("{}/manifest", quorate_store::generation_folder(0));
-    let file = disk.open(&manifest, quorate_disk::Mode::default()).expect("a manifest");
-    let mut version = [0; 4];
-    file.read_at(&mut version, 8).expect("a version");
-    assert_eq!(version, [2, 0, 0, 0], "older programs know version 1, and refuse greater ones");
     let opened = Store::open(Arc::new(disk), StoreConfig { paged: Vec::new(), ..config() }, identity(1), 0);
     let Ok((store, _)) = opened else {
         panic!("{:?}", opened.err().map(|error: OpenError| error.to_string()))

@@ -200,13 +200,17 @@ fn patch_header(disk: &FaultDisk, path: &str, change: impl FnOnce(&mut [u8])) {
 }
 
 #[test]
-fn a_newer_format_is_refused_by_name() {
-    let disk = FaultDisk::new(true);
-    drop(Wal::create(disk.shared(), small(), IDENTITY, 1).unwrap());
-    patch_header(&disk, &disk.paths()[0], |block| block[8] = 2);
-    let error = open(&disk).unwrap_err();
-    assert!(matches!(error, WalError::NewerFormat { offset: 0, .. }), "{error}");
-    assert!(error.to_string().contains("format 2"), "{error}");
+fn an_older_or_newer_format_is_refused_by_name() {
+    for version in [1, 3] {
+        let disk = FaultDisk::new(true);
+        drop(Wal::create(disk.shared(), small(), IDENTITY, 1).unwrap());
+        assert_eq!(Wal::check_format(disk.shared().as_ref(), &small()), Ok(()));
+        patch_header(&disk, &disk.paths()[0], |block| block[8] = version);
+        let error = open(&disk).unwrap_err();
+        assert!(matches!(error, WalError::UnsupportedFormat(_)), "{error}");
+        assert!(error.to_string().contains(&format!("format version {version},")), "{error}");
+        assert!(Wal::check_format(disk.shared().as_ref(), &small()).is_err());
+    }
 }
 
 /// Turns the only record of a log into one of another type, with a right CRC.

@@ -25,7 +25,6 @@ struct Executor {
     id: Identity,
     kind: Name,
     approved: bool,
-    last: Option<(Attempt, Number)>,
     /// Cluster time at which its lease ends.
     lease: Option<u64>,
 }
@@ -36,7 +35,7 @@ pub struct Process {
     /// Who runs it, or did.
     pub executor: Option<Number>,
     pub retries: u32,
-    /// By which it was last assigned, where all are known.
+    /// The attempt by which it was last assigned.
     attempt: Option<Attempt>,
     graph: Option<Number>,
     parents: Vec<Number>,
@@ -77,7 +76,6 @@ pub struct JobsCounts {
 /// The reference implementation of the jobs model.
 #[derive(Clone, Debug, Default)]
 pub struct JobsOracle {
-    numbers_by_time: bool,
     last: u64,
     has_owner: bool,
     colony: Option<Identity>,
@@ -91,7 +89,7 @@ pub struct JobsOracle {
     /// Records of the import that are done with.
     imported: u64,
     /// Clients leave room for all of the history (0), or for none (1).
-    space_max: Option<u64>,
+    space_max: u64,
     /// Cluster times.
     sweeps: BTreeSet<u64>,
     /// By their times.
@@ -116,9 +114,7 @@ impl JobsOracle {
     }
 
     fn next(&mut self) -> Number {
-        if self.numbers_by_time {
-            self.last = self.last.max(quorate_models::jobs::number_at(quorate_ids::WallTime(self.now)).0);
-        }
+        self.last = self.last.max(quorate_models::jobs::number_at(quorate_ids::WallTime(self.now)).0);
         self.last += 1;
         Number(self.last)
     }
@@ -151,10 +147,8 @@ impl JobsOracle {
                 }
                 let number = self.next();
                 let (id, kind) = (executor.id, executor.kind.clone());
-                let executor = (
-                    executor.name.clone(),
-                    Executor { number, id, kind, approved: false, last: None, lease: None },
-                );
+                let executor =
+                    (executor.name.clone(), Executor { number, id, kind, approved: false, lease: None });
                 self.executors.extend([executor]);
                 Ok(Reply::Made(number))
             }
@@ -239,13 +233,10 @@ impl JobsOracle {
             }
             Action::Import(batch) => self.import(batch, stamps)?,
             Action::SetSpace { bytes_max } => {
-                if self.space_max.replace(*bytes_max).unwrap_or(0) < *bytes_max {
+                if std::mem::replace(&mut self.space_max, *bytes_max) < *bytes_max {
                     self.sweeps.insert(stamps.cluster_time.0 + FIRST_SWEEP_NANOS);
                 }
             }
-            Action::NumberByTime => self.numbers_by_time = true,
-            // The same answers, whatever a slice is.
-            Action::Amend => {}
             Action::UseNonce(nonce) => {
                 if self.nonces.get(&nonce.issued).is_some_and(|attempt| *attempt != nonce.attempt) {
                     return Err(Refusal::Replayed);
@@ -386,9 +377,7 @@ impl JobsOracle {
     }
 
     fn assigned_by(&self, executor: &Executor, attempt: Attempt) -> Option<Number> {
-        let is_it = |number: &Number| {
-            self.processes[number].attempt == Some(attempt) || executor.last == Some((attempt, *number))
-        };
+        let is_it = |number: &Number| self.processes[number].attempt == Some(attempt);
         self.run_by(executor.number).into_iter().find(is_it)
     }
 
@@ -408,11 +397,10 @@ impl JobsOracle {
         let Some(number) = first.map(|(number, _)| *number) else { return Reply::NothingWaits };
         let process = self.processes.get_mut(&number).expect("it was found");
         process.state = State::Running;
-        process.attempt = self.space_max.map(|_| attempt);
+        process.attempt = Some(attempt);
         process.started = stamps.wall_time.0;
         process.executor = Some(executor.number);
         process.deadline = after(stamps, process.limits.run_secs);
-        self.executors.get_mut(name).expect("it is there").last = Some((attempt, number));
         self.counts.assigned += 1;
         Reply::Assigned(number)
     }
@@ -509,7 +497,7 @@ impl JobsOracle {
     /// Without room for a history all goes that has ended, with its whole workflow, and waits for no database.
     fn sweep(&mut self, planned: u64, stamps: &Stamps) {
         self.sweeps.remove(&planned);
-        if self.space_max == Some(0) {
+        if self.space_max == 0 {
             return;
         }
         self.sweeps.insert(after(stamps, SWEEP_SECS));

@@ -131,8 +131,6 @@ impl JobsWishes {
                 Action::UseNonce(Nonce { issued, digest: [0; 16], attempt, forget_before })
             }
             2 => Action::GiveBack { process: self.runs.first().copied().unwrap_or_default(), attempt },
-            3 if self.attempts.is_multiple_of(4) => Action::NumberByTime,
-            4 if self.attempts.is_multiple_of(4) => Action::Amend,
             _ => Action::Assign { colony: colony(), attempt, offer: Needs::default() },
         }
     }

@@ -52,7 +52,7 @@ impl UserWishes {
             0..2 => {
                 let password = self.rng.one_in(2).then(|| "$2b$04$hash".to_owned());
                 let roles = if self.rng.one_in(2) { vec![self.name()] } else { Vec::new() };
-                // Some have what programs of older versions do not know.
+                // Some users have a full name or are disabled.
                 let full_name = if password.is_some() { "A user".to_owned() } else { String::new() };
                 UsersChange::PutUser(User { name, password, roles, full_name, is_disabled: false })
             }

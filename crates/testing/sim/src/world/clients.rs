@@ -244,7 +244,7 @@ impl World {
         self.clients[client].users.iter_mut().for_each(|users| users.heard(*current));
     }
 
-    /// Some clients come by programs that had no accounts for streams.
+    /// Adds the current auth revision for two clients in three. The others send bare commands, as a member does for itself.
     fn with_accounts(&self, client: usize, member: usize, command: streams::Command) -> streams::Command {
         let Some(running) = self.machines[member].running.as_ref().filter(|_| !client.is_multiple_of(3))
         else {

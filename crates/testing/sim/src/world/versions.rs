@@ -1,12 +1,12 @@
 //! Members of two versions in one cluster, as while it is upgraded member by member.
 //!
 //! In some worlds a part of the founders, and of those that come later, runs an older program until it is started again, at the
-//! latest once the faults have ended. Two kinds of commands are taken for new there. Invariants checked here:
+//! latest once the faults have ended. The newer binary has a synthetic next feature version. Invariants checked here:
 //!
 //! - A leader that has heard from a member whose program does not know a kind puts none of it into a log that has none yet.
 //! - Where such an entry reaches such a member all the same, the member stops, and says why; a newer program goes on there.
 //! - Nothing is refused for the sake of older members where there are none, whoever is away or new. But a member whose clock stands
-//!   still does not repeat its level: where its first word was lost, it is taken for older meanwhile.
+//!   still does not repeat its announcement: if the first one after its upgrade was lost, it is still treated as older meanwhile.
 
 use std::sync::LazyLock;
 
@@ -28,13 +28,15 @@ const KNOWN_NANOS: u64 = 30 * SECOND;
 /// So long after its clock goes on, a member has said its level again.
 const TOLD_AGAIN_NANOS: u64 = 2 * SECOND;
 
-/// The kinds that there are, in two levels. New is what did come later, and so that any load meets some, transactions of the keys
-/// and updates of the tree.
+/// All command kinds, with a synthetic next feature version. Every real kind belongs to the baseline, so the simulator pretends
+/// that some were added later: whole models with their tables, authentication, and two kinds that every workload uses.
 static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
     let since = |row: &Kind, kind| match (row.model, kind) {
+        (ModelId::JOBS | ModelId::STREAMS | ModelId::STAGED, _) => NEW,
+        // Authorized commands, and changes of users and roles.
+        (ModelId::KEYS, 11 | 12) => NEW,
+        // Transactions of the keys model, and updates of the tree model.
         (ModelId::KEYS, 3) | (ModelId::TREE, 4) => NEW,
-        // Those of an import.
-        (ModelId::KEYS, 30 | 31) => OLD,
         _ => row.since.min(NEW),
     };
     let each = |row: &'static Kind| {
@@ -52,15 +54,9 @@ static TABLE: LazyLock<[&[Kind]; 1]> = LazyLock::new(|| [&KINDS]);
 impl World {
     /// What the program knows that a machine runs at its next start.
     pub(super) fn kinds(&self, member: usize) -> Kinds {
-        // Whoever restores is alone, and waits for nobody to say that it knows an import. Here they are many.
-        if self.is_importing() {
-            return Kinds { of_models: &*TABLE, ..Kinds::default() };
-        }
-        if !self.plan.rolls() {
-            return Kinds::default();
-        }
         let starts_first = self.machines[member].epoch == 0;
-        Kinds { of_models: &*TABLE, own: if starts_first && member.is_multiple_of(2) { OLD } else { NEW } }
+        let is_old = self.plan.rolls() && starts_first && member.is_multiple_of(2);
+        Kinds { of_models: &*TABLE, own: if is_old { OLD } else { NEW } }
     }
 
     pub(super) fn runs_older(&self, member: usize) -> bool {
@@ -153,7 +149,7 @@ impl World {
         let (now, older_until) = (self.events.now(), self.older_until);
         let is_mistaken = self.still_until.is_some_and(|until| now < until + TOLD_AGAIN_NANOS);
         ensure!(
-            is_mistaken || (self.plan.rolls() && now < older_until + KNOWN_NANOS),
+            self.plan.rolls() && (is_mistaken || now < older_until + KNOWN_NANOS),
             "member {member} refuses a command for the sake of older members, and there are none"
         );
         Ok(())

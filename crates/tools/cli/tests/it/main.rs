@@ -10,6 +10,7 @@ mod ctl;
 mod damaged_disk;
 mod doctor;
 mod etcd2;
+mod format_versions;
 mod full_disk;
 mod lifecycle;
 mod lost_majority;

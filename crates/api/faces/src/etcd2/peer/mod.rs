@@ -254,11 +254,11 @@ impl Shared {
             self.handle.change_membership(update).await.map_err(internal)?;
         }
         // At once, so that the list of machines need not be written twice.
-        if let Some(client_url) = announced.client_url.filter(|url| member.client_urls != [url.clone()]) {
+        if member.client_urls != [announced.client_url.as_str()] {
             let publish = MembershipRequest::Publish {
                 id: member.id,
                 name: name.to_owned(),
-                client_urls: vec![client_url],
+                client_urls: vec![announced.client_url],
             };
             self.handle.change_membership(publish).await.map_err(internal)?;
         }
@@ -290,8 +290,7 @@ struct Announcement {
     cluster: ClusterId,
     member: MemberId,
     peer_url: String,
-    /// Machines of older versions publish it by themselves, later.
-    client_url: Option<String>,
+    client_url: String,
 }
 
 impl Announcement {
@@ -300,12 +299,12 @@ impl Announcement {
         let id = |name: &str| u64::from_str_radix(body.get(name)?.as_str()?, 16).ok();
         let peer_url = body.get("peerURL")?.as_str()?.to_owned();
         let is_url = |url: &String| url.starts_with("http://") || url.starts_with("https://");
-        let client_url = body.get("clientURL").and_then(Value::as_str).map(str::to_owned);
-        is_url(&peer_url).then_some(Self {
+        let client_url = body.get("clientURL")?.as_str()?.to_owned();
+        (is_url(&peer_url) && is_url(&client_url)).then_some(Self {
             cluster: ClusterId(id("cluster")?),
             member: MemberId(id("member")?),
             peer_url,
-            client_url: client_url.filter(is_url),
+            client_url,
         })
     }
 }
@@ -339,13 +338,12 @@ mod tests {
             (read.cluster, read.member, read.peer_url.as_str()),
             (ClusterId(u64::MAX), MemberId(7), "http://a:1")
         );
-        assert_eq!(read.client_url.as_deref(), Some("http://a:2"));
-        let older = br#"{"cluster":"1","member":"2","peerURL":"http://a:1"}"#;
-        assert_eq!(Announcement::read(older).expect("readable").client_url, None);
+        assert_eq!(read.client_url, "http://a:2");
         for other in [
             &br#"{"minVersion":2,"maxVersion":2,"name":"m","raftURL":"http://a:1","etcdURL":"http://a:2"}"#[..],
-            br#"{"cluster":"1","member":"2","peerURL":"a:1"}"#,
-            br#"{"cluster":"x","member":"2","peerURL":"http://a:1"}"#,
+            br#"{"cluster":"1","member":"2","peerURL":"a:1","clientURL":"http://a:2"}"#,
+            br#"{"cluster":"x","member":"2","peerURL":"http://a:1","clientURL":"http://a:2"}"#,
+            br#"{"cluster":"1","member":"2","peerURL":"http://a:1"}"#,
             b"",
         ] {
             assert!(Announcement::read(other).is_none());

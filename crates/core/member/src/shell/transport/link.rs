@@ -139,7 +139,7 @@ fn brought_some(read: std::io::Result<usize>) -> Result<(), LinkError> {
 
 /// Reads until `len` bytes are in `buffer`, from somebody who has not shown who it is: it gets memory for what it sent, and
 /// not for what it says that it will send.
-pub(super) async fn read_so_far(
+async fn read_so_far(
     stream: &mut Stream<Socket>,
     buffer: &mut BytesMut,
     len: usize,

@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use quorate_ids::MemberId;
-use quorate_replica::frame::{FRAME_HEADER_BYTES, Frame, Hello};
+use quorate_replica::frame::{Frame, Hello, PROTOCOL_VERSION};
 use quorate_replica::pipeline::LogInput;
-use quorate_replica::roster::Pass;
 use quorate_replica::roster::gate::{self, Shut};
 use quorate_tls::{Acceptor, AddressError, Stream};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
 
 use super::dialling::REDIAL_PAUSE_MAX;
-use super::link::{HANDSHAKE_TIMEOUT, LinkError, in_time, read_first, read_frame, read_so_far, write};
+use super::link::{HANDSHAKE_TIMEOUT, LinkError, in_time, read_first, read_frame, write};
 use super::{State, questions};
 use crate::config::PeerTls;
 use crate::locks::locked;
@@ -25,8 +24,6 @@ use crate::socket::{Caller, Place, Socket, SocketFile, listen_on_unix};
 const PROVEN_MAX: usize = 1024;
 /// How long a full log loop is waited for before a frame is taken from the wire again.
 const FULL_PAUSE: Duration = Duration::from_millis(1);
-/// A pass comes with the hello. From programs that know none, none comes.
-const PASS_PATIENCE: Duration = Duration::from_millis(250);
 
 pub(super) async fn accept(state: Arc<State>, bound: Bound) {
     let Bound { listener, tls, .. } = bound;
@@ -183,7 +180,7 @@ async fn prove(
         }
         _ => return Err(LinkError::Refusing("a connection that starts without a handshake".to_owned())),
     };
-    if hello.cluster.0 == 0 {
+    if hello.cluster.0 == 0 && hello.version == PROTOCOL_VERSION {
         return questions::tell_members(state, stream).await.map(|()| None);
     }
     if let Err(error) = admit(state, &hello, &mut stream, &mut buffer).await {
@@ -200,22 +197,6 @@ async fn prove(
     Ok(Some(Proven { stream, buffer, hello }))
 }
 
-/// The pass behind a hello; `None` from programs that show none.
-async fn read_pass(stream: &mut Stream<Socket>, buffer: &mut BytesMut) -> Result<Option<Pass>, LinkError> {
-    let header = read_so_far(stream, buffer, FRAME_HEADER_BYTES);
-    match tokio::time::timeout(PASS_PATIENCE, header).await {
-        Ok(read) => read?,
-        Err(_) => return Ok(None),
-    }
-    if Frame::is_pass(buffer) != Some(true) {
-        return Ok(None);
-    }
-    match Frame::decode(in_time(read_first(stream, buffer)).await?)? {
-        Frame::Pass(pass) => Ok(Some(pass)),
-        _ => Ok(None),
-    }
-}
-
 /// Whether it is the member that it says it is: it, or who is at its address, knows the pass that was shown.
 async fn is_itself(
     state: &State,
@@ -223,15 +204,16 @@ async fn is_itself(
     stream: &mut Stream<Socket>,
     buffer: &mut BytesMut,
 ) -> Result<(), LinkError> {
-    let pass = read_pass(stream, buffer).await?;
-    if pass.is_some_and(|pass| locked(&state.passes).is_known(member, pass)) {
+    let Frame::Pass(pass) = Frame::decode(in_time(read_first(stream, buffer)).await?)? else {
+        return Err(LinkError::Refusing(
+            "the handshake is incomplete: a pass must follow the hello".to_owned(),
+        ));
+    };
+    if locked(&state.passes).is_known(member, pass) {
         return Ok(());
     }
-    // Nobody draws 0: who shows nothing is denied by a program that knows passes.
-    questions::is_it_you(state, member, pass.unwrap_or(Pass(0))).await?;
-    if let Some(pass) = pass {
-        locked(&state.passes).learn(member, pass);
-    }
+    questions::is_it_you(state, member, pass).await?;
+    locked(&state.passes).learn(member, pass);
     Ok(())
 }
 
@@ -412,7 +394,7 @@ mod tests {
     #[test]
     fn a_handshake_of_ours_does_not_look_like_tls() {
         let hello = Hello {
-            version: quorate_replica::frame::PROTOCOL_VERSION,
+            version: PROTOCOL_VERSION,
             cluster: quorate_ids::ClusterId(u64::MAX),
             member: MemberId(1),
             incarnation: quorate_ids::Incarnation(2),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use quorate_ids::{ClusterId, Identity, MemberId};
 use quorate_replica::frame::{Frame, Hello, Lane};
-use quorate_replica::joining::{JoinDecodeError, Newcomer, Question, Reply};
+use quorate_replica::joining::{Newcomer, Question, Reply};
 use quorate_replica::membership::{Member, MemberList};
 use quorate_replica::pipeline::LogInput;
 use quorate_replica::roster::Pass;
@@ -76,8 +76,6 @@ pub(super) async fn is_it_you(state: &State, member: MemberId, pass: Pass) -> Re
         match in_time(ask(url, state.tls.as_deref(), &question)).await {
             Ok(Reply::ItIs(true)) => return Ok(()),
             Ok(Reply::ItIs(false)) => return Err(Shut::Impostor { member }),
-            // A program from before passes. It is believed as it was.
-            Err(LinkError::Refused(reason)) if reason == JoinDecodeError.to_string() => return Ok(()),
             Ok(_) => why = format!("{url}: it answered something else"),
             Err(error) => why = format!("{url}: {error}"),
         }

@@ -1,6 +1,6 @@
 //! Commands on somebody's behalf, and changes of users and roles.
 
-use super::{DecodeError, Input, VERSION, kind};
+use super::{DecodeError, Input, kind};
 use crate::accounts::{
     Access, FULL_NAME_BYTES_MAX, PERMISSION_KEY_BYTES_MAX, Permission, Role, SECRET_BYTES_MAX, User,
     UsersChange,
@@ -17,15 +17,6 @@ const REMOVE_ROLE: u8 = 4;
 const ENABLE: u8 = 5;
 const DISABLE: u8 = 6;
 
-/// A user with what not all have: see [`User::has_details`].
-pub(super) const VERSION_OF_DETAILS: u8 = 2;
-
-/// Changes that came later have a version of their own, so that nobody is sent one that does not know it.
-pub(super) fn version(change: &UsersChange) -> u8 {
-    let has_details = matches!(change, UsersChange::PutUser(user) if user.has_details());
-    if has_details { VERSION_OF_DETAILS } else { VERSION }
-}
-
 pub(super) fn encode_change(out: &mut Vec<u8>, change: &UsersChange) {
     match change {
         UsersChange::PutUser(user) => {
@@ -33,10 +24,8 @@ pub(super) fn encode_change(out: &mut Vec<u8>, change: &UsersChange) {
             put_optional(out, user.password.as_deref(), put_text);
             put_varint(out, user.roles.len() as u64);
             user.roles.iter().for_each(|role| put_text(out, role));
-            if user.has_details() {
-                out.push(u8::from(user.is_disabled));
-                put_text(out, &user.full_name);
-            }
+            out.push(u8::from(user.is_disabled));
+            put_text(out, &user.full_name);
         }
         UsersChange::RemoveUser(name) => put_text(tagged(out, [REMOVE_USER]), name),
         UsersChange::PutRole(role) => {
@@ -68,24 +57,18 @@ impl Input<'_> {
         Ok(Command::Authorised { authority, command: Box::new(super::decode(&rest)?) })
     }
 
-    pub(super) fn change_users(&mut self, version: u8) -> Result<Command, DecodeError> {
+    pub(super) fn change_users(&mut self) -> Result<Command, DecodeError> {
         let at = AuthRevision(self.varint("an auth revision")?);
         let what = "a change of users and roles";
         let change = match self.byte(what)? {
-            PUT_USER => {
-                let mut user = User {
-                    name: self.text(AUTH_NAME_BYTES_MAX, "a user")?,
-                    password: self
-                        .optional("a password", |input| input.text(AUTH_PASSWORD_BYTES_MAX, "a password"))?,
-                    roles: self.items("roles", |input| input.text(AUTH_NAME_BYTES_MAX, "a role"))?,
-                    ..User::default()
-                };
-                if version == VERSION_OF_DETAILS {
-                    user.is_disabled = self.flags(1, "whether a user is disabled")? != 0;
-                    user.full_name = self.text(FULL_NAME_BYTES_MAX, "a full name")?;
-                }
-                UsersChange::PutUser(user)
-            }
+            PUT_USER => UsersChange::PutUser(User {
+                name: self.text(AUTH_NAME_BYTES_MAX, "a user")?,
+                password: self
+                    .optional("a password", |input| input.text(AUTH_PASSWORD_BYTES_MAX, "a password"))?,
+                roles: self.items("roles", |input| input.text(AUTH_NAME_BYTES_MAX, "a role"))?,
+                is_disabled: self.flags(1, "whether a user is disabled")? != 0,
+                full_name: self.text(FULL_NAME_BYTES_MAX, "a full name")?,
+            }),
             REMOVE_USER => UsersChange::RemoveUser(self.text(AUTH_NAME_BYTES_MAX, "a user")?),
             PUT_ROLE => UsersChange::PutRole(Role {
                 name: self.text(AUTH_NAME_BYTES_MAX, "a role")?,

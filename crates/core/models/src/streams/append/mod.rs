@@ -294,7 +294,7 @@ impl<'a> Appending<'a> {
         let body = self.tables.append(owners, &[&head(stream), &event.record]);
         let Stands { stream: number, revision, .. } = stands[0];
         let row = EventRow { id: event.id, created: self.created, stands, uploaded: self.uploaded };
-        self.tables.put(EVENTS, &key, &row.written(), Some(body));
+        self.tables.put(EVENTS, &key, &written(&row), Some(body));
         if let Some(uploaded) = &mut self.uploaded {
             uploaded.event += 1;
         }

@@ -79,23 +79,17 @@ fn a_workflow_goes_whole_though_a_slice_of_it_made_room() {
 
 #[test]
 fn an_attempt_that_comes_again_behind_another_strands_no_process() {
-    for is_upgraded in [false, true] {
-        let mut machine = Machine::new(1);
-        if is_upgraded {
-            bound(&mut machine, 0);
-        }
-        let [first, second, third] = [(); 3].map(|()| machine.submit(job("worker")));
-        let assigned = [1, 2, 1].map(|attempt| {
-            let (attempt, offer) = (Attempt([attempt; 16]), Needs::default());
-            machine.apply(executor(0), Action::Assign { colony: name(COLONY), attempt, offer })
-        });
-        // Beside older programs it has to go as it does with them.
-        assert_eq!(assigned, [first, second, if is_upgraded { first } else { third }].map(Reply::Assigned));
-        machine.done(executor(0), Action::GiveBack { process: first, attempt: Attempt([1; 16]) });
-        assert_eq!(machine.state(first) == State::Waiting, is_upgraded);
-        machine.succeed(0, second, "[]");
-        assert_eq!(machine.store.read().len(JOBS_ATTEMPTS), 0);
-    }
+    let mut machine = Machine::new(1);
+    let [first, second, _] = [(); 3].map(|()| machine.submit(job("worker")));
+    let assigned = [1, 2, 1].map(|attempt| {
+        let (attempt, offer) = (Attempt([attempt; 16]), Needs::default());
+        machine.apply(executor(0), Action::Assign { colony: name(COLONY), attempt, offer })
+    });
+    assert_eq!(assigned, [first, second, first].map(Reply::Assigned));
+    machine.done(executor(0), Action::GiveBack { process: first, attempt: Attempt([1; 16]) });
+    assert_eq!(machine.state(first), State::Waiting);
+    machine.succeed(0, second, "[]");
+    assert_eq!(machine.store.read().len(JOBS_ATTEMPTS), 0);
 }
 
 #[test]
@@ -121,9 +115,6 @@ fn a_nonce_is_used_once_and_kept_no_longer_than_needed() {
 #[test]
 fn a_cluster_that_lost_its_last_commands_gives_none_of_their_numbers_out_again() {
     let [mut whole, mut restored] = [Machine::new(1), Machine::new(1)];
-    for machine in [&mut whole, &mut restored] {
-        machine.done(SERVER, Action::NumberByTime);
-    }
     let lost = [(); 3].map(|()| whole.submit(job("worker")));
     assert!(lost.is_sorted_by(|one, next| one < next));
     restored.pass(1);

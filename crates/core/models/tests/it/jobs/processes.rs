@@ -244,7 +244,6 @@ fn a_colony_has_no_more_open_processes_than_it_may() {
     machine.made(USER, graph(1));
     let one_more = Action::Submit { colony: name(COLONY), job: job("worker") };
     assert_eq!(machine.apply(USER, one_more.clone()), Reply::Refused(Refusal::Full(2)));
-    machine.done(SERVER, Action::Amend);
     let blueprint = NewBlueprint {
         colony: name(COLONY),
         blueprint: Default::default(),

@@ -5,7 +5,7 @@ use quorate_models::jobs::{
     graphs_of, members_of_graph, process_and_body,
 };
 
-use super::machine::{COLONY, Machine, OWNER, SERVER, USER, job, name};
+use super::machine::{COLONY, Machine, OWNER, USER, job, name};
 
 fn cron(every_secs: u32, waits_for_previous: bool) -> NewCron {
     NewCron {
@@ -120,7 +120,6 @@ fn a_generator_starts_with_what_was_packed() {
 #[test]
 fn what_is_too_large_to_be_copied_to_each_first_process_is_not_handed_on() {
     let mut machine = Machine::new(1);
-    machine.done(SERVER, Action::Amend);
     let starts = Recurring { text: "{}".to_owned(), jobs: vec![job("worker"); 1000] };
     let cron = machine.made(USER, Action::AddCron(NewCron { starts, ..cron(10, false) }));
     machine.made(USER, Action::RunCron { cron });

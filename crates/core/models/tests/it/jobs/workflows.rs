@@ -6,7 +6,7 @@ use quorate_models::jobs::{
     parents_and_children,
 };
 
-use super::machine::{COLONY, Machine, OWNER, SERVER, USER, executor, job, name};
+use super::machine::{COLONY, Machine, OWNER, USER, executor, job, name};
 
 fn after(parents: &[u32]) -> Job {
     Job { parents: parents.to_vec(), ..job("worker") }
@@ -106,7 +106,6 @@ fn a_workflow_is_cancelled_and_removed_as_a_whole() {
 #[test]
 fn nothing_is_left_of_what_takes_more_than_a_slice_to_remove() {
     let mut machine = Machine::new(1);
-    machine.done(SERVER, Action::Amend);
     let rows = machine.rows();
     // The one that fails comes first, and goes first.
     let chained = (2..1000).map(|place: u32| after(&Vec::from_iter(place.saturating_sub(5).max(1)..place)));

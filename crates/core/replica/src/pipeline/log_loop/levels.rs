@@ -5,8 +5,6 @@ use crate::roster::levels::{Fitness, TOO_OLD};
 
 /// How often a member says its level to the others, in election timeouts.
 const TELL_TIMEOUTS: u64 = 1;
-/// Whoever is heard for so long and has not said its level never will: so many frames in a row are not lost.
-const SILENT_TIMEOUTS: u64 = 6 * TELL_TIMEOUTS;
 
 impl LogLoop {
     pub(super) fn level_told(&mut self, by: MemberId, level: Level) {
@@ -30,16 +28,10 @@ impl LogLoop {
 
     /// Says this member's level to a peer that can be reached now.
     pub(super) fn tell_level_to(&mut self, to: MemberId) {
-        // That is what is believed of one that says nothing; and programs that know no more do not know the frame.
-        if self.config.kinds.own > Level::BASE {
-            self.send(to, Lane::Control, &Frame::Level(self.config.kinds.own));
-        }
+        self.send(to, Lane::Control, &Frame::Level(self.config.kinds.own));
     }
 
     pub(super) fn tell_level(&mut self, now: Now) {
-        let patience = SILENT_TIMEOUTS * self.config.election_timeout_nanos;
-        let news = self.levels.wait_no_longer(patience);
-        self.keep_levels(news);
         if now.monotonic < self.next_tell {
             return;
         }

@@ -14,7 +14,7 @@ impl LogLoop {
             Err(error) => return tracing::warn!(peer = %from, %error, "a frame of a peer was dropped"),
         };
         if !matches!(frame, Frame::Level(_)) {
-            self.levels.heard(from, now.monotonic, self.config.election_timeout_nanos);
+            self.levels.heard(from);
         }
         if !matches!(frame, Frame::Raft(_) | Frame::Level(_)) {
             self.idle_ticks = 0;
