@@ -13,7 +13,7 @@ use super::policy::policy;
 use super::reply::Reply;
 use super::rows;
 use super::tables::{JOBS_BACKLOG, JOBS_MARKS};
-use super::turn::{Done, Turn};
+use super::turn::{ApplyContext, Done};
 
 const KEY: &[u8] = b"position";
 
@@ -65,35 +65,33 @@ pub fn written_position(tables: &Tables) -> u64 {
     last_position(tables) - tables.len(JOBS_BACKLOG)
 }
 
-impl Turn<'_> {
-    pub(super) fn note_for_history(&mut self, what: Ended) {
-        let backlog_max = u64::from(policy(self.tables).backlog_max);
-        if backlog_max == 0 {
-            return;
-        }
-        if self.tables.len(JOBS_BACKLOG) >= backlog_max {
-            self.drop_oldest();
-        }
-        let position = last_position(self.tables) + 1;
-        self.tables.put(JOBS_MARKS, KEY, &rows::write(&position), None);
-        self.tables.put(JOBS_BACKLOG, &position.to_be_bytes(), &rows::write(&(self.now(), what)), None);
+pub(super) fn note_for_history(context: &mut ApplyContext<'_>, what: Ended) {
+    let backlog_max = u64::from(policy(context.tables).backlog_max);
+    if backlog_max == 0 {
+        return;
     }
+    if context.tables.len(JOBS_BACKLOG) >= backlog_max {
+        drop_oldest(context.tables);
+    }
+    let position = last_position(context.tables) + 1;
+    context.tables.put(JOBS_MARKS, KEY, &rows::write(&position), None);
+    context.tables.put(JOBS_BACKLOG, &position.to_be_bytes(), &rows::write(&(context.now(), what)), None);
+}
 
-    fn drop_oldest(&mut self) {
-        let oldest = written_position(self.tables) + 1;
-        self.tables.remove(JOBS_BACKLOG, &oldest.to_be_bytes());
-    }
+fn drop_oldest(tables: &mut Tables) {
+    let oldest = written_position(tables) + 1;
+    tables.remove(JOBS_BACKLOG, &oldest.to_be_bytes());
+}
 
-    pub(super) fn written(&mut self, through: u64) -> Done {
-        for _ in written_position(self.tables)..through.min(last_position(self.tables)) {
-            self.spend()?;
-            self.drop_oldest();
-        }
-        Ok(Reply::Done)
+pub(super) fn written(context: &mut ApplyContext<'_>, through: u64) -> Done {
+    for _ in written_position(context.tables)..through.min(last_position(context.tables)) {
+        context.spend()?;
+        drop_oldest(context.tables);
     }
+    Ok(Reply::Done)
+}
 
-    /// What ended at this wall time or later may not be in the history yet.
-    pub(super) fn unwritten_since(&self) -> u64 {
-        backlog(self.tables, written_position(self.tables), 1).first().map_or(u64::MAX, |oldest| oldest.at)
-    }
+/// What ended at this wall time or later may not be in the history yet.
+pub(super) fn unwritten_since(tables: &Tables) -> u64 {
+    backlog(tables, written_position(tables), 1).first().map_or(u64::MAX, |oldest| oldest.at)
 }

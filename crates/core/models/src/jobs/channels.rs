@@ -12,7 +12,7 @@ use super::process::Submitted;
 use super::reply::{Refusal, Reply};
 use super::rows::{self, Name};
 use super::tables::{JOBS_CHANNELS, JOBS_PROCESSES};
-use super::turn::{Done, Turn};
+use super::turn::{ApplyContext, Done};
 
 /// Entries that one channel may have.
 pub const CHANNEL_ENTRIES_MAX: u64 = 10_000;
@@ -64,44 +64,41 @@ pub fn entries(
     found
 }
 
-impl Turn<'_> {
-    pub(super) fn say(
-        &mut self,
-        number: Number,
-        channel: &Name,
-        (sequence, in_reply_to): (i64, i64),
-        kind: &Name,
-        payload: &[u8],
-    ) -> Done {
-        let (process, member) = self.process_and_member(number)?;
-        let place = self.tables.get(JOBS_PROCESSES, &number.key()).and_then(|entry| entry.body);
-        let body = self.bodies(place)?;
-        let submitted: Submitted = rows::read(body.first().expect("a process has a body"));
-        let runs_it =
-            matches!(&member, Member::Executor(executor) if process.executor == Some(executor.number));
-        if !runs_it && submitted.initiator != self.by {
-            return Err(Refusal::NotYours.into());
-        }
-        if process.state.is_closed() || !submitted.channels.contains(channel) {
-            return Err(Refusal::NoChannel.into());
-        }
-        let prefix = prefix(number, channel);
-        let before = self.tables.count(JOBS_CHANNELS, &prefix, rows::end_of(&prefix).as_deref());
-        if before >= CHANNEL_ENTRIES_MAX {
-            return Err(Refusal::ChannelFull.into());
-        }
-        let entry = Entry { sender: self.by, sequence, in_reply_to, at: self.now(), kind: kind.clone() };
-        let key = [&prefix[..], &before.to_be_bytes()].concat();
-        rows::put_with_body(self.tables, JOBS_CHANNELS, &key, &rows::write(&entry), payload);
-        let happened = Happened::Said { process: number };
-        self.events.push(Event { colony: process.colony, happened });
-        Ok(Reply::Done)
+pub(super) fn say(
+    context: &mut ApplyContext<'_>,
+    number: Number,
+    channel: &Name,
+    (sequence, in_reply_to): (i64, i64),
+    kind: &Name,
+    payload: &[u8],
+) -> Done {
+    let (process, member) = context.process_and_member(number)?;
+    let place = context.tables.get(JOBS_PROCESSES, &number.key()).and_then(|entry| entry.body);
+    let body = context.bodies(place)?;
+    let submitted: Submitted = rows::read(body.first().expect("a process has a body"));
+    let runs_it = matches!(&member, Member::Executor(executor) if process.executor == Some(executor.number));
+    if !runs_it && submitted.initiator != context.by {
+        return Err(Refusal::NotYours.into());
     }
+    if process.state.is_closed() || !submitted.channels.contains(channel) {
+        return Err(Refusal::NoChannel.into());
+    }
+    let prefix = prefix(number, channel);
+    let before = context.tables.count(JOBS_CHANNELS, &prefix, rows::end_of(&prefix).as_deref());
+    if before >= CHANNEL_ENTRIES_MAX {
+        return Err(Refusal::ChannelFull.into());
+    }
+    let entry = Entry { sender: context.by, sequence, in_reply_to, at: context.now(), kind: kind.clone() };
+    let key = [&prefix[..], &before.to_be_bytes()].concat();
+    rows::put_with_body(context.tables, JOBS_CHANNELS, &key, &rows::write(&entry), payload);
+    let happened = Happened::Said { process: number };
+    context.events.push(Event { colony: process.colony, happened });
+    Ok(Reply::Done)
+}
 
-    /// Bounded by what one process may have.
-    pub(super) fn forget_channels(&mut self, process: Number) {
-        for key in rows::keys_below(self.tables, JOBS_CHANNELS, &process.key(), usize::MAX) {
-            rows::remove(self.tables, JOBS_CHANNELS, &key);
-        }
+/// Bounded by what one process may have.
+pub(super) fn forget_channels(tables: &mut Tables, process: Number) {
+    for key in rows::keys_below(tables, JOBS_CHANNELS, &process.key(), usize::MAX) {
+        rows::remove(tables, JOBS_CHANNELS, &key);
     }
 }

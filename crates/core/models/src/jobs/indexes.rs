@@ -3,18 +3,18 @@
 //!
 //! Invariant: nobody else writes to these tables, so they are never at odds with the rows.
 
-use super::backlog::Ended;
+use quorate_store::Tables;
+
+use super::backlog::{self, Ended};
 use super::feed::{Event, Happened};
 use super::graph::Graph;
 use super::ids::Number;
 use super::lanes::{self, ordered};
-use super::objects;
 use super::parties::Executor;
 use super::process::{Process, State};
-use super::rows;
 use super::tables::{JOBS_DEADLINES, JOBS_GRAPHS, JOBS_LISTS, JOBS_PROCESSES};
-use super::turn::Turn;
-use super::{aliases, crons};
+use super::turn::ApplyContext;
+use super::{aliases, attempts, crons, objects, rows};
 
 /// What a list is of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,154 +87,178 @@ pub(super) fn parse_deadline(key: &[u8]) -> Option<(u64, Due, Number)> {
     Some((time, Due::of(*key.get(9)?)?, Number::of_key(key.get(10..DEADLINE_BYTES)?)))
 }
 
-impl Turn<'_> {
-    pub(super) fn set_deadline(&mut self, clock: Clock, due: Due, number: Number, before: u64, after: u64) {
-        if before == after {
-            return;
+pub(super) fn set_deadline(
+    tables: &mut Tables,
+    clock: Clock,
+    due: Due,
+    number: Number,
+    before: u64,
+    after: u64,
+) {
+    if before == after {
+        return;
+    }
+    if before != 0 {
+        tables.remove(JOBS_DEADLINES, &deadline_key(clock, before, due, number));
+    }
+    if after != 0 {
+        tables.put(JOBS_DEADLINES, &deadline_key(clock, after, due, number), &[], None);
+    }
+}
+
+/// A process is there, is another than before, or is gone. Its body stays as it is.
+pub(super) fn change(
+    context: &mut ApplyContext<'_>,
+    number: Number,
+    before: Option<&Process>,
+    after: Option<&Process>,
+) {
+    let listed = |process: &Process| {
+        list_key(Listed::Process, process.colony, process.state, process.listed_at(), number)
+    };
+    let (was_listed, is_listed) = (before.map(listed), after.map(listed));
+    if was_listed != is_listed {
+        if let Some(key) = was_listed {
+            context.tables.remove(JOBS_LISTS, &key);
         }
-        if before != 0 {
-            self.tables.remove(JOBS_DEADLINES, &deadline_key(clock, before, due, number));
-        }
-        if after != 0 {
-            self.tables.put(JOBS_DEADLINES, &deadline_key(clock, after, due, number), &[], None);
+        if let (Some(key), Some(after)) = (is_listed, after) {
+            context.tables.put(JOBS_LISTS, &key, &rows::write(&after.tags), None);
         }
     }
-
-    /// A process is there, is another than before, or is gone. Its body stays as it is.
-    pub(super) fn change(&mut self, number: Number, before: Option<&Process>, after: Option<&Process>) {
-        let listed = |process: &Process| {
-            list_key(Listed::Process, process.colony, process.state, process.listed_at(), number)
-        };
-        let (was_listed, is_listed) = (before.map(listed), after.map(listed));
-        if was_listed != is_listed {
-            if let Some(key) = was_listed {
-                self.tables.remove(JOBS_LISTS, &key);
-            }
-            if let (Some(key), Some(after)) = (is_listed, after) {
-                self.tables.put(JOBS_LISTS, &key, &rows::write(&after.tags), None);
-            }
+    let (was_ready, is_ready) = (before.is_some_and(Process::is_ready), after.is_some_and(Process::is_ready));
+    if let Some(before) = before.filter(|_| was_ready && !is_ready) {
+        lanes::leave(context.tables, number, before);
+    }
+    if let Some(after) = after.filter(|_| is_ready && !was_ready) {
+        lanes::enter(context.tables, number, after);
+    }
+    let deadline = |process: Option<&Process>| process.map_or(0, |process| process.deadline);
+    set_deadline(context.tables, Clock::Cluster, Due::Process, number, deadline(before), deadline(after));
+    count_load(context.tables, before, after);
+    match after {
+        Some(after) => {
+            let body = context.tables.get(JOBS_PROCESSES, &number.key()).and_then(|entry| entry.body);
+            context.tables.put(JOBS_PROCESSES, &number.key(), &rows::write(after), body);
         }
-        let (was_ready, is_ready) =
-            (before.is_some_and(Process::is_ready), after.is_some_and(Process::is_ready));
-        if let Some(before) = before.filter(|_| was_ready && !is_ready) {
-            lanes::leave(self.tables, number, before);
-        }
-        if let Some(after) = after.filter(|_| is_ready && !was_ready) {
-            lanes::enter(self.tables, number, after);
-        }
-        let deadline = |process: Option<&Process>| process.map_or(0, |process| process.deadline);
-        self.set_deadline(Clock::Cluster, Due::Process, number, deadline(before), deadline(after));
-        self.count_load(before, after);
-        match after {
-            Some(after) => {
-                let body = self.tables.get(JOBS_PROCESSES, &number.key()).and_then(|entry| entry.body);
-                self.tables.put(JOBS_PROCESSES, &number.key(), &rows::write(after), body);
-            }
-            None => {
-                rows::remove(self.tables, JOBS_PROCESSES, &number.key());
-                aliases::remove(self.tables, number);
-            }
-        }
-        let state = |process: Option<&Process>| process.map(|process| process.state);
-        if state(before) != state(after) {
-            if state(before) == Some(State::Running) {
-                self.forget_attempt(number);
-            }
-            self.count_in_graph(
-                before.or(after).and_then(|process| process.graph),
-                state(before),
-                state(after),
-            );
-        }
-        if let Some(after) = after.filter(|_| state(before) != state(after) || was_ready != is_ready) {
-            self.tell(number, before, after, is_ready);
+        None => {
+            rows::remove(context.tables, JOBS_PROCESSES, &number.key());
+            aliases::remove(context.tables, number);
         }
     }
-
-    /// Executors know how much they run.
-    fn count_load(&mut self, before: Option<&Process>, after: Option<&Process>) {
-        let runs_on = |process: Option<&Process>| {
-            process.filter(|process| process.state == State::Running).and_then(|process| process.executor)
-        };
-        let (was_on, is_on) = (runs_on(before), runs_on(after));
-        if was_on == is_on {
-            return;
+    let state = |process: Option<&Process>| process.map(|process| process.state);
+    if state(before) != state(after) {
+        if state(before) == Some(State::Running) {
+            attempts::forget_attempt(context.tables, number);
         }
-        for (executor, more) in [(was_on, false), (is_on, true)] {
-            let Some(mut executor) =
-                executor.and_then(|number| objects::get::<Executor>(self.tables, number))
-            else {
-                continue;
-            };
-            let running = executor.is.running;
-            executor.is.running = if more { running + 1 } else { running.saturating_sub(1) };
-            objects::change(self.tables, executor.number, &executor.is);
+        count_in_graph(
+            context,
+            before.or(after).and_then(|process| process.graph),
+            state(before),
+            state(after),
+        );
+    }
+    if let Some(after) = after.filter(|_| state(before) != state(after) || was_ready != is_ready) {
+        tell(context, number, before, after, is_ready);
+    }
+}
+
+/// Executors know how much they run.
+fn count_load(tables: &mut Tables, before: Option<&Process>, after: Option<&Process>) {
+    let runs_on = |process: Option<&Process>| {
+        process.filter(|process| process.state == State::Running).and_then(|process| process.executor)
+    };
+    let (was_on, is_on) = (runs_on(before), runs_on(after));
+    if was_on == is_on {
+        return;
+    }
+    for (executor, more) in [(was_on, false), (is_on, true)] {
+        let Some(mut executor) = executor.and_then(|number| objects::get::<Executor>(tables, number)) else {
+            continue;
+        };
+        let running = executor.is.running;
+        executor.is.running = if more { running + 1 } else { running.saturating_sub(1) };
+        objects::change(tables, executor.number, &executor.is);
+    }
+}
+
+fn tell(
+    context: &mut ApplyContext<'_>,
+    process: Number,
+    before: Option<&Process>,
+    after: &Process,
+    is_ready: bool,
+) {
+    let placement = after.placement.as_ref().or_else(|| before?.placement.as_ref());
+    let Some(placement) = placement else { return };
+    let happened = Happened::Moved {
+        process,
+        executor_type: placement.executor_type.clone(),
+        location: placement.location.clone(),
+        state: after.state,
+        is_ready,
+    };
+    context.events.push(Event { colony: after.colony, happened });
+}
+
+fn count_in_graph(
+    context: &mut ApplyContext<'_>,
+    graph: Option<Number>,
+    before: Option<State>,
+    after: Option<State>,
+) {
+    let Some((number, old)) =
+        graph.and_then(|number| Some((number, super::graph_of(context.tables, number)?)))
+    else {
+        return;
+    };
+    let mut new = old.clone();
+    if let Some(before) = before {
+        new.counts[before as usize] -= 1;
+    }
+    if let Some(after) = after {
+        new.counts[after as usize] += 1;
+    }
+    if new.started == 0 && after == Some(State::Running) {
+        new.started = context.stamps.wall_time.0;
+    }
+    if new.is_over() && !old.is_over() {
+        new.ended = context.stamps.wall_time.0;
+        if after.is_some() {
+            backlog::note_for_history(context, Ended::Graph(number));
         }
     }
-
-    fn tell(&mut self, process: Number, before: Option<&Process>, after: &Process, is_ready: bool) {
-        let placement = after.placement.as_ref().or_else(|| before?.placement.as_ref());
-        let Some(placement) = placement else { return };
-        let happened = Happened::Moved {
-            process,
-            executor_type: placement.executor_type.clone(),
-            location: placement.location.clone(),
-            state: after.state,
-            is_ready,
-        };
-        self.events.push(Event { colony: after.colony, happened });
+    change_graph(context.tables, number, Some(&old), Some(&new));
+    if let Some(cron) = new.cron.filter(|_| new.is_over() && !old.is_over()) {
+        crons::previous_is_over(context, cron, number);
     }
+}
 
-    fn count_in_graph(&mut self, graph: Option<Number>, before: Option<State>, after: Option<State>) {
-        let Some((number, old)) =
-            graph.and_then(|number| Some((number, super::graph_of(self.tables, number)?)))
-        else {
-            return;
-        };
-        let mut new = old.clone();
-        if let Some(before) = before {
-            new.counts[before as usize] -= 1;
+/// A workflow is there, is another than before, or is gone. Its body stays as it is.
+pub(super) fn change_graph(
+    tables: &mut Tables,
+    number: Number,
+    before: Option<&Graph>,
+    after: Option<&Graph>,
+) {
+    let listed = |graph: &Graph| {
+        let at = i64::try_from(graph.submitted).unwrap_or(i64::MAX);
+        list_key(Listed::Graph, graph.colony, graph.state(), at, number)
+    };
+    let (was_listed, is_listed) = (before.map(listed), after.map(listed));
+    if was_listed != is_listed {
+        if let Some(key) = was_listed {
+            tables.remove(JOBS_LISTS, &key);
         }
-        if let Some(after) = after {
-            new.counts[after as usize] += 1;
-        }
-        if new.started == 0 && after == Some(State::Running) {
-            new.started = self.stamps.wall_time.0;
-        }
-        if new.is_over() && !old.is_over() {
-            new.ended = self.stamps.wall_time.0;
-            if after.is_some() {
-                self.note_for_history(Ended::Graph(number));
-            }
-        }
-        self.change_graph(number, Some(&old), Some(&new));
-        if let Some(cron) = new.cron.filter(|_| new.is_over() && !old.is_over()) {
-            crons::previous_is_over(self, cron, number);
-        }
+        is_listed.inspect(|key| tables.put(JOBS_LISTS, key, &[], None));
     }
-
-    /// A workflow is there, is another than before, or is gone. Its body stays as it is.
-    pub(super) fn change_graph(&mut self, number: Number, before: Option<&Graph>, after: Option<&Graph>) {
-        let listed = |graph: &Graph| {
-            let at = i64::try_from(graph.submitted).unwrap_or(i64::MAX);
-            list_key(Listed::Graph, graph.colony, graph.state(), at, number)
-        };
-        let (was_listed, is_listed) = (before.map(listed), after.map(listed));
-        if was_listed != is_listed {
-            if let Some(key) = was_listed {
-                self.tables.remove(JOBS_LISTS, &key);
-            }
-            is_listed.inspect(|key| self.tables.put(JOBS_LISTS, key, &[], None));
+    match after {
+        Some(after) => {
+            let body = tables.get(JOBS_GRAPHS, &number.key()).and_then(|entry| entry.body);
+            tables.put(JOBS_GRAPHS, &number.key(), &rows::write(after), body);
         }
-        match after {
-            Some(after) => {
-                let body = self.tables.get(JOBS_GRAPHS, &number.key()).and_then(|entry| entry.body);
-                self.tables.put(JOBS_GRAPHS, &number.key(), &rows::write(after), body);
-            }
-            None => {
-                rows::remove(self.tables, JOBS_GRAPHS, &number.key());
-                aliases::remove(self.tables, number);
-            }
+        None => {
+            rows::remove(tables, JOBS_GRAPHS, &number.key());
+            aliases::remove(tables, number);
         }
     }
 }

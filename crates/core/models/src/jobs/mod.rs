@@ -4,8 +4,8 @@
 //! loses it at its deadline. Workflows are graphs of processes; crons and generators start them. What clients send as JSON
 //! is kept as it came and never read here: a command says beside it what matters.
 //!
-//! See `command` for what can be asked, `reply` for what comes back, `access` for who may, `turn` for how a command is
-//! carried out, `process` and `graph` for the rows, `indexes` for all that follows from them, `lanes` for who gets what,
+//! See `command` for what can be asked, `reply` for what comes back, `access` for who may, `dispatch` for which function
+//! applies a command, `turn` for the context that it gets, `process` and `graph` for the rows, `indexes` for all that follows from them, `lanes` for who gets what,
 //! `timer` for what only a leader does, `query` for reads, `feed` for who waits.
 //!
 //! Invariants: whoever sent a command is judged in the log, by the tables that it changes; all indexes follow from the rows of
@@ -24,6 +24,7 @@ mod codec;
 mod command;
 mod crons;
 mod directory;
+mod dispatch;
 mod executors;
 mod feed;
 mod files;

@@ -13,8 +13,8 @@ use super::objects;
 use super::parties::Cron;
 use super::tables::JOBS_DEADLINES;
 use super::timer::{First, FirstCron, Timer};
-use super::turn::{Stop, Turn};
-use super::{Command, DecodeError, Reply, rows, tables};
+use super::turn::{ApplyContext, Stop};
+use super::{Command, DecodeError, Reply, dispatch, rows, tables};
 use crate::{Cursor, Kind, Level, Model, ModelId, Stamps, Step, Table};
 
 /// The model: caches of what is due next, and what happened in the command that is under way.
@@ -94,7 +94,8 @@ impl Model for Jobs {
         stamps: &Stamps,
         cursor: &mut Cursor,
     ) -> Step<Reply> {
-        let outcome = Turn::new(tables, stamps, cursor, &mut self.events, command.by).carry_out(command);
+        let mut context = ApplyContext::new(tables, stamps, cursor, &mut self.events, command.by);
+        let outcome = dispatch::carry_out(&mut context, command);
         let step = match outcome {
             Ok(reply) => Step::Done(reply),
             Err(Stop::Refused(refusal)) => Step::Done(Reply::Refused(refusal)),

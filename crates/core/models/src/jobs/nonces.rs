@@ -13,7 +13,7 @@ use super::ids::{Identity, Number};
 use super::parties::Colony;
 use super::reply::{Refusal, Reply};
 use super::tables::{JOBS_IDENTITIES, JOBS_NONCES};
-use super::turn::{Done, Turn};
+use super::turn::Done;
 use super::{access, objects, rows};
 
 /// Old ones that go with each new one.
@@ -43,18 +43,16 @@ pub fn is_known(tables: &Tables, who: Identity) -> bool {
     known
 }
 
-impl Turn<'_> {
-    pub(super) fn use_nonce(&mut self, nonce: &Nonce) -> Done {
-        let key = [&nonce.issued.to_be_bytes()[..], &nonce.digest].concat();
-        if self.tables.get(JOBS_NONCES, &key).is_some_and(|entry| entry.row != nonce.attempt.0) {
-            return Err(Refusal::Replayed.into());
-        }
-        for old in rows::keys_below(self.tables, JOBS_NONCES, b"", FORGOTTEN_MAX) {
-            if Number::of_key(&old).0 < nonce.forget_before {
-                self.tables.remove(JOBS_NONCES, &old);
-            }
-        }
-        self.tables.put(JOBS_NONCES, &key, &nonce.attempt.0, None);
-        Ok(Reply::Done)
+pub(super) fn use_nonce(tables: &mut Tables, nonce: &Nonce) -> Done {
+    let key = [&nonce.issued.to_be_bytes()[..], &nonce.digest].concat();
+    if tables.get(JOBS_NONCES, &key).is_some_and(|entry| entry.row != nonce.attempt.0) {
+        return Err(Refusal::Replayed.into());
     }
+    for old in rows::keys_below(tables, JOBS_NONCES, b"", FORGOTTEN_MAX) {
+        if Number::of_key(&old).0 < nonce.forget_before {
+            tables.remove(JOBS_NONCES, &old);
+        }
+    }
+    tables.put(JOBS_NONCES, &key, &nonce.attempt.0, None);
+    Ok(Reply::Done)
 }

@@ -7,7 +7,7 @@
 use quorate_ids::WallTime;
 
 use super::ids::Number;
-use super::turn::Turn;
+use super::turn::ApplyContext;
 
 /// The clock leaves room for some 61,000 things a second. Where more are made, it has to catch up with them first.
 const NANOS_PER_NUMBER: u64 = 1 << 14;
@@ -18,10 +18,8 @@ pub fn number_at(time: WallTime) -> Number {
     Number(time.0 / NANOS_PER_NUMBER)
 }
 
-impl Turn<'_> {
-    pub fn next_number(&mut self) -> Number {
-        self.meta.next = self.meta.next.max(number_at(self.stamps.wall_time).0);
-        self.meta.next += 1;
-        Number(self.meta.next)
-    }
+pub(super) fn next_number(context: &mut ApplyContext<'_>) -> Number {
+    context.meta.next = context.meta.next.max(number_at(context.stamps.wall_time).0);
+    context.meta.next += 1;
+    Number(context.meta.next)
 }

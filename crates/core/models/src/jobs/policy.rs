@@ -4,9 +4,9 @@ use quorate_store::Tables;
 use serde::{Deserialize, Serialize};
 
 use super::reply::Reply;
-use super::rows;
 use super::tables::{JOBS_BACKLOG, JOBS_MARKS};
-use super::turn::{Done, Turn};
+use super::turn::{ApplyContext, Done};
+use super::{removal, rows};
 
 const KEY: &[u8] = b"policy";
 
@@ -26,21 +26,19 @@ pub fn policy(tables: &Tables) -> Policy {
     rows::mark(tables, KEY)
 }
 
-impl Turn<'_> {
-    pub(super) fn set_policy(&mut self, policy: Policy) -> Done {
-        if policy.backlog_max == 0 {
-            self.forget_below(JOBS_BACKLOG, b"")?;
-        }
-        let was_swept = self.sweeps();
-        self.tables.put(JOBS_MARKS, KEY, &rows::write(&policy), None);
-        if self.sweeps() && !was_swept {
-            self.plan_sweep();
-        }
-        Ok(Reply::Done)
+pub(super) fn set_policy(context: &mut ApplyContext<'_>, policy: Policy) -> Done {
+    if policy.backlog_max == 0 {
+        removal::forget_below(context, JOBS_BACKLOG, b"")?;
     }
+    let was_swept = sweeps(context);
+    context.tables.put(JOBS_MARKS, KEY, &rows::write(&policy), None);
+    if sweeps(context) && !was_swept {
+        removal::plan_sweep(context);
+    }
+    Ok(Reply::Done)
+}
 
-    /// Whether anything goes by itself.
-    pub(super) fn sweeps(&self) -> bool {
-        self.meta.sweeps() || policy(self.tables).logs_max > 0 || super::space_max(self.tables) > 0
-    }
+/// Whether anything goes by itself.
+pub(super) fn sweeps(context: &ApplyContext<'_>) -> bool {
+    context.meta.sweeps() || policy(context.tables).logs_max > 0 || super::space_max(context.tables) > 0
 }

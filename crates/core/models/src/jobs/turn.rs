@@ -6,16 +6,14 @@ use bytes::Bytes;
 use quorate_store::{Location, Tables};
 
 use super::access::{self, Denied, Member};
-use super::command::{Action, Command, Outcome};
 use super::feed::Event;
-use super::ids::{Identity, Number, Salt};
+use super::ids::{Identity, Number};
 use super::objects::{self, Found, What};
 use super::parties::Colony;
 use super::process::Process;
 use super::query::{Meta, meta, process_of};
 use super::reply::{Refusal, Reply};
 use super::rows;
-use super::tables::JOBS_META;
 use crate::{Cursor, SLICE_RECORDS_MAX, Stamps};
 
 /// Who lists so many to remove them has more than a slice takes: the next one lists the rest.
@@ -31,6 +29,12 @@ pub(super) enum Stop {
     Need(Vec<Location>),
 }
 
+impl Stop {
+    pub fn missing(what: What) -> Self {
+        Refusal::Missing(what).into()
+    }
+}
+
 impl<E: Into<Refusal>> From<E> for Stop {
     fn from(refusal: E) -> Self {
         Self::Refused(refusal.into())
@@ -39,7 +43,9 @@ impl<E: Into<Refusal>> From<E> for Stop {
 
 pub(super) type Done = Result<Reply, Stop>;
 
-pub(super) struct Turn<'a> {
+/// Everything that applying one slice of a command needs: the tables, the entry's timestamps, the caller, and the event output.
+/// The actions themselves are functions in the modules of their subjects; `dispatch` selects one.
+pub(super) struct ApplyContext<'a> {
     pub tables: &'a mut Tables,
     pub stamps: &'a Stamps,
     pub cursor: &'a Cursor,
@@ -51,7 +57,7 @@ pub(super) struct Turn<'a> {
     left: usize,
 }
 
-impl<'a> Turn<'a> {
+impl<'a> ApplyContext<'a> {
     pub fn new(
         tables: &'a mut Tables,
         stamps: &'a Stamps,
@@ -61,118 +67,6 @@ impl<'a> Turn<'a> {
     ) -> Self {
         let meta = meta(tables).unwrap_or_default();
         Self { tables, stamps, cursor, events, by, meta, left: SLICE_RECORDS_MAX }
-    }
-
-    pub fn carry_out(&mut self, command: &Command) -> Done {
-        let before = self.meta.clone();
-        let outcome = match &command.action {
-            Action::Found { salt } => self.found(*salt),
-            _ if !self.meta.is_founded() => Err(Refusal::NoOwner.into()),
-            action => self.act(action),
-        };
-        if self.meta != before {
-            self.tables.put(JOBS_META, b"", &rows::write(&self.meta), None);
-        }
-        outcome
-    }
-
-    fn act(&mut self, action: &Action) -> Done {
-        match action {
-            Action::Found { .. } => unreachable!("taken before"),
-            Action::Configure(settings) => self.configure(*settings),
-            Action::ChangeServer { to } => {
-                access::server_owner(self.tables, self.by)?;
-                self.meta.server = *to;
-                Ok(Reply::Done)
-            }
-            Action::AddColony { name, id } => self.add_colony(name, *id),
-            Action::RemoveColony { name } => self.remove_colony(name),
-            Action::ChangeColony { name, to } => self.change_colony(name, |colony| colony.id = *to),
-            Action::Pause { colony, paused } => self.pause(colony, *paused),
-            Action::AddExecutor { colony, executor, document } => {
-                self.add_executor(colony, executor, document)
-            }
-            Action::JudgeExecutor { colony, name, approved } => self.judge_executor(colony, name, *approved),
-            Action::RemoveExecutor { colony, name } => self.remove_executor(colony, name),
-            Action::DescribeExecutor { colony, name, document } => {
-                self.describe_executor(colony, name, document)
-            }
-            Action::AddUser { colony, user, document } => self.add_user(colony, user, document),
-            Action::RemoveUser { colony, name } => self.remove_user(colony, name),
-            Action::ChangeMember { colony, to } => self.change_member(colony, *to),
-            Action::AddLocation { colony, location, document } => {
-                self.add_location(colony, location, document)
-            }
-            Action::RemoveLocation { colony, name } => self.remove_location(colony, name),
-            Action::AddFunction { colony, function, document } => {
-                self.add_function(colony, function, document)
-            }
-            Action::RemoveFunction { function } => self.remove_function(*function),
-            Action::Submit { colony, job } => self.submit(colony, job),
-            Action::Assign { colony, attempt, offer } => self.assign(colony, *attempt, *offer),
-            Action::GiveBack { process, attempt } => self.give_back(*process, *attempt),
-            Action::SetOutput { process, out } => self.set_output(*process, out),
-            Action::Close { process, outcome } => self.close(*process, outcome),
-            Action::Cancel { process } => self.cancel(*process),
-            Action::RemoveProcesses(which) => self.remove_processes(which),
-            Action::AddAttribute { process, kind, key, value } => {
-                self.add_attribute(*process, (*kind, key), value)
-            }
-            Action::AddLog { process, message } => self.add_log(*process, message),
-            Action::AddExecutorLog { colony, executor, message } => {
-                self.add_executor_log(colony, executor, message)
-            }
-            Action::Say { process, channel, sequence, in_reply_to, kind, payload } => {
-                self.say(*process, channel, (*sequence, *in_reply_to), kind, payload)
-            }
-            Action::SubmitGraph { colony, jobs } => self.submit_graph(colony, jobs),
-            Action::AddChild(child) => self.add_child(child),
-            Action::CancelGraph { graph } => self.cancel_graph(*graph),
-            Action::RemoveGraphs(which) => self.remove_graphs(which),
-            Action::AddCron(new) => self.add_cron(new),
-            Action::RunCron { cron } => self.run_cron(*cron),
-            Action::RemoveCron { cron } => self.remove_cron(*cron),
-            Action::AddGenerator(new) => self.add_generator(new),
-            Action::Pack { generator, argument } => self.pack(*generator, argument),
-            Action::RemoveGenerator { generator } => self.remove_generator(*generator),
-            Action::AddFile { colony, file, document } => self.add_file(colony, file, document),
-            Action::RemoveFile { file } => self.remove_file(*file),
-            Action::RemoveFiles { colony, label, name } => self.remove_files(colony, label, name),
-            Action::AddSnapshot { colony, label, name } => self.add_snapshot(colony, label, name),
-            Action::RemoveSnapshot { snapshot } => self.remove_snapshot(*snapshot),
-            Action::RemoveSnapshots { colony } => self.remove_snapshots(colony),
-            Action::AddDefinition { colony, definition, document } => {
-                self.add_definition(colony, definition, document)
-            }
-            Action::RemoveDefinition { colony, name } => self.remove_definition(colony, name),
-            Action::AddBlueprint(new) => self.add_blueprint(new),
-            Action::UpdateBlueprint(new) => self.update_blueprint(new),
-            Action::DescribeBlueprint { colony, name, document } => {
-                self.describe_blueprint(colony, name, document)
-            }
-            Action::RemoveBlueprint { colony, name, job } => {
-                self.remove_blueprint(colony, name, job.as_ref())
-            }
-            Action::Expire { .. } => self.expire(),
-            Action::Fire { cron, planned, next } => self.fire(*cron, *planned, *next),
-            Action::Flush { generator, .. } => self.flush(*generator),
-            Action::SetPolicy(policy) => self.set_policy(*policy),
-            Action::Written { through } => self.written(*through),
-            Action::Renew => self.renew(),
-            Action::Import(batch) => self.import(batch),
-            Action::SetSpace { bytes_max } => self.set_space(*bytes_max),
-            Action::UseNonce(nonce) => self.use_nonce(nonce),
-        }
-    }
-
-    fn found(&mut self, salt: Salt) -> Done {
-        if self.meta.is_founded() {
-            // The id may have been changed since; those that are started with the first one still belong here.
-            let owns = [self.meta.founder, self.meta.server].contains(&self.by);
-            return if owns { Ok(Reply::Done) } else { Err(Refusal::AnotherOwner.into()) };
-        }
-        self.meta = Meta { founder: self.by, server: self.by, salt, ..Meta::default() };
-        Ok(Reply::Done)
     }
 
     pub fn now(&self) -> u64 {
@@ -205,7 +99,7 @@ impl<'a> Turn<'a> {
         Ok(access::member_of(self.tables, &self.colony(colony)?, self.by, true)?)
     }
 
-    pub fn colony(&self, number: Number) -> Result<Found<Colony>, Denied> {
+    fn colony(&self, number: Number) -> Result<Found<Colony>, Denied> {
         objects::get(self.tables, number).ok_or_else(|| Denied::NoColony(Default::default()))
     }
 
@@ -219,18 +113,5 @@ impl<'a> Turn<'a> {
             }
         }
         if needed.is_empty() { Ok(bodies) } else { Err(Stop::Need(needed)) }
-    }
-
-    pub fn missing(what: What) -> Stop {
-        Refusal::Missing(what).into()
-    }
-
-    /// The outcome of a process, in place of one before.
-    pub fn put_outcome(&mut self, number: Number, outcome: &Outcome) {
-        let (Outcome::Success { out: text } | Outcome::Failure { errors: text }) = outcome;
-        if !text.is_empty() {
-            let key = number.key();
-            rows::put_with_body(self.tables, super::tables::JOBS_OUTCOMES, &key, &[], &rows::write(outcome));
-        }
     }
 }
