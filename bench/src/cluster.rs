@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use prost::Message as _;
-use quorate_wire::etcdserverpb::{MemberAddRequest, RangeRequest, StatusRequest, StatusResponse};
+use quorate_etcd3_wire::etcdserverpb::{MemberAddRequest, RangeRequest, StatusRequest, StatusResponse};
 use serde::Serialize;
 use tokio::task::LocalSet;
 

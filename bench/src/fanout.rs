@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use prost::Message as _;
-use quorate_wire::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request};
+use quorate_etcd3_wire::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request};
 use tokio::sync::Notify;
 use tokio::task::LocalSet;
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use quorate_wire::etcdserverpb as pb;
+use quorate_etcd3_wire::etcdserverpb as pb;
 use tokio::task::{JoinSet, LocalSet};
 
 use crate::client::{Connection, Rpc, framed};

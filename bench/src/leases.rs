@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_wire::etcdserverpb::{
+use quorate_etcd3_wire::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest,
     WatchCreateRequest, WatchRequest, WatchResponse, watch_request,
 };

@@ -1,10 +1,13 @@
 //! Three members that serve counters; one stops, and no number is given twice. `cargo xtask example` runs it.
 
+mod api;
+
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
-use quorate::faces::counter::Counters;
 use quorate::{Config, FacePort, Server};
+
+use crate::api::Counters;
 
 type Error = Box<dyn std::error::Error>;
 

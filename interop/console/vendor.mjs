@@ -3,7 +3,7 @@
 import { readFileSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 
-export const PAGE = fileURLToPath(new URL("../../crates/api/faces/src/console/page", import.meta.url));
+export const PAGE = fileURLToPath(new URL("../../crates/api/console/src/page", import.meta.url));
 
 const PACKAGES = {
   preact: { "preact.js": "dist/preact.mjs", "hooks.js": "hooks/dist/hooks.mjs" },

@@ -14,19 +14,18 @@ pub const EXAMPLE: Step =
 /// What of `examples/counter` goes where.
 const COPIED: [(&str, &str); 3] = [
     ("model", "crates/core/models/src/counter"),
-    ("face", "crates/api/faces/src/counter"),
-    ("main.rs", "crates/quorate/examples/counter.rs"),
+    ("api", "crates/quorate/examples/counter/api"),
+    ("main.rs", "crates/quorate/examples/counter/main.rs"),
 ];
 
 /// All that changes in files that are there: the file, a line of it, and the line that is added behind that.
-const ADDED: [(&str, &str, &str); 3] = [
+const ADDED: [(&str, &str, &str); 2] = [
     ("crates/core/models/src/lib.rs", "pub mod keys;", "pub mod counter;"),
     (
         "crates/core/models/src/list.rs",
         "models! {",
         "COUNTER = 9, Counter in counter: crate::counter::Counter;",
     ),
-    ("crates/api/faces/src/lib.rs", "pub mod balsa;", "pub mod counter;"),
 ];
 
 fn add_counters(job: &mut Job) -> anyhow::Result<Outcome> {
@@ -40,6 +39,7 @@ fn add_counters(job: &mut Job) -> anyhow::Result<Outcome> {
     for part in ["Cargo.toml", "Cargo.lock", "crates", "bench", "interop/harness", "xtask"] {
         cp(&root().join(part), part)?;
     }
+    std::fs::create_dir_all(copy.join("crates/quorate/examples/counter"))?;
     for (from, to) in COPIED {
         cp(&root().join("examples/counter").join(from), to)?;
     }

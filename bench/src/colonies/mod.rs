@@ -9,9 +9,9 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
-use quorate_colonies::import::RECORDS_MAX;
-use quorate_colonies::objects::{Statistics, state};
-use quorate_colonies::{Key, time};
+use quorate_colonies_wire::import::RECORDS_MAX;
+use quorate_colonies_wire::objects::{Statistics, state};
+use quorate_colonies_wire::{Key, time};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use prost::Message as _;
-use quorate_wire::etcdserverpb as pb;
+use quorate_etcd3_wire::etcdserverpb as pb;
 
 use super::parts::Trial;
 use crate::client::{Rpc, framed};

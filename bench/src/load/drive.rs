@@ -195,7 +195,7 @@ mod tests {
 
     use bytes::Bytes;
     use http::{HeaderMap, HeaderValue, Response};
-    use quorate_wire::etcdserverpb::PutResponse;
+    use quorate_etcd3_wire::etcdserverpb::PutResponse;
     use tokio::task::LocalSet;
 
     use super::*;

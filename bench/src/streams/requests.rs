@@ -3,13 +3,13 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorate_wire::eventstore::streams::append_req::options::ExpectedStreamRevision;
-use quorate_wire::eventstore::streams::read_req::options::{
+use quorate_eventstore_wire::eventstore::streams::append_req::options::ExpectedStreamRevision;
+use quorate_eventstore_wire::eventstore::streams::read_req::options::{
     AllOptions, CountOption, StreamOption, StreamOptions, SubscriptionOptions, UuidOption, all_options,
     stream_options, uuid_option,
 };
-use quorate_wire::eventstore::streams::{AppendReq, ReadReq, append_req, read_req};
-use quorate_wire::eventstore::{Empty, StreamIdentifier, Uuid, uuid};
+use quorate_eventstore_wire::eventstore::streams::{AppendReq, ReadReq, append_req, read_req};
+use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier, Uuid, uuid};
 use rand::Rng as _;
 use rand::rngs::SmallRng;
 

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_faces::balsa::{self as face, Balsa, Console};
-use quorate_faces::listener::{Face, Faces};
+use quorate_api_balsa::{self as face, Balsa, Console};
 use quorate_member::{JoinConfig, Observer, Running, observer};
+use quorate_net::listener::{Face, Faces};
 use quorate_replica::joining::Admits;
 use quorate_tls::Settings as TlsSettings;
 
@@ -21,7 +21,7 @@ use crate::server::{Composition, Server, StartError};
 use crate::tls;
 use crate::traces::Exporter;
 
-pub use quorate_faces::balsa::{Quiet, Sink};
+pub use quorate_api_balsa::{Quiet, Sink};
 
 /// Events that may wait for the console.
 const EVENTS_WAITING_MAX: usize = 4096;

@@ -16,17 +16,17 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_faces::colonies::{self as face, Colonies, FoundingError, found};
+use quorate_api_colonies::{self as face, Colonies, FoundingError, found};
 use quorate_member::Handle;
 use quorate_tls::Settings as TlsSettings;
-
-pub use quorate_faces::colonies::{Census, History, HistoryError, Mark, Nonces, Page, ServerPorts, Terms};
 
 use crate::InitialState;
 use crate::config::Config;
 use crate::plan::ConfigError;
 use crate::ports::FacePort;
 use crate::server::{self, MemberStopped, StartError};
+
+pub use quorate_api_colonies::{Census, History, HistoryError, Mark, Nonces, Page, ServerPorts, Terms};
 
 /// The setting that the port of the API is called by.
 const PORT: &str = "port";

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_faces::etcd3::{self, AutoCompaction, JwtSettings, QUOTA_BYTES_DEFAULT};
-use quorate_faces::listener::WebRules;
+use quorate_api_etcd3::{self as etcd3, AutoCompaction, JwtSettings, QUOTA_BYTES_DEFAULT};
 use quorate_member::{InitialState, JoinConfig};
+use quorate_net::listener::WebRules;
 use quorate_replica::joining::Admits;
 use quorate_tls::Settings as TlsSettings;
 

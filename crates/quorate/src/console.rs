@@ -6,9 +6,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorate_faces::console::{Console, Hosts};
-use quorate_faces::listener::{Faces, ListenConfig, ListenPort};
+use quorate_api_console::{Console, Hosts};
 use quorate_member::{Place, Running};
+use quorate_net::listener::{Faces, ListenConfig, ListenPort};
 
 use crate::plan::{ConfigError, Plan};
 use crate::server::{Shows, StartError};

@@ -35,6 +35,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod api;
 mod background;
 pub mod balsa;
 mod cluster;
@@ -59,16 +60,14 @@ pub use cluster::{ClusterError, Founder};
 pub use config::{ClientLimits, Config};
 pub use plan::{ConfigError, Plan};
 pub use ports::FacePort;
+pub use quorate_api_etcd3::{AutoCompaction, JwtAlgorithm, JwtSettings};
 /// The client: requests, watches, leases, locks and elections.
 pub use quorate_client as client;
 pub use quorate_client::Client;
-/// What programs need that bring a protocol of their own: see [`FacePort`].
-pub use quorate_faces as faces;
-pub use quorate_faces::etcd3::{AutoCompaction, JwtAlgorithm, JwtSettings};
-pub use quorate_faces::listener::WebRules;
 pub use quorate_member::{Handle, InitialState, JoinConfig};
-pub use quorate_replica::joining::{Admitted, JoinError, JoinRefusal};
-pub use quorate_replica::{RequestError, joining::Admits};
+pub use quorate_net::listener::WebRules;
+pub use quorate_replica::RequestError;
+pub use quorate_replica::joining::{Admits, Admitted, JoinError, JoinRefusal};
 pub use quorate_snet_storage as storage;
 pub use quorate_tls::{Settings as TlsSettings, TlsError, Version as TlsVersion, Versions as TlsVersions};
 pub use server::{MemberStopped, Server, StartError};

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_faces::etcd3::Jwt;
-use quorate_faces::listener::{BODIES_BYTES_MAX, BodyBudget};
+use quorate_api_etcd3::Jwt;
 use quorate_member::{LOCK_FILE, PeerTls};
 use quorate_models::tree::HISTORY_EVENTS_MAX;
+use quorate_net::listener::{BODIES_BYTES_MAX, BodyBudget};
 use quorate_tls::{Port, TlsError};
 
 use crate::cluster::{self, Founder};

@@ -8,13 +8,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_faces::backup::{self, Backups};
-use quorate_faces::balsa::{self, Balsa};
-use quorate_faces::etcd2::{self, Dialect, Etcd2};
-use quorate_faces::etcd3::{self, Etcd3};
-use quorate_faces::listener::{BodyBudget, Face, Faces, ListenConfig, ListenPort, Only};
-use quorate_faces::traces::Traces;
+use quorate_admin::backup::{self, Backups};
+use quorate_api_balsa::{self as balsa, Balsa};
+use quorate_api_etcd2::{self as etcd2, Dialect, Etcd2};
+use quorate_api_etcd3::{self as etcd3, Etcd3};
 use quorate_member::{Handle, Place, Running};
+use quorate_net::listener::{BodyBudget, Face, Faces, ListenConfig, ListenPort, Only};
+use quorate_net::traces::Traces;
 use quorate_tls::{Acceptor, TlsError};
 
 use crate::config::Config;

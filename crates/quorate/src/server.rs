@@ -10,11 +10,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate_admin::certificates::Expiries;
 use quorate_client::Client;
-use quorate_faces::certificates::Expiries;
-use quorate_faces::listener::{self, ListenConfig, ListenError, Serving};
 use quorate_ids::{ClusterId, MemberId};
 use quorate_member::{Handle, LastRequests, Place, Running, with_callers_log};
+use quorate_net::listener::{self, ListenConfig, ListenError, Serving};
 
 use crate::config::Config;
 use crate::etcd2::{Marker, MarkerError};

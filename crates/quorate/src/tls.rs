@@ -5,14 +5,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_faces::listener::ALPN;
 use quorate_member::{PeerTls, Place};
+use quorate_net::listener::ALPN;
 use quorate_tls::{Acceptor, Connector, Identity, Port, TlsError};
-
-pub(crate) use quorate_tls::Settings;
 
 use crate::plan::{ConfigError, Plan};
 use crate::url::Url;
+
+pub(crate) use quorate_tls::Settings;
 
 /// The folder of certificates made at start, in the data folder, as in etcd.
 pub(crate) const MADE_FOLDER: &str = "fixtures";

@@ -11,9 +11,9 @@ use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper::header::{CONTENT_TYPE, HeaderMap, TE};
 use hyper::{Method, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use quorate_faces::grpc::framed;
-use quorate_faces::traces::{Ended, Traces, Value as AttributeValue, attribute, traces};
-use quorate_wire::otlp::{ExportTraceServiceRequest, Resource, ResourceSpans, Scope, ScopeSpans, Span};
+use quorate_net::grpc::framed;
+use quorate_net::traces::{Ended, Traces, Value as AttributeValue, attribute, traces};
+use quorate_otlp::{ExportTraceServiceRequest, Resource, ResourceSpans, Scope, ScopeSpans, Span};
 use tokio::net::TcpStream;
 
 use crate::background::{Background, Stop};

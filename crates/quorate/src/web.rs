@@ -8,7 +8,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
 use hyper::{Method, Request, Uri};
 use hyper_util::rt::TokioIo;
-use quorate_faces::etcd2::peer::percent_encoded;
+use quorate_api_etcd2::peer::percent_encoded;
 use quorate_tls::{Connector, Port, Settings, Stream, TlsError};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

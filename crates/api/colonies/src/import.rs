@@ -1,59 +1,267 @@
-//! What an import says to a server, and hears: `importmsg` and `getimportmsg`, which only Quorate knows.
+//! Calls by which the server's owner brings things from another system. They are checked as those of any client.
 
-use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
 
-use crate::objects;
+use quorate_colonies_wire::import::{self as wire, RECORDS_MAX, Record};
+use quorate_colonies_wire::objects::{self, attribute_type};
+use quorate_colonies_wire::{folded, nanos};
+use quorate_models::jobs::import::{Batch, Item, Run, Thing, Times, progress};
+use quorate_models::jobs::{self, Action, ExecutorState, GraphBody, Outcome, Refusal, Spread};
+use serde_json::Value;
 
-/// Records in one call.
-pub const RECORDS_MAX: usize = 500;
+use super::call::{Answer, Call};
+use super::envelope::Reply;
+use super::message::{identity, name};
+use super::parties::{executor_row, kept};
+use super::processes::state_of;
+use super::recurring::new_generator;
+use super::refused::Refused;
+use super::{Shared, specs};
 
-/// How far an import has come.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
-    /// What the importer calls that which it reads.
-    pub source: String,
-    /// Records that are done with.
-    pub done: u64,
-    /// Those of them that are not in the cluster.
-    pub leftout: u64,
-    /// How long the records of one call may be together, as JSON.
-    pub bytesmax: usize,
+impl Shared {
+    pub(super) async fn import_progress(&self, call: &Call) -> Answer {
+        self.for_server_owner(call).await?;
+        let progress = progress(&self.handle.store().read());
+        Ok(Reply::json(&wire::Progress {
+            source: progress.source.into(),
+            done: progress.done,
+            leftout: progress.left_out,
+            bytesmax: self.config.request_bytes_max,
+        }))
+    }
+
+    pub(super) async fn import(&self, call: &Call) -> Answer {
+        self.for_server_owner(call).await?;
+        let records: Vec<Value> = call.message.object("records")?.unwrap_or_default();
+        if records.len() > RECORDS_MAX {
+            return Err(Refused::bad_request(format!(
+                "at most {RECORDS_MAX} records are possible in one call"
+            )));
+        }
+        let batch = Batch {
+            source: call.message.name("source")?,
+            after: call.message.object("after")?.unwrap_or_default(),
+            items: records.into_iter().map(|json| self.item(&record(json)?)).collect::<Result<_, _>>()?,
+        };
+        self.act(call.by, Action::Import(batch)).await.map_err(|failure| {
+            failure.say(|refusal| match refusal {
+                Refusal::Exists(_) => {
+                    Some(Refused::new(412, "the cluster has a colony of that name already"))
+                }
+                other => Some(Refused::new(409, other.to_string())),
+            })
+        })?;
+        Ok(Reply::done())
+    }
+
+    fn item(&self, record: &Record) -> Result<Option<Item>, Refused> {
+        let (colony, id, thing): (&str, &str, _) = match record {
+            Record::LeftOut => return Ok(None),
+            Record::Colony(one) => {
+                (&one.name, "", Thing::Colony { owner: identity(&one.colonyid, "invalid colony Id")? })
+            }
+            Record::User(one) => (&one.colonyname, "", user(one)?),
+            Record::Executor(one) => (&one.colonyname, "", executor(one)?),
+            Record::Location(one) => {
+                let row = jobs::Location { name: name("name", &one.name)?, ..Default::default() };
+                (&one.colonyname, &one.locationid, Thing::Location(row, kept(one)))
+            }
+            Record::Function(one) => (&one.colonyname, &one.functionid, function(one)?),
+            Record::File(one) => {
+                let (label, name) = (name("label", &one.label)?, name("name", &one.name)?);
+                let row = jobs::File { label, name, added: nanos(&one.added), ..Default::default() };
+                (&one.colonyname, &one.fileid, Thing::File(row, kept(one)))
+            }
+            Record::Snapshot(one) => {
+                let (label, name) = (name("label", &one.label)?, name("name", &one.name)?);
+                let row = jobs::Snapshot { label, name, added: nanos(&one.added), ..Default::default() };
+                let files = one.fileids.iter().filter_map(|id| known_by(id)).collect();
+                (&one.colonyname, &one.snapshotid, Thing::Snapshot { row, files })
+            }
+            Record::Definition(one) => {
+                let (kind, name) = (name("kind", &one.spec.names.kind)?, name("name", &one.metadata.name)?);
+                let row = jobs::Definition { name, kind, ..Default::default() };
+                (&one.metadata.colonyname, &one.blueprintdefinitionid, Thing::Definition(row, kept(one)))
+            }
+            Record::Blueprint(one) => {
+                let row = Self::row(one, one.metadata.generation.max(0).unsigned_abs())?;
+                let (created, updated) = (nanos(&one.metadata.created_at), nanos(&one.metadata.updated_at));
+                let row = jobs::Blueprint { created, updated, ..row };
+                (&one.metadata.colonyname, &one.blueprintid, Thing::Blueprint(row, kept(one)))
+            }
+            Record::Change(one) => (&one.namespace, &one.historyid, change(one)),
+            Record::Process(one) => {
+                let process = &one.process;
+                (&process.spec.conditions.colonyname, &process.processid, Thing::Process(Box::new(run(one)?)))
+            }
+            Record::Workflow { graph, members } => {
+                (&graph.colonyname, &graph.processgraphid, workflow(graph, members)?)
+            }
+            Record::Log(one) => {
+                let (process, executor) =
+                    (known_by(&one.processid), name("executorname", &one.executorname)?);
+                let message = one.message.clone();
+                (&one.colonyname, "", Thing::Log { process, executor, at: one.timestamp, message })
+            }
+            Record::Generator(one) => (&one.colonyname, &one.generatorid, generator(one)?),
+            Record::Argument { colonyname, generatorid, arg } => {
+                let generator = known_by(generatorid).unwrap_or_default();
+                (colonyname, "", Thing::Argument { generator, argument: kept(arg).0 })
+            }
+            Record::Cron(one) => (&one.colonyname, &one.cronid, self.imported_cron(one)?),
+        };
+        Ok(Some(Item { colony: name("colonyname", colony)?, id: known_by(id), thing }))
+    }
+
+    /// A run that was due while nobody served is made up for.
+    fn imported_cron(&self, cron: &objects::Cron) -> Result<Thing, Refused> {
+        let (schedule, first) = self.schedule(cron)?;
+        let row = jobs::Cron {
+            colony: jobs::Number(0),
+            name: name("name", &cron.name)?,
+            by: cron.initiatorid.parse().unwrap_or_default(),
+            by_name: name("initiatorname", &cron.initiatorname)?,
+            schedule,
+            next: Some(nanos(&cron.nextrun)).filter(|next| *next > 0).unwrap_or(first),
+            last: nanos(&cron.lastrun),
+            previous: None,
+            waits_for_previous: cron.waitforprevprocessgraph,
+        };
+        let starts = specs::recurring(&cron.workflowspec, &name("colonyname", &cron.colonyname)?)?;
+        Ok(Thing::Cron { row, previous: known_by(&cron.prevprocessgraphid), starts })
+    }
 }
 
-/// A process, and the name of the executor that has or had it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Run {
-    pub process: objects::Process,
-    pub executorname: String,
+/// An id that a client chose freely becomes its hash, so that what refers to it still does.
+fn known_by(id: &str) -> Option<jobs::Id> {
+    (!id.is_empty())
+        .then(|| id.parse().unwrap_or_else(|_| jobs::Id(quorate_colonies_wire::hash(id.as_bytes()))))
 }
 
-/// One thing of another system, as that would show it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Record {
-    Colony(objects::Colony),
-    User(objects::User),
-    Location(objects::Location),
-    Executor(objects::Executor),
-    Function(objects::Function),
-    File(objects::File),
-    Snapshot(objects::Snapshot),
-    Definition(Box<objects::BlueprintDefinition>),
-    Blueprint(objects::Blueprint),
-    Change(objects::BlueprintHistory),
-    Process(Box<Run>),
-    Workflow {
-        graph: objects::ProcessGraph,
-        members: Vec<Run>,
-    },
-    Log(objects::Log),
-    Generator(objects::Generator),
-    Argument {
-        colonyname: String,
-        generatorid: String,
-        arg: String,
-    },
-    Cron(objects::Cron),
-    /// In place of one that can't be taken.
-    LeftOut,
+fn record(json: Value) -> Result<Record, Refused> {
+    let has_own_spec = json.get("blueprint").or(json.get("change")).is_some();
+    serde_json::from_value(folded(json, if has_own_spec { &["spec"] } else { &[] }))
+        .map_err(|error| Refused::bad_request(format!("a record can't be read: {error}")))
+}
+
+fn user(user: &objects::User) -> Result<Thing, Refused> {
+    let (name, id) = (name("name", &user.name)?, identity(&user.userid, "invalid user Id")?);
+    Ok(Thing::User(jobs::User { name, id, ..Default::default() }, kept(user)))
+}
+
+fn executor(executor: &objects::Executor) -> Result<Thing, Refused> {
+    use ExecutorState::{Approved, Pending, Rejected, Unregistered};
+    let state =
+        [Pending, Approved, Rejected, Unregistered].into_iter().find(|state| *state as i64 == executor.state);
+    let row = jobs::Executor {
+        state: state.ok_or_else(|| Refused::bad_request("there is no such state of executors"))?,
+        commissioned: nanos(&executor.commissiontime),
+        heard: nanos(&executor.lastheardfromtime),
+        ..executor_row(executor)?
+    };
+    Ok(Thing::Executor(row, kept(executor)))
+}
+
+fn function(function: &objects::Function) -> Result<Thing, Refused> {
+    let calls = function.counter.min(u32::MAX.into());
+    let spread = |least: f64, greatest: f64, mean: f64| {
+        let [least, greatest, sum] = [least, greatest, mean * calls as f64].map(|secs| (secs * 1e9) as u64);
+        Spread { least, greatest, sum }
+    };
+    let row = jobs::Function {
+        executor: name("executorname", &function.executorname)?,
+        name: name("funcname", &function.funcname)?,
+        calls,
+        waited: spread(function.minwaittime, function.maxwaittime, function.avgwaittime),
+        ran: spread(function.minexectime, function.maxexectime, function.avgexectime),
+        ..Default::default()
+    };
+    Ok(Thing::Function(row, kept(function)))
+}
+
+fn change(change: &objects::BlueprintHistory) -> Thing {
+    let row = jobs::Change {
+        generation: change.generation.max(0).unsigned_abs(),
+        at: nanos(&change.timestamp),
+        by: change.changedby.parse().unwrap_or_default(),
+        ..Default::default()
+    };
+    Thing::Change {
+        row,
+        blueprint: known_by(&change.blueprintid).unwrap_or_default(),
+        document: kept(change),
+    }
+}
+
+fn generator(generator: &objects::Generator) -> Result<Thing, Refused> {
+    let new = new_generator(generator)?;
+    let row = jobs::Generator {
+        colony: jobs::Number(0),
+        name: new.name,
+        by: generator.initiatorid.parse().unwrap_or_default(),
+        by_name: name("initiatorname", &generator.initiatorname)?,
+        trigger: new.trigger,
+        timeout_secs: new.timeout_secs,
+        packed: 0,
+        first_pack: 0,
+        last_run: nanos(&generator.lastrun),
+        deadline: 0,
+    };
+    Ok(Thing::Generator(row, new.starts))
+}
+
+fn times(texts: [&str; 3]) -> Times {
+    let [submitted, started, ended] = texts.map(nanos);
+    Times { submitted, started, ended }
+}
+
+fn run(wire::Run { process, executorname }: &wire::Run) -> Result<Run, Refused> {
+    let state =
+        state_of(process.state).ok_or_else(|| Refused::bad_request("there is no such state of processes"))?;
+    let outcome = if state == jobs::State::Failed && !process.errors.is_empty() {
+        Some(Outcome::Failure { errors: kept(&process.errors).0 })
+    } else {
+        (!process.out.is_empty()).then(|| Outcome::Success { out: kept(&process.out).0 })
+    };
+    let attribute = |one: &objects::Attribute| {
+        let kind = u8::try_from(one.attributetype)
+            .map_err(|_| Refused::bad_request("there is no such type of attributes"))?;
+        Ok((kind, name("key", &one.key)?, one.value.clone()))
+    };
+    // Variables are shown from the specification, and what parents hand on from these.
+    let attributes = process.attributes.iter().filter(|one| one.attributetype != attribute_type::ENV);
+    let has_own_input = process.parents.is_empty() && !process.input.is_empty();
+    Ok(Run {
+        job: specs::job(process.spec.clone())?,
+        initiator: process.initiatorid.parse().unwrap_or_default(),
+        initiator_name: name("initiatorname", &process.initiatorname)?,
+        state,
+        times: times([&process.submissiontime, &process.starttime, &process.endtime]),
+        executor: name("executorname", executorname)?,
+        retries: u32::try_from(process.retries).unwrap_or_default(),
+        input: if has_own_input { kept(&process.input).0 } else { String::new() },
+        outcome,
+        attributes: attributes.map(attribute).collect::<Result<_, Refused>>()?,
+    })
+}
+
+fn workflow(graph: &objects::ProcessGraph, members: &[wire::Run]) -> Result<Thing, Refused> {
+    let places: HashMap<&String, u32> =
+        members.iter().map(|member| &member.process.processid).zip(0..).collect();
+    let member = |member: &wire::Run| {
+        let mut run = run(member)?;
+        // A parent that is gone had succeeded: no others go for their age.
+        run.job.parents = specs::each_once(
+            member.process.parents.iter().filter_map(|id| places.get(id).copied()).collect(),
+        );
+        Ok((known_by(&member.process.processid), run))
+    };
+    Ok(Thing::Graph {
+        by: GraphBody {
+            initiator: graph.initiatorid.parse().unwrap_or_default(),
+            initiator_name: name("initiatorname", &graph.initiatorname)?,
+        },
+        times: times([&graph.submissiontime, &graph.starttime, &graph.endtime]),
+        members: members.iter().map(member).collect::<Result<_, Refused>>()?,
+    })
 }

@@ -1,13 +1,14 @@
 //! Members: who they are, and changing them.
 
-use quorate_wire::etcdserverpb as pb;
-use quorate_wire::etcdserverpb::cluster_client::ClusterClient;
-pub use quorate_wire::etcdserverpb::{MemberAddResponse, MemberListResponse};
+use quorate_etcd3_wire::etcdserverpb as pb;
+use quorate_etcd3_wire::etcdserverpb::cluster_client::ClusterClient;
 
 use crate::Client;
 use crate::call::Plan;
 use crate::error::Error;
 use crate::kv::ResponseHeader;
+
+pub use quorate_etcd3_wire::etcdserverpb::{MemberAddResponse, MemberListResponse};
 
 /// The members after a change.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -6,8 +6,8 @@
 use std::sync::{Mutex, PoisonError};
 
 use http::{HeaderMap, HeaderValue};
-use quorate_wire::etcdserverpb as pb;
-use quorate_wire::etcdserverpb::auth_client::AuthClient;
+use quorate_etcd3_wire::etcdserverpb as pb;
+use quorate_etcd3_wire::etcdserverpb::auth_client::AuthClient;
 
 use crate::connection::Connection;
 use crate::error::{Error, ErrorKind};

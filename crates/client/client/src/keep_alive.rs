@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use quorate_wire::etcdserverpb::lease_client::LeaseClient;
-use quorate_wire::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use quorate_etcd3_wire::etcdserverpb::lease_client::LeaseClient;
+use quorate_etcd3_wire::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};

@@ -1,19 +1,19 @@
 //! Reading and writing keys.
 
 use bytes::Bytes;
-use quorate_wire::etcdserverpb as pb;
-use quorate_wire::etcdserverpb::kv_client::KvClient;
-use quorate_wire::etcdserverpb::range_request::{SortOrder, SortTarget};
-
-pub use quorate_wire::etcdserverpb::{
-    CompactionResponse, DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader,
-};
-pub use quorate_wire::mvccpb::KeyValue;
+use quorate_etcd3_wire::etcdserverpb as pb;
+use quorate_etcd3_wire::etcdserverpb::kv_client::KvClient;
+use quorate_etcd3_wire::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use crate::Client;
 use crate::call::Plan;
 use crate::error::Error;
 use crate::keys::Keys;
+
+pub use quorate_etcd3_wire::etcdserverpb::{
+    CompactionResponse, DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader,
+};
+pub use quorate_etcd3_wire::mvccpb::KeyValue;
 
 /// The largest message that is taken from a server: what a length in gRPC's own clients can be.
 pub(crate) const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;

@@ -1,16 +1,17 @@
 //! Leases: granting, revoking, looking at them. Keeping them alive is in `keep_alive`.
 
 use bytes::Bytes;
-use quorate_wire::etcdserverpb as pb;
-use quorate_wire::etcdserverpb::lease_client::LeaseClient;
-pub use quorate_wire::etcdserverpb::{
-    LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse,
-    LeaseTimeToLiveResponse,
-};
+use quorate_etcd3_wire::etcdserverpb as pb;
+use quorate_etcd3_wire::etcdserverpb::lease_client::LeaseClient;
 
 use crate::Client;
 use crate::call::Plan;
 use crate::error::Error;
+
+pub use quorate_etcd3_wire::etcdserverpb::{
+    LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse,
+    LeaseTimeToLiveResponse,
+};
 
 /// How long a lease has left.
 #[derive(Clone, Debug, PartialEq, Eq)]

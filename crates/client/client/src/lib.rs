@@ -63,6 +63,9 @@ use std::sync::Arc;
 
 use tokio::io::DuplexStream;
 
+use endpoint::{Address, Dial, Endpoint};
+use pool::{Pool, Settings};
+
 pub use builder::ClientBuilder;
 pub use channel::Channel;
 pub use cluster::{MemberAddResponse, MemberListResponse, MemberUpdated};
@@ -82,7 +85,7 @@ pub use lock::{Lock, LockLost};
 pub use maintenance::{
     Alarm, AlarmMember, AlarmResponse, DowngradeInfo, HashKvResponse, Snapshot, StatusResponse,
 };
-pub use quorate_wire::etcdserverpb::Member;
+pub use quorate_etcd3_wire::etcdserverpb::Member;
 pub use tls::ClientTls;
 pub use txn::{Compare, Is, Op, OpResponse, Txn, TxnResponse};
 pub use users::{
@@ -90,9 +93,6 @@ pub use users::{
     RoleGetResponse,
 };
 pub use watch::{Event, EventKind, Watch, WatchOptions, WatchResponse};
-
-use endpoint::{Address, Dial, Endpoint};
-use pool::{Pool, Settings};
 
 /// A handle on a cluster. Clones share connections and endpoints.
 #[derive(Clone, Debug)]

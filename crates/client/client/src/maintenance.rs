@@ -3,16 +3,17 @@
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_wire::etcdserverpb as pb;
-use quorate_wire::etcdserverpb::alarm_request::AlarmAction;
-use quorate_wire::etcdserverpb::maintenance_client::MaintenanceClient;
-pub use quorate_wire::etcdserverpb::{
-    AlarmMember, AlarmResponse, DowngradeInfo, HashKvResponse, StatusResponse,
-};
+use quorate_etcd3_wire::etcdserverpb as pb;
+use quorate_etcd3_wire::etcdserverpb::alarm_request::AlarmAction;
+use quorate_etcd3_wire::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use crate::Client;
 use crate::call::Plan;
 use crate::error::{Error, ErrorKind};
+
+pub use quorate_etcd3_wire::etcdserverpb::{
+    AlarmMember, AlarmResponse, DowngradeInfo, HashKvResponse, StatusResponse,
+};
 
 /// Kinds of alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,11 +1,11 @@
 //! Transactions: comparisons, and what is done if all hold or if one does not.
 
 use bytes::Bytes;
-use quorate_wire::etcdserverpb as pb;
-use quorate_wire::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use quorate_wire::etcdserverpb::kv_client::KvClient;
-use quorate_wire::etcdserverpb::request_op::Request;
-use quorate_wire::etcdserverpb::response_op::Response;
+use quorate_etcd3_wire::etcdserverpb as pb;
+use quorate_etcd3_wire::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_etcd3_wire::etcdserverpb::kv_client::KvClient;
+use quorate_etcd3_wire::etcdserverpb::request_op::Request;
+use quorate_etcd3_wire::etcdserverpb::response_op::Response;
 
 use crate::Client;
 use crate::call::Plan;

@@ -1,16 +1,17 @@
 //! Users, roles, and whether the cluster asks its clients who they are.
 
 use bytes::Bytes;
-use quorate_wire::authpb::{self, permission::Type};
-use quorate_wire::etcdserverpb as pb;
-use quorate_wire::etcdserverpb::auth_client::AuthClient;
-pub use quorate_wire::etcdserverpb::{
-    AuthRoleListResponse, AuthStatusResponse, AuthUserGetResponse, AuthUserListResponse,
-};
+use quorate_etcd3_wire::authpb::permission::Type;
+use quorate_etcd3_wire::etcdserverpb::auth_client::AuthClient;
+use quorate_etcd3_wire::{authpb, etcdserverpb as pb};
 
 use crate::call::Plan;
 use crate::error::Error;
 use crate::{Client, Keys, ResponseHeader};
+
+pub use quorate_etcd3_wire::etcdserverpb::{
+    AuthRoleListResponse, AuthStatusResponse, AuthUserGetResponse, AuthUserListResponse,
+};
 
 /// What a permission allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

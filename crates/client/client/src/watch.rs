@@ -8,11 +8,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use quorate_wire::etcdserverpb as pb;
-use quorate_wire::etcdserverpb::watch_client::WatchClient;
-use quorate_wire::etcdserverpb::watch_create_request::FilterType;
-use quorate_wire::etcdserverpb::watch_request::RequestUnion;
-use quorate_wire::mvccpb;
+use quorate_etcd3_wire::etcdserverpb::watch_client::WatchClient;
+use quorate_etcd3_wire::etcdserverpb::watch_create_request::FilterType;
+use quorate_etcd3_wire::etcdserverpb::watch_request::RequestUnion;
+use quorate_etcd3_wire::{etcdserverpb as pb, mvccpb};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_stream::Stream;

@@ -1,6 +1,6 @@
 //! Ports for etcd 0.4's clients on a member that serves others on its own.
 
-use quorate_faces::etcd2::{Config, Dialect, Etcd2};
+use quorate_api_etcd2::{Config, Dialect, Etcd2};
 
 use crate::ports::FacePort;
 

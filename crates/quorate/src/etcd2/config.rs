@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_faces::etcd2::peer::ClusterSettings;
+use quorate_api_etcd2::peer::ClusterSettings;
 use quorate_models::tree::HISTORY_EVENTS_MAX;
 use quorate_replica::joining::Admits;
 use quorate_tls::Settings as TlsSettings;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorate_faces::etcd2::peer::percent_encoded;
+use quorate_api_etcd2::peer::percent_encoded;
 use quorate_tls::{Connector, TlsError};
 use serde_json::Value;
 

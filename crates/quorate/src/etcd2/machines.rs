@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_faces::etcd2::peer::{self, Registry};
+use quorate_api_etcd2::peer::{self, Registry};
 use quorate_member::Handle;
 use quorate_replica::{Member, MembershipRequest};
 use quorate_tls::Connector;

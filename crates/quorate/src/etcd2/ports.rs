@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_faces::etcd2::{self, Dialect, Etcd2, peer};
-use quorate_faces::listener::{Faces, Handed};
+use quorate_api_etcd2::{self as etcd2, Dialect, Etcd2, peer};
 use quorate_member::{Handle, HttpConnection, PeerHttp, Running};
+use quorate_net::listener::{Faces, Handed};
 
 use super::config::Plan;
 use super::machines::{self, Machine};

@@ -3,8 +3,8 @@
 use std::net::TcpListener;
 use std::path::Path;
 
-use quorate_faces::listener::ListenError;
 use quorate_member::{JoinConfig, Place};
+use quorate_net::listener::ListenError;
 
 use super::config::{Config, ConfigError, Plan};
 use super::discovery::{Discovery, DiscoveryError, Found};

@@ -1,4 +1,4 @@
-//! How a node without data finds the others, by the addresses that it was given. See [`quorate_faces::eventstore::founding`] for
+//! How a node without data finds the others, by the addresses that it was given. See [`quorate_api_eventstore::founding`] for
 //! what they agree on.
 
 use std::collections::BTreeSet;
@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_faces::eventstore::founding::{Known, Next, NotFound, PATH, Waiting};
-use quorate_faces::listener::{self, Faces, ListenError};
+use quorate_api_eventstore::founding::{Known, Next, NotFound, PATH, Waiting};
+use quorate_net::listener::{self, Faces, ListenError};
 use quorate_tls::{Connector, TlsError};
 
 use super::{Settings, pledge};

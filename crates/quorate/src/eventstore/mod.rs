@@ -24,12 +24,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_faces::backup::{self, Backups};
-use quorate_faces::eventstore as face;
-use quorate_faces::eventstore::EventStore;
-use quorate_faces::listener::{ByOwnNames, Face, Faces, ListenPort, Spoken};
+use quorate_admin::backup::{self, Backups};
+use quorate_api_eventstore::{self as face, EventStore};
 use quorate_member::{InitialState, JoinConfig, Running};
 use quorate_models::staged::COMMAND_BYTES_MAX;
+use quorate_net::listener::{ByOwnNames, Face, Faces, ListenPort, Spoken};
 use quorate_replica::joining::Admits;
 use quorate_tls::TlsError;
 use tokio::sync::Notify;
@@ -43,7 +42,7 @@ use crate::traces::Exporter;
 use crate::url::Url;
 
 pub use gossip::{GossipError, Seeds};
-pub use quorate_faces::eventstore::{FirstAccounts, Node, Projections, VERSION, is_imported};
+pub use quorate_api_eventstore::{FirstAccounts, Node, Projections, VERSION, is_imported};
 
 /// Learners that a cluster may have: nodes that join at the same time are learners all.
 const LEARNERS_MAX: usize = 16;

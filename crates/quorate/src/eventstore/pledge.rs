@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
 
-use quorate_faces::eventstore::founding::Pledge;
+use quorate_api_eventstore::founding::Pledge;
 
 use super::GossipError;
 

@@ -5,7 +5,7 @@ use std::iter::Peekable;
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_faces::etcd3::user_records;
+use quorate_api_etcd3::user_records;
 use quorate_ids::Revision;
 use quorate_migrate::etcd3::{Access, Change, Keys};
 use quorate_models::ModelId;

@@ -2,6 +2,7 @@
 
 mod discovery;
 mod eventstore;
+mod full_disk;
 mod in_process;
 mod joined;
 mod payment_channels;

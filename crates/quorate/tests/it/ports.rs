@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::faces::listener::{Answering, Body, Face, RequestBody, Stopping, ThreadFace};
+use quorate::api::{Answering, Body, Face, RequestBody, Stopping, ThreadFace};
 use quorate::{Admits, Client, ClientLimits, Config, FacePort, Server, TlsSettings, WebRules};
 
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -11,7 +11,7 @@ use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message as _;
 use quorate::{Config, Server, TraceSettings};
-use quorate_wire::otlp::{ExportTraceServiceRequest, ResourceSpans, any_value};
+use quorate_otlp::{ExportTraceServiceRequest, ResourceSpans, any_value};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 

@@ -2,12 +2,14 @@
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_faces::etcd2::{self, Dialect};
-use quorate_faces::etcd3::{Config, gateway::Gateway, requests};
-use quorate_faces::grpc;
-use quorate_faces::{balsa, etcd2::fuzzing as etcd2_fuzzing, listener::fuzzing as http2_fuzzing};
+use quorate_api_balsa as balsa;
+use quorate_api_etcd2::{self as etcd2, Dialect, fuzzing as etcd2_fuzzing};
+use quorate_api_etcd3::gateway::Gateway;
+use quorate_api_etcd3::{Config, requests};
+use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_models::keys;
-use quorate_wire::etcdserverpb as pb;
+use quorate_net::grpc;
+use quorate_net::listener::fuzzing as http2_fuzzing;
 
 use crate::Outcome;
 

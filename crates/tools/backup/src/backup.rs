@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, anyhow, bail};
 use clap::Parser;
 use http_body_util::{BodyExt as _, Limited};
-use quorate::faces::backup::PATH;
+use quorate_admin::backup::PATH;
 use quorate_command::remote::{self, Remote};
 use quorate_command::{command_line, print, process};
 

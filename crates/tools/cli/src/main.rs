@@ -59,7 +59,7 @@ fn main() -> ExitCode {
         Err(bad) => return misused(&format!("the argument {bad:?} is not valid UTF-8")),
     };
     if arguments == [quorate::eventstore::Projections::ARGUMENT] {
-        return quorate_script::serve();
+        return quorate_projection_runtime::serve();
     }
     // Called by another program's name, as a link or a copy.
     match program.as_deref().map(Path::new).and_then(Path::file_name).and_then(OsStr::to_str) {

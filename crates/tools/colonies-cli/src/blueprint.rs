@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use quorate_colonies::{Key, objects};
 use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, read_json};
+use quorate_colonies_wire::{Key, objects};
 use serde_json::{Value, json};
 use tracing::info;
 
@@ -284,7 +284,12 @@ impl<'a> Look<'a> {
             since = logs.last().map_or(since, |log| log.timestamp);
             latest = false;
             let line = |log: &objects::Log| {
-                format!("{} {}: {}", quorate_colonies::time(log.timestamp), log.executorname, log.message)
+                format!(
+                    "{} {}: {}",
+                    quorate_colonies_wire::time(log.timestamp),
+                    log.executorname,
+                    log.message
+                )
             };
             self.session.logs(&logs[surplus..], line)?;
             if !follow {

@@ -3,8 +3,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
-use quorate_colonies::objects::MsgEntry;
 use quorate_colonies_client::session::{At, Session, Signer, Ways};
+use quorate_colonies_wire::objects::MsgEntry;
 use serde_json::json;
 
 /// Channels of processes, for who submitted one and who runs it.

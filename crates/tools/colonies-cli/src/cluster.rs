@@ -2,9 +2,9 @@
 
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
-use quorate_colonies::objects::{Cluster as Seen, Node};
 use quorate_colonies_client::client::{Address, PROBE_TIMEOUT};
 use quorate_colonies_client::session::{At, Session, Signer, Ways};
+use quorate_colonies_wire::objects::{Cluster as Seen, Node};
 use serde::Serialize;
 use serde_json::json;
 use tracing::info;

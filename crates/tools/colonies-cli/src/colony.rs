@@ -1,8 +1,8 @@
 //! Colonies, and their users and locations.
 
 use clap::{Args, Subcommand};
-use quorate_colonies::objects;
 use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, variable};
+use quorate_colonies_wire::objects;
 use serde_json::{Value, json};
 use tracing::info;
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
-use quorate_colonies::objects::{self, FunctionSpec};
-use quorate_colonies::{Key, folded};
 use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, read_json, variable};
+use quorate_colonies_wire::objects::{self, FunctionSpec};
+use quorate_colonies_wire::{Key, folded};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use tracing::info;

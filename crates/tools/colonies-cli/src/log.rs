@@ -1,8 +1,8 @@
 //! `colonies log`: what executors write down.
 
 use clap::{Args, Subcommand};
-use quorate_colonies::objects;
 use quorate_colonies_client::session::{At, Session, Signer, Ways, colony};
+use quorate_colonies_wire::objects;
 use serde_json::{Value, json};
 
 use super::process::{LOGS_MAX, LOOK_AGAIN, One, follow};
@@ -131,6 +131,6 @@ async fn ask(session: &Session, kind: &str, mut message: Value) -> anyhow::Resul
 
 fn show(session: &Session, logs: &[objects::Log]) -> anyhow::Result<()> {
     session.rows(logs, &["TIME", "EXECUTOR", "MESSAGE"], |log| {
-        vec![quorate_colonies::time(log.timestamp), log.executorname.clone(), log.message.clone()]
+        vec![quorate_colonies_wire::time(log.timestamp), log.executorname.clone(), log.message.clone()]
     })
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use quorate_colonies::Key;
-use quorate_colonies::objects::{self, state};
 use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, state_text};
+use quorate_colonies_wire::Key;
+use quorate_colonies_wire::objects::{self, state};
 use serde_json::{Value, json};
 use tracing::info;
 

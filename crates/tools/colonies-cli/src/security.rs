@@ -1,8 +1,8 @@
 //! Keys, and what commands take from the environment.
 
 use clap::{Args, Subcommand};
-use quorate_colonies::{Key, KeyError};
 use quorate_colonies_client::session::{Ways, either, variable};
+use quorate_colonies_wire::{Key, KeyError};
 use quorate_command::table::Table;
 use serde_json::json;
 use tracing::info;

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand, ValueEnum};
 use quorate::colonies as facade;
-use quorate_colonies::objects::{ServerInfo, Statistics};
 use quorate_colonies_client::session::{At, Session, Signer, Ways, switch, variable};
 use quorate_colonies_postgres::{Database, history};
+use quorate_colonies_wire::objects::{ServerInfo, Statistics};
 use quorate_command::memory;
 use quorate_command::process::{self, StopSignals};
 use quorate_settings::colonies as settings;

@@ -6,8 +6,8 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
-use quorate_colonies::Key;
 use quorate_colonies_client::client::{Address, Client};
+use quorate_colonies_wire::Key;
 use serde_json::json;
 
 use super::security::id_of;

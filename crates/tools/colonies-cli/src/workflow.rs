@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use quorate_colonies::folded;
-use quorate_colonies::objects::{self, WorkflowSpec, state};
 use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, read_json, state_text};
+use quorate_colonies_wire::folded;
+use quorate_colonies_wire::objects::{self, WorkflowSpec, state};
 use serde_json::{Value, json};
 use tracing::info;
 
@@ -175,7 +175,7 @@ impl Workflow {
 
 async fn get(
     session: &Session,
-    key: &quorate_colonies::Key,
+    key: &quorate_colonies_wire::Key,
     id: &str,
 ) -> anyhow::Result<objects::ProcessGraph> {
     session.ask("getprocessgraphmsg", key, json!({ "processgraphid": id })).await

@@ -12,7 +12,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, header};
 use quorate::client::ClientTls;
-use quorate_colonies::Key;
+use quorate_colonies_wire::Key;
 use quorate_command::http::send;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;

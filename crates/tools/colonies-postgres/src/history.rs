@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
 use quorate::colonies::{History, Mark, Page};
-use quorate_colonies::time;
+use quorate_colonies_wire::time;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio_postgres::{Client, Transaction};

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use quorate_colonies::Key;
-use quorate_colonies::import::{Progress, RECORDS_MAX, Record};
 use quorate_colonies_client::client::Refused;
 use quorate_colonies_client::session::{At, Session, Signer, Ways};
+use quorate_colonies_wire::Key;
+use quorate_colonies_wire::import::{Progress, RECORDS_MAX, Record};
 use quorate_command::{print, process};
 use serde_json::{Value, json};
 use tokio_postgres::{IsolationLevel, Transaction};
@@ -112,7 +112,7 @@ async fn survey(reading: &Transaction<'_>) -> anyhow::Result<(String, Vec<(&'sta
             counts.push((part, count.unsigned_abs()));
         }
     }
-    Ok((hex::encode(quorate_colonies::hash(sums.as_bytes())), counts))
+    Ok((hex::encode(quorate_colonies_wire::hash(sums.as_bytes())), counts))
 }
 
 struct Import {

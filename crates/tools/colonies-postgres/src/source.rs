@@ -2,7 +2,7 @@
 //!
 //! Invariants: the sequence is the same for as long as the database is; a record comes after all that it refers to.
 
-use quorate_colonies::objects::attribute_type;
+use quorate_colonies_wire::objects::attribute_type;
 use serde_json::{Value, json};
 
 use super::tables::{self, ATTRIBUTES, PROCESSES, Table, unscoped};
@@ -19,7 +19,7 @@ const RUNS: &str = "SELECT p.*, e.executor, a.attributes FROM prod_processes p \
 pub struct Part {
     /// What people call them.
     pub name: &'static str,
-    /// The variant of [`quorate_colonies::import::Record`].
+    /// The variant of [`quorate_colonies_wire::import::Record`].
     tag: &'static str,
     pub table: Table,
     /// Rows that are equal by these columns are equal in all.

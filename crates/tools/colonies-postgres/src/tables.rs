@@ -2,11 +2,10 @@
 //!
 //! Invariant: whatever a client has put into an object, the database takes the row that is made of it.
 
-use anyhow::Context as _;
-use quorate_colonies::{cpu_millis, cpu_text, memory_bytes, memory_text};
-use serde_json::{Value, json};
-
 use Kind::{Bigint, Boolean, Bytes, Cpu, Float, Integer, Json, Scoped, Text, Texts, Time};
+use anyhow::Context as _;
+use quorate_colonies_wire::{cpu_millis, cpu_text, memory_bytes, memory_text};
+use serde_json::{Value, json};
 
 /// Longer texts are cut: a statement has at most 1 GiB.
 const TEXT_BYTES_MAX: usize = 64 << 20;

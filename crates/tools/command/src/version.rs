@@ -1,7 +1,7 @@
 //! What `quorate version` and `quorate server --version` print.
 
 /// The etcd version whose interface is served; tools parse the line that carries it.
-pub use quorate::faces::etcd3::ETCD_VERSION;
+pub use quorate_api_etcd3::ETCD_VERSION;
 
 /// Four lines in etcd's form, then our own.
 #[must_use]

@@ -15,12 +15,13 @@ use quorate_bolt::etcd::{
 };
 use quorate_bolt::read::{Database, FileSource, Walk};
 use quorate_bolt::snapshot;
-use quorate_wire::authpb;
-use quorate_wire::etcdserverpb::{CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest};
-use quorate_wire::mvccpb::KeyValue;
+use quorate_etcd3_wire::authpb;
+use quorate_etcd3_wire::etcdserverpb::{CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest};
+use quorate_etcd3_wire::mvccpb::KeyValue;
 
 use crate::error::{Error, Fault};
 use crate::etcd2::{in_use, wal};
+
 pub use members::{Member, Owner, has_log, last_revision};
 
 /// One change of one key.

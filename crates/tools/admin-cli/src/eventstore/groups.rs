@@ -4,15 +4,19 @@ use anyhow::bail;
 use quorate::client::Channel;
 use quorate::eventstore::is_imported;
 use quorate_command::remote::Remote;
-use quorate_wire::eventstore::persistent_subscriptions::group_options::stream_options::RevisionOption;
-use quorate_wire::eventstore::persistent_subscriptions::group_options::{StreamOption, StreamOptions};
-use quorate_wire::eventstore::persistent_subscriptions::list_req::options::ListOption;
-use quorate_wire::eventstore::persistent_subscriptions::persistent_subscriptions_client::PersistentSubscriptionsClient as Client;
-use quorate_wire::eventstore::persistent_subscriptions::settings::{CheckpointAfter, MessageTimeout};
-use quorate_wire::eventstore::persistent_subscriptions::{
+use quorate_eventstore_wire::eventstore::persistent_subscriptions::group_options::stream_options::RevisionOption;
+use quorate_eventstore_wire::eventstore::persistent_subscriptions::group_options::{
+    StreamOption, StreamOptions,
+};
+use quorate_eventstore_wire::eventstore::persistent_subscriptions::list_req::options::ListOption;
+use quorate_eventstore_wire::eventstore::persistent_subscriptions::persistent_subscriptions_client::PersistentSubscriptionsClient as Client;
+use quorate_eventstore_wire::eventstore::persistent_subscriptions::settings::{
+    CheckpointAfter, MessageTimeout,
+};
+use quorate_eventstore_wire::eventstore::persistent_subscriptions::{
     CreateReq, GroupOptions, ListReq, Settings, SubscriptionInfo, list_req,
 };
-use quorate_wire::eventstore::{Empty, StreamIdentifier};
+use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier};
 use tonic::Code;
 
 use super::migrate::Failed;

@@ -12,16 +12,16 @@ use quorate::client::Channel;
 use quorate::eventstore::is_imported;
 use quorate_command::remote::{self, Remote};
 use quorate_command::{print, process};
-use quorate_wire::eventstore::Empty;
-use quorate_wire::eventstore::quorate::imports_client::ImportsClient;
-use quorate_wire::eventstore::quorate::{Bookmark, ImportReq};
-use quorate_wire::eventstore::streams::read_req::options::all_options::AllOption;
-use quorate_wire::eventstore::streams::read_req::options::{
+use quorate_eventstore_wire::eventstore::Empty;
+use quorate_eventstore_wire::eventstore::quorate::imports_client::ImportsClient;
+use quorate_eventstore_wire::eventstore::quorate::{Bookmark, ImportReq};
+use quorate_eventstore_wire::eventstore::streams::read_req::options::all_options::AllOption;
+use quorate_eventstore_wire::eventstore::streams::read_req::options::{
     AllOptions, CountOption, FilterOption, Position, ReadDirection, StreamOption, UuidOption, uuid_option,
 };
-use quorate_wire::eventstore::streams::read_resp::read_event::RecordedEvent;
-use quorate_wire::eventstore::streams::streams_client::StreamsClient;
-use quorate_wire::eventstore::streams::{ReadReq, ReadResp, read_req, read_resp};
+use quorate_eventstore_wire::eventstore::streams::read_resp::read_event::RecordedEvent;
+use quorate_eventstore_wire::eventstore::streams::streams_client::StreamsClient;
+use quorate_eventstore_wire::eventstore::streams::{ReadReq, ReadResp, read_req, read_resp};
 use tonic::{Code, Streaming};
 
 /// A request is sent once it has so many events, or bytes, or has gathered for so long.

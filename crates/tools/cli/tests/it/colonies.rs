@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quorate_colonies::Key;
+use quorate_colonies_wire::Key;
 use quorate_interop::{Ca, Process, WAIT_MAX, free_ports, wait_until};
 use serde_json::{Value, json};
 

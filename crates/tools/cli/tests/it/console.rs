@@ -88,7 +88,7 @@ fn server(scheme: &str, more: &str) -> String {
 fn other_sites_get_nothing_and_users_what_they_may() {
     let (_guard, folder) = scratch();
     let console = Console::start(&folder, &server("http", "--enable-grpc-gateway=false"), "");
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../api/faces/src/console/page");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../api/console/src/page");
     for below in ["", "vendor/"] {
         for file in
             std::fs::read_dir(page.join(below)).expect("there").flatten().filter(|file| file.path().is_file())

@@ -9,9 +9,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use quorate_colonies::Key;
-use quorate_colonies::objects::{self, FileData, Reference};
 use quorate_colonies_client::session::Session;
+use quorate_colonies_wire::Key;
+use quorate_colonies_wire::objects::{self, FileData, Reference};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -60,7 +60,7 @@ impl Files {
             checksum: hex::encode(from.1.finalize()),
             checksumalg: "SHA256".to_owned(),
             reference: Reference { protocol: "s3".to_owned(), s3object: store.reference(object) },
-            added: quorate_colonies::ZERO_TIME.to_owned(),
+            added: quorate_colonies_wire::ZERO_TIME.to_owned(),
             ..objects::File::default()
         };
         self.session.tell("addfilemsg", &self.key, json!({ "file": file })).await

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
-use quorate_colonies::objects::FileData;
 use quorate_colonies_client::session::read_json;
+use quorate_colonies_wire::objects::FileData;
 use serde::Serialize;
 use serde_json::json;
 use tracing::info;

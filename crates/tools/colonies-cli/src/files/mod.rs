@@ -8,8 +8,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
-use quorate_colonies::objects;
 use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, variable};
+use quorate_colonies_wire::objects;
 use serde_json::json;
 use tracing::info;
 

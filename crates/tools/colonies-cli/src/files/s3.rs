@@ -8,9 +8,9 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, Uri, header};
 use quorate::client::ClientTls;
-use quorate_colonies::objects::S3Object;
 use quorate_colonies_client::client::{Address, request};
 use quorate_colonies_client::session::{switch, trusting, variable};
+use quorate_colonies_wire::objects::S3Object;
 use rusty_s3::actions::CreateMultipartUpload;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 

@@ -1,0 +1,16 @@
+//! Registration of Prometheus metrics.
+
+use prometheus::Registry;
+
+/// Registers a metric and returns it.
+///
+/// # Panics
+/// Panics if the name or labels are invalid, or if the registry already has the name.
+pub fn add<M: prometheus::core::Collector + Clone + 'static>(
+    registry: &Registry,
+    metric: prometheus::Result<M>,
+) -> M {
+    let metric = metric.expect("a metric's name and labels are constants that are valid");
+    registry.register(Box::new(metric.clone())).expect("a registry of our own holds each name once");
+    metric
+}

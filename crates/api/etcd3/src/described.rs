@@ -1,0 +1,132 @@
+//! What a request asks for, in few words: for lines about slow ones, and for traces. The names are those of etcd's spans.
+
+use std::fmt;
+
+use bytes::Bytes;
+use prost::Message;
+use quorate_etcd3_wire::etcdserverpb as pb;
+use quorate_etcd3_wire::etcdserverpb::request_op::Request;
+use quorate_net::traces::Value;
+
+use super::methods::Method;
+
+/// Of a key so much is told.
+const KEY_CHARS_MAX: usize = 256;
+
+/// A request's name, and what is to be said of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Described {
+    pub name: &'static str,
+    pub attributes: Vec<(&'static str, Value)>,
+}
+
+impl fmt::Display for Described {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(self.name)?;
+        for (name, value) in &self.attributes {
+            match value {
+                Value::Text(text) => write!(out, " {name}={text:?}")?,
+                Value::Number(number) => write!(out, " {name}={number}")?,
+                Value::Flag(flag) => write!(out, " {name}={flag}")?,
+            }
+        }
+        Ok(())
+    }
+}
+
+fn key(bytes: &[u8]) -> Value {
+    Value::Text(String::from_utf8_lossy(bytes).chars().take(KEY_CHARS_MAX).collect())
+}
+
+fn count<T>(items: &[T]) -> Value {
+    Value::Number(i64::try_from(items.len()).unwrap_or(i64::MAX))
+}
+
+/// `None`: a request of which nothing is told, or that makes no sense.
+pub fn describe(method: Method, message: &Bytes) -> Option<Described> {
+    fn decoded<M: Message + Default>(message: &Bytes) -> Option<M> {
+        M::decode(message.clone()).ok()
+    }
+    let (name, attributes) = match method {
+        Method::Range => {
+            let range: pb::RangeRequest = decoded(message)?;
+            let attributes = vec![
+                ("range_begin", key(&range.key)),
+                ("range_end", key(&range.range_end)),
+                ("rev", Value::Number(range.revision)),
+                ("limit", Value::Number(range.limit)),
+                ("count_only", Value::Flag(range.count_only)),
+                ("keys_only", Value::Flag(range.keys_only)),
+            ];
+            ("range", attributes)
+        }
+        Method::Put => ("put", vec![("key", key(&decoded::<pb::PutRequest>(message)?.key))]),
+        Method::DeleteRange => {
+            let range: pb::DeleteRangeRequest = decoded(message)?;
+            ("delete_range", vec![("range_begin", key(&range.key)), ("range_end", key(&range.range_end))])
+        }
+        Method::Txn => ("txn", txn(&decoded(message)?)),
+        Method::Compact => {
+            let compaction: pb::CompactionRequest = decoded(message)?;
+            let (physical, revision) = (Value::Flag(compaction.physical), Value::Number(compaction.revision));
+            ("compact", vec![("is_physical", physical), ("rev", revision)])
+        }
+        Method::LeaseGrant => {
+            let lease: pb::LeaseGrantRequest = decoded(message)?;
+            ("lease_grant", vec![("id", Value::Number(lease.id)), ("ttl", Value::Number(lease.ttl))])
+        }
+        Method::LeaseRevoke => {
+            let lease: pb::LeaseRevokeRequest = decoded(message)?;
+            ("lease_revoke", vec![("id", Value::Number(lease.id))])
+        }
+        _ => return None,
+    };
+    Some(Described { name, attributes })
+}
+
+fn txn(txn: &pb::TxnRequest) -> Vec<(&'static str, Value)> {
+    let first = txn.success.first().and_then(|op| op.request.as_ref());
+    let (kind, of, lease) = match first {
+        None => ("", &[][..], 0),
+        Some(Request::RequestRange(range)) => ("range", &range.key[..], 0),
+        Some(Request::RequestPut(put)) => ("put", &put.key[..], put.lease),
+        Some(Request::RequestDeleteRange(range)) => ("delete_range", &range.key[..], 0),
+        Some(Request::RequestTxn(_)) => ("txn", &[][..], 0),
+    };
+    let ops = || txn.success.iter().chain(&txn.failure);
+    let reads = ops().all(|op| matches!(op.request, Some(Request::RequestRange(_))));
+    vec![
+        ("compare_first_key", key(txn.compare.first().map_or(&[][..], |compare| &compare.key[..]))),
+        ("success_first_key", key(of)),
+        ("success_first_type", Value::Text(kind.to_owned())),
+        ("success_first_lease", Value::Number(lease)),
+        ("compare_len", count(&txn.compare)),
+        ("success_len", count(&txn.success)),
+        ("failure_len", count(&txn.failure)),
+        ("read_only", Value::Flag(reads)),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_told_by_what_they_are_about() {
+        let range = pb::RangeRequest { key: "a".into(), limit: 5, ..Default::default() };
+        let told = describe(Method::Range, &range.encode_to_vec().into()).expect("told").to_string();
+        assert_eq!(
+            told,
+            "range range_begin=\"a\" range_end=\"\" rev=0 limit=5 count_only=false keys_only=false"
+        );
+        let put =
+            pb::PutRequest { key: vec![b'k'; 1000].into(), value: "secret".into(), ..Default::default() };
+        let op = |request| pb::RequestOp { request: Some(request) };
+        let txn = pb::TxnRequest { success: vec![op(Request::RequestPut(put))], ..Default::default() };
+        let told = describe(Method::Txn, &txn.encode_to_vec().into()).expect("told").to_string();
+        assert!(told.contains("success_first_type=\"put\"") && told.ends_with("read_only=false"), "{told}");
+        assert!(told.len() < 500 && !told.contains("secret"), "{told}");
+        assert_eq!(describe(Method::Authenticate, &Bytes::new()), None, "passwords are not told");
+        assert_eq!(describe(Method::Put, &Bytes::from_static(&[255])), None);
+    }
+}

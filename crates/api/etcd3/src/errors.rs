@@ -1,0 +1,225 @@
+//! What clients are told when something fails: gRPC codes and etcd's own texts, by which clients tell failures apart.
+
+use std::ops::Deref;
+
+use quorate_models::keys::KeysError;
+use quorate_net::grpc;
+use quorate_net::listener::NoRoom;
+use quorate_replica::{MembershipRefusal, RequestError};
+
+pub use quorate_net::grpc::Code;
+
+/// How a call ended, other than well. It is etcd's own, because other protocols on gRPC say the same failures in other words.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Status(grpc::Status);
+
+impl Status {
+    #[must_use]
+    pub const fn new(code: Code, message: &'static str) -> Self {
+        Self(grpc::Status::new(code, message))
+    }
+
+    #[must_use]
+    pub fn with(code: Code, message: String) -> Self {
+        Self(grpc::Status::with(code, message))
+    }
+}
+
+impl Deref for Status {
+    type Target = grpc::Status;
+
+    fn deref(&self) -> &grpc::Status {
+        &self.0
+    }
+}
+
+impl From<grpc::Status> for Status {
+    fn from(status: grpc::Status) -> Self {
+        Self(status)
+    }
+}
+
+macro_rules! statuses {
+    ($($name:ident = $code:ident $message:literal;)*) => {
+        $(pub const $name: Status = Status::new(Code::$code, $message);)*
+    };
+}
+
+statuses! {
+    MEMBERS_OF_V2 = PermissionDenied "etcdserver: permission denied: the v2 API asks its clients who they are; its root changes the members, at /v2/members";
+    EMPTY_KEY = InvalidArgument "etcdserver: key is not provided";
+    KEY_NOT_FOUND = InvalidArgument "etcdserver: key not found";
+    VALUE_PROVIDED = InvalidArgument "etcdserver: value is provided";
+    LEASE_PROVIDED = InvalidArgument "etcdserver: lease is provided";
+    TOO_MANY_OPS = InvalidArgument "etcdserver: too many operations in txn request";
+    DUPLICATE_KEY = InvalidArgument "etcdserver: duplicate key given in txn request";
+    INVALID_CLIENT_API_VERSION = InvalidArgument "etcdserver: invalid client api version";
+    INVALID_SORT_OPTION = InvalidArgument "etcdserver: invalid sort option";
+    BAD_MEMBER_URLS = InvalidArgument "etcdserver: given member URLs are invalid";
+    REQUEST_TOO_LARGE = InvalidArgument "etcdserver: request is too large";
+    USER_EMPTY = InvalidArgument "etcdserver: user name is empty";
+    ROLE_EMPTY = InvalidArgument "etcdserver: role name is empty";
+    AUTH_FAILED = InvalidArgument "etcdserver: authentication failed, invalid user ID or password";
+    PERMISSION_NOT_GIVEN = InvalidArgument "etcdserver: permission not given";
+    INVALID_AUTH_MANAGEMENT = InvalidArgument "etcdserver: invalid auth management";
+    ROOT_USER_MISSING = FailedPrecondition "etcdserver: root user does not exist";
+    ROOT_ROLE_MISSING = FailedPrecondition "etcdserver: root user does not have root role";
+    USER_EXISTS = FailedPrecondition "etcdserver: user name already exists";
+    USER_NOT_FOUND = FailedPrecondition "etcdserver: user name not found";
+    ROLE_EXISTS = FailedPrecondition "etcdserver: role name already exists";
+    ROLE_NOT_FOUND = FailedPrecondition "etcdserver: role name not found";
+    ROLE_NOT_GRANTED = FailedPrecondition "etcdserver: role is not granted to the user";
+    PERMISSION_NOT_GRANTED = FailedPrecondition "etcdserver: permission is not granted to the role";
+    AUTH_NOT_ENABLED = FailedPrecondition "etcdserver: authentication is not enabled";
+    PERMISSION_DENIED = PermissionDenied "etcdserver: permission denied";
+    JWT_VERIFY_ONLY = Unknown "auth: token signing attempted with verify-only key";
+    AUTH_OLD_REVISION = InvalidArgument "etcdserver: revision of auth store is old";
+    INVALID_AUTH_TOKEN = Unauthenticated "etcdserver: invalid auth token";
+    COMPACTED = OutOfRange "etcdserver: mvcc: required revision has been compacted";
+    FUTURE_REVISION = OutOfRange "etcdserver: mvcc: required revision is a future revision";
+    LEASE_TTL_TOO_LARGE = OutOfRange "etcdserver: too large lease TTL";
+    NO_SPACE = ResourceExhausted "etcdserver: mvcc: database space exceeded";
+    // Etcd's own servers send these two without their code, so that is what clients know.
+    TOO_MANY_REQUESTS = Unknown "etcdserver: too many requests";
+    NOT_ENOUGH_STARTED = Unknown "etcdserver: re-configuration failed due to not enough started members";
+    LEASE_NOT_FOUND = NotFound "etcdserver: requested lease not found";
+    MEMBER_NOT_FOUND = NotFound "etcdserver: member not found";
+    LEASE_EXISTS = FailedPrecondition "etcdserver: lease already exists";
+    MEMBER_EXISTS = FailedPrecondition "etcdserver: member ID already exist";
+    PEER_URL_EXISTS = FailedPrecondition "etcdserver: Peer URLs already exists";
+    NOT_LEARNER = FailedPrecondition "etcdserver: can only promote a learner member";
+    LEARNER_NOT_READY = FailedPrecondition "etcdserver: can only promote a learner member which is in sync with leader";
+    TOO_MANY_LEARNERS = FailedPrecondition "etcdserver: too many learner members in cluster";
+    NOT_LEADER = FailedPrecondition "etcdserver: not leader";
+    NOT_SUPPORTED_FOR_LEARNER = FailedPrecondition "etcdserver: rpc not supported for learner";
+    BAD_DOWNGRADE_VERSION = InvalidArgument "etcdserver: wrong downgrade target version format";
+    BAD_DOWNGRADE_TARGET = InvalidArgument "etcdserver: invalid downgrade target version";
+    NO_DOWNGRADE = FailedPrecondition "etcdserver: an older etcd can't read the data of Quorate: save a snapshot, and restore it with the older etcd";
+    BAD_TRANSFEREE = FailedPrecondition "etcdserver: bad leader transferee";
+    NO_LEADER = Unavailable "etcdserver: no leader";
+    LEADER_CHANGED = Unavailable "etcdserver: leader changed";
+    TOO_NEW = FailedPrecondition "etcdserver: some members run an older version, which does not know this kind of request: upgrade or remove them first";
+    PIECE_LOST = Unavailable "etcdserver: a part of the request got lost on its way into the log; nothing was done, send it again";
+    STOPPED = Unavailable "etcdserver: server stopped";
+    TIMED_OUT = Unavailable "etcdserver: request timed out";
+    UNHEALTHY = Unavailable "etcdserver: unhealthy cluster";
+    CORRUPT = DataLoss "etcdserver: corrupt cluster";
+    // Errors of etcd's client library, which its lock and election services run on: they have no code of their own.
+    SESSION_EXPIRED = Unknown "mutex: session is expired";
+    ELECTION_NOT_LEADER = Unknown "election: not leader";
+    ELECTION_NO_LEADER = Unknown "election: no leader";
+    MISSING_LEADER_KEY = Unknown "\"leader\" field must be provided";
+    CANCELED = Canceled "context canceled";
+    DEADLINE_EXCEEDED = DeadlineExceeded "context deadline exceeded";
+}
+
+/// Texts that stand inside watch responses.
+pub const WATCH_COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+pub const WATCH_DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
+pub const WATCH_EMPTY_RANGE: &str = "mvcc: watcher range is empty";
+
+impl From<RequestError> for Status {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::NoLeader | RequestError::Moving => NO_LEADER,
+            RequestError::LeaderChanged => LEADER_CHANGED,
+            RequestError::TimedOut | RequestError::Replaying => TIMED_OUT,
+            RequestError::Overloaded => TOO_MANY_REQUESTS,
+            RequestError::TooLarge { .. } => REQUEST_TOO_LARGE,
+            RequestError::PieceLost => PIECE_LOST,
+            RequestError::NoSpace => NO_SPACE,
+            RequestError::Stopped { .. } => STOPPED,
+            RequestError::TooNew => TOO_NEW,
+            RequestError::Refused { reason } => reason.into(),
+        }
+    }
+}
+
+/// The answer was not given for want of memory.
+impl From<NoRoom> for Status {
+    fn from(full: NoRoom) -> Self {
+        Self::with(Code::ResourceExhausted, format!("etcdserver: {full}"))
+    }
+}
+
+impl From<MembershipRefusal> for Status {
+    fn from(refusal: MembershipRefusal) -> Self {
+        match refusal {
+            MembershipRefusal::NotFound => MEMBER_NOT_FOUND,
+            MembershipRefusal::IdExists => MEMBER_EXISTS,
+            MembershipRefusal::PeerUrlExists => PEER_URL_EXISTS,
+            MembershipRefusal::NotLearner => NOT_LEARNER,
+            MembershipRefusal::LearnerNotReady => LEARNER_NOT_READY,
+            MembershipRefusal::TooManyLearners => TOO_MANY_LEARNERS,
+            MembershipRefusal::NotEnoughStarted | MembershipRefusal::LastVoter => NOT_ENOUGH_STARTED,
+            MembershipRefusal::Unhealthy => UNHEALTHY,
+            MembershipRefusal::NotLeader => NOT_LEADER,
+            MembershipRefusal::BadTransferee => BAD_TRANSFEREE,
+            MembershipRefusal::InProgress => TOO_MANY_REQUESTS,
+            MembershipRefusal::NameExists
+            | MembershipRefusal::NameAnswers
+            | MembershipRefusal::AlreadyJoined
+            | MembershipRefusal::TooManyJoining
+            | MembershipRefusal::NotVoter
+            | MembershipRefusal::StillAnswers
+            | MembershipRefusal::Leads
+            | MembershipRefusal::Closed => Self::with(Code::FailedPrecondition, refusal.to_string()),
+        }
+    }
+}
+
+impl From<KeysError> for Status {
+    fn from(error: KeysError) -> Self {
+        match error {
+            KeysError::Compacted { .. } => COMPACTED,
+            KeysError::FutureRevision { .. } => FUTURE_REVISION,
+            KeysError::LeaseNotFound { .. } => LEASE_NOT_FOUND,
+            KeysError::LeaseExists { .. } => LEASE_EXISTS,
+            KeysError::KeyNotFound => KEY_NOT_FOUND,
+            KeysError::TooManyNested { .. } => TOO_MANY_OPS,
+            KeysError::KeyTooLong { .. }
+            | KeysError::ValueTooLong { .. }
+            | KeysError::MoveIntoItself
+            | KeysError::MoveIncomplete { .. }
+            | KeysError::MoveOntoKeys { .. }
+            | KeysError::Importing
+            | KeysError::ImportLate { .. }
+            | KeysError::ImportOrder { .. }
+            | KeysError::TooManyUsers { .. }
+            | KeysError::UnknownAlarm { .. } => {
+                Self::with(Code::InvalidArgument, format!("etcdserver: {error}"))
+            }
+            KeysError::Unreadable { .. } => Self::with(Code::DataLoss, format!("etcdserver: {error}")),
+        }
+    }
+}
+
+impl Status {
+    /// As etcd's lock and election services tell what failed within: they are clients of their own server, and lose the
+    /// code. Clients know the text. What may be tried again keeps its code here, so that they see that.
+    #[must_use]
+    pub fn uncoded(self) -> Self {
+        match self.code {
+            Code::Unavailable | Code::DeadlineExceeded | Code::Canceled => self,
+            _ => Self(grpc::Status { code: Code::Unknown, ..self.0 }),
+        }
+    }
+
+    /// As etcd's servers put a status into a watch response.
+    #[must_use]
+    pub fn in_words(&self) -> String {
+        format!("rpc error: code = {} desc = {}", self.code.name(), self.message)
+    }
+}
+
+/// The same, where a change was made that the answer would tell of.
+#[must_use]
+pub fn made_but(full: NoRoom) -> Status {
+    Status::with(Code::ResourceExhausted, format!("etcdserver: the change was made, but {full}"))
+}
+
+/// A request that this version does not carry out.
+#[must_use]
+pub fn not_supported(what: &str) -> Status {
+    Status::with(Code::Unimplemented, format!("etcdserver: {what} is not supported yet"))
+}

@@ -1,0 +1,49 @@
+//! The HTTP endpoints beside gRPC.
+
+use std::sync::Arc;
+
+use ::http::{Method, Request, Response, StatusCode};
+use quorate_net::grpc;
+use quorate_net::listener::{Body, FromConsole, JSON, RequestBody, head_of, not_allowed, not_found, reply};
+use serde_json::json;
+
+use super::{ETCD_CLUSTER_VERSION, ETCD_VERSION, Thread, gateway, methods, observation, variables};
+
+/// Answers a request that is not gRPC.
+pub async fn answer(thread: Arc<Thread>, request: Request<RequestBody>) -> Response<Body> {
+    let is_head = request.method() == Method::HEAD;
+    let response = respond(thread, request).await;
+    if is_head { head_of(response) } else { response }
+}
+
+async fn respond(thread: Arc<Thread>, request: Request<RequestBody>) -> Response<Body> {
+    let path = request.uri().path();
+    if observation::takes(path) {
+        return thread.shared.observed(&request).await;
+    }
+    if methods::at_path(path).is_some() {
+        return grpc::response_not_grpc();
+    }
+    let takes_json = thread.shared.config.json_gateway || request.extensions().get::<FromConsole>().is_some();
+    if takes_json && gateway::takes(path) {
+        return gateway::answer(thread, request).await;
+    }
+    match path {
+        "/version" | "/debug/vars" if !matches!(*request.method(), Method::GET | Method::HEAD) => {
+            not_allowed("GET, HEAD")
+        }
+        "/version" => version(),
+        "/debug/vars" => reply(StatusCode::OK, "application/json; charset=utf-8", variables::text(&thread)),
+        _ => not_found(),
+    }
+}
+
+fn version() -> Response<Body> {
+    let version = json!({
+        "etcdserver": ETCD_VERSION,
+        "etcdcluster": ETCD_CLUSTER_VERSION,
+        "storage": ETCD_CLUSTER_VERSION,
+        "quorate": env!("CARGO_PKG_VERSION"),
+    });
+    reply(StatusCode::OK, JSON, version.to_string())
+}

@@ -1,0 +1,45 @@
+//! The protobuf messages of the etcd v3 API and, with the `client` feature, its gRPC clients.
+//!
+//! The code is generated from `proto/` and committed; `tests/generated.rs` regenerates it. `bytes` fields are [`bytes::Bytes`], so
+//! decoding shares the buffer of the request.
+
+#![forbid(unsafe_code)]
+
+/// What `proto/` says, as an encoded `google.protobuf.FileDescriptorSet`: for who meets messages without their types.
+pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
+
+/// A version of a key and a change of one, as etcd v3 clients know them.
+#[allow(clippy::all, missing_docs)]
+pub mod mvccpb {
+    include!("generated/mvccpb.rs");
+}
+
+/// Users, roles and permissions of etcd v3.
+#[allow(clippy::all, missing_docs)]
+pub mod authpb {
+    include!("generated/authpb.rs");
+}
+
+/// The services of etcd v3.
+#[allow(clippy::all, missing_docs)]
+pub mod etcdserverpb {
+    include!("generated/etcdserverpb.rs");
+}
+
+/// etcd v3's lock service.
+#[allow(clippy::all, missing_docs)]
+pub mod v3lockpb {
+    include!("generated/v3lockpb.rs");
+}
+
+/// etcd v3's election service.
+#[allow(clippy::all, missing_docs)]
+pub mod v3electionpb {
+    include!("generated/v3electionpb.rs");
+}
+
+/// The health service that gRPC defines.
+#[allow(clippy::all, missing_docs)]
+pub mod health {
+    include!("generated/grpc.health.v1.rs");
+}

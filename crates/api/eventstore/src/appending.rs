@@ -1,0 +1,304 @@
+//! Appending to one stream, or to several at once.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_eventstore_wire::eventstore::streams::append_req::options::ExpectedStreamRevision;
+use quorate_eventstore_wire::eventstore::streams::{AppendReq, AppendResp, append_req, append_resp};
+use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier};
+use quorate_models::streams::{
+    Append, Check, Command, Event, Expected, Place, Refusal, StreamRow, Write, stream,
+};
+use quorate_net::grpc::{self, Status};
+use quorate_net::listener::Share;
+
+use super::access::{ADMINS, Need, Right};
+use super::metadata::{governed, limits};
+use super::record::{Content, Proposed, is_made, linked_stream, lists_when_new};
+use super::refused::Refused;
+use super::{Call, Incoming, Shared, Written};
+
+/// How often a deleted stream is tried that others write to, too.
+const TRIES: usize = 8;
+
+/// What became of an append.
+pub(super) enum Appended {
+    Done {
+        revision: Option<u64>,
+        position: u64,
+    },
+    /// The stream is another than the client takes it to be: its last revision.
+    Unexpected(Option<u64>),
+}
+
+/// A stream's name, as text.
+pub(super) fn name_of(identifier: Option<StreamIdentifier>) -> Result<String, Refused> {
+    let name = identifier.map(|identifier| identifier.stream_name).unwrap_or_default();
+    let name =
+        String::from_utf8(name.to_vec()).map_err(|_| Refused::invalid("a stream's name is not UTF-8"))?;
+    check_name(&name)?;
+    Ok(name)
+}
+
+pub(super) fn check_name(name: &str) -> Result<(), Refused> {
+    let len = name.len();
+    if len == 0 || len > quorate_models::streams::NAME_BYTES_MAX {
+        return Err(Refused::invalid(format!(
+            "a stream's name has {len} bytes; from 1 to 1024 are possible"
+        )));
+    }
+    Ok(())
+}
+
+/// The numbers that errors have for what is not a revision.
+pub(super) fn number_of(expected: Expected) -> i64 {
+    match expected {
+        Expected::Any | Expected::Known => -2,
+        Expected::NoStream => -1,
+        Expected::StreamExists => -4,
+        Expected::Revision(revision) => revision.cast_signed(),
+    }
+}
+
+/// What a stream is taken to be, by that number; `None`: it says nothing that an append can expect.
+pub(super) fn expected_of(number: i64) -> Option<Expected> {
+    Some(match number {
+        -1 => Expected::NoStream,
+        -2 => Expected::Any,
+        -4 => Expected::StreamExists,
+        number => Expected::Revision(u64::try_from(number).ok()?),
+    })
+}
+
+pub(super) fn number_of_revision(revision: Option<u64>) -> i64 {
+    revision.map_or(-1, u64::cast_signed)
+}
+
+/// The events of one append, on their way in.
+#[derive(Default)]
+pub(super) struct Batch {
+    events: Vec<Event>,
+    last: Content,
+    bytes: usize,
+    /// The memory that all clients share for what has not come whole.
+    share: Option<Share>,
+}
+
+impl Batch {
+    /// Refuses what is more than one append may be.
+    pub fn add(&mut self, shared: &Shared, stream: &str, proposed: Proposed) -> Result<(), Refused> {
+        let (event, content) = proposed.event(stream, shared.config.event_bytes_max)?;
+        self.bytes += event.record.len();
+        if self.bytes > shared.config.append_bytes_max {
+            return Err(Refused::append_too_large(shared.config.append_bytes_max));
+        }
+        if self.events.len() == quorate_models::streams::EVENTS_PER_APPEND_MAX {
+            return Err(Refused::too_many_events(shared.config.append_bytes_max));
+        }
+        self.events.push(event);
+        self.last = content;
+        Ok(())
+    }
+
+    /// Waits for room for what it holds. To be asked after each message that brought more.
+    pub async fn find_room(&mut self, shared: &Shared) -> Result<(), Refused> {
+        let share = self.share.get_or_insert_with(|| shared.config.bodies.share());
+        Ok(share.grow_to(self.bytes).await.map_err(Status::from)?)
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn len(&self) -> usize {
+        self.events.len()
+    }
+
+    /// What its stream gets.
+    pub fn write(self, stream: &str, expected: Expected) -> Result<Write, Refused> {
+        if is_made(stream) {
+            return Err(Refused::reserved(stream));
+        }
+        let governs = governed(stream).filter(|_| !self.events.is_empty());
+        Ok(Write {
+            stream: Bytes::copy_from_slice(stream.as_bytes()),
+            expected,
+            events: self.events,
+            lists_when_new: lists_when_new(stream),
+            governs: governs
+                .map(|governed| (Bytes::copy_from_slice(governed.as_bytes()), limits(&self.last))),
+        })
+    }
+}
+
+impl Call {
+    /// New metadata bring a deleted stream back, but not the events that it had.
+    pub(super) fn keep_deleted_events_away(&self, write: &mut Write) {
+        if let Some((governed, limits)) = &mut write.governs
+            && let Some(row) = stream(&self.handle.store().read(), governed).filter(StreamRow::is_deleted)
+        {
+            limits.before = limits.before.max(row.count);
+        }
+    }
+
+    /// Appends to streams, and brings back those that were deleted. Places in the answer count these writes alone.
+    pub(super) async fn append_all(
+        &self,
+        mut writes: Vec<Write>,
+        checks: Vec<Check>,
+    ) -> Result<Written, Refused> {
+        let needs = |right, streams: &mut dyn Iterator<Item = &Bytes>| -> Vec<Need> {
+            streams.map(|name| Need::Stream(right, String::from_utf8_lossy(name).into_owned())).collect()
+        };
+        let mut needed = needs(Right::Write, &mut writes.iter().map(|write| &write.stream));
+        needed.extend(needs(Right::Read, &mut checks.iter().map(|check| &check.stream)));
+        // A projection follows links with its owner's rights: nobody has it fetch what he may not read himself.
+        if !self.caller.is_in(ADMINS) {
+            let events = writes.iter().flat_map(|write| &write.events);
+            let contents = events.filter_map(|event| Content::read(event.record.clone()));
+            let linked = contents
+                .filter_map(|content| linked_stream(content.kind(), &content.data).map(str::to_owned));
+            needed.extend(linked.map(|name| Need::Stream(Right::Read, name)));
+        }
+        if writes.iter().any(|write| write.governs.is_some()) {
+            self.fresh().await?;
+            writes.iter_mut().for_each(|write| self.keep_deleted_events_away(write));
+        }
+        // What has to be said of deleted streams first, and which revision that is about.
+        let mut back: BTreeMap<usize, (Write, Option<u64>)> = BTreeMap::new();
+        for _ in 0..TRIES {
+            let before = back.values().map(|(write, _)| write.clone());
+            let own = writes.iter().enumerate().map(|(at, write)| match back.get(&at) {
+                Some((_, last)) => {
+                    Write { expected: last.map_or(Expected::NoStream, Expected::Revision), ..write.clone() }
+                }
+                None => write.clone(),
+            });
+            let append = Append { writes: before.chain(own).collect(), checks: checks.clone() };
+            let (place, refusal) = match self.write(&needed, &Command::Append(append)).await? {
+                Ok((position, mut revisions)) => {
+                    revisions.drain(..back.len());
+                    return Ok(Ok((position, revisions)));
+                }
+                Err(refused) => refused,
+            };
+            let at = match place {
+                Place::Check(_) => return Ok(Err((place, refusal))),
+                Place::Write(at) => at.checked_sub(back.len()),
+            };
+            match (at, refusal) {
+                (Some(at), Refusal::Buried(last)) => {
+                    let name = String::from_utf8_lossy(&writes[at].stream).into_owned();
+                    let write = self.cut_off(&name, last.map_or(0, |last| last + 1)).await?;
+                    back.insert(at, (write, last));
+                }
+                (Some(at), refusal) if !back.contains_key(&at) => {
+                    return Ok(Err((Place::Write(at), refusal)));
+                }
+                // Others were quicker with one of the deleted streams: looked at anew, as if nothing was known.
+                _ => back.clear(),
+            }
+        }
+        Err(Refused::invalid("others delete the stream and write to it all the time"))
+    }
+
+    pub(super) async fn append_to(
+        &self,
+        stream: &str,
+        expected: Expected,
+        mut batch: Batch,
+    ) -> Result<Appended, Refused> {
+        // Its memory is in use until it is in the log.
+        let _share = batch.share.take();
+        let write = batch.write(stream, expected)?;
+        match self.append_all(vec![write], Vec::new()).await? {
+            Ok((position, revisions)) => Ok(Appended::Done { revision: revisions[0], position }),
+            Err((_, Refusal::Unexpected(actual))) => Ok(Appended::Unexpected(actual)),
+            Err(_) => Err(Refused::deleted(stream)),
+        }
+    }
+
+    pub(super) async fn append(&self, messages: &mut Incoming) -> Result<Bytes, Refused> {
+        let mut target = None;
+        let mut batch = Batch::default();
+        while let Some(message) = messages.next().await? {
+            match (grpc::decode::<AppendReq>(message)?.content, &target) {
+                (Some(append_req::Content::Options(options)), None) => {
+                    let expected = match options.expected_stream_revision {
+                        Some(ExpectedStreamRevision::Revision(revision)) => Expected::Revision(revision),
+                        Some(ExpectedStreamRevision::NoStream(_)) => Expected::NoStream,
+                        Some(ExpectedStreamRevision::Any(_)) => Expected::Any,
+                        Some(ExpectedStreamRevision::StreamExists(_)) => Expected::StreamExists,
+                        None => {
+                            return Err(Refused::invalid(
+                                "the request does not say what it expects of the stream",
+                            ));
+                        }
+                    };
+                    let stream = name_of(options.stream_identifier)?;
+                    // Before it may send more.
+                    self.allow(&[Need::Stream(Right::Write, stream.clone())]).await?;
+                    target = Some((stream, expected));
+                }
+                (Some(append_req::Content::ProposedMessage(event)), Some((stream, _))) => {
+                    let append_req::ProposedMessage { id, metadata, custom_metadata, data } = event;
+                    batch.add(self, stream, Proposed { id, metadata, custom: custom_metadata, data })?;
+                    batch.find_room(self).await?;
+                }
+                _ => return Err(Refused::invalid("the request begins with its options, and has them once")),
+            }
+        }
+        let (stream, expected) = target.ok_or_else(|| Refused::invalid("the request has no options"))?;
+        let result = match self.append_to(&stream, expected, batch).await? {
+            Appended::Done { revision, position } => {
+                append_resp::Result::Success(success(revision, position))
+            }
+            Appended::Unexpected(actual) => {
+                append_resp::Result::WrongExpectedVersion(conflict(expected, actual))
+            }
+        };
+        Ok(grpc::framed(&AppendResp { result: Some(result) }))
+    }
+}
+
+fn success(revision: Option<u64>, position: u64) -> append_resp::Success {
+    use append_resp::success::{CurrentRevisionOption, PositionOption};
+    let at = append_resp::Position { commit_position: position, prepare_position: position };
+    append_resp::Success {
+        current_revision_option: Some(match revision {
+            Some(revision) => CurrentRevisionOption::CurrentRevision(revision),
+            None => CurrentRevisionOption::NoStream(Empty {}),
+        }),
+        position_option: Some(PositionOption::Position(at)),
+    }
+}
+
+/// A conflict, as clients of any version read it.
+fn conflict(expected: Expected, actual: Option<u64>) -> append_resp::WrongExpectedVersion {
+    use append_resp::wrong_expected_version::{
+        CurrentRevisionOption, CurrentRevisionOption2060, ExpectedRevisionOption, ExpectedRevisionOption2060,
+    };
+    let empty = Empty {};
+    append_resp::WrongExpectedVersion {
+        current_revision_option_20_6_0: Some(match actual {
+            Some(revision) => CurrentRevisionOption2060::CurrentRevision2060(revision),
+            None => CurrentRevisionOption2060::NoStream2060(empty),
+        }),
+        expected_revision_option_20_6_0: match expected {
+            Expected::Revision(revision) => Some(ExpectedRevisionOption2060::ExpectedRevision2060(revision)),
+            Expected::StreamExists => Some(ExpectedRevisionOption2060::StreamExists2060(empty)),
+            Expected::Any | Expected::Known => Some(ExpectedRevisionOption2060::Any2060(empty)),
+            Expected::NoStream => None,
+        },
+        current_revision_option: Some(match actual {
+            Some(revision) => CurrentRevisionOption::CurrentRevision(revision),
+            None => CurrentRevisionOption::CurrentNoStream(empty),
+        }),
+        expected_revision_option: Some(match expected {
+            Expected::Revision(revision) => ExpectedRevisionOption::ExpectedRevision(revision),
+            Expected::StreamExists => ExpectedRevisionOption::ExpectedStreamExists(empty),
+            Expected::Any | Expected::Known => ExpectedRevisionOption::ExpectedAny(empty),
+            Expected::NoStream => ExpectedRevisionOption::ExpectedNoStream(empty),
+        }),
+    }
+}

@@ -1,0 +1,95 @@
+//! The way of a command into the log. What the events of a large append say goes ahead of it, in pieces.
+
+use bytes::Bytes;
+use quorate_member::PiecesTurn;
+use quorate_models::Authority;
+use quorate_models::staged::PIECE_BYTES;
+use quorate_models::streams::{
+    Append, Command, Reply, Streams, Upload, UploadReply, decode, encode, encode_for,
+};
+use quorate_net::grpc::{Code, Status};
+use quorate_replica::RequestError;
+
+use super::Shared;
+use super::refused::{Refused, STOPPED};
+
+/// Records of more bytes together are uploaded.
+const RECORD_BYTES_INLINE_MAX: usize = 1 << 20;
+
+/// Names and lists have bounds in the log that nothing may get past, whichever way it came.
+fn checked(encoded: Bytes) -> Result<Bytes, Refused> {
+    decode(&encoded).map_err(|error| Refused::invalid(format!("the request is too large: {error}")))?;
+    Ok(encoded)
+}
+
+impl Shared {
+    /// Puts a command into the log, on somebody's behalf.
+    pub(super) async fn send(&self, authority: &Authority, command: &Command) -> Result<Reply, Refused> {
+        let sent = match command {
+            // On the heap, so that small commands do not carry room for it.
+            Command::Append(append) if append.record_bytes() > RECORD_BYTES_INLINE_MAX => {
+                Box::pin(self.send_large(authority, append)).await?
+            }
+            _ => self.send_encoded(checked(encode_for(authority, command))?).await,
+        };
+        match sent {
+            Ok(Reply::Upload(_)) => Err(RequestError::PieceLost.into()),
+            // Clients look for another node where this one is not ready, and only there.
+            Err(RequestError::TimedOut) if !self.has_followable_leader() => {
+                let message =
+                    "Server Is Not Ready: it has lost the other nodes, and can't tell whether this was done";
+                Err(Status::new(Code::Unavailable, message).into())
+            }
+            sent => Ok(sent?),
+        }
+    }
+
+    async fn send_encoded(&self, command: Bytes) -> Result<Reply, RequestError> {
+        Ok(self.handle.propose::<Streams>(command).await?.reply)
+    }
+
+    /// The outer error says that the append can't be put into a command.
+    async fn send_large(
+        &self,
+        authority: &Authority,
+        append: &Append,
+    ) -> Result<Result<Reply, RequestError>, Refused> {
+        // The records are shared, not copied.
+        let (command, turn) = match self.upload(append.clone()).await {
+            Ok((upload, turn)) => (Command::Upload(upload), turn),
+            Err(error) => return Ok(Err(error)),
+        };
+        // The other clients of this thread do not wait for that.
+        let authority = authority.clone();
+        let encoded = tokio::task::spawn_blocking(move || checked(encode_for(&authority, &command)));
+        let sent = self.send_encoded(encoded.await.map_err(|_| STOPPED)??).await;
+        if let Ok(Reply::Done { .. } | Reply::Refused { .. }) = &sent {
+            turn.finish();
+        }
+        Ok(sent)
+    }
+
+    /// Returns the command that appends what was uploaded.
+    async fn upload(&self, mut append: Append) -> Result<(Upload, PiecesTurn<'_>), RequestError> {
+        let (bytes, bytes_max) = (append.record_bytes(), self.handle.request_bytes_max());
+        if bytes > bytes_max {
+            return Err(RequestError::TooLarge { bytes, bytes_max });
+        }
+        let mut turn = self.handle.turn_for_pieces(bytes).await?;
+        let begin = encode(&Command::Upload(Upload::Begin { bytes: bytes as u64 }));
+        let Reply::Upload(UploadReply::Begun(upload)) = turn.propose::<Streams>(begin).await?.reply else {
+            return Err(RequestError::Overloaded);
+        };
+        turn.abort_by::<Streams>(encode(&Command::Upload(Upload::abort(upload))));
+        let commands = append.take_pieces(PIECE_BYTES).into_iter();
+        let commands = commands.map(|pieces| encode(&Command::Upload(Upload::Pieces { upload, pieces })));
+        turn.propose_all::<Streams>(commands, &Reply::Upload(UploadReply::Taken)).await?;
+        turn.pass_on();
+        Ok((Upload::Append { upload, append }, turn))
+    }
+
+    /// Another node leads, as far as this one knows.
+    fn has_followable_leader(&self) -> bool {
+        self.handle.status().leader.is_some_and(|leader| leader != self.handle.identity().member)
+    }
+}

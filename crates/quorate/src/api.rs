@@ -1,0 +1,10 @@
+//! The items needed to serve a protocol of your own on a member.
+//!
+//! Implement [`Face`] and [`ThreadFace`], and register the implementation with a [`FacePort`](crate::FacePort). The handler reads and
+//! writes through the member's [`Handle`](crate::Handle). `examples/counter` in the repository is a complete example.
+
+pub use quorate_net::HttpStatus;
+pub use quorate_net::listener::{
+    Answering, Body, BodyBudget, BodyFault, Face, JSON, Outgoing, RequestBody, Stopping, TEXT, ThreadFace,
+    not_allowed, not_found, outgoing, reply,
+};

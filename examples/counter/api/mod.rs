@@ -1,0 +1,44 @@
+//! Counters by HTTP: `POST /counters/NAME` takes the next number, `GET` tells the last. It asks nobody who he is.
+
+use std::sync::Arc;
+
+use http::{Method, Request, Response, StatusCode};
+use quorate::Handle;
+use quorate_models::counter::{self, Counter};
+use quorate::api::{HttpStatus as _, Answering, Body, Face, RequestBody, Stopping, TEXT, ThreadFace, not_allowed, reply};
+
+const PATH: &str = "/counters/";
+
+/// The face. Its net threads keep nothing of their own, so it is its own [`ThreadFace`].
+#[derive(Clone)]
+pub struct Counters(pub Handle);
+
+impl Face for Counters {
+    fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
+        Arc::new(self.clone())
+    }
+}
+
+impl ThreadFace for Counters {
+    fn takes(&self, path: &str) -> bool {
+        path.starts_with(PATH)
+    }
+
+    fn call(&self, request: Request<RequestBody>) -> Answering {
+        let name = request.uri().path().as_bytes()[PATH.len()..].to_vec();
+        Box::pin(answer(self.0.clone(), request.method().clone(), name))
+    }
+}
+
+async fn answer(handle: Handle, method: Method, name: Vec<u8>) -> Response<Body> {
+    let number = match (method, counter::next(&name)) {
+        (_, Err(error)) => return reply(StatusCode::BAD_REQUEST, TEXT, error.to_string()),
+        (Method::POST, Ok(next)) => handle.propose::<Counter>(next).await.map(|applied| applied.reply),
+        (Method::GET, _) => handle.read_index().await.map(|_| counter::last(&handle.store().read(), &name)),
+        _ => return not_allowed("GET, POST"),
+    };
+    match number {
+        Ok(number) => reply(StatusCode::OK, TEXT, number.to_string()),
+        Err(error) => reply(error.http_status(), TEXT, error.to_string()),
+    }
+}
