@@ -1,9 +1,6 @@
 """`cargo xtask packages`: what `cargo xtask dist` made, used as docs/packages.md and docs/ten-minutes.md say. For amd64 machines."""
 
 import json
-import os
-import shutil
-import sys
 import time
 from pathlib import Path
 
@@ -11,8 +8,6 @@ from machines import GATEWAY, Machine, bootstrap, container, network
 from page import Page
 from sandbox import API_SERVER_IS_READY, PACKAGES, api_server_flags, certificate, eventually, main, sh, start, stop
 
-NEEDED = {"debootstrap": "debootstrap", "systemd-nspawn": "systemd-container", "runc": "runc", "umoci": "umoci",
-          "skopeo": "skopeo", "dnsmasq": "dnsmasq-base", "qemu-aarch64": "qemu-user", "ip": "iproute2"}
 DOMAIN = "store-members.default.svc.cluster.local"
 
 
@@ -192,10 +187,6 @@ def chart():
 
 
 def prepare(chosen):
-    if os.geteuid() != 0:
-        sys.exit("machines and containers need root")
-    if missing := [package for program, package in NEEDED.items() if not shutil.which(program)]:
-        sys.exit(f"first: apt-get install {' '.join(missing)}")
     if {"deb", "walk"} & set(chosen):
         bootstrap()
 

@@ -84,6 +84,6 @@ fn etcds() -> anyhow::Result<Vec<PathBuf>> {
             Client::Missing(why) => eprintln!("left out: {why}"),
         }
     }
-    job.passed();
+    job.remove_temp_dir();
     Ok(programs)
 }

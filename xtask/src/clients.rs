@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-use crate::command::{Job, cargo, in_ci, is_there, output, root};
+use crate::command::{Job, cargo, in_ci, is_installed, output, root};
+use crate::tools::{KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBECTL};
 
 pub enum Client {
     At(PathBuf),
@@ -51,9 +52,9 @@ pub const SOURCES: &[Source] = &[
     Source { flag: "--faketime", name: "libfaketime", lacks: no_debian, fetch: faketime },
 ];
 
-/// Takes minutes to build, and is none of the others therefore.
+/// The Kubernetes control plane. It is a large download, so only the full suite uses it.
 pub const KUBERNETES: Source =
-    Source { flag: "--kubernetes", name: "kubernetes", lacks: no_go, fetch: kubernetes };
+    Source { flag: "--kubernetes", name: "kubernetes", lacks: no_micromamba, fetch: kubernetes };
 
 /// Clients of the JSON gateway; a scenario of its own has Patroni do all that it does.
 pub const GATEWAY: Source =
@@ -128,7 +129,7 @@ impl Source {
 }
 
 fn no_debian() -> Option<String> {
-    let there = is_there("apt-get") && is_there("dpkg-deb");
+    let there = is_installed("apt-get") && is_installed("dpkg-deb");
     (!there).then(|| "this is no Debian (no apt-get)".to_owned())
 }
 
@@ -203,7 +204,7 @@ fn private_lists(folder: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 fn no_python() -> Option<String> {
-    if !is_there("python3") {
+    if !is_installed("python3") {
         return Some("no python3".to_owned());
     }
     let venv = output(Command::new("python3").args(["-c", "import venv, ensurepip"]));
@@ -241,7 +242,7 @@ pub fn virtual_environment(
 }
 
 fn no_go() -> Option<String> {
-    (!is_there("go")).then(|| "no go".to_owned())
+    (!is_installed("go")).then(|| "no go".to_owned())
 }
 
 /// Makes commands of Go for the module in `source`, which keep all that they write in `folder`.
@@ -315,7 +316,7 @@ fn go_of(job: &mut Job, scratch: &Path, version: &str) -> anyhow::Result<PathBuf
 }
 
 fn no_java() -> Option<String> {
-    let there = is_there("java") && is_there("javac") && is_there("mvn");
+    let there = is_installed("java") && is_installed("javac") && is_installed("mvn");
     (!there).then(|| "no java, javac or mvn".to_owned())
 }
 
@@ -344,15 +345,16 @@ fn h2spec(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
     Ok(program)
 }
 
-/// A folder with Kubernetes' API server, its controllers and kubectl.
+/// Returns a directory with links to the Kubernetes API server, the controller manager and kubectl.
 fn kubernetes(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
-    let folder = scratch.join("kubernetes");
-    let programs = folder.join("programs");
-    std::fs::create_dir_all(&programs)?;
-    let names = ["kube-apiserver", "kube-controller-manager", "kubectl"];
-    let packages = names.map(|name| format!("k8s.io/kubernetes/cmd/{name}"));
-    job.run(go_command(&folder, "interop/kubernetes")?(&["build", "-o"]).arg(&programs).args(packages))?;
-    Ok(programs)
+    let links = scratch.join("kubernetes");
+    let _ = std::fs::remove_dir_all(&links);
+    std::fs::create_dir_all(&links)?;
+    for tool in [KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBECTL] {
+        let binary = tool.get(job)?;
+        std::os::unix::fs::symlink(&binary, links.join(binary.file_name().unwrap_or_default()))?;
+    }
+    Ok(links)
 }
 
 /// A program of the module in `interop/etcd`.
@@ -400,7 +402,7 @@ fn colonies_rust(job: &mut Job, scratch: &Path) -> anyhow::Result<PathBuf> {
 }
 
 fn no_micromamba() -> Option<String> {
-    (!is_there("micromamba")).then(|| "no micromamba".to_owned())
+    (!is_installed("micromamba")).then(|| "no micromamba".to_owned())
 }
 
 /// A server that speaks S3, from conda-forge.
@@ -461,7 +463,7 @@ fn postgresql(_: &mut Job, _: &Path) -> anyhow::Result<PathBuf> {
 }
 
 fn no_node() -> Option<String> {
-    (!is_there("node") || !is_there("npm")).then(|| "no node or no npm".to_owned())
+    (!is_installed("node") || !is_installed("npm")).then(|| "no node or no npm".to_owned())
 }
 
 /// A folder with npm's `etcd3` and `node-etcd`.
@@ -476,7 +478,7 @@ pub const BROWSER: Source = Source {
     lacks: || {
         ["node", "npm", "chromium", "openssl"]
             .iter()
-            .find(|program| !is_there(program))
+            .find(|program| !is_installed(program))
             .map(|program| format!("no {program}"))
     },
     fetch: |job, scratch| npm(job, scratch, "console"),

@@ -1,7 +1,10 @@
-//! Runs the commands of a step: output into the step's log, a bound on time, nothing left behind.
+//! Runs the commands of a test step: their output goes to the step's log, and they have a time limit.
 //!
-//! Invariants: every command is a process group of its own, and once [`Job::run`] has returned, or xtask was told to
-//! end, no process of that group lives. What commands write goes under the target folder, temporary files included.
+//! Invariants:
+//!
+//! - Every command runs in its own process group. No process of that group is left once [`Job::run`] has
+//!   returned or xtask has received a termination signal.
+//! - Commands write only under the target directory, and that includes their temporary files.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
@@ -13,24 +16,27 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-/// How long one step may take: several times what it takes on two slow cores, and less than what CI allows a run.
+use crate::progress::Progress;
+use crate::steps::ServerBuild;
+
+/// The time limit of one step: several times what the slowest step takes on two cores.
 const STEP_TIME_MAX: Duration = Duration::from_secs(60 * 60);
 const POLL: Duration = Duration::from_millis(50);
 
-/// The group of the command that runs now, for the end of xtask itself.
+/// The process group of the running command, which the signal handler kills.
 static RUNNING: Mutex<Option<Pid>> = Mutex::new(None);
 
-/// The workspace's root.
+/// Returns the root directory of the workspace.
 pub fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask lies in the workspace").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is in the workspace").to_owned()
 }
 
-/// The target folder that cargo uses.
+/// Returns cargo's target directory.
 pub fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), |path| root().join(path))
 }
 
-/// The files in a folder and below it, in order; of a file, itself.
+/// Lists all files under `path` in sorted order. If `path` is a file, it is the only result.
 pub fn files_below(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
     if path.is_file() {
         return Ok(vec![path.to_owned()]);
@@ -43,59 +49,73 @@ pub fn files_below(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Writes a file, and makes the folders above it.
-pub fn put(path: &Path, content: impl AsRef<[u8]>) -> anyhow::Result<()> {
-    let made = path.parent().map_or(Ok(()), std::fs::create_dir_all);
-    made.and_then(|()| std::fs::write(path, content))
+/// Writes a file, creating its parent directories.
+pub fn write_file(path: &Path, content: impl AsRef<[u8]>) -> anyhow::Result<()> {
+    let created = path.parent().map_or(Ok(()), std::fs::create_dir_all);
+    created
+        .and_then(|()| std::fs::write(path, content))
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Whether this run is what decides over a change.
+/// Returns whether the `CI` variable marks this as a continuous integration run.
 pub fn in_ci() -> bool {
     std::env::var("CI").is_ok_and(|value| !matches!(value.as_str(), "" | "0" | "false"))
 }
 
-/// A cargo command in the workspace's root.
+/// Returns a cargo command that runs in the workspace root.
 pub fn cargo(arguments: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root()).args(arguments);
-    // What cargo tells this program of itself would count as changed inputs of others' build scripts: crates that a plain
-    // cargo has built would be built again, and again by the next plain cargo.
-    let of_this_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    // Cargo sets these variables for xtask itself. Some build scripts track them, so passing them on would
+    // rebuild those crates whenever one alternates between `cargo` and `cargo xtask`.
+    let is_package_variable =
+        |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    names.filter(|name| of_this_package(name)).for_each(|name| {
+    names.filter(|name| is_package_variable(name)).for_each(|name| {
         command.env_remove(name);
     });
     if in_ci() {
-        // Nothing there is built twice, and what a second build would use costs gigabytes of disk.
+        // CI builds everything once, and incremental caches take gigabytes of disk space.
         command.env("CARGO_INCREMENTAL", "0");
     }
     command
 }
 
-/// Bytes that the file system of the target folder has left, where the system tells.
+/// Returns the free space in the target directory's file system, if it is known.
 pub fn free_disk_bytes() -> Option<u64> {
     let disk = rustix::fs::statvfs(target()).ok()?;
     Some(disk.f_bavail * disk.f_frsize)
 }
 
-/// Whether a program is on the search path.
-pub fn is_there(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|folder| folder.join(program).is_file())
+/// Returns whether `program` is on the `PATH`.
+pub fn is_installed(program: &str) -> bool {
+    find_installed(program).is_some()
 }
 
-/// What a command prints, trimmed; an error where it fails.
+/// Returns the path of `program` on the `PATH`.
+pub fn find_installed(program: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).map(|dir| dir.join(program)).find(|path| path.is_file())
+}
+
+/// Runs a command and returns its trimmed standard output. A non-zero exit status is an error.
 pub fn output(command: &mut Command) -> anyhow::Result<String> {
-    let output =
-        command.stdin(Stdio::null()).output().with_context(|| format!("cannot run {}", show(command)))?;
+    let output = command
+        .stdin(Stdio::null())
+        .output()
+        .with_context(|| format!("cannot run {}", command_line(command)))?;
     if !output.status.success() {
-        bail!("{} ended with {}: {}", show(command), output.status, String::from_utf8_lossy(&output.stderr));
+        bail!(
+            "{} failed with {}: {}",
+            command_line(command),
+            output.status,
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-fn show(command: &Command) -> String {
+fn command_line(command: &Command) -> String {
     let mut text = command.get_program().to_string_lossy().into_owned();
     for argument in command.get_args() {
         text.push(' ');
@@ -104,15 +124,15 @@ fn show(command: &Command) -> String {
     text
 }
 
-/// From now on, a signal that ends xtask ends the command that it runs too.
-pub fn end_commands_with_us() -> anyhow::Result<()> {
+/// Installs a handler that kills the running command when xtask receives a termination signal.
+pub fn kill_children_on_signal() -> anyhow::Result<()> {
     use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
     const EXIT_BY_SIGNAL: i32 = 128;
     let mut signals = signal_hook::iterator::Signals::new([SIGHUP, SIGINT, SIGTERM])?;
     std::thread::spawn(move || {
         let Some(signal) = signals.forever().next() else { return };
-        // Held to the end: no command starts any more.
-        let running = RUNNING.lock().expect("nobody panics with the lock");
+        // The lock is held until the process exits, so that no further command starts.
+        let running = RUNNING.lock().expect("the lock is not poisoned");
         if let Some(group) = *running {
             let _ = kill_process_group(group, Signal::KILL);
         }
@@ -121,50 +141,68 @@ pub fn end_commands_with_us() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One step's log and bounds.
+/// One run of a test step: its options, log, temporary directory and deadline.
 pub struct Job {
+    /// The build of the `quorate` binary that the step tests.
+    pub server_build: ServerBuild,
+    /// The cases to run, for the steps that have named cases. Empty means all of them.
+    pub cases: Vec<String>,
+    progress: Progress,
     path: PathBuf,
     log: File,
-    scratch: PathBuf,
+    temp_dir: PathBuf,
     deadline: Instant,
 }
 
 impl Job {
-    /// A job with an empty log `target/xtask/NAME.log` and an empty folder `NAME.tmp` beside it for temporary files.
+    /// Creates the empty log `target/xtask/NAME.log` and the empty temporary directory `NAME.tmp` next to it.
     pub fn open(name: &str) -> anyhow::Result<Self> {
-        let folder = target().join("xtask");
-        let scratch = folder.join(format!("{name}.tmp"));
-        std::fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
-        if scratch.exists() {
-            std::fs::remove_dir_all(&scratch)
-                .with_context(|| format!("cannot empty {}", scratch.display()))?;
+        let dir = target().join("xtask");
+        let temp_dir = dir.join(format!("{name}.tmp"));
+        std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        if temp_dir.exists() {
+            std::fs::remove_dir_all(&temp_dir)
+                .with_context(|| format!("cannot empty {}", temp_dir.display()))?;
         }
-        std::fs::create_dir(&scratch).with_context(|| format!("cannot create {}", scratch.display()))?;
-        let path = folder.join(format!("{name}.log"));
+        std::fs::create_dir(&temp_dir).with_context(|| format!("cannot create {}", temp_dir.display()))?;
+        let path = dir.join(format!("{name}.log"));
         let _ = std::fs::remove_file(&path);
         let log = OpenOptions::new()
             .create(true)
             .append(true)
             .open(&path)
             .with_context(|| format!("cannot write {}", path.display()))?;
-        Ok(Self { path, log, scratch, deadline: Instant::now() + STEP_TIME_MAX })
+        Ok(Self {
+            server_build: ServerBuild::Debug,
+            cases: Vec::new(),
+            progress: Progress::start(),
+            path,
+            log,
+            temp_dir,
+            deadline: Instant::now() + STEP_TIME_MAX,
+        })
     }
 
-    /// Removes the temporary files; those of a failed step stay for whoever looks for the reason.
-    pub fn passed(&self) {
-        let _ = std::fs::remove_dir_all(&self.scratch);
+    /// Returns the directory for the step's temporary files.
+    pub fn temp_dir(&self) -> &Path {
+        &self.temp_dir
+    }
+
+    /// Removes the temporary files. This is not called after a failure, so that they can be inspected.
+    pub fn remove_temp_dir(&self) {
+        let _ = std::fs::remove_dir_all(&self.temp_dir);
     }
 
     pub fn log_path(&self) -> &Path {
         &self.path
     }
 
-    /// What was logged so far.
+    /// Returns the contents of the log.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.path).unwrap_or_default()).into_owned()
     }
 
-    /// The last `lines` lines of the log that say more than which crate cargo came to.
+    /// Returns the last `lines` lines of the log, leaving out cargo's progress messages.
     pub fn tail(&self, lines: usize) -> String {
         const PROGRESS: [&str; 5] =
             ["Compiling ", "Checking ", "Downloaded ", "Downloading ", "Documenting "];
@@ -176,61 +214,63 @@ impl Job {
         all[all.len().saturating_sub(lines)..].join("\n")
     }
 
-    /// Writes a line into the log.
+    /// Appends a line to the log.
     pub fn note(&mut self, line: &str) -> anyhow::Result<()> {
-        writeln!(self.log, "{line}").context("the step's log")
+        writeln!(self.log, "{line}").context("cannot write to the step's log")
     }
 
-    /// Runs a command to its end; an error where it fails or the step's time is over.
+    /// Runs a command to completion. It is an error if the command fails or the step's deadline passes.
     pub fn run(&mut self, command: &mut Command) -> anyhow::Result<()> {
-        let shown = show(command);
-        self.note(&format!("$ {shown}"))?;
-        let status = self.run_group(command).with_context(|| shown.clone())?;
-        anyhow::ensure!(status.success(), "{shown} ended with {status}");
+        let line = command_line(command);
+        self.note(&format!("$ {line}"))?;
+        let status = self.run_group(command).with_context(|| line.clone())?;
+        anyhow::ensure!(status.success(), "{line} failed with {status}");
         Ok(())
     }
 
     fn run_group(&mut self, command: &mut Command) -> anyhow::Result<ExitStatus> {
         use std::os::unix::process::CommandExt as _;
-        let mut running = RUNNING.lock().expect("nobody panics with the lock");
+        let mut running = RUNNING.lock().expect("the lock is not poisoned");
         let child = command
-            .env("TMPDIR", &self.scratch)
+            .env("TMPDIR", &self.temp_dir)
             .stdin(Stdio::null())
             .stdout(self.log.try_clone()?)
             .stderr(self.log.try_clone()?)
             .process_group(0)
             .spawn()
-            .context("cannot be started")?;
+            .context("cannot start the command")?;
         let group = Pid::from_child(&child);
         *running = Some(group);
         drop(running);
-        let ended = wait(child, self.deadline);
-        // Whatever the command started and did not end itself.
+        let status = self.wait(child);
+        self.progress.clear();
+        // Kill any processes that the command left running.
         let _ = kill_process_group(group, Signal::KILL);
-        *RUNNING.lock().expect("nobody panics with the lock") = None;
-        ended
+        *RUNNING.lock().expect("the lock is not poisoned") = None;
+        status
+    }
+
+    /// Waits for `child` to exit while showing progress. At the deadline, kills its process group.
+    fn wait(&mut self, mut child: Child) -> anyhow::Result<ExitStatus> {
+        loop {
+            if let Some(status) = child.try_wait()? {
+                return Ok(status);
+            }
+            if Instant::now() > self.deadline {
+                let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
+                child.wait()?;
+                bail!("killed: the step took longer than {} minutes", STEP_TIME_MAX.as_secs() / 60);
+            }
+            self.progress.report(&self.path);
+            std::thread::sleep(POLL);
+        }
     }
 }
 
-/// Waits for the end of `child`; past `deadline` its whole group is killed.
-fn wait(mut child: Child, deadline: Instant) -> anyhow::Result<ExitStatus> {
-    loop {
-        if let Some(status) = child.try_wait()? {
-            return Ok(status);
-        }
-        if Instant::now() > deadline {
-            let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
-            child.wait()?;
-            bail!("killed: the step took longer than {} minutes", STEP_TIME_MAX.as_secs() / 60);
-        }
-        std::thread::sleep(POLL);
-    }
-}
-
-/// Processor time of all commands so far, where the system tells.
+/// Returns the CPU time that all finished commands have used, if it is known.
 pub fn cpu_time() -> Option<Duration> {
-    // Fields 16 and 17 of proc_pid_stat(5): time of waited-for children in user and kernel mode. The second field is
-    // a name in brackets that may hold blanks.
+    // Fields 16 and 17 of proc_pid_stat(5): time of waited-for children in user and kernel mode.
+    // The second field is a name in parentheses that may contain spaces.
     const TICKS_PER_SECOND: f64 = 100.0;
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(13);

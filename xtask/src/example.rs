@@ -6,10 +6,7 @@ use std::process::Command;
 use anyhow::Context as _;
 
 use crate::command::{Job, cargo, root, target};
-use crate::steps::{Outcome, Step};
-
-pub const EXAMPLE: Step =
-    Step { name: "example", what: "a model and a face are a folder and a line each", run: add_counters };
+use crate::steps::Outcome;
 
 /// What of `examples/counter` goes where.
 const COPIED: [(&str, &str); 3] = [
@@ -28,7 +25,7 @@ const ADDED: [(&str, &str, &str); 2] = [
     ),
 ];
 
-fn add_counters(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn add_counters(job: &mut Job) -> anyhow::Result<Outcome> {
     let folder = target().join("example");
     let copy = folder.join("workspace");
     if copy.exists() {

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::Context as _;
 
-use crate::command::{cargo, is_there, output, root, target};
+use crate::command::{cargo, is_installed, output, root, target};
 
 /// What tells libFuzzer where a run went; the rest of it is C++, which the crate `libfuzzer-sys` builds with the machine's g++.
 const COVERAGE: [&str; 6] = [
@@ -31,7 +31,7 @@ pub fn fuzz(words: &[&str]) -> anyhow::Result<bool> {
         "fuzz: {name:?} is none of {}",
         names.join(", ")
     );
-    anyhow::ensure!(is_there("g++") || is_there("c++"), "fuzz: libFuzzer needs a C++ compiler (g++)");
+    anyhow::ensure!(is_installed("g++") || is_installed("c++"), "fuzz: libFuzzer needs a C++ compiler (g++)");
     let version = output(Command::new("rustc").arg("-vV"))?;
     let host = version.lines().find_map(|line| line.strip_prefix("host: ")).context("rustc names no host")?;
     let folder = target().join("fuzz");

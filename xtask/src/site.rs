@@ -9,12 +9,9 @@ use std::process::Command;
 
 use anyhow::ensure;
 
-use crate::command::{Job, files_below, put, root, target};
-use crate::steps::{Outcome, Step};
+use crate::command::{Job, files_below, root, target, write_file};
+use crate::steps::Outcome;
 use crate::tools::{LYCHEE, MDBOOK};
-
-pub const LINKS: Step = Step { name: "links", what: "links of the documentation lead somewhere", run: links };
-pub const SITE: Step = Step { name: "site", what: "the documentation as a site", run: site };
 
 /// Folders of `docs` whose pages come into the table of contents by themselves.
 const LISTED: [(&str, &str); 2] = [("formats", "Formats"), ("decisions", "Decisions")];
@@ -30,6 +27,7 @@ fn sources() -> anyhow::Result<Vec<PathBuf>> {
         "ARCHITECTURE.md",
         "CHANGELOG.md",
         "CONTRIBUTING.md",
+        "SECURITY.md",
     ] {
         files.extend(files_below(&root().join(name))?);
     }
@@ -66,7 +64,7 @@ fn leads_somewhere(page: &Path, link: &str) -> bool {
     file.exists() && (part.is_empty() || fs::read_to_string(file).is_ok_and(has_part))
 }
 
-fn links(_: &mut Job) -> anyhow::Result<Outcome> {
+pub fn links(_: &mut Job) -> anyhow::Result<Outcome> {
     let (mut count, mut broken) = (0, String::new());
     for page in sources()?.iter().filter(|path| is_page(path)) {
         for link in local_links(&fs::read_to_string(page)?) {
@@ -89,14 +87,17 @@ fn stage(file: &Path, source: &Path) -> anyhow::Result<()> {
         Err(_) => (source.join("project").join(name), format!("{to_root}docs/"), to_root + "../"),
     };
     if !is_page(file) {
-        return put(&place, fs::read(file)?);
+        return write_file(&place, fs::read(file)?);
     }
     let text = fs::read_to_string(file)?.replace(&old, &new);
     // mdBook renames these pages, but not the links to them.
-    put(&place, if name.ends_with("SUMMARY.md") { text } else { text.replace("README.md", "index.md") })
+    write_file(
+        &place,
+        if name.ends_with("SUMMARY.md") { text } else { text.replace("README.md", "index.md") },
+    )
 }
 
-fn site(job: &mut Job) -> anyhow::Result<Outcome> {
+pub fn site(job: &mut Job) -> anyhow::Result<Outcome> {
     let (book, site) = (target().join("xtask/site.tmp"), target().join("site"));
     let source = book.join("src");
     sources()?.iter().try_for_each(|file| stage(file, &source))?;
@@ -111,13 +112,13 @@ fn site(job: &mut Job) -> anyhow::Result<Outcome> {
             writeln!(index, "- [{title}]({name})")?;
             writeln!(summary, "  - [{title}]({folder}/{name})")?;
         }
-        put(&source.join(folder).join("README.md"), index)?;
+        write_file(&source.join(folder).join("README.md"), index)?;
     }
     for page in files_below(&source)?.iter().filter(|path| is_page(path) && !path.ends_with("SUMMARY.md")) {
         let name = page.strip_prefix(&source)?.display();
         ensure!(summary.contains(&format!("]({name})")), "add {name} to docs/SUMMARY.md");
     }
-    put(&source.join("SUMMARY.md"), summary)?;
+    write_file(&source.join("SUMMARY.md"), summary)?;
     let (mdbook, lychee) = (MDBOOK.get(job)?, LYCHEE.get(job)?);
     job.run(Command::new(mdbook).arg("build").arg(&book).arg("--dest-dir").arg(&site))?;
     let options =

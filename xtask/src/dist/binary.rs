@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 
-use crate::command::{cargo, is_there, output, target};
+use crate::command::{cargo, is_installed, output, target};
 
 /// The first that looks up names without loading libraries.
 const GLIBC_MINOR_MIN: u32 = 34;
@@ -49,7 +49,7 @@ impl Architecture {
     pub fn check_toolchain(&self) -> anyhow::Result<()> {
         let (gcc, triple) = (self.tool("gcc"), self.triple());
         ensure!(
-            is_there(&gcc),
+            is_installed(&gcc),
             "no {gcc}: install crossbuild-essential-{}, or choose with --arch",
             self.name
         );
@@ -61,6 +61,12 @@ impl Architecture {
 
     /// `flags` are for the compiler.
     pub fn build(&self, profile: &str, flags: &str) -> anyhow::Result<Binary> {
+        ensure!(self.build_command(profile, flags).status()?.success(), "the build for {} failed", self.name);
+        Binary::at(&self.binary_path(profile))
+    }
+
+    /// Returns the cargo command that builds a static binary with the additional compiler `flags`.
+    pub fn build_command(&self, profile: &str, flags: &str) -> Command {
         let triple = self.triple();
         let mut build =
             cargo(&["build", "--locked", "-pquorate-cli", "--profile", profile, "--target", &triple]);
@@ -69,9 +75,13 @@ impl Architecture {
             "RUSTFLAGS",
             format!("-Ctarget-feature=+crt-static -Clinker={} {flags} {given}", self.tool("gcc")),
         );
-        ensure!(build.status()?.success(), "the build for {} failed", self.name);
+        build
+    }
+
+    /// Returns the path of the binary that [`Self::build_command`] produces.
+    pub fn binary_path(&self, profile: &str) -> PathBuf {
         let folder = if profile == "dev" { "debug" } else { profile };
-        Binary::at(&target().join(triple).join(folder).join("quorate"))
+        target().join(self.triple()).join(folder).join("quorate")
     }
 }
 

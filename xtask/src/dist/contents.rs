@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 
 use super::{Binary, VERSION};
-use crate::command::{cargo, files_below, output, put, root};
+use crate::command::{cargo, files_below, output, root, write_file};
 
 pub const LIST: &str = "sbom.cdx.json";
 const GLIBC_NOTICES: [&str; 2] = ["/usr/share/doc/libc6/copyright", "/usr/share/common-licenses/LGPL-2.1"];
@@ -98,10 +98,10 @@ pub fn write(binary: &Binary, folder: &Path) -> anyhow::Result<()> {
         "bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1,
         "metadata": {"component": whole}, "components": contents.components,
     });
-    put(&folder.join(LIST), format!("{list:#}\n"))?;
+    write_file(&folder.join(LIST), format!("{list:#}\n"))?;
     let mut text = format!("Quorate {VERSION}: {licence}. Within it are:\n\n{}", contents.lines);
     for (notice, names) in contents.notices {
         write!(text, "\n==== {} ====\n\n{notice}\n", Vec::from_iter(names).join(", "))?;
     }
-    put(&folder.join("copyright"), text)
+    write_file(&folder.join("copyright"), text)
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::{Binary, VERSION, Workshop, checksums, copy};
-use crate::command::{files_below, output, put, root};
+use crate::command::{files_below, output, root, write_file};
 
 pub fn make(shop: &Workshop, binary: &Binary, tree: &Path) -> anyhow::Result<()> {
     // To dpkg, 1.0~rc1 comes before 1.0.
@@ -18,7 +18,7 @@ pub fn make(shop: &Workshop, binary: &Binary, tree: &Path) -> anyhow::Result<()>
     let changelog = package.join("usr/share/doc/quorate/changelog");
     copy(&root().join("CHANGELOG.md"), &changelog)?;
     output(Command::new("gzip").arg("-9n").arg(changelog))?;
-    put(&package.join("DEBIAN/md5sums"), checksums("md5sum", &package)?)?;
+    write_file(&package.join("DEBIAN/md5sums"), checksums("md5sum", &package)?)?;
     copy(&ours.join("etc"), &package.join("etc/quorate"))?;
     // They may get passwords, and systemd alone reads them.
     for file in files_below(&package.join("etc"))? {
@@ -35,7 +35,7 @@ pub fn make(shop: &Workshop, binary: &Binary, tree: &Path) -> anyhow::Result<()>
         let libraries = format!("Depends: libc6 (>= 2.{}), libgcc-s1,", binary.architecture.glibc_minor()?);
         control = control.replace("Depends:", &libraries);
     }
-    put(&package.join("DEBIAN/control"), control)?;
+    write_file(&package.join("DEBIAN/control"), control)?;
     let mut dpkg = Command::new("dpkg-deb");
     dpkg.env("SOURCE_DATE_EPOCH", &shop.epoch).args(["--root-owner-group", "-Zgzip", "-z6", "--build"]);
     output(dpkg.arg(package).arg(shop.packages.join(name))).map(drop)

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::binary::Architecture;
 use super::{VERSION, Workshop, copy};
-use crate::command::{output, put};
+use crate::command::{output, write_file};
 
 /// The user and group of images without a distribution; the chart has the same.
 const USER: u32 = 65532;
@@ -29,7 +29,7 @@ fn blob(shop: &Workshop, kind: &str, file: &Path) -> anyhow::Result<Value> {
 
 fn document(shop: &Workshop, kind: &str, content: &Value) -> anyhow::Result<Value> {
     let file = shop.scratch.join("document");
-    put(&file, content.to_string())?;
+    write_file(&file, content.to_string())?;
     blob(shop, &format!("{kind}.v1+json"), &file)
 }
 
@@ -83,8 +83,8 @@ pub fn archive(shop: &Workshop, manifests: &[Value]) -> anyhow::Result<()> {
         "io.containerd.image.name": format!("localhost/quorate:{VERSION}"),
     });
     let layout = shop.scratch.join("image");
-    put(&layout.join("index.json"), index(&[all]).to_string())?;
-    put(&layout.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
+    write_file(&layout.join("index.json"), index(&[all]).to_string())?;
+    write_file(&layout.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
     let file = shop.packages.join(format!("quorate-{VERSION}-image.tar"));
     output(shop.tar(&layout, 0).arg("-cf").arg(file).args(["oci-layout", "index.json", "blobs"])).map(drop)
 }

@@ -15,7 +15,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, bail, ensure};
 
-use crate::command::{files_below, output, put, root, target};
+use crate::command::{files_below, output, root, target, write_file};
 use binary::{ARCHITECTURES, Architecture, Binary};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -64,6 +64,13 @@ pub fn dist(options: &[&str]) -> anyhow::Result<bool> {
     shop.chart()?;
     shop.close()?;
     Ok(true)
+}
+
+/// Returns this machine's architecture, if its toolchain can link a static binary.
+pub fn native_static_architecture() -> Option<&'static Architecture> {
+    ARCHITECTURES
+        .iter()
+        .find(|architecture| architecture.is_native() && architecture.check_toolchain().is_ok())
 }
 
 /// Those that the options name, or ask to be built.
@@ -117,7 +124,7 @@ fn manuals(binary: &Binary, tree: &Path) -> anyhow::Result<()> {
         ("zsh", "share/zsh/vendor-completions/_quorate"),
         ("fish", "share/fish/vendor_completions.d/quorate.fish"),
     ] {
-        put(&tree.join(place), output(binary.command().args(["completions", shell]))? + "\n")?;
+        write_file(&tree.join(place), output(binary.command().args(["completions", shell]))? + "\n")?;
     }
     Ok(())
 }
@@ -126,7 +133,7 @@ fn manuals(binary: &Binary, tree: &Path) -> anyhow::Result<()> {
 fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     for file in files_below(from)? {
         let place = if file == from { to.to_owned() } else { to.join(file.strip_prefix(from)?) };
-        put(&place, fs::read(&file)?)?;
+        write_file(&place, fs::read(&file)?)?;
         if file.metadata()?.permissions().mode() & 0o100 != 0 {
             fs::set_permissions(place, fs::Permissions::from_mode(0o755))?;
         }
@@ -173,7 +180,7 @@ impl Workshop {
     fn chart(&self) -> anyhow::Result<()> {
         let chart = self.scratch.join("quorate");
         copy(&root().join("packaging/chart"), &chart)?;
-        put(
+        write_file(
             &chart.join("Chart.yaml"),
             fs::read_to_string(chart.join("Chart.yaml"))?.replace("0.0.0", VERSION),
         )?;
@@ -182,7 +189,7 @@ impl Workshop {
     }
 
     fn close(self) -> anyhow::Result<()> {
-        put(&self.packages.join("SHA256SUMS"), checksums("sha256sum", &self.packages)?)?;
+        write_file(&self.packages.join("SHA256SUMS"), checksums("sha256sum", &self.packages)?)?;
         for file in files_below(&self.packages)? {
             println!("{:>8} KiB  {}", file.metadata()?.len().div_ceil(1024), file.display());
         }
