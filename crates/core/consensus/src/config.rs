@@ -4,21 +4,6 @@ use quorate_ids::MemberId;
 
 use crate::{ENTRY_BYTES_MAX, MESSAGE_BYTES_MAX};
 
-/// A deliberate mistake, to prove that the simulator's oracles catch it.
-#[cfg(feature = "mutants")]
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mutant {
-    /// No mistake.
-    #[default]
-    None,
-    /// A leader treats what it alone has persisted as committed.
-    CommitWithoutQuorum,
-    /// The vote is missing from every hard state that is handed out for persistence.
-    ForgetVote,
-    /// A member whose log ends before what it heard to be committed stands for election, and votes for such.
-    OverlookCommitted,
-}
-
 /// Settings of one member's consensus.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -46,9 +31,6 @@ pub struct Config {
     pub pre_vote: bool,
     /// Note what happens for [`crate::Consensus::take_observations`].
     pub observe: bool,
-    /// A deliberate mistake.
-    #[cfg(feature = "mutants")]
-    pub mutant: Mutant,
 }
 
 impl Config {
@@ -68,8 +50,6 @@ impl Config {
             seed,
             pre_vote: true,
             observe: false,
-            #[cfg(feature = "mutants")]
-            mutant: Mutant::None,
         }
     }
 

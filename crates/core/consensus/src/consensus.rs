@@ -20,6 +20,7 @@ use crate::entry::{Entry, HardState, member};
 use crate::log::MemoryLog;
 use crate::membership::{Membership, MembershipChange, MembershipError, SnapshotPoint};
 use crate::message::{Message, MessageKind};
+use crate::mutants::planted;
 use crate::observe::Observed;
 use crate::outstanding::Outstanding;
 use crate::reads::{ReadOutcome, ReadToken};
@@ -226,8 +227,7 @@ impl Consensus {
 
     /// Another member says that everything up to `index` is committed, whether or not this one has it.
     pub fn hear_committed(&mut self, index: LogIndex) {
-        #[cfg(feature = "mutants")]
-        if self.config.mutant == crate::config::Mutant::OverlookCommitted {
+        if planted!(OverlookCommitted) {
             return;
         }
         self.heard_committed = self.heard_committed.max(index);
@@ -347,8 +347,9 @@ impl Consensus {
         if let Some(index) = snapshot {
             self.apply_to(index);
         }
-        #[cfg(feature = "mutants")]
-        self.commit_without_quorum();
+        if planted!(CommitWithoutQuorum) {
+            self.commit_without_quorum();
+        }
         self.settle();
     }
 
@@ -553,11 +554,9 @@ impl Consensus {
         }
     }
 
-    #[cfg(feature = "mutants")]
     fn commit_without_quorum(&mut self) {
         let raft = &mut self.node.raft;
-        if self.config.mutant == crate::config::Mutant::CommitWithoutQuorum && raft.state == StateRole::Leader
-        {
+        if raft.state == StateRole::Leader {
             let (persisted, term) = (raft.raft_log.persisted, raft.term);
             if raft.raft_log.maybe_commit(persisted, term) {
                 raft.bcast_append();

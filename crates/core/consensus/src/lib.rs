@@ -23,6 +23,7 @@ mod entry;
 mod log;
 mod membership;
 mod message;
+pub mod mutants;
 mod observe;
 mod outstanding;
 mod proposals;
@@ -33,8 +34,6 @@ mod status;
 mod validation;
 
 pub use codec::{DecodeError, FORMAT_VERSION};
-#[cfg(feature = "mutants")]
-pub use config::Mutant;
 pub use config::{Config, ConfigError};
 pub use consensus::{CompactError, Consensus, SnapshotPointError, StartError, TransferError};
 pub use entry::{Entry, EntryKind, HardState};

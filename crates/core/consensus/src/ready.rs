@@ -6,6 +6,7 @@ use crate::consensus::Consensus;
 use crate::entry::{Entry, HardState};
 use crate::membership::SnapshotPoint;
 use crate::message::{Message, MessageKind};
+use crate::mutants::planted;
 use crate::outstanding::Unpersisted;
 use crate::reads::ReadToken;
 use crate::status::Role;
@@ -70,12 +71,10 @@ impl Consensus {
         }
         let raft_entries = raft_ready.take_entries();
         self.node.mut_store().append(&raft_entries);
-        let hard_state = raft_ready.hs().map(HardState::from_raft);
-        #[cfg(feature = "mutants")]
-        let hard_state = match self.config.mutant {
-            crate::config::Mutant::ForgetVote => hard_state.map(|state| HardState { vote: None, ..state }),
-            _ => hard_state,
-        };
+        let mut hard_state = raft_ready.hs().map(HardState::from_raft);
+        if planted!(ForgetVote) {
+            hard_state = hard_state.map(|state| HardState { vote: None, ..state });
+        }
         self.outstanding.push(Unpersisted {
             number,
             term_and_vote: raft_ready.hs().map(|hs| (hs.term, hs.vote)),

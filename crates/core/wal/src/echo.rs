@@ -4,11 +4,11 @@
 
 use quorate_disk::AlignedBuf;
 
+use crate::WalError;
 use crate::files::SegmentFile;
 use crate::format::{self, BLOCK_BYTES, SegmentHeader};
-use crate::mutants::Mutant;
+use crate::mutants::planted;
 use crate::scan::{Chain, displaced};
-use crate::{Config, WalError};
 
 /// An echo ends at most so many blocks behind the one in which a record of it belongs.
 const REACH_BLOCKS: usize = 3;
@@ -21,12 +21,12 @@ pub struct LastBytes {
 }
 
 /// Reads the last segment, with what its echo knows better.
-pub fn read_last(file: &SegmentFile, header: &SegmentHeader, config: &Config) -> Result<LastBytes, WalError> {
-    let mut bytes = file.read_whole(config)?;
+pub fn read_last(file: &SegmentFile, header: &SegmentHeader) -> Result<LastBytes, WalError> {
+    let mut bytes = file.read_whole()?;
     let seed = format::record_seed(&header.identity);
     let mut mended = None;
     let mut at = (format::SEGMENT_HEADER_BYTES, header.chain_crc, header.generation);
-    while !config.plants(Mutant::OverlookEchoes) {
+    while !planted!(OverlookEchoes) {
         let mut chain = Chain::new(&bytes, header, seed);
         (chain.offset, chain.crc, chain.generation) = at;
         chain.by_ref().for_each(drop);
@@ -40,7 +40,7 @@ pub fn read_last(file: &SegmentFile, header: &SegmentHeader, config: &Config) ->
         let Some(echo) = echo.filter(|echo| hole + echo.len() <= echo.start) else { break };
         if mended.is_none() {
             // Another answer may have been whole.
-            file.confirm(config, &bytes, hole)?;
+            file.confirm(&bytes, hole)?;
             mended = Some(hole);
         }
         bytes.copy_within(echo, hole);

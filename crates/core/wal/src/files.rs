@@ -13,7 +13,7 @@ use quorate_disk::{AlignedBuf, Disk, File, Listed, Mode};
 
 use crate::error::{Failure, is_no_space};
 use crate::format::{BLOCK_BYTES, ENTRY_PREFIX_BYTES, SEGMENT_HEADER_BYTES, framed_bytes};
-use crate::mutants::Mutant;
+use crate::mutants::planted;
 use crate::{Config, SEGMENT_RESERVE_BYTES, SEGMENT_SIZE_BYTES_MAX, WalError};
 
 /// A prepared segment has this ending.
@@ -89,7 +89,7 @@ impl Folder {
 
     /// Opens a prepared segment for reading and writing.
     pub fn open(&self, path: &str) -> Result<SegmentFile, WalError> {
-        let skip_sync = self.config.plants(Mutant::SkipSync);
+        let skip_sync = planted!(SkipSync);
         let (file, durable_writes) =
             self.open_file(path, skip_sync).map_err(WalError::io("opening", path))?;
         let len = file.len().map_err(WalError::io("measuring", path))?;
@@ -197,19 +197,19 @@ impl SegmentFile {
     }
 
     /// Reads the block that tells what the file is, twice: what comes next depends on it.
-    pub fn read_header(&mut self, config: &Config) -> Result<AlignedBuf, WalError> {
+    pub fn read_header(&mut self) -> Result<AlignedBuf, WalError> {
         let block = self.read(0, SEGMENT_HEADER_BYTES)?;
-        self.confirm(config, &block, 0)?;
+        self.confirm(&block, 0)?;
         self.first_block = Some(crc32c::crc32c(&block));
         Ok(block)
     }
 
     /// Reads the whole file. Refuses what begins with another block than [`Self::read_header`] saw: one of the two reads
     /// went elsewhere.
-    pub fn read_whole(&self, config: &Config) -> Result<AlignedBuf, WalError> {
+    pub fn read_whole(&self) -> Result<AlignedBuf, WalError> {
         let bytes = self.read(0, usize::try_from(self.len).expect("a segment fits memory"))?;
         let seen = crc32c::crc32c(&bytes[..SEGMENT_HEADER_BYTES]);
-        if self.first_block.is_some_and(|first| first != seen) && !config.plants(Mutant::TrustOneRead) {
+        if self.first_block.is_some_and(|first| first != seen) && !planted!(TrustOneRead) {
             return Err(WalError::Unsteady { file: self.path.clone(), offset: 0 });
         }
         Ok(bytes)
@@ -217,12 +217,12 @@ impl SegmentFile {
 
     /// Reads the blocks around `offset` again, where nothing else tells whether `bytes`, the whole file as it was read, are
     /// what is there.
-    pub fn confirm(&self, config: &Config, bytes: &[u8], offset: usize) -> Result<(), WalError> {
+    pub fn confirm(&self, bytes: &[u8], offset: usize) -> Result<(), WalError> {
         let from = offset - offset % BLOCK_BYTES;
         let until = bytes.len().min(from + 2 * BLOCK_BYTES);
         if from < until
             && self.read(from as u64, until - from)?[..] != bytes[from..until]
-            && !config.plants(Mutant::TrustOneRead)
+            && !planted!(TrustOneRead)
         {
             return Err(WalError::Unsteady { file: self.path.clone(), offset: from as u64 });
         }

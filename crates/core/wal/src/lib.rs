@@ -22,7 +22,7 @@ mod echo;
 mod error;
 mod files;
 mod format;
-mod mutants;
+pub mod mutants;
 mod recovery;
 mod scan;
 mod state;
@@ -35,8 +35,6 @@ use quorate_ids::{LogIndex, MemberId, Term};
 
 pub use error::{Failure, WalError};
 pub use format::FORMAT_VERSION;
-#[cfg(feature = "mutants")]
-pub use mutants::Mutant;
 pub use quorate_ids::Identity;
 pub use wal::{Stats, Wal};
 
@@ -66,9 +64,6 @@ pub struct Config {
     pub prepare_spare_in_append: bool,
     /// Bypass the page cache where the file system allows it.
     pub direct: bool,
-    /// A planted bug.
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<Mutant>,
 }
 
 impl Default for Config {
@@ -80,8 +75,6 @@ impl Default for Config {
             spare_segments_max: 2,
             prepare_spare_in_append: true,
             direct: true,
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
     }
 }

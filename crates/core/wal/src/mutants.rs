@@ -1,6 +1,7 @@
-//! Deliberate mistakes, to prove that the simulator's oracles catch them. A normal build can't be told to make any.
+//! Deliberate mistakes, to prove that the simulator's oracles catch them. A normal build has none: `planted!` is false.
 
 /// A deliberate mistake.
+#[cfg(feature = "mutants")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     /// Batches are written and acknowledged without being synced.
@@ -15,17 +16,4 @@ pub enum Mutant {
     OverlookEchoes,
 }
 
-impl crate::Config {
-    /// Whether this mistake was planted.
-    #[cfg(feature = "mutants")]
-    pub(crate) fn plants(&self, mutant: Mutant) -> bool {
-        self.mutant == Some(mutant)
-    }
-
-    /// Whether this mistake was planted: never.
-    #[cfg(not(feature = "mutants"))]
-    #[allow(clippy::unused_self)]
-    pub(crate) fn plants(&self, _: Mutant) -> bool {
-        false
-    }
-}
+quorate_ids::planting!();

@@ -19,11 +19,11 @@ use crate::files::{Folder, Listing, SegmentFile};
 use crate::format::{
     self, BLOCK_BYTES, Content, HeaderBlock, RawRecord, SEGMENT_HEADER_BYTES, SegmentHeader, Unusable,
 };
-use crate::mutants::Mutant;
+use crate::mutants::planted;
 use crate::scan::{Chain, Survey, displaced, survey};
 use crate::state::State;
 use crate::wal::{Kept, Parts, note};
-use crate::{Config, Identity, Position, Recovered, SEGMENT_SIZE_BYTES_MAX, TailPlace, WalError};
+use crate::{Identity, Position, Recovered, SEGMENT_SIZE_BYTES_MAX, TailPlace, WalError};
 
 /// A file with a header that is whole.
 struct Segment {
@@ -50,10 +50,10 @@ pub fn recover(folder: Folder, expected: Option<Identity>) -> Result<(Parts, Rec
     folder.sync_names()?;
     let found = read_headers(&folder, &listing, expected)?;
     let broken = found.broken.unwrap_or_else(|| folder.config.folder.clone());
-    let (live, unneeded, last) = choose_live(found.segments, &broken, &folder.config)?;
+    let (live, unneeded, last) = choose_live(found.segments, &broken)?;
     let identity = live[0].header.identity;
     let last_header = &live.last().expect("the last segment is live").header;
-    let mut replay = Replay::new(&live[0].header, last_header, folder.config.clone());
+    let mut replay = Replay::new(&live[0].header, last_header);
     let mut live = live.into_iter().peekable();
     while let Some(segment) = live.next() {
         match live.peek() {
@@ -93,7 +93,7 @@ fn read_headers(folder: &Folder, listing: &Listing, expected: Option<Identity>) 
         if file.len > SEGMENT_SIZE_BYTES_MAX {
             return Err(WalError::Foreign { file: file.path });
         }
-        match format::decode_header(&file.read_header(&folder.config)?) {
+        match format::decode_header(&file.read_header()?) {
             HeaderBlock::Blank => found.headless.push(file),
             HeaderBlock::Broken => {
                 // A crash tears no more than the header that is being written, and a spare with a torn header is the
@@ -121,14 +121,14 @@ fn read_headers(folder: &Folder, listing: &Listing, expected: Option<Identity>) 
         }
     }
     match foreign {
-        Some(file) => Err(why_foreign(&file, &folder.config, expected)),
+        Some(file) => Err(why_foreign(&file, expected)),
         None => Ok(found),
     }
 }
 
 /// A file that does not begin as a segment is no segment, unless records of this log were written over its header.
-fn why_foreign(file: &SegmentFile, config: &Config, identity: Option<Identity>) -> WalError {
-    let bytes = match file.read_whole(config) {
+fn why_foreign(file: &SegmentFile, identity: Option<Identity>) -> WalError {
+    let bytes = match file.read_whole() {
         Ok(bytes) => bytes,
         Err(error) => return error,
     };
@@ -164,14 +164,13 @@ fn check_header(header: &SegmentHeader, file: &SegmentFile) -> Result<(), WalErr
 fn choose_live(
     mut segments: Vec<Segment>,
     broken: &str,
-    config: &Config,
 ) -> Result<(Vec<Segment>, Vec<Segment>, LastBytes), WalError> {
     segments.sort_by_key(|segment| segment.header.sequence);
     let Some(last) = segments.last() else {
         return Err(WalError::damaged(broken, 0, "no segment of the log has a readable header"));
     };
     let last_sequence = last.header.sequence;
-    let last_bytes = read_last(&last.file, &last.header, config)?;
+    let last_bytes = read_last(&last.file, &last.header)?;
     let first = first_needed(last, &last_bytes.bytes, broken)?;
     let live = segments.split_off(segments.partition_point(|segment| segment.header.sequence < first));
     for (wanted, segment) in (first..).zip(&live) {
@@ -224,7 +223,6 @@ fn content_of<'a>(record: &RawRecord<'a>, file: &str, offset: usize) -> Result<C
 /// The walk through the live segments, and what it found so far.
 #[derive(Default)]
 struct Replay {
-    config: Config,
     seed: u32,
     /// Where records belong that are in the last segment, or were to be.
     last_positions: Range<u64>,
@@ -244,9 +242,8 @@ struct Replay {
 }
 
 impl Replay {
-    fn new(first: &SegmentHeader, last: &SegmentHeader, config: Config) -> Self {
+    fn new(first: &SegmentHeader, last: &SegmentHeader) -> Self {
         Self {
-            config,
             seed: format::record_seed(&first.identity),
             last_positions: last.base..last.base + last.segment_size_bytes,
             state: first.state,
@@ -267,7 +264,7 @@ impl Replay {
         if next.base != header.base + file.len || !(SEGMENT_HEADER_BYTES..=len).contains(&wanted_end) {
             return Err(WalError::damaged(&path, 0, "its header does not fit that of the next segment"));
         }
-        let bytes = file.read_whole(&self.config)?;
+        let bytes = file.read_whole()?;
         self.note_strays(&path, &bytes, header.base, wanted_end);
         self.records(&header, file, &bytes[..wanted_end])?;
         if self.end_offset != wanted_end || self.chain_crc != next.chain_crc {
@@ -292,7 +289,7 @@ impl Replay {
         self.records(&header, file, bytes)?;
         if last.mended.is_none() {
             let active = self.kept.back().expect("the last segment was just taken in");
-            active.file.confirm(&self.config, bytes, self.end_offset)?;
+            active.file.confirm(bytes, self.end_offset)?;
         }
         self.note_strays(&path, bytes, header.base, self.end_offset);
         let hole = self.end_position();
@@ -309,7 +306,7 @@ impl Replay {
             torn |= record.is_echo && frame.position >= hole && frame.generation >= self.generation;
             generation_max = generation_max.max(frame.generation);
         }
-        if let Some(proof) = proof.filter(|_| !self.config.plants(Mutant::IgnoreSynced)) {
+        if let Some(proof) = proof.filter(|_| !planted!(IgnoreSynced)) {
             let what =
                 format!("a record is unreadable, but the one at byte {proof} says that it was durable");
             return Err(WalError::damaged(&path, self.end_offset as u64, what));
@@ -321,11 +318,11 @@ impl Replay {
 
     /// A file that the log does not need holds no record of it beyond its end, unless a header was lost.
     fn unneeded_file(&mut self, file: &SegmentFile) -> Result<(), WalError> {
-        let bytes = file.read_whole(&self.config)?;
+        let bytes = file.read_whole()?;
         let next_base = self.kept.back().map_or(0, |active| active.base + active.file.len);
         let end = self.end_position();
         let seen = survey(&bytes, next_base, SEGMENT_HEADER_BYTES, end, self.generation, self.seed);
-        if let Some(offset) = seen.proof.filter(|_| !self.config.plants(Mutant::IgnoreSynced)) {
+        if let Some(offset) = seen.proof.filter(|_| !planted!(IgnoreSynced)) {
             let what = "its header is unreadable, but it holds records that were durable";
             return Err(WalError::damaged(&file.path, offset as u64, what));
         }
@@ -349,7 +346,7 @@ impl Replay {
     fn misses_nothing(&self) -> Result<(), WalError> {
         match &self.stray {
             Some((position, file, offset))
-                if *position >= self.end_position() && !self.config.plants(Mutant::OverlookStrays) =>
+                if *position >= self.end_position() && !planted!(OverlookStrays) =>
             {
                 let what = format!(
                     "a record lies here that belongs at position {position}, where the log ends before"

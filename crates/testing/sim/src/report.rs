@@ -8,9 +8,9 @@ pub enum Mutant {
     #[default]
     None,
     #[cfg(feature = "mutants")]
-    Log(quorate_wal::Mutant),
+    Log(quorate_wal::mutants::Mutant),
     #[cfg(feature = "mutants")]
-    Consensus(quorate_consensus::Mutant),
+    Consensus(quorate_consensus::mutants::Mutant),
     #[cfg(feature = "mutants")]
     Member(quorate_replica::mutants::Mutant),
     #[cfg(feature = "mutants")]
@@ -22,11 +22,11 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 mod planted {
     use super::Mutant;
-    use quorate_consensus::Mutant as Consensus;
+    use quorate_consensus::mutants::Mutant as Consensus;
     use quorate_models::mutants::Mutant as Models;
     use quorate_replica::mutants::Mutant as Member;
     use quorate_store::mutants::Mutant as Store;
-    use quorate_wal::Mutant as Log;
+    use quorate_wal::mutants::Mutant as Log;
 
     pub const ALL: &[(&str, Mutant)] = &[
         ("skip-sync", Mutant::Log(Log::SkipSync)),
@@ -177,27 +177,12 @@ impl Mutant {
                         | Member::CommitBeforeEntries
                         | Member::ForgetTheSurvivor
                         | Member::LeaveAtOnce
-                ) | Self::Consensus(quorate_consensus::Mutant::OverlookCommitted)
+                ) | Self::Consensus(quorate_consensus::mutants::Mutant::OverlookCommitted)
                     | Self::Models(quorate_models::mutants::Mutant::CountEmptyTables)
             )
         }
         #[cfg(not(feature = "mutants"))]
         false
-    }
-
-    #[cfg(feature = "mutants")]
-    #[must_use]
-    pub fn of_log(self) -> Option<quorate_wal::Mutant> {
-        if let Self::Log(mutant) = self { Some(mutant) } else { None }
-    }
-
-    #[cfg(feature = "mutants")]
-    #[must_use]
-    pub fn of_consensus(self) -> quorate_consensus::Mutant {
-        match self {
-            Self::Consensus(mutant) => mutant,
-            _ => quorate_consensus::Mutant::None,
-        }
     }
 
     /// True for the mistake that only one member makes: members must find it themselves, so the simulator's own
@@ -214,6 +199,8 @@ impl Mutant {
     pub fn plant(self) {
         #[cfg(feature = "mutants")]
         {
+            quorate_wal::mutants::plant(if let Self::Log(m) = self { Some(m) } else { None });
+            quorate_consensus::mutants::plant(if let Self::Consensus(m) = self { Some(m) } else { None });
             quorate_replica::mutants::plant(if let Self::Member(m) = self { Some(m) } else { None });
             quorate_store::mutants::plant(if let Self::Store(m) = self { Some(m) } else { None });
             quorate_models::mutants::plant(if let Self::Models(m) = self { Some(m) } else { None });

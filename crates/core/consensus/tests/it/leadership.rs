@@ -215,16 +215,15 @@ fn one_that_lacks_what_is_committed_does_not_keep_the_others_from_electing() {
 #[cfg(feature = "mutants")]
 #[test]
 fn the_mutants_do_what_they_are_named_for() {
-    use quorate_consensus::Mutant;
+    use quorate_consensus::mutants::{Mutant, plant};
     let mut network = Network::founding(&[1, 2, 3]);
-    let config = Config { mutant: Mutant::ForgetVote, ..Config::new(id(2), 1) };
-    network.start(config, network.member(2).disk.clone());
-    let config = Config { mutant: Mutant::CommitWithoutQuorum, ..Config::new(id(1), 1) };
-    network.start(config, network.member(1).disk.clone());
+    plant(Some(Mutant::ForgetVote));
     network.elect(1);
     assert_eq!(network.member(2).disk.hard_state.vote, None, "the vote is lost on disk");
+    plant(Some(Mutant::CommitWithoutQuorum));
     network.isolate(1);
     network.propose(1, "a");
     network.run();
+    plant(None);
     assert_eq!(network.member(1).commands, ["a"], "committed by nobody else");
 }

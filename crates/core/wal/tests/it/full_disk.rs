@@ -148,10 +148,12 @@ fn the_owner_may_prepare_spares_itself() {
 #[cfg(feature = "mutants")]
 #[test]
 fn the_planted_bug_loses_an_acknowledged_batch() {
+    use quorate_wal::mutants::{Mutant, plant};
     let disk = FaultDisk::new(true);
-    let config = Config { mutant: Some(quorate_wal::Mutant::SkipSync), ..small() };
-    let mut wal = Wal::create(disk.shared(), config, IDENTITY, 1).unwrap();
+    plant(Some(Mutant::SkipSync));
+    let mut wal = Wal::create(disk.shared(), small(), IDENTITY, 1).unwrap();
     wal.append(&[entry(1, 1, 10)]).unwrap();
+    plant(None);
     let recovered = Wal::open(disk.durable().shared(), small(), Some(IDENTITY)).unwrap().1;
     assert_eq!(recovered.last_index, LogIndex::ZERO);
 }

@@ -106,7 +106,7 @@ fn a_batch_that_landed_on_the_header_of_a_spare_segment_is_damage_and_not_a_fore
 #[cfg(feature = "mutants")]
 #[test]
 fn recovery_that_checks_less_loses_the_end_of_a_log() {
-    use quorate_wal::{Config, Mutant};
+    use quorate_wal::mutants::{Mutant, plant};
     let disk = FaultDisk::new(true);
     let mut wal = Wal::create(disk.shared(), small(), IDENTITY, 1).unwrap();
     let first = wal.append(&[entry(1, 1, 100)]).unwrap().0 as usize;
@@ -130,8 +130,9 @@ fn recovery_that_checks_less_loses_the_end_of_a_log() {
         (Mutant::IgnoreSynced, torn),
         (Mutant::TrustOneRead, lying),
     ] {
-        let config = Config { mutant: Some(mutant), ..small() };
-        let (_, recovered) = Wal::open(disk.shared(), config, Some(IDENTITY)).unwrap();
+        plant(Some(mutant));
+        let (_, recovered) = Wal::open(disk.shared(), small(), Some(IDENTITY)).unwrap();
+        plant(None);
         assert_eq!(recovered.last_index, LogIndex(1), "{mutant:?}");
     }
 }

@@ -8,8 +8,6 @@ impl LogWorld {
             segment_size_bytes: self.segment_size_bytes,
             payload_bytes_max: 16 << 10,
             direct: self.plan.direct,
-            #[cfg(feature = "mutants")]
-            mutant: self.options.mutant.of_log(),
             ..quorate_wal::Config::default()
         }
     }
@@ -145,8 +143,6 @@ impl LogWorld {
             election_timeout_ticks: ELECTION_TICKS,
             heartbeat_ticks: 2,
             pre_vote: self.plan.pre_vote,
-            #[cfg(feature = "mutants")]
-            mutant: self.options.mutant.of_consensus(),
             ..Config::new(member_id(member), self.rng.draw())
         };
         let consensus = Consensus::new(config, restored)

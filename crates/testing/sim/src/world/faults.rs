@@ -27,8 +27,6 @@ impl World {
             election_timeout_ticks: settings.election_ticks,
             heartbeat_ticks: 1,
             pre_vote: self.plan.pre_vote,
-            #[cfg(feature = "mutants")]
-            mutant: self.options.mutant.of_consensus(),
             ..quorate_consensus::Config::new(self.id_of(member), self.rng.draw())
         };
         let election_timeout_nanos = settings.tick_nanos * settings.election_ticks as u64;
@@ -38,8 +36,6 @@ impl World {
                 payload_bytes_max: 256 << 10,
                 direct: self.plan.direct,
                 prepare_spare_in_append: false,
-                #[cfg(feature = "mutants")]
-                mutant: self.options.mutant.of_log(),
                 ..quorate_wal::Config::default()
             },
             store: quorate_store::StoreConfig {
