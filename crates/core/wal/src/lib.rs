@@ -59,9 +59,6 @@ pub struct Config {
     pub payload_bytes_max: u64,
     /// Prepared segments that are kept when others become free; what is more is removed.
     pub spare_segments_max: usize,
-    /// Prepare the next spare inside the append that took the last one, after its records are durable. Where false,
-    /// the owner calls [`Wal::prepare_spare_in_step`].
-    pub prepare_spare_in_append: bool,
     /// Bypass the page cache where the file system allows it.
     pub direct: bool,
 }
@@ -73,7 +70,6 @@ impl Default for Config {
             segment_size_bytes: SEGMENT_SIZE_BYTES_DEFAULT,
             payload_bytes_max: PAYLOAD_BYTES_MAX_DEFAULT,
             spare_segments_max: 2,
-            prepare_spare_in_append: true,
             direct: true,
         }
     }

@@ -93,8 +93,6 @@ pub struct Wal {
     /// A durable record or header says so about the last record that matters.
     proven: bool,
     next_number: u64,
-    /// A segment was taken into use, and nobody tried yet to prepare the next one.
-    refill_due: bool,
     failed: Option<Failure>,
 }
 
@@ -145,8 +143,10 @@ impl Wal {
             next_number: listing.next_number + 1,
             folder,
         });
-        wal.prepare_spare_where_space_allows()?;
-        Ok(wal)
+        match wal.prepare_spare_in_step() {
+            Ok(()) | Err(WalError::NoSpace { .. }) => Ok(wal),
+            Err(error) => Err(error),
+        }
     }
 
     /// Opens the log and gives back what it holds. Everything given back is durable.
@@ -219,7 +219,6 @@ impl Wal {
             synced,
             proven: parts.started,
             next_number: parts.next_number,
-            refill_due: true,
             failed: None,
         };
         wal.release_segments();
@@ -250,7 +249,6 @@ impl Wal {
         }
         self.proven = false;
         self.flush(Echo::Near)?;
-        self.refill();
         self.assert_durable();
         Ok(self.position())
     }
@@ -274,7 +272,6 @@ impl Wal {
             // A new segment's header says the same.
             self.need_spares(1)?;
             self.move_on()?;
-            self.refill();
         }
         self.assert_durable();
         assert!(self.proven, "a mark proves the last batch");
@@ -338,18 +335,12 @@ impl Wal {
         Ok(())
     }
 
-    /// Prepares a spare segment where there is none. To be called again while [`Self::has_spare`] is false and the
-    /// disk may have space again.
-    pub fn prepare_spare(&mut self) -> Result<(), WalError> {
-        self.check_usable()?;
-        if self.spares.is_empty() {
-            self.add_spare()?;
-        }
-        Ok(())
-    }
-
-    /// As [`Self::prepare_spare`], without holding up appends: takes the space at once, and writes as much of the zeros as has
-    /// been written to the active segment. To be called after each append.
+    /// Prepares the next segment incrementally, unless a spare segment exists. The owner calls this after each append.
+    ///
+    /// The first call allocates the whole file. Each call then writes about as many zeros as the active segment has grown, so
+    /// that no append has to wait for a whole segment to be filled. An append that needs the segment finishes the rest.
+    ///
+    /// After [`WalError::NoSpace`] the log remains usable, and the call can be repeated.
     pub fn prepare_spare_in_step(&mut self) -> Result<(), WalError> {
         const PIECES: u64 = 128;
         self.check_usable()?;
@@ -481,24 +472,6 @@ impl Wal {
         self.folder.begin(self.next_number - 1)
     }
 
-    /// After a segment was taken into use: prepares the next one, once. Where that fails the records of the append
-    /// are durable all the same, so it is not the append's error: `has_spare` says so, and whoever needs a segment
-    /// next tries again and reports what is wrong.
-    fn refill(&mut self) {
-        if self.refill_due && self.folder.config.prepare_spare_in_append {
-            self.refill_due = false;
-            let _ = self.prepare_spare();
-        }
-    }
-
-    fn prepare_spare_where_space_allows(&mut self) -> Result<(), WalError> {
-        let at_once = self.folder.config.prepare_spare_in_append;
-        match if at_once { self.prepare_spare() } else { self.prepare_spare_in_step() } {
-            Err(WalError::NoSpace { .. }) => Ok(()),
-            other => other,
-        }
-    }
-
     /// Takes the next spare into use. Its header is durable before the first record goes in, and with it all that
     /// was released so far. Then the segment before is sealed, so that the loss of this one would show.
     fn move_on(&mut self) -> Result<(), WalError> {
@@ -531,7 +504,6 @@ impl Wal {
         self.synced = self.end();
         self.started = true;
         self.proven = true;
-        self.refill_due = true;
         self.released_said = self.released.len();
         self.free_released();
         Ok(())

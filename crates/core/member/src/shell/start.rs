@@ -246,7 +246,6 @@ pub(super) fn open_config(config: &Config) -> OpenConfig {
     OpenConfig {
         wal: quorate_wal::Config {
             segment_size_bytes: config.wal_segment_bytes,
-            prepare_spare_in_append: false,
             ..quorate_wal::Config::default()
         },
         store: config.store.clone(),

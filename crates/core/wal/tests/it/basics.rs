@@ -21,10 +21,11 @@ fn a_new_log_is_empty_and_exists() {
     assert!(matches!(Wal::open(disk.clone(), small(), None), Err(WalError::Missing { .. })));
     drop(Wal::create(disk.clone(), small(), IDENTITY, 7).unwrap());
     assert!(Wal::exists(disk.as_ref(), &small()).unwrap());
-    let (wal, recovered) = reopen(&disk, &small());
+    let (mut wal, recovered) = reopen(&disk, &small());
     assert_eq!(Model::of(7, &[]).difference(&recovered, LogIndex::ZERO), None);
     assert_eq!(recovered.cut_tail, None);
     assert_eq!(recovered.first_index(), LogIndex(1));
+    wal.prepare_spare_in_step().unwrap();
     assert!(wal.has_spare());
     let again = Wal::create(disk.clone(), small(), IDENTITY, 7);
     assert!(matches!(again, Err(WalError::Exists { .. })));

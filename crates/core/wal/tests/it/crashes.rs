@@ -204,7 +204,7 @@ impl Story {
                 self.released = LogIndex(through);
                 wal.release(self.released).unwrap();
             }
-            if dice.below(8) == 0 && wal.mark().is_err() {
+            if wal.prepare_spare_in_step().is_err() || (dice.below(8) == 0 && wal.mark().is_err()) {
                 return;
             }
         }
@@ -275,6 +275,7 @@ fn power_fails_at_every_change_of_the_disk() {
                 records.extend_from_slice(&batch);
                 wal.append(&batch)?;
                 acknowledged = records.len();
+                wal.prepare_spare_in_step()?;
                 wal.release(LogIndex(index.saturating_sub(25)))?;
                 if index % 10 == 0 {
                     wal.mark()?;
@@ -292,7 +293,6 @@ fn power_fails_at_every_change_of_the_disk() {
         let disk = FaultDisk::new(true);
         disk.fail_after_changes(at);
         let (records, acknowledged, result) = run(&disk);
-        // Where only the preparation of a spare failed, every append went well.
         assert!(result.is_err() || acknowledged == records.len());
         let crashed = disk.crashed(dice);
         if acknowledged == 0 && !Wal::exists(crashed.shared().as_ref(), &small()).unwrap() {
@@ -320,11 +320,10 @@ fn a_process_dies_at_every_change_and_the_power_fails_under_the_next() {
             let mut records = Vec::new();
             let died = (1..=30u64).any(|index| {
                 records.push(entry(index, 1, 1000));
-                wal.append(&records[index as usize - 1..]).is_err()
+                wal.append(&records[index as usize - 1..]).is_err() || wal.prepare_spare_in_step().is_err()
             });
             disk.mend();
-            let config = Config { prepare_spare_in_append: false, ..small() };
-            let (mut wal, recovered) = Wal::open(disk.shared(), config, Some(IDENTITY)).unwrap();
+            let (mut wal, recovered) = Wal::open(disk.shared(), small(), Some(IDENTITY)).unwrap();
             records.truncate(recovered.last_index.0 as usize);
             let reported = open(&disk.durable()).1;
             assert_eq!(Model::of(1, &records).difference(&reported, LogIndex::ZERO), None, "change {at}");

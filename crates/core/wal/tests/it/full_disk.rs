@@ -1,7 +1,7 @@
 //! A full disk, and a disk that fails.
 
 use quorate_ids::LogIndex;
-use quorate_wal::{Config, Record, Wal, WalError};
+use quorate_wal::{Record, Wal, WalError};
 
 use crate::fault_disk::FaultDisk;
 use crate::model::{IDENTITY, Model, entry, small, vote};
@@ -37,7 +37,7 @@ fn a_full_disk_fails_only_what_needs_a_new_segment_and_nothing_of_that_is_writte
     let small_one = vote(5, 5, 3);
     wal.append(std::slice::from_ref(&small_one)).expect("what still fits is taken");
     records.push(small_one);
-    assert!(matches!(wal.prepare_spare(), Err(WalError::NoSpace { .. })));
+    assert!(matches!(wal.prepare_spare_in_step(), Err(WalError::NoSpace { .. })));
     assert_eq!(disk.paths().len(), 2, "a failed preparation leaves no file behind: {:?}", disk.paths());
     let recovered = Wal::open(disk.copy().shared(), small(), Some(IDENTITY)).unwrap().1;
     assert_eq!(Model::of(1, &records).difference(&recovered, LogIndex::ZERO), None);
@@ -45,6 +45,7 @@ fn a_full_disk_fails_only_what_needs_a_new_segment_and_nothing_of_that_is_writte
     disk.limit_space(None);
     let next = entry(recovered.last_index.0 + 1, 5, 1000);
     wal.append(std::slice::from_ref(&next)).expect("with space the same append succeeds");
+    wal.prepare_spare_in_step().unwrap();
     assert!(wal.has_spare());
     records.push(next);
     let recovered = Wal::open(disk.shared(), small(), Some(IDENTITY)).unwrap().1;
@@ -118,7 +119,7 @@ fn after_a_failed_write_or_sync_every_call_answers_the_same() {
             wal.append(&[]).map(|_| ()),
             wal.mark().map(|_| ()),
             wal.release(LogIndex(1)),
-            wal.prepare_spare(),
+            wal.prepare_spare_in_step(),
         ];
         for answer in later {
             assert_eq!(answer.unwrap_err().to_string(), first.to_string());
@@ -130,17 +131,16 @@ fn after_a_failed_write_or_sync_every_call_answers_the_same() {
 }
 
 #[test]
-fn the_owner_may_prepare_spares_itself() {
+fn an_append_leaves_the_next_spare_to_the_owner() {
     let disk = FaultDisk::new(true);
-    let config = Config { prepare_spare_in_append: false, ..small() };
-    let mut wal = Wal::create(disk.shared(), config, IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.shared(), small(), IDENTITY, 1).unwrap();
     let mut index = 0;
     while wal.has_spare() {
         index += 1;
         wal.append(&[entry(index, 1, 1000)]).unwrap();
     }
     assert_eq!(disk.paths().len(), 2);
-    wal.prepare_spare().unwrap();
+    wal.prepare_spare_in_step().unwrap();
     assert!(wal.has_spare());
     assert_eq!(disk.paths().len(), 3);
 }
@@ -161,8 +161,7 @@ fn the_planted_bug_loses_an_acknowledged_batch() {
 #[test]
 fn a_spare_that_is_prepared_in_step_has_its_space_from_the_start_and_no_crash_minds_it() {
     let disk = FaultDisk::new(true);
-    let config = Config { prepare_spare_in_append: false, ..small() };
-    let mut wal = Wal::create(disk.shared(), config, IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.shared(), small(), IDENTITY, 1).unwrap();
     assert!(disk.paths().iter().any(|path| path.ends_with(".new")));
     disk.limit_space(Some(disk.used_bytes()));
     let mut index = 0;

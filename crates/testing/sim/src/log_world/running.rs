@@ -129,7 +129,8 @@ impl LogWorld {
         });
         machine.disk.begin(now);
         match replica.wal.append(&records) {
-            Ok(_) => {}
+            // As in a member, a failure to prepare the next segment is reported by the append that needs it.
+            Ok(_) => drop(replica.wal.prepare_spare_in_step()),
             Err(WalError::NoSpace { .. }) => {
                 // Nothing was written: the same batch again at the next tick.
                 *self.counts.entry("member: batch waits for space").or_default() += 1;

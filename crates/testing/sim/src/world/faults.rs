@@ -35,7 +35,6 @@ impl World {
                 segment_size_bytes: settings.wal_segment_bytes,
                 payload_bytes_max: 256 << 10,
                 direct: self.plan.direct,
-                prepare_spare_in_append: false,
                 ..quorate_wal::Config::default()
             },
             store: quorate_store::StoreConfig {
