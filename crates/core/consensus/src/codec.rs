@@ -5,6 +5,7 @@
 //! encoding: what decodes encodes to the same bytes.
 
 use bytes::Bytes;
+use quorate_codec::{ByteReader, VarintError, put_varint};
 use raft::eraftpb;
 
 use crate::entry::{EntryKind, kind, payload, raft_entry};
@@ -48,14 +49,6 @@ pub enum DecodeError {
     EntryLength { len: u64 },
     #[error("raft message carries a bad membership: {0}")]
     Membership(#[from] MembershipError),
-}
-
-fn put_varint(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push((number as u8 & 0x7f) | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
 }
 
 /// Appends the encoding of `m`, a message of kind `of`, to `out`.
@@ -131,52 +124,50 @@ fn encode_append(m: &eraftpb::Message, out: &mut Vec<u8>) {
     }
 }
 
-struct Reader<'a> {
+/// Reads the fields of a message, and reports each failure as a [`DecodeError`] with its offset.
+struct MessageDecoder<'a> {
     bytes: &'a Bytes,
-    at: usize,
+    fields: ByteReader<'a>,
 }
 
-impl Reader<'_> {
+impl MessageDecoder<'_> {
     fn remaining(&self) -> usize {
-        self.bytes.len() - self.at
+        self.fields.rest().len()
+    }
+
+    fn offset(&self) -> usize {
+        self.bytes.len() - self.remaining()
+    }
+
+    fn truncated(&self) -> DecodeError {
+        DecodeError::Truncated { at: self.bytes.len() }
     }
 
     fn byte(&mut self) -> Result<u8, DecodeError> {
-        let byte = *self.bytes.get(self.at).ok_or(DecodeError::Truncated { at: self.at })?;
-        self.at += 1;
-        Ok(byte)
+        self.fields.u8().ok_or_else(|| self.truncated())
     }
 
     fn take(&mut self, len: usize) -> Result<Bytes, DecodeError> {
-        if len > self.remaining() {
-            return Err(DecodeError::Truncated { at: self.bytes.len() });
-        }
-        let taken = self.bytes.slice(self.at..self.at + len);
-        self.at += len;
-        Ok(taken)
+        let taken = self.fields.take(len).ok_or_else(|| self.truncated())?;
+        Ok(self.bytes.slice_ref(taken))
     }
 
     fn fixed(&mut self) -> Result<u64, DecodeError> {
-        let (at, end) = (self.at, self.at + 8);
-        let bytes = self.bytes.get(at..end).ok_or(DecodeError::Truncated { at: self.bytes.len() })?;
-        self.at = end;
-        Ok(u64::from_le_bytes(bytes.try_into().expect("8 bytes")))
+        self.fields.u64().ok_or_else(|| self.truncated())
     }
 
     /// A number of at most [`NUMBER_MAX`], in its shortest form.
     fn varint(&mut self) -> Result<u64, DecodeError> {
-        let start = self.at;
-        let malformed = Err(DecodeError::Number { at: start });
-        let mut number = 0u64;
-        for shift in (0..63).step_by(7) {
-            let byte = self.byte()?;
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte & 0x80 == 0 {
-                let shortest = byte != 0 || shift == 0;
-                return if shortest && number <= NUMBER_MAX { Ok(number) } else { malformed };
-            }
+        /// The length of [`NUMBER_MAX`] as a varint.
+        const NUMBER_BYTES_MAX: usize = 9;
+        let start = self.offset();
+        let decoded = self.fields.varint_within(NUMBER_BYTES_MAX);
+        let is_padded = matches!(self.bytes[start..self.offset()], [_, .., 0]);
+        match decoded {
+            Ok(number) if number <= NUMBER_MAX && !is_padded => Ok(number),
+            Ok(_) | Err(VarintError::Overflow) => Err(DecodeError::Number { at: start }),
+            Err(VarintError::Truncated) => Err(self.truncated()),
         }
-        malformed
     }
 
     /// A byte of flags. No kind has more than one: it rejects, is of a transfer, or has a read's token.
@@ -195,7 +186,7 @@ pub(crate) fn decode(bytes: &Bytes) -> Result<(MessageKind, eraftpb::Message), D
     if bytes.len() > MESSAGE_BYTES_MAX {
         return Err(DecodeError::TooLong { len: bytes.len() });
     }
-    let mut reader = Reader { bytes, at: 0 };
+    let mut reader = MessageDecoder { bytes, fields: ByteReader::new(bytes) };
     let version = reader.byte()?;
     if version != FORMAT_VERSION {
         return Err(DecodeError::Version { version });
@@ -219,7 +210,7 @@ pub(crate) fn decode(bytes: &Bytes) -> Result<(MessageKind, eraftpb::Message), D
 fn decode_body(
     of: MessageKind,
     m: &mut eraftpb::Message,
-    reader: &mut Reader<'_>,
+    reader: &mut MessageDecoder<'_>,
 ) -> Result<(), DecodeError> {
     match of {
         MessageKind::Append => decode_append(m, reader)?,
@@ -272,7 +263,7 @@ fn decode_body(
     Ok(())
 }
 
-fn decode_append(m: &mut eraftpb::Message, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+fn decode_append(m: &mut eraftpb::Message, reader: &mut MessageDecoder<'_>) -> Result<(), DecodeError> {
     m.index = reader.varint()?;
     m.log_term = reader.varint()?;
     m.commit = reader.varint()?;
@@ -281,7 +272,7 @@ fn decode_append(m: &mut eraftpb::Message, reader: &mut Reader<'_>) -> Result<()
     let count = reader.varint()?;
     let counted = usize::try_from(count).unwrap_or(usize::MAX);
     if counted > reader.remaining() / ENTRY_BYTES_MIN {
-        return Err(DecodeError::Truncated { at: reader.bytes.len() });
+        return Err(reader.truncated());
     }
     require(m.index + count <= NUMBER_MAX, "its last index is larger than any real one")?;
     let mut entries = Vec::with_capacity(counted);
@@ -301,7 +292,7 @@ fn decode_append(m: &mut eraftpb::Message, reader: &mut Reader<'_>) -> Result<()
     Ok(())
 }
 
-fn decode_snapshot(m: &mut eraftpb::Message, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+fn decode_snapshot(m: &mut eraftpb::Message, reader: &mut MessageDecoder<'_>) -> Result<(), DecodeError> {
     let (index, term) = (reader.varint()?, reader.varint()?);
     require(index > 0 && term > 0, "a snapshot of nothing")?;
     require(term <= m.term, "the snapshot's term is beyond the message's")?;

@@ -9,13 +9,13 @@
 //! The tree's clients are asked by records of their own, as the protocol has it (`tree::auth`).
 
 use bytes::Bytes;
+use quorate_codec::{ByteReader, put_varints};
 use quorate_store::Tables;
 
 use crate::AuthRevision;
 use crate::keys::tables::USERS;
 use crate::mutants::planted;
 use crate::records::{self, counted, record_key, remove_below, rows_below, text};
-use crate::varint::{Reader, put_varints};
 
 /// By which accounts a command was allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,10 +151,10 @@ const HAS_PASSWORD: u8 = 1;
 #[must_use]
 pub fn users_state(tables: &Tables) -> UsersState {
     let Some(entry) = tables.get(USERS, STATE) else { return UsersState::default() };
-    let mut reader = Reader { bytes: entry.row };
+    let mut reader = ByteReader::new(entry.row);
     let mut next = || reader.varint().expect("a row of USERS parses");
     let (revision, enabled, users, roles) = (AuthRevision(next()), next() != 0, next(), next());
-    UsersState { revision, enabled, users, roles, secret: Bytes::copy_from_slice(reader.bytes) }
+    UsersState { revision, enabled, users, roles, secret: Bytes::copy_from_slice(reader.rest()) }
 }
 
 /// The names of all users, sorted.

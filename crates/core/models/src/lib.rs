@@ -25,7 +25,6 @@ mod scans;
 pub mod staged;
 pub mod streams;
 pub mod tree;
-mod varint;
 
 pub use feed::TooOld;
 pub use list::{

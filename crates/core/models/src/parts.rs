@@ -5,8 +5,8 @@
 use std::marker::PhantomData;
 
 use bytes::Bytes;
+use quorate_codec::{ByteReader, put_varint};
 
-use crate::varint::{Reader, put_varint};
 use crate::{AUTH_NAME_BYTES_MAX, AuthRevision, Authority};
 
 /// `flag` where it is on, else nothing.
@@ -84,18 +84,18 @@ pub(crate) use decode_error;
 /// A command's bytes, read from the front. `E` is the error of the model that reads.
 pub(crate) struct Input<'a, E> {
     bytes: &'a Bytes,
-    reader: Reader<'a>,
+    reader: ByteReader<'a>,
     error: PhantomData<fn() -> E>,
 }
 
 impl<'a, E: From<Unreadable>> Input<'a, E> {
     pub fn new(bytes: &'a Bytes) -> Self {
-        Self { bytes, reader: Reader { bytes }, error: PhantomData }
+        Self { bytes, reader: ByteReader::new(bytes), error: PhantomData }
     }
 
     /// How many bytes are not read yet.
     pub fn left(&self) -> usize {
-        self.reader.bytes.len()
+        self.reader.rest().len()
     }
 
     /// What is not read yet.
@@ -104,7 +104,7 @@ impl<'a, E: From<Unreadable>> Input<'a, E> {
     }
 
     pub fn byte(&mut self, what: &'static str) -> Result<u8, E> {
-        self.reader.byte().ok_or(Unreadable::Short { what }.into())
+        self.reader.u8().ok_or(Unreadable::Short { what }.into())
     }
 
     /// A byte of which only the bits of `mask` may be set.
@@ -137,7 +137,7 @@ impl<'a, E: From<Unreadable>> Input<'a, E> {
     pub fn slice(&mut self, what: &'static str) -> Result<Bytes, E> {
         let len = self.count(what)?;
         let start = self.bytes.len() - self.left();
-        self.reader.bytes = &self.reader.bytes[len..];
+        self.reader.take(len).ok_or(Unreadable::Short { what })?;
         Ok(self.bytes.slice(start..start + len))
     }
 

@@ -4,7 +4,8 @@
 //! Invariants: reading never goes beyond the end and never panics; a count reserves no memory; bytes that are read from
 //! [`Bytes`] are a slice of it, not a copy.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
+use quorate_codec::ByteReader;
 use quorate_ids::MemberId;
 
 /// Writes fields one behind the other.
@@ -68,32 +69,52 @@ impl Writer {
     }
 }
 
-/// Reads fields from the front.
-pub struct Reader<B, E> {
-    pub rest: B,
-    /// What is said of a field that can't be read.
-    pub error: E,
+/// Reads fields with a [`ByteReader`], and reports every failure as the same error of the format that is being decoded.
+pub struct FieldDecoder<'a, E> {
+    fields: ByteReader<'a>,
+    /// The input, if it is reference-counted. Byte fields then share its memory.
+    shared: Option<&'a Bytes>,
+    error: E,
 }
 
-impl<B: Buf, E: Copy> Reader<B, E> {
+impl<'a, E: Copy> FieldDecoder<'a, E> {
+    /// Creates a decoder that copies byte fields out of `bytes`.
+    pub fn new(bytes: &'a [u8], error: E) -> Self {
+        Self { fields: ByteReader::new(bytes), shared: None, error }
+    }
+
+    /// Creates a decoder that returns byte fields as slices of `bytes`.
+    pub fn shared(bytes: &'a Bytes, error: E) -> Self {
+        Self { shared: Some(bytes), ..Self::new(bytes, error) }
+    }
+
+    /// Returns the bytes that have not been read yet.
+    pub fn rest(&self) -> Bytes {
+        self.share(self.fields.rest())
+    }
+
+    fn share(&self, field: &[u8]) -> Bytes {
+        self.shared.map_or_else(|| Bytes::copy_from_slice(field), |input| input.slice_ref(field))
+    }
+
     pub fn u8(&mut self) -> Result<u8, E> {
-        self.rest.try_get_u8().map_err(|_| self.error)
+        self.fields.u8().ok_or(self.error)
     }
 
     pub fn u16(&mut self) -> Result<u16, E> {
-        self.rest.try_get_u16_le().map_err(|_| self.error)
+        self.fields.u16().ok_or(self.error)
     }
 
     pub fn u32(&mut self) -> Result<u32, E> {
-        self.rest.try_get_u32_le().map_err(|_| self.error)
+        self.fields.u32().ok_or(self.error)
     }
 
     pub fn u64(&mut self) -> Result<u64, E> {
-        self.rest.try_get_u64_le().map_err(|_| self.error)
+        self.fields.u64().ok_or(self.error)
     }
 
     pub fn u128(&mut self) -> Result<u128, E> {
-        self.rest.try_get_u128_le().map_err(|_| self.error)
+        self.fields.u128().ok_or(self.error)
     }
 
     pub fn id(&mut self) -> Result<MemberId, E> {
@@ -101,8 +122,7 @@ impl<B: Buf, E: Copy> Reader<B, E> {
     }
 
     pub fn bytes(&mut self) -> Result<Bytes, E> {
-        let len = self.u32()? as usize;
-        if len <= self.rest.remaining() { Ok(self.rest.copy_to_bytes(len)) } else { Err(self.error) }
+        self.fields.bytes().map(|field| self.share(field)).ok_or(self.error)
     }
 
     pub fn string(&mut self) -> Result<String, E> {
@@ -119,6 +139,6 @@ impl<B: Buf, E: Copy> Reader<B, E> {
 
     /// What was read, if nothing follows it.
     pub fn end<T>(self, read: T) -> Result<T, E> {
-        if self.rest.has_remaining() { Err(self.error) } else { Ok(read) }
+        if self.fields.rest().is_empty() { Ok(read) } else { Err(self.error) }
     }
 }

@@ -10,10 +10,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_codec::ByteReader;
 use quorate_disk::{AlignedBuf, DIRECT_ALIGN_BYTES};
 
 use crate::config::{PIECE_BYTES, SEGMENT_BLOCK_BYTES, padded};
-use crate::fields::Fields;
 use crate::{KEY_BYTES_MAX, ROW_BYTES_MAX, TableId};
 
 /// A piece of an extent, written to disk at once.
@@ -149,7 +149,7 @@ impl Changes {
         // Table by table: the keys of some come in order, and cost next to nothing to sort.
         let mut tables: BTreeMap<TableId, Vec<Change<'_>>> = BTreeMap::new();
         for chunk in &self.chunks {
-            let mut fields = Fields::new(chunk);
+            let mut fields = ByteReader::new(chunk);
             while !fields.rest().is_empty() {
                 let change = next_change(&mut fields).expect("written by `push`");
                 tables.entry(change.0).or_default().push(change);
@@ -173,7 +173,7 @@ impl Changes {
     }
 }
 
-fn next_change<'a>(fields: &mut Fields<'a>) -> Option<Change<'a>> {
+fn next_change<'a>(fields: &mut ByteReader<'a>) -> Option<Change<'a>> {
     let table = TableId(fields.u8()?);
     let key_len = fields.u32()? as usize;
     let value_len = fields.u16()?;

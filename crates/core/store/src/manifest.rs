@@ -7,11 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_codec::ByteReader;
 use quorate_disk::{Disk, Mode};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term, UnsupportedFormat};
 
 use crate::config::{METADATA_BYTES_MAX, SEGMENT_BLOCK_BYTES};
-use crate::fields::{Fields, put_bytes};
+use crate::fields::put_bytes;
 use crate::paged::DIRECTORY;
 use crate::run::RunInfo;
 use crate::{CheckpointMeta, Identity, OpenError, StoreError, TableId, generation_folder};
@@ -123,7 +124,7 @@ impl Manifest {
         if &prefix[..8] != MANIFEST_MAGIC {
             return Err(damaged("not a manifest"));
         }
-        let mut fields = Fields::new(&prefix[8..]);
+        let mut fields = ByteReader::new(&prefix[8..]);
         let mut field = || fields.u32().expect("the prefix is long enough");
         let (version, len, crc) = (field(), field(), field());
         if len as usize != rest.len() || crc32c::crc32c_append(crc32c::crc32c(&prefix[..16]), rest) != crc {
@@ -139,7 +140,7 @@ impl Manifest {
     }
 
     fn decode_rest(rest: &[u8]) -> Option<Self> {
-        let mut fields = Fields::new(rest);
+        let mut fields = ByteReader::new(rest);
         let identity = Identity {
             cluster: ClusterId(fields.u64()?),
             member: MemberId(fields.u64()?),

@@ -5,9 +5,9 @@
 //! be trusted, and says what the mended body must be.
 
 use bytes::Bytes;
+use quorate_codec::ByteReader;
 use quorate_ids::LogIndex;
 
-use crate::fields::Fields;
 use crate::{BODY_BYTES_MAX, KEY_BYTES_MAX, Location, Owners, Stamp, TableId};
 
 pub(crate) const RECORD_HEADER_BYTES: usize = 36;
@@ -68,7 +68,7 @@ pub(crate) struct Lengths {
 
 /// How long the record says it is; `None` where no record can start like this.
 pub(crate) fn lengths(header: &[u8]) -> Option<Lengths> {
-    let mut fields = Fields::new(header);
+    let mut fields = ByteReader::new(header);
     let kind = fields.u8()?;
     fields.take(11)?;
     let body = fields.u32()? as usize;
@@ -94,7 +94,7 @@ pub(crate) fn decode_head(head: &[u8], salt: u32, offset: u32) -> Option<Head<'_
     if head.len() != lengths.head || head[3] != 0 {
         return None;
     }
-    let mut fields = Fields::new(head);
+    let mut fields = ByteReader::new(head);
     let kind = fields.u8()?;
     let (first_table, second_table) = (TableId(fields.u8()?), TableId(fields.u8()?));
     fields.u8()?;

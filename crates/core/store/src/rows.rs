@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use crate::fields::{Fields, put_varint};
+use quorate_codec::{ByteReader, put_varint};
+
 use crate::hash::row_hash;
 use crate::ordered::{Builder, Ordered};
 use crate::{Location, ROW_BYTES_MAX, TableId};
@@ -21,9 +22,9 @@ pub(crate) fn encode_value(out: &mut Vec<u8>, body: Option<Location>, row: &[u8]
         None => out.push(NO_BODY),
         Some(at) => {
             out.push(WITH_BODY);
-            put_varint(out, at.segment);
-            put_varint(out, at.offset);
-            put_varint(out, at.len);
+            put_varint(out, u64::from(at.segment));
+            put_varint(out, u64::from(at.offset));
+            put_varint(out, u64::from(at.len));
         }
     }
     out.extend_from_slice(row);
@@ -31,12 +32,14 @@ pub(crate) fn encode_value(out: &mut Vec<u8>, body: Option<Location>, row: &[u8]
 
 /// Location and row of a value; `None` where the bytes are no value.
 pub(crate) fn decode_value(value: &[u8]) -> Option<(Option<Location>, &[u8])> {
-    let mut fields = Fields::new(value);
+    let mut fields = ByteReader::new(value);
     let body = match fields.u8()? {
         NO_BODY => None,
-        WITH_BODY => {
-            Some(Location { segment: fields.varint()?, offset: fields.varint()?, len: fields.varint()? })
-        }
+        WITH_BODY => Some(Location {
+            segment: fields.varint_u32()?,
+            offset: fields.varint_u32()?,
+            len: fields.varint_u32()?,
+        }),
         _ => return None,
     };
     (fields.rest().len() <= ROW_BYTES_MAX).then_some((body, fields.rest()))

@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
+use quorate_codec::{ByteReader, put_varint};
 use quorate_disk::{Disk, File, Mode};
 
 use crate::config::{RUN_BLOCK_BYTES, run_path};
-use crate::fields::{Fields, put_bytes, put_varint};
+use crate::fields::put_bytes;
 use crate::front::{Change, head_of};
 use crate::paced::PacedFile;
 use crate::rows::{PREFIX_BYTES_MAX, decode_value};
@@ -70,9 +71,9 @@ impl RunWriter {
             self.last.1.iter().zip(key).take_while(|(a, b)| a == b).count()
         };
         self.payload.push(table.0);
-        put_varint(&mut self.payload, shared as u32);
-        put_varint(&mut self.payload, (key.len() - shared) as u32);
-        put_varint(&mut self.payload, value.map_or(0, |value| value.len() as u32 + 1));
+        put_varint(&mut self.payload, shared as u64);
+        put_varint(&mut self.payload, (key.len() - shared) as u64);
+        put_varint(&mut self.payload, value.map_or(0, |value| value.len() as u64 + 1));
         self.payload.extend_from_slice(&key[shared..]);
         self.payload.extend_from_slice(value.unwrap_or_default());
         self.block_entries += 1;
@@ -221,7 +222,7 @@ impl RunReader {
         let damaged = |what| StoreError::corrupt(&self.path, offset, what);
         let mut header = [0u8; BLOCK_HEADER_BYTES];
         read(&mut header, offset)?;
-        let mut fields = Fields::new(&header);
+        let mut fields = ByteReader::new(&header);
         let mut field = || fields.u32().expect("the header is long enough");
         let (crc, len) = (field(), field() as usize);
         let run = u64::from(field()) | u64::from(field()) << 32;
@@ -247,10 +248,10 @@ impl RunReader {
     }
 
     fn parse_entry(&mut self) -> Option<()> {
-        let mut fields = Fields::new(self.block.get(self.at..)?);
+        let mut fields = ByteReader::new(self.block.get(self.at..)?);
         let table = TableId(fields.u8()?);
-        let (shared, rest) = (fields.varint()? as usize, fields.varint()? as usize);
-        let value_len = fields.varint()?;
+        let (shared, rest) = (fields.varint_u32()? as usize, fields.varint_u32()? as usize);
+        let value_len = fields.varint_u32()?;
         let suffix = fields.take(rest)?;
         let starts_block = self.at == 0;
         let shares_none = starts_block || table != self.table;
@@ -283,7 +284,7 @@ impl RunReader {
     }
 
     fn check_footer(&self, entries: u32) -> Result<(), StoreError> {
-        let mut fields = Fields::new(&self.block);
+        let mut fields = ByteReader::new(&self.block);
         let known = (|| {
             let magic = fields.take(8)? == RUN_MAGIC && fields.u32()? == RUN_VERSION;
             let counts = fields.u32()? == self.blocks

@@ -6,6 +6,7 @@
 //!   its CRC32C.
 //! - Decoding never panics, whatever the bytes are.
 
+use quorate_codec::{u32_at, u64_at};
 use quorate_disk::DIRECT_ALIGN_BYTES;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
 
@@ -374,12 +375,4 @@ fn put_words<const N: usize>(out: &mut [u8], words: [u64; N]) {
     for (place, word) in out.chunks_exact_mut(8).zip(words) {
         place.copy_from_slice(&word.to_le_bytes());
     }
-}
-
-fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(bytes.get(offset..offset + 4)?.try_into().ok()?))
-}
-
-fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(bytes.get(offset..offset + 8)?.try_into().ok()?))
 }

@@ -12,6 +12,7 @@
 
 use std::sync::Arc;
 
+use quorate_codec::{ByteReader, put_varint, put_varints};
 use quorate_ids::{LogIndex, Revision};
 use quorate_store::Tables;
 
@@ -27,7 +28,6 @@ use super::rows::{
 use super::txn::{Blocked, choose_path, flatten, nest_replies};
 use super::watch::{REVISION_EVENTS_BYTES_MAX, RevisionEvents, event_bytes};
 use crate::accounts::{Asked, users_state};
-use crate::varint::{Reader, put_varint, put_varints};
 use crate::{Cursor, Stamps, Step};
 
 /// The keys model. Holds caches only: [`Keys::open`] rebuilds them.
@@ -122,18 +122,18 @@ impl Position {
     }
 
     fn read(state: &[u8]) -> Option<Self> {
-        let mut reader = Reader { bytes: state };
-        if reader.byte()? != POSITION_VERSION {
+        let mut reader = ByteReader::new(state);
+        if reader.u8()? != POSITION_VERSION {
             return None;
         }
         let next = Rev { main: reader.varint()?, sub: u32::try_from(reader.varint()?).ok()? };
         let leaf = usize::try_from(reader.varint()?).ok()?;
         let deleted = reader.varint()?;
         let path_len = usize::try_from(reader.varint()?).ok()?;
-        if reader.bytes.len() != path_len.div_ceil(8) {
+        if reader.rest().len() != path_len.div_ceil(8) {
             return None;
         }
-        let path = (0..path_len).map(|at| reader.bytes[at / 8] >> (at % 8) & 1 == 1).collect();
+        let path = (0..path_len).map(|at| reader.rest()[at / 8] >> (at % 8) & 1 == 1).collect();
         Some(Self { next, leaf, deleted, path })
     }
 }

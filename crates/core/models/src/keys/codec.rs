@@ -6,6 +6,7 @@
 mod users;
 
 use bytes::Bytes;
+use quorate_codec::{put_varint, unzigzag, zigzag};
 use quorate_ids::{Revision, Term};
 
 use super::command::{
@@ -14,7 +15,6 @@ use super::command::{
 };
 use crate::Authority;
 use crate::parts::{self, put_bytes, tagged};
-use crate::varint::{put_varint, unzigzag, zigzag};
 
 /// Transactions nest at most this deep. (protobuf's own bound on messages allows about 50.)
 pub const TXN_DEPTH_MAX: usize = 64;

@@ -9,6 +9,7 @@
 //! no hashed table shows how far a pass is.
 
 use bytes::Bytes;
+use quorate_codec::{ByteReader, put_varint, put_varints};
 use quorate_ids::Revision;
 use quorate_store::Tables;
 
@@ -17,7 +18,6 @@ use super::reply::EventKind;
 use super::rows::{HistoryRow, KeyRow, Rev, history_key, long_key, read_rev};
 use crate::keys::tables::{GRAVEYARD, HISTORY, HISTORY_KEYS, KEYS, KEYS_LOCAL};
 use crate::scans;
-use crate::varint::{Reader, put_varint, put_varints};
 
 const LOCAL_PASS: &[u8] = b"p";
 
@@ -42,9 +42,9 @@ impl Physical {
     }
 
     fn parse(row: &[u8]) -> Option<Self> {
-        let mut reader = Reader { bytes: row };
+        let mut reader = ByteReader::new(row);
         let done = reader.varint()?;
-        if reader.bytes.is_empty() {
+        if reader.rest().is_empty() {
             return Some(Self { done, pass: None });
         }
         let target = reader.varint()?;

@@ -4,6 +4,7 @@
 //! Invariant: LEASE_KEYS has (lease, key) exactly where the row of KEYS names that lease, and the lease exists.
 
 use bytes::Bytes;
+use quorate_codec::{ByteReader, put_varint, unzigzag, zigzag};
 use quorate_ids::{ClusterTime, Term};
 use quorate_store::Tables;
 
@@ -12,7 +13,6 @@ use super::command::Command;
 use super::reply::{KeysError, Reply};
 use super::rows::KeyRow;
 use crate::keys::tables::{ALARMS, KEYS, LEASE_KEYS, LEASES};
-use crate::varint::{Reader, put_varint, unzigzag, zigzag};
 use crate::{Cursor, SLICE_RECORDS_MAX, Step, scans};
 
 const LEASE_KEY_BYTES: usize = 8;
@@ -40,7 +40,7 @@ fn attached_end(id: i64) -> Option<[u8; LEASE_KEY_BYTES]> {
 }
 
 fn read_lease(key: &[u8], row: &[u8]) -> Lease {
-    let mut reader = Reader { bytes: row };
+    let mut reader = ByteReader::new(row);
     let numbers = reader.varint().zip(reader.varint());
     let (ttl, granted) = numbers.expect("a row of LEASES parses");
     let id = i64::from_be_bytes(key.try_into().expect("a key of LEASES has 8 bytes"));

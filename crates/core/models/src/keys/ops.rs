@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use bytes::Bytes;
+use quorate_codec::put_varint;
 use quorate_ids::Revision;
 use quorate_store::{BODY_BYTES_MAX, Body, Entry, Location, Owners, Tables};
 
@@ -21,7 +22,6 @@ use super::rows::{
     write_rev,
 };
 use crate::keys::tables::{GRAVEYARD, HISTORY, HISTORY_KEYS, KEYS};
-use crate::varint::put_varint;
 use crate::{SLICE_RECORDS_MAX, scans};
 
 /// Cold bodies that one [`crate::Step::Need`] asks for at most.

@@ -6,6 +6,7 @@
 //! this member alone.
 
 use bytes::Bytes;
+use quorate_codec::{ByteReader, put_varint, put_varints, unzigzag, zigzag};
 use quorate_ids::Revision;
 use quorate_store::{KEY_BYTES_MAX, Tables};
 
@@ -13,7 +14,6 @@ use super::reply::{EventKind, KeyMeta};
 use crate::keys::tables::{HISTORY_KEYS, KEYS_META};
 use crate::parts::bit;
 use crate::scans;
-use crate::varint::{Reader, put_varint, put_varints, unzigzag, zigzag};
 
 /// A user's key is at most this long: a row of HISTORY_KEYS names it behind a revision.
 pub const USER_KEY_BYTES_MAX: usize = KEY_BYTES_MAX - REV_BYTES;
@@ -98,7 +98,7 @@ impl KeyRow {
     }
 
     fn parse(row: &[u8]) -> Option<Self> {
-        let mut reader = Reader { bytes: row };
+        let mut reader = ByteReader::new(row);
         let main = reader.varint()?;
         let create = main.checked_sub(reader.varint()?)?;
         let version = reader.varint()?;
@@ -106,7 +106,7 @@ impl KeyRow {
         let sub = if shape & 1 != 0 { u32::try_from(reader.varint()?).ok()? } else { 0 };
         let lease = if shape & 2 != 0 { unzigzag(reader.varint()?) } else { 0 };
         let value_len = u32::try_from(shape >> 2).ok()?;
-        reader.bytes.is_empty().then_some(Self { rev: Rev { main, sub }, create, version, lease, value_len })
+        reader.rest().is_empty().then_some(Self { rev: Rev { main, sub }, create, version, lease, value_len })
     }
 }
 
@@ -181,8 +181,8 @@ impl<'a> HistoryRow<'a> {
     }
 
     fn parse(rev: Rev, row: &'a [u8]) -> Option<Self> {
-        let mut reader = Reader { bytes: row };
-        let flags = reader.byte()?;
+        let mut reader = ByteReader::new(row);
+        let flags = reader.u8()?;
         let mut previous = None;
         if flags & FLAG_PREVIOUS != 0 {
             let main = rev.main.checked_sub(reader.varint()?)?;
@@ -199,7 +199,7 @@ impl<'a> HistoryRow<'a> {
             }
         }
         let kind = if kind == 0 { EventKind::Put } else { EventKind::Delete };
-        let key = (flags & FLAG_LONG_KEY == 0).then_some(reader.bytes);
+        let key = (flags & FLAG_LONG_KEY == 0).then_some(reader.rest());
         Some(Self { kind, previous, create, version, lease, value_len, key })
     }
 
@@ -234,7 +234,7 @@ pub(super) fn write_rev(rev: Rev, out: &mut Vec<u8>) {
 }
 
 pub(super) fn read_rev(row: &[u8]) -> Rev {
-    let mut reader = Reader { bytes: row };
+    let mut reader = ByteReader::new(row);
     let rev = reader.varint().zip(reader.varint().and_then(|sub| u32::try_from(sub).ok()));
     let (main, sub) = rev.expect("a row that names a change parses");
     Rev { main, sub }
@@ -242,7 +242,7 @@ pub(super) fn read_rev(row: &[u8]) -> Rev {
 
 fn read_revision(tables: &Tables, key: &[u8]) -> Option<Revision> {
     let entry = tables.get(KEYS_META, key)?;
-    Some(Revision(Reader { bytes: entry.row }.varint().expect("a row of KEYS_META parses")))
+    Some(Revision(ByteReader::new(entry.row).varint().expect("a row of KEYS_META parses")))
 }
 
 fn write_revision(tables: &mut Tables, key: &[u8], revision: Revision, scratch: &mut Vec<u8>) {
@@ -297,11 +297,11 @@ pub struct BodyShapeError {
 
 /// Cuts key and value out of a record's body, without a copy.
 pub fn value_of_body(body: &Bytes) -> Result<(Bytes, Bytes), BodyShapeError> {
-    let mut reader = Reader { bytes: body };
+    let mut reader = ByteReader::new(body);
     let error = BodyShapeError { len: body.len() };
     let key_len = reader.varint().and_then(|len| usize::try_from(len).ok()).ok_or(error)?;
-    let start = body.len() - reader.bytes.len();
-    if key_len > reader.bytes.len() {
+    let start = body.len() - reader.rest().len();
+    if key_len > reader.rest().len() {
         return Err(error);
     }
     Ok((body.slice(start..start + key_len), body.slice(start + key_len..)))

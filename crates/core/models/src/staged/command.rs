@@ -1,12 +1,12 @@
 //! What stages a command, as bytes of the log, and how a command is cut into it. `docs/formats/staged.md` is the specification.
 
 use bytes::Bytes;
+use quorate_codec::put_varint;
 use quorate_ids::LogIndex;
 
 use super::PIECE_BYTES;
 use crate::ModelId;
 use crate::parts::{self, put_bytes};
-use crate::varint::put_varint;
 
 const VERSION: u8 = 1;
 /// So much of a command's beginning stands in its commit: beyond kind, version, and on whose behalf it is.

@@ -1,6 +1,7 @@
 //! Commands as bytes. `docs/formats/streams.md` is the specification.
 
 use bytes::Bytes;
+use quorate_codec::put_varint;
 use quorate_ids::{LogIndex, Term};
 
 use super::command::{
@@ -10,7 +11,6 @@ use super::command::{
 use super::{Piece, Upload};
 use crate::Authority;
 use crate::parts::{self, Unreadable, put_bytes, put_optional};
-use crate::varint::put_varint;
 
 pub(super) const APPEND: u8 = 1;
 pub(super) const TOMBSTONE: u8 = 2;

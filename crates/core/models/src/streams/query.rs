@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use quorate_codec::ByteReader;
 use quorate_store::{Cold, Location, Tables};
 
 use super::append::meta;
@@ -10,7 +11,6 @@ use super::append::read;
 use super::chain::{jump_of, nearest_root};
 use super::rows::{EventRow, StreamRow};
 use super::tables::EVENTS;
-use crate::varint::Reader;
 
 /// An event that is there, and where what it says is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,9 +50,9 @@ impl Record {
     /// `None`: it is no body of an event.
     #[must_use]
     pub fn read(body: &Bytes) -> Option<Self> {
-        let mut reader = Reader { bytes: body };
+        let mut reader = ByteReader::new(body);
         let len = usize::try_from(reader.varint()?).ok()?;
-        let start = body.len() - reader.bytes.len();
+        let start = body.len() - reader.rest().len();
         let end = start.checked_add(len).filter(|end| *end <= body.len())?;
         Some(Self { stream: body.slice(start..end), record: body.slice(end..) })
     }

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_codec::{ByteReader, put_varint};
 use quorate_ids::{ClusterTime, LogIndex, TreeIndex, WallTime};
 use quorate_store::{BODY_BYTES_MAX, Tables};
 
@@ -24,7 +25,6 @@ use super::rows::{DirId, Lifetime, NodeRow, State, statistics, write_statistics}
 use super::{history, import};
 use crate::mutants::planted;
 use crate::tree::tables::{TREE, TREE_DEADLINES};
-use crate::varint::{Reader, put_varint};
 use crate::{Cursor, SLICE_RECORDS_MAX, Stamps, Step, scans};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
@@ -83,8 +83,8 @@ impl Position {
     }
 
     fn read(state: &[u8]) -> Option<Self> {
-        let mut reader = Reader { bytes: state };
-        let (version, kind, number) = (reader.byte()?, reader.byte()?, reader.varint()?);
+        let mut reader = ByteReader::new(state);
+        let (version, kind, number) = (reader.u8()?, reader.u8()?, reader.varint()?);
         match (version, kind) {
             (POSITION_VERSION, 1) => Some(Self::Changed(number)),
             (POSITION_VERSION, 2) => Some(Self::Expired(number)),

@@ -5,6 +5,7 @@
 //! did so. Invariants: a command that names another revision than the current one changes nothing, so no command takes
 //! effect under records that its carrier did not see; no path of the tree leads to a record.
 
+use quorate_codec::{ByteReader, put_varints};
 use quorate_store::Tables;
 
 use crate::parts::bit;
@@ -13,7 +14,6 @@ pub use crate::records::{
     AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AUTH_RECORDS_MAX, AuthRevision, Authority,
 };
 use crate::tree::tables::TREE_AUTH;
-use crate::varint::{Reader, put_varints};
 
 /// A pattern of keys that a role may read or write is at most this long.
 pub const AUTH_PATTERN_BYTES_MAX: usize = 32 * 1024;
@@ -87,7 +87,7 @@ fn put_list(tables: &mut Tables, prefix: &[u8], items: &[String]) {
 #[must_use]
 pub fn auth_state(tables: &Tables) -> AuthState {
     let Some(entry) = tables.get(TREE_AUTH, STATE) else { return AuthState::default() };
-    let mut reader = Reader { bytes: entry.row };
+    let mut reader = ByteReader::new(entry.row);
     let mut next = || reader.varint().expect("a row of TREE_AUTH parses");
     AuthState { revision: AuthRevision(next()), enabled: next() != 0, users: next(), roles: next() }
 }

@@ -4,6 +4,7 @@
 //! slices of the input; what decodes, encodes to a command that decodes to the same.
 
 use bytes::Bytes;
+use quorate_codec::put_varint;
 use quorate_ids::{Term, TreeIndex, WallTime};
 
 use super::auth::{
@@ -13,7 +14,6 @@ use super::auth::{
 use super::command::{Command, Conditions, IMPORTED_PER_COMMAND_MAX, ImportedNode, NameStyle, Write};
 use super::path::Path;
 use crate::parts::{self, bit, put_bytes, put_optional, put_text, tagged};
-use crate::varint::put_varint;
 
 const VERSION: u8 = 1;
 

@@ -3,6 +3,7 @@
 //! Invariants: the store checks every row's bytes before it shows them, so a row that does not parse is a fault of this
 //! program: reading one panics, which fails this member alone.
 
+use quorate_codec::{ByteReader, put_varint, put_varints};
 use quorate_ids::{ClusterTime, TreeIndex, WallTime};
 use quorate_store::Tables;
 
@@ -10,7 +11,6 @@ use super::path::Path;
 use super::reply::{Action, Statistics};
 use crate::parts::bit;
 use crate::tree::tables::TREE_META;
-use crate::varint::{Reader, put_varint, put_varints};
 
 /// Events that history keeps, unless a command says otherwise: as many as etcd's.
 pub const HISTORY_EVENTS_DEFAULT: u64 = 1000;
@@ -79,17 +79,17 @@ impl NodeRow {
     }
 
     fn parse(row: &[u8]) -> Option<Self> {
-        let mut reader = Reader { bytes: row };
-        let flags = reader.byte()?;
+        let mut reader = ByteReader::new(row);
+        let flags = reader.u8()?;
         let modified = reader.varint()?;
         let created = modified.checked_sub(reader.varint()?)?;
         let dir = if flags & NODE_DIR != 0 { Some(DirId(reader.varint()?)) } else { None };
         let lifetime = if flags & NODE_LIFETIME != 0 { Some(read_lifetime(&mut reader)?) } else { None };
-        reader.bytes.is_empty().then_some(Self { created, modified, dir, lifetime })
+        reader.rest().is_empty().then_some(Self { created, modified, dir, lifetime })
     }
 }
 
-fn read_lifetime(reader: &mut Reader<'_>) -> Option<Lifetime> {
+fn read_lifetime(reader: &mut ByteReader<'_>) -> Option<Lifetime> {
     Some(Lifetime { deadline: ClusterTime(reader.varint()?), expiration: WallTime(reader.varint()?) })
 }
 
@@ -151,9 +151,9 @@ impl EventRow {
     }
 
     fn parse(index: u64, row: &[u8]) -> Option<Self> {
-        let mut reader = Reader { bytes: row };
-        let action = *Action::ALL.get(usize::from(reader.byte()?))?;
-        let flags = reader.byte()?;
+        let mut reader = ByteReader::new(row);
+        let action = *Action::ALL.get(usize::from(reader.u8()?))?;
+        let flags = reader.u8()?;
         let created = index.checked_sub(reader.varint()?)?;
         let wall_time = WallTime(reader.varint()?);
         let expiration = if flags & EVENT_EXPIRATION != 0 { Some(WallTime(reader.varint()?)) } else { None };
@@ -167,7 +167,7 @@ impl EventRow {
         }
         let (dir, refresh) = (flags & EVENT_DIR != 0, flags & EVENT_REFRESH != 0);
         let row = Self { action, dir, refresh, created, wall_time, expiration, previous };
-        reader.bytes.is_empty().then_some(row)
+        reader.rest().is_empty().then_some(row)
     }
 }
 
@@ -209,7 +209,7 @@ impl ValueState {
         if row.is_empty() {
             return Self::Current;
         }
-        match (Reader { bytes: row }).varint().expect("a row of TREE_VALUES parses") {
+        match ByteReader::new(row).varint().expect("a row of TREE_VALUES parses") {
             0 => Self::Orphaned,
             by => Self::Superseded(by),
         }
@@ -228,7 +228,7 @@ pub(super) fn write_parent(parent: DirId, out: &mut Vec<u8>) {
 }
 
 pub(super) fn read_parent(row: &[u8]) -> DirId {
-    DirId((Reader { bytes: row }).varint().expect("a row of TREE_DIRS parses"))
+    DirId(ByteReader::new(row).varint().expect("a row of TREE_DIRS parses"))
 }
 
 /// What stands for the whole tree: the row `s` of TREE_META.
@@ -258,10 +258,10 @@ impl Default for State {
 impl State {
     pub(super) fn read(tables: &Tables) -> Self {
         let Some(entry) = tables.get(TREE_META, META_STATE) else { return Self::default() };
-        let mut reader = Reader { bytes: entry.row };
+        let mut reader = ByteReader::new(entry.row);
         let mut next = || reader.varint().expect("a row of TREE_META parses");
         let (index, first, window, next_dir) = (next(), next(), next(), next());
-        let importing = if reader.bytes.is_empty() { None } else { reader.varint() };
+        let importing = if reader.rest().is_empty() { None } else { reader.varint() };
         Self { index, first, window, next_dir, importing }
     }
 

@@ -9,7 +9,7 @@ use super::{
     FRAME_BYTES_MAX, FRAME_HEADER_BYTES, ForwardRefusal, Forwarded, ForwardedBody, Frame, FrameError, Hello,
     Lane, SnapshotPoint, Space,
 };
-use crate::fields::{Reader, Writer};
+use crate::fields::{FieldDecoder, Writer};
 use crate::kinds::Level;
 use crate::roster::Pass;
 
@@ -17,7 +17,7 @@ const MAGIC: u32 = 0x5155_4f52; // "QUOR"
 const RAFT: u8 = 3;
 const PASS: u8 = 25;
 
-impl Reader<Bytes, FrameError> {
+impl FieldDecoder<'_, FrameError> {
     fn point(&mut self) -> Result<SnapshotPoint, FrameError> {
         Ok(SnapshotPoint { index: LogIndex(self.u64()?), term: Term(self.u64()?) })
     }
@@ -149,7 +149,7 @@ impl Frame {
             return Err(FrameError::Group(group));
         }
         frame.advance(FRAME_HEADER_BYTES);
-        let mut r = Reader { rest: frame, error: FrameError::Body(kind) };
+        let mut r = FieldDecoder::shared(&frame, FrameError::Body(kind));
         let decoded = match kind {
             1 => {
                 if r.u32()? != MAGIC {
@@ -165,9 +165,9 @@ impl Frame {
                 })
             }
             2 => Self::Refused { reason: r.string()? },
-            RAFT => return Ok(Self::Raft(r.rest)),
-            18 => return Ok(Self::JoinQuestion(r.rest)),
-            19 => return Ok(Self::JoinAnswer(r.rest)),
+            RAFT => return Ok(Self::Raft(r.rest())),
+            18 => return Ok(Self::JoinQuestion(r.rest())),
+            19 => return Ok(Self::JoinAnswer(r.rest())),
             4 => {
                 let term = Term(r.u64()?);
                 let requests = r.list(|r| {
@@ -184,7 +184,7 @@ impl Frame {
             5 => {
                 let (start, term) = (r.u64()?, Term(r.u64()?));
                 let reason = ForwardRefusal::from_code(r.u8()?).ok_or(FrameError::Body(kind))?;
-                Self::ForwardRefused { start, term, seqs: r.list(Reader::u64)?, reason }
+                Self::ForwardRefused { start, term, seqs: r.list(FieldDecoder::u64)?, reason }
             }
             6 => Self::SnapshotOpen { point: r.point()? },
             7 => Self::SnapshotManifest { point: r.point()?, manifest: r.bytes()? },

@@ -14,7 +14,7 @@ use crate::roster::Pass;
 const MAGIC: u32 = 0x514a_4f49;
 const VERSION: u8 = 2;
 
-pub(super) type Reader<'a> = fields::Reader<&'a [u8], JoinDecodeError>;
+pub(super) type FieldDecoder<'a> = fields::FieldDecoder<'a, JoinDecodeError>;
 type Decoded<T> = Result<T, JoinDecodeError>;
 
 fn begin(kind: u8) -> Writer {
@@ -23,8 +23,8 @@ fn begin(kind: u8) -> Writer {
     w
 }
 
-fn open<'a>(bytes: &'a [u8]) -> Decoded<(Reader<'a>, u8)> {
-    let mut r = Reader { rest: bytes, error: JoinDecodeError };
+fn open<'a>(bytes: &'a [u8]) -> Decoded<(FieldDecoder<'a>, u8)> {
+    let mut r = FieldDecoder::new(bytes, JoinDecodeError);
     if r.u32()? != MAGIC || r.u8()? != VERSION {
         return Err(JoinDecodeError);
     }
@@ -32,7 +32,7 @@ fn open<'a>(bytes: &'a [u8]) -> Decoded<(Reader<'a>, u8)> {
     Ok((r, kind))
 }
 
-fn list(r: &mut Reader<'_>) -> Decoded<MemberList> {
+fn list(r: &mut FieldDecoder<'_>) -> Decoded<MemberList> {
     MemberList::decode(&r.bytes()?).map_err(|_| JoinDecodeError)
 }
 
@@ -44,7 +44,7 @@ impl Offer {
     }
 
     pub fn decode(bytes: &[u8]) -> Decoded<Self> {
-        let mut r = Reader { rest: bytes, error: JoinDecodeError };
+        let mut r = FieldDecoder::new(bytes, JoinDecodeError);
         let (cluster, member, incarnation) = (ClusterId(r.u64()?), r.id()?, Incarnation(r.u64()?));
         let members = list(&mut r)?;
         r.end(Self { cluster, member, incarnation, members })
@@ -83,7 +83,7 @@ impl Question {
                 client_urls: r.strings()?,
                 wants_vote: r.u8()? != 0,
             }),
-            3 => return Offer::decode(r.rest).map(Self::Absorb),
+            3 => return Offer::decode(&r.rest()).map(Self::Absorb),
             4 => Self::Members,
             5 => Self::IsItYou { by: r.id()?, pass: Pass(r.u128()?) },
             6 => Self::HowAreYou { by: r.id()?, pass: Pass(r.u128()?) },
@@ -103,7 +103,7 @@ fn put_refusal<'a>(w: &'a mut Writer, refusal: &JoinRefusal) -> &'a mut Writer {
     }
 }
 
-fn refusal(r: &mut Reader<'_>) -> Decoded<JoinRefusal> {
+fn refusal(r: &mut FieldDecoder<'_>) -> Decoded<JoinRefusal> {
     Ok(match r.u8()? {
         1 => JoinRefusal::Nameless,
         2 => JoinRefusal::WrongName { expected: r.string()?, found: r.string()? },

@@ -1,7 +1,7 @@
 //! How a member is, as it tells another one that shows it to people. Nothing is decided by it.
 
 use super::JoinDecodeError;
-use super::codec::Reader;
+use super::codec::FieldDecoder;
 use crate::fields::Writer;
 
 /// What counts up does so from the member's start.
@@ -34,7 +34,7 @@ impl Vitals {
         w.u64(self.free_bytes).u64(self.resident_bytes).u64(self.syncs).u64(self.sync_micros)
     }
 
-    pub(super) fn read(r: &mut Reader<'_>) -> Result<Self, JoinDecodeError> {
+    pub(super) fn read(r: &mut FieldDecoder<'_>) -> Result<Self, JoinDecodeError> {
         Ok(Self {
             version: r.string()?,
             trouble: r.string()?,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_ids::Incarnation;
 
 use super::{Member, MemberList, MembershipDecodeError, MembershipRequest};
-use crate::fields::{Reader, Writer};
+use crate::fields::{FieldDecoder, Writer};
 
 const LIST_VERSION: u8 = 2;
 const LEARNER: u8 = 1;
@@ -27,7 +27,7 @@ impl MemberList {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, MembershipDecodeError> {
-        let mut r = Reader { rest: bytes, error: MembershipDecodeError };
+        let mut r = FieldDecoder::new(bytes, MembershipDecodeError);
         if r.u8()? != LIST_VERSION {
             return Err(MembershipDecodeError);
         }
@@ -51,7 +51,7 @@ impl MemberList {
             };
             list.members.insert(id, member);
         }
-        list.removed.extend(r.list(Reader::id)?);
+        list.removed.extend(r.list(FieldDecoder::id)?);
         r.end(list)
     }
 }
@@ -80,7 +80,7 @@ impl MembershipRequest {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, MembershipDecodeError> {
-        let mut r = Reader { rest: bytes, error: MembershipDecodeError };
+        let mut r = FieldDecoder::new(bytes, MembershipDecodeError);
         if r.u8()? != 1 {
             return Err(MembershipDecodeError);
         }

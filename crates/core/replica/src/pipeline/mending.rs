@@ -16,7 +16,7 @@ use bytes::{Bytes, BytesMut};
 use quorate_ids::{LogIndex, MemberId, Monotonic};
 use quorate_store::{FetchedRecord, Location, Stamp, Store, TableId, Wanted};
 
-use crate::fields::{Reader, Writer};
+use crate::fields::{FieldDecoder, Writer};
 use crate::frame::Frame;
 
 /// Records that are asked for at a time.
@@ -286,9 +286,9 @@ fn encode_record(record: &FetchedRecord) -> Bytes {
 }
 
 fn decode_record(bytes: &Bytes) -> Option<FetchedRecord> {
-    let mut r = Reader { rest: bytes.clone(), error: () };
+    let mut r = FieldDecoder::shared(bytes, ());
     let stamp = Stamp { index: LogIndex(r.u64().ok()?), place: r.u32().ok()? };
-    let owner = |r: &mut Reader<Bytes, ()>| Some((TableId(r.u8().ok()?), r.bytes().ok()?.to_vec()));
+    let owner = |r: &mut FieldDecoder<'_, ()>| Some((TableId(r.u8().ok()?), r.bytes().ok()?.to_vec()));
     let first = owner(&mut r)?;
     let second = if r.u8().ok()? == 0 { None } else { Some(owner(&mut r)?) };
     let (row, body) = (r.bytes().ok()?.to_vec(), r.bytes().ok()?);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_consensus::Membership;
 use quorate_ids::{ClusterTime, WallTime};
 
-use crate::fields::{Reader, Writer};
+use crate::fields::{FieldDecoder, Writer};
 use crate::membership::MemberList;
 
 /// The metadata of a checkpoint, beside its tables.
@@ -37,15 +37,15 @@ impl SnapshotMeta {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, SnapshotMetaError> {
-        let mut r = Reader { rest: bytes, error: SnapshotMetaError };
+        let mut r = FieldDecoder::new(bytes, SnapshotMetaError);
         if r.u8()? != 1 {
             return Err(SnapshotMetaError);
         }
         let (cluster_time, wall_time) = (ClusterTime(r.u64()?), WallTime(r.u64()?));
         let chain = r.u64()?;
-        let (voters, learners) = (r.list(Reader::id)?, r.list(Reader::id)?);
+        let (voters, learners) = (r.list(FieldDecoder::id)?, r.list(FieldDecoder::id)?);
         let membership = Membership::new(voters, learners).map_err(|_| SnapshotMetaError)?;
-        let members = MemberList::decode(r.rest).map_err(|_| SnapshotMetaError)?;
+        let members = MemberList::decode(&r.rest()).map_err(|_| SnapshotMetaError)?;
         Ok(Self { cluster_time, wall_time, chain, membership, members })
     }
 }

@@ -3,9 +3,9 @@
 //! What holds of every [`Leaf`], since it is checked when it is made: it has a row; keys ascend; each value is one.
 
 use bytes::Bytes;
+use quorate_codec::{ByteReader, put_varint};
 
 use super::PAGED_KEY_BYTES_MAX;
-use crate::fields::{Fields, put_varint};
 use crate::hash::row_hash;
 use crate::rows::decode_value;
 
@@ -35,7 +35,7 @@ pub(crate) fn encode(rows: &[KeyValue]) -> Vec<u8> {
     for (at, (key, value)) in rows.iter().enumerate() {
         let offset = u16::try_from(out.len() - start).expect("a leaf is small");
         out[offsets + 2 * at..offsets + 2 * at + 2].copy_from_slice(&offset.to_le_bytes());
-        put_varint(&mut out, (key.len() - shared) as u32);
+        put_varint(&mut out, (key.len() - shared) as u64);
         out.extend_from_slice(&key[shared..]);
         out.extend_from_slice(value);
     }
@@ -52,7 +52,7 @@ pub(crate) struct Leaf {
 impl Leaf {
     /// Checks the whole leaf; `None` where it is none.
     pub(crate) fn decode(bytes: Bytes) -> Option<Self> {
-        let mut fields = Fields::new(&bytes);
+        let mut fields = ByteReader::new(&bytes);
         let (rows, prefix_len) = (usize::from(fields.u16()?), usize::from(fields.u16()?));
         fields.take(prefix_len)?;
         fields.take(2 * rows)?;
@@ -113,8 +113,8 @@ impl Leaf {
 
     fn try_entry(&self, at: usize) -> Option<(&[u8], &[u8])> {
         let (from, to) = self.span(at);
-        let mut fields = Fields::new(self.bytes.get(from..to)?);
-        let suffix_len = fields.varint()? as usize;
+        let mut fields = ByteReader::new(self.bytes.get(from..to)?);
+        let suffix_len = fields.varint_u32()? as usize;
         let suffix = fields.take(suffix_len)?;
         Some((suffix, fields.rest()))
     }

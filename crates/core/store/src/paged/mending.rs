@@ -9,10 +9,12 @@
 
 use std::ops::ControlFlow;
 
+use quorate_codec::{ByteReader, put_varint};
+
 use super::fold::leaves_of;
 use super::leaf::KeyValue;
 use super::{DIRECTORY, LOST_SEGMENT, PAGED_KEY_BYTES_MAX, directory_of};
-use crate::fields::{Fields, put_bytes, put_varint};
+use crate::fields::put_bytes;
 use crate::hash::row_hash;
 use crate::mend::MendError;
 use crate::record::FetchedRecord;
@@ -32,7 +34,7 @@ fn question(first: &[u8], last: &[u8]) -> Vec<u8> {
 }
 
 fn read_question(table: TableId, key: &[u8]) -> Option<(TableId, &[u8], &[u8])> {
-    let mut fields = Fields::new(key.strip_prefix(&[RANGE])?);
+    let mut fields = ByteReader::new(key.strip_prefix(&[RANGE])?);
     let (first, last) = (fields.bytes()?, fields.bytes()?);
     let known = table.0 & DIRECTORY != 0 && fields.rest().is_empty() && last.len() <= PAGED_KEY_BYTES_MAX;
     known.then_some((TableId(table.0 & !DIRECTORY), first, last))
@@ -51,20 +53,20 @@ fn put_row(out: &mut Vec<u8>, key: &[u8], row: &[u8], body: Option<Location>) {
         None => out.push(0),
         Some(at) => {
             out.push(1);
-            put_varint(out, at.len);
+            put_varint(out, u64::from(at.len));
         }
     }
 }
 
 /// Rows of a peer, with places for their bodies where none lies.
 fn read_rows(bytes: &[u8]) -> Option<Vec<KeyValue>> {
-    let mut fields = Fields::new(bytes);
+    let mut fields = ByteReader::new(bytes);
     let mut rows: Vec<KeyValue> = Vec::new();
     while !fields.rest().is_empty() {
         let (key, row) = (fields.bytes()?, fields.bytes()?);
         let body = match fields.u8()? {
             0 => None,
-            1 => Some(fields.varint()?),
+            1 => Some(fields.varint_u32()?),
             _ => return None,
         };
         let ascends = rows.last().is_none_or(|(last, _)| **last < *key);

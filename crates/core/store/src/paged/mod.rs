@@ -33,11 +33,11 @@ pub use fold::FoldStep;
 pub(crate) use fold::Folding;
 pub use read::{Cold, Row};
 
-use crate::fields::{Fields, put_varint};
 use crate::hash::row_hash;
 use crate::{Location, Owners, ROW_BYTES_MAX, Stamp, TableId, Tables};
 use cache::LeafCache;
 use leaf::Leaf;
+use quorate_codec::{ByteReader, put_varint};
 use sums::Sums;
 
 /// A key of a paged table is at most this long.
@@ -100,15 +100,15 @@ impl Spot {
         let mut row = Vec::with_capacity(32);
         row.extend_from_slice(&(leaf.rows() as u32).to_le_bytes());
         row.extend_from_slice(&leaf.hash().to_le_bytes());
-        put_varint(&mut row, shared as u32);
+        put_varint(&mut row, shared as u64);
         row.extend_from_slice(&last[shared..]);
         row
     }
 
     fn read(key: &[u8], at: Option<Location>, row: &[u8]) -> Option<Self> {
         let first = key.strip_prefix(&[LEAF])?;
-        let mut fields = Fields::new(row);
-        let (rows, hash, shared) = (fields.u32()?, fields.u128()?, fields.varint()? as usize);
+        let mut fields = ByteReader::new(row);
+        let (rows, hash, shared) = (fields.u32()?, fields.u128()?, fields.varint_u32()? as usize);
         let last = [first.get(..shared)?, fields.rest()].concat();
         let sound = rows > 0 && first.len() <= PAGED_KEY_BYTES_MAX && *first <= *last;
         sound.then_some(Self { first: first.to_vec(), last, at: at?, rows, hash })

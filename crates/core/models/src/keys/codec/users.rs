@@ -1,5 +1,7 @@
 //! Commands on somebody's behalf, and changes of users and roles.
 
+use quorate_codec::put_varint;
+
 use super::{DecodeError, Input, kind};
 use crate::accounts::{
     Access, FULL_NAME_BYTES_MAX, PERMISSION_KEY_BYTES_MAX, Permission, Role, SECRET_BYTES_MAX, User,
@@ -7,7 +9,6 @@ use crate::accounts::{
 };
 use crate::keys::command::Command;
 use crate::parts::{put_bytes, put_optional, put_text, tagged};
-use crate::varint::put_varint;
 use crate::{AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AuthRevision};
 
 const PUT_USER: u8 = 1;

@@ -5,6 +5,7 @@ pub(super) mod import;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_codec::put_varint;
 use quorate_ids::LogIndex;
 use quorate_store::{Cold, Owners, Tables};
 
@@ -17,7 +18,6 @@ use super::uploads::Uploaded;
 use super::{RECENT_EVENTS, TOMBSTONE};
 use crate::Stamps;
 use crate::mutants::planted;
-use crate::varint::put_varint;
 
 /// What a write comes to.
 enum Verdict {
