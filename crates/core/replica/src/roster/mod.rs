@@ -26,8 +26,7 @@ use crate::membership::{Member, MemberList};
 
 pub use book::PeerBook;
 pub use founders::LOST_ITS_DISK;
-use founders::{Inquiry, is_the_younger};
-use introductions::Introductions;
+use founders::is_the_younger;
 use joins::Joins;
 pub use joins::{INVITE_AFTER_NANOS, JOIN_NANOS_MAX, JOINING_MAX};
 use leaving::{Leaving, Unheard};
@@ -56,9 +55,6 @@ pub(crate) struct Roster {
     /// The incarnations that peers were met in, and which of them this leader has put into the log.
     pub met: BTreeMap<MemberId, Incarnation>,
     pub noted: BTreeSet<MemberId>,
-    /// While this is there the member takes no part in consensus.
-    pub founding: Option<Inquiry>,
-    pub introductions: Introductions,
     /// When peers that do not let this member in were last asked why.
     pub asked_why: BTreeMap<MemberId, Monotonic>,
     /// Peers that came back with another data folder, and were refused.

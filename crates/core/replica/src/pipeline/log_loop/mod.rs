@@ -1,485 +1,490 @@
-//! The log loop: consensus, peers and ticks. It never waits for a disk and never runs `apply`.
+//! The log loop: the stage that runs Raft. It never waits for a disk and never runs `apply`.
 //!
-//! Invariants:
+//! [`LogLoop`] only coordinates. This file routes its inputs and defines an iteration, `peers` handles what other
+//! members send, and `replication` takes Raft's output to the WAL and to the apply stage. Every other module owns one
+//! concern, with its state and its invariants.
 //!
-//! - One batch is with the log writer at a time; what arrives meanwhile is the next. Messages that promise durability
-//!   leave only once the batch that makes them true is written.
+//! Invariants across those concerns:
+//!
+//! - A message that promises durability is sent only after the batch that makes it true is written.
 //! - Entries go to the apply stage in order, without a gap, and only after they are committed.
-//! - Membership requests are judged here when they are committed, from the list as of that place in the log. That it is
-//!   committed is made durable at once: others may do without a member that this one could not do without.
+//! - A membership request is validated when it commits, against the member list at that index of the log. Its commit is
+//!   made durable at once, because the other members may already do without a member that this one would still need.
 
-mod founders;
-mod joins;
-mod known;
-mod levels;
-mod news;
-mod observing;
+mod backlog;
+mod config;
+mod events;
+mod handover;
+mod lifecycle;
+mod membership;
+mod outbox;
 mod peers;
-mod queues;
+mod proposer;
+mod read_queue;
 mod replication;
-mod requests;
 mod snapshots;
 mod space;
-mod time;
-
-use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
+mod startup;
+mod status;
+mod ticker;
+mod transport;
+mod versions;
+mod wal_pipeline;
+mod write_queue;
 
 use bytes::Bytes;
 use quorate_consensus::{
-    Consensus, Entry, EntryKind, Membership, MembershipChange, MembershipEntry, Message, MessageKind,
-    Observation, ProposeError, ReadOutcome, ReplicationState, Role, StepError,
+    Consensus, Entry, EntryKind, Membership, MembershipChange, MembershipEntry, Observation, Role,
 };
-use quorate_ids::{
-    ClusterTime, Identity, Incarnation, LogIndex, MemberId, Monotonic, Origin, Term, WallTime,
-};
-use quorate_models::ModelId;
+use quorate_ids::{ClusterTime, LogIndex, Monotonic, WallTime};
 
-pub use self::queues::Queues;
+use self::backlog::ApplyBacklog;
+pub use self::config::{LogLoopConfig, Queues};
+use self::handover::LeadershipHandover;
+use self::lifecycle::Lifecycle;
+use self::membership::{LearnerAction, MembershipManager};
+use self::outbox::Outbox;
+use self::proposer::Proposer;
+use self::read_queue::{PendingRead, ReadQueue};
+use self::snapshots::SnapshotTracker;
+use self::space::DiskSpace;
+use self::startup::Startup;
+use self::status::StatusPublisher;
+use self::ticker::Ticker;
+use self::transport::RaftTransport;
+use self::versions::FeatureVersions;
+use self::wal_pipeline::WalPipeline;
+use self::write_queue::{Expiry, WriteQueue};
 use crate::envelope::Envelope;
 use crate::event::Event;
-use crate::frame::{ForwardRefusal, Forwarded, ForwardedBody, Frame, Lane, SnapshotPoint};
-use crate::joining::Admits;
-use crate::kinds::{Kinds, Level};
+use crate::log_view::LogView;
 use crate::membership::{MemberList, MembershipRequest};
 use crate::mutants::planted;
-use crate::opening::FOUNDING_INDEX;
-use crate::pipeline::batching::{Flight, Lingering};
 use crate::pipeline::clock::Stamper;
-use crate::pipeline::divergence::{Comparison, Divergence};
-use crate::pipeline::offers::Offers;
-use crate::pipeline::proposals::{Proposals, Request};
-use crate::pipeline::reads::Reads;
+use crate::pipeline::divergence::Comparison;
+use crate::pipeline::proposals::Request;
 use crate::pipeline::replay::Replay;
-use crate::pipeline::traffic::Traffic;
-use crate::pipeline::{
-    ApplyInput, Asked, Committed, Effect, LogBatch, LogInput, Now, Output, TransferInput, Verdict,
-};
-use crate::request::{MembershipRefusal, RequestError, Status};
-use crate::roster::Roster;
-use crate::roster::amnesia::Amnesia;
-use crate::roster::founders::Inquiry;
-use crate::roster::leaving::Leaving;
+use crate::pipeline::{ApplyInput, Asked, Effect, LogInput, Now, Output};
+use crate::request::{RequestError, Status};
 use crate::roster::levels::Levels;
-use crate::roster::quorums::quorum;
 use crate::statistics::Statistics;
 
-/// Bounds and times of the log loop.
-#[derive(Clone, Debug)]
-pub struct LogLoopConfig {
-    pub identity: Identity,
-    /// New at every start of the member.
-    pub start: u64,
-    pub tick_nanos: u64,
-    pub election_timeout_nanos: u64,
-    /// How long a message may wait for another that makes it needless; requests wait up to three times as long for a batch.
-    pub linger_nanos: u64,
-    /// Notices of commits wait only once so many batches have followed each other closely: who writes a little and then looks
-    /// at a follower finds no delay.
-    pub linger_after_batches: u32,
-    /// Once nothing but heartbeats happened for so many ticks, up to three are taken at a time, with one heartbeat.
-    pub rest_after_ticks: u32,
-    /// Requests of this member's clients whose outcome is not known yet.
-    pub proposals_max: usize,
-    pub proposal_bytes_max: usize,
-    pub reads_max: usize,
-    /// After this long a request is given up; its client has gone by then.
-    pub request_timeout_nanos: u64,
-    /// Committed entries that may wait for the apply stage before the member takes no more.
-    pub apply_lag_entries_max: u64,
-    pub apply_lag_bytes_max: usize,
-    /// Bytes of log that stay in memory and on disk beyond what a checkpoint needs, for followers that lag.
-    pub log_retained_bytes: usize,
-    pub admits: Admits,
-    pub learners_max: usize,
-    /// Make every learner a voter once it has caught up. Those that joined by request to vote are in any case.
-    pub promote_learners: bool,
-    /// Do not let the first election wait for a whole timeout; only with elections that ask tentatively first.
-    pub hasten_start: bool,
-    /// Refuse membership changes that would leave too few started members.
-    pub strict_membership: bool,
-    /// Let founders that were never met say first whether this cluster is founded already. See `roster/founders.rs`.
-    pub checks_founding: bool,
-    /// What this program knows of what may stand in the log.
-    pub kinds: Kinds,
-}
-
-/// What waits for a quorum to confirm the leader.
-#[derive(Clone, Copy, Debug)]
-enum Confirm {
-    Read { seq: u64 },
-    Question(Asked),
-}
-
-/// What became durable with a batch, for consensus.
-#[derive(Debug, Default)]
-struct AfterWrite {
-    ready_number: Option<u64>,
-    messages: Vec<Message>,
-    install: Option<(SnapshotPoint, u64)>,
-    /// A member list whose place in the log is durable as committed once this batch is.
-    members: Option<Arc<MemberList>>,
-}
-
-struct InFlight {
-    number: u64,
-    since: Monotonic,
-    after: AfterWrite,
-}
-
-/// A snapshot message that waits for the files it stands for.
-struct Fetching {
-    from: MemberId,
-    point: SnapshotPoint,
-    message: Message,
-}
-
-/// The stage that runs consensus.
+/// The stage that runs Raft. Inputs arrive through [`Self::step`], and [`Self::turn`] runs one iteration.
 pub struct LogLoop {
     config: LogLoopConfig,
     consensus: Consensus,
-    roster: Roster,
-    stamper: Stamper,
-    proposals: Proposals,
-    reads: Reads<Confirm>,
-    /// What models let run out, to be proposed.
-    expiries: VecDeque<(Term, ModelId, Bytes)>,
-    next_tick: Monotonic,
-    /// The leader was heard since the last tick.
-    ticks_ride: bool,
-    /// Since anything but heartbeats happened.
-    idle_ticks: u32,
-    /// So many ticks are slept through, and taken with the next.
-    resting_ticks: u64,
-    /// This turn has heartbeats that all followers need.
-    beats: bool,
-    flight: Flight,
-    /// Requests wait for the flight, until then at most.
-    held_until: Option<Monotonic>,
-    /// What followers forwarded, and under which term. Beyond a turn it waits only for the flight.
-    forwarded: Vec<(MemberId, Term, Vec<Forwarded>)>,
-    lingering: Lingering,
-    batch: LogBatch,
-    batch_needs_write: bool,
-    after: AfterWrite,
-    in_flight: Option<InFlight>,
-    batches: u64,
-    /// Handed to the apply stage and not reported back: entries, with bytes.
-    applying: VecDeque<(LogIndex, usize)>,
-    applying_bytes: usize,
-    applied: LogIndex,
-    committed: LogIndex,
-    last_index: LogIndex,
-    replay: Replay,
-    fetching: Option<Fetching>,
-    /// Stepped into consensus; if its next ready does not take it, it was stale.
-    fetched: Option<(SnapshotPoint, u64)>,
-    offers: Offers,
-    comparison: Comparison,
-    /// The generation that the apply stage switches to.
-    installing: Option<u64>,
-    /// Committed while the apply stage installs a snapshot: judged once its member list is known.
-    unjudged: Vec<Entry>,
-    transfer_since: Option<Monotonic>,
-    no_space: bool,
-    store_no_space: bool,
-    front_tight: bool,
-    /// The leader had no room for what this follower forwarded: it is asked again at the next tick.
-    leader_is_full: bool,
-    space: space::SpaceBook,
-    failed: Option<String>,
-    stopping: bool,
-    levels: Levels,
-    /// When this member says its level again.
-    next_tell: Monotonic,
-    traffic: Traffic,
-    /// The peers that this member reaches, until its first election need not be hastened any more.
-    starting: Option<BTreeSet<MemberId>>,
-    giving_up: Option<joins::GivingUp>,
-    given_up: bool,
-    said: Status,
-    out: Vec<Output>,
+    out: Outbox,
+
+    // The path of a request.
+    writes: WriteQueue,
+    reads: ReadQueue,
+    clock: Stamper,
+    wal: WalPipeline,
+    transport: RaftTransport,
+    backlog: ApplyBacklog,
+
+    // The cluster.
+    membership: MembershipManager,
+    versions: FeatureVersions,
+    snapshots: SnapshotTracker,
+    space: DiskSpace,
+    table_hashes: Comparison,
+
+    // This member.
+    ticker: Ticker,
+    startup: Startup,
+    handover: LeadershipHandover,
+    lifecycle: Lifecycle,
+    status: StatusPublisher,
 }
 
 impl LogLoop {
+    /// Creates the log loop from recovered state. `timestamps` are the greatest that the member has applied.
     #[must_use]
     pub fn new(
         config: LogLoopConfig,
         consensus: Consensus,
         members: MemberList,
         membership: Membership,
-        levels: Levels,
-        stamps: (ClusterTime, WallTime),
+        versions: Levels,
+        timestamps: (ClusterTime, WallTime),
         now: Now,
     ) -> Self {
-        let found = consensus.status();
-        let (applied, last_index) = (found.applied, found.last_index);
-        let replay = Replay::of(last_index, found.commit, config.election_timeout_nanos, now.monotonic);
+        let recovered = consensus.status();
+        let timeout_nanos = config.election_timeout_nanos;
+        let replay = Replay::of(recovered.last_index, recovered.commit, timeout_nanos, now.monotonic);
+        let mut out = Outbox::default();
+        let membership = MembershipManager::new(&config, members, membership, &mut out);
         let mut this = Self {
-            proposals: Proposals::new(config.proposals_max, config.proposal_bytes_max),
-            reads: Reads::new(config.start, config.reads_max),
-            expiries: VecDeque::new(),
-            stamper: Stamper::new(stamps.0, stamps.1),
-            next_tick: now.monotonic.plus(config.tick_nanos),
-            ticks_ride: false,
-            idle_ticks: 0,
-            resting_ticks: 0,
-            beats: false,
-            flight: Flight::new(config.linger_nanos),
-            held_until: None,
-            forwarded: Vec::new(),
-            lingering: Lingering::new(config.linger_nanos, config.linger_after_batches),
-            roster: Roster::new(config.identity, members, membership),
+            writes: WriteQueue::new(&config),
+            reads: ReadQueue::new(&config),
+            clock: Stamper::new(timestamps.0, timestamps.1),
+            wal: WalPipeline::new(recovered.last_index, timeout_nanos),
+            transport: RaftTransport::new(&config),
+            backlog: ApplyBacklog::new(&config, recovered.applied),
+            versions: FeatureVersions::new(&config, versions),
+            snapshots: SnapshotTracker::default(),
+            space: DiskSpace::new(&config),
+            table_hashes: Comparison::default(),
+            ticker: Ticker::new(&config, now.monotonic),
+            startup: Startup::new(&config, membership.roster(), &consensus, now.monotonic),
+            handover: LeadershipHandover::new(&config),
+            lifecycle: Lifecycle::default(),
+            status: StatusPublisher::new(replay),
+            membership,
             config,
             consensus,
-            batch: LogBatch::default(),
-            batch_needs_write: false,
-            after: AfterWrite::default(),
-            in_flight: None,
-            batches: 0,
-            applying: VecDeque::new(),
-            applying_bytes: 0,
-            applied,
-            committed: applied,
-            last_index,
-            replay,
-            fetching: None,
-            fetched: None,
-            offers: Offers::default(),
-            comparison: Comparison::default(),
-            installing: None,
-            unjudged: Vec::new(),
-            transfer_since: None,
-            no_space: false,
-            store_no_space: false,
-            front_tight: false,
-            leader_is_full: false,
-            space: space::SpaceBook::default(),
-            failed: None,
-            stopping: false,
-            levels,
-            next_tell: Monotonic::default(),
-            traffic: Traffic::default(),
-            starting: Some(BTreeSet::new()),
-            giving_up: None,
-            given_up: false,
-            said: Status::default(),
-            out: Vec::new(),
+            out,
         };
-        this.say_members(this.roster.kept.clone());
-        this.out.push(Effect::MembersKept(this.roster.kept.clone()).into());
         this.leave_if_removed();
         if this.consensus.is_observed() {
-            this.out.push(Effect::Event(Event::Consensus(Observation::Follower { leader: None })).into());
+            this.out.push(Effect::Event(Event::Consensus(Observation::Follower { leader: None })));
         }
-        this.ask_founders(now);
-        this.start_early();
+        this.startup.elect_early_if_ready(this.membership.raft_membership(), &mut this.consensus);
         this
     }
 
-    /// When the loop wants its next turn even if nothing arrives.
+    /// Returns when the next iteration is due if no input arrives.
     #[must_use]
     pub fn next_turn(&self) -> Monotonic {
-        // While heartbeats come, each brings the turn that a tick needs.
-        let slack_nanos = if self.ticks_ride { self.config.tick_nanos * 3 / 2 } else { 0 };
-        let held = [self.held_until, self.lingering.next_due()].into_iter().flatten();
-        let held = held.filter(|_| self.takes_part());
-        held.fold(self.wakes_at().plus(slack_nanos), Monotonic::min)
+        let deadlines = [self.writes.next_deadline(), self.transport.next_deadline()].into_iter().flatten();
+        deadlines.filter(|_| self.participates_in_raft()).fold(self.ticker.wake_at(), Monotonic::min)
     }
 
-    /// Of this run's request `seq`; 0 names none: nobody waits for it.
-    fn origin(&self, seq: u64) -> Origin {
-        Origin { member: self.config.identity.member, start: self.config.start, seq }
-    }
-
-    fn takes_part(&self) -> bool {
-        self.failed.is_none() && !self.roster.removed && !self.given_up
-    }
-
-    /// Whether a leader begins its turn so late that a heartbeat was left out.
+    /// Returns whether a leader that starts an iteration at `now` is so late that it has missed a heartbeat.
     #[must_use]
     pub fn missed_heartbeat(&self, now: Now) -> bool {
-        self.said.is_leader && now.monotonic.since(self.wakes_at()) > self.config.tick_nanos
+        self.status().is_leader && self.ticker.is_late(now.monotonic)
     }
 
+    /// Returns the status as of the end of the last iteration.
     #[must_use]
     pub fn status(&self) -> &Status {
-        &self.said
+        self.status.current()
     }
 
-    /// What is counted of appends.
+    /// Returns the replication statistics.
     #[must_use]
     pub fn statistics(&self, now: Now) -> Statistics {
-        self.traffic.statistics(now.monotonic)
+        self.transport.statistics(now.monotonic)
     }
 
-    /// Takes one input in. Cheap: the work is done in [`Self::turn`].
+    /// Returns the current queue lengths.
+    #[must_use]
+    pub fn queues(&self) -> Queues {
+        Queues {
+            requests: self.writes.open_requests(),
+            requests_to_send: self.writes.send_queue_slots(),
+            reads: self.reads.count(),
+            expiries: self.writes.pending_expiries(),
+            applying: self.backlog.unapplied_entries(),
+            applying_bytes: self.backlog.unapplied_bytes(),
+            unjudged: self.backlog.undispatched_entries(),
+            log_bytes: self.consensus.log_bytes(),
+        }
+    }
+
+    /// Accepts one input. This is cheap, because [`Self::turn`] does most of the work.
     pub fn step(&mut self, input: LogInput, now: Now) {
         if !matches!(input, LogInput::Frame { .. }) {
-            self.idle_ticks = 0;
+            self.ticker.record_activity();
         }
+        let out = &mut self.out;
         match input {
+            // Clients and operators.
             LogInput::Propose { seq, model, command } => {
-                self.accept(seq, Request::Command { model, command }, now)
+                self.accept_write(seq, Request::Command { model, command }, now)
             }
             LogInput::ChangeMembership { seq, request } => {
-                self.accept(seq, Request::Membership(request), now)
+                self.accept_write(seq, Request::Membership(request), now)
             }
-            LogInput::Read { seq } => self.accept_read(Confirm::Read { seq }),
+            LogInput::Read { seq } => self.accept_read(PendingRead::Read { seq }),
             LogInput::Ask { seq, question } => {
-                self.accept_read(Confirm::Question(Asked { asker: self.origin(seq), question }));
+                self.accept_read(PendingRead::LeaderQuery(Asked {
+                    asker: self.config.origin(seq),
+                    question,
+                }));
             }
-            LogInput::Expire { term, model, command } => self.expiries.push_back((term, model, command)),
-            LogInput::TransferLeadership { to } => self.transfer(to, now),
+            LogInput::TransferLeadership { to } => {
+                self.handover.request(to, &mut self.consensus, now.monotonic, out)
+            }
             LogInput::ReadLog { seq, from, entries_max } => self.read_log(seq, from, entries_max),
             LogInput::Statistics { seq } => {
-                let statistics = self.statistics(now);
-                self.out.push(Effect::AnswerStatistics { seq, statistics }.into());
+                out.push(Effect::AnswerStatistics {
+                    seq,
+                    statistics: self.transport.statistics(now.monotonic),
+                });
             }
-            LogInput::Checkpoint => self.out.push(ApplyInput::CheckpointNow.into()),
-            LogInput::Frame { from, frame } => self.frame(from, frame, now),
-            LogInput::Reachable { peer } => self.reachable(peer, now),
-            LogInput::ShutOut { by } => self.shut_out(by, now),
-            LogInput::CameBackEmpty { member } => self.came_back_empty(member),
-            LogInput::Unreachable { to } => {
-                self.levels.lost(to);
-                self.traffic.lost(to);
-                self.consensus.report_unreachable(to);
+            LogInput::Checkpoint => out.push(ApplyInput::CheckpointNow),
+            LogInput::Stop => self.handover.begin_shutdown(),
+
+            // Peers.
+            LogInput::Frame { from, frame } => self.receive_frame(from, frame, now),
+            LogInput::Reachable { peer } => self.peer_connected(peer, now),
+            LogInput::Unreachable { to } => self.peer_disconnected(to),
+            LogInput::ShutOut { by } => self.membership.rejected_by(by, now.monotonic, out),
+            LogInput::CameBackEmpty { member } => self.membership.record_wiped_peer(member),
+            LogInput::Met { member, incarnation } => self.membership.record_handshake(member, incarnation),
+            LogInput::Knocked { member, incarnation } => {
+                self.membership.unknown_peer_connected(member, incarnation, now.monotonic, out);
             }
-            LogInput::Written { number } => self.written(number, now),
-            LogInput::NoSpace => self.no_space = true,
-            LogInput::Applied { index } => self.applied(index),
-            LogInput::Hashed { index, hash } => self.hashed(index, hash),
-            LogInput::FrontTight(tight) => self.front_tight = tight,
-            LogInput::StoreNoSpace(full) => self.store_no_space = full,
-            LogInput::LogSpace(space) => self.own_space(space, self.space.store, now),
-            LogInput::StoreSpace(space) => self.own_space(self.space.log, space, now),
-            LogInput::Checkpointed { point, membership } => self.checkpointed(point, membership),
+            LogInput::MembersTold { by, members } => self.receive_member_list(by, &members),
+            LogInput::JoinQuestion { ask, question, hosts } => {
+                self.answer_join_query(ask, question, hosts, now)
+            }
+            LogInput::InvitationRefused { member } => self.invitation_declined(member, now),
+
+            // The other stages.
+            LogInput::Written { number } => self.batch_written(number, now),
+            LogInput::Applied { index } => self.entries_applied(index),
+            LogInput::Expire { term, model, command } => {
+                self.writes.accept_expiry(Expiry { term, model, command })
+            }
+            LogInput::Hashed { index, hash } => self.share_table_hash(index, hash),
+            LogInput::FrontTight(are_full) => self.backlog.set_memtables_full(are_full),
+            LogInput::Checkpointed { point, membership } => self.compact_log(point, membership),
             LogInput::SnapshotFetched { from, point, generation } => {
                 self.snapshot_fetched(from, point, generation)
             }
-            LogInput::SnapshotHasNoRoom { point, bytes, room } => {
-                self.snapshot_has_no_room(point, (bytes, room), now);
-            }
-            LogInput::SnapshotFailed { from, point } => self.snapshot_failed(from, point),
+            LogInput::SnapshotFailed { from, point } => self.snapshots.fetch_failed(from, point, out),
             LogInput::Installed { point, members, stamps, filled } => {
-                self.stamper.settled(stamps.0, stamps.1);
-                match self.config.kinds.shown_by(&filled) {
-                    Ok(level) => self.levels.logged(level),
-                    Err(table) => self.fail(format!("a snapshot has {table}")),
-                }
-                self.installed(point, members);
-                if let (Role::Leader, _, term) = self.consensus.leadership() {
-                    self.lead_time(term, now);
-                }
+                self.clock.settled(stamps.0, stamps.1);
+                self.snapshot_installed(point, members, &filled, now);
             }
-            LogInput::JoinQuestion { ask, question, hosts } => self.join_question(ask, question, hosts, now),
-            LogInput::Met { member, incarnation } => {
-                self.roster.met.insert(member, incarnation);
-                self.roster.emptied.remove(&member);
-            }
-            LogInput::Knocked { member, incarnation } => self.knocked(member, incarnation, now),
-            LogInput::MembersTold { by, members } => self.members_told(by, &members),
-            LogInput::InvitationRefused { member } => self.invitation_refused(member, now),
             LogInput::Failed { reason } => self.fail(reason),
-            LogInput::Stop => self.stopping = true,
+
+            // Disk space.
+            LogInput::NoSpace => self.space.set_wal_blocked(true),
+            LogInput::StoreNoSpace(is_blocked) => self.space.set_checkpoint_blocked(is_blocked),
+            LogInput::LogSpace(space) => {
+                self.space.set_wal_space(space);
+                self.update_space(now);
+            }
+            LogInput::StoreSpace(space) => {
+                self.space.set_store_space(space);
+                self.update_space(now);
+            }
+            LogInput::SnapshotHasNoRoom { point, bytes, room } => {
+                self.space.record_oversized_snapshot(point, bytes, room);
+                self.update_space(now);
+            }
         }
     }
 
-    /// Does everything that the inputs since the last turn ask for.
+    /// Runs one iteration: does the work that the inputs since the last iteration require, and returns the outputs.
     pub fn turn(&mut self, now: Now) -> Vec<Output> {
-        if self.takes_part() {
+        if self.participates_in_raft() {
             self.tick(now);
-            self.watch_the_disk(now);
-            self.send_requests(now);
-            self.read_round(now);
+            self.handover.step_down_if_needed(
+                &mut self.consensus,
+                self.membership.raft_membership(),
+                &self.space,
+                self.wal.is_stalled(now.monotonic),
+                now.monotonic,
+                &mut self.out,
+            );
+            self.dispatch_writes(now);
+            self.reads.start_round(&mut self.consensus, now.monotonic);
             self.drain_consensus(now);
-            if self.reads.wants_round() {
-                // Those that came during the round which has just ended.
-                self.read_round(now);
+            if self.reads.needs_round() {
+                // These reads arrived during the round that has just ended.
+                self.reads.start_round(&mut self.consensus, now.monotonic);
                 self.drain_consensus(now);
             }
-            self.flush(now);
-            self.send_lingering(now);
-            self.give_up_at_rest();
+            self.flush_wal(now);
+            self.transport.send_due(now.monotonic, &mut self.out);
+            self.merge_if_drained();
         } else {
-            self.next_tick = now.monotonic.plus(self.config.tick_nanos);
+            self.ticker.skip_to(now.monotonic);
         }
-        self.beats = false;
-        self.plan_rest();
-        self.tell_observations();
-        self.say_status(now);
+        self.transport.end_iteration();
+        self.ticker.plan_sleep(self.is_leader(), self.backlog.committed() == self.wal.last_index());
+        events::publish_observations(&mut self.consensus, self.membership.roster(), &mut self.out);
+        self.publish_status(now);
         self.assert_invariants();
-        std::mem::take(&mut self.out)
+        self.out.take()
     }
 
-    /// What holds between turns.
-    fn assert_invariants(&self) {
-        assert!(self.applied <= self.committed, "only what is committed is applied");
-        assert!(self.committed <= self.last_index, "what is committed is in the log");
-        match (self.applying.front(), self.applying.back()) {
-            (Some((first, _)), Some((last, _))) => {
-                assert!(self.applied < *first, "what is applied is waited for no more");
-                assert!(*last <= self.committed, "the apply stage gets only what is committed");
+    /// Passes the ticks that are due to Raft and, if there were any, runs the periodic tasks.
+    fn tick(&mut self, now: Now) {
+        let ticks = self.ticker.take_due_ticks(now.monotonic);
+        if ticks == 0 {
+            return;
+        }
+        for _ in 0..ticks {
+            // A follower with a stalled disk must not start an election.
+            if !self.startup.is_waiting() && (self.is_leader() || !self.wal.is_stalled(now.monotonic)) {
+                self.consensus.tick();
             }
-            _ => assert_eq!(self.applying_bytes, 0, "no entries have no bytes"),
         }
-        if self.installing.is_none() {
-            let unapplied = self.committed.0 - self.applied.0;
-            assert_eq!(self.applying.len() as u64, unapplied, "all that is committed is on its way");
-            assert!(self.unjudged.is_empty(), "committed entries wait for nothing but a snapshot");
-            assert!(self.after.install.is_none(), "a snapshot is being installed until it is visible");
+        self.transport.require_heartbeats();
+        self.writes.resume_forwarding();
+        self.finish_bootstrap_wait(now);
+        self.writes.reject_timed_out(self.has_leader(), now.monotonic, &mut self.out);
+        if self.is_leader() {
+            self.snapshots.retry_stalled_offers(&mut self.consensus, now.monotonic);
         }
-        if let Some(write) = &self.in_flight {
-            assert_eq!(write.number, self.batches, "the batch in flight is the newest");
-        }
-        if let (Some(first), Some(last)) = (self.batch.entries.first(), self.batch.entries.last()) {
-            assert!(self.batch_needs_write, "entries are written");
-            assert_eq!(last.index, self.last_index, "the next batch ends where the log does");
-            assert_eq!(
-                last.index.0 - first.index.0 + 1,
-                self.batch.entries.len() as u64,
-                "a batch has no gap"
-            );
-        }
-        assert_eq!(self.batch.restart, self.after.install, "a snapshot is installed once the log names it");
+        self.maintain_membership(now);
+        self.versions.tick(self.membership.roster(), now.monotonic, &mut self.out);
+        self.update_space(now);
     }
 
-    fn say_status(&mut self, now: Now) {
-        let (role, leader, term) = self.consensus.leadership();
-        let replayed = self.replay.is_done(self.applied, leader.is_some(), now.monotonic);
-        let me = self.config.identity.member;
-        let said = Status {
-            leader: leader.filter(|_| self.failed.is_none() && !self.roster.is_out()),
-            is_leader: role == Role::Leader,
-            is_learner: self.roster.membership.is_learner(me),
-            term,
-            committed: self.committed,
-            applied: self.applied,
-            last_index: self.last_index,
-            failed: self.failed.clone(),
-            no_space: self.is_out_of_space() || self.space.own().is_full(),
-            replayed,
+    fn maintain_membership(&mut self, now: Now) {
+        for action in self.membership.review_learners(&self.consensus, now.monotonic) {
+            match action {
+                LearnerAction::Propose(request) => {
+                    self.proposer().propose_internal(request, now);
+                }
+                LearnerAction::Invite { urls, offer } => self.out.push(Effect::Invite { urls, offer }),
+            }
+        }
+        for (id, incarnation) in self.membership.unreplicated_incarnations(&self.consensus) {
+            if self.proposer().propose_internal(MembershipRequest::Meet { id, incarnation }, now) {
+                self.membership.mark_incarnation_proposed(id);
+            }
+        }
+        self.membership.poll_for_removal(self.has_leader(), now.monotonic, &mut self.out);
+    }
+
+    fn update_space(&mut self, now: Now) {
+        let voters = &self.membership.raft_membership().voters;
+        self.space.update(&self.consensus, voters, &self.backlog, now.monotonic, &mut self.out);
+    }
+
+    fn accept_write(&mut self, seq: u64, request: Request, now: Now) {
+        let rejection = self.lifecycle.rejection(self.membership.roster());
+        let rejection = rejection
+            .or_else(|| self.space.rejects(&request, &self.backlog).then_some(RequestError::NoSpace));
+        self.writes.accept(seq, request, rejection, now.monotonic, &mut self.out);
+    }
+
+    fn accept_read(&mut self, read: PendingRead) {
+        let index = self.backlog.applied();
+        match read {
+            PendingRead::Read { seq } if planted!(SkipReadRound) => {
+                self.out.push(ApplyInput::Reads { seqs: vec![seq], index });
+            }
+            PendingRead::LeaderQuery(query) if planted!(ConfirmLeaseAlone) && self.is_leader() => {
+                let term = self.consensus.leadership().2;
+                self.out.push(ApplyInput::Questions { asked: vec![query], index, term });
+            }
+            _ => match self.lifecycle.rejection(self.membership.roster()) {
+                None => self.reads.accept(read, &mut self.out),
+                Some(error) => self.reads.reject(read, error, &mut self.out),
+            },
+        }
+    }
+
+    fn read_log(&mut self, seq: u64, from: LogIndex, entries_max: usize) {
+        let view = LogView {
+            first: self.consensus.status().first_index,
+            last: self.wal.last_index(),
+            committed: self.backlog.committed(),
+            entries: events::view_entries(&self.consensus, from, entries_max),
         };
-        if said != self.said {
-            if said.replayed && !self.said.replayed && self.replay.lacks(self.applied) {
-                tracing::warn!(
-                    applied = %self.applied,
-                    "shows what it knows without a leader, having heard of none for ten election timeouts: that may lack what \
-                     was committed last"
-                );
-            }
-            assert!(said.term >= self.said.term, "terms do not go back");
-            assert!(said.committed >= self.said.committed, "what is committed stays so");
-            assert!(said.applied >= self.said.applied, "what is applied stays so");
-            assert!(said.replayed || !self.said.replayed, "the log is replayed once");
-            self.said = said.clone();
-            self.out.push(Effect::Status(said).into());
+        self.out.push(Effect::AnswerLog { seq, view });
+    }
+
+    fn dispatch_writes(&mut self, now: Now) {
+        let (writes, mut proposer) = self.split_for_proposing();
+        writes.dispatch(&mut proposer, now);
+    }
+
+    fn proposer(&mut self) -> Proposer<'_> {
+        self.split_for_proposing().1
+    }
+
+    /// Borrows the write queue and the parts that it proposes to at the same time.
+    fn split_for_proposing(&mut self) -> (&mut WriteQueue, Proposer<'_>) {
+        let proposer = Proposer {
+            config: &self.config,
+            roster: self.membership.roster(),
+            backlog: &self.backlog,
+            snapshots: &self.snapshots,
+            space: &self.space,
+            consensus: &mut self.consensus,
+            clock: &mut self.clock,
+            versions: &mut self.versions,
+            transport: &mut self.transport,
+            out: &mut self.out,
+        };
+        (&mut self.writes, proposer)
+    }
+
+    /// Stops this member permanently.
+    fn fail(&mut self, reason: String) {
+        if let Some(error) = self.lifecycle.fail(reason) {
+            self.reject_all_requests(&error);
         }
+    }
+
+    fn leave_if_removed(&mut self) {
+        if self.membership.reveals_own_removal(self.membership.members()) {
+            self.leave(self.membership.members().clone());
+        }
+    }
+
+    /// Stops serving clients. `members` is a list from which this member was removed.
+    fn leave(&mut self, members: MemberList) {
+        self.reject_all_requests(&lifecycle::removed_error());
+        self.membership.begin_leaving(members, &mut self.out);
+    }
+
+    fn reject_all_requests(&mut self, error: &RequestError) {
+        self.writes.reject_all(error, &mut self.out);
+        self.reads.reject_all(error, &mut self.out);
+    }
+
+    fn publish_status(&mut self, now: Now) {
+        let (role, leader, term) = self.consensus.leadership();
+        let roster = self.membership.roster();
+        let applied = self.backlog.applied();
+        let status = Status {
+            leader: leader.filter(|_| !self.lifecycle.has_failed() && !roster.is_out()),
+            is_leader: role == Role::Leader,
+            is_learner: roster.membership.is_learner(self.config.identity.member),
+            term,
+            committed: self.backlog.committed(),
+            applied,
+            last_index: self.wal.last_index(),
+            failed: self.lifecycle.failure().map(str::to_owned),
+            no_space: self.space.is_exhausted(&self.backlog) || self.space.is_full(),
+            replayed: self.status.update_replay(applied, leader.is_some(), now.monotonic),
+        };
+        self.status.publish(status, &mut self.out);
+    }
+
+    /// Checks the invariants that hold between iterations.
+    fn assert_invariants(&self) {
+        assert!(self.backlog.committed() <= self.wal.last_index(), "committed entries are in the log");
+        self.backlog.assert_invariants(self.snapshots.is_installing());
+        self.wal.assert_invariants(self.snapshots.is_installing());
+    }
+
+    fn is_leader(&self) -> bool {
+        is_leader(&self.consensus)
+    }
+
+    fn has_leader(&self) -> bool {
+        self.consensus.leadership().1.is_some()
+    }
+
+    fn participates_in_raft(&self) -> bool {
+        self.lifecycle.participates_in_raft(self.membership.roster())
+    }
+
+    /// Simulates a restart with a binary that supports `kinds`.
+    #[cfg(test)]
+    pub(crate) fn runs(&mut self, kinds: crate::kinds::Kinds) {
+        self.versions.set_supported(kinds);
     }
 }
 
-/// The envelope of an entry that has one, or what is wrong with it.
+fn is_leader(consensus: &Consensus) -> bool {
+    consensus.leadership().0 == Role::Leader
+}
+
+/// Decodes the envelope of `entry`. Returns `None` for an empty entry, which has no envelope.
 #[must_use]
 pub fn envelope_of(entry: &Entry) -> Option<Result<Envelope, String>> {
     let decode = |data: &Bytes| Envelope::decode(data).map_err(|error| error.to_string());
@@ -494,7 +499,7 @@ pub fn envelope_of(entry: &Entry) -> Option<Result<Envelope, String>> {
     }
 }
 
-/// What a request changes in consensus, if anything.
+/// Returns the change to the Raft configuration that `request` implies, if any.
 fn change_of(request: &MembershipRequest) -> Option<MembershipChange> {
     match request {
         MembershipRequest::Add { id, is_learner: true, .. } | MembershipRequest::Join { id, .. } => {
@@ -508,13 +513,4 @@ fn change_of(request: &MembershipRequest) -> Option<MembershipChange> {
         | MembershipRequest::Publish { .. }
         | MembershipRequest::Meet { .. } => None,
     }
-}
-
-/// Entries of a later turn replace those of an earlier one from their first index on.
-fn append_entries(batch: &mut Vec<Entry>, entries: Vec<Entry>) {
-    if let Some(first) = entries.first() {
-        let keep = batch.partition_point(|entry| entry.index < first.index);
-        batch.truncate(keep);
-    }
-    batch.extend(entries);
 }

@@ -1,78 +1,97 @@
-//! Frames from peers and to them.
+//! Routes what other members send to the parts of the log loop: frames, connection changes and join queries.
 
-use super::*;
+use bytes::Bytes;
+use quorate_consensus::{Message, MessageKind, StepError};
+use quorate_ids::{LogIndex, MemberId, Origin};
+
+use super::LogLoop;
+use super::lifecycle::{AcceptedMerge, check_cluster_unused};
+use super::read_queue::PendingRead;
+use super::write_queue::ForwardedBatch;
+use crate::frame::{Frame, Lane, SnapshotPoint};
+use crate::joining::{AbsorbRefusal, Question, Reply};
+use crate::membership::{MemberList, MembershipRequest};
+use crate::mutants::planted;
+use crate::pipeline::divergence::Divergence;
+use crate::pipeline::{Asked, Effect, Now, TransferInput};
+use crate::request::RequestError;
+use crate::roster::amnesia::Amnesia;
 
 impl LogLoop {
-    pub(super) fn frame(&mut self, from: MemberId, frame: Bytes, now: Now) {
-        if !self.takes_part() {
+    pub(super) fn receive_frame(&mut self, from: MemberId, bytes: Bytes, now: Now) {
+        if !self.participates_in_raft() {
             return;
         }
-        self.roster.joins.heard(from, now.monotonic);
-        let bytes = frame.len();
-        let frame = match Frame::decode(frame) {
+        self.membership.record_contact(from, now.monotonic);
+        let frame_bytes = bytes.len();
+        let frame = match Frame::decode(bytes) {
             Ok(frame) => frame,
             Err(error) => return tracing::warn!(peer = %from, %error, "a frame of a peer was dropped"),
         };
         if !matches!(frame, Frame::Level(_)) {
-            self.levels.heard(from);
+            self.versions.record_other_frame(from);
         }
         if !matches!(frame, Frame::Raft(_) | Frame::Level(_)) {
-            self.idle_ticks = 0;
+            self.ticker.record_activity();
         }
+        self.route_frame(from, frame, frame_bytes, now);
+    }
+
+    fn route_frame(&mut self, from: MemberId, frame: Frame, frame_bytes: usize, now: Now) {
         match frame {
-            Frame::Raft(bytes) => self.raft_message(from, &bytes, now),
+            Frame::Raft(bytes) => self.receive_raft_message(from, &bytes, now),
             Frame::Forward { term, requests } => {
-                self.flight.came(requests.len(), bytes);
-                self.forwarded.push((from, term, requests));
+                self.writes.accept_forwarded(ForwardedBatch { from, term, requests }, frame_bytes);
             }
             Frame::ForwardRefused { start, term, seqs, reason } if start == self.config.start => {
-                self.forward_refused(term, seqs, reason);
+                self.writes.forwarding_rejected(term, &seqs, reason, &mut self.out);
             }
             Frame::SnapshotStatus { point, installed } => {
-                self.out.push(TransferInput::Close { to: from, point, installed }.into());
+                self.out.push(TransferInput::Close { to: from, point, installed });
                 self.consensus.report_snapshot(from, installed);
             }
-            Frame::Space(space) => self.peer_space(from, space, now),
-            Frame::Spared { term } => self.spared(term, now),
+            Frame::Space(space) => {
+                self.space.record_peer_report(from, space, now.monotonic);
+                self.update_space(now);
+                self.space.exempt_if_possible(from, space, &self.consensus, &mut self.out);
+            }
+            Frame::Spared { term } if term == self.consensus.leadership().2 => {
+                self.space.record_exemption(now.monotonic);
+            }
             Frame::Hashes { index, hash } => {
                 self.consensus.hear_committed(index);
-                self.compare(from, index, hash);
+                self.compare_table_hash(from, index, hash);
             }
-            Frame::Transfer { term, to } => {
-                if self.consensus.leadership().2 == term {
-                    self.transfer(to, now);
-                }
+            Frame::Transfer { term, to } if term == self.consensus.leadership().2 => {
+                self.handover.request(to, &mut self.consensus, now.monotonic, &mut self.out);
             }
-            Frame::Level(level) => self.level_told(from, level),
+            Frame::Level(version) => self.versions.record_announcement(from, version, &mut self.out),
             Frame::Questions { asked } => {
                 for (start, seq, question) in asked {
                     let asker = Origin { member: from, start, seq };
-                    self.accept_read(Confirm::Question(Asked { asker, question }));
+                    self.accept_read(PendingRead::LeaderQuery(Asked { asker, question }));
                 }
             }
             Frame::Answers { start, answers } if start == self.config.start => {
-                let answered =
-                    |(seq, answer)| Output::Out(Effect::AnswerQuestion { seq, outcome: Ok(answer) });
-                self.out.extend(answers.into_iter().map(answered));
+                for (seq, answer) in answers {
+                    self.out.push(Effect::AnswerQuestion { seq, outcome: Ok(answer) });
+                }
             }
-            // For an earlier run.
-            Frame::Answers { .. } | Frame::ForwardRefused { .. } => {}
-            Frame::SnapshotOpen { .. }
-            | Frame::SnapshotManifest { .. }
+            // These frames were meant for another run of this member or for another term.
+            Frame::Answers { .. }
+            | Frame::ForwardRefused { .. }
+            | Frame::Spared { .. }
+            | Frame::Transfer { .. } => {}
+            Frame::SnapshotOpen { .. } | Frame::ChunkRequest { .. } => {
+                self.snapshots.record_follower_progress(from, now.monotonic);
+                self.out.push(TransferInput::Frame { from, frame });
+            }
+            Frame::SnapshotManifest { .. }
             | Frame::SnapshotGone { .. }
-            | Frame::ChunkRequest { .. }
             | Frame::Chunk { .. }
             | Frame::RecordRequest { .. }
-            | Frame::Record { .. } => {
-                if matches!(frame, Frame::SnapshotOpen { .. } | Frame::ChunkRequest { .. }) {
-                    self.offers.heard(from, now.monotonic);
-                }
-                self.out.push(TransferInput::Frame { from, frame }.into());
-            }
-            Frame::Members { list, .. } => match MemberList::decode(&list) {
-                Ok(told) => self.introduced(from, &told, now),
-                Err(error) => tracing::warn!(peer = %from, %error, "a member list of a peer was dropped"),
-            },
+            | Frame::Record { .. } => self.out.push(TransferInput::Frame { from, frame }),
+            Frame::Members { list, .. } => self.receive_introduction(from, &list, now),
             Frame::Hello(_)
             | Frame::Refused { .. }
             | Frame::Pass(_)
@@ -83,15 +102,8 @@ impl LogLoop {
         }
     }
 
-    pub(super) fn raft_message(&mut self, from: MemberId, bytes: &Bytes, now: Now) {
-        if let Some(asks) = &mut self.roster.founding {
-            return asks.hold(from, bytes);
-        }
-        let patience = self.config.election_timeout_nanos;
-        if self.config.checks_founding
-            && !planted!(OverlookFounding)
-            && !self.roster.introductions.hears(from, bytes, now.monotonic, patience)
-        {
+    fn receive_raft_message(&mut self, from: MemberId, bytes: &Bytes, now: Now) {
+        if !self.startup.admit_message(from, bytes, now.monotonic) {
             return;
         }
         let message = match Message::decode_shared(bytes) {
@@ -102,151 +114,206 @@ impl LogLoop {
             }
             Err(error) => return tracing::warn!(peer = %from, %error, "a consensus message was dropped"),
         };
-        self.traffic.received(&message, bytes.len(), now.monotonic);
+        self.transport.record_received(&message, bytes.len(), now.monotonic);
         if message.kind() == MessageKind::Heartbeat && self.consensus.leadership().1 == Some(from) {
-            self.tick_with_leader(now);
+            // Ticks that are due come before the heartbeat, so that they do not count against the leader.
+            if self.ticker.piggybacks_on_heartbeats() {
+                self.tick(now);
+            }
+            self.ticker.record_heartbeat();
         }
         if !matches!(message.kind(), MessageKind::Heartbeat | MessageKind::HeartbeatResponse) {
-            self.idle_ticks = 0;
+            self.ticker.record_activity();
         }
-        if message.entries_bytes() > 0 && self.is_lagging() {
-            // The leader sends it again; until then the apply stage catches up.
+        if message.entries_bytes() > 0 && self.backlog.is_lagging() {
+            // Backpressure: the leader sends the entries again, and the apply stage catches up in the meantime.
             return;
         }
-        if self.has_no_space_for(&message, now) {
+        if self.space.drops_entries_of(&message, now.monotonic) {
             return;
         }
         match message.is_snapshot() {
             Some(point) => {
-                let point = SnapshotPoint { index: point.index, term: point.term };
-                self.snapshot_offered(from, point, message);
+                self.snapshot_offered(SnapshotPoint { index: point.index, term: point.term }, message)
             }
             None if message.kind() == MessageKind::HeartbeatResponse && self.consensus.has_open_reads() => {
-                self.step_message(message);
-                self.lingering.confirmed(from, !self.consensus.has_open_reads());
+                self.step_consensus(message);
+                self.transport.record_read_confirmation(from, !self.consensus.has_open_reads());
             }
-            None => self.step_message(message),
+            None => self.step_consensus(message),
         }
     }
 
-    pub(super) fn step_message(&mut self, message: Message) {
+    /// Passes `message` to Raft. Stops the member if the message proves that its log has lost acknowledged entries.
+    pub(super) fn step_consensus(&mut self, message: Message) {
         match self.consensus.step(message) {
             Ok(()) => {}
             Err(StepError::CommitBeyondLog { commit, last }) if !planted!(OverlookAmnesia) => {
-                let amnesia = Amnesia { acknowledged: commit, end: last };
-                self.out.push(Effect::Amnesia(amnesia).into());
-                self.fail(amnesia.to_string());
+                let lost_log = Amnesia { acknowledged: commit, end: last };
+                self.out.push(Effect::Amnesia(lost_log));
+                self.fail(lost_log.to_string());
             }
             Err(error) => tracing::debug!(%error, "a consensus message was refused"),
         }
     }
 
-    pub(super) fn propose_forwarded(
+    // Connections.
+
+    pub(super) fn peer_connected(&mut self, peer: MemberId, now: Now) {
+        self.versions.announce_to(peer, &mut self.out);
+        self.membership.introduce_to(peer, &mut self.out);
+        self.consensus.ping();
+        self.transport.require_heartbeats();
+        if self.consensus.leadership().1 == Some(peer) {
+            // The request for the open round may have been lost with the previous connection.
+            self.reads.abandon_round();
+        }
+        self.startup.stop_waiting_for(peer);
+        self.finish_bootstrap_wait(now);
+        self.startup.record_connection(peer);
+        self.startup.elect_early_if_ready(self.membership.raft_membership(), &mut self.consensus);
+    }
+
+    pub(super) fn peer_disconnected(&mut self, peer: MemberId) {
+        self.versions.peer_disconnected(peer);
+        self.transport.peer_disconnected(peer);
+        self.consensus.report_unreachable(peer);
+    }
+
+    /// Starts to take part in Raft if the wait for the initial members is over.
+    pub(super) fn finish_bootstrap_wait(&mut self, now: Now) {
+        if self.lifecycle.has_failed() {
+            return;
+        }
+        let Some(held) = self.startup.finish_wait(now.monotonic) else { return };
+        for (from, message) in held {
+            self.receive_raft_message(from, &message, now);
+        }
+        self.startup.elect_early_if_ready(self.membership.raft_membership(), &mut self.consensus);
+    }
+
+    // Member lists.
+
+    /// Handles the member list that a peer sends ahead of its Raft messages.
+    fn receive_introduction(&mut self, from: MemberId, list: &[u8], now: Now) {
+        let remote = match MemberList::decode(list) {
+            Ok(remote) => remote,
+            Err(error) => return tracing::warn!(peer = %from, %error, "a member list of a peer was dropped"),
+        };
+        for message in self.startup.compare_member_lists(from, &self.membership.roster().kept, &remote) {
+            self.receive_raft_message(from, &message, now);
+        }
+    }
+
+    /// Handles a member list that this member requested from `by`.
+    pub(super) fn receive_member_list(&mut self, by: MemberId, members: &MemberList) {
+        if !self.membership.accepts_list_from(by) || self.lifecycle.has_failed() {
+            return;
+        }
+        if let Err(reason) = self.membership.check_own_incarnation(by, members) {
+            return self.fail(reason);
+        }
+        self.membership.admit_provisional_peers(by, members, &mut self.out);
+        if self.membership.reveals_own_removal(members) {
+            tracing::info!(%by, "another member says that this one was removed from the cluster");
+            self.leave(members.clone());
+        }
+        self.membership.record_removal_confirmation(by, members, &mut self.out);
+    }
+
+    // Joining and merging.
+
+    /// Removes a joining member that has declined its invitation.
+    pub(super) fn invitation_declined(&mut self, id: MemberId, now: Now) {
+        if self.is_leader() && self.membership.members().get(id).is_some_and(|member| member.is_joining) {
+            tracing::warn!(member = %id, "a newcomer refuses to join; it is removed again");
+            self.proposer().propose_internal(MembershipRequest::Remove { id }, now);
+        }
+    }
+
+    /// Responds to a join query. `is_admitting` means that this member is in the middle of admitting another one.
+    pub(super) fn answer_join_query(
         &mut self,
-        from: MemberId,
-        term: Term,
-        requests: Vec<Forwarded>,
+        request_id: u64,
+        query: Question,
+        is_admitting: bool,
         now: Now,
     ) {
-        let (role, _, now_in) = self.consensus.leadership();
-        let leads = role == Role::Leader && now_in == term;
-        let mut refused: Vec<(ForwardRefusal, u64, Vec<u64>)> = Vec::new();
-        for Forwarded { start, seq, body } in requests {
-            let request = match body {
-                ForwardedBody::Command { model, command } => Some(Request::Command { model, command }),
-                ForwardedBody::Membership { request } => {
-                    MembershipRequest::decode(&request).ok().map(Request::Membership)
-                }
-            };
-            let Some(request) = request else {
-                tracing::warn!(peer = %from, "a forwarded membership request that makes no sense was dropped");
-                continue;
-            };
-            let origin = Origin { member: from, start, seq };
-            let proposed =
-                if leads { self.propose(origin, request, now) } else { Err(ForwardRefusal::NotLeader) };
-            if let Err(reason) = proposed {
-                match refused.iter_mut().find(|(r, s, _)| *r == reason && *s == start) {
-                    Some((_, _, seqs)) => seqs.push(seq),
-                    None => refused.push((reason, start, vec![seq])),
-                }
+        let reply = match query {
+            Question::Who => {
+                Reply::Me(self.membership.describe_self(self.check_may_merge(is_admitting).err()))
             }
-        }
-        if leads {
-            self.lingering.awaits(from, self.consensus.last_index());
-        }
-        for (reason, start, seqs) in refused {
-            self.send(from, Lane::Entries, &Frame::ForwardRefused { start, term, seqs, reason });
-        }
-    }
-
-    pub(super) fn forward_refused(&mut self, term: Term, seqs: Vec<u64>, reason: ForwardRefusal) {
-        let error = match reason {
-            ForwardRefusal::NotLeader => return self.proposals.returned(&seqs, term),
-            ForwardRefusal::Overloaded => {
-                self.leader_is_full = true;
-                return self.proposals.returned(&seqs, term);
+            Question::Absorb(offer) => match self.membership.has_offered_identity(&offer) {
+                Ok(true) => {
+                    self.membership.consider_list_of_unknown_peer(
+                        &offer.members,
+                        now.monotonic,
+                        &mut self.out,
+                    );
+                    Reply::Absorbed
+                }
+                Ok(false) => match self.check_may_merge(is_admitting) {
+                    // The response follows when the member has drained.
+                    Ok(()) => return self.lifecycle.begin_merge(AcceptedMerge { request_id, offer }),
+                    Err(refusal) => Reply::Refused(refusal.into()),
+                },
+                Err(refusal) => Reply::Refused(refusal.into()),
+            },
+            Question::Members => Reply::Members(self.membership.roster().to_tell()),
+            Question::Admit(_) | Question::IsItYou { .. } | Question::HowAreYou { .. } => {
+                Reply::Later { reason: "this question is not for the log loop".to_owned() }
             }
-            ForwardRefusal::NoSpace => RequestError::NoSpace,
-            ForwardRefusal::TooNew => RequestError::TooNew,
-            ForwardRefusal::Membership(reason) => RequestError::Refused { reason },
         };
-        for seq in seqs {
-            // Another leader may have it by now, and that one's answer counts.
-            if self.proposals.is_sent_under(seq, term) {
-                self.refuse(seq, error.clone());
-            }
+        self.out.push(Effect::JoinReply { ask: request_id, reply });
+    }
+
+    fn check_may_merge(&self, is_admitting: bool) -> Result<(), AbsorbRefusal> {
+        let (roster, is_shutting_down) = (self.membership.roster(), self.handover.is_shutting_down());
+        self.lifecycle.check_available_for_merge(
+            roster,
+            self.config.admits,
+            is_shutting_down,
+            is_admitting,
+        )?;
+        check_cluster_unused(roster, &self.consensus, self.wal.last_index())
+    }
+
+    /// Abandons this member's cluster for an accepted merge, once its whole log is durable and applied.
+    pub(super) fn merge_if_drained(&mut self) {
+        if !self.lifecycle.is_draining() {
+            return;
+        }
+        let status = self.consensus.status();
+        let is_drained = !self.wal.is_writing()
+            && self.backlog.unapplied_entries() == 0
+            && status.readies_unpersisted == 0
+            && [status.applied, self.backlog.applied(), self.wal.last_index()] == [status.last_index; 3];
+        if !is_drained {
+            return;
+        }
+        let unused = check_cluster_unused(self.membership.roster(), &self.consensus, self.wal.last_index());
+        if let Some(AcceptedMerge { request_id, offer }) =
+            self.lifecycle.finish_draining(unused, &mut self.out)
+        {
+            self.reject_all_requests(&RequestError::Moving);
+            self.out.push(Effect::GiveUp { ask: request_id, offer });
         }
     }
 
-    pub(super) fn send(&mut self, to: MemberId, lane: Lane, frame: &Frame) {
-        self.out.push(Effect::Send { to, lane, frame: frame.encode() }.into());
-    }
+    // Divergence detection.
 
-    pub(super) fn send_messages(&mut self, messages: Vec<Message>, now: Now) {
-        // Ticks that are taken together need one heartbeat: the last says all that the others do.
-        let mut messages = messages.into_iter();
-        while let Some(message) = messages.next() {
-            let is_beat =
-                |other: &Message| other.kind() == MessageKind::Heartbeat && other.to() == message.to();
-            if self.beats && is_beat(&message) && messages.as_slice().iter().any(is_beat) {
-                continue;
-            }
-            if let Some(message) = self.lingering.sort(message, !self.beats, now.monotonic) {
-                self.send_now(&message, now);
-            }
+    /// Sends the hash of the local tables at `index` to all peers, and compares it with theirs.
+    pub(super) fn share_table_hash(&mut self, index: LogIndex, hash: u64) {
+        let frame = Frame::Hashes { index, hash };
+        for peer in self.membership.roster().others() {
+            self.out.send(peer.id, Lane::Control, &frame);
         }
+        self.compare_table_hash(self.config.identity.member, index, hash);
     }
 
-    pub(super) fn send_lingering(&mut self, now: Now) {
-        self.lingering.due(now.monotonic).iter().for_each(|message| self.send_now(message, now));
-    }
-
-    pub(super) fn stop_lingering(&mut self, now: Now) {
-        self.lingering.start_over().iter().for_each(|message| self.send_now(message, now));
-    }
-
-    fn send_now(&mut self, message: &Message, now: Now) {
-        let frame = Frame::encode_raft(message);
-        self.traffic.sent(message, frame.len(), now.monotonic);
-        // An append without entries that overtook one with entries would be rejected, and they would be sent again.
-        let lane = if message.kind() == MessageKind::Append { Lane::Entries } else { Lane::Control };
-        self.out.push(Effect::Send { to: message.to(), lane, frame }.into());
-    }
-
-    // ---- comparing tables ----
-
-    pub(super) fn hashed(&mut self, index: LogIndex, hash: u64) {
-        let frame = Frame::Hashes { index, hash }.encode();
-        for to in self.roster.others() {
-            self.out.push(Effect::Send { to: to.id, lane: Lane::Control, frame: frame.clone() }.into());
-        }
-        self.compare(self.config.identity.member, index, hash);
-    }
-
-    fn compare(&mut self, member: MemberId, index: LogIndex, hash: u64) {
-        let me = self.config.identity.member;
-        match self.comparison.tell(index, member, hash, me, &self.roster.membership.voters) {
+    fn compare_table_hash(&mut self, member: MemberId, index: LogIndex, hash: u64) {
+        let (me, voters) = (self.config.identity.member, &self.membership.raft_membership().voters);
+        match self.table_hashes.tell(index, member, hash, me, voters) {
             Some(Divergence::Mine { index }) => self.fail(format!(
                 "this member's data differs from what a majority has at log index {index}: remove it from the cluster, \
                  start it with --give-up-data and add it again"

@@ -1,255 +1,296 @@
-//! What consensus wants made durable, sent and applied.
+//! Takes Raft's output to the WAL, the peers and the apply stage, and reports their progress back to Raft.
 
-use super::*;
+use quorate_consensus::{Entry, EntryKind, Membership, Message, Ready, Role, RoleChange};
+use quorate_ids::{LogIndex, MemberId};
+use quorate_models::ModelId;
+use quorate_store::TableId;
+
+use super::snapshots::FetchOutcome;
+use super::wal_pipeline::AfterWrite;
+use super::{LogLoop, change_of, envelope_of, events};
+use crate::frame::{Frame, Lane, SnapshotPoint};
+use crate::membership::{MemberList, MembershipRequest};
+use crate::mutants::planted;
+use crate::pipeline::{ApplyInput, Committed, Now, Verdict};
 
 impl LogLoop {
+    /// Processes Raft's `Ready`s until there are no more.
     pub(super) fn drain_consensus(&mut self, now: Now) {
         while let Some(ready) = self.consensus.ready() {
-            if let Some(role) = ready.role_change {
-                self.role_changed(role.role, role.leader, role.term, now);
-            }
-            self.send_messages(ready.messages, now);
-            if let Some(point) = ready.snapshot {
-                self.snapshot_accepted(point);
-            }
-            self.batch_needs_write |= ready.must_sync || !ready.entries.is_empty();
-            if let (Some(first), Some(last)) = (ready.entries.first(), ready.entries.last()) {
-                assert!(first.index > self.committed, "no committed entry is replaced");
-                assert!(first.index <= self.last_index.next(), "the log has no gap");
-                self.replay.replaced_from(first.index);
-                self.last_index = last.index;
-            }
-            append_entries(&mut self.batch.entries, ready.entries);
-            if ready.hard_state.is_some() {
-                self.batch.hard_state = ready.hard_state;
-            }
-            self.after.ready_number = Some(ready.number);
-            if planted!(PromiseBeforeWrite) {
-                self.send_messages(ready.persisted_messages.clone(), now);
-            }
-            self.after.messages.extend(ready.persisted_messages);
-            if ready.committed.iter().any(|entry| entry.kind == EntryKind::Membership) {
-                self.stop_lingering(now);
-            }
-            let (open, _) = self.proposals.counts();
-            self.commit(ready.committed);
-            let answered = open - self.proposals.counts().0;
-            if answered > 0 && !self.leads() {
-                self.flight.answered(answered, now.monotonic);
-            }
-            for (token, index) in ready.reads {
-                self.round_answered(token, index);
-            }
-            if !ready.snapshots_wanted.is_empty() {
-                self.out.push(ApplyInput::CheckpointNow.into());
-            }
-            if self.failed.is_some() {
+            self.process_ready(ready, now);
+            if self.lifecycle.has_failed() {
                 return;
             }
-            self.flush(now);
+            self.flush_wal(now);
         }
-        if let Some((point, generation)) = self.fetched.take() {
-            tracing::info!(index = %point.index, "a fetched snapshot is not needed any more");
-            self.out.push(TransferInput::Discard { generation }.into());
+        self.snapshots.discard_unaccepted(&mut self.out);
+    }
+
+    fn process_ready(&mut self, ready: Ready, now: Now) {
+        if let Some(change) = ready.role_change {
+            self.role_changed(&change, now);
+        }
+        self.transport.send(ready.messages, now.monotonic, &mut self.out);
+        if let Some(snapshot) = ready.snapshot {
+            self.snapshot_accepted(snapshot);
+        }
+        if let Some(first) = ready.entries.first() {
+            assert!(first.index > self.backlog.committed(), "a committed entry is never replaced");
+            self.status.log_replaced_from(first.index);
+        }
+        self.wal.append(ready.entries, ready.hard_state, ready.must_sync);
+        if planted!(PromiseBeforeWrite) {
+            self.transport.send(ready.persisted_messages.clone(), now.monotonic, &mut self.out);
+        }
+        self.wal.acknowledge_after_write(ready.number, ready.persisted_messages);
+        self.commit(ready.committed, now);
+        for (token, index) in ready.reads {
+            self.reads.complete_round(token, index, &self.consensus, &mut self.out);
+        }
+        if !ready.snapshots_wanted.is_empty() {
+            self.out.push(ApplyInput::CheckpointNow);
         }
     }
 
-    pub(super) fn leads(&self) -> bool {
-        self.consensus.leadership().0 == Role::Leader
-    }
-
-    /// Hands the batch to the writer if it is free. A batch that needs no write is settled at once.
-    pub(super) fn flush(&mut self, now: Now) {
-        if self.in_flight.is_some() {
-            return;
+    fn role_changed(&mut self, change: &RoleChange, now: Now) {
+        let (role, term) = (change.role, change.term);
+        events::log_role(role, change.leader, term, self.membership.members());
+        if role == Role::Leader {
+            self.proposer().resume_clock(term, now);
+            self.out.push(ApplyInput::Lead { term });
+        } else {
+            self.out.push(ApplyInput::Follow);
         }
-        let release_alone = self.batch.release.is_some() && self.after.ready_number.is_none();
-        if !self.batch_needs_write && self.batch.restart.is_none() && !release_alone {
-            self.settle_unwritten(now);
-            return;
+        self.membership.role_changed(role, now.monotonic);
+        self.reads.abandon_round();
+        self.writes.role_changed(role);
+        self.ticker.role_changed();
+        self.transport.role_changed(now.monotonic, &mut self.out);
+    }
+
+    // The WAL.
+
+    pub(super) fn flush_wal(&mut self, now: Now) {
+        if let Some(after) = self.wal.flush(now.monotonic, &mut self.out) {
+            self.run_after_write(after, now);
         }
-        self.batches += 1;
-        let mut batch = std::mem::take(&mut self.batch);
-        batch.number = self.batches;
-        self.batch_needs_write = false;
-        let after = std::mem::take(&mut self.after);
-        self.in_flight = Some(InFlight { number: self.batches, since: now.monotonic, after });
-        self.out.push(batch.into());
     }
 
-    /// A commit index alone may ride with the next batch: losing it in a crash loses nothing.
-    pub(super) fn settle_unwritten(&mut self, now: Now) {
-        assert!(self.in_flight.is_none(), "no promise overtakes an earlier write");
-        assert!(self.batch.entries.is_empty(), "entries are promised only once they are written");
-        assert!(self.after.members.is_none(), "a member list is kept only once its commit is written");
-        let after = std::mem::take(&mut self.after);
-        self.settle(after, now);
+    pub(super) fn batch_written(&mut self, number: u64, now: Now) {
+        let after = self.wal.complete(number);
+        self.space.set_wal_blocked(false);
+        if !self.is_leader() && self.participates_in_raft() {
+            // Forward requests ahead of the acknowledgement, on which the leader starts its next batch.
+            self.writes.leader_batch_due(now.monotonic);
+            self.dispatch_writes(now);
+        }
+        self.run_after_write(after, now);
     }
 
-    pub(super) fn settle(&mut self, after: AfterWrite, now: Now) {
+    fn run_after_write(&mut self, after: AfterWrite, now: Now) {
+        assert!(!self.wal.is_writing(), "an acknowledgement never overtakes an earlier write");
         if let Some(number) = after.ready_number {
             self.consensus.persisted(number);
         }
-        self.send_messages(after.messages, now);
+        self.transport.send(after.messages, now.monotonic, &mut self.out);
         if let Some(members) = after.members {
-            self.keep(members);
+            self.membership.mark_durable(members, &mut self.out);
         }
         if let Some((point, generation)) = after.install {
-            self.out.push(ApplyInput::Install { point, generation }.into());
+            self.out.push(ApplyInput::Install { point, generation });
         }
     }
 
-    pub(super) fn written(&mut self, number: u64, now: Now) {
-        let write = self.in_flight.take().expect("a write that was started");
-        assert_eq!(write.number, number, "writes come back in order");
-        self.no_space = false;
-        if !self.leads() && self.takes_part() {
-            // Before the acknowledgement, with which the leader begins its next batch.
-            self.flight.is_back(now.monotonic);
-            self.send_requests(now);
-        }
-        self.settle(write.after, now);
-    }
-
-    pub(super) fn role_changed(&mut self, role: Role, leader: Option<MemberId>, term: Term, now: Now) {
-        self.log_role(role, leader, term);
-        if role == Role::Leader {
-            self.lead_time(term, now);
-            self.roster.joins.leads(Some(now.monotonic));
-            self.roster.noted.clear();
-            self.out.push(ApplyInput::Lead { term }.into());
-        } else {
-            self.expiries.clear();
-            self.roster.joins.leads(None);
-            self.out.push(ApplyInput::Follow.into());
-        }
-        self.reads.give_up_round(None);
-        self.flight = Flight::new(self.config.linger_nanos);
-        (self.ticks_ride, self.idle_ticks) = (false, 0);
-        self.stop_lingering(now);
-        self.traffic.role_changed();
-    }
-
-    /// Time goes on from the log's last entry that has stamps, which never go back along the log. Before the first stamp
-    /// of a term at the latest: a proposal may come before the change of the role is told.
-    pub(super) fn lead_time(&mut self, term: Term, now: Now) {
-        if self.installing.is_some() {
-            // The greatest stamps may be the snapshot's.
+    /// Offers a new checkpoint to followers as a snapshot, and frees the log that it covers.
+    pub(super) fn compact_log(&mut self, point: SnapshotPoint, membership: Membership) {
+        let offered = quorate_consensus::SnapshotPoint { index: point.index, term: point.term, membership };
+        if let Err(error) = self.consensus.set_snapshot_point(Some(offered)) {
+            // An installed snapshot may have overtaken the checkpoint.
+            tracing::debug!(index = %point.index, %error, "a checkpoint is not offered to followers");
             return;
         }
-        let consensus = &self.consensus;
-        self.stamper.lead(term, now, || {
-            let (_, entries) = consensus.log();
-            let mut stamped = entries.iter().rev().filter_map(|entry| envelope_of(entry)?.ok());
-            stamped.next().map(|envelope| (envelope.cluster_time, envelope.wall_time))
-        });
-    }
-
-    pub(super) fn commit(&mut self, entries: Vec<Entry>) {
-        for entry in &entries {
-            assert_eq!(entry.index, self.committed.next(), "committed entries come without a gap");
-            self.committed = entry.index;
-            self.applying.push_back((entry.index, entry.data.len()));
-            self.applying_bytes += entry.data.len();
+        let retained_bytes =
+            if self.space.may_retain_log(self.is_leader()) { self.config.log_retained_bytes } else { 0 };
+        let through = self.consensus.compactable(retained_bytes).min(point.index).min(self.backlog.applied());
+        match self.consensus.compact(through) {
+            Ok(()) => self.wal.release_through(through),
+            Err(error) => tracing::debug!(%error, "the log was not compacted"),
         }
-        self.unjudged.extend(entries);
-        self.judge_committed();
     }
 
-    /// Passes what is committed on to the apply stage. The member list that it is judged from must be the one that stands
-    /// before it: while a snapshot is installed that list is not known here yet, and the entries wait.
-    pub(super) fn judge_committed(&mut self) {
-        if self.installing.is_some() || self.unjudged.is_empty() {
+    // Committed entries.
+
+    fn commit(&mut self, entries: Vec<Entry>, now: Now) {
+        if entries.iter().any(|entry| entry.kind == EntryKind::Membership) {
+            self.transport.flush(now.monotonic, &mut self.out);
+        }
+        let open_before = self.writes.open_requests();
+        self.backlog.commit(entries);
+        self.dispatch_committed();
+        let completed = open_before - self.writes.open_requests();
+        if completed > 0 && !self.is_leader() {
+            self.writes.expect_follow_ups(completed, now.monotonic);
+        }
+    }
+
+    /// Passes committed entries to the apply stage.
+    ///
+    /// A membership request is validated against the member list that precedes it. That list is unknown while a snapshot is
+    /// being installed, so the entries wait until then.
+    fn dispatch_committed(&mut self) {
+        if self.snapshots.is_installing() || self.backlog.undispatched_entries() == 0 {
             return;
         }
-        let mut committed = Vec::with_capacity(self.unjudged.len());
-        for entry in std::mem::take(&mut self.unjudged) {
-            // Not before the requests of all earlier entries are settled: they would be taken for lost, and sent again.
-            self.proposals.committed_under(entry.term);
+        let entries = self.backlog.take_undispatched();
+        let mut committed = Vec::with_capacity(entries.len());
+        for entry in entries {
+            // The requests of all earlier entries must be complete by now, or they would look lost and be sent again.
+            self.writes.term_committed(entry.term);
             if entry.kind == EntryKind::Empty {
-                // Until the first entry of its term is committed a leader drops what it is asked.
-                self.reads.give_up_round(None);
+                // A leader drops read requests until the first entry of its term is committed.
+                self.reads.abandon_round();
             }
-            match self.judge(&entry) {
+            match self.process_committed(&entry) {
                 Ok(verdict) => committed.push(Committed { entry, verdict }),
                 Err(reason) => return self.fail(reason),
             }
         }
-        self.out.push(ApplyInput::Entries(committed).into());
+        self.out.push(ApplyInput::Entries(committed));
     }
 
-    /// Settles the request behind a committed entry and judges a membership request.
-    pub(super) fn judge(&mut self, entry: &Entry) -> Result<Option<Verdict>, String> {
-        let said =
-            |error: &dyn std::fmt::Display| format!("log entry {} can't be applied: {error}", entry.index);
-        let Some(envelope) = envelope_of(entry).transpose().map_err(|e| said(&e))? else { return Ok(None) };
-        self.stamper.settled(envelope.cluster_time, envelope.wall_time);
-        if envelope.origin == self.origin(envelope.origin.seq) {
-            self.proposals.settle(envelope.origin.seq);
+    /// Completes the request behind a committed entry, and returns the result if it is a membership request. An error is
+    /// fatal for the member.
+    fn process_committed(&mut self, entry: &Entry) -> Result<Option<Verdict>, String> {
+        let Some(envelope) = envelope_of(entry).transpose().map_err(|error| apply_error(entry, error))?
+        else {
+            return Ok(None);
+        };
+        self.clock.settled(envelope.cluster_time, envelope.wall_time);
+        if envelope.origin == self.config.origin(envelope.origin.seq) {
+            self.writes.request_committed(envelope.origin.seq);
         }
-        self.is_known_here(entry.index, &envelope)?;
+        self.versions.record_committed(entry.index, &envelope)?;
         if envelope.model != ModelId::MEMBER {
             return Ok(None);
         }
-        let request = MembershipRequest::decode(&envelope.command).map_err(|e| said(&e))?;
-        let change = change_of(&request);
-        let before = self.peer_of(&request);
-        let outcome = self.roster.members.judge(&request);
-        if entry.kind == EntryKind::Membership {
-            let change = change.filter(|_| outcome.is_ok());
-            self.roster.membership =
-                self.consensus.apply_membership(entry.index, change.as_ref()).map_err(|e| said(&e))?;
-        }
-        if outcome.is_ok() {
-            self.roster.joins.keep(&self.roster.members);
-            self.traffic.keep(&self.roster.members);
-            self.keep_levels_of_members();
-            let members = Arc::new(self.roster.members.clone());
-            self.say_members(members.clone());
-            self.after.members = Some(members);
-            self.batch_needs_write = true;
-            self.look_at_guests();
-            self.tell_observations();
-            self.tell_judged(&request, before);
-            self.log_membership(&request);
-        }
-        Ok(Some(Verdict {
-            outcome,
-            members: self.roster.members.clone(),
-            membership: self.roster.membership.clone(),
-        }))
+        let request =
+            MembershipRequest::decode(&envelope.command).map_err(|error| apply_error(entry, error))?;
+        self.apply_membership_request(entry, &request).map(Some)
     }
 
-    pub(super) fn applied(&mut self, index: LogIndex) {
-        assert!(index <= self.committed, "only what is committed is applied");
-        while let Some((first, bytes)) = self.applying.front().copied().filter(|(first, _)| *first <= index) {
-            self.applying.pop_front();
-            self.applying_bytes -= bytes;
-            self.applied = first;
+    fn apply_membership_request(
+        &mut self,
+        entry: &Entry,
+        request: &MembershipRequest,
+    ) -> Result<Verdict, String> {
+        let removed = events::describe_removed_peer(request, &self.consensus, self.membership.members());
+        let outcome = self.membership.apply(request);
+        if entry.kind == EntryKind::Membership {
+            let change = change_of(request).filter(|_| outcome.is_ok());
+            let applied = self.consensus.apply_membership(entry.index, change.as_ref());
+            self.membership.set_raft_membership(applied.map_err(|error| apply_error(entry, error))?);
         }
-        self.consensus.applied(self.applied);
+        if outcome.is_ok() {
+            self.transport.retain_members(self.membership.members());
+            self.versions.retain_members(self.membership.members(), &mut self.out);
+            self.wal.persist_membership(self.membership.publish(&mut self.out));
+            self.membership.prune_provisional_peers(&mut self.out);
+            let (roster, last_index) = (self.membership.roster(), self.wal.last_index());
+            events::publish_applied_change(
+                request,
+                removed,
+                last_index,
+                &mut self.consensus,
+                roster,
+                &mut self.out,
+            );
+        }
+        let roster = self.membership.roster();
+        Ok(Verdict { outcome, members: roster.members.clone(), membership: roster.membership.clone() })
+    }
+
+    pub(super) fn entries_applied(&mut self, index: LogIndex) {
+        self.backlog.mark_applied(index);
+        self.consensus.applied(self.backlog.applied());
         if planted!(FreeLogEarly) {
-            self.batch.release = Some(self.applied);
+            self.wal.release_through(self.backlog.applied());
         }
-        if self.applying.is_empty() {
+        if self.backlog.unapplied_entries() == 0 {
             self.leave_if_removed();
         }
     }
 
-    pub(super) fn give_up_requests(&mut self, error: &RequestError) {
-        for seq in self.proposals.give_up_all() {
-            self.out.push(Effect::Answer { seq, outcome: Err(error.clone()) }.into());
-        }
-        for read in self.reads.give_up_all() {
-            self.refuse_read(read, error.clone());
+    // Incoming snapshots, in the order of their steps.
+
+    pub(super) fn snapshot_offered(&mut self, point: SnapshotPoint, message: Message) {
+        self.consensus.hear_committed(point.index);
+        if let Some(stale) = self.snapshots.offered(point, message, self.backlog.committed(), &mut self.out) {
+            self.step_consensus(stale);
         }
     }
 
-    pub(super) fn fail(&mut self, reason: String) {
-        if self.failed.is_none() {
-            tracing::error!(%reason, "this member stops serving");
-            self.give_up_requests(&RequestError::Stopped { reason: reason.clone() });
-            self.failed = Some(reason);
+    pub(super) fn snapshot_fetched(&mut self, from: MemberId, point: SnapshotPoint, generation: u64) {
+        match self.snapshots.fetch_completed(from, point, generation, self.backlog.committed(), &mut self.out)
+        {
+            FetchOutcome::Superseded => {}
+            FetchOutcome::Obsolete(message) => {
+                self.step_consensus(message);
+                // The sender replicates nothing more until it learns the outcome.
+                self.out.send(from, Lane::Control, &Frame::SnapshotStatus { point, installed: true });
+            }
+            FetchOutcome::Ready(message) => self.step_consensus(message),
         }
     }
+
+    /// Restarts the log after a snapshot that Raft has accepted.
+    fn snapshot_accepted(&mut self, snapshot: quorate_consensus::SnapshotPoint) {
+        let point = SnapshotPoint { index: snapshot.index, term: snapshot.term };
+        let generation = self.snapshots.begin_install(point);
+        self.backlog.commit_snapshot(point.index);
+        self.membership.set_raft_membership(snapshot.membership);
+        self.wal.restart_at(point, generation);
+        self.status.log_replaced_by_snapshot(point.index);
+        self.writes.reject_sent(&mut self.out);
+    }
+
+    /// Resumes after the apply stage has switched to a snapshot, whose non-empty tables are `tables`.
+    pub(super) fn snapshot_installed(
+        &mut self,
+        point: SnapshotPoint,
+        members: MemberList,
+        tables: &[TableId],
+        now: Now,
+    ) {
+        if let Err(reason) = self.versions.record_snapshot(tables) {
+            self.fail(reason);
+        }
+        self.backlog.mark_snapshot_applied(point.index);
+        self.consensus.applied(point.index);
+        self.snapshots.finish_install(&mut self.out);
+        self.table_hashes.clear();
+        self.membership.restore(members);
+        self.versions.retain_members(self.membership.members(), &mut self.out);
+        let members = self.membership.publish(&mut self.out);
+        self.membership.mark_durable(members, &mut self.out);
+        self.membership.prune_provisional_peers(&mut self.out);
+        self.leave_if_removed();
+        self.dispatch_committed();
+        let (role, leader, term) = self.consensus.leadership();
+        if let Some(leader) = leader {
+            self.out.send(leader, Lane::Control, &Frame::SnapshotStatus { point, installed: true });
+        }
+        if role == Role::Leader {
+            self.proposer().resume_clock(term, now);
+        }
+    }
+
+    /// Simulates that `from` has offered a snapshot with `message`, and that its files are being fetched.
+    #[cfg(test)]
+    pub(crate) fn awaits_snapshot(&mut self, from: MemberId, point: SnapshotPoint, message: Message) {
+        self.snapshots.await_files(from, point, message);
+    }
+}
+
+fn apply_error(entry: &Entry, error: impl std::fmt::Display) -> String {
+    format!("log entry {} can't be applied: {error}", entry.index)
 }

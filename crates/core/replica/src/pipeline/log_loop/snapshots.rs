@@ -1,116 +1,158 @@
-//! Checkpoints that let the log go, and snapshots that take its place.
+//! The log loop's part in snapshot transfers. The transfer stage moves the files.
 
-use super::*;
+use quorate_consensus::{Consensus, Message, ReplicationState};
+use quorate_ids::{LogIndex, MemberId, Monotonic};
 
-impl LogLoop {
-    pub(super) fn checkpointed(&mut self, point: SnapshotPoint, membership: Membership) {
-        let offered = quorate_consensus::SnapshotPoint { index: point.index, term: point.term, membership };
-        if let Err(error) = self.consensus.set_snapshot_point(Some(offered)) {
-            // An installed snapshot may have overtaken the checkpoint.
-            tracing::debug!(index = %point.index, %error, "a checkpoint is not offered to followers");
-            return;
-        }
-        // A full disk keeps nothing for followers that lag. And one that takes no entries for want of space can only be
-        // helped by a snapshot.
-        let full = self.space.own().is_full() || (self.leads() && self.space.has_refusing_peer());
-        let retained = if full { 0 } else { self.config.log_retained_bytes };
-        let through = self.consensus.compactable(retained).min(point.index).min(self.applied);
-        match self.consensus.compact(through) {
-            Ok(()) => self.batch.release = Some(through),
-            Err(error) => tracing::debug!(%error, "the log was not compacted"),
-        }
+use super::outbox::Outbox;
+use crate::frame::{Frame, Lane, SnapshotPoint};
+use crate::pipeline::TransferInput;
+use crate::pipeline::offers::Offers;
+
+/// A Raft snapshot message that is held back until the snapshot's files have arrived.
+struct PendingFetch {
+    from: MemberId,
+    point: SnapshotPoint,
+    message: Message,
+}
+
+/// A snapshot whose files are in `generation` of the store.
+struct FetchedSnapshot {
+    point: SnapshotPoint,
+    generation: u64,
+}
+
+/// The result of a finished download.
+pub(super) enum FetchOutcome {
+    /// The offer was superseded, and the files are discarded.
+    Superseded,
+    /// The log caught up during the download, and the files are discarded. Raft and the sender still need a response.
+    Obsolete(Message),
+    /// Raft may now receive the snapshot message.
+    Ready(Message),
+}
+
+/// The snapshots that this member receives as a follower or offers as the leader.
+///
+/// An incoming snapshot is first fetched, then accepted by Raft, and then installed by the apply stage.
+///
+/// Invariants:
+///
+/// - Raft receives a snapshot that is ahead of the commit index only after its files are on this member's disk.
+/// - At most one snapshot is being installed.
+/// - Every fetched generation is either installed or discarded.
+#[derive(Default)]
+pub(super) struct SnapshotTracker {
+    fetching: Option<PendingFetch>,
+    /// Raft has received this snapshot. If its next `Ready` does not accept it, the snapshot was stale.
+    fetched: Option<FetchedSnapshot>,
+    /// The store generation that the apply stage is switching to.
+    installing: Option<u64>,
+    offers: Offers,
+}
+
+impl SnapshotTracker {
+    pub fn is_installing(&self) -> bool {
+        self.installing.is_some()
     }
 
-    pub(super) fn snapshot_offered(&mut self, from: MemberId, point: SnapshotPoint, message: Message) {
-        self.consensus.hear_committed(point.index);
-        let busy = self.installing.is_some() || self.fetched.is_some();
-        if busy || point.index <= self.committed {
-            // Stepping a stale offer makes consensus answer with where this member is.
-            if !busy {
-                self.step_message(message);
-            }
-            return;
+    /// Starts to fetch an offered snapshot if it is needed.
+    ///
+    /// Returns the message of a stale offer. Raft must receive it, so that it responds with this member's position.
+    #[must_use]
+    pub fn offered(
+        &mut self,
+        point: SnapshotPoint,
+        message: Message,
+        committed: LogIndex,
+        out: &mut Outbox,
+    ) -> Option<Message> {
+        if self.is_installing() || self.fetched.is_some() {
+            return None;
         }
-        let same = self.fetching.as_ref().is_some_and(|known| known.from == from && known.point == point);
-        if !same {
+        if point.index <= committed {
+            return Some(message);
+        }
+        let from = message.from();
+        if self.take_fetch(from, point).is_none() {
             tracing::debug!(%from, index = %point.index, "a snapshot is offered");
-            self.out.push(TransferInput::Fetch { from, point }.into());
+            out.push(TransferInput::Fetch { from, point });
         }
-        self.fetching = Some(Fetching { from, point, message });
+        self.await_files(from, point, message);
+        None
     }
 
-    pub(super) fn snapshot_fetched(&mut self, from: MemberId, point: SnapshotPoint, generation: u64) {
-        let wanted = self.fetching.take_if(|known| known.from == from && known.point == point);
-        let Some(wanted) = wanted else {
-            self.out.push(TransferInput::Discard { generation }.into());
-            return;
-        };
-        if point.index <= self.committed {
-            // The log caught up meanwhile. The sender must hear of it: until then it sends nothing else.
-            self.out.push(TransferInput::Discard { generation }.into());
-            self.step_message(wanted.message);
-            self.send(from, Lane::Control, &Frame::SnapshotStatus { point, installed: true });
-            return;
-        }
-        self.fetched = Some((point, generation));
-        self.step_message(wanted.message);
+    /// Holds back `message` until the snapshot's files have arrived.
+    pub fn await_files(&mut self, from: MemberId, point: SnapshotPoint, message: Message) {
+        self.fetching = Some(PendingFetch { from, point, message });
     }
 
-    pub(super) fn snapshot_failed(&mut self, from: MemberId, point: SnapshotPoint) {
-        if self.fetching.take_if(|known| known.from == from && known.point == point).is_some() {
-            self.send(from, Lane::Control, &Frame::SnapshotStatus { point, installed: false });
-        }
+    fn take_fetch(&mut self, from: MemberId, point: SnapshotPoint) -> Option<PendingFetch> {
+        self.fetching.take_if(|fetch| fetch.from == from && fetch.point == point)
     }
 
-    /// Consensus took the snapshot: its files are here, the log restarts after it.
-    pub(super) fn snapshot_accepted(&mut self, taken: quorate_consensus::SnapshotPoint) {
-        let point = SnapshotPoint { index: taken.index, term: taken.term };
-        let (fetched, generation) =
-            self.fetched.take().expect("a snapshot is stepped only once its files are here");
-        assert_eq!(fetched, point);
-        assert!(point.index > self.committed, "a snapshot takes nothing back");
-        assert!(self.installing.is_none(), "one snapshot is installed at a time");
-        self.roster.membership = taken.membership;
-        self.batch.entries.clear();
-        self.batch.restart = Some((point, generation));
-        self.batch_needs_write = true;
-        self.after.install = Some((point, generation));
-        self.committed = point.index;
-        self.last_index = point.index;
-        self.replay.replaced_by(point.index);
-        self.installing = Some(generation);
-        for seq in self.proposals.give_up_sent() {
-            self.out.push(Effect::Answer { seq, outcome: Err(RequestError::LeaderChanged) }.into());
+    pub fn fetch_completed(
+        &mut self,
+        from: MemberId,
+        point: SnapshotPoint,
+        generation: u64,
+        committed: LogIndex,
+        out: &mut Outbox,
+    ) -> FetchOutcome {
+        match self.take_fetch(from, point) {
+            Some(fetch) if point.index > committed => {
+                self.fetched = Some(FetchedSnapshot { point, generation });
+                FetchOutcome::Ready(fetch.message)
+            }
+            fetch => {
+                out.push(TransferInput::Discard { generation });
+                fetch.map_or(FetchOutcome::Superseded, |fetch| FetchOutcome::Obsolete(fetch.message))
+            }
         }
     }
 
-    pub(super) fn installed(&mut self, point: SnapshotPoint, members: MemberList) {
-        assert!(self.applied <= point.index, "a snapshot takes nothing back");
-        assert!(point.index <= self.committed, "a snapshot holds only what is committed");
+    pub fn fetch_failed(&mut self, from: MemberId, point: SnapshotPoint, out: &mut Outbox) {
+        if self.take_fetch(from, point).is_some() {
+            out.send(from, Lane::Control, &Frame::SnapshotStatus { point, installed: false });
+        }
+    }
+
+    /// Records that Raft has accepted the fetched snapshot, and returns its store generation.
+    pub fn begin_install(&mut self, point: SnapshotPoint) -> u64 {
+        let fetched =
+            self.fetched.take().expect("Raft receives a snapshot only after its files have arrived");
+        assert_eq!(fetched.point, point);
+        assert!(!self.is_installing(), "one snapshot is installed at a time");
+        self.installing = Some(fetched.generation);
+        fetched.generation
+    }
+
+    pub fn finish_install(&mut self, out: &mut Outbox) {
         if let Some(generation) = self.installing.take() {
-            self.out.push(TransferInput::Installed { generation }.into());
-        }
-        self.comparison.clear();
-        self.roster.members = members;
-        self.keep_levels_of_members();
-        self.applying.retain(|(index, _)| *index > point.index);
-        self.applying_bytes = self.applying.iter().map(|(_, bytes)| bytes).sum();
-        self.applied = point.index;
-        self.consensus.applied(point.index);
-        let members = Arc::new(self.roster.members.clone());
-        self.say_members(members.clone());
-        self.keep(members);
-        self.look_at_guests();
-        self.leave_if_removed();
-        self.judge_committed();
-        if let Some(leader) = self.consensus.leadership().1 {
-            self.send(leader, Lane::Control, &Frame::SnapshotStatus { point, installed: true });
+            out.push(TransferInput::Installed { generation });
         }
     }
 
-    /// As if `from` had offered a snapshot with `message`, and its files were on their way.
-    #[cfg(test)]
-    pub(crate) fn awaits_snapshot(&mut self, from: MemberId, point: SnapshotPoint, message: Message) {
-        self.fetching = Some(Fetching { from, point, message });
+    /// Discards a fetched snapshot that Raft did not accept. Call this when Raft has no more `Ready`s.
+    pub fn discard_unaccepted(&mut self, out: &mut Outbox) {
+        if let Some(FetchedSnapshot { point, generation }) = self.fetched.take() {
+            tracing::info!(index = %point.index, "a fetched snapshot is not needed any more");
+            out.push(TransferInput::Discard { generation });
+        }
+    }
+
+    /// Records that `follower` requested a part of the snapshot that it was offered.
+    pub fn record_follower_progress(&mut self, follower: MemberId, now: Monotonic) {
+        self.offers.heard(follower, now);
+    }
+
+    /// On the leader, fails the offers that followers have stopped fetching, so that Raft repeats them.
+    pub fn retry_stalled_offers(&mut self, consensus: &mut Consensus, now: Monotonic) {
+        let status = consensus.status();
+        let open =
+            status.progress.iter().filter(|(_, follower)| follower.state == ReplicationState::Snapshot);
+        for silent in self.offers.silent(open.map(|(id, _)| *id), now) {
+            tracing::info!(to = %silent, "a follower does not fetch its snapshot; it is offered one anew");
+            consensus.report_snapshot(silent, false);
+        }
     }
 }

@@ -1,203 +1,272 @@
-//! What is refused where a disk is full, so that it can be emptied.
-//!
-//! Every member tells its leader how much space its disk has. The leader refuses what takes space if its own disk is full,
-//! or if some member's is and those with enough space are no majority: then the reserves of the others are needed, too.
-//! One full disk of three is passed by; three that fill up together are stopped while each can still be emptied.
-//! Invariant: what frees space is refused only where nothing at all can be written any more.
+//! Decides which writes to reject when disks fill up, so that there is always room to free space.
 
 use std::collections::BTreeMap;
 
-use super::*;
-use crate::frame::Space;
+use quorate_consensus::{Consensus, Message, Role};
+use quorate_ids::{LogIndex, MemberId, Monotonic};
+use quorate_models::ModelId;
 
-/// A member that is not heard of for so many election timeouts has said nothing.
-const HEARD_TIMEOUTS_MAX: u64 = 3;
-/// While a disk is full, checkpoints that give space back are this far apart: between them is time for rewriting.
-const FREE_EVERY_NANOS: u64 = 2_000_000_000;
+use super::backlog::ApplyBacklog;
+use super::outbox::Outbox;
+use super::{LogLoopConfig, envelope_of, is_leader};
+use crate::frame::{Frame, Lane, SnapshotPoint, Space};
+use crate::pipeline::ApplyInput;
+use crate::pipeline::proposals::Request;
+use crate::roster::quorums::quorum;
 
-/// What is known of space.
-#[derive(Debug, Default)]
-pub(super) struct SpaceBook {
-    pub log: Space,
-    pub store: Space,
-    /// A snapshot that this member needs does not fit its disk.
-    snapshot: Option<SnapshotPoint>,
-    peers: BTreeMap<MemberId, (Space, Monotonic)>,
-    /// Whom this member told what, and when.
-    told: Option<(MemberId, Space, Monotonic)>,
-    /// As the leader: what takes space is refused.
-    refuses: bool,
-    /// As a follower: the leader said then that a majority does without this member.
-    spared: Option<Monotonic>,
-    /// A checkpoint was asked for at this index, so that space comes back.
-    freeing: (LogIndex, Monotonic),
+/// A report about disk space expires after this many election timeouts.
+const REPORT_LIFETIME_TIMEOUTS: u64 = 3;
+/// The interval between checkpoints while a disk is full. It leaves time to rewrite segments.
+const CHECKPOINT_INTERVAL_NANOS: u64 = 2_000_000_000;
+
+/// The state of a disk, as it was reported to or by `peer`.
+#[derive(Clone, Copy)]
+struct SpaceReport {
+    peer: MemberId,
+    space: Space,
+    at: Monotonic,
 }
 
-impl SpaceBook {
-    /// The worst of all: what takes space takes it on both disks. A member that can't take the snapshot that it needs is
-    /// full, too: those that have space go on without it, but do not fill up while it could still be helped by emptying.
-    pub fn own(&self) -> Space {
-        self.disks().max(if self.snapshot.is_some() { Space::Short } else { Space::Enough })
-    }
-
-    /// Whether a follower may refuse entries: see [`LogLoop::has_no_space_for`].
-    pub fn has_refusing_peer(&self) -> bool {
-        self.peers.values().any(|(space, _)| *space == Space::Last)
-    }
-
-    fn disks(&self) -> Space {
-        self.log.max(self.store)
-    }
+/// The free space of this member and, on the leader, of its followers.
+///
+/// Each member reports its free space to the leader. The leader rejects writes that consume space if its own disk is full,
+/// or if a voter's disk is full and the voters with enough space are not a majority. One full disk out of three therefore
+/// does not stop the cluster, while three disks that fill up together stop it when each still has its reserve.
+///
+/// Invariant: a write that frees space is rejected only if nothing at all can be written.
+#[derive(Default)]
+pub(super) struct DiskSpace {
+    me: MemberId,
+    election_timeout_nanos: u64,
+    wal: Space,
+    store: Space,
+    /// The batch in flight is waiting for space.
+    wal_blocked: bool,
+    /// A checkpoint is waiting for space.
+    checkpoint_blocked: bool,
+    /// A snapshot that this member needs and that does not fit on its disk.
+    oversized_snapshot: Option<SnapshotPoint>,
+    received: BTreeMap<MemberId, SpaceReport>,
+    last_sent: Option<SpaceReport>,
+    /// This member is the leader and rejects writes that consume space.
+    rejects_writes: bool,
+    /// When the leader last confirmed that it has a majority without this follower.
+    exempted_at: Option<Monotonic>,
+    /// The applied index and the time at which a checkpoint was last requested to free space.
+    checkpoint_index: LogIndex,
+    checkpoint_requested_at: Monotonic,
 }
 
-impl LogLoop {
-    pub(super) fn own_space(&mut self, log: Space, store: Space, now: Now) {
-        let before = self.space.disks();
-        (self.space.log, self.space.store) = (log, store);
-        let space = self.space.disks();
-        match (before.is_full(), space.is_full()) {
+impl DiskSpace {
+    pub fn new(config: &LogLoopConfig) -> Self {
+        Self {
+            me: config.identity.member,
+            election_timeout_nanos: config.election_timeout_nanos,
+            ..Self::default()
+        }
+    }
+
+    pub fn set_wal_blocked(&mut self, is_blocked: bool) {
+        self.wal_blocked = is_blocked;
+    }
+
+    pub fn set_checkpoint_blocked(&mut self, is_blocked: bool) {
+        self.checkpoint_blocked = is_blocked;
+    }
+
+    pub fn set_wal_space(&mut self, space: Space) {
+        self.set_disks(space, self.store);
+    }
+
+    pub fn set_store_space(&mut self, space: Space) {
+        self.set_disks(self.wal, space);
+    }
+
+    fn set_disks(&mut self, wal: Space, store: Space) {
+        let was_full = self.fullest_disk().is_full();
+        (self.wal, self.store) = (wal, store);
+        match (was_full, self.fullest_disk().is_full()) {
             (false, true) => tracing::warn!(
                 "the disk is full: a reserve is used so that it can be emptied; delete keys and compact, or give it space"
             ),
             (true, false) => tracing::info!("the disk has space again"),
             _ => {}
         }
-        self.look_at_space(now);
     }
 
-    pub(super) fn snapshot_has_no_room(&mut self, point: SnapshotPoint, (bytes, room): (u64, u64), now: Now) {
-        if self.space.snapshot.replace(point).is_none() {
+    /// Records that the snapshot at `point` needs `bytes` and that only `room` bytes are free.
+    pub fn record_oversized_snapshot(&mut self, point: SnapshotPoint, bytes: u64, room: u64) {
+        if self.oversized_snapshot.replace(point).is_none() {
             tracing::warn!(
                 index = %point.index, bytes, room,
                 "a snapshot does not fit the disk: give it space, or delete keys and compact, so that one does"
             );
         }
-        self.look_at_space(now);
     }
 
-    pub(super) fn peer_space(&mut self, peer: MemberId, space: Space, now: Now) {
-        self.space.peers.insert(peer, (space, now.monotonic));
-        self.look_at_space(now);
-        if space == Space::Last && self.leads() && !self.space.refuses {
-            self.send(peer, Lane::Control, &Frame::Spared { term: self.consensus.leadership().2 });
-        }
+    pub fn record_peer_report(&mut self, peer: MemberId, space: Space, now: Monotonic) {
+        self.received.insert(peer, SpaceReport { peer, space, at: now });
     }
 
-    pub(super) fn spared(&mut self, term: Term, now: Now) {
-        if self.consensus.leadership().2 == term {
-            self.space.spared = Some(now.monotonic);
-        }
+    /// Records the leader's confirmation that it has a majority without this follower.
+    pub fn record_exemption(&mut self, now: Monotonic) {
+        self.exempted_at = Some(now);
     }
 
-    /// Tells the leader of this member's space; as the leader, decides what is refused.
-    pub(super) fn look_at_space(&mut self, now: Now) {
-        // It came in the end, or the log did.
-        self.space.snapshot.take_if(|point| point.index <= self.committed);
-        let patience = HEARD_TIMEOUTS_MAX * self.config.election_timeout_nanos;
-        self.space.peers.retain(|_, (_, heard)| now.monotonic.since(*heard) < patience);
-        let (role, leader, _) = self.consensus.leadership();
-        let refuses = role == Role::Leader && self.must_refuse();
-        if refuses != self.space.refuses {
-            self.space.refuses = refuses;
-            let full: Vec<String> = self.full_members().map(|member| member.to_string()).collect();
-            match refuses {
-                true => {
-                    tracing::warn!(?full, "writes that take space are refused: disks of members are full")
-                }
-                false => tracing::info!("writes that take space are accepted again"),
-            }
-        }
+    /// Re-evaluates the state after a report or a tick. A leader decides whether to reject writes, and a follower reports
+    /// to its leader.
+    pub fn update(
+        &mut self,
+        consensus: &Consensus,
+        voters: &[MemberId],
+        backlog: &ApplyBacklog,
+        now: Monotonic,
+        out: &mut Outbox,
+    ) {
+        // The snapshot was installed after all, or the log caught up.
+        self.oversized_snapshot.take_if(|point| point.index <= backlog.committed());
+        let lifetime_nanos = self.report_lifetime_nanos();
+        self.received.retain(|_, report| now.since(report.at) < lifetime_nanos);
+        let (role, leader, _) = consensus.leadership();
+        self.set_rejects_writes(role == Role::Leader && self.must_reject_writes(consensus, voters));
         if let (Role::Follower, Some(leader)) = (role, leader) {
-            self.tell_space(leader, now);
+            self.report_to(leader, now, out);
         }
-        self.free_space(now);
+        self.request_checkpoint_if_full(role == Role::Leader, backlog.applied(), now, out);
     }
 
-    /// Checkpoints are what gives space back: of the log, and of what was deleted. While a disk is full nobody waits until
-    /// much has been written; for another's disk the leader does the same, as a smaller snapshot may fit there.
-    fn free_space(&mut self, now: Now) {
-        let (index, asked) = self.space.freeing;
-        let due = now.monotonic.since(asked) >= FREE_EVERY_NANOS && self.applied > index;
-        if due && (self.space.own().is_full() || (self.leads() && self.full_members().next().is_some())) {
-            self.space.freeing = (self.applied, now.monotonic);
-            self.out.push(ApplyInput::CheckpointNow.into());
+    fn must_reject_writes(&self, consensus: &Consensus, voters: &[MemberId]) -> bool {
+        self.is_full()
+            || (self.full_members().any(|id| voters.contains(&id))
+                && !self.majority_has_space(consensus, voters))
+    }
+
+    fn set_rejects_writes(&mut self, rejects: bool) {
+        if std::mem::replace(&mut self.rejects_writes, rejects) == rejects {
+            return;
+        }
+        if rejects {
+            let full: Vec<String> = self.full_members().map(|member| member.to_string()).collect();
+            tracing::warn!(?full, "writes that take space are refused: disks of members are full");
+        } else {
+            tracing::info!("writes that take space are accepted again");
         }
     }
 
-    fn full_members(&self) -> impl Iterator<Item = MemberId> + '_ {
-        let own = self.space.own().is_full().then_some(self.config.identity.member);
-        let peers = self.space.peers.iter().filter(|(_, (space, _))| space.is_full());
-        own.into_iter().chain(peers.map(|(id, _)| *id))
-    }
-
-    fn must_refuse(&self) -> bool {
-        let voters = &self.roster.membership.voters;
-        self.space.own().is_full()
-            || (self.full_members().any(|id| voters.contains(&id)) && !self.majority_has_space())
-    }
-
-    /// Whether a leader whose disk is full could be replaced by one that need not refuse anything.
-    pub(super) fn others_have_space(&self) -> bool {
-        self.space.own().is_full() && self.majority_has_space()
-    }
-
-    fn majority_has_space(&self) -> bool {
-        let status = self.consensus.status();
-        let active = |id: &MemberId| {
-            *id == self.config.identity.member
-                || status.progress.get(id).is_some_and(|follower| follower.recent_active)
-        };
-        let voters = &self.roster.membership.voters;
-        let enough = voters.iter().filter(|id| active(id) && self.has_enough_space(**id)).count();
-        enough >= quorum(voters.len())
-    }
-
-    /// As far as it said anything.
-    pub(super) fn has_enough_space(&self, member: MemberId) -> bool {
-        let said = self.space.peers.get(&member).map_or(Space::Enough, |(space, _)| *space);
-        let space = if member == self.config.identity.member { self.space.own() } else { said };
-        space == Space::Enough
-    }
-
-    fn tell_space(&mut self, leader: MemberId, now: Now) {
-        let space = self.space.own();
-        let news = match self.space.told {
-            Some((to, said, at)) if to == leader => {
-                let due = now.monotonic.since(at) >= self.config.election_timeout_nanos;
-                said != space || (space != Space::Enough && due)
+    fn report_to(&mut self, leader: MemberId, now: Monotonic, out: &mut Outbox) {
+        let space = self.local();
+        let must_report = match self.last_sent {
+            Some(last) if last.peer == leader => {
+                let is_due = now.since(last.at) >= self.election_timeout_nanos;
+                last.space != space || (space != Space::Enough && is_due)
             }
             _ => space != Space::Enough,
         };
-        if news {
-            self.space.told = Some((leader, space, now.monotonic));
-            self.send(leader, Lane::Control, &Frame::Space(space));
+        if must_report {
+            self.last_sent = Some(SpaceReport { peer: leader, space, at: now });
+            out.send(leader, Lane::Control, &Frame::Space(space));
         }
     }
 
-    /// Whether a request that came to this member is refused for want of space.
-    pub(super) fn refuses_for_space(&self, request: &Request) -> bool {
-        // A member with so little left may not see the end of a put.
-        let refuses = self.space.refuses || self.space.own() == Space::Last;
-        refuses && takes_space(request)
+    /// Only a checkpoint frees the log and deleted data, so a full member does not wait for the usual write volume. The
+    /// leader does the same for a full follower, which may have room for a smaller snapshot.
+    fn request_checkpoint_if_full(
+        &mut self,
+        is_leader: bool,
+        applied: LogIndex,
+        now: Monotonic,
+        out: &mut Outbox,
+    ) {
+        let is_due = now.since(self.checkpoint_requested_at) >= CHECKPOINT_INTERVAL_NANOS
+            && applied > self.checkpoint_index;
+        if is_due && (self.is_full() || (is_leader && self.full_members().next().is_some())) {
+            (self.checkpoint_index, self.checkpoint_requested_at) = (applied, now);
+            out.push(ApplyInput::CheckpointNow);
+        }
     }
 
-    /// Entries that a follower does not take any more: a majority does without it, and it keeps what is left of its
-    /// reserve for votes and for what frees space.
-    pub(super) fn has_no_space_for(&self, message: &Message, now: Now) -> bool {
-        let patience = HEARD_TIMEOUTS_MAX * self.config.election_timeout_nanos;
-        let spared = self.space.spared.is_some_and(|said| now.monotonic.since(said) < patience);
-        spared
-            && self.space.own() == Space::Last
+    /// On the leader, allows a follower that has used up its reserve to drop entries, if a majority has space without it.
+    pub fn exempt_if_possible(&self, peer: MemberId, space: Space, consensus: &Consensus, out: &mut Outbox) {
+        if space == Space::Last && is_leader(consensus) && !self.rejects_writes {
+            out.send(peer, Lane::Control, &Frame::Spared { term: consensus.leadership().2 });
+        }
+    }
+
+    /// Returns the worst local state, because a write consumes space on both disks.
+    ///
+    /// A member that can't store the snapshot it needs also counts as full. The others continue without it, but they do not
+    /// fill up while deleting data could still help it.
+    fn local(&self) -> Space {
+        self.fullest_disk().max(if self.oversized_snapshot.is_some() { Space::Short } else { Space::Enough })
+    }
+
+    fn fullest_disk(&self) -> Space {
+        self.wal.max(self.store)
+    }
+
+    fn report_lifetime_nanos(&self) -> u64 {
+        REPORT_LIFETIME_TIMEOUTS * self.election_timeout_nanos
+    }
+
+    fn full_members(&self) -> impl Iterator<Item = MemberId> + '_ {
+        let peers = self.received.values().filter(|report| report.space.is_full());
+        self.is_full().then_some(self.me).into_iter().chain(peers.map(|report| report.peer))
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.local().is_full()
+    }
+
+    /// Returns whether nothing can be written: the WAL can't grow, or a checkpoint can't and the memtables are full.
+    pub fn is_exhausted(&self, backlog: &ApplyBacklog) -> bool {
+        self.wal_blocked || (self.checkpoint_blocked && backlog.are_memtables_full())
+    }
+
+    /// Returns whether `member` has enough space. A peer without a current report is assumed to have enough.
+    pub fn has_enough(&self, member: MemberId) -> bool {
+        let reported = self.received.get(&member).map_or(Space::Enough, |report| report.space);
+        let space = if member == self.me { self.local() } else { reported };
+        space == Space::Enough
+    }
+
+    pub fn majority_has_space(&self, consensus: &Consensus, voters: &[MemberId]) -> bool {
+        let status = consensus.status();
+        let is_active = |id: MemberId| {
+            id == self.me || status.progress.get(&id).is_some_and(|follower| follower.recent_active)
+        };
+        voters.iter().filter(|id| is_active(**id) && self.has_enough(**id)).count() >= quorum(voters.len())
+    }
+
+    /// Returns whether to retain log entries for lagging followers. A full disk has no room for them, and a follower that
+    /// drops entries for lack of space can catch up only from a snapshot.
+    pub fn may_retain_log(&self, is_leader: bool) -> bool {
+        let has_exhausted_follower =
+            is_leader && self.received.values().any(|report| report.space == Space::Last);
+        !self.is_full() && !has_exhausted_follower
+    }
+
+    /// Returns whether `request` must be rejected for lack of space.
+    pub fn rejects(&self, request: &Request, backlog: &ApplyBacklog) -> bool {
+        // A member that has used up its reserve might not be able to apply the write.
+        let rejects_growth = self.rejects_writes || self.local() == Space::Last;
+        self.is_exhausted(backlog) || (rejects_growth && consumes_space(request))
+    }
+
+    /// Returns whether this follower drops the entries in `message`. It does so if the leader has a majority without it,
+    /// to save the rest of its reserve for votes and for writes that free space.
+    pub fn drops_entries_of(&self, message: &Message, now: Monotonic) -> bool {
+        self.exempted_at.is_some_and(|at| now.since(at) < self.report_lifetime_nanos())
+            && self.local() == Space::Last
             && message.entries().any(|entry| match envelope_of(&entry) {
                 Some(Ok(envelope)) if envelope.model != ModelId::MEMBER => {
-                    takes_space(&Request::Command { model: envelope.model, command: envelope.command })
+                    consumes_space(&Request::Command { model: envelope.model, command: envelope.command })
                 }
                 _ => false,
             })
     }
 }
 
-fn takes_space(request: &Request) -> bool {
+fn consumes_space(request: &Request) -> bool {
     match request {
         Request::Command { model, command } => {
             quorate_models::Command::decode(*model, command).is_ok_and(|command| command.takes_space())

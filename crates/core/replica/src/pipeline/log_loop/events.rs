@@ -1,0 +1,172 @@
+//! Reports what the log loop does: events for an observer, log lines for an operator, and a view of the Raft log.
+
+use quorate_consensus::{Consensus, Entry, Observation, Role};
+use quorate_ids::{LogIndex, MemberId, Term};
+use quorate_models::ModelId;
+
+use super::outbox::Outbox;
+use super::{change_of, envelope_of, is_leader};
+use crate::event::{Event, Peer};
+use crate::log_view::{LogContent, LogEntry};
+use crate::membership::{MemberList, MembershipRequest};
+use crate::pipeline::Effect;
+use crate::roster::Roster;
+
+/// The approximate size limit of the entries in one view of the log.
+const LOG_VIEW_BYTES_MAX: usize = 1 << 20;
+
+fn describe_peer(members: &MemberList, id: MemberId) -> Peer {
+    members.get(id).map_or_else(|| Peer { id, ..Peer::default() }, Peer::of)
+}
+
+/// Publishes what Raft has observed since the last call.
+pub(super) fn publish_observations(consensus: &mut Consensus, roster: &Roster, out: &mut Outbox) {
+    if !consensus.is_observed() {
+        return;
+    }
+    for observation in consensus.take_observations() {
+        let became_leader = matches!(observation, Observation::Leader { .. });
+        out.push(Effect::Event(to_event(observation, &roster.members)));
+        if became_leader {
+            // A new leader starts to replicate to every other member.
+            roster
+                .others()
+                .for_each(|member| out.push(Effect::Event(Event::AddedPeer { peer: Peer::of(member) })));
+        }
+    }
+}
+
+fn to_event(observation: Observation, members: &MemberList) -> Event {
+    use Observation::*;
+    let named = |id| describe_peer(members, id);
+    Event::Consensus(match observation {
+        ElectionTimeout { last_leader, again } => {
+            ElectionTimeout { last_leader: last_leader.map(named), again }
+        }
+        Candidate { term } => Candidate { term },
+        VotesNeeded { needed } => VotesNeeded { needed },
+        VoteGranted { from, term, tally } => VoteGranted { from: named(from), term, tally },
+        VoteRefused { from, term } => VoteRefused { from: named(from), term },
+        ElectionWon { tally } => ElectionWon { tally },
+        Leader { term } => Leader { term },
+        Follower { leader } => Follower { leader: leader.map(named) },
+        AppendRejected { peer, next } => AppendRejected { peer: named(peer), next },
+        Pipelining { peer } => Pipelining { peer: named(peer) },
+        PreviousMissing { previous, last } => PreviousMissing { previous, last },
+        PreviousDiffers { previous, ours, theirs } => PreviousDiffers { previous, ours, theirs },
+        Lost { count } => return Event::Lost { count },
+    })
+}
+
+/// Publishes that this leader has appended a membership change to its log.
+pub(super) fn publish_proposed_change(
+    request: &MembershipRequest,
+    consensus: &mut Consensus,
+    roster: &Roster,
+    out: &mut Outbox,
+) {
+    if !consensus.is_observed() {
+        return;
+    }
+    let Some(change) = change_of(request) else { return };
+    let id = change.member();
+    let mut after = roster.members.clone();
+    if after.judge(request).is_err() {
+        return;
+    }
+    let server = after.get(id).map_or_else(|| describe_peer(&roster.members, id), Peer::of);
+    let servers = after.iter().map(Peer::of).collect();
+    publish_observations(consensus, roster, out);
+    out.push(Effect::Event(Event::UpdatingConfiguration { change, server, servers }));
+}
+
+/// Describes the member that `request` removes, if there is an observer. Call this before the request is applied.
+pub(super) fn describe_removed_peer(
+    request: &MembershipRequest,
+    consensus: &Consensus,
+    members: &MemberList,
+) -> Option<Peer> {
+    match request {
+        MembershipRequest::Remove { id } if consensus.is_observed() => Some(describe_peer(members, *id)),
+        _ => None,
+    }
+}
+
+/// Publishes and logs a membership change that has taken effect. `removed` comes from [`describe_removed_peer`].
+pub(super) fn publish_applied_change(
+    request: &MembershipRequest,
+    removed: Option<Peer>,
+    last_index: LogIndex,
+    consensus: &mut Consensus,
+    roster: &Roster,
+    out: &mut Outbox,
+) {
+    publish_observations(consensus, roster, out);
+    if consensus.is_observed() && is_leader(consensus) {
+        let me = roster.me.member;
+        match (request, removed) {
+            (MembershipRequest::Add { id, .. } | MembershipRequest::Join { id, .. }, _) if *id != me => {
+                out.push(Effect::Event(Event::AddedPeer { peer: describe_peer(&roster.members, *id) }));
+            }
+            (_, Some(peer)) if peer.id != me => {
+                out.push(Effect::Event(Event::RemovedPeer { peer, last: last_index }))
+            }
+            _ => {}
+        }
+    }
+    log_applied_change(request, &roster.members);
+}
+
+fn name_of(members: &MemberList, id: MemberId) -> Option<&str> {
+    members.get(id).map(|member| member.name.as_str()).filter(|name| !name.is_empty())
+}
+
+pub(super) fn log_role(role: Role, leader: Option<MemberId>, term: Term, members: &MemberList) {
+    let message = match (role, leader) {
+        (Role::Leader, _) => "this member leads",
+        (Role::Follower, Some(_)) => "following a leader",
+        (Role::Follower, None) => "no leader is known; requests wait until a majority has elected one",
+        (Role::PreCandidate, _) => "no leader is heard; asking whether a majority would elect this member",
+        (Role::Candidate, _) => "standing for election",
+    };
+    let name = leader.and_then(|id| name_of(members, id));
+    tracing::info!(leader = leader.map(tracing::field::display), name, term = term.0, "{message}");
+}
+
+fn log_applied_change(request: &MembershipRequest, members: &MemberList) {
+    use MembershipRequest::{Add, Demote, Join, Meet, Promote, Publish, Remove, Update};
+    let (message, id, urls) = match request {
+        Add { id, peer_urls, is_learner: false, .. } => ("added a voter", id, Some(peer_urls)),
+        Add { id, peer_urls, .. } | Join { id, peer_urls, .. } => ("added a learner", id, Some(peer_urls)),
+        Remove { id } => ("took a member off the list", id, None),
+        Update { id, peer_urls } => ("a member has new peer URLs", id, Some(peer_urls)),
+        Promote { id } => ("a learner became a voter", id, None),
+        Demote { id, .. } => ("a voter became a learner", id, None),
+        Publish { id, client_urls, .. } => ("a member told its client URLs", id, Some(client_urls)),
+        Meet { id, incarnation } => {
+            return tracing::debug!(member = %id, ?incarnation, "noted a member's data folder");
+        }
+    };
+    let name = name_of(members, *id);
+    tracing::info!(member = %id, name, urls = urls.map(|urls| urls.join(",")), "{message}");
+}
+
+/// Decodes up to `entries_max` log entries for display, starting at index `from`.
+pub(super) fn view_entries(consensus: &Consensus, from: LogIndex, entries_max: usize) -> Vec<LogEntry> {
+    consensus.entries_from(from, entries_max, LOG_VIEW_BYTES_MAX).iter().map(view_entry).collect()
+}
+
+fn view_entry(entry: &Entry) -> LogEntry {
+    let content = match envelope_of(entry) {
+        None => LogContent::NewTerm,
+        Some(Err(reason)) => LogContent::Unknown { reason },
+        Some(Ok(envelope)) if envelope.model == ModelId::MEMBER => {
+            match MembershipRequest::decode(&envelope.command) {
+                Ok(request) => LogContent::Membership(request),
+                Err(error) => LogContent::Unknown { reason: error.to_string() },
+            }
+        }
+        Some(Ok(envelope)) => LogContent::Command { model: envelope.model, command: envelope.command },
+    };
+    LogEntry { index: entry.index, term: entry.term, content }
+}

@@ -1,0 +1,377 @@
+//! Maintains the membership state: committed changes, joining members, provisional peers and this member's removal.
+
+use std::sync::Arc;
+
+use quorate_consensus::{Consensus, Membership, Role};
+use quorate_ids::{Incarnation, MemberId, Monotonic};
+
+use super::outbox::Outbox;
+use super::{LogLoopConfig, is_leader};
+use crate::frame::{Frame, Lane};
+use crate::joining::{AbsorbRefusal, Introduction, Offer};
+use crate::membership::{Member, MemberList, MembershipRequest};
+use crate::mutants::planted;
+use crate::pipeline::{Effect, TransferInput};
+use crate::request::MembershipRefusal;
+use crate::roster::Roster;
+use crate::roster::founders::LOST_ITS_DISK;
+use crate::roster::joins::{Care, has_caught_up};
+use crate::roster::leaving::Leaving;
+
+/// An action that the leader takes for a learner.
+pub(super) enum LearnerAction {
+    Propose(MembershipRequest),
+    Invite { urls: Vec<String>, offer: Offer },
+}
+
+/// Owns the [`Roster`], makes every change to it, and notifies peers and other stages of those changes.
+///
+/// Invariants:
+///
+/// - Peers are sent only a member list whose commit is durable here, so what it says about removed members survives a
+///   crash.
+/// - A removed member serves no clients, but responds to Raft until enough of the other members know of its removal.
+pub(super) struct MembershipManager {
+    roster: Roster,
+    election_timeout_nanos: u64,
+    checks_bootstrap: bool,
+    promotes_all_learners: bool,
+}
+
+impl MembershipManager {
+    /// Creates the manager and publishes the initial member list.
+    pub fn new(
+        config: &LogLoopConfig,
+        members: MemberList,
+        membership: Membership,
+        out: &mut Outbox,
+    ) -> Self {
+        let manager = Self {
+            roster: Roster::new(config.identity, members, membership),
+            election_timeout_nanos: config.election_timeout_nanos,
+            checks_bootstrap: config.checks_founding,
+            promotes_all_learners: config.promote_learners,
+        };
+        let members = manager.publish(out);
+        out.push(Effect::MembersKept(members));
+        manager
+    }
+
+    pub fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    pub fn members(&self) -> &MemberList {
+        &self.roster.members
+    }
+
+    /// Returns the voters and learners as Raft sees them.
+    pub fn raft_membership(&self) -> &Membership {
+        &self.roster.membership
+    }
+
+    // Committed changes.
+
+    /// Applies a committed request to the member list. Every member reaches the same result.
+    pub fn apply(&mut self, request: &MembershipRequest) -> Result<(), MembershipRefusal> {
+        self.roster.members.judge(request)?;
+        self.roster.joins.keep(&self.roster.members);
+        Ok(())
+    }
+
+    pub fn set_raft_membership(&mut self, membership: Membership) {
+        self.roster.membership = membership;
+    }
+
+    /// Replaces the member list with that of an installed snapshot.
+    pub fn restore(&mut self, members: MemberList) {
+        self.roster.members = members;
+    }
+
+    /// Publishes the current member list to the member's runtime and to the transfer stage, and returns it.
+    pub fn publish(&self, out: &mut Outbox) -> Arc<MemberList> {
+        let members = Arc::new(self.roster.members.clone());
+        out.push(Effect::Members(members.clone()));
+        out.push(TransferInput::Peers(self.roster.others().map(|member| member.id).collect()));
+        members
+    }
+
+    /// Records that the commit of `members` is durable, and sends the list to the peers in it.
+    pub fn mark_durable(&mut self, members: Arc<MemberList>, out: &mut Outbox) {
+        self.roster.kept = members.clone();
+        let peers = members.iter().filter(|member| member.id != self.roster.me.member);
+        peers.for_each(|peer| self.introduce_to(peer.id, out));
+        out.push(Effect::MembersKept(members));
+    }
+
+    /// Sends the durable member list, which `peer` checks before it accepts Raft messages. See
+    /// [`crate::roster::introductions`].
+    pub fn introduce_to(&self, peer: MemberId, out: &mut Outbox) {
+        if self.checks_bootstrap {
+            let frame = Frame::Members { cluster: self.roster.me.cluster, list: self.roster.kept.encode() };
+            out.send(peer, Lane::Control, &frame);
+        }
+    }
+
+    // The leader's duties.
+
+    pub fn role_changed(&mut self, role: Role, now: Monotonic) {
+        self.roster.joins.leads((role == Role::Leader).then_some(now));
+        if role == Role::Leader {
+            self.roster.noted.clear();
+        }
+    }
+
+    pub fn record_contact(&mut self, peer: MemberId, now: Monotonic) {
+        self.roster.joins.heard(peer, now);
+    }
+
+    /// On the leader, decides which learners to promote, and which interrupted joins to resume or roll back.
+    pub fn review_learners(&mut self, consensus: &Consensus, now: Monotonic) -> Vec<LearnerAction> {
+        let mut actions = Vec::new();
+        if self.roster.membership.learners.is_empty() || !is_leader(consensus) {
+            return actions;
+        }
+        let status = consensus.status();
+        if !status.committed_in_term || status.transferring_to.is_some() {
+            return actions;
+        }
+        for learner in self.roster.members.iter().filter(|member| member.is_learner) {
+            let id = learner.id;
+            let is_ready =
+                status.progress.get(&id).is_some_and(|progress| has_caught_up(progress, status.last_index));
+            if is_ready && (learner.wants_vote || self.promotes_all_learners) {
+                actions.push(LearnerAction::Propose(MembershipRequest::Promote { id }));
+            }
+            if !learner.is_joining {
+                continue;
+            }
+            match self.roster.joins.look_after(learner, now) {
+                Care::Wait => {}
+                Care::Invite => {
+                    let offer = self.offer_to(learner, self.roster.members.clone());
+                    actions.push(LearnerAction::Invite { urls: learner.peer_urls.clone(), offer });
+                }
+                Care::Undo => {
+                    tracing::warn!(member = %id, name = learner.name, "a newcomer never came; it is removed again");
+                    actions.push(LearnerAction::Propose(MembershipRequest::Remove { id }));
+                }
+            }
+        }
+        actions
+    }
+
+    fn offer_to(&self, member: &Member, members: MemberList) -> Offer {
+        Offer { cluster: self.roster.me.cluster, member: member.id, incarnation: member.incarnation, members }
+    }
+
+    /// On the leader, returns the incarnations to replicate for the members that have never met these peers.
+    pub fn unreplicated_incarnations(&self, consensus: &Consensus) -> Vec<(MemberId, Incarnation)> {
+        if !is_leader(consensus) {
+            return Vec::new();
+        }
+        let incarnations = self.roster.to_note();
+        if !incarnations.is_empty() && consensus.status().committed_in_term {
+            incarnations
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Records that the incarnation of `member` was proposed. Once per term is enough, since a leader never loses an entry.
+    pub fn mark_incarnation_proposed(&mut self, member: MemberId) {
+        self.roster.noted.insert(member);
+    }
+
+    // Handshakes.
+
+    pub fn record_handshake(&mut self, peer: MemberId, incarnation: Incarnation) {
+        self.roster.met.insert(peer, incarnation);
+        self.roster.emptied.remove(&peer);
+    }
+
+    /// Records that `peer` was rejected because it returned with a different data directory.
+    pub fn record_wiped_peer(&mut self, peer: MemberId) {
+        if self.roster.came_back_empty(peer) {
+            tracing::error!(
+                lost = ?self.roster.emptied,
+                "a majority of the members lost their data folders, and can't be counted any more. Bring them back; or, if \
+                 they are gone for good, start the member that has the newest data with --force-new-cluster and add the \
+                 others to it anew"
+            );
+        }
+    }
+
+    /// Handles a peer that rejects this member's handshake, by requesting its member list, which shows the reason.
+    ///
+    /// The peer is also sent the local list: it may have been down while all the members that it knew were replaced.
+    pub fn rejected_by(&mut self, peer: MemberId, now: Monotonic, out: &mut Outbox) {
+        let interval_nanos = self.election_timeout_nanos / 4;
+        let asked_recently =
+            self.roster.asked_why.get(&peer).is_some_and(|at| now.since(*at) < interval_nanos);
+        let Some(member) = self.roster.members.get(peer).filter(|_| !asked_recently).cloned() else { return };
+        self.roster.asked_why.insert(peer, now);
+        let has_joined = self.roster.kept.get(self.roster.me.member).is_some();
+        if has_joined && member.incarnation != Incarnation::ZERO && !member.is_joining {
+            let offer = self.offer_to(&member, self.roster.to_tell().members);
+            out.push(Effect::Invite { urls: member.peer_urls.clone(), offer });
+        }
+        out.push(Effect::AskMembers(vec![member]));
+    }
+
+    /// Fails if `peer` has proof that this member used to have a different data directory.
+    pub fn check_own_incarnation(&self, peer: MemberId, reported: &MemberList) -> Result<(), String> {
+        if !self.roster.is_the_younger(peer, reported) {
+            return Ok(());
+        }
+        Err(format!(
+            "{LOST_ITS_DISK}: member {peer} knows it with another one, and has data of the cluster. If a majority of the \
+             members still has its data, remove this one, add it again and start it with an empty folder. If not, \
+             bring a lost folder back, or start a member that has data with --force-new-cluster"
+        ))
+    }
+
+    // Provisional peers: members that joined while this one was down, and that are not in the local list yet.
+
+    /// Asks the known members about a peer that tried to connect and is not in the local list.
+    pub fn unknown_peer_connected(
+        &mut self,
+        member: MemberId,
+        incarnation: Incarnation,
+        now: Monotonic,
+        out: &mut Outbox,
+    ) {
+        let is_known = self.roster.members.get(member).is_some() || self.roster.members.was_removed(member);
+        let interval_nanos = self.election_timeout_nanos / 2;
+        if is_known || !self.roster.unknown_peers.knocked(member, incarnation, now, interval_nanos) {
+            return;
+        }
+        tracing::info!(%member, "a member that is not known here yet; asking those that are");
+        out.push(Effect::AskMembers(self.roster.others().cloned().collect()));
+    }
+
+    /// Returns whether a member list from `peer` is relevant. A member that is leaving also listens to newer members.
+    pub fn accepts_list_from(&self, peer: MemberId) -> bool {
+        self.roster.members.get(peer).is_some() || self.roster.leaving.is_some()
+    }
+
+    /// Admits the provisional peers that the list of a known member vouches for.
+    pub fn admit_provisional_peers(&mut self, peer: MemberId, reported: &MemberList, out: &mut Outbox) {
+        if self.roster.members.get(peer).is_some() && self.roster.unknown_peers.told(reported) {
+            self.publish_provisional_peers(out);
+        }
+    }
+
+    /// Trusts the member list of an unknown peer if it is newer than the local list and has removed every known peer.
+    ///
+    /// Anybody could send such a list. It therefore counts only after this member has had no contact with a leader or with
+    /// any known peer for so long that they do seem to be gone.
+    pub fn consider_list_of_unknown_peer(&mut self, reported: &MemberList, now: Monotonic, out: &mut Outbox) {
+        let (roster, timeout_nanos) = (&self.roster, self.election_timeout_nanos);
+        let is_alive = |member: &Member| roster.joins.answers(member.id, now, 2 * timeout_nanos);
+        if !roster.unheard.is_long(now, timeout_nanos) || roster.others().any(is_alive) {
+            return;
+        }
+        let all_replaced =
+            roster.others().next().is_some() && roster.others().all(|member| reported.was_removed(member.id));
+        let is_successor =
+            reported.is_no_older_than(&roster.members) && reported.get(roster.me.member).is_some();
+        if all_replaced && is_successor && self.roster.unknown_peers.told(reported) {
+            tracing::info!(
+                "all members that were known here have been replaced; going by what the new ones say"
+            );
+            self.publish_provisional_peers(out);
+        }
+    }
+
+    /// Ends the provisional status of the peers that the local list now contains.
+    pub fn prune_provisional_peers(&mut self, out: &mut Outbox) {
+        if self.roster.unknown_peers.listed(&self.roster.members) {
+            self.publish_provisional_peers(out);
+        }
+    }
+
+    fn publish_provisional_peers(&self, out: &mut Outbox) {
+        let peers = self.roster.unknown_peers.guests();
+        tracing::info!(guests = ?peers.iter().map(|peer| peer.id).collect::<Vec<_>>(), "let in before the list names them");
+        out.push(Effect::Guests(peers));
+    }
+
+    // This member's removal.
+
+    /// Returns whether `members` shows a removal of this member that it has not acted on yet.
+    pub fn reveals_own_removal(&self, members: &MemberList) -> bool {
+        members.was_removed(self.roster.me.member) && !self.roster.is_out()
+    }
+
+    /// Starts to leave the cluster. `members` is a list from which this member was removed.
+    pub fn begin_leaving(&mut self, members: MemberList, out: &mut Outbox) {
+        self.roster.leaving = Some(Leaving::new(members));
+        self.finish_leaving_if_confirmed(out);
+    }
+
+    /// While leaving, records whether the list of `peer` confirms the removal.
+    pub fn record_removal_confirmation(&mut self, peer: MemberId, reported: &MemberList, out: &mut Outbox) {
+        if let Some(leaving) = &mut self.roster.leaving {
+            leaving.told(self.roster.me.member, peer, reported);
+            self.finish_leaving_if_confirmed(out);
+        }
+    }
+
+    fn finish_leaving_if_confirmed(&mut self, out: &mut Outbox) {
+        let is_confirmed = self.roster.leaving.as_ref().is_some_and(Leaving::is_over);
+        if (is_confirmed || planted!(LeaveAtOnce)) && !self.roster.removed {
+            self.roster.removed = true;
+            out.push(Effect::Removed);
+        }
+    }
+
+    /// Periodically requests the peers' member lists while this member is leaving, or while it has no leader. No leader
+    /// contacts a removed member, so the lack of one may mean that it was removed.
+    pub fn poll_for_removal(&mut self, has_leader: bool, now: Monotonic, out: &mut Outbox) {
+        let mut request_lists = |peers: Vec<Member>| {
+            if !peers.is_empty() {
+                out.push(Effect::AskMembers(peers));
+            }
+        };
+        if let Some(leaving) = &mut self.roster.leaving {
+            request_lists(leaving.ask(now, self.election_timeout_nanos / 2));
+        }
+        let knows_its_state = has_leader || self.roster.leaving.is_some();
+        if self.roster.unheard.asks(knows_its_state, now, self.election_timeout_nanos) {
+            request_lists(self.roster.others().cloned().collect());
+        }
+    }
+
+    // Join requests from other clusters.
+
+    /// Describes this member to a cluster that considers merging with it. `refuses` is the reason why it can't merge.
+    pub fn describe_self(&self, refuses: Option<AbsorbRefusal>) -> Introduction {
+        let identity = self.roster.me;
+        let me = self.roster.members.get(identity.member).cloned().unwrap_or_default();
+        Introduction {
+            cluster: identity.cluster,
+            member: identity.member,
+            incarnation: identity.incarnation,
+            name: me.name,
+            peer_urls: me.peer_urls,
+            client_urls: me.client_urls,
+            refuses,
+        }
+    }
+
+    /// Returns true if this member already has the identity in `offer`, and false if the offer is from another cluster.
+    /// Fails if the offer can't apply to this member.
+    pub fn has_offered_identity(&self, offer: &Offer) -> Result<bool, AbsorbRefusal> {
+        let me = self.roster.me;
+        if offer.incarnation != me.incarnation {
+            Err(AbsorbRefusal::StartedAnew)
+        } else if offer.cluster != me.cluster {
+            Ok(false)
+        } else if offer.member == me.member && !self.roster.is_out() {
+            Ok(true)
+        } else {
+            Err(AbsorbRefusal::NotServing)
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! The outputs of one iteration of the log loop.
+
+use quorate_ids::MemberId;
+
+use crate::frame::{Frame, Lane};
+use crate::pipeline::{Effect, Output};
+use crate::request::RequestError;
+
+/// Collects the outputs of all parts of the log loop. Outputs leave in the order in which they were added.
+#[derive(Default)]
+pub(super) struct Outbox {
+    outputs: Vec<Output>,
+}
+
+impl Outbox {
+    pub fn push(&mut self, output: impl Into<Output>) {
+        self.outputs.push(output.into());
+    }
+
+    /// Sends `frame` to a peer with the given priority.
+    pub fn send(&mut self, to: MemberId, priority: Lane, frame: &Frame) {
+        self.push(Effect::Send { to, lane: priority, frame: frame.encode() });
+    }
+
+    /// Fails the write request `seq` of a local client.
+    pub fn reject(&mut self, seq: u64, error: RequestError) {
+        self.push(Effect::Answer { seq, outcome: Err(error) });
+    }
+
+    pub fn take(&mut self) -> Vec<Output> {
+        std::mem::take(&mut self.outputs)
+    }
+}

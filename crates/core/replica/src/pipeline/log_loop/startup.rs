@@ -1,0 +1,141 @@
+//! Guards against a cluster that was bootstrapped twice, and speeds up the first election after a start.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use quorate_consensus::{Consensus, Membership};
+use quorate_ids::{Incarnation, MemberId, Monotonic};
+use quorate_models::ModelId;
+
+use super::{LogLoopConfig, envelope_of};
+use crate::membership::{MemberList, MembershipRequest};
+use crate::mutants::planted;
+use crate::roster::Roster;
+use crate::roster::founders::Inquiry;
+use crate::roster::introductions::Introductions;
+use crate::roster::quorums::quorum;
+
+/// Decides when this member starts to take part in Raft, and with which peers.
+///
+/// Invariants, if the bootstrap check is enabled:
+///
+/// - While the member waits for initial members that it has never met, Raft receives neither messages nor ticks.
+/// - Raft receives no message from a peer whose member list shows that it belongs to another bootstrap of the cluster.
+pub(super) struct Startup {
+    me: MemberId,
+    election_timeout_nanos: u64,
+    checks_bootstrap: bool,
+    elects_early: bool,
+    /// The wait for initial members, while it lasts. See [`crate::roster::founders`].
+    bootstrap_wait: Option<Inquiry>,
+    introductions: Introductions,
+    /// The peers that have connected since the start, or `None` once they have formed a quorum.
+    connected: Option<BTreeSet<MemberId>>,
+}
+
+impl Startup {
+    pub fn new(config: &LogLoopConfig, roster: &Roster, consensus: &Consensus, now: Monotonic) -> Self {
+        let me = config.identity.member;
+        let bootstrap_wait = (config.checks_founding && roster.membership.is_voter(me))
+            .then(|| unmet_initial_members(roster, consensus))
+            .filter(|unmet| !unmet.is_empty())
+            .map(|unmet| Inquiry::new(unmet, now.plus(config.election_timeout_nanos)));
+        Self {
+            me,
+            election_timeout_nanos: config.election_timeout_nanos,
+            checks_bootstrap: config.checks_founding,
+            elects_early: config.hasten_start,
+            bootstrap_wait,
+            introductions: Introductions::default(),
+            connected: Some(BTreeSet::new()),
+        }
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        self.bootstrap_wait.is_some()
+    }
+
+    /// Stops waiting for `peer`, which has accepted this member's handshake.
+    pub fn stop_waiting_for(&mut self, peer: MemberId) {
+        if let Some(wait) = &mut self.bootstrap_wait {
+            wait.let_in(peer);
+        }
+    }
+
+    /// Ends the wait if every initial member has responded or the time is up, and returns the Raft messages that it held.
+    pub fn finish_wait(&mut self, now: Monotonic) -> Option<Vec<(MemberId, Bytes)>> {
+        self.bootstrap_wait.take_if(|wait| wait.is_over(now)).map(Inquiry::into_held)
+    }
+
+    /// Returns whether Raft may receive `message` now. Otherwise the message is held for later, or dropped.
+    pub fn admit_message(&mut self, from: MemberId, message: &Bytes, now: Monotonic) -> bool {
+        if let Some(wait) = &mut self.bootstrap_wait {
+            wait.hold(from, message);
+            return false;
+        }
+        !self.checks_bootstrap
+            || planted!(OverlookFounding)
+            || self.introductions.hears(from, message, now, self.election_timeout_nanos)
+    }
+
+    /// Compares the member list of `peer` with the local one. If they agree, returns the peer's held Raft messages.
+    pub fn compare_member_lists(
+        &mut self,
+        peer: MemberId,
+        local: &MemberList,
+        remote: &MemberList,
+    ) -> Vec<Bytes> {
+        let Some(lost) = local.contradicts(remote) else { return self.introductions.agree(peer) };
+        if self.introductions.contradict(peer) {
+            tracing::error!(
+                %peer, %lost,
+                "the cluster was founded twice: the logs of this member and of the peer name the lost member with different \
+                 data folders. They do not speak to each other, and each may hold what the other does not. Start the one \
+                 whose data is to stay with --force-new-cluster, and add the others to it anew"
+            );
+        }
+        Vec::new()
+    }
+
+    pub fn record_connection(&mut self, peer: MemberId) {
+        if let Some(connected) = &mut self.connected {
+            connected.insert(peer);
+        }
+    }
+
+    /// Shortens the first election timeout once a quorum is connected.
+    ///
+    /// If a quorum is reachable and no leader has made contact, there probably is none. If there is one, pre-vote keeps the
+    /// early election from disturbing it.
+    pub fn elect_early_if_ready(&mut self, membership: &Membership, consensus: &mut Consensus) {
+        let Some(connected) = self.connected.as_ref().filter(|_| !self.is_waiting()) else { return };
+        let voters = &membership.voters;
+        let has_lowest_id = voters.iter().all(|id| *id >= self.me || !connected.contains(id));
+        let reachable = voters.iter().filter(|id| **id == self.me || connected.contains(id)).count();
+        if membership.is_voter(self.me) && reachable >= quorum(voters.len()) {
+            self.connected = None;
+            if self.elects_early {
+                consensus.hasten_election(has_lowest_id);
+            }
+        }
+    }
+}
+
+/// Returns the other members whose incarnation is recorded neither in the member list nor in the log.
+fn unmet_initial_members(roster: &Roster, consensus: &Consensus) -> BTreeSet<MemberId> {
+    let unrecorded = roster.others().filter(|member| member.incarnation == Incarnation::ZERO);
+    let mut unmet: BTreeSet<MemberId> = unrecorded.map(|member| member.id).collect();
+    if unmet.is_empty() {
+        return unmet;
+    }
+    for entry in consensus.log().1 {
+        if let Some(Ok(envelope)) = envelope_of(&entry)
+            && envelope.model == ModelId::MEMBER
+            && let Ok(MembershipRequest::Meet { id, .. } | MembershipRequest::Remove { id }) =
+                MembershipRequest::decode(&envelope.command)
+        {
+            unmet.remove(&id);
+        }
+    }
+    unmet
+}
