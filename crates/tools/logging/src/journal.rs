@@ -1,34 +1,69 @@
-//! Lines for systemd's journal, by its native protocol: a datagram each, with its priority.
+//! Output to the systemd journal, through `tracing-journald`.
+//!
+//! That layer is not installed directly, for two reasons. It keeps an event's fields out of `MESSAGE`, so `journalctl` would not
+//! show them and `--log-format` would have no effect. It also blocks without a timeout if journald hangs. Formatted lines are
+//! therefore passed to a thread that owns the layer.
 
 use std::io::{self, Write};
-use std::os::unix::net::UnixDatagram;
-use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, SyncSender};
 use std::time::Duration;
 
-use tracing::{Level, Metadata};
+use tracing::level_filters::LevelFilter;
+use tracing::{Dispatch, Level, Metadata};
+use tracing_journald::{Priority, PriorityMappings};
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::layer::SubscriberExt as _;
 
 /// What `log-outputs` calls it, as in etcd.
 pub(crate) const OUTPUT: &str = "systemd/journal";
 pub(crate) const SOCKET: &str = "/run/systemd/journal/socket";
-/// A longer line is cut, so that it fits a datagram.
-const LINE_BYTES_MAX: usize = 48 << 10;
+/// Lines are dropped while this many are waiting to be sent.
+const QUEUED_LINES_MAX: usize = 256;
 /// A journal that hangs costs lines, not the member.
 const SEND_TIMEOUT: Duration = Duration::from_millis(50);
 
 pub(crate) struct Journal {
-    socket: UnixDatagram,
-    path: PathBuf,
+    queue: SyncSender<QueuedLine>,
+}
+
+struct QueuedLine {
+    level: Level,
+    text: String,
+    /// Dropped once the line has been sent, which wakes the thread that logged it.
+    _sent: SyncSender<()>,
 }
 
 impl Journal {
-    /// Fails where no journal listens at `path`.
-    pub fn open(path: &Path) -> io::Result<Self> {
-        UnixDatagram::unbound()?.connect(path)?;
-        // Not connected: the journal may be restarted.
-        let socket = UnixDatagram::unbound()?;
-        socket.set_write_timeout(Some(SEND_TIMEOUT))?;
-        Ok(Self { socket, path: path.to_owned() })
+    /// Connects to the journal. Fails if journald is not listening.
+    pub fn open(level: LevelFilter) -> io::Result<Self> {
+        let priorities = PriorityMappings {
+            info: Priority::Informational,
+            debug: Priority::Debug,
+            ..PriorityMappings::new()
+        };
+        let layer = tracing_journald::layer()?
+            .with_syslog_identifier("quorate".to_owned())
+            .with_priority_mappings(priorities);
+        // An unfiltered subscriber would raise the process-wide maximum level, which makes disabled events more expensive.
+        Self::spawn(Dispatch::new(tracing_subscriber::registry().with(level).with(layer)))
+    }
+
+    /// Starts the thread that emits lines to `journald`. It ends when the journal is dropped.
+    fn spawn(journald: Dispatch) -> io::Result<Self> {
+        let (queue, lines) = mpsc::sync_channel(QUEUED_LINES_MAX);
+        std::thread::Builder::new().name("quorate-journal".to_owned()).spawn(move || {
+            tracing::dispatcher::with_default(&journald, || lines.into_iter().for_each(emit))
+        })?;
+        Ok(Self { queue })
+    }
+}
+
+fn emit(line: QueuedLine) {
+    match line.level {
+        Level::ERROR => tracing::error!("{}", line.text),
+        Level::WARN => tracing::warn!("{}", line.text),
+        Level::INFO => tracing::info!("{}", line.text),
+        _ => tracing::debug!("{}", line.text),
     }
 }
 
@@ -48,17 +83,12 @@ impl<'a> MakeWriter<'a> for Journal {
 
 impl Write for Entry<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let priority = match self.1 {
-            Level::ERROR => 3,
-            Level::WARN => 4,
-            Level::INFO => 6,
-            _ => 7,
-        };
-        let message = line[..line.len().min(LINE_BYTES_MAX)].trim_ascii_end();
-        // With its length, so that a line break in it begins no other field.
-        let head = format!("PRIORITY={priority}\nSYSLOG_IDENTIFIER=quorate\nMESSAGE\n");
-        let datagram = [head.as_bytes(), &(message.len() as u64).to_le_bytes(), message, b"\n"].concat();
-        let _ = self.0.socket.send_to(&datagram, &self.0.path);
+        let (sent, completion) = mpsc::sync_channel(0);
+        let text = String::from_utf8_lossy(line.trim_ascii_end()).into_owned();
+        if self.0.queue.try_send(QueuedLine { level: self.1, text, _sent: sent }).is_ok() {
+            // Waiting ensures that the last line before an exit reaches the journal.
+            let _ = completion.recv_timeout(SEND_TIMEOUT);
+        }
         Ok(line.len())
     }
 
@@ -69,25 +99,31 @@ impl Write for Entry<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::fd::AsRawFd as _;
-
     use super::*;
 
+    /// Stands in for journald. Each write blocks until the test receives it.
+    struct BlockingOutput(SyncSender<String>);
+
+    impl Write for BlockingOutput {
+        fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+            let _ = self.0.send(String::from_utf8_lossy(line).into_owned());
+            Ok(line.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
     #[test]
-    fn a_line_has_its_priority_and_cannot_add_fields() {
-        let folder = tempfile::tempdir().expect("a folder");
-        // The path of a socket has to be short, however deep the folder lies.
-        let opened = std::fs::File::open(folder.path()).expect("opens");
-        let path = PathBuf::from(format!("/proc/self/fd/{}/socket", opened.as_raw_fd()));
-        assert!(Journal::open(&path).is_err(), "nobody listens yet");
-        let listener = UnixDatagram::bind(&path).expect("binds");
-        listener.set_nonblocking(true).expect("a socket");
-        Entry(&Journal::open(&path).expect("opens"), Level::WARN).write_all(b"a\nB=c\n").expect("sent");
-        let mut datagram = [0; 100];
-        let len = listener.recv(&mut datagram).expect("a datagram");
-        assert_eq!(
-            &datagram[..len],
-            b"PRIORITY=4\nSYSLOG_IDENTIFIER=quorate\nMESSAGE\n\x05\0\0\0\0\0\0\0a\nB=c\n"
-        );
+    fn lines_keep_their_level_and_a_hung_journal_does_not_block_the_caller() {
+        let (output, received) = mpsc::sync_channel(0);
+        let journald = tracing_subscriber::fmt().with_ansi(false).without_time().with_target(false);
+        let journald = journald.with_writer(move || BlockingOutput(output.clone())).finish();
+        let journal = Journal::spawn(journald.into()).expect("the thread starts");
+        Entry(&journal, Level::WARN).write_all(b"first peer=2\n").expect("the line is queued");
+        Entry(&journal, Level::ERROR).write_all(b"second\n").expect("the line is queued");
+        drop(journal);
+        assert_eq!(received.iter().take(2).collect::<String>(), " WARN first peer=2\nERROR second\n");
     }
 }

@@ -62,7 +62,7 @@ pub fn dispatch(settings: &Settings) -> Result<Dispatch, LogError> {
     let layer =
         tracing_subscriber::fmt::layer().event_format(Lines::new(settings.format)).with_writer(outputs);
     let wants_journal = settings.outputs.iter().any(|name| name == journal::OUTPUT);
-    let journal = wants_journal.then(|| Journal::open(journal::SOCKET.as_ref())).transpose();
+    let journal = wants_journal.then(|| Journal::open(settings.level)).transpose();
     let journal = journal.map_err(|source| LogError::Output { path: journal::SOCKET.into(), source })?;
     let lines = Lines { is_stamped: false, ..Lines::new(settings.format) };
     let journal = journal.map(|to| tracing_subscriber::fmt::layer().event_format(lines).with_writer(to));

@@ -2,20 +2,26 @@
 //!
 //! Invariant: a line is in one file, whole; where a rotation fails, the log goes on in the file that is there.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
+use chrono::{NaiveDateTime, SubsecRound as _, TimeDelta, Utc};
+use file_rotate::compression::Compression;
+use file_rotate::suffix::{Representation, SuffixScheme};
+use file_rotate::{ContentLimit, FileRotate, SuffixInfo};
 use serde::Deserialize;
-use time::OffsetDateTime;
 
 const MEGABYTE: u64 = 1 << 20;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// What etcd takes for a size of zero.
 const MEGABYTES_DEFAULT: u64 = 100;
 /// The time in the name of an old file: 2006-01-02T15-04-05.000
-const STAMP_BYTES: usize = 23;
+const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
 /// When a file is full, and which old ones are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,62 +112,18 @@ impl LogFile {
         Ok(())
     }
 
+    /// Has `file-rotate` rename the file and prune old ones. Lines are not written through it, because it discards them after a
+    /// failed rotation.
     fn rotate(&mut self, rotation: Rotation) -> io::Result<()> {
-        let mut at = SystemTime::now();
-        let mut old = self.backup(&stamp(at));
-        while old.exists() {
-            at += Duration::from_millis(1);
-            old = self.backup(&stamp(at));
-        }
-        match fs::rename(&self.path, &old) {
-            // Somebody took it away: what comes goes to a new one.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            moved => moved?,
-        }
+        // If the file was deleted there is nothing to rename, and the library may panic.
+        let rotated = match self.path.try_exists()? {
+            true => {
+                FileRotate::new(&self.path, rotation, ContentLimit::None, Compression::None, None).rotate()
+            }
+            false => Ok(()),
+        };
         self.file = append_to(&self.path)?;
-        self.remove_old(rotation)
-    }
-
-    /// Stem and end of the file's name: what stands before and behind the time in the names of old files.
-    fn name_parts(&self) -> (String, String) {
-        let part = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
-        let end = match self.path.extension() {
-            Some(end) => format!(".{}", part(Some(end))),
-            None => String::new(),
-        };
-        (format!("{}-", part(self.path.file_stem())), end)
-    }
-
-    fn backup(&self, stamp: &str) -> PathBuf {
-        let (start, end) = self.name_parts();
-        self.path.with_file_name(format!("{start}{stamp}{end}"))
-    }
-
-    fn remove_old(&self, rotation: Rotation) -> io::Result<()> {
-        let folder = match self.path.parent() {
-            Some(folder) if !folder.as_os_str().is_empty() => folder,
-            _ => Path::new("."),
-        };
-        let (start, end) = self.name_parts();
-        let mut stamps: Vec<String> = fs::read_dir(folder)?
-            .filter_map(|entry| {
-                let name = entry.ok()?.file_name().into_string().ok()?;
-                let stamp = name.strip_prefix(&start)?.strip_suffix(&end)?;
-                is_stamp(stamp).then(|| stamp.to_owned())
-            })
-            .collect();
-        stamps.sort_unstable_by(|one, other| other.cmp(one));
-        let oldest = rotation
-            .age_max
-            .and_then(|age| SystemTime::now().checked_sub(age))
-            .map(stamp)
-            .unwrap_or_default();
-        let kept = rotation.backups_max.unwrap_or(usize::MAX);
-        let removed = stamps.iter().enumerate().filter(|(place, stamp)| *place >= kept || **stamp < oldest);
-        for (_, stamp) in removed {
-            fs::remove_file(self.backup(stamp))?;
-        }
-        Ok(())
+        rotated
     }
 }
 
@@ -169,28 +131,60 @@ fn append_to(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).open(path)
 }
 
-/// A time as it stands in names: of equal length and rising with time, so that texts compare as times do.
-fn stamp(at: SystemTime) -> String {
-    let at = OffsetDateTime::from(at);
-    format!(
-        "{:04}-{:02}-{:02}T{:02}-{:02}-{:02}.{:03}",
-        at.year(),
-        u8::from(at.month()),
-        at.day(),
-        at.hour(),
-        at.minute(),
-        at.second(),
-        at.millisecond()
-    )
+/// The time, in UTC, at which a file was rotated. `file-rotate` requires the newest to sort first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RotationTime(Reverse<NaiveDateTime>);
+
+impl fmt::Display for RotationTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.0.format(TIME_FORMAT).fmt(f)
+    }
 }
 
-fn is_stamp(text: &str) -> bool {
-    const FORM: &[u8; STAMP_BYTES] = b"0000-00-00T00-00-00.000";
-    text.len() == STAMP_BYTES
-        && text.bytes().zip(FORM).all(|(byte, form)| match form {
-            b'0' => byte.is_ascii_digit(),
-            form => byte == *form,
-        })
+impl Representation for RotationTime {
+    fn to_path(&self, log: &Path) -> PathBuf {
+        let stem = log.file_stem().unwrap_or_default().display();
+        let extension = log.extension().map(|extension| format!(".{}", extension.display()));
+        log.with_file_name(format!("{stem}-{self}{}", extension.unwrap_or_default()))
+    }
+}
+
+/// etcd's scheme: a rotated file is named `NAME-TIME.EXT`, and files are pruned by both count and age.
+impl SuffixScheme for Rotation {
+    type Repr = RotationTime;
+
+    fn rotate_file(
+        &mut self,
+        _: &Path,
+        newest: Option<&RotationTime>,
+        _: &Option<RotationTime>,
+    ) -> io::Result<RotationTime> {
+        let now = Utc::now().naive_utc().trunc_subsecs(3);
+        // Names stay unique and ordered even if the clock has not advanced.
+        let time = newest.map_or(now, |newest| now.max(newest.0.0 + TimeDelta::milliseconds(1)));
+        Ok(RotationTime(Reverse(time)))
+    }
+
+    fn parse(&self, suffix: &str) -> Option<RotationTime> {
+        let (time, _extension) = NaiveDateTime::parse_and_remainder(suffix, TIME_FORMAT).ok()?;
+        Some(RotationTime(Reverse(time)))
+    }
+
+    fn too_old(&self, time: &RotationTime, newer_files: usize) -> bool {
+        let age = (Utc::now().naive_utc() - time.0.0).to_std().unwrap_or_default();
+        self.backups_max.is_some_and(|max| newer_files >= max) || self.age_max.is_some_and(|max| age > max)
+    }
+
+    fn scan_suffixes(&self, log: &Path) -> BTreeSet<SuffixInfo<RotationTime>> {
+        let prefix = format!("{}-", log.file_stem().unwrap_or_default().display());
+        let entries = fs::read_dir(log.with_file_name(".")).into_iter().flatten().flatten();
+        let rotated = entries.filter_map(|entry| {
+            let name = entry.file_name();
+            let suffix = self.parse(name.to_str()?.strip_prefix(&prefix)?)?;
+            (suffix.to_path(log).file_name()? == name).then_some(SuffixInfo { suffix, compressed: false })
+        });
+        rotated.collect()
+    }
 }
 
 #[cfg(test)]
@@ -235,7 +229,7 @@ mod tests {
     #[test]
     fn old_files_are_removed_by_number_and_by_age_and_others_stay() {
         let folder = tempfile::tempdir().expect("a folder");
-        let old = stamp(SystemTime::now() - 3 * DAY);
+        let old = (Utc::now() - 3 * DAY).format(TIME_FORMAT);
         let ours = format!("q-{old}.log");
         let others = ["q-notes.log", "q.txt", "p-2001-01-01T00-00-00.000.log"];
         for name in others.iter().chain([&ours.as_str()]) {

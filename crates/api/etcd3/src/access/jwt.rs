@@ -10,12 +10,11 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::{Header, Validation};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use self::keys::{Signing, Verifying};
+use self::keys::JwtKeys;
 
 /// Tokens that were found good are remembered: a signature takes longer to check than most calls to answer.
 const REMEMBERED_MAX: usize = 1 << 14;
@@ -61,6 +60,10 @@ impl Algorithm {
     fn name(self) -> &'static str {
         Self::ALL.iter().find(|(_, algorithm)| *algorithm == self).map_or("", |(name, _)| name)
     }
+
+    fn to_library(self) -> jsonwebtoken::Algorithm {
+        self.name().parse().expect("jsonwebtoken supports every algorithm in ALL")
+    }
 }
 
 /// What tokens are made with.
@@ -91,9 +94,8 @@ pub enum JwtError {
 /// Signs and verifies JSON Web Tokens.
 pub struct Jwt {
     algorithm: Algorithm,
-    /// `None`: tokens are made elsewhere.
-    signing: Option<Signing>,
-    verifying: Verifying,
+    keys: JwtKeys,
+    validation: Validation,
     time_to_live: Duration,
     good: Mutex<HashMap<String, Holder>>,
 }
@@ -102,11 +104,6 @@ impl std::fmt::Debug for Jwt {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Jwt").field("algorithm", &self.algorithm).finish_non_exhaustive()
     }
-}
-
-#[derive(Deserialize)]
-struct Header {
-    alg: String,
 }
 
 /// What others say may have fractions, and no end.
@@ -134,21 +131,23 @@ fn seconds_now() -> f64 {
 impl Jwt {
     /// Reads the keys.
     pub fn new(settings: &JwtSettings) -> Result<Self, JwtError> {
-        let (signing, verifying) = keys::read(settings)?;
+        let keys = keys::read(settings)?;
         let JwtSettings { algorithm, time_to_live, .. } = *settings;
-        Ok(Self { algorithm, signing, verifying, time_to_live, good: Mutex::default() })
+        // The library checks only the algorithm and the signature. `exp` and `nbf` are checked here, because they are optional,
+        // may have fractions of a second, and `exp` also applies to cached tokens. The audience is ignored.
+        let mut validation = Validation::new(algorithm.to_library());
+        validation.required_spec_claims.clear();
+        validation.validate_exp = false;
+        validation.validate_aud = false;
+        Ok(Self { algorithm, keys, validation, time_to_live, good: Mutex::default() })
     }
 
     /// A token for a user; `None`: this member can only check them.
     pub fn give(&self, user: &str, revision: u64) -> Option<String> {
-        let signing = self.signing.as_ref()?;
+        let signing = self.keys.signing.as_ref()?;
         let exp = (seconds_now() + self.time_to_live.as_secs_f64()) as u64;
-        let part = |json: Value| URL_SAFE_NO_PAD.encode(json.to_string());
-        let header = part(json!({ "alg": self.algorithm.name(), "typ": "JWT" }));
-        let claims = part(json!({ "exp": exp, "revision": revision, "username": user }));
-        let signed = format!("{header}.{claims}");
-        let signature = signing.sign(signed.as_bytes())?;
-        Some(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
+        let claims = json!({ "exp": exp, "revision": revision, "username": user });
+        jsonwebtoken::encode(&Header::new(self.algorithm.to_library()), &claims, signing).ok()
     }
 
     /// Whom a token was given to; `None`: it is not good, or not any more.
@@ -171,16 +170,7 @@ impl Jwt {
     }
 
     fn check(&self, token: &str, now: f64) -> Option<Holder> {
-        let (signed, signature) = token.rsplit_once('.')?;
-        let (header, claims) = signed.split_once('.')?;
-        let decoded = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
-        let header: Header = serde_json::from_slice(&decoded(header)?).ok()?;
-        if header.alg != self.algorithm.name()
-            || !self.verifying.check(signed.as_bytes(), &decoded(signature)?)
-        {
-            return None;
-        }
-        let claims: Claims = serde_json::from_slice(&decoded(claims)?).ok()?;
+        let claims: Claims = jsonwebtoken::decode(token, &self.keys.verifying, &self.validation).ok()?.claims;
         let until = claims.exp.unwrap_or(f64::INFINITY);
         let is_good = now < until && claims.nbf.is_none_or(|from| from <= now) && claims.revision >= 0.0;
         is_good.then_some(Holder { user: claims.username, revision: claims.revision as u64, until })

@@ -1,7 +1,11 @@
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
 use super::*;
 
 /// Keys that openssl made: `genrsa -traditional`, `genpkey` and `ecparam -genkey`.
 const RSA_PKCS1: &str = include_str!("jwt/testdata/rsa.pem");
+const RSA_PKCS8: &str = include_str!("jwt/testdata/rsa.pkcs8.pem");
 const RSA_PUBLIC: &str = include_str!("jwt/testdata/rsa.pub.pem");
 const P256_SEC1: &str = include_str!("jwt/testdata/p256.pem");
 const P256_PUBLIC: &str = include_str!("jwt/testdata/p256.pub.pem");
@@ -28,10 +32,14 @@ fn tokens_are_good_with_each_algorithm_and_its_key_alone() {
     let mut tokens = Vec::new();
     for (name, private, public) in [
         ("HS256", "a secret", None),
+        ("HS384", "a secret", None),
         ("HS512", "a secret", None),
         ("RS256", RSA_PKCS1, Some(RSA_PUBLIC)),
+        ("RS384", RSA_PKCS8, Some(RSA_PUBLIC)),
         ("RS512", RSA_PKCS1, None),
+        ("PS256", RSA_PKCS8, None),
         ("PS384", RSA_PKCS1, None),
+        ("PS512", RSA_PKCS1, None),
         ("ES256", P256_SEC1, Some(P256_PUBLIC)),
         ("ES384", P384_PKCS8, None),
         ("EdDSA", ED25519, None),
@@ -62,12 +70,14 @@ fn tokens_end_and_others_may_make_them_without_an_end() {
     let signed = |claims: &str| {
         let part = |json: &str| URL_SAFE_NO_PAD.encode(json);
         let signed = format!("{}.{}", part("{\"alg\":\"HS256\"}"), part(claims));
-        let signature = secret.signing.as_ref().expect("a key").sign(signed.as_bytes()).expect("signed");
-        format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
+        let key = secret.keys.signing.as_ref().expect("a key");
+        let signature = jsonwebtoken::crypto::sign(signed.as_bytes(), key, jsonwebtoken::Algorithm::HS256);
+        format!("{signed}.{}", signature.expect("signed"))
     };
     for (claims, is_good) in [
         ("{\"username\":\"u\",\"revision\":3}", true),
         ("{\"username\":\"u\",\"revision\":3,\"exp\":99999999999}", true),
+        ("{\"username\":\"u\",\"revision\":3.0,\"exp\":99999999999.5,\"aud\":\"other\",\"sub\":7}", true),
         ("{\"username\":\"u\",\"revision\":3,\"exp\":1000}", false),
         ("{\"username\":\"u\",\"revision\":3,\"nbf\":99999999999}", false),
         ("{\"username\":\"u\"}", false),

@@ -1,82 +1,34 @@
 //! The keys that tokens are signed and checked with, from the files that openssl makes.
+//!
+//! `jsonwebtoken` cannot read SEC 1 keys, derive a public key from a private key, or validate a key before its first use. This
+//! module does those things, and passes the keys to the library as DER.
 
 use std::path::Path;
 
-use ring::hmac;
+use jsonwebtoken::{DecodingKey, EncodingKey};
 use ring::rand::SystemRandom;
 use ring::signature::{
-    self, ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair,
-    KeyPair as _, RsaKeyPair, UnparsedPublicKey, VerificationAlgorithm,
+    ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair,
+    KeyPair as _, RsaKeyPair,
 };
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
+use x509_parser::der_parser::parse_der;
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo, X509Certificate};
 
 use super::{Algorithm, JwtError, JwtSettings};
 
-/// What signs tokens.
-pub(super) enum Signing {
-    Hmac(hmac::Key),
-    Rsa(Box<RsaKeyPair>, &'static dyn signature::RsaEncoding),
-    Ecdsa(EcdsaKeyPair),
-    Ed25519(Ed25519KeyPair),
+/// The keys that sign and verify tokens.
+pub(super) struct JwtKeys {
+    /// `None`: tokens are made elsewhere.
+    pub signing: Option<EncodingKey>,
+    pub verifying: DecodingKey,
 }
 
-/// What checks them.
-pub(super) enum Verifying {
-    Hmac(hmac::Key),
-    Public(UnparsedPublicKey<Vec<u8>>),
-}
-
-impl Signing {
-    /// `None`: there are no random numbers.
-    pub fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
-        let random = SystemRandom::new();
-        match self {
-            Self::Hmac(key) => Some(hmac::sign(key, message).as_ref().to_vec()),
-            Self::Rsa(key, encoding) => {
-                let mut signature = vec![0; key.public().modulus_len()];
-                key.sign(*encoding, &random, message, &mut signature).ok()?;
-                Some(signature)
-            }
-            Self::Ecdsa(key) => key.sign(&random, message).ok().map(|signature| signature.as_ref().to_vec()),
-            Self::Ed25519(key) => Some(key.sign(message).as_ref().to_vec()),
-        }
-    }
-
-    fn public_key(&self) -> &[u8] {
-        match self {
-            Self::Hmac(_) => &[],
-            Self::Rsa(key, _) => key.public_key().as_ref(),
-            Self::Ecdsa(key) => key.public_key().as_ref(),
-            Self::Ed25519(key) => key.public_key().as_ref(),
-        }
-    }
-}
-
-impl Verifying {
-    pub fn check(&self, message: &[u8], signature: &[u8]) -> bool {
-        match self {
-            Self::Hmac(key) => hmac::verify(key, message, signature).is_ok(),
-            Self::Public(key) => key.verify(message, signature).is_ok(),
-        }
-    }
-}
-
-/// How signatures of an algorithm are checked; `None`: by the secret that made them.
-fn verification(algorithm: Algorithm) -> Option<&'static dyn VerificationAlgorithm> {
-    Some(match algorithm {
-        Algorithm::Hs256 | Algorithm::Hs384 | Algorithm::Hs512 => return None,
-        Algorithm::Rs256 => &signature::RSA_PKCS1_2048_8192_SHA256,
-        Algorithm::Rs384 => &signature::RSA_PKCS1_2048_8192_SHA384,
-        Algorithm::Rs512 => &signature::RSA_PKCS1_2048_8192_SHA512,
-        Algorithm::Ps256 => &signature::RSA_PSS_2048_8192_SHA256,
-        Algorithm::Ps384 => &signature::RSA_PSS_2048_8192_SHA384,
-        Algorithm::Ps512 => &signature::RSA_PSS_2048_8192_SHA512,
-        Algorithm::Es256 => &signature::ECDSA_P256_SHA256_FIXED,
-        Algorithm::Es384 => &signature::ECDSA_P384_SHA384_FIXED,
-        Algorithm::EdDsa => &signature::ED25519,
-    })
+/// A validated private key and the public key that belongs to it.
+struct SigningKeyPair {
+    private: EncodingKey,
+    public: Vec<u8>,
 }
 
 fn file(path: &Path) -> Result<Vec<u8>, JwtError> {
@@ -84,21 +36,13 @@ fn file(path: &Path) -> Result<Vec<u8>, JwtError> {
 }
 
 /// The keys of these settings. Without a private one, tokens can only be checked.
-pub(super) fn read(settings: &JwtSettings) -> Result<(Option<Signing>, Verifying), JwtError> {
+pub(super) fn read(settings: &JwtSettings) -> Result<JwtKeys, JwtError> {
     let algorithm = settings.algorithm;
-    let Some(verification) = verification(algorithm) else {
-        let secret = settings.private_key.as_deref().ok_or(JwtError::NoSecret(algorithm.name()))?;
-        let hash = match algorithm {
-            Algorithm::Hs384 => hmac::HMAC_SHA384,
-            Algorithm::Hs512 => hmac::HMAC_SHA512,
-            _ => hmac::HMAC_SHA256,
-        };
-        let bytes = file(secret)?;
-        if bytes.is_empty() {
-            return Err(JwtError::NoSecret(algorithm.name()));
-        }
-        let key = hmac::Key::new(hash, &bytes);
-        return Ok((Some(Signing::Hmac(key.clone())), Verifying::Hmac(key)));
+    let decoding_key = match algorithm {
+        Algorithm::Hs256 | Algorithm::Hs384 | Algorithm::Hs512 => return read_secret(settings),
+        Algorithm::Es256 | Algorithm::Es384 => DecodingKey::from_ec_der,
+        Algorithm::EdDsa => DecodingKey::from_ed_der,
+        _ => DecodingKey::from_rsa_der,
     };
     let refused =
         |path: &Path, wanted| JwtError::Key { path: path.to_owned(), algorithm: algorithm.name(), wanted };
@@ -123,48 +67,64 @@ pub(super) fn read(settings: &JwtSettings) -> Result<(Option<Signing>, Verifying
     };
     let key = match (&signing, public) {
         (None, None) => return Err(JwtError::NoKey),
-        (Some(signing), Some(public)) if signing.public_key() != public => return Err(JwtError::Mismatch),
-        (Some(signing), _) => signing.public_key().to_vec(),
+        (Some(signing), Some(public)) if signing.public != public => return Err(JwtError::Mismatch),
+        (Some(signing), _) => signing.public.clone(),
         (None, Some(public)) => public,
     };
-    Ok((signing, Verifying::Public(UnparsedPublicKey::new(verification, key))))
+    Ok(JwtKeys { signing: signing.map(|pair| pair.private), verifying: decoding_key(&key) })
 }
 
-fn private(algorithm: Algorithm, pem: &[u8]) -> Option<Signing> {
+/// Reads the shared secret of an HMAC algorithm.
+fn read_secret(settings: &JwtSettings) -> Result<JwtKeys, JwtError> {
+    let secret = settings.private_key.as_deref().map(file).transpose()?;
+    let secret =
+        secret.filter(|bytes| !bytes.is_empty()).ok_or(JwtError::NoSecret(settings.algorithm.name()))?;
+    Ok(JwtKeys {
+        signing: Some(EncodingKey::from_secret(&secret)),
+        verifying: DecodingKey::from_secret(&secret),
+    })
+}
+
+/// Parses the private key of an asymmetric algorithm. Returns `None` if `pem` holds no key that suits the algorithm.
+fn private(algorithm: Algorithm, pem: &[u8]) -> Option<SigningKeyPair> {
     let key = PrivateKeyDer::from_pem_slice(pem).ok()?;
-    let rsa = |encoding| {
-        let pair = match &key {
-            PrivateKeyDer::Pkcs1(key) => RsaKeyPair::from_der(key.secret_pkcs1_der()).ok()?,
-            PrivateKeyDer::Pkcs8(key) => RsaKeyPair::from_pkcs8(key.secret_pkcs8_der()).ok()?,
-            _ => return None,
-        };
-        Some(Signing::Rsa(Box::new(pair), encoding))
-    };
-    let ecdsa = |curve: &'static signature::EcdsaSigningAlgorithm, oid: &[u8]| {
+    let ecdsa = |curve, oid| {
         let pkcs8 = match &key {
-            PrivateKeyDer::Pkcs8(key) => key.secret_pkcs8_der().to_vec(),
             PrivateKeyDer::Sec1(key) => pkcs8_of(key.secret_sec1_der(), oid),
-            _ => return None,
+            key => key.secret_der().to_vec(),
         };
-        EcdsaKeyPair::from_pkcs8(curve, &pkcs8, &SystemRandom::new()).ok().map(Signing::Ecdsa)
+        let pair = EcdsaKeyPair::from_pkcs8(curve, &pkcs8, &SystemRandom::new()).ok()?;
+        Some(SigningKeyPair {
+            private: EncodingKey::from_ec_der(&pkcs8),
+            public: pair.public_key().as_ref().to_vec(),
+        })
     };
     match algorithm {
-        Algorithm::Hs256 | Algorithm::Hs384 | Algorithm::Hs512 => None,
-        Algorithm::Rs256 => rsa(&signature::RSA_PKCS1_SHA256),
-        Algorithm::Rs384 => rsa(&signature::RSA_PKCS1_SHA384),
-        Algorithm::Rs512 => rsa(&signature::RSA_PKCS1_SHA512),
-        Algorithm::Ps256 => rsa(&signature::RSA_PSS_SHA256),
-        Algorithm::Ps384 => rsa(&signature::RSA_PSS_SHA384),
-        Algorithm::Ps512 => rsa(&signature::RSA_PSS_SHA512),
         Algorithm::Es256 => ecdsa(&ECDSA_P256_SHA256_FIXED_SIGNING, OID_P256),
         Algorithm::Es384 => ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING, OID_P384),
-        Algorithm::EdDsa => match &key {
-            PrivateKeyDer::Pkcs8(key) => {
-                Ed25519KeyPair::from_pkcs8_maybe_unchecked(key.secret_pkcs8_der()).ok().map(Signing::Ed25519)
-            }
-            _ => None,
-        },
+        Algorithm::EdDsa => {
+            let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(key.secret_der()).ok()?;
+            let private = EncodingKey::from_ed_der(key.secret_der());
+            Some(SigningKeyPair { private, public: pair.public_key().as_ref().to_vec() })
+        }
+        _ => {
+            let pkcs1 = match &key {
+                PrivateKeyDer::Pkcs8(key) => unwrap_pkcs8(key.secret_pkcs8_der())?,
+                key => key.secret_der(),
+            };
+            let pair = RsaKeyPair::from_der(pkcs1).ok()?;
+            Some(SigningKeyPair {
+                private: EncodingKey::from_rsa_der(pkcs1),
+                public: pair.public_key().as_ref().to_vec(),
+            })
+        }
     }
+}
+
+/// Returns the `privateKey` field of a PKCS #8 document (RFC 5958), which follows the version and the algorithm.
+fn unwrap_pkcs8(pkcs8: &[u8]) -> Option<&[u8]> {
+    let (_, document) = parse_der(pkcs8).ok()?;
+    document.as_sequence().ok()?.get(2)?.as_slice().ok()
 }
 
 const OID_EC_PUBLIC_KEY: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01];
