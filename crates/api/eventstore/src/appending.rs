@@ -16,7 +16,8 @@ use super::access::{ADMINS, Need, Right};
 use super::metadata::{governed, limits};
 use super::record::{Content, Proposed, is_made, linked_stream, lists_when_new};
 use super::refused::Refused;
-use super::{Call, Incoming, Shared, Written};
+use super::write_result::{CommittedWrite, WriteError};
+use super::{Call, Incoming, Shared};
 
 /// How often a deleted stream is tried that others write to, too.
 const TRIES: usize = 8;
@@ -29,6 +30,14 @@ pub(super) enum Appended {
     },
     /// The stream is another than the client takes it to be: its last revision.
     Unexpected(Option<u64>),
+}
+
+/// The extra work that an append needs in order to recreate a soft-deleted stream.
+struct StreamRecreation {
+    /// The metadata write that makes the stream readable again, starting after `last_revision`.
+    metadata: Write,
+    /// The revision at which the stream was deleted. The append expects it, so that a concurrent write is detected.
+    last_revision: Option<u64>,
 }
 
 /// A stream's name, as text.
@@ -141,12 +150,8 @@ impl Call {
         }
     }
 
-    /// Appends to streams, and brings back those that were deleted. Places in the answer count these writes alone.
-    pub(super) async fn append_all(
-        &self,
-        mut writes: Vec<Write>,
-        checks: Vec<Check>,
-    ) -> Result<Written, Refused> {
+    /// Returns the rights that the caller needs for an append.
+    fn required_rights(&self, writes: &[Write], checks: &[Check]) -> Vec<Need> {
         let needs = |right, streams: &mut dyn Iterator<Item = &Bytes>| -> Vec<Need> {
             streams.map(|name| Need::Stream(right, String::from_utf8_lossy(name).into_owned())).collect()
         };
@@ -160,46 +165,58 @@ impl Call {
                 .filter_map(|content| linked_stream(content.kind(), &content.data).map(str::to_owned));
             needed.extend(linked.map(|name| Need::Stream(Right::Read, name)));
         }
+        needed
+    }
+
+    /// Appends to streams, and brings back those that were deleted. Places in the answer count these writes alone.
+    pub(super) async fn append_all(
+        &self,
+        mut writes: Vec<Write>,
+        checks: Vec<Check>,
+    ) -> Result<CommittedWrite, WriteError> {
+        let needed = self.required_rights(&writes, &checks);
         if writes.iter().any(|write| write.governs.is_some()) {
             self.fresh().await?;
             writes.iter_mut().for_each(|write| self.keep_deleted_events_away(write));
         }
         // What has to be said of deleted streams first, and which revision that is about.
-        let mut back: BTreeMap<usize, (Write, Option<u64>)> = BTreeMap::new();
+        let mut back: BTreeMap<usize, StreamRecreation> = BTreeMap::new();
         for _ in 0..TRIES {
-            let before = back.values().map(|(write, _)| write.clone());
+            let before = back.values().map(|recreation| recreation.metadata.clone());
             let own = writes.iter().enumerate().map(|(at, write)| match back.get(&at) {
-                Some((_, last)) => {
-                    Write { expected: last.map_or(Expected::NoStream, Expected::Revision), ..write.clone() }
-                }
+                Some(StreamRecreation { last_revision, .. }) => Write {
+                    expected: last_revision.map_or(Expected::NoStream, Expected::Revision),
+                    ..write.clone()
+                },
                 None => write.clone(),
             });
             let append = Append { writes: before.chain(own).collect(), checks: checks.clone() };
-            let (place, refusal) = match self.write(&needed, &Command::Append(append)).await? {
-                Ok((position, mut revisions)) => {
-                    revisions.drain(..back.len());
-                    return Ok(Ok((position, revisions)));
+            let (place, refusal) = match self.write(&needed, &Command::Append(append)).await {
+                Ok(mut committed) => {
+                    committed.revisions.drain(..back.len());
+                    return Ok(committed);
                 }
-                Err(refused) => refused,
+                Err(WriteError::Conflict { place, refusal }) => (place, refusal),
+                Err(error) => return Err(error),
             };
             let at = match place {
-                Place::Check(_) => return Ok(Err((place, refusal))),
+                Place::Check(_) => return Err(WriteError::Conflict { place, refusal }),
                 Place::Write(at) => at.checked_sub(back.len()),
             };
             match (at, refusal) {
                 (Some(at), Refusal::Buried(last)) => {
                     let name = String::from_utf8_lossy(&writes[at].stream).into_owned();
                     let write = self.cut_off(&name, last.map_or(0, |last| last + 1)).await?;
-                    back.insert(at, (write, last));
+                    back.insert(at, StreamRecreation { metadata: write, last_revision: last });
                 }
                 (Some(at), refusal) if !back.contains_key(&at) => {
-                    return Ok(Err((Place::Write(at), refusal)));
+                    return Err(WriteError::Conflict { place: Place::Write(at), refusal });
                 }
                 // Others were quicker with one of the deleted streams: looked at anew, as if nothing was known.
                 _ => back.clear(),
             }
         }
-        Err(Refused::invalid("others delete the stream and write to it all the time"))
+        Err(Refused::invalid("others delete the stream and write to it all the time").into())
     }
 
     pub(super) async fn append_to(
@@ -211,10 +228,15 @@ impl Call {
         // Its memory is in use until it is in the log.
         let _share = batch.share.take();
         let write = batch.write(stream, expected)?;
-        match self.append_all(vec![write], Vec::new()).await? {
-            Ok((position, revisions)) => Ok(Appended::Done { revision: revisions[0], position }),
-            Err((_, Refusal::Unexpected(actual))) => Ok(Appended::Unexpected(actual)),
-            Err(_) => Err(Refused::deleted(stream)),
+        match self.append_all(vec![write], Vec::new()).await {
+            Ok(CommittedWrite { position, revisions }) => {
+                Ok(Appended::Done { revision: revisions[0], position })
+            }
+            Err(WriteError::Conflict { refusal: Refusal::Unexpected(actual), .. }) => {
+                Ok(Appended::Unexpected(actual))
+            }
+            Err(WriteError::Conflict { .. }) => Err(Refused::deleted(stream)),
+            Err(WriteError::Request(refused)) => Err(refused),
         }
     }
 

@@ -46,6 +46,13 @@ impl Open {
     }
 }
 
+/// An append whose last message has arrived.
+struct CompleteAppend {
+    /// The ID that the response must carry.
+    correlation: Option<Uuid>,
+    open: Open,
+}
+
 impl Call {
     pub(super) fn append_batches(
         self,
@@ -79,12 +86,12 @@ impl Call {
         };
         let appending = async {
             let (mut running, mut streams) = (FuturesUnordered::new(), HashSet::new());
-            let mut next: Option<(Option<Uuid>, Open)> = None;
+            let mut next: Option<CompleteAppend> = None;
             loop {
-                if let Some((id, append)) = next.take_if(|(_, append)| !streams.contains(append.subject())) {
-                    let stream = append.subject().to_owned();
+                if let Some(append) = next.take_if(|append| !streams.contains(append.open.subject())) {
+                    let stream = append.open.subject().to_owned();
                     streams.insert(stream.clone());
-                    running.push(async move { (self.finish_batch(id, append).await, stream) });
+                    running.push(async move { (self.finish_batch(append).await, stream) });
                 }
                 tokio::select! {
                     Some(append) = waiting.recv(), if next.is_none() && running.len() < RUNNING_MAX => next = Some(append),
@@ -105,7 +112,7 @@ impl Call {
         &self,
         request: BatchAppendReq,
         open: &mut HashMap<[u8; 16], Open>,
-    ) -> Result<Option<(Option<Uuid>, Open)>, Refused> {
+    ) -> Result<Option<CompleteAppend>, Refused> {
         /// After so much is copied the other calls of this thread have their turn.
         const TURN_BYTES: usize = 256 << 10;
         let correlation = request.correlation_id.clone();
@@ -139,12 +146,17 @@ impl Call {
         if one.refused.is_some() {
             one.batch = Batch::default();
         }
-        Ok(if request.is_final { open.remove(&id).map(|whole| (correlation, whole)) } else { None })
+        Ok(if request.is_final {
+            open.remove(&id).map(|open| CompleteAppend { correlation, open })
+        } else {
+            None
+        })
     }
 
     /// An error ends the call: the answer to one append has no way to send a client to another node.
-    async fn finish_batch(&self, correlation: Option<Uuid>, open: Open) -> Result<BatchAppendResp, Refused> {
+    async fn finish_batch(&self, append: CompleteAppend) -> Result<BatchAppendResp, Refused> {
         use batch_append_resp::ExpectedStreamPosition as Position;
+        let CompleteAppend { correlation, open } = append;
         let Open { stream, identifier, expected, batch, refused } = open;
         let outcome = match refused {
             Some(refused) => Err(refused),

@@ -10,6 +10,7 @@ use super::access::{Need, Right};
 use super::appending::{name_of, number_of, number_of_revision};
 use super::record::{Content, is_made};
 use super::refused::Refused;
+use super::write_result::WriteError;
 use super::{Call, Incoming, only};
 
 /// How often it is tried where others say something of the stream at the same time.
@@ -70,12 +71,14 @@ impl Call {
                 .map(|expected| Check { stream: Bytes::copy_from_slice(stream.as_bytes()), expected });
             let checks = checks.to_vec();
             let append = Append { writes: vec![self.cut_off(stream, DELETED).await?], checks };
-            match self.write(&needs, &Command::Append(append)).await? {
-                Ok((position, _)) => return Ok(position),
-                Err((Place::Check(_), refusal)) => {
+            match self.write(&needs, &Command::Append(append)).await {
+                Ok(committed) => return Ok(committed.position),
+                Err(WriteError::Conflict { place: Place::Check(_), refusal }) => {
                     return Err(refused("Delete", stream, expected, refusal));
                 }
-                Err(_) => {}
+                // The stream's metadata changed concurrently.
+                Err(WriteError::Conflict { place: Place::Write(_), .. }) => {}
+                Err(WriteError::Request(error)) => return Err(error),
             }
         }
         Err(Refused::invalid("others change what is known of the stream all the time"))
@@ -90,9 +93,10 @@ impl Call {
         let command =
             Command::Tombstone { stream: Bytes::copy_from_slice(stream.as_bytes()), expected, event };
         let needs = [Need::Stream(Right::Delete, stream.to_owned())];
-        match self.write(&needs, &command).await? {
-            Ok((position, _)) => Ok(position),
-            Err((_, refusal)) => Err(refused("Tombstone", stream, expected, refusal)),
+        match self.write(&needs, &command).await {
+            Ok(committed) => Ok(committed.position),
+            Err(WriteError::Conflict { refusal, .. }) => Err(refused("Tombstone", stream, expected, refusal)),
+            Err(WriteError::Request(error)) => Err(error),
         }
     }
 }

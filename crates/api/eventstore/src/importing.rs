@@ -17,6 +17,7 @@ use super::metadata::{governed, limits};
 use super::record::{Proposed, is_list, is_made, lists_when_new};
 use super::refused::Refused;
 use super::shown::NANOS_PER_TICK;
+use super::write_result::WriteError;
 use super::{Call, Incoming, only};
 
 const IMPORTS: [Need; 1] = [Need::Group(ADMINS)];
@@ -97,15 +98,17 @@ impl Call {
             events.iter().map(|event| (event.stream.clone(), event.revision)).collect();
         let bookmark = bookmark.unwrap_or_default().encode_to_vec().into();
         let import = Command::Import(Import { number, bookmark, is_last, events });
-        let (at, why) = match self.write(&IMPORTS, &import).await? {
+        let (at, why) = match self.write(&IMPORTS, &import).await {
             Ok(_) => return Ok(grpc::framed(&Empty {})),
-            Err((Place::Check(_), _)) => {
+            Err(WriteError::Request(refused)) => return Err(refused),
+            Err(WriteError::Conflict { place: Place::Check(_), .. }) => {
                 return Err(Status::new(Code::Aborted, "the import has come further meanwhile").into());
             }
-            Err((Place::Write(at), Refusal::Unexpected(Some(last)))) => {
-                (at, format!("is at revision {last}"))
-            }
-            Err((Place::Write(at), _)) => (at, "is tombstoned".to_owned()),
+            Err(WriteError::Conflict {
+                place: Place::Write(at),
+                refusal: Refusal::Unexpected(Some(last)),
+            }) => (at, format!("is at revision {last}")),
+            Err(WriteError::Conflict { place: Place::Write(at), .. }) => (at, "is tombstoned".to_owned()),
         };
         let (name, revision) = (String::from_utf8_lossy(&places[at].0), places[at].1);
         let message = format!(

@@ -33,6 +33,7 @@ mod shown;
 mod subscribing;
 mod tcp;
 mod users;
+mod write_result;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -43,7 +44,6 @@ use ::http::{Request, Response};
 use bytes::Bytes;
 use quorate_member::Handle;
 use quorate_models::staged::COMMAND_BYTES_MAX;
-use quorate_models::streams::{Command, Place, Refusal, Reply};
 use quorate_net::grpc::{self, Messages, Status};
 use quorate_net::listener::{
     Answering, Api, Body, BodyBudget, Face, Protocol, RequestBody, Stopping, ThreadFace, is_grpc,
@@ -53,7 +53,7 @@ use quorate_replica::RequestError;
 use quorate_store::{BodyError, Cold, Tables};
 use tokio::sync::Notify;
 
-use self::access::{Caller, Claim, KnownAcls, Need};
+use self::access::{Caller, Claim, KnownAcls};
 use self::operations::Operations;
 use self::refused::{Refused, UNIMPLEMENTED};
 
@@ -230,9 +230,6 @@ impl ThreadFace for OnThread {
     }
 }
 
-/// The position of the last event, and the last revision of each stream that was written to; or which part of the command was refused.
-type Written = Result<(u64, Vec<Option<u64>>), (Place, Refusal)>;
-
 /// The messages of one call.
 type Incoming = Messages<RequestBody>;
 
@@ -352,17 +349,6 @@ impl Call {
                 refused.response()
             }
         }
-    }
-
-    /// Has the log take a command about events.
-    async fn write(&self, needs: &[Need], command: &Command) -> Result<Written, Refused> {
-        Ok(match self.propose(needs, command).await? {
-            Reply::Done { position, revisions } => Ok((position, revisions)),
-            Reply::Refused { place, refusal } => Err((place, refusal)),
-            Reply::Group(_) | Reply::Upload(_) | Reply::Reclaimed { .. } | Reply::Outdated { .. } => {
-                unreachable!("a command about events has an answer about events")
-            }
-        })
     }
 }
 

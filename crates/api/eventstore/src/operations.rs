@@ -34,6 +34,13 @@ const REFRESH_DEFAULT: Duration = Duration::from_secs(30);
 /// What is asked of operators.
 pub(super) const OPERATES: [Need; 1] = [Need::Group(OPERATORS)];
 
+/// One value of `/stats` and of the Monitoring service.
+struct NodeStatistic {
+    group: &'static str,
+    name: &'static str,
+    value: Value,
+}
+
 /// What was asked of this node.
 #[derive(Default)]
 pub(super) struct Operations {
@@ -89,22 +96,26 @@ impl Shared {
     }
 
     /// By the names that clients know.
-    fn figures(&self) -> Vec<(&'static str, &'static str, Value)> {
+    fn figures(&self) -> Vec<NodeStatistic> {
         let status = self.handle.status();
         let position = last_position(&self.handle.store().read());
         let memory = process::memory();
         let threads =
             process::read("/proc/self/status").and_then(|text| process::number_after(&text, "Threads:"));
         vec![
-            ("proc", "id", std::process::id().into()),
-            ("proc", "mem", memory.resident_bytes.into()),
-            ("proc", "threadsCount", (threads.unwrap_or(0.0) as u64).into()),
-            ("es", "lastPosition", position.into()),
-            ("es", "term", status.term.0.into()),
-            ("es", "isLeader", status.is_leader.into()),
-            ("es", "committed", status.committed.0.into()),
-            ("es", "applied", status.applied.0.into()),
-            ("es", "nodes", self.handle.members().len().into()),
+            NodeStatistic { group: "proc", name: "id", value: std::process::id().into() },
+            NodeStatistic { group: "proc", name: "mem", value: memory.resident_bytes.into() },
+            NodeStatistic {
+                group: "proc",
+                name: "threadsCount",
+                value: (threads.unwrap_or(0.0) as u64).into(),
+            },
+            NodeStatistic { group: "es", name: "lastPosition", value: position.into() },
+            NodeStatistic { group: "es", name: "term", value: status.term.0.into() },
+            NodeStatistic { group: "es", name: "isLeader", value: status.is_leader.into() },
+            NodeStatistic { group: "es", name: "committed", value: status.committed.0.into() },
+            NodeStatistic { group: "es", name: "applied", value: status.applied.0.into() },
+            NodeStatistic { group: "es", name: "nodes", value: self.handle.members().len().into() },
         ]
     }
 }
@@ -150,7 +161,7 @@ impl Call {
         tokio::spawn(async move {
             let telling = async {
                 loop {
-                    let figures = self.figures().into_iter().map(|(group, name, value)| {
+                    let figures = self.figures().into_iter().map(|NodeStatistic { group, name, value }| {
                         let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
                         (format!("{group}-{name}"), text)
                     });
@@ -173,7 +184,7 @@ impl Call {
     pub(super) async fn stats_page(&self, path: &str) -> Result<Response<Body>, Refused> {
         self.allow(&OPERATES).await?;
         let mut page = json!({});
-        for (group, name, value) in self.figures() {
+        for NodeStatistic { group, name, value } in self.figures() {
             page[group][name] = value;
         }
         let part = below(path).iter().try_fold(&page, |page, name| page.get(name));

@@ -25,48 +25,51 @@ fn checked(encoded: Bytes) -> Result<Bytes, Refused> {
 impl Shared {
     /// Puts a command into the log, on somebody's behalf.
     pub(super) async fn send(&self, authority: &Authority, command: &Command) -> Result<Reply, Refused> {
-        let sent = match command {
+        let reply = match command {
             // On the heap, so that small commands do not carry room for it.
             Command::Append(append) if append.record_bytes() > RECORD_BYTES_INLINE_MAX => {
                 Box::pin(self.send_large(authority, append)).await?
             }
-            _ => self.send_encoded(checked(encode_for(authority, command))?).await,
+            _ => self.send_encoded(checked(encode_for(authority, command))?).await?,
         };
-        match sent {
-            Ok(Reply::Upload(_)) => Err(RequestError::PieceLost.into()),
-            // Clients look for another node where this one is not ready, and only there.
-            Err(RequestError::TimedOut) if !self.has_followable_leader() => {
-                let message =
-                    "Server Is Not Ready: it has lost the other nodes, and can't tell whether this was done";
-                Err(Status::new(Code::Unavailable, message).into())
-            }
-            sent => Ok(sent?),
+        match reply {
+            Reply::Upload(_) => Err(RequestError::PieceLost.into()),
+            reply => Ok(reply),
         }
     }
 
-    async fn send_encoded(&self, command: Bytes) -> Result<Reply, RequestError> {
-        Ok(self.handle.propose::<Streams>(command).await?.reply)
+    /// Converts the failure of a proposal into the error that the client receives.
+    fn proposal_error(&self, error: RequestError) -> Refused {
+        match error {
+            // Clients look for another node where this one is not ready, and only there.
+            RequestError::TimedOut if !self.has_followable_leader() => {
+                let message =
+                    "Server Is Not Ready: it has lost the other nodes, and can't tell whether this was done";
+                Status::new(Code::Unavailable, message).into()
+            }
+            error => error.into(),
+        }
     }
 
-    /// The outer error says that the append can't be put into a command.
-    async fn send_large(
-        &self,
-        authority: &Authority,
-        append: &Append,
-    ) -> Result<Result<Reply, RequestError>, Refused> {
+    async fn send_encoded(&self, command: Bytes) -> Result<Reply, Refused> {
+        let applied = self.handle.propose::<Streams>(command).await;
+        Ok(applied.map_err(|error| self.proposal_error(error))?.reply)
+    }
+
+    /// Uploads the records of `append` in chunks, then proposes the command that appends them.
+    async fn send_large(&self, authority: &Authority, append: &Append) -> Result<Reply, Refused> {
         // The records are shared, not copied.
-        let (command, turn) = match self.upload(append.clone()).await {
-            Ok((upload, turn)) => (Command::Upload(upload), turn),
-            Err(error) => return Ok(Err(error)),
-        };
+        let (upload, turn) = self.upload(append.clone()).await.map_err(|error| self.proposal_error(error))?;
+        let command = Command::Upload(upload);
         // The other clients of this thread do not wait for that.
         let authority = authority.clone();
         let encoded = tokio::task::spawn_blocking(move || checked(encode_for(&authority, &command)));
-        let sent = self.send_encoded(encoded.await.map_err(|_| STOPPED)??).await;
-        if let Ok(Reply::Done { .. } | Reply::Refused { .. }) = &sent {
+        let encoded = encoded.await.map_err(|_| STOPPED)?;
+        let reply = self.send_encoded(encoded?).await?;
+        if let Reply::Done { .. } | Reply::Refused { .. } = reply {
             turn.finish();
         }
-        Ok(sent)
+        Ok(reply)
     }
 
     /// Returns the command that appends what was uploaded.

@@ -30,6 +30,7 @@ use super::access::{Need, Right};
 use super::appending::{Batch, check_name, expected_of, number_of, number_of_revision};
 use super::record::{Proposed, id_text};
 use super::refused::Refused;
+use super::write_result::{CommittedWrite, WriteError};
 use super::{Call, Incoming, Shared, only};
 
 pub(super) const SERVICE: &str = "/kurrentdb.protocol.v2.streams.StreamsService/";
@@ -245,7 +246,7 @@ impl Call {
         if session.writes.is_empty() {
             return Err(Refused::invalid("the append session has no requests"));
         }
-        let (position, revisions) = self.append_session_of(session).await?;
+        let CommittedWrite { position, revisions } = self.append_session_of(session).await?;
         let output = names.into_iter().zip(revisions).map(|(stream, revision)| AppendResponse {
             stream,
             stream_revision: number_of_revision(revision),
@@ -280,7 +281,7 @@ impl Call {
         for (stream, records) in runs {
             session.add(self, &stream, Expected::Any, records)?;
         }
-        let (position, revisions) = self.append_checked(session.writes, &checks).await?;
+        let CommittedWrite { position, revisions } = self.append_checked(session.writes, &checks).await?;
         // The last one of each stream.
         let mut told: Vec<StreamRevision> = Vec::new();
         for (stream, revision) in names.into_iter().zip(revisions) {
@@ -293,17 +294,25 @@ impl Call {
         Ok(grpc::framed(&AppendRecordsResponse { revisions: told, position: position.cast_signed() }))
     }
 
-    async fn append_session_of(&self, session: Session) -> Result<(u64, Vec<Option<u64>>), Refused> {
+    async fn append_session_of(&self, session: Session) -> Result<CommittedWrite, Refused> {
         let wanted: Vec<(Bytes, Expected)> =
             session.writes.iter().map(|write| (write.stream.clone(), write.expected)).collect();
-        let written = self.append_all(session.writes, Vec::new()).await?;
-        written.map_err(|(Place::Write(at) | Place::Check(at), refusal)| {
-            let name = String::from_utf8_lossy(&wanted[at].0);
-            match refusal {
-                Refusal::Tombstoned => tombstoned(&name),
-                _ => conflict(&name, wanted[at].1, state_of(self.row(&name).as_ref())),
+        self.append_all(session.writes, Vec::new()).await.map_err(|error| match error {
+            WriteError::Conflict { place: Place::Write(at) | Place::Check(at), refusal } => {
+                let (stream, expected) = &wanted[at];
+                self.conflict_error(stream, *expected, refusal)
             }
+            WriteError::Request(refused) => refused,
         })
+    }
+
+    /// Builds the error for a write whose stream was not in the expected state.
+    fn conflict_error(&self, stream: &[u8], expected: Expected, refusal: Refusal) -> Refused {
+        let name = String::from_utf8_lossy(stream);
+        match refusal {
+            Refusal::Tombstoned => tombstoned(&name),
+            _ => conflict(&name, expected, state_of(self.row(&name).as_ref())),
+        }
     }
 
     fn row(&self, name: &str) -> Option<StreamRow> {
@@ -315,7 +324,7 @@ impl Call {
         &self,
         mut writes: Vec<Write>,
         wanted: &[Wanted],
-    ) -> Result<(u64, Vec<Option<u64>>), Refused> {
+    ) -> Result<CommittedWrite, Refused> {
         let mut firsts = BTreeMap::new();
         for (at, write) in writes.iter().enumerate().rev() {
             firsts.insert(write.stream.clone(), at);
@@ -337,18 +346,15 @@ impl Call {
         for _ in 0..TRIES {
             let mut refused = None;
             if let Some(checks) = self.checks_of(&apart) {
-                match self.append_all(writes.clone(), checks).await? {
+                match self.append_all(writes.clone(), checks).await {
                     Ok(written) => return Ok(written),
-                    Err(why) => refused = Some(why),
+                    Err(WriteError::Conflict { place, refusal }) => refused = Some((place, refusal)),
+                    Err(WriteError::Request(error)) => return Err(error),
                 }
             }
             self.hold(wanted)?;
             if let Some((Place::Write(at), refusal)) = refused {
-                let name = String::from_utf8_lossy(&writes[at].stream);
-                return Err(match refusal {
-                    Refusal::Tombstoned => tombstoned(&name),
-                    _ => conflict(&name, writes[at].expected, state_of(self.row(&name).as_ref())),
-                });
+                return Err(self.conflict_error(&writes[at].stream, writes[at].expected, refusal));
             }
         }
         Err(super::refused::TOO_BUSY.into())

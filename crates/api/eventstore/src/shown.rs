@@ -90,6 +90,14 @@ impl Shared {
     }
 }
 
+/// The event that a link points to.
+pub(super) struct LinkTarget {
+    pub found: Found,
+    /// The name of the stream that the event was appended to.
+    pub stream: Bytes,
+    pub content: Content,
+}
+
 impl Call {
     /// An event that was read from `list`, or from its own stream.
     pub(super) async fn show(
@@ -128,7 +136,7 @@ impl Call {
         } else if form.resolves && content.kind() == LINK {
             let target = self.linked(&content).await?;
             link = Some(form.event(found, own, found.revision, &found.row.id, content));
-            if let Some((target, stream, content)) = target {
+            if let Some(LinkTarget { found: target, stream, content }) = target {
                 event = Some(form.event(&target, stream, target.row.revision(), &target.row.id, content));
             }
         } else {
@@ -149,7 +157,7 @@ impl Call {
     }
 
     /// The event that a link names, if it can still be read.
-    pub(super) async fn linked(&self, link: &Content) -> Result<Option<(Found, Bytes, Content)>, Refused> {
+    pub(super) async fn linked(&self, link: &Content) -> Result<Option<LinkTarget>, Refused> {
         let text = std::str::from_utf8(&link.data).unwrap_or_default();
         let Some((revision, name)) = text.split_once('@') else { return Ok(None) };
         let Ok(revision) = revision.parse::<u64>() else { return Ok(None) };
@@ -167,6 +175,6 @@ impl Call {
         if row.is_list && !self.is_shown(&stream, &found).await? {
             return Ok(None);
         }
-        Ok(Some((found, stream, content)))
+        Ok(Some(LinkTarget { found, stream, content }))
     }
 }

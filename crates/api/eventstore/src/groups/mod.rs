@@ -25,6 +25,7 @@ use super::access::{Need, OPERATORS};
 use super::appending::name_of;
 use super::reading::ALL;
 use super::refused::Refused;
+use super::write_result::WriteError;
 use super::{Call, Incoming, Shared, only};
 use settings::Wanted;
 
@@ -197,8 +198,11 @@ impl Call {
             return Ok(());
         }
         let append = Append { writes: vec![self.cut_off(&name, until).await?], checks: Vec::new() };
-        let written = self.write(&MANAGES, &Command::Append(append)).await?;
-        written.map(drop).map_err(|_| super::refused::TOO_BUSY.into())
+        match self.write(&MANAGES, &Command::Append(append)).await {
+            Ok(_) => Ok(()),
+            Err(WriteError::Conflict { .. }) => Err(super::refused::TOO_BUSY.into()),
+            Err(WriteError::Request(refused)) => Err(refused),
+        }
     }
 
     async fn group_info(&self, wanted: &GroupName) -> Result<SubscriptionInfo, Refused> {

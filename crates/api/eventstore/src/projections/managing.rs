@@ -14,6 +14,7 @@ use crate::access::ADMINS;
 use crate::operations::OPERATES;
 use crate::record::id_text;
 use crate::refused::{NO_PROJECTIONS, Refused, TOO_BUSY};
+use crate::write_result::WriteError;
 
 /// Those whose lists are always there.
 pub(super) const STANDARD: [&str; 5] =
@@ -253,8 +254,10 @@ impl Call {
             self.fresh().await?;
             let mut kept = self.kept(&kept::definition_stream(name)).await?;
             change(&mut kept)?;
-            if self.write(&OPERATES, &Command::Append(self.defining(name, &kept).await?)).await?.is_ok() {
-                return Ok(());
+            match self.write(&OPERATES, &Command::Append(self.defining(name, &kept).await?)).await {
+                Ok(_) => return Ok(()),
+                Err(WriteError::Conflict { .. }) => {}
+                Err(WriteError::Request(refused)) => return Err(refused),
             }
         }
         Err(TOO_BUSY.into())

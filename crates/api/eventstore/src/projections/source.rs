@@ -247,13 +247,13 @@ impl Call {
         if !is_link {
             return Ok(Some(Input::new(shape, found, stream, content)));
         }
-        let target = self.linked(content).await?.filter(|(_, _, target)| shape.takes_type(target.kind()));
-        Ok(target.map(|(at, own, target)| Input {
+        let target = self.linked(content).await?.filter(|target| shape.takes_type(target.content.kind()));
+        Ok(target.map(|target| Input {
             position: found.position,
             link_metadata_raw: text(&content.custom),
-            stream_id: text(&own),
+            stream_id: text(&target.stream),
             // Partition and category are those of the link: that is what links are made for.
-            ..Input::new(shape, &at, stream, &target)
+            ..Input::new(shape, &target.found, stream, &target.content)
         }))
     }
 }

@@ -13,6 +13,7 @@ use crate::Call;
 use crate::access::Right;
 use crate::appending::{Batch, check_name};
 use crate::record::{Content, LINK, Proposed, linked_stream, shown_id};
+use crate::write_result::WriteError;
 
 /// The type of an event that stands for a stream.
 const STREAM_LINK: &str = "$@";
@@ -176,8 +177,11 @@ impl Run {
     pub async fn write(&self, mut append: Append) -> Result<u64, Halt> {
         append.checks.push(unchanged(&kept::definition_stream(&self.name), self.definition.count));
         append.checks.push(unchanged(&kept::checkpoint_stream(&self.name), self.checkpoint.count));
-        let written = self.node.of_node().write(&[], &Command::Append(append)).await;
-        written?.map(|(position, _)| position).map_err(|_| Halt::Overtaken)
+        match self.node.of_node().write(&[], &Command::Append(append)).await {
+            Ok(committed) => Ok(committed.position),
+            Err(WriteError::Conflict { .. }) => Err(Halt::Overtaken),
+            Err(WriteError::Request(refused)) => Err(refused.into()),
+        }
     }
 
     /// The same, with the checkpoint behind it.

@@ -87,6 +87,14 @@ pub(super) fn filter_options(filter: tcp::Filter, window: u32) -> Result<FilterO
     Ok(FilterOptions { filter, window: Some(Window::Max(window)), checkpoint_interval_multiplier: 1 })
 }
 
+/// The events that a read of one stream requests.
+struct SliceRange {
+    /// The first revision. A negative number means the end of the stream.
+    from: i64,
+    count: u64,
+    backwards: bool,
+}
+
 /// A part of a stream.
 struct Slice {
     events: Vec<ResolvedIndexedEvent>,
@@ -123,12 +131,12 @@ impl Talk {
         Ok(())
     }
 
-    /// `from`: below 0 stands for the end. `None`: there is no such stream.
+    /// Reads a range of a stream. Returns `None` if the stream does not exist.
     async fn slice(
         &self,
         call: &Call,
         name: &str,
-        (from, count, backwards): (i64, u64, bool),
+        SliceRange { from, count, backwards }: SliceRange,
         resolves: bool,
     ) -> Result<Option<Slice>, Refused> {
         call.allow(&[Need::Stream(Right::Read, name.to_owned())]).await?;
@@ -170,7 +178,8 @@ impl Talk {
             event: event.unwrap_or_default(),
             error,
         };
-        let slice = self.slice(call, &name, (number, 1, number < 0), request.resolve_link_tos).await;
+        let range = SliceRange { from: number, count: 1, backwards: number < 0 };
+        let slice = self.slice(call, &name, range, request.resolve_link_tos).await;
         Ok(match slice {
             Ok(Some(Slice { mut events, .. })) => {
                 let found = events.pop().filter(|found| {
@@ -202,7 +211,7 @@ impl Talk {
         backwards: bool,
     ) -> Result<ReadStreamEventsCompleted, Refused> {
         let count = u64::try_from(request.max_count).unwrap_or(1);
-        let what = (request.from_event_number, count, backwards);
+        let what = SliceRange { from: request.from_event_number, count, backwards };
         let slice = self.slice(call, &request.event_stream_id, what, request.resolve_link_tos).await;
         let last_commit_position = last_position(&call.handle.store().read()).cast_signed();
         let nothing = |result, error| ReadStreamEventsCompleted {

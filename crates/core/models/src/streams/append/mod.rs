@@ -22,9 +22,16 @@ use crate::mutants::planted;
 /// What a write comes to.
 enum Verdict {
     New,
-    /// The events are there already: the revision and position of the last one.
-    Again(Option<u64>, u64),
+    /// An earlier command has already written the events.
+    Again(DuplicateWrite),
     No(Refusal),
+}
+
+/// The revision and position that an earlier command gave to the last event of a retried write.
+#[derive(Debug)]
+struct DuplicateWrite {
+    revision: u64,
+    position: u64,
 }
 
 /// How far an append is judged.
@@ -33,7 +40,7 @@ pub(super) struct Judged {
     checks: usize,
     writes: usize,
     /// Of those writes, the ones that were there already.
-    again: Vec<(Option<u64>, u64)>,
+    again: Vec<DuplicateWrite>,
     /// The rows as the others will leave them.
     foreseen: BTreeMap<Bytes, StreamRow>,
     /// Of the next write.
@@ -142,13 +149,13 @@ impl<'a> Appending<'a> {
         for (at, write) in append.writes.iter().enumerate().skip(judged.writes) {
             match self.judge(write, &mut judged.found)? {
                 Verdict::No(refusal) => return Ok(Some(Reply::Refused { place: Place::Write(at), refusal })),
-                Verdict::Again(revision, position) => judged.again.push((revision, position)),
+                Verdict::Again(duplicate) => judged.again.push(duplicate),
                 Verdict::New if append.writes.len() == 1 => {}
                 Verdict::New => self.foresee(write),
             }
             (judged.writes, judged.found) = (at + 1, FoundAgain::default());
         }
-        let Some(position) = judged.again.iter().map(|(_, position)| *position).max() else {
+        let Some(position) = judged.again.iter().map(|duplicate| duplicate.position).max() else {
             return Ok(None);
         };
         // All of it, or none of it, was there before: commands are applied whole.
@@ -159,7 +166,7 @@ impl<'a> Appending<'a> {
         }
         Ok(Some(Reply::Done {
             position,
-            revisions: judged.again.iter().map(|(revision, _)| *revision).collect(),
+            revisions: judged.again.iter().map(|duplicate| Some(duplicate.revision)).collect(),
         }))
     }
 
@@ -248,7 +255,8 @@ impl<'a> Appending<'a> {
                 None => return Ok(Some(Verdict::No(Refusal::Unexpected(row.count.checked_sub(1))))),
             }
         }
-        Ok(Some(Verdict::Again(Some(first + found.events as u64 - 1), found.position)))
+        let revision = first + found.events as u64 - 1;
+        Ok(Some(Verdict::Again(DuplicateWrite { revision, position: found.position })))
     }
 
     fn recent(&self, row: &StreamRow, event: &Event) -> Option<Recent> {

@@ -1,0 +1,62 @@
+//! The result of a command that writes events: an append, a deletion or an import.
+//!
+//! An append takes this path, whichever protocol it arrives by:
+//!
+//! 1. The protocol handler collects the events in a `Batch`, which enforces the size limits.
+//! 2. `Call::append_to` (one stream) or `Call::append_all` (several) builds the command, and retries it if it has to recreate a
+//!    soft-deleted stream.
+//! 3. [`Call::write`] authorizes and proposes the command, and converts the state machine's reply to the types in this module.
+//! 4. The handler translates a [`WriteError::Conflict`] into the error that its protocol defines.
+
+use quorate_models::streams::{Command, Place, Refusal, Reply};
+
+use super::Call;
+use super::access::Need;
+use super::refused::Refused;
+
+/// A write that has been committed, by this request or by an earlier attempt with the same events.
+#[derive(Debug)]
+pub(super) struct CommittedWrite {
+    /// The global position of the last event.
+    pub position: u64,
+    /// The last revision of each stream that was written, in the order of the command's writes. `None` means that the stream has
+    /// no events.
+    pub revisions: Vec<Option<u64>>,
+}
+
+/// The reason why a write did not succeed.
+#[derive(Debug)]
+pub(super) enum WriteError {
+    /// The state machine rejected the command and changed nothing, because a stream was not in the expected state.
+    Conflict {
+        /// The first write or check of the command that failed.
+        place: Place,
+        refusal: Refusal,
+    },
+    /// The request was invalid or not authorized, or the cluster could not process it. After a timeout, the write may still have
+    /// been committed.
+    Request(Refused),
+}
+
+impl From<Refused> for WriteError {
+    fn from(refused: Refused) -> Self {
+        Self::Request(refused)
+    }
+}
+
+impl Call {
+    /// Has the log take a command about events.
+    pub(super) async fn write(
+        &self,
+        needs: &[Need],
+        command: &Command,
+    ) -> Result<CommittedWrite, WriteError> {
+        match self.propose(needs, command).await? {
+            Reply::Done { position, revisions } => Ok(CommittedWrite { position, revisions }),
+            Reply::Refused { place, refusal } => Err(WriteError::Conflict { place, refusal }),
+            Reply::Group(_) | Reply::Upload(_) | Reply::Reclaimed { .. } | Reply::Outdated { .. } => {
+                unreachable!("a command about events has an answer about events")
+            }
+        }
+    }
+}
