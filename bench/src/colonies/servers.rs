@@ -9,11 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
 use quorate_colonies_wire::Key;
+use quorate_http::{HttpConnection, read_body};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
@@ -24,6 +21,7 @@ use crate::cluster::free_addresses;
 use crate::usage;
 
 const SERVERS: usize = 3;
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 const START_MAX: Duration = Duration::from_secs(120);
 const THEIR_SETTINGS: [(&str, &str); 6] = [
     ("TZ", "UTC"),
@@ -111,9 +109,7 @@ impl Servers {
             .await
             .context("no connection (see ulimit -n)")?;
         stream.set_nodelay(true)?;
-        let (sender, connection) = handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
-        Ok(Caller { sender, key })
+        Ok(Caller { connection: HttpConnection::new(stream).await?, key })
     }
 
     /// Of all servers and their database together.
@@ -144,7 +140,7 @@ impl Drop for Servers {
 
 /// Somebody with a key and a connection.
 pub struct Caller {
-    sender: SendRequest<Full<Bytes>>,
+    connection: HttpConnection,
     key: Key,
 }
 
@@ -160,8 +156,7 @@ impl Caller {
         let body = json!({ "payloadtype": kind, "signature": self.key.sign(&payload), "payload": payload });
         let request =
             http::Request::post("/api").header("host", "localhost").body(body.to_string().into())?;
-        self.sender.ready().await?;
-        let body = self.sender.send_request(request).await?.collect().await?.to_bytes();
+        let body = read_body(self.connection.send(request).await?.into_body(), RESPONSE_BYTES_MAX).await?;
         let answer: Answer<'_> = serde_json::from_slice(&body)?;
         let payload = STANDARD.decode(answer.payload)?;
         ensure!(!answer.error, "{kind}: {}", String::from_utf8_lossy(&payload));

@@ -54,7 +54,6 @@ pub mod snet;
 mod tls;
 mod traces;
 mod url;
-mod web;
 
 pub use cluster::{ClusterError, Founder};
 pub use config::{ClientLimits, Config};

@@ -12,9 +12,11 @@ mod ports;
 mod process;
 mod slow;
 
+pub use self::http::{
+    exchange as http_exchange, get as http_get, get_within as http_get_within, send as http_send,
+};
 pub use ca::Ca;
 pub use cluster::{Cluster, Home, Member};
-pub use http::{get as http_get, get_within as http_get_within, send as http_send};
 pub use machine::Machine;
 pub use ports::{free_port, free_ports};
 pub use process::{Process, WAIT_MAX, wait_until};

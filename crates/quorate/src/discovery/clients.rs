@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_http::system_cas;
 use quorate_tls::{Connector, Port, Settings};
 use tokio::net::TcpStream;
 
 use super::DiscoveryError;
 use super::srv::{Record, Resolver, SrvError};
-use crate::web::system_cas;
 
 /// What one endpoint has to prove itself.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(5);

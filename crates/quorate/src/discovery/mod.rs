@@ -15,7 +15,7 @@ use quorate_tls::TlsError;
 
 use crate::cluster;
 use crate::config::Config;
-use crate::web::WebError;
+use quorate_http::WebError;
 
 pub use clients::{Trust, clients};
 pub use service::Service;
@@ -23,7 +23,7 @@ pub use service::Service;
 pub(crate) use srv::tests::name_server;
 pub use srv::{Record, Resolver, SrvError};
 
-pub use crate::web::system_cas;
+pub use quorate_http::system_cas;
 
 /// Where founding members are found.
 #[derive(Clone, Debug)]

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
+use quorate_http::{Answer, Ask, system_connector};
 use quorate_tls::Connector;
 use serde_json::Value;
 
 use super::{DiscoveryError, Registered, first, size};
-use crate::web::{Answer, Ask, system_connector};
 
 /// Between two looks at who has registered.
 const LOOK: Duration = Duration::from_secs(1);

@@ -7,10 +7,9 @@
 use std::time::Duration;
 
 use quorate_api_etcd2::peer::percent_encoded;
+use quorate_http::{Answer, Ask, WebError, system_connector};
 use quorate_tls::{Connector, TlsError};
 use serde_json::Value;
-
-use crate::web::{Answer, Ask, WebError, system_connector};
 
 /// How long a registration lasts, in seconds: a week.
 const REGISTRATION_SECONDS: u64 = 604_800;

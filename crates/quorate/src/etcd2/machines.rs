@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api_etcd2::peer::{self, Registry};
+use quorate_http::Ask;
 use quorate_member::Handle;
 use quorate_replica::{Member, MembershipRequest};
 use quorate_tls::Connector;
@@ -15,7 +16,6 @@ use super::discovery::{Discovery, RENEWAL};
 use super::marker::Marker;
 use super::server::PROTOCOL;
 use crate::background::Background;
-use crate::web::Ask;
 
 /// Between two tries of what did not work for want of a majority or of a peer.
 const RETRY: Duration = Duration::from_millis(100);

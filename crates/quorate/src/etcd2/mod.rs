@@ -10,7 +10,6 @@ mod marker;
 mod ports;
 mod server;
 
-pub use crate::web::WebError;
 pub use addresses::AddressError;
 pub use beside::port_beside;
 pub use config::{Config, ConfigError, TlsFiles};
@@ -18,5 +17,6 @@ pub use discovery::DiscoveryError;
 pub(crate) use marker::replace as replace_file;
 pub use marker::{Marker, MarkerError};
 pub use quorate_api_etcd2::peer::ClusterSettings;
+pub use quorate_http::WebError;
 pub(crate) use server::PROTOCOL;
 pub use server::{StartError, start, wipe};

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api_eventstore::founding::{Known, Next, NotFound, PATH, Waiting};
+use quorate_http::Ask;
 use quorate_net::listener::{self, Faces, ListenError};
 use quorate_tls::{Connector, TlsError};
 
@@ -15,7 +16,6 @@ use crate::discovery::{Record, Resolver};
 use crate::plan::Plan;
 use crate::ports::listen_config;
 use crate::tls;
-use crate::web::Ask;
 
 /// What a node has for an answer to another one that looks for its cluster.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

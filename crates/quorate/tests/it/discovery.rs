@@ -93,12 +93,7 @@ async fn members_register_in_a_directory_of_the_v2_api() {
 }
 
 fn put(addr: std::net::SocketAddr, path: &str, form: &str) {
-    use std::io::{Read as _, Write as _};
-    let mut stream = std::net::TcpStream::connect(addr).expect("connected");
-    let kind = "Content-Type: application/x-www-form-urlencoded";
-    write!(stream, "PUT {path} HTTP/1.0\r\n{kind}\r\nContent-Length: {}\r\n\r\n{form}", form.len())
-        .expect("sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
-    assert!(answer.contains(" 201 "), "{answer}");
+    let (status, answer) =
+        quorate_interop::http_send(&addr.to_string(), "PUT", path, form).expect("an answer");
+    assert_eq!(status, 201, "{answer}");
 }

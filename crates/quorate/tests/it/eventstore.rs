@@ -1,7 +1,7 @@
 //! Who may do what on a node for Event Store's clients.
 
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
+use std::time::Duration;
 
 use quorate::eventstore::{self, FirstAccounts, Settings};
 use quorate_interop::wait_until;
@@ -9,23 +9,21 @@ use quorate_interop::wait_until;
 /// The status and the body of an answer. `user`: a name and a password; empty: it does not say who it is. A body with an `@` is a link.
 fn ask(addr: SocketAddr, request: &str, user: &str, body: &str) -> (u16, String) {
     use base64::Engine as _;
-    let own = match user {
-        "" => String::new(),
-        user => {
-            let encoded = base64::engine::general_purpose::STANDARD.encode(user);
-            format!("Authorization: Basic {encoded}\r\n")
-        }
-    };
-    let mut stream = TcpStream::connect(addr).expect("connected");
-    let len = body.len();
+    let (method, path) = request.split_once(' ').expect("a method and a path");
     let kind = if body.contains('@') { "$>" } else { "T" };
     let format = if kind == "T" { "json" } else { "octet-stream" };
-    let head = format!("Content-Type: application/{format}\r\nES-EventType: {kind}\r\nES-LongPoll: 600");
-    write!(stream, "{request} HTTP/1.0\r\n{own}{head}\r\nContent-Length: {len}\r\n\r\n{body}").expect("sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
-    let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
-    (status, answer.split_once("\r\n\r\n").expect("a body").1.to_owned())
+    let mut request = hyper::Request::builder()
+        .method(method)
+        .uri(path)
+        .header("Content-Type", format!("application/{format}"))
+        .header("ES-EventType", kind)
+        .header("ES-LongPoll", "600");
+    if !user.is_empty() {
+        let encoded = base64::engine::general_purpose::STANDARD.encode(user);
+        request = request.header("Authorization", format!("Basic {encoded}"));
+    }
+    let request = request.body(body.into()).expect("a valid request");
+    quorate_interop::http_exchange(&addr.to_string(), request, Duration::from_secs(60)).expect("an answer")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,12 +8,12 @@ use anyhow::{Context as _, anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, header};
 use quorate::client::ClientTls;
 use quorate_colonies_wire::Key;
-use quorate_command::http::send;
+use quorate_http::{read_body, send};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
@@ -108,9 +108,9 @@ impl Client {
             .body(Full::new(Bytes::from(body)))?;
         let response = request(server, self.tls.as_ref(), asked).await?;
         let status = response.status().as_u16();
-        let answer = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
+        let answer = read_body(response.into_body(), ANSWER_BYTES_MAX).await;
         let answer = answer.map_err(|error| anyhow!("the answer broke off: {error}"))?;
-        Ok((status, answer.to_bytes()))
+        Ok((status, answer))
     }
 }
 
@@ -129,14 +129,15 @@ pub async fn request(
         Err(_) => return Err(unreachable(format!("no connection within {CONNECT_TIMEOUT:?}"))),
     };
     stream.set_nodelay(true)?;
-    match tls {
+    let response = match tls {
         None => send(stream, asked).await,
         Some(tls) => {
             let stream =
                 tls.secure(&server.host, stream).await.map_err(|error| unreachable(error.to_string()))?;
             send(stream, asked).await
         }
-    }
+    };
+    response.context("the connection was lost")
 }
 
 /// What a server said in place of an answer.

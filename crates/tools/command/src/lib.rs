@@ -6,7 +6,6 @@
 #![deny(unsafe_code)]
 
 pub mod command_line;
-pub mod http;
 pub mod logging;
 #[allow(unsafe_code, reason = "the C library's allocator is told to give memory back")]
 pub mod memory;

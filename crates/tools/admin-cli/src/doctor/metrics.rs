@@ -2,13 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::Full;
 use hyper::{Request, Uri, header};
-use quorate_command::http::send;
 use quorate_ctl::Settings;
+use quorate_http::{read_body, send};
 use tokio::net::TcpStream;
 
 const PAGE_BYTES_MAX: usize = 16 << 20;
@@ -54,17 +54,18 @@ impl Metrics {
             let stream = tls.secure(authority.host().trim_matches(['[', ']']), stream).await?;
             (
                 stream.get_ref().1.peer_certificates().and_then(quorate_tls::expiry_of),
-                send(stream, request).await?,
+                send(stream, request).await,
             )
         } else {
-            (None, send(stream, request).await?)
+            (None, send(stream, request).await)
         };
+        let response = response.context("the connection was lost")?;
         anyhow::ensure!(response.status().is_success(), "it answers {}", response.status());
         let date = response.headers().get(header::DATE);
         let date = date.and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
         let clock_off = date.map(|date| off_by(date, asked, SystemTime::now()));
-        let page = Limited::new(response.into_body(), PAGE_BYTES_MAX).collect().await;
-        let text = String::from_utf8_lossy(&page.map_err(|error| anyhow!(error))?.to_bytes()).into_owned();
+        let page = read_body(response.into_body(), PAGE_BYTES_MAX).await?;
+        let text = String::from_utf8_lossy(&page).into_owned();
         Ok(Self { text, clock_off, certificate_ends })
     }
 

@@ -117,10 +117,9 @@ impl Trial {
     /// The status and the text of the answer to a message of the colony's executor.
     fn call(&self, message: &Value) -> (u16, String) {
         let body = signed(&self.variable("COLONIES_PRVKEY").parse().expect("a key"), message);
-        let mut stream = TcpStream::connect(&self.address).expect("connected");
-        write!(stream, "POST /api HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()).expect("sent");
-        let answer = std::io::read_to_string(stream).expect("an answer");
-        (answer[9..12].parse().expect("a status"), said(answer.split_once("\r\n\r\n").expect("a body").1))
+        let (status, answer) =
+            quorate_interop::http_send(&self.address, "POST", "/api", &body).expect("an answer");
+        (status, said(&answer))
     }
 
     fn run(&self, line: &str, more: &[(&str, &str)]) -> Output {

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use http_body_util::{BodyExt as _, Limited};
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, Uri, header};
 use quorate::client::ClientTls;
@@ -169,10 +169,10 @@ fn within(object: &str) -> anyhow::Result<&str> {
 }
 
 async fn text(response: Response<Incoming>) -> anyhow::Result<String> {
-    let body =
-        tokio::time::timeout(TIMEOUT, Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect()).await?;
+    let body = tokio::time::timeout(TIMEOUT, quorate_http::read_body(response.into_body(), ANSWER_BYTES_MAX))
+        .await?;
     let body = body.map_err(|error| anyhow!("the store's answer broke off: {error}"))?;
-    Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
+    Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
 /// What an error is called. The rest of it may repeat the signature.

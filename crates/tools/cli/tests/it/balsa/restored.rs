@@ -1,7 +1,5 @@
 //! A restore happens whole or not at all, whoever dies meanwhile.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use quorate_interop::wait_until;
@@ -22,21 +20,10 @@ fn snapshot(value: &str) -> Vec<u8> {
     body.into_bytes()
 }
 
-/// Status and body, without chunks: HTTP/1.0 has none. Status 0: the node died before it answered.
+/// Returns the status and body of the response. The status is 0 if the node died before it responded.
 fn ask(address: &str, path: &str, body: &[u8]) -> (u16, String) {
-    let send = || -> std::io::Result<Vec<u8>> {
-        let mut stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(Duration::from_secs(120)))?;
-        let head = format!("POST {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n", body.len());
-        stream.write_all(head.as_bytes())?;
-        stream.write_all(body)?;
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer)?;
-        Ok(answer)
-    };
-    let answer = String::from_utf8(send().unwrap_or_default()).expect("text");
-    let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0);
-    (status, answer.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default())
+    let request = http::Request::post(path).body(body.to_vec()).expect("a valid request");
+    quorate_interop::http_exchange(address, request, Duration::from_secs(120)).unwrap_or_default()
 }
 
 fn restore(address: &str, body: &[u8]) -> u16 {

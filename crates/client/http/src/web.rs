@@ -1,24 +1,25 @@
-//! A small HTTP/1 client: for discovery services, and for what machines ask each other on their peer ports.
+//! Requests by URL, with TLS, proxies, redirects, a timeout and a limit on the size of the response.
 
 use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::Full;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
-use hyper::{Method, Request, Uri};
+use hyper::{Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
-use quorate_api_etcd2::peer::percent_encoded;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate_tls::{Connector, Port, Settings, Stream, TlsError};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+
+use crate::connection::{BodyError, read_body, send};
 
 /// A whole request, redirects included.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 const REDIRECTS_MAX: usize = 5;
-/// What a proxy may say before it lets a connection through.
-const PROXY_BYTES_MAX: usize = 8192;
+/// The characters that are escaped in a form value: all but the unreserved ones of RFC 3986.
+const FORM_ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 /// Where systems keep the CA certificates that they trust.
 const SYSTEM_CAS: [&str; 3] =
@@ -36,14 +37,14 @@ pub fn system_cas() -> Result<&'static Path, TlsError> {
 }
 
 /// For services that prove themselves to everybody.
-pub(crate) fn system_connector() -> Result<Connector, TlsError> {
+pub fn system_connector() -> Result<Connector, TlsError> {
     let settings = Settings { trusted_ca_file: Some(system_cas()?.into()), ..Settings::default() };
     Connector::new(Port::Client, &settings, None, &[])
 }
 
 /// What a request came to.
 #[derive(Clone, Debug)]
-pub(crate) struct Answer {
+pub struct Answer {
     pub status: u16,
     pub body: Bytes,
 }
@@ -64,7 +65,7 @@ pub struct WebError {
 
 /// What is asked.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Ask {
+pub struct Ask {
     pub method: Method,
     pub url: String,
     pub content_type: &'static str,
@@ -82,7 +83,7 @@ impl Ask {
 
     /// Puts one field of a form.
     pub fn put_form(url: impl Into<String>, name: &str, value: &str) -> Self {
-        let body = format!("{name}={}", percent_encoded(value)).into();
+        let body = format!("{name}={}", utf8_percent_encode(value, FORM_ESCAPED)).into();
         let content_type = "application/x-www-form-urlencoded";
         Self { method: Method::PUT, content_type, body, ..Self::get(url) }
     }
@@ -138,9 +139,6 @@ impl Ask {
             }
             (true, None) => return Err(Failure::NoTls),
         };
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        // Its error is the request's as well.
-        let driving = tokio::spawn(connection);
         let path = match uri.path_and_query().map_or("/", |path| path.as_str()) {
             // A proxy has to be told where the request goes.
             _ if !secure && !self.proxy.is_empty() => self.url.as_str(),
@@ -152,40 +150,30 @@ impl Ask {
             request = request.header(CONTENT_TYPE, self.content_type).header(CONTENT_LENGTH, self.body.len());
         }
         let request = request.body(Full::new(self.body.clone())).map_err(|_| Failure::Url)?;
-        let response = sender.send_request(request).await?;
+        let response = send(stream, request).await?;
         let status = response.status();
         if status.is_redirection()
             && let Some(place) = response.headers().get(LOCATION).and_then(|place| place.to_str().ok())
         {
-            driving.abort();
             return Ok(Once::Elsewhere(resolved(&uri, place)));
         }
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| Failure::Body(error.to_string()))?.to_bytes();
-        driving.abort();
+        let body = read_body(response.into_body(), ANSWER_BYTES_MAX).await?;
         Ok(Once::Answer(Answer { status: status.as_u16(), body }))
     }
 }
 
 /// A connection through a proxy that does not see what is said on it.
 async fn tunnel(proxy: &str, host: &str, port: u16) -> Result<TcpStream, Failure> {
-    let mut stream = TcpStream::connect(proxy).await?;
-    let ask = format!("CONNECT {host}:{port} HTTP/1.1\r\nHost: {host}:{port}\r\n\r\n");
-    stream.write_all(ask.as_bytes()).await?;
-    let mut said = Vec::new();
-    // By the byte: what follows the empty line is not the proxy's.
-    while !said.ends_with(b"\r\n\r\n") {
-        if said.len() >= PROXY_BYTES_MAX {
-            return Err(Failure::Proxy("more than an answer".to_owned()));
-        }
-        said.push(stream.read_u8().await?);
+    let target = format!("{host}:{port}");
+    let request =
+        Request::connect(&target).header(HOST, &target).body(Full::default()).map_err(|_| Failure::Url)?;
+    let response = send(TcpStream::connect(proxy).await?, request).await?;
+    if response.status() != StatusCode::OK {
+        return Err(Failure::Proxy(format!("{:?} {}", response.version(), response.status())));
     }
-    let said = String::from_utf8_lossy(&said);
-    let line = said.lines().next().unwrap_or_default();
-    match line.split_whitespace().nth(1) {
-        Some("200") => Ok(stream),
-        _ => Err(Failure::Proxy(line.to_owned())),
-    }
+    // The client speaks first in TLS, so hyper has read nothing beyond the proxy's response.
+    let upgraded = hyper::upgrade::on(response).await?.downcast::<TokioIo<TcpStream>>();
+    Ok(upgraded.expect("the request was sent on a TcpStream").io.into_inner())
 }
 
 enum Once {
@@ -208,7 +196,7 @@ enum Failure {
     #[error(transparent)]
     Http(#[from] hyper::Error),
     #[error("its answer can't be read: {0}")]
-    Body(String),
+    Body(#[from] BodyError),
 }
 
 /// Where a redirect leads.
@@ -221,7 +209,37 @@ fn resolved(from: &Uri, place: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
     use super::*;
+
+    /// Starts a proxy that answers one `CONNECT` request with `status` and then echoes what it receives. Returns its address.
+    async fn echoing_proxy(status: &'static str) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\n") {
+                request.push(stream.read_u8().await.unwrap());
+            }
+            assert!(request.starts_with(b"CONNECT example.org:443 HTTP/1.1\r\n"));
+            stream.write_all(format!("HTTP/1.1 {status}\r\n\r\n").as_bytes()).await.unwrap();
+            let (mut reader, mut writer) = stream.split();
+            drop(tokio::io::copy(&mut reader, &mut writer).await);
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn a_proxy_opens_a_tunnel_or_its_status_is_reported() {
+        let mut stream = tunnel(&echoing_proxy("200 OK").await, "example.org", 443).await.unwrap();
+        stream.write_u8(7).await.unwrap();
+        assert_eq!(stream.read_u8().await.unwrap(), 7);
+        let error = tunnel(&echoing_proxy("403 Forbidden").await, "example.org", 443).await.unwrap_err();
+        assert!(error.to_string().ends_with("HTTP/1.1 403 Forbidden"), "{error}");
+    }
 
     #[test]
     fn redirects_lead_elsewhere_or_to_another_path() {
