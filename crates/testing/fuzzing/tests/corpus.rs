@@ -150,7 +150,7 @@ fn what_the_encoders_write_today_is_taken() {
 }
 
 #[test]
-fn the_corpus_is_small_and_holds_what_older_encoders_wrote_too() {
+fn the_corpus_is_small_and_most_of_it_is_accepted() {
     let mut bytes = 0;
     for target in TARGETS {
         let files = corpus(&target);

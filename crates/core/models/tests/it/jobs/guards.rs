@@ -12,7 +12,11 @@ use super::machine::{COLONY, Machine, OWNER, SERVER, USER, executor, job, name};
 fn bound(machine: &mut Machine, bytes_max: u64) -> u64 {
     machine.done(SERVER, Action::SetSpace { bytes_max });
     machine.pass(70);
-    jobs::space_of(&machine.store.read(), Number(1))
+    let tables = machine.store.read();
+    jobs::space_of(
+        &tables,
+        jobs::colony_owner(&tables, &name(COLONY), OWNER).expect("the colony exists").number,
+    )
 }
 
 /// Runs what waits first; it leaves 10,000 bytes in an attribute, and as many in its outcome.

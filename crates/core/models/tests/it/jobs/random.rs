@@ -44,6 +44,7 @@ fn processes(machine: &Machine) -> BTreeMap<Number, Process> {
         numbers.push(Number(u64::from_be_bytes(key.try_into().expect("eight bytes"))));
         ControlFlow::Continue(())
     });
+    drop(tables);
     numbers.into_iter().map(|number| (number, machine.process(number))).collect()
 }
 

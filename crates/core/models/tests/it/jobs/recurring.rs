@@ -89,7 +89,8 @@ fn a_cron_hands_on_no_more_than_all_its_roots_together_may_hold() {
     }
     machine.checkpoint();
     machine.pass(10);
-    let next = members_of_graph(&machine.store.read(), graphs(&machine)[1])[0];
+    let graph = graphs(&machine)[1];
+    let next = members_of_graph(&machine.store.read(), graph)[0];
     assert_eq!(submitted(&machine, next).input, "[1]");
 }
 
@@ -128,6 +129,7 @@ fn what_is_too_large_to_be_copied_to_each_first_process_is_not_handed_on() {
         machine.succeed(0, process, &out);
     }
     machine.made(USER, Action::RunCron { cron });
-    let first = members_of_graph(&machine.store.read(), graphs(&machine)[1])[0];
+    let graph = graphs(&machine)[1];
+    let first = members_of_graph(&machine.store.read(), graph)[0];
     assert!(submitted(&machine, first).input == "[1]");
 }

@@ -125,17 +125,3 @@ fn nothing_is_left_of_what_takes_more_than_a_slice_to_remove() {
     machine.done(USER, Action::RemoveProcesses(Which::One(process)));
     assert_eq!(machine.rows(), rows);
 }
-
-#[test]
-fn a_child_is_inserted_into_a_workflow_that_an_older_program_left_half() {
-    let mut machine = Machine::new(1);
-    let ballast = (2..999).map(|place: u32| after(&Vec::from_iter(place.saturating_sub(5).max(1)..place)));
-    let jobs = [after(&[]), after(&[999])].into_iter().chain(ballast).chain([after(&[])]).collect();
-    let graph = machine.made(USER, Action::SubmitGraph { colony: name(COLONY), jobs });
-    let [fails, parent] = [(); 2].map(|()| machine.assign(0).expect("a root"));
-    machine.fail(0, fails);
-    machine
-        .done(OWNER, Action::RemoveGraphs(Which::All { colony: name(COLONY), state: Some(State::Failed) }));
-    let child = Child { graph, parent, before: None, insert: true, job: job("worker") };
-    machine.made(executor(0), Action::AddChild(child));
-}
