@@ -246,6 +246,7 @@ fn a_log_that_is_opened_and_marked_over_and_over_moves_on_and_stays_readable() {
         assert_eq!(Model::of(1, &records).difference(&recovered, LogIndex::ZERO), None);
         assert_eq!(recovered.cut_tail, None);
         reopened.mark().unwrap();
+        reopened.prepare_spare_in_step().unwrap();
     }
     assert!(disk.paths().len() > 2);
 }

@@ -5,7 +5,7 @@ use quorate_ids::LogIndex;
 use quorate_wal::{Config, Record, Wal, WalError};
 
 use crate::fault_disk::{Dice, FaultDisk, SECTOR_BYTES, Unsynced};
-use crate::model::{IDENTITY, Model, assert_prefix, entry, restart, small, vote};
+use crate::model::{IDENTITY, Model, assert_prefix, create_with_spare, entry, restart, small, vote};
 
 fn open(disk: &FaultDisk) -> (Wal, quorate_wal::Recovered) {
     Wal::open(disk.shared(), small(), Some(IDENTITY)).expect("a crash is no damage")
@@ -14,7 +14,7 @@ fn open(disk: &FaultDisk) -> (Wal, quorate_wal::Recovered) {
 /// A log with three acknowledged entries on a disk whose power fails in the write of the last batch.
 fn cut_in_the_last_batch(direct: bool, last: &[Record]) -> (FaultDisk, Vec<Record>, Unsynced) {
     let disk = FaultDisk::new(direct);
-    let mut wal = Wal::create(disk.shared(), small(), IDENTITY, 1).unwrap();
+    let mut wal = create_with_spare(&disk);
     let mut records: Vec<_> = (1..=3).map(|i| entry(i, 1, 90)).collect();
     wal.append(&records).unwrap();
     disk.fail_after_changes(0);
@@ -85,7 +85,7 @@ fn power_fails_and_any_sectors_of_a_batch_are_lost() {
 fn power_fails_at_every_byte_of_a_segment_header() {
     for recycled in [false, true] {
         let disk = FaultDisk::new(true);
-        let mut wal = Wal::create(disk.shared(), small(), IDENTITY, 1).unwrap();
+        let mut wal = create_with_spare(&disk);
         let mut records = Vec::new();
         let mut fill = |wal: &mut Wal, segments: usize| {
             while wal.stats().segments < segments

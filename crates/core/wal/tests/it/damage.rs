@@ -5,7 +5,7 @@ use quorate_ids::{ClusterId, LogIndex, MemberId, Term};
 use quorate_wal::{Config, Identity, Record, Recovered, Wal, WalError};
 
 use crate::fault_disk::{Dice, FaultDisk};
-use crate::model::{IDENTITY, Model, entry, restart, small, vote};
+use crate::model::{IDENTITY, Model, create_with_spare, entry, restart, small, vote};
 
 const MARK_BYTES: usize = 40;
 
@@ -381,7 +381,7 @@ fn a_config_with_another_folder_does_not_see_the_log() {
 #[test]
 fn a_segment_that_lost_its_header_is_damage_also_where_no_seal_names_it() {
     let disk = FaultDisk::new(true);
-    let mut wal = Wal::create(disk.shared(), small(), IDENTITY, 1).unwrap();
+    let mut wal = create_with_spare(&disk);
     let mut index = 0;
     while wal.stats().kept_bytes < 15_000 {
         index += 1;

@@ -4,7 +4,7 @@ use quorate_ids::LogIndex;
 use quorate_wal::{Record, Wal, WalError};
 
 use crate::fault_disk::FaultDisk;
-use crate::model::{IDENTITY, Model, entry, small, vote};
+use crate::model::{IDENTITY, Model, create_with_spare, entry, small, vote};
 
 const BLOCK_BYTES: usize = 4096;
 
@@ -92,7 +92,7 @@ fn one_read_that_gives_old_or_other_bytes_shortens_no_log() {
 #[test]
 fn a_batch_that_landed_on_the_header_of_a_spare_segment_is_damage_and_not_a_foreign_file() {
     let disk = FaultDisk::new(true);
-    let mut wal = Wal::create(disk.shared(), small(), IDENTITY, 1).unwrap();
+    let mut wal = create_with_spare(&disk);
     wal.append(&[entry(1, 1, 100)]).unwrap();
     let before = disk.copy();
     wal.append(&[entry(2, 1, 100)]).unwrap();
@@ -108,7 +108,7 @@ fn a_batch_that_landed_on_the_header_of_a_spare_segment_is_damage_and_not_a_fore
 fn recovery_that_checks_less_loses_the_end_of_a_log() {
     use quorate_wal::mutants::{Mutant, plant};
     let disk = FaultDisk::new(true);
-    let mut wal = Wal::create(disk.shared(), small(), IDENTITY, 1).unwrap();
+    let mut wal = create_with_spare(&disk);
     let first = wal.append(&[entry(1, 1, 100)]).unwrap().0 as usize;
     let before = disk.copy();
     wal.append(&[entry(2, 1, 100)]).unwrap();

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
-use quorate_wal::{Config, HardState, Identity, Record, Recovered, RestartPoint};
+use quorate_wal::{Config, HardState, Identity, Record, Recovered, RestartPoint, Wal, WalError};
+
+use crate::fault_disk::FaultDisk;
 
 pub const IDENTITY: Identity =
     Identity { cluster: ClusterId(0xc1), member: MemberId(0x3e), incarnation: Incarnation(0x1ca) };
@@ -12,6 +14,20 @@ pub const IDENTITY: Identity =
 /// Small segments, so that a few entries fill one.
 pub fn small() -> Config {
     Config { segment_size_bytes: 16 << 10, payload_bytes_max: 8 << 10, ..Config::default() }
+}
+
+/// Creates an empty log whose spare segment is complete, for tests that corrupt the spare or count the writes of an append.
+///
+/// An append completes the segments that it needs before it writes anything. A batch that needs two on a full disk is
+/// therefore rejected, and leaves the first one behind as a spare.
+pub fn create_with_spare(disk: &FaultDisk) -> Wal {
+    let mut wal = Wal::create(disk.shared(), small(), IDENTITY, 1).unwrap();
+    disk.limit_space(Some(disk.used_bytes()));
+    let two_segments = [entry(1, 1, 8000), entry(2, 1, 8000)];
+    assert!(matches!(wal.append(&two_segments), Err(WalError::NoSpace { .. })));
+    disk.limit_space(None);
+    assert_eq!(wal.stats().spare_segments, 1);
+    wal
 }
 
 pub fn entry(index: u64, term: u64, payload_bytes: usize) -> Record {
