@@ -7,7 +7,7 @@ use quorate_eventstore_wire::eventstore::streams::append_req::options::ExpectedS
 use quorate_eventstore_wire::eventstore::streams::{AppendReq, AppendResp, append_req, append_resp};
 use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier};
 use quorate_models::streams::{
-    Append, Check, Command, Event, Expected, Place, Refusal, StreamRow, Write, stream,
+    Append, Check, Command, Event, Expected, LimitsUpdate, Place, Refusal, StreamRow, Write, stream,
 };
 use quorate_net::grpc::{self, Status};
 use quorate_net::listener::Share;
@@ -134,8 +134,10 @@ impl Batch {
             expected,
             events: self.events,
             lists_when_new: lists_when_new(stream),
-            governs: governs
-                .map(|governed| (Bytes::copy_from_slice(governed.as_bytes()), limits(&self.last))),
+            governs: governs.map(|governed| LimitsUpdate {
+                stream: Bytes::copy_from_slice(governed.as_bytes()),
+                limits: limits(&self.last),
+            }),
         })
     }
 }
@@ -143,7 +145,7 @@ impl Batch {
 impl Call {
     /// New metadata bring a deleted stream back, but not the events that it had.
     pub(super) fn keep_deleted_events_away(&self, write: &mut Write) {
-        if let Some((governed, limits)) = &mut write.governs
+        if let Some(LimitsUpdate { stream: governed, limits }) = &mut write.governs
             && let Some(row) = stream(&self.handle.store().read(), governed).filter(StreamRow::is_deleted)
         {
             limits.before = limits.before.max(row.count);

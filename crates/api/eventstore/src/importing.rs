@@ -6,7 +6,7 @@ use quorate_eventstore_wire::eventstore::Empty;
 use quorate_eventstore_wire::eventstore::quorate::{Bookmark, ImportReq, Progress};
 use quorate_eventstore_wire::eventstore::streams::read_resp::read_event::RecordedEvent;
 use quorate_models::streams::{
-    Command, Import, Imported, Place, Refusal, TOMBSTONE, import_progress, stream,
+    Command, Import, Imported, LimitsUpdate, Place, Refusal, TOMBSTONE, import_progress, stream,
 };
 use quorate_net::grpc::{self, Code, Status};
 
@@ -70,7 +70,8 @@ fn imported(recorded: RecordedEvent, bytes_max: usize) -> Result<Imported, Refus
         created: ticks.max(0).saturating_mul(NANOS_PER_TICK.cast_signed()).cast_unsigned(),
         event,
         lists_when_new: lists_when_new(&name),
-        governs: governed(&name).map(|about| (about.to_owned().into(), limits(&content))),
+        governs: governed(&name)
+            .map(|about| LimitsUpdate { stream: about.to_owned().into(), limits: limits(&content) }),
         stream: name.into(),
     })
 }

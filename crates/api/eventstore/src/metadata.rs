@@ -1,7 +1,9 @@
 //! What is known of a stream `x` beside its events: the last event of the stream `$$x`, in JSON.
 
 use bytes::Bytes;
-use quorate_models::streams::{DELETED, Event, Expected, Limits, StreamRow, Write, of_stream, stream};
+use quorate_models::streams::{
+    DELETED, Event, Expected, Limits, LimitsUpdate, StreamRow, Write, of_stream, stream,
+};
 use quorate_net::json;
 use serde_json::value::to_raw_value;
 
@@ -67,7 +69,10 @@ impl Shared {
             expected: last.map_or(Expected::NoStream, Expected::Revision),
             events: vec![Event { id, lists: Vec::new(), record: content.written() }],
             lists_when_new: Vec::new(),
-            governs: Some((Bytes::copy_from_slice(name.as_bytes()), limits(&content))),
+            governs: Some(LimitsUpdate {
+                stream: Bytes::copy_from_slice(name.as_bytes()),
+                limits: limits(&content),
+            }),
         })
     }
 }

@@ -188,7 +188,10 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
             expected: streams::Expected::Revision(300),
             events: vec![event(), event()],
             lists_when_new: vec!["$streams".into()],
-            governs: Some(("a-1".into(), streams::Limits { before: 7, ..streams::Limits::default() })),
+            governs: Some(streams::LimitsUpdate {
+                stream: "a-1".into(),
+                limits: streams::Limits { before: 7, ..streams::Limits::default() },
+            }),
         }],
         checks: vec![streams::Check { stream: "b".into(), expected: streams::Expected::NoStream }],
     };

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_models::streams::{Check, Event, Expected, Limits, StreamRow, Write, of_stream, stream};
+use quorate_models::streams::{
+    Check, Event, Expected, Limits, LimitsUpdate, StreamRow, Write, of_stream, stream,
+};
 use quorate_net::grpc::{Code, Status};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -137,7 +139,10 @@ pub(super) fn unchanged(stream: &str, count: u64) -> Check {
 /// A write without events, by which one of these streams has its last event alone, and none below `before`.
 pub(super) fn limiting(stream: &str, before: u64) -> Write {
     let stream = Bytes::from(stream.to_owned());
-    let governs = Some((stream.clone(), Limits { before, max_count: 1, max_age_secs: 0 }));
+    let governs = Some(LimitsUpdate {
+        stream: stream.clone(),
+        limits: Limits { before, max_count: 1, max_age_secs: 0 },
+    });
     Write { stream, expected: Expected::Any, events: Vec::new(), lists_when_new: Vec::new(), governs }
 }
 

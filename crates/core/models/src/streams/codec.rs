@@ -6,7 +6,7 @@ use quorate_ids::{LogIndex, Term};
 
 use super::command::{
     Append, BOOKMARK_BYTES_MAX, Check, Command, EVENTS_PER_APPEND_MAX, Event, Expected, Import, Imported,
-    Limits, NAME_BYTES_MAX, Write,
+    Limits, LimitsUpdate, NAME_BYTES_MAX, Write,
 };
 use super::{Piece, Upload};
 use crate::Authority;
@@ -101,8 +101,8 @@ fn put_imported(out: &mut Vec<u8>, imported: &Imported) {
     put_governs(out, imported.governs.as_ref());
 }
 
-fn put_governs(out: &mut Vec<u8>, governs: Option<&(Bytes, Limits)>) {
-    put_optional(out, governs, |out, (stream, limits)| {
+fn put_governs(out: &mut Vec<u8>, governs: Option<&LimitsUpdate>) {
+    put_optional(out, governs, |out, LimitsUpdate { stream, limits }| {
         put_name(out, stream);
         put_varint(out, limits.before);
         put_varint(out, limits.max_count);
@@ -287,11 +287,14 @@ fn imported(input: &mut Input<'_>) -> Result<Imported, DecodeError> {
     Ok(Imported { stream, revision, created, event, lists_when_new, governs: governs(input)? })
 }
 
-fn governs(input: &mut Input<'_>) -> Result<Option<(Bytes, Limits)>, DecodeError> {
+fn governs(input: &mut Input<'_>) -> Result<Option<LimitsUpdate>, DecodeError> {
     input.optional("what governs a stream", |input| {
         let stream = name(input)?;
         let (before, max_count) = (input.varint("a revision")?, input.varint("a count")?);
-        Ok((stream, Limits { before, max_count, max_age_secs: input.varint("an age")? }))
+        Ok(LimitsUpdate {
+            stream,
+            limits: Limits { before, max_count, max_age_secs: input.varint("an age")? },
+        })
     })
 }
 
@@ -357,7 +360,10 @@ mod tests {
                 expected: Expected::Revision(300),
                 events: vec![event.clone(); 2],
                 lists_when_new: vec![name("$streams")],
-                governs: Some((name("b"), Limits { before: 1, max_count: 2, max_age_secs: 3 })),
+                governs: Some(LimitsUpdate {
+                    stream: name("b"),
+                    limits: Limits { before: 1, max_count: 2, max_age_secs: 3 },
+                }),
             }],
             checks: vec![Check { stream: name("c"), expected: Expected::Known }],
         };

@@ -88,7 +88,15 @@ pub struct Imported {
     /// As in a [`Write`].
     pub lists_when_new: Vec<Bytes>,
     /// As in a [`Write`].
-    pub governs: Option<(Bytes, Limits)>,
+    pub governs: Option<LimitsUpdate>,
+}
+
+/// The limits that a write to a metadata stream sets on the stream that it describes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LimitsUpdate {
+    /// The stream that the metadata describes.
+    pub stream: Bytes,
+    pub limits: Limits,
 }
 
 /// What one stream gets.
@@ -100,7 +108,7 @@ pub struct Write {
     /// Lists that a stream's first event is in, besides its own.
     pub lists_when_new: Vec<Bytes>,
     /// The events are what is known of another stream: its name, and what of it can be read from now on.
-    pub governs: Option<(Bytes, Limits)>,
+    pub governs: Option<LimitsUpdate>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -34,7 +34,7 @@ pub use append::unmet;
 pub use codec::{DecodeError, decode, encode, encode_for};
 pub use command::{
     Append, BOOKMARK_BYTES_MAX, Check, Command, EVENTS_PER_APPEND_MAX, Event, EventId, Expected, Import,
-    Imported, Limits, NAME_BYTES_MAX, Place, Refusal, Reply, Write,
+    Imported, Limits, LimitsUpdate, NAME_BYTES_MAX, Place, Refusal, Reply, Write,
 };
 pub use model::Streams;
 pub use query::{Found, Page, Record, all, event, last_position, of_stream, stream};

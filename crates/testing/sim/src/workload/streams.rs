@@ -7,8 +7,8 @@ use quorate_models::streams::groups::{
     self, Begin, Deal, Given, GroupCommand, GroupName, GroupReply, Lane, Outcome, Place, Rules, Settled,
 };
 use quorate_models::streams::{
-    Append, Check, Command, DELETED, Event, Expected, Import, Imported, Limits, Reply, Upload, UploadReply,
-    Write, import_progress,
+    Append, Check, Command, DELETED, Event, Expected, Import, Imported, Limits, LimitsUpdate, Reply, Upload,
+    UploadReply, Write, import_progress,
 };
 use quorate_store::Tables;
 
@@ -157,7 +157,7 @@ impl StreamsWishes {
             expected: Expected::Any,
             events: vec![self.event()],
             lists_when_new: Vec::new(),
-            governs: Some((stream, limits)),
+            governs: Some(LimitsUpdate { stream, limits }),
         }
     }
 
@@ -172,7 +172,7 @@ impl StreamsWishes {
             created: revision,
             event: self.event(),
             lists_when_new: vec![Bytes::from_static(b"$streams")],
-            governs: Some((stream.clone(), limits)),
+            governs: Some(LimitsUpdate { stream: stream.clone(), limits }),
         });
         let events = events.collect();
         Import { number, bookmark: Bytes::new(), is_last: !self.rng.one_in(4), events }

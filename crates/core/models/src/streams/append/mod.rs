@@ -9,7 +9,7 @@ use quorate_codec::put_varint;
 use quorate_ids::LogIndex;
 use quorate_store::{Cold, Owners, Tables};
 
-use super::command::{Append, Event, Expected, Limits, Place, Refusal, Reply, Write};
+use super::command::{Append, Event, Expected, Limits, LimitsUpdate, Place, Refusal, Reply, Write};
 use super::query::{last_of, numbered};
 use super::reclaim::freed;
 use super::rows::{EventRow, Meta, Recent, Stands, StreamRow};
@@ -186,8 +186,8 @@ impl<'a> Appending<'a> {
         self.govern(write.governs.as_ref());
     }
 
-    fn govern(&mut self, governs: Option<&(Bytes, Limits)>) {
-        let Some((governed, limits)) = governs else { return };
+    fn govern(&mut self, governs: Option<&LimitsUpdate>) {
+        let Some(LimitsUpdate { stream: governed, limits }) = governs else { return };
         // What was given up does not come back.
         let before = limits.before.max(freed(self.tables, governed));
         self.entry(governed).limits = Limits { before, ..*limits };

@@ -51,7 +51,7 @@ fn an_import_is_whole_and_once_or_changes_nothing() {
 fn what_old_metadata_hide_is_kept_until_the_import_has_ended() {
     let mut machine = Machine::new();
     let keeping = |revision, max_count| Imported {
-        governs: Some((name("a"), Limits { max_count, ..Limits::default() })),
+        governs: Some(LimitsUpdate { stream: name("a"), limits: Limits { max_count, ..Limits::default() } }),
         ..imported("$$a", revision)
     };
     let reclaim = Command::Reclaim { term: Term(0), from: name("") };

@@ -16,8 +16,8 @@ use quorate_models::streams::groups::{
     Settled,
 };
 use quorate_models::streams::{
-    Append, Check, Command, DELETED, Event, Expected, Limits, Place, Record, Refusal, Reply, Streams, Write,
-    all, decode, encode, of_stream, stream,
+    Append, Check, Command, DELETED, Event, Expected, Limits, LimitsUpdate, Place, Record, Refusal, Reply,
+    Streams, Write, all, decode, encode, of_stream, stream,
 };
 use quorate_models::{Cursor, Model as _, Stamps, Step, tables_larger_than_memory};
 use quorate_store::{CheckpointMeta, Cold, FoldStep, Store, StoreConfig, Tables, Unpaced};
@@ -239,7 +239,7 @@ fn a_deleted_stream_goes_on_where_it_was_and_a_tombstoned_one_never() {
     let mut machine = Machine::new();
     machine.append(vec![write("a", Expected::Any, 1..=2)]);
     let govern = |id, before| Write {
-        governs: Some((name("a"), Limits { before, ..Limits::default() })),
+        governs: Some(LimitsUpdate { stream: name("a"), limits: Limits { before, ..Limits::default() } }),
         ..write("$$a", Expected::Any, [id])
     };
     machine.append(vec![govern(3, DELETED)]);
@@ -279,8 +279,10 @@ fn events_are_what_they_were_however_they_came_and_wherever_they_lie() {
         if round % 50 == 49 {
             let before = machine.reference.end_of(&stream).saturating_sub(draw(20));
             let limits = Limits { before, max_count: draw(3) * 10, max_age_secs: draw(2) * 1000 };
-            writes =
-                vec![Write { governs: Some((name(&stream), limits)), ..write("$$s", Expected::Any, []) }];
+            writes = vec![Write {
+                governs: Some(LimitsUpdate { stream: name(&stream), limits }),
+                ..write("$$s", Expected::Any, [])
+            }];
         }
         machine.append(writes);
         if round % 20 == 0 {
@@ -301,8 +303,10 @@ fn events_are_what_they_were_however_they_came_and_wherever_they_lie() {
 fn what_nobody_can_read_any_more_gives_its_space_back_and_stays_away() {
     let mut machine = Machine::new();
     machine.append(vec![write("a", Expected::Any, 1..=100), write("b", Expected::Any, 201..=203)]);
-    let govern =
-        |id, limits| Write { governs: Some((name("a"), limits)), ..write("$$a", Expected::Any, [id]) };
+    let govern = |id, limits| Write {
+        governs: Some(LimitsUpdate { stream: name("a"), limits }),
+        ..write("$$a", Expected::Any, [id])
+    };
     machine.append(vec![govern(301, Limits { max_count: 10, ..Limits::default() })]);
     let mut from = Some(name(""));
     let mut given_up = 0;
@@ -505,7 +509,10 @@ fn a_command_that_looks_at_more_leaves_than_are_held_for_it_comes_to_its_end() {
         let own = format!("s{one}");
         // The first stream's event is too old in the end; no other is.
         let limits = Limits { max_age_secs: if one == 0 { 1 } else { 1000 }, ..Limits::default() };
-        let governing = Write { governs: Some((name(&own), limits)), ..write(&own, Expected::Any, [0]) };
+        let governing = Write {
+            governs: Some(LimitsUpdate { stream: name(&own), limits }),
+            ..write(&own, Expected::Any, [0])
+        };
         // With one id for all, what is recent tells nothing of them.
         let again =
             write("again", if one == 0 { Expected::NoStream } else { Expected::Revision(one - 1) }, [0]);

@@ -8,7 +8,7 @@ use quorate_models::Stamps;
 use quorate_models::staged::{BLOBS_MAX, KEPT_NANOS};
 use quorate_models::streams::{
     Append, Command, DELETED, EVENTS_PER_COMMAND, EventId, Expected, IMPORT_PATIENCE_NANOS, Import, Limits,
-    Place, Refusal, Reply, STREAMS_PER_COMMAND, TOMBSTONE, Upload, UploadReply, Write,
+    LimitsUpdate, Place, Refusal, Reply, STREAMS_PER_COMMAND, TOMBSTONE, Upload, UploadReply, Write,
 };
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -319,8 +319,8 @@ impl Streams {
         Ok(None)
     }
 
-    fn govern(&mut self, governs: Option<&(Bytes, Limits)>) {
-        if let Some((governed, limits)) = governs {
+    fn govern(&mut self, governs: Option<&LimitsUpdate>) {
+        if let Some(LimitsUpdate { stream: governed, limits }) = governs {
             let stream = self.streams.entry(governed.clone()).or_default();
             stream.limits = Limits { before: limits.before.max(stream.freed), ..*limits };
         }
