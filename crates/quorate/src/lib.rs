@@ -32,45 +32,61 @@
 //! go on elsewhere without a gap.
 //!
 //! `examples/embedded.rs` and `examples/three_members.rs` are whole programs.
+//!
+//! # Cargo features
+//!
+//! Each API is a feature. Only `etcd3` is enabled by default. Every member stores the data of all APIs, whichever features it has.
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `etcd3` | the etcd v3 API: `Config`, `Server::start`, `Server::client`, and the modules `client` and `discovery` |
+//! | `etcd2` | the etcd v2 API: the module `etcd2`, and support for `Config::enable_v2` |
+//! | `balsa` | the balsa API: the module `balsa`, and support for `Config::balsa`; implies `etcd3` |
+//! | `colonies` | the Colonies API: the module `colonies`; implies `etcd3` |
+//! | `eventstore` | the Event Store and KurrentDB API: the module `eventstore` |
+//! | `console` | the web console, for a server of any API |
+//! | `snet` | the storage and the embedded server of snet-daemon: the modules `storage` and `snet`; implies `etcd3` |
 
 #![forbid(unsafe_code)]
 
 pub mod api;
-mod background;
+#[cfg(feature = "balsa")]
 pub mod balsa;
-mod cluster;
+#[cfg(feature = "colonies")]
 pub mod colonies;
-mod config;
-mod console;
+#[cfg(feature = "etcd3")]
 pub mod discovery;
+#[cfg(feature = "etcd2")]
 pub mod etcd2;
+#[cfg(feature = "eventstore")]
 pub mod eventstore;
-mod keeper;
-pub mod migrate;
-mod plan;
-mod ports;
 mod server;
+#[cfg(feature = "snet")]
 pub mod snet;
-mod tls;
-mod traces;
-mod url;
 
-pub use cluster::{ClusterError, Founder};
-pub use config::{ClientLimits, Config};
-pub use plan::{ConfigError, Plan};
-pub use ports::FacePort;
+#[cfg(feature = "etcd3")]
+pub use quorate_api_etcd3::server::{ClientLimits, Config, Plan};
+#[cfg(feature = "etcd3")]
 pub use quorate_api_etcd3::{AutoCompaction, JwtAlgorithm, JwtSettings};
 /// The client: requests, watches, leases, locks and elections.
+#[cfg(feature = "etcd3")]
 pub use quorate_client as client;
+#[cfg(feature = "etcd3")]
 pub use quorate_client::Client;
-pub use quorate_member::{Handle, InitialState, JoinConfig};
+pub use quorate_ids::{ClusterId, MemberId};
+pub use quorate_member::{Handle, InitialState, JoinConfig, Place};
 pub use quorate_net::listener::WebRules;
 pub use quorate_replica::RequestError;
 pub use quorate_replica::joining::{Admits, Admitted, JoinError, JoinRefusal};
+pub use quorate_server::cluster::{ClusterError, Founder};
+pub use quorate_server::data_dir::DataDirError;
+pub use quorate_server::marker::MarkerError;
+pub use quorate_server::plan::ConfigError;
+pub use quorate_server::ports::FacePort;
+pub use quorate_server::server::{MemberStopped, StartError};
+pub use quorate_server::traces::TraceSettings;
+pub use quorate_server::url::{Url, UrlError};
+#[cfg(feature = "snet")]
 pub use quorate_snet_storage as storage;
 pub use quorate_tls::{Settings as TlsSettings, TlsError, Version as TlsVersion, Versions as TlsVersions};
-pub use server::{MemberStopped, Server, StartError};
-#[doc(hidden)]
-pub use snet::duration::go_nanoseconds;
-pub use traces::TraceSettings;
-pub use url::{Url, UrlError};
+pub use server::Server;

@@ -6,6 +6,8 @@
 //!
 //! Invariants: a `/set` is answered only after its command is committed and applied; nothing that a client sends ends the
 //! process; a parameter that an endpoint does not know is refused, so that no slip of the pen passes for a request.
+//!
+//! [`server`] configures and starts a node, and [`settings`] reads balsa's environment variables.
 
 #![forbid(unsafe_code)]
 
@@ -17,6 +19,8 @@ mod keys;
 mod log;
 mod members;
 mod parameters;
+pub mod server;
+pub mod settings;
 mod snapshot;
 
 use std::sync::atomic::AtomicU64;

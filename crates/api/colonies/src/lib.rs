@@ -5,6 +5,9 @@
 //!
 //! Invariants: nothing is shown that was not committed, nor anything older than what was acknowledged anywhere before; whoever
 //! waits for work waits here, so that a change of leader loses nobody; a signature or a private key is in no log and no error.
+//!
+//! [`server`] configures a server, and [`settings`] reads the environment variables of Colonies. Keys, signatures and the JSON
+//! objects are in the nested crate `quorate-colonies-wire`.
 
 #![forbid(unsafe_code)]
 
@@ -29,6 +32,8 @@ mod recurring;
 mod refused;
 mod replays;
 mod schema;
+pub mod server;
+pub mod settings;
 mod show;
 mod signers;
 mod specs;

@@ -11,6 +11,7 @@
 mod cluster;
 mod files;
 mod guard;
+pub mod port;
 
 use std::sync::{Arc, Once, OnceLock};
 

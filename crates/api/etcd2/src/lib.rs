@@ -3,6 +3,9 @@
 //!
 //! [`params`] turns a request into a wish, [`json`] and [`errors`] write what comes back; both are pure. No write is
 //! answered before it is committed and applied here.
+//!
+//! [`server`] starts a member as etcd 0.4 does, including discovery, and `settings` reads the flags, environment variables and
+//! configuration file of etcd 0.4.
 
 #![forbid(unsafe_code)]
 
@@ -22,6 +25,9 @@ mod members;
 mod params;
 pub mod peer;
 mod routes;
+pub mod server;
+#[cfg(feature = "settings")]
+pub mod settings;
 mod speed;
 mod stats;
 mod watch;

@@ -3,6 +3,10 @@
 //! Calls come as bytes and go as bytes: [`methods`] finds a call by its path, [`quorate_net::grpc`] frames messages, [`requests`]
 //! turns them into commands and queries, [`answers`] turns what the model says into messages. [`gateway`] makes such calls
 //! of JSON.
+//!
+//! [`server`] configures and starts a member with this API, `settings` reads etcd's flags, environment variables and configuration
+//! file, [`discovery`] finds the initial members, and [`migrate`] imports etcd's data directories and snapshots. The protobuf
+//! messages are in the nested crate `quorate-etcd3-wire`.
 
 #![forbid(unsafe_code)]
 
@@ -13,6 +17,7 @@ mod auto_compaction;
 mod call;
 mod cluster;
 mod described;
+pub mod discovery;
 mod elections;
 pub mod errors;
 pub mod gateway;
@@ -24,12 +29,16 @@ mod locks;
 mod maintenance;
 mod methods;
 mod metrics;
+pub mod migrate;
 mod observation;
 mod pauses;
 mod queues;
 mod quota;
 mod ranges;
 pub mod requests;
+pub mod server;
+#[cfg(feature = "settings")]
+pub mod settings;
 mod slow;
 mod snapshot;
 mod streams;

@@ -5,6 +5,9 @@
 //!
 //! Invariants: an event is answered for after it was committed; a subscription shows each event once, in order, whoever leads; what
 //! a slow client has yet to read is bounded; whoever may not is told so before anything happens.
+//!
+//! [`server`] configures and starts a node, including gossip discovery, and `settings` reads Event Store's options. The nested crates
+//! are `quorate-eventstore-wire` for the protobuf messages and `quorate-projection-runtime` for the JavaScript of projections.
 
 #![forbid(unsafe_code)]
 
@@ -28,7 +31,10 @@ mod proposing;
 mod reading;
 mod record;
 mod refused;
+pub mod server;
 mod sessions;
+#[cfg(feature = "settings")]
+pub mod settings;
 mod shown;
 mod subscribing;
 mod tcp;

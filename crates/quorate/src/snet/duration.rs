@@ -2,36 +2,12 @@
 
 use std::time::Duration;
 
+use quorate_server::settings::go_values::go_nanoseconds;
+
 /// What is wrong with a text that is no length of time.
 const FORM: &str = "write a number and a unit, such as 5s, 1m30s or 250ms";
-const NANOS: [(&str, f64); 8] = [
-    ("ns", 1.0),
-    ("us", 1e3),
-    ("\u{b5}s", 1e3),
-    ("\u{3bc}s", 1e3),
-    ("ms", 1e6),
-    ("s", 1e9),
-    ("m", 60e9),
-    ("h", 3600e9),
-];
 /// What Go's type holds: 292 years.
 const NANOS_MAX: f64 = i64::MAX as f64;
-
-/// What numbers with their units come to, without a sign before them. `None`: it is something else.
-#[must_use]
-pub fn go_nanoseconds(mut rest: &str) -> Option<f64> {
-    let mut nanos = 0.0;
-    loop {
-        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-        let end = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (_, unit) = NANOS.iter().find(|(name, _)| *name == &after[..end])?;
-        nanos += number.parse::<f64>().ok()? * unit;
-        rest = &after[end..];
-        if rest.is_empty() {
-            return Some(nanos);
-        }
-    }
-}
 
 pub(super) fn parse(text: &str) -> Result<Duration, &'static str> {
     let text = text.trim();

@@ -11,7 +11,7 @@ use tracing::instrument::WithSubscriber as _;
 
 use super::document::SettingsError;
 use super::server::ServerSettings;
-use crate::server::{MemberStopped, Server, StartError};
+use crate::{MemberStopped, Server, StartError};
 
 /// Why a server did not start.
 #[derive(Debug, thiserror::Error)]

@@ -15,7 +15,7 @@
 
 mod client;
 mod document;
-pub(crate) mod duration;
+mod duration;
 mod embedded;
 mod endpoints;
 mod open;

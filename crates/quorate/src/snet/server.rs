@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use quorate_server::cluster::{self, Founder};
+use quorate_server::url::Url;
 use quorate_tls::Settings as PortTls;
 use tracing::level_filters::LevelFilter;
 
 use super::document::{Findings, Section, SettingsError};
 use super::settings::TlsFiles;
-use crate::cluster::{self, Founder};
-use crate::config::Config;
-use crate::url::Url;
+use crate::Config;
 
 const SECTION: &str = "payment_channel_storage_server";
 

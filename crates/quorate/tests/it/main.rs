@@ -1,16 +1,12 @@
 //! The crate as other programs use it.
 
-mod discovery;
-mod eventstore;
 mod full_disk;
 mod in_process;
 mod joined;
 mod payment_channels;
 mod ports;
-mod restored;
 mod snet_embedded;
 mod snet_settings;
-mod taken_over;
 #[cfg(target_os = "linux")]
 mod threads;
 mod traces;

@@ -4,7 +4,9 @@ use std::path::Path;
 
 use quorate::snet::{Settings, Sources};
 use quorate::{Config, Url};
-use quorate_settings::{balsa, etcd2, server};
+use quorate_api_balsa::settings as balsa;
+use quorate_api_etcd2::settings as etcd2;
+use quorate_api_etcd3::settings as server;
 
 use crate::Outcome;
 

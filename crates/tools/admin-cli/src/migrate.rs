@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Parser, Subcommand, ValueEnum};
-use quorate::migrate::{Command, Form, Kind, Place, Source, Target, Written, migrate, read};
+use quorate_api_etcd3::migrate::{Command, Form, Kind, Place, Source, Target, Written, migrate, read};
 use quorate_command::{command_line, print};
 
 /// Turn the data folder of a stopped etcd into one that Quorate starts from.
@@ -114,7 +114,7 @@ impl Migrate {
         let name = match (&self.name, command) {
             (Some(name), _) => name.clone(),
             (None, Command::Server) => "default".to_owned(),
-            (None, Command::Etcd2) => quorate_settings::etcd2::host_name()
+            (None, Command::Etcd2) => quorate_api_etcd2::settings::host_name()
                 .context("--name: this host has no name; give the machine one")?,
         };
         let usual = if command == Command::Etcd2 { "http://127.0.0.1:7001" } else { "http://localhost:2380" };

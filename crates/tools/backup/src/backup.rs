@@ -49,7 +49,7 @@ fn save(asked: &Backup, part: &Path) -> anyhow::Result<ExitCode> {
     let mut file = private_file(part).with_context(|| format!("making {}", part.display()))?;
     let fetched = process::runtime()?.block_on(fetch(&mut from, &mut file));
     fetched.with_context(|| format!("no backup of {} in {shown}", from.host()))?;
-    let backup = quorate::migrate::Backup::open(File::open(part)?)?;
+    let backup = quorate_api_etcd3::migrate::Backup::open(File::open(part)?)?;
     let (index, bytes) = (backup.meta().applied_index, file.metadata()?.len());
     backup.check()?;
     std::fs::rename(part, &asked.file).with_context(|| format!("naming {shown}"))?;

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use clap::Parser;
-use quorate::migrate::{
+use quorate_api_etcd3::migrate::{
     BACKUP_MAGIC, Backup, Place, Restored, Revisions, etcd3, restore, restore_backup, restore_within,
 };
 use quorate_command::{command_line, print};

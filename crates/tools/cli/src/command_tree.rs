@@ -9,13 +9,13 @@ use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Arg, ArgAction, Command, CommandFactory, Parser};
 use clap_complete::Shell;
 use quorate_admin_cli::{cluster, doctor, migrate};
+use quorate_api_etcd2::settings as etcd2;
+use quorate_api_etcd3::settings::{self as flags, Kind};
 use quorate_backup::{backup, restore};
 use quorate_colonies_cli as colonies;
 use quorate_command::{command_line, print};
 use quorate_ctl as ctl;
 use quorate_servers::{balsa, dev, gateway};
-use quorate_settings::etcd2;
-use quorate_settings::server::{self as flags, Kind};
 
 const ABOUT: &str = "A replicated store that speaks the protocols of the systems people already run";
 
@@ -101,7 +101,7 @@ fn tree() -> Command {
             named(colonies::Colonies::command(), "colonies"),
             Command::new("eventstore")
                 .about("Run one node for clients of Event Store and KurrentDB")
-                .after_help(quorate_settings::eventstore::page()),
+                .after_help(quorate_api_eventstore::settings::page()),
             Command::new("dev")
                 .about("Run a cluster of three in this process, to try things out")
                 .args([

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-use quorate::etcd2::Marker;
-
-use quorate_settings::etcd2::{host_name, table};
-use quorate_settings::{Notice, server as flags};
+use quorate_api_etcd2::settings::{host_name, table};
+use quorate_api_etcd3::settings as flags;
+use quorate_server::marker::Marker;
+use quorate_server::settings::Notice;
 
 /// A command chosen by the program's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,13 +35,18 @@ pub fn chosen(
     Some(Chosen { command, notice: Notice::info(text) })
 }
 
+/// Whether etcd 0.4 has this flag and etcd 3 has not.
+fn is_of_0_4_alone(name: &str) -> bool {
+    table::find(name).is_some() && !matches!(name, "h" | "help") && flags::find(name).is_none()
+}
+
 fn which_etcd(arguments: &[String], variables: &BTreeMap<String, String>) -> (&'static str, String) {
     for folder in data_folders(arguments, variables) {
         if let Some(command) = command_of(&folder) {
             return (command, format!("the data folder {} is of it", folder.display()));
         }
     }
-    if let Some((name, _)) = named(arguments).find(|(name, _)| table::is_of_0_4_alone(name)) {
+    if let Some((name, _)) = named(arguments).find(|(name, _)| is_of_0_4_alone(name)) {
         return ("etcd2", format!("-{name} is a flag of etcd 0.4 alone"));
     }
     if let Some(variable) = variables.keys().find(|variable| is_variable_of_0_4_alone(variable)) {
@@ -148,5 +153,17 @@ mod tests {
         assert_eq!(command(&[], &[("ETCD_DATA_DIR", &path)]), "etcd2");
         Marker::new("balsa").write(folder.path()).expect("written");
         assert_eq!(command(&["-data-dir", &path], &[]), "server");
+    }
+
+    #[test]
+    fn what_tells_the_two_etcds_apart() {
+        for only in ["peer-addr", "addr", "peers", "f", "C", "bind-addr", "peer-ca-file", "graphite-host"] {
+            assert!(is_of_0_4_alone(only), "-{only}");
+        }
+        for both in
+            ["name", "data-dir", "discovery", "cert-file", "snapshot-count", "help", "version", "no-such"]
+        {
+            assert!(!is_of_0_4_alone(both), "-{both}");
+        }
     }
 }

@@ -20,7 +20,6 @@ use quorate_colonies_cli as colonies;
 use quorate_command::{print, process, version};
 use quorate_ctl as ctl;
 use quorate_servers::{balsa, dev, etcd2, eventstore, gateway, server};
-use quorate_settings as settings;
 
 const USAGE: &str = "\
 Quorate: a replicated store that speaks the protocols of the systems people already run.
@@ -116,10 +115,10 @@ fn run(command: &str, rest: &[String]) -> ExitCode {
 fn help(topics: &[String]) -> ExitCode {
     match topics.first().map(String::as_str) {
         None => print::text(USAGE),
-        Some("server") => print::text(&settings::server::page()),
-        Some("etcd2") => print::text(&settings::etcd2::page()),
+        Some("server") => print::text(&quorate_api_etcd3::settings::page()),
+        Some("etcd2") => print::text(&quorate_api_etcd2::settings::page()),
         Some("balsa") => print::text(balsa::USAGE),
-        Some("eventstore") => print::text(&settings::eventstore::page()),
+        Some("eventstore") => print::text(&quorate_api_eventstore::settings::page()),
         Some("dev") => print::text(dev::USAGE),
         Some(
             command @ ("colonies" | "ctl" | "doctor" | "gateway" | "cluster" | "migrate" | "backup"

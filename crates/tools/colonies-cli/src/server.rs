@@ -5,12 +5,12 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand, ValueEnum};
 use quorate::colonies as facade;
+use quorate_api_colonies::settings;
 use quorate_colonies_client::session::{At, Session, Signer, Ways, switch, variable};
 use quorate_colonies_postgres::{Database, history};
 use quorate_colonies_wire::objects::{ServerInfo, Statistics};
 use quorate_command::memory;
 use quorate_command::process::{self, StopSignals};
-use quorate_settings::colonies as settings;
 use serde_json::json;
 use tracing::{error, info, warn};
 
@@ -102,7 +102,7 @@ pub struct Start {
     dbtype: Option<String>,
     #[arg(long, hide = true)]
     datadir: Option<PathBuf>,
-    #[arg(long, env = "COLONIES_CONSOLE", value_name = "[HOST:]PORT", help = quorate_settings::CONSOLE_HELP)]
+    #[arg(long, env = "COLONIES_CONSOLE", value_name = "[HOST:]PORT", help = quorate_server::settings::CONSOLE_HELP)]
     #[arg(num_args = 0..=1, default_missing_value = "true")]
     console: Option<String>,
     #[command(flatten)]
@@ -156,7 +156,8 @@ impl Start {
         };
         let mut start =
             settings::read(&flags, &|name| std::env::var(name).ok()).map_err(anyhow::Error::msg)?;
-        start.settings.traces = quorate_settings::traces::from_environment().map_err(anyhow::Error::msg)?;
+        start.settings.traces =
+            quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;
         start.notes.iter().for_each(|note| info!("{note}"));
         process::raise_open_files();
         memory::give_back();

@@ -63,7 +63,9 @@ pub fn trusting(anyone: bool) -> anyhow::Result<ClientTls> {
     Ok(match variable("SSL_CERT_FILE") {
         _ if anyone => ClientTls::new().insecure_trust_anyone(),
         Some(file) => ClientTls::new().ca_file(file),
-        None => ClientTls::new().ca_file(quorate::discovery::system_cas().context("set SSL_CERT_FILE")?),
+        None => {
+            ClientTls::new().ca_file(quorate_api_etcd3::discovery::system_cas().context("set SSL_CERT_FILE")?)
+        }
     })
 }
 

@@ -1,8 +1,9 @@
 //! The process's log. This is the only place that installs one for the whole process; libraries only emit events.
 
-pub use quorate_logging::{Format, Settings};
-use quorate_settings::{Notice, Severity};
+use quorate_server::settings::{Notice, Severity};
 use tracing::level_filters::LevelFilter;
+
+pub use quorate_logging::{Format, Settings};
 
 /// Installs the process's log.
 pub fn install(settings: &Settings) -> anyhow::Result<()> {

@@ -51,7 +51,7 @@ fn tls_of(query: &str, mut has_tls: bool) -> anyhow::Result<Option<ClientTls>> {
     let tls = match ca {
         _ if !verifies => ClientTls::new().insecure_trust_anyone(),
         Some(ca) => ClientTls::new().ca_file(ca),
-        None => ClientTls::new().ca_file(quorate::discovery::system_cas()?),
+        None => ClientTls::new().ca_file(quorate_api_etcd3::discovery::system_cas()?),
     };
     Ok(Some(match (cert, key) {
         (Some(cert), Some(key)) => tls.certificate_files(cert, key),

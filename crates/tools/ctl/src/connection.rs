@@ -6,8 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use quorate::client::{Client, ClientTls};
-
-use quorate_settings::server::{Kind, Value};
+use quorate_api_etcd3::settings::{Kind, Value};
 
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);

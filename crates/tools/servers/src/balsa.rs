@@ -6,11 +6,9 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use quorate::balsa::{self, Sink};
+use quorate_api_balsa::settings::Environment;
 use quorate_command::logging::{self, Format};
-use quorate_command::print;
-use quorate_command::process;
-use quorate_command::version;
-use quorate_settings::balsa::Environment;
+use quorate_command::{print, process, version};
 use tracing::{error, info};
 
 pub const USAGE: &str = "\
@@ -102,7 +100,7 @@ fn run(environment: &Environment) -> anyhow::Result<ExitCode> {
     logging::install(&logging::on_stderr(environment.log_level, Format::Console))?;
     process::serve(async |signals| {
         let mut settings = environment.settings.clone();
-        settings.traces = quorate_settings::traces::from_environment().map_err(anyhow::Error::msg)?;
+        settings.traces = quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;
         // It may ask other nodes to admit it, for a while; a signal ends that.
         let starting = tokio::task::spawn_blocking(move || balsa::start(&settings, Arc::new(Terminal)));
         let node = tokio::select! {

@@ -140,8 +140,8 @@ fn run(options: &Options) -> anyhow::Result<ExitCode> {
         let mut servers = Vec::new();
         for config in configs(options, &table) {
             let name = config.name().to_owned();
-            let config =
-                config.traces(quorate_settings::traces::from_environment().map_err(anyhow::Error::msg)?);
+            let config = config
+                .traces(quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?);
             servers.push(Server::start(config).with_context(|| format!("cannot start {name}"))?);
         }
         let ready = async {

@@ -6,11 +6,10 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use quorate::Server;
 use quorate::etcd2::{self, Config, wipe};
-use quorate_command::logging;
-use quorate_command::print;
+use quorate_api_etcd2::settings::{SYSTEM_FILE, Values, log, machine, page};
 use quorate_command::process::{self, StopSignals};
-use quorate_settings::Notice;
-use quorate_settings::etcd2::{SYSTEM_FILE, Values, log, machine, page};
+use quorate_command::{logging, print};
+use quorate_server::settings::Notice;
 use tracing::{error, info, warn};
 
 /// Runs the command. `chosen` says why it runs, where the program's name decided.
@@ -49,7 +48,7 @@ fn run(values: &Values, config: &Config, chosen: Option<Notice>) -> anyhow::Resu
         return Ok(ExitCode::FAILURE);
     }
     logging::tell(chosen.iter().chain(values.notices()));
-    let traces = quorate_settings::traces::from_environment().map_err(anyhow::Error::msg)?;
+    let traces = quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;
     if values.bool("f") || values.bool("force") {
         warn!("starting afresh, as asked: what {} holds is removed", config.data_dir.display());
         wipe(&config.data_dir)?;

@@ -6,12 +6,11 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use quorate::Server;
 use quorate::eventstore::{self, Settings};
+use quorate_api_eventstore::settings::{Command, Start, page, read};
 use quorate_command::logging::{self, Format};
-use quorate_command::memory;
-use quorate_command::print;
 use quorate_command::process::{self, StopSignals};
-use quorate_settings::eventstore::{Command, Start, page, read};
-use quorate_settings::{Notice, Severity};
+use quorate_command::{memory, print};
+use quorate_server::settings::{Notice, Severity};
 use tracing::{error, info, warn};
 
 /// Names by which the servers are called that this one stands in for.
@@ -66,7 +65,8 @@ fn run(start: &mut Start) -> anyhow::Result<ExitCode> {
         eprintln!("quorate eventstore: {}", print::causes(&error));
         return Ok(ExitCode::FAILURE);
     }
-    start.settings.traces = quorate_settings::traces::from_environment().map_err(anyhow::Error::msg)?;
+    start.settings.traces =
+        quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;
     for Notice { severity, text } in &start.notices {
         match severity {
             Severity::Info => info!("{text}"),

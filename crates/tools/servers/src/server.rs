@@ -3,12 +3,9 @@
 use std::process::ExitCode;
 
 use quorate::Server;
-use quorate_command::logging;
-use quorate_command::print;
-use quorate_command::process;
-use quorate_command::version;
-use quorate_settings::Notice;
-use quorate_settings::server::{self as flags, Reading, Settings};
+use quorate_api_etcd3::settings::{self as flags, Reading, Settings};
+use quorate_command::{logging, print, process, version};
+use quorate_server::settings::Notice;
 use tracing::{error, info};
 
 use crate::snet;

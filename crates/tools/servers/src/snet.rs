@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use quorate::snet::{EmbeddedServer, Settings, Sources};
+use quorate_api_etcd3::settings::{self as flags, Values};
 use quorate_command::logging::{self, Format};
-use quorate_command::print;
-use quorate_command::process;
-use quorate_settings::server::{self as flags, Values};
+use quorate_command::{print, process};
 use tracing::{error, info, warn};
 
 const FLAG: &str = "snet-config";

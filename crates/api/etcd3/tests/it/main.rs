@@ -1,13 +1,16 @@
 //! Tests of the etcd v3 API: an in-memory member behind a real port, and real clients.
 
 mod deadlines;
+mod discovery;
 mod etcd3;
 mod gateway;
 mod hostile;
 mod limits;
 mod queues;
 mod refusals;
+mod restored;
 mod stopping;
+mod taken_over;
 mod tls;
 mod txns;
 mod users;

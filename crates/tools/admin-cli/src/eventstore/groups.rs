@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 use quorate::client::Channel;
-use quorate::eventstore::is_imported;
+use quorate_api_eventstore::is_imported;
 use quorate_command::remote::Remote;
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::group_options::stream_options::RevisionOption;
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::group_options::{

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use prost::Message as _;
 use quorate::client::Channel;
-use quorate::eventstore::is_imported;
+use quorate_api_eventstore::is_imported;
 use quorate_command::remote::{self, Remote};
 use quorate_command::{print, process};
 use quorate_eventstore_wire::eventstore::Empty;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use quorate::migrate::BACKUP_MAGIC;
+use quorate_api_etcd3::migrate::BACKUP_MAGIC;
 use quorate_interop::{Ca, Cluster, Process, free_ports, wait_until};
 use serde_json::Value;
 

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, Parser, Subcommand};
-use quorate::discovery::{Record, Resolver, Trust, clients};
+use quorate_api_etcd3::discovery::{Record, Resolver, Trust, clients};
 use quorate_command::command_line;
 use quorate_command::logging::{self, Format};
 use quorate_command::process::{self, StopSignals};
-use quorate_settings::duration;
+use quorate_server::settings::duration;
 use tokio::net::TcpListener;
 use tracing::info;
 use tracing::level_filters::LevelFilter;

@@ -1,0 +1,39 @@
+//! The v2 API on a member whose main protocol is etcd v3.
+
+use std::sync::Arc;
+
+use quorate_member::Handle;
+use quorate_net::listener::Face;
+use quorate_server::plan::Plan;
+use quorate_server::ports::FacePort;
+
+use crate::{Config, Dialect, Etcd2};
+
+/// etcd 2.x and 3.4 keep their members and version in the tree of clients: alone, etcd 3.4 has taken three indices for them
+/// before its first client comes.
+const V2_BEGINS_AFTER: u64 = 3;
+
+/// Returns ports for etcd 0.4 clients at `urls`. Writes are passed on to the leader: clients can't be told to go there, because the member list has
+/// the members' other ports.
+pub fn port_beside(name: &str, urls: impl IntoIterator<Item = impl Into<String>>) -> FacePort {
+    let config = Config { forward: true, ..Config::new(Dialect::V04, name) };
+    FacePort::new("listen-etcd2-urls", urls, move |handle, bodies| {
+        Etcd2::new(handle.clone(), Config { bodies: bodies.clone(), ..config.clone() })
+    })
+}
+
+/// Creates the API of etcd 2.x for the client ports of an etcd v3 server.
+#[must_use]
+pub fn v2_api(handle: &Handle, plan: &Plan, history_events: Option<u64>) -> Arc<dyn Face> {
+    let member = &plan.config.member;
+    let config = Config {
+        initial_cluster_token: member.initial_cluster_token.clone(),
+        request_bytes_max: member.request_bytes_max,
+        history_events,
+        client_cert_auth: plan.config.client_tls.client_cert_auth,
+        begins_after: V2_BEGINS_AFTER,
+        bodies: plan.bodies.clone(),
+        ..Config::new(Dialect::V2, member.name.clone())
+    };
+    Arc::new(Etcd2::new(handle.clone(), config))
+}

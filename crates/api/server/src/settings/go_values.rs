@@ -1,0 +1,129 @@
+//! Values in the notation of Go's `flag` package, so that command lines written for etcd read the same here.
+
+/// `true`, `false` and their short forms.
+pub fn bool(text: &str) -> Result<bool, String> {
+    match text {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
+        _ => Err("must be true or false".to_owned()),
+    }
+}
+
+/// A signed number: decimal, `0x`, `0o`, `0b`, or octal after a leading zero; `_` may separate digits.
+pub fn int(text: &str) -> Result<i64, String> {
+    let (negative, digits) = match text.strip_prefix('-') {
+        Some(rest) => (true, rest),
+        None => (false, text.strip_prefix('+').unwrap_or(text)),
+    };
+    let magnitude = i128::from(uint(digits)?);
+    i64::try_from(if negative { -magnitude } else { magnitude })
+        .map_err(|_| "the number is out of range".to_owned())
+}
+
+/// An unsigned number in the notation of [`int`], without a sign.
+pub fn uint(text: &str) -> Result<u64, String> {
+    let lower = text.to_ascii_lowercase();
+    let (radix, body) = match lower.get(..2) {
+        Some("0x") => (16, &lower[2..]),
+        Some("0o") => (8, &lower[2..]),
+        Some("0b") => (2, &lower[2..]),
+        _ if lower.len() > 1 && lower.starts_with('0') => (8, &lower[1..]),
+        _ => (10, lower.as_str()),
+    };
+    let plain = body.replace('_', "");
+    if plain.is_empty() || !plain.chars().all(|c| c.is_digit(radix)) {
+        return Err("must be a whole number".to_owned());
+    }
+    u64::from_str_radix(&plain, radix).map_err(|_| "the number is out of range".to_owned())
+}
+
+const NANOS: [(&str, f64); 8] = [
+    ("ns", 1.0),
+    ("us", 1e3),
+    ("\u{b5}s", 1e3),
+    ("\u{3bc}s", 1e3),
+    ("ms", 1e6),
+    ("s", 1e9),
+    ("m", 60e9),
+    ("h", 3600e9),
+];
+
+/// What numbers with their units come to, without a sign before them. `None`: it is something else.
+#[must_use]
+pub fn go_nanoseconds(mut rest: &str) -> Option<f64> {
+    let mut nanos = 0.0;
+    loop {
+        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);
+        let end = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
+        let (_, unit) = NANOS.iter().find(|(name, _)| *name == &after[..end])?;
+        nanos += number.parse::<f64>().ok()? * unit;
+        rest = &after[end..];
+        if rest.is_empty() {
+            return Some(nanos);
+        }
+    }
+}
+
+/// A length of time such as `300ms`, `1.5h` or `2h45m`; returns nanoseconds.
+pub fn duration(text: &str) -> Result<i64, String> {
+    let (sign, rest) = match text.strip_prefix('-') {
+        Some(rest) => (-1.0, rest),
+        None => (1.0, text.strip_prefix('+').unwrap_or(text)),
+    };
+    if rest == "0" {
+        return Ok(0);
+    }
+    let total = go_nanoseconds(rest).ok_or("must be a length of time such as 300ms, 1.5h or 2h45m")?;
+    if total > i64::MAX as f64 {
+        return Err("the length of time is out of range".to_owned());
+    }
+    Ok((sign * total).round() as i64)
+}
+
+/// A length of time in that notation, which can't be negative.
+pub fn length_of_time(text: &str) -> Result<std::time::Duration, String> {
+    let nanos = u64::try_from(duration(text)?).map_err(|_| "must not be negative".to_owned())?;
+    Ok(std::time::Duration::from_nanos(nanos))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_in_each_of_gos_notations() {
+        assert_eq!(int("42"), Ok(42));
+        assert_eq!(int("-0x10"), Ok(-16));
+        assert_eq!(int("010"), Ok(8));
+        assert_eq!(int("0b101"), Ok(5));
+        assert_eq!(uint("1_500_000"), Ok(1_500_000));
+        assert_eq!(int("-9223372036854775808"), Ok(i64::MIN));
+        for bad in ["", "-", "1.5", "ten", "0x", "08", "99999999999999999999", "9223372036854775808"] {
+            assert!(int(bad).is_err(), "{bad:?}");
+        }
+        assert!(uint("-1").is_err());
+    }
+
+    #[test]
+    fn durations_in_gos_notation() {
+        assert_eq!(duration("100ms"), Ok(100_000_000));
+        assert_eq!(duration("1h30m"), Ok(5_400_000_000_000));
+        assert_eq!(duration("1.5s"), Ok(1_500_000_000));
+        assert_eq!(duration("-2us"), Ok(-2_000));
+        assert_eq!(duration("0"), Ok(0));
+        for bad in ["", "5", "s", "1x", "1 s", "ms5", "1..5s", "400000000h"] {
+            assert!(duration(bad).is_err(), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn booleans_in_gos_notation() {
+        for yes in ["1", "t", "true", "TRUE"] {
+            assert_eq!(bool(yes), Ok(true));
+        }
+        for no in ["0", "f", "false", "False"] {
+            assert_eq!(bool(no), Ok(false));
+        }
+        assert!(bool("yes").is_err());
+    }
+}
