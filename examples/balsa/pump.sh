@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Sets keys 1 to COUNT (default 1000), one curl request each, to the first of NODES that answers. A key whose set was
-# not acknowledged is set again, at the next node; one that was acknowledged is written down in ACKNOWLEDGED, if given.
+# Sets keys 1 to COUNT (default 1000) with one curl request each, on the first of NODES that responds. A write
+# that is not acknowledged is retried on the next node. If ACKNOWLEDGED names a file, each acknowledged key is
+# appended to it.
 set -euo pipefail
 count=${COUNT:-1000}
 read -r -a nodes <<<"${NODES:-localhost:8000 localhost:8001 localhost:8002}"
@@ -10,7 +11,7 @@ for ((i = 1; i <= count; i++)); do
   until curl -s -f -o /dev/null --max-time 15 -X GET "http://${nodes[at]}/set?key=$i&value=$i"; do
     tries=$((tries + 1))
     at=$(((at + 1) % ${#nodes[@]}))
-    # Nobody answered in a whole round: an election takes a moment.
+    # No node responded in this round. Wait for a leader election.
     if [ "$at" -eq 0 ]; then sleep 0.5; fi
   done
   if [ -n "${ACKNOWLEDGED:-}" ]; then echo "$i" >>"$ACKNOWLEDGED"; fi

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Starts node n3 with an empty volume. With KEEP=1 it keeps the volume: the node is what it was before.
-# Set BALSA to the program if it is neither ./balsa nor on the PATH as quorate.
+# Starts node n3 with an empty volume. With KEEP=1, the node restarts with its existing data.
+# Set BALSA to the path of the binary if it is neither ./balsa nor on the PATH as quorate.
 set -euo pipefail
 export HTTP_SERVER_PORT=${HTTP_SERVER_PORT:-8002}
 export RAFT_SERVER_PORT=${RAFT_SERVER_PORT:-9002}

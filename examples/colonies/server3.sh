@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Starts server3 of three on this machine; two of them are enough to serve. Data is kept in /tmp/colonies/test/etcd/server3.etcd.
-# Set COLONIES to the program if 'quorate' is not on the PATH.
+# Starts server3 of a local three-member cluster. Two members form a quorum.
+# Data is stored in /tmp/colonies/test/etcd/server3.etcd.
+# Set COLONIES to the command to run if 'quorate' is not on the PATH.
 set -euo pipefail
 cd "$(dirname "$0")"
 source ./env

@@ -1,4 +1,5 @@
-// The console's copies of libraries. `node vendor.mjs FOLDER` writes them anew from the packages that are installed in FOLDER.
+// The console's vendored libraries. `node vendor.mjs DIR` regenerates them from the packages installed in
+// DIR.
 
 import { readFileSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
@@ -14,18 +15,18 @@ const PACKAGES = {
   "@noble/hashes": { "sha3.js": "sha3.js", "utils.js": "utils.js" },
 };
 
-/** What each file of `vendor/` has to be. */
-export function copies(folder) {
+/** Returns the expected content of each file in `vendor/`. */
+export function vendoredFiles(directory) {
   const files = { "LICENSES.txt": "Files of npm packages as they are, but that hooks.js imports preact by its path.\n" };
-  for (const [name, taken] of Object.entries(PACKAGES)) {
-    const read = (path) => readFileSync(`${folder}/node_modules/${name}/${path}`, "utf8");
-    for (const [copy, path] of Object.entries(taken)) files[copy] = read(path).replace('from"preact"', 'from"./preact.js"');
+  for (const [name, paths] of Object.entries(PACKAGES)) {
+    const read = (path) => readFileSync(`${directory}/node_modules/${name}/${path}`, "utf8");
+    for (const [copy, path] of Object.entries(paths)) files[copy] = read(path).replace('from"preact"', 'from"./preact.js"');
     const { version, license } = JSON.parse(read("package.json"));
-    files["LICENSES.txt"] += `\n==== ${name} ${version} (${license}): ${Object.keys(taken).join(", ")}\n\n${read("LICENSE")}`;
+    files["LICENSES.txt"] += `\n==== ${name} ${version} (${license}): ${Object.keys(paths).join(", ")}\n\n${read("LICENSE")}`;
   }
   return files;
 }
 
 if (process.argv[1] === fileURLToPath(import.meta.url)) {
-  for (const [name, text] of Object.entries(copies(process.argv[2]))) writeFileSync(`${PAGE}/vendor/${name}`, text);
+  for (const [name, text] of Object.entries(vendoredFiles(process.argv[2]))) writeFileSync(`${PAGE}/vendor/${name}`, text);
 }

@@ -1,5 +1,5 @@
-# The alerts that etcd's users have, by the names and conditions of etcd's own mixin; `job` and `instance` are what Prometheus
-# adds. The scenario "alerts" evaluates them on the metrics of running members.
+# The alerts that etcd operators use, with the names and conditions of etcd's mixin. Prometheus adds `job` and
+# `instance`. The "alerts" scenario evaluates them against the metrics of running members.
 groups:
   - name: etcd
     rules:

@@ -1,4 +1,4 @@
-# For each rule a job that has to raise it, and one that comes close and must not. Time begins at 0 here.
+# Each rule has one job that must trigger it and one near miss that must not. Time starts at 0.
 rule_files: [../../packaging/monitoring/alerts.yml]
 tests:
   - interval: 1m
@@ -78,12 +78,12 @@ tests:
       - {expr: 'count by (job) (ALERTS{alertname="QuorateAlarm",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
   - interval: 1m
     input_series:
-      - {series: 'quorate_store_records_mended_total{job="quorate-ill",instance="m1"}', values: 0x80 1x9}
-      - {series: 'quorate_store_files_condemned_total{job="quorate-ill",instance="m1"}', values: 0x90}
-      - {series: 'quorate_store_records_mended_total{job="quorate-well",instance="m1"}', values: 0x9 1x80}
-      - {series: 'quorate_store_files_condemned_total{job="quorate-well",instance="m1"}', values: 0x90}
+      - {series: 'quorate_store_records_repaired_total{job="quorate-ill",instance="m1"}', values: 0x80 1x9}
+      - {series: 'quorate_store_corrupt_files_total{job="quorate-ill",instance="m1"}', values: 0x90}
+      - {series: 'quorate_store_records_repaired_total{job="quorate-well",instance="m1"}', values: 0x9 1x80}
+      - {series: 'quorate_store_corrupt_files_total{job="quorate-well",instance="m1"}', values: 0x90}
     promql_expr_test:
-      - {expr: 'count by (job) (ALERTS{alertname="QuorateDiskDamaged",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
+      - {expr: 'count by (job) (ALERTS{alertname="QuorateDiskCorruption",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
   - interval: 1m
     input_series:
       - {series: 'quorate_store_records_lost_total{job="quorate-ill",instance="m1"}', values: 0x9 1x80}

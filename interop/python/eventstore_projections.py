@@ -178,7 +178,7 @@ def hostile() -> None:
     create("syntax", "\nfromAll(]")
     faults("syntax", "line 2")
     create("echo", "fromStream('bait').when({$any(s, e) { linkTo('bait', e) }})")
-    faults("echo", "reads what it emits")
+    faults("echo", "reads its own output")
     assert 'quorate_projection_faulted{projection="syntax"} 1' in http("GET /metrics")[1]
 
 

@@ -1,7 +1,7 @@
 apiVersion: v2
 name: quorate
-description: A cluster of Quorate for clients of etcd
+description: A Quorate cluster that serves the etcd API
 kubeVersion: ">=1.27.0-0"
-# 'cargo xtask dist' puts the versions in.
+# 'cargo xtask dist' fills in the versions.
 version: 0.0.0
 appVersion: "0.0.0"

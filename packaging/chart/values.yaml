@@ -1,20 +1,21 @@
 image:
-  # Where you have copied the image to. Needed.
+  # Required. The repository that holds your copy of the image.
   repository: ""
-  # The chart's version, unless given.
+  # Defaults to the chart's version.
   tag: ""
   pullSecrets: []
 
-# Fixed once the cluster is founded.
+# The number of members. It cannot be changed after bootstrap.
 members: 3
-# "existing" lets a member without data join, after 'member add'. A change restarts nobody.
+# Set to "existing" to let a member without data join after 'member add'. Changing it restarts no pods.
 clusterState: new
 clusterDomain: cluster.local
 
-# A secret with tls.crt, tls.key and ca.crt: TLS for clients and between members. Fixed once the cluster is founded.
+# The name of a secret with tls.crt, tls.key and ca.crt. It enables TLS for client and peer connections. TLS
+# cannot be enabled or disabled after bootstrap.
 tlsSecret: ""
 
-# Further flags of 'quorate server'.
+# Additional flags for 'quorate server'.
 extraArgs: []
 
 storage:
@@ -23,7 +24,7 @@ storage:
 resources:
   requests: {cpu: 250m, memory: 512Mi}
 
-# No two members on one node.
+# Schedule at most one member on each node.
 onePerNode: true
 nodeSelector: {}
 tolerations: []

@@ -1,23 +1,23 @@
 {{- $name := .Release.Name }}
 {{- $scheme := empty .Values.tlsSecret | ternary "http" "https" }}
 {{- $domain := printf "%s-members.%s.svc.%s" $name .Release.Namespace .Values.clusterDomain }}
-{{- $founders := list }}
+{{- $initialMembers := list }}
 {{- range until (int .Values.members) }}
-{{- $founders = append $founders (printf "%s-%d=%s://%s-%d.%s:2380" $name . $scheme $name . $domain) }}
+{{- $initialMembers = append $initialMembers (printf "%s-%d=%s://%s-%d.%s:2380" $name . $scheme $name . $domain) }}
 {{- end }}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace $name }}
-{{- if ne (dig "data" "ETCD_INITIAL_CLUSTER" "" .) (join "," $founders) }}
-{{- fail "members, clusterDomain and whether there is TLS are fixed once the cluster is founded: give the values that it has" }}
+{{- if ne (dig "data" "ETCD_INITIAL_CLUSTER" "" .) (join "," $initialMembers) }}
+{{- fail "members, clusterDomain and the use of TLS cannot be changed after bootstrap: keep the existing values" }}
 {{- end }}
 {{- end }}
-# What counts only for a member without data.
+# These settings apply only to a member that has no data yet.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}
   labels: {{ include "quorate.labels" . }}
 data:
-  ETCD_INITIAL_CLUSTER: {{ join "," $founders }}
+  ETCD_INITIAL_CLUSTER: {{ join "," $initialMembers }}
   ETCD_INITIAL_CLUSTER_STATE: {{ .Values.clusterState }}
 ---
 apiVersion: apps/v1
@@ -28,9 +28,11 @@ metadata:
 spec:
   serviceName: {{ $name }}-members
   replicas: {{ .Values.members }}
-  # None is ready before a majority runs. Updates still go one by one.
+  # No pod is ready until a quorum is running, so pods start in parallel. Updates still roll one pod at a
+  # time.
   podManagementPolicy: Parallel
-  # A new pod is ready once it has the leader. The others may not find its address until the cache of DNS (30 s) and a dial (5 s) are over.
+  # A new pod is ready once it reaches the leader, but the other members may not resolve its new address until
+  # the DNS cache (30 s) and a connection attempt (5 s) have expired.
   minReadySeconds: 40
   selector:
     matchLabels: {{ include "quorate.labels" . }}
@@ -40,7 +42,7 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       automountServiceAccountToken: false
-      # A service called etcd or quorate would bring variables that look like settings.
+      # A service named etcd or quorate would inject environment variables that look like settings.
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
@@ -60,7 +62,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: quorate
-          image: {{ required "set image.repository to where you have copied the image" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+          image: {{ required "set image.repository to the repository that holds your copy of the image" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -86,7 +88,8 @@ spec:
             - --peer-cert-file=/tls/tls.crt
             - --peer-key-file=/tls/tls.key
             - --peer-trusted-ca-file=/tls/ca.crt
-            # A pod's address has a name for each of its services. Members are asked back at their URLs all the same.
+            # A pod's IP address has one DNS name per service. Peers are still verified by connecting back to
+            # their URLs.
             - --peer-skip-client-san-verification
             {{- end }}
             {{- range .Values.extraArgs }}
@@ -96,7 +99,7 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          # Only readiness needs a majority: a restart brings none back.
+          # Only the readiness probe requires quorum, because restarting a member does not restore it.
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 2

@@ -15,7 +15,7 @@ metadata:
   labels: {{ include "quorate.labels" . }}
 spec:
   clusterIP: None
-  # Members have to find each other to become ready.
+  # Members must resolve each other before they can become ready.
   publishNotReadyAddresses: true
   selector: {{ include "quorate.labels" . }}
   ports:

@@ -1,26 +1,26 @@
-// The members, and their last hour.
+// The cluster page: members, alarms, and charts of the last hour.
 
 import { h } from "./vendor/preact.js";
 import { useEffect, useRef } from "./vendor/hooks.js";
 import { etcd, has, json, session } from "./api.js";
-import { confirmed } from "./dialog.js";
+import { confirmButton } from "./dialog.js";
 import { NONE, number, size, time } from "./format.js";
 import { useLoaded } from "./hooks.js";
-import { badge, card, code, facts, heading, html, loaded, table } from "./views.js";
+import { badge, card, code, properties, heading, html, loaded, table } from "./views.js";
 
 const HOUR_MS = 3_600_000;
-/** These can be told apart on light and on dark. */
+/** These colours are distinguishable in both the light and the dark theme. */
 const COLOURS = ["#2a9d8f", "#d98e2b", "#6f7fe0", "#d1679b", "#7fa33a", "#3fa7d6", "#9c7b62"];
-const ALARMS = { NOSPACE: "Its quota or its disk is full: puts are refused.", CORRUPT: "Its data differ from the others': changes are refused." };
+const ALARMS = { NOSPACE: "The quota or the disk is full, so puts are rejected.", CORRUPT: "This member's data differs from that of the others, so writes are rejected." };
 
-/** By how much a counter grew; nothing across a restart. */
-const grown = (now, before, name) => (now.syncs >= before?.syncs ? now[name] - before[name] : NaN);
-const CURVES = [
-  ["Entries applied a second", number, (now, before, seconds) => grown(now, before, "applied") / seconds],
-  ["Lag in entries", number, (now) => now.lag],
-  ["Mean sync of the log", (ms) => `${number(ms)} ms`, (now, before) => grown(now, before, "syncMicros") / grown(now, before, "syncs") / 1000],
-  ["Data", size, (now) => now.data],
-  ["Free disk", size, (now) => now.free],
+/** Returns the increase of a counter between two samples, or NaN if the member restarted between them. */
+const increase = (now, before, name) => (now.syncs >= before?.syncs ? now[name] - before[name] : NaN);
+const CHARTS = [
+  ["Entries applied per second", number, (now, before, seconds) => increase(now, before, "applied") / seconds],
+  ["Lag (entries)", number, (now) => now.lag],
+  ["Mean WAL sync latency", (ms) => `${number(ms)} ms`, (now, before) => increase(now, before, "syncMicros") / increase(now, before, "syncs") / 1000],
+  ["Data size", size, (now) => now.data],
+  ["Free disk space", size, (now) => now.free],
   ["Memory", size, (now) => now.memory],
 ];
 
@@ -40,41 +40,42 @@ function overview({ cluster, samples }) {
   const nameOf = (id) => cluster.members.find((member) => member.id === id)?.name || id;
   const members = cluster.members.map((member) => ({ ...member, name: nameOf(member.id), ...(member.isConnected && samples.at(-1)?.members[member.id]) }));
   const voters = members.filter((member) => !member.isLearner);
-  const reached = voters.filter((member) => member.version).length;
-  const isWell = !cluster.alarms.length && members.every((member) => member.version && !member.trouble);
-  const lacking = 2 * reached <= voters.length ? "No majority" : "No leader";
-  const [state, tone] = !cluster.leader ? [lacking, "bad"] : isWell ? ["Healthy", "good"] : ["Needs care", "warn"];
+  const reachable = voters.filter((member) => member.version).length;
+  const isHealthy = !cluster.alarms.length && members.every((member) => member.version && !member.trouble);
+  const outage = 2 * reachable <= voters.length ? "No quorum" : "No leader";
+  const [state, tone] = !cluster.leader ? [outage, "bad"] : isHealthy ? ["Healthy", "good"] : ["Degraded", "warn"];
   const tiles = {
     State: html`<span class=${tone}>${state}</span>`,
     Leader: nameOf(cluster.leader) ?? NONE,
-    "Voters reached": `${reached} of ${voters.length}`,
+    "Reachable voters": `${reachable} of ${voters.length}`,
     Term: number(cluster.term),
-    Committed: number(cluster.committed),
+    "Commit index": number(cluster.committed),
     Alarms: cluster.alarms.length || "None",
   };
   return html`
-    ${facts(tiles, "tiles")}
-    ${cluster.alarms.map((one) => alarm(one, nameOf(one.member)))}
+    ${properties(tiles, "tiles")}
+    ${cluster.alarms.map((item) => alarm(item, nameOf(item.member)))}
     ${members.map(({ name, trouble }) => trouble && html`<p class="alert">${name}: ${trouble}</p>`)}
-    ${card("Members", memberTable(members, cluster), html`<small>as ${nameOf(cluster.own)} sees them</small>`)}
-    <header><h2>The last hour</h2><small>since ${time(samples[0]?.at)}</small></header>
-    <div class="curves">${CURVES.map(([title, format, of]) => card(title, h(Curve, { members, samples, format, of })))}</div>
+    ${card("Members", memberTable(members, cluster), html`<small>as seen by ${nameOf(cluster.own)}</small>`)}
+    <header><h2>Last hour</h2><small>since ${time(samples[0]?.at)}</small></header>
+    <div class="curves">${CHARTS.map(([title, format, of]) => card(title, h(Chart, { members, samples, format, of })))}</div>
   `;
 }
 
 function alarm({ member, kind }, name) {
   const run = () => etcd("maintenance/alarm", { action: "DEACTIVATE", memberID: String(BigInt(`0x${member}`)), alarm: kind });
-  const will = `take back the alarm ${kind} of ${name}. It is raised again if its cause is still there`;
-  return html`<p class="alert"><span>${kind} at ${name}. ${ALARMS[kind]}</span>${has("etcd3") && confirmed("Disarm", will, run)}</p>`;
+  const will = `clear the ${kind} alarm on ${name}. The alarm is raised again if its cause persists`;
+  return html`<p class="alert"><span>${kind} alarm on ${name}. ${ALARMS[kind]}</span>${has("etcd3") && confirmButton("Disarm", will, run)}</p>`;
 }
 
 function memberTable(members, cluster) {
   const role = ({ id, isConnected, isLearner }) =>
-    !isConnected ? badge("not reached", "bad") : id === cluster.leader ? badge("leader", "good") : badge(isLearner ? "learner" : "follower");
+    !isConnected ? badge("unreachable", "bad") : id === cluster.leader ? badge("leader", "good") : badge(isLearner ? "learner" : "follower");
   return table(members, {
     Name: (member) => html`<b title=${member.id}>${member.name}</b>`,
-    // It hangs, is cut off without a word, or runs a version that does not tell.
-    Role: (member) => html`${role(member)} ${member.isConnected && !member.version && badge("silent", "warn")}`,
+    // A connected member that reports no status is hung, silently partitioned, or runs a version that does
+    // not report one.
+    Role: (member) => html`${role(member)} ${member.isConnected && !member.version && badge("unresponsive", "warn")}`,
     "#Lag": (member) => number(member.lag),
     "#Data": (member) => size(member.data),
     "#Free disk": (member) => size(member.free),
@@ -87,12 +88,12 @@ function memberTable(members, cluster) {
 function options(members, format) {
   const axis = { stroke: "#7d878c", grid: { stroke: "#7d878c26", width: 1 }, ticks: { show: false }, font: "11px system-ui" };
   const clock = (seconds) => time(seconds * 1000).slice(11);
-  // Where nothing is pointed at, the legend has the newest.
-  const legend = (show) => (plot, value, series, place) => {
-    const shown = place == null ? plot.data[series]?.at(-1) : value;
+  // When the cursor is not over the chart, the legend shows the latest value.
+  const legend = (show) => (plot, value, series, index) => {
+    const shown = index == null ? plot.data[series]?.at(-1) : value;
     return shown == null ? NONE : show(shown);
   };
-  const line = ({ name }, place) => ({ label: name, stroke: COLOURS[place % COLOURS.length], width: 1.5, points: { size: 3 }, value: legend(format) });
+  const line = ({ name }, index) => ({ label: name, stroke: COLOURS[index % COLOURS.length], width: 1.5, points: { size: 3 }, value: legend(format) });
   const steps = format === size && { incrs: Array.from({ length: 50 }, (_, power) => 2 ** power) };
   return {
     width: 200,
@@ -103,16 +104,16 @@ function options(members, format) {
       { ...axis, size: 26, space: 80, grid: { show: false }, values: (_, all) => all.map(clock) },
       { ...axis, ...steps, size: 66, values: (_, all) => all.map(format) },
     ],
-    series: [{ label: "at", value: legend(clock) }, ...members.map(line)],
+    series: [{ label: "Time", value: legend(clock) }, ...members.map(line)],
   };
 }
 
-function Curve({ members, samples, format, of }) {
-  const [place, plot] = [useRef(), useRef()];
+function Chart({ members, samples, format, of }) {
+  const [container, plot] = [useRef(), useRef()];
   useEffect(() => {
-    const own = (plot.current = new uPlot(options(members, format), [[], ...members.map(() => [])], place.current));
+    const own = (plot.current = new uPlot(options(members, format), [[], ...members.map(() => [])], container.current));
     const resizing = new ResizeObserver(([{ contentRect }]) => own.setSize({ width: contentRect.width, height: own.height }));
-    resizing.observe(place.current);
+    resizing.observe(container.current);
     return () => (resizing.disconnect(), own.destroy());
   }, [members.map((member) => member.name).join()]);
   useEffect(() => {
@@ -124,5 +125,5 @@ function Curve({ members, samples, format, of }) {
       });
     plot.current.setData([samples.map(({ at }) => at / 1000), ...members.map(points)]);
   });
-  return html`<div class="curve" ref=${place} />`;
+  return html`<div class="curve" ref=${container} />`;
 }

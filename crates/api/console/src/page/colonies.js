@@ -1,11 +1,11 @@
-// A colony: opening it, its executors, logs and crons.
+// The Colonies page: opening a colony, and its executors, logs and crons.
 
 import { h } from "./vendor/preact.js";
 import { useState } from "./vendor/hooks.js";
-import { change, confirmed, field } from "./dialog.js";
+import { changeButton, confirmButton, field } from "./dialog.js";
 import { duration, time } from "./format.js";
 import { useLoaded } from "./hooks.js";
-import { LISTED_MAX, Processes, firstOnes, idLink, logTable } from "./processes.js";
+import { LISTED_MAX, Processes, limitedTable, idLink, logTable } from "./processes.js";
 import { call, colony } from "./signing.js";
 import { anchor, badge, button, card, code, go, heading, html, link, loaded, note, search, table, tabs } from "./views.js";
 import { Workflows } from "./workflows.js";
@@ -13,48 +13,48 @@ import { Workflows } from "./workflows.js";
 const VIEWS = { Processes, Workflows, Executors, Logs, Crons };
 const EXECUTOR_STATES = [["pending", "warn"], ["approved", "good"], ["rejected", "bad"], ["unregistered"]];
 
-function opening(open) {
+function openColonyPrompt(open) {
   const key = { type: "password", pattern: "[0-9a-fA-F]{64}", title: "64 hexadecimal digits" };
   const fields = [
     field("Name (COLONIES_COLONY_NAME)", "name"),
     field("Private key of a user or an executor (COLONIES_PRVKEY)", "key", key),
-    field("The owner's key, only to approve executors (COLONIES_COLONY_PRVKEY)", "ownerKey", { ...key, required: false }),
+    field("Colony owner's private key, needed only to approve executors (COLONIES_COLONY_PRVKEY)", "ownerKey", { ...key, required: false }),
   ];
-  const take = (given) => call("getcolonymsg", { colonyname: given.name }, given.key).then(() => open(given));
+  const submit = (values) => call("getcolonymsg", { colonyname: values.name }, values.key).then(() => open(values));
   return [
-    heading("Colonies", change("Open a colony", { fields, take }, "primary")),
-    card(null, note(html`A colony is open to who has the key of one of its members. Calls are signed in this page: the key is sent nowhere, and
-      ${" "}kept nowhere. After ${code("quorate dev")}, name and keys are in ${code("colonies.env")} in its folder.`)),
+    heading("Colonies", changeButton("Open a colony", { fields, submit }, "primary")),
+    card(null, note(html`To open a colony, enter the private key of one of its members. Requests are signed in the browser, so
+      ${" "}the key is never sent or stored. After ${code("quorate dev")}, the name and keys are in ${code("colonies.env")} in the data directory.`)),
   ];
 }
 
 export function Colonies({ query }) {
   const [name, setName] = useState(colony.name);
-  const open = (given) => setName(Object.assign(colony, given).name);
-  if (!name) return opening(open);
+  const open = (values) => setName(Object.assign(colony, values).name);
+  if (!name) return openColonyPrompt(open);
   const current = Object.keys(VIEWS).find((view) => view.toLowerCase() === query.view) ?? "Processes";
   return [
-    heading(html`Colony ${code(name)}`, button("Forget the keys", () => open({ name: "", key: "", ownerKey: "" }))),
+    heading(html`Colony ${code(name)}`, button("Forget keys", () => open({ name: "", key: "", ownerKey: "" }))),
     tabs("Colony", Object.keys(VIEWS).map((view) => [view, link("colonies", { view: view.toLowerCase() }), view === current])),
     h(VIEWS[current], { query }),
   ];
 }
 
 function Executors() {
-  function judge({ executorname, state }) {
+  function approvalButton({ executorname, state }) {
     const asOwner = (kind) => () => call(kind, { executorname }, colony.ownerKey);
-    if (state === 1) return confirmed("Reject", `shut ${executorname} out: it can neither take nor close processes`, asOwner("rejectexecutormsg"), "danger");
-    return state !== 3 && confirmed("Approve", `let ${executorname} see all of the colony, and take and submit processes`, asOwner("approveexecutormsg"));
+    if (state === 1) return confirmButton("Reject", `reject ${executorname}. It will be unable to receive or close processes`, asOwner("rejectexecutormsg"), "danger");
+    return state !== 3 && confirmButton("Approve", `allow ${executorname} to read the whole colony and to receive and submit processes`, asOwner("approveexecutormsg"));
   }
   const columns = {
-    Executor: (one) => html`<b>${one.executorname}</b>`,
-    Type: (one) => one.executortype,
-    State: (one) => badge(...EXECUTOR_STATES[one.state]),
-    Location: (one) => one.locationname,
-    "Last heard of": (one) => time(one.lastheardfromtime),
-    Actions: (one) => [anchor("Logs", "colonies", { view: "logs", executor: one.executorname }), colony.ownerKey && judge(one)],
+    Executor: (item) => html`<b>${item.executorname}</b>`,
+    Type: (item) => item.executortype,
+    State: (item) => badge(...EXECUTOR_STATES[item.state]),
+    Location: (item) => item.locationname,
+    "Last seen": (item) => time(item.lastheardfromtime),
+    Actions: (item) => [anchor("Logs", "colonies", { view: "logs", executor: item.executorname }), colony.ownerKey && approvalButton(item)],
   };
-  return loaded(useLoaded(() => call("getexecutorsmsg")), (all) => card(null, table(all, columns, "There is no executor.")));
+  return loaded(useLoaded(() => call("getexecutorsmsg")), (all) => card(null, table(all, columns, "No executors.")));
 }
 
 function Logs({ query: { text = "", executor } }) {
@@ -64,22 +64,22 @@ function Logs({ query: { text = "", executor } }) {
       : call("searchlogsmsg", { text, days: 30, count: LISTED_MAX });
   return [
     search("Text in logs", text, "Search", (text) => go("colonies", { view: "logs", text })),
-    // A search reads many logs: it is not repeated by itself.
-    card(`The newest of ${executor ?? "30 days"}`, loaded(useLoaded(load, [], executor ? 3000 : 0), logTable)),
+    // A search reads many logs, so it is not refreshed automatically.
+    card(executor ? `Latest logs of ${executor}` : "Latest logs of the past 30 days", loaded(useLoaded(load, [], executor ? 3000 : 0), logTable)),
   ];
 }
 
 function Crons() {
   const columns = {
     Cron: (cron) => html`<b>${cron.name}</b>`,
-    When: (cron) => (cron.interval > 0 ? `every ${duration(cron.interval)}` : code(cron.cronexpression)),
+    Schedule: (cron) => (cron.interval > 0 ? `every ${duration(cron.interval)}` : code(cron.cronexpression)),
     "Next run": (cron) => time(cron.nextrun),
     "Last run": (cron) => time(cron.lastrun),
     "Last workflow": (cron) => idLink("workflows", cron.prevprocessgraphid),
     Actions: ({ cronid, name, waitforprevprocessgraph: waits }) => [
-      confirmed("Run now", `start the workflow of ${name}${waits ? ", unless its last one is still under way" : ""}`, () => call("runcronmsg", { cronid })),
-      confirmed("Remove", `remove the cron ${name}. What it has started goes on`, () => call("removecronmsg", { cronid }), "danger"),
+      confirmButton("Run now", `start the workflow of ${name}${waits ? ", unless the previous one is still running" : ""}`, () => call("runcronmsg", { cronid })),
+      confirmButton("Remove", `remove the cron ${name}. Workflows that it has started continue to run`, () => call("removecronmsg", { cronid }), "danger"),
     ],
   };
-  return loaded(useLoaded(() => call("getcronsmsg", { count: LISTED_MAX })), (all) => firstOnes(all, columns));
+  return loaded(useLoaded(() => call("getcronsmsg", { count: LISTED_MAX })), (all) => limitedTable(all, columns));
 }

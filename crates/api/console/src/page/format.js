@@ -1,10 +1,10 @@
-// Numbers and times for people.
+// Formatting of numbers, sizes and times for display.
 
 export const NONE = "–";
 
 export const number = (value) => (value == null ? NONE : Number(value).toLocaleString("en", { maximumFractionDigits: 1 }));
-export const counted = (count, noun) => `${number(count)} ${noun}${Number(count) === 1 ? "" : "s"}`;
-export const cut = (text, length = 200) => (text.length > length ? `${text.slice(0, length)}…` : text);
+export const pluralize = (count, noun) => `${number(count)} ${noun}${Number(count) === 1 ? "" : "s"}`;
+export const truncate = (text, length = 200) => (text.length > length ? `${text.slice(0, length)}…` : text);
 
 export function size(bytes) {
   if (bytes == null) return NONE;
@@ -17,10 +17,10 @@ export function duration(seconds) {
   return `${number(Math.round(seconds / length))} ${unit}`;
 }
 
-/** In the browser's zone; Swedish has the order of ISO 8601. The year 1 stands for never. */
+/** Formats a time in the browser's time zone. The Swedish locale gives ISO 8601 order. Year 1 means never. */
 export const time = (when) => (new Date(when) > 0 ? new Date(when).toLocaleString("sv") : NONE);
 
-/** JSON with line breaks. It is not written anew, which would round long numbers. */
+/** Indents JSON text. The text is not parsed and serialized again, because that would round large numbers. */
 export function indented(text) {
   try {
     JSON.parse(text);

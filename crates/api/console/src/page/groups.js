@@ -1,17 +1,17 @@
-// Subscription groups: how far behind they are, who consumes, and what they have parked.
+// Persistent subscriptions: their lag, consumers and parked events.
 
 import { h } from "./vendor/preact.js";
 import { json, send } from "./api.js";
-import { confirmed } from "./dialog.js";
-import { NONE, counted, duration, number } from "./format.js";
+import { confirmButton } from "./dialog.js";
+import { NONE, pluralize, duration, number } from "./format.js";
 import { useLoaded } from "./hooks.js";
 import { EVENTS, Feed, streamLink } from "./streams.js";
-import { anchor, badge, card, code, facts, go, heading, html, loaded, table } from "./views.js";
+import { anchor, badge, card, code, properties, go, heading, html, loaded, table } from "./views.js";
 
-/** A revision, or a position of $all such as C:7/P:7. */
-const place = (text) => Number(text.match(/-?\d+/)?.[0] ?? -1);
-/** Events behind the one up to which all are settled. */
-const lag = (group) => number(Math.max(0, place(group.lastKnownEventPosition) - place(group.lastCheckpointedEventPosition)));
+/** Parses a stream revision, or a position in $all such as C:7/P:7. */
+const parsePosition = (text) => Number(text.match(/-?\d+/)?.[0] ?? -1);
+/** Returns the number of events after the subscription's checkpoint. */
+const lag = (group) => number(Math.max(0, parsePosition(group.lastKnownEventPosition) - parsePosition(group.lastCheckpointedEventPosition)));
 
 const GROUPS = {
   Group: ({ eventStreamId, groupName }) => anchor(groupName, "groups", { stream: eventStreamId, group: groupName }),
@@ -25,10 +25,10 @@ const GROUPS = {
 const PARKED = { ...EVENTS, "#Revision": (event) => number(event.eventNumber), Stream: (event) => streamLink(event.streamId) };
 
 const CONSUMERS = {
-  Connection: (one) => one.connectionName,
-  User: (one) => one.username,
-  "#In flight": (one) => number(one.inFlightMessages),
-  "#Settled": (one) => number(one.totalItemsProcessed),
+  Connection: (item) => item.connectionName,
+  User: (item) => item.username,
+  "#In flight": (item) => number(item.inFlightMessages),
+  "#Processed": (item) => number(item.totalItemsProcessed),
 };
 
 export function Groups(props) {
@@ -37,7 +37,7 @@ export function Groups(props) {
 
 function All() {
   const state = useLoaded(() => json("eventstore/subscriptions"));
-  return [heading("Groups"), loaded(state, (groups) => card(null, table(groups, GROUPS, "There is no subscription group.")))];
+  return [heading("Persistent subscriptions"), loaded(state, (groups) => card(null, table(groups, GROUPS, "No persistent subscriptions.")))];
 }
 
 function Group({ page, query }) {
@@ -46,22 +46,22 @@ function Group({ page, query }) {
   const state = useLoaded(() => json(`${path}/info`));
   function show(group) {
     const { parkedMessageCount: parked, config } = group;
-    const will = `give all that is parked, ${counted(parked, "event")} now, to the consumers of ${name} again. Each stays parked until one takes it`;
-    const actions = parked > 0 && confirmed("Replay", will, () => send(`${path}/replayParked`, { method: "POST" }));
+    const effect = `replay all parked events (currently ${pluralize(parked, "event")}) to the consumers of ${name}. Each event stays parked until a consumer receives it`;
+    const actions = parked > 0 && confirmButton("Replay", effect, () => send(`${path}/replayParked`, { method: "POST" }));
     return [
-      facts({ Lag: lag(group), "In flight": number(group.totalInFlightMessages), Parked: number(parked), Settled: number(group.totalItemsProcessed) }, "tiles"),
-      card(null, facts({
+      properties({ Lag: lag(group), "In flight": number(group.totalInFlightMessages), Parked: number(parked), Processed: number(group.totalItemsProcessed) }, "tiles"),
+      card(null, properties({
         Stream: streamLink(stream),
         Checkpoint: group.lastCheckpointedEventPosition || NONE,
         Strategy: config.namedConsumerStrategy,
-        "Time for an event": duration(config.messageTimeoutMilliseconds / 1000),
-        Retries: config.maxRetryCount,
+        "Message timeout": duration(config.messageTimeoutMilliseconds / 1000),
+        "Maximum retries": config.maxRetryCount,
       })),
-      card("Consumers", table(group.connections, CONSUMERS, "None is connected. What is replayed stays parked until one comes.")),
+      card("Consumers", table(group.connections, CONSUMERS, "No consumers are connected. Replayed events stay parked until one connects.")),
       h(Feed, { title: "Parked events", stream: `$persistentsubscription-${stream}::${name}-parked`, page, query, actions, columns: PARKED }),
     ];
   }
-  const will = `delete the group ${name} with its checkpoint, and drop its consumers. The events of ${stream} stay`;
-  const remove = confirmed("Delete", will, () => send(path, { method: "DELETE" }).then(() => go("groups")), "danger");
-  return [heading(html`${anchor("Groups", "groups")} ${code(name)}`, state.data && remove), loaded(state, show)];
+  const effect = `delete the persistent subscription ${name} and its checkpoint, and disconnect its consumers. The events in ${stream} are not deleted`;
+  const remove = confirmButton("Delete", effect, () => send(path, { method: "DELETE" }).then(() => go("groups")), "danger");
+  return [heading(html`${anchor("Persistent subscriptions", "groups")} ${code(name)}`, state.data && remove), loaded(state, show)];
 }

@@ -1,28 +1,31 @@
-// How pages get what they show, and keep it fresh.
+// Hooks that load the data of a page and keep it up to date.
 
 import { useEffect, useState } from "./vendor/hooks.js";
 
-/** Of what comes live, the newest so many are kept. */
+/** The maximum number of events that a live view retains. */
 export const LIVE_MAX = 200;
 
-/** Has everything that is shown loaded again. */
+/** Reloads all displayed data. */
 export const refresh = () => dispatchEvent(new Event("refresh"));
-export const pause = (ms) => new Promise((done) => setTimeout(done, ms));
+export const sleep = (ms) => new Promise((done) => setTimeout(done, ms));
 
-/** An effect that is told of its end by a signal. */
-export function useUntilGone(run, inputs) {
+/** Like `useEffect`, but `run` receives a signal that is aborted on cleanup. */
+export function useAbortableEffect(run, inputs) {
   useEffect(() => {
-    const gone = new AbortController();
-    run(gone.signal);
-    return () => gone.abort();
+    const controller = new AbortController();
+    run(controller.signal);
+    return () => controller.abort();
   }, inputs);
 }
 
-/** { data, error } of `load`, which runs again `everyMs` after its end (0: never) while the page can be seen. */
-export function useLoaded(load, inputs = [], everyMs = 3000) {
+/**
+ * Returns { data, error } from `load`. While the page is visible, `load` runs again `intervalMs` after it
+ * finishes. An interval of 0 disables polling.
+ */
+export function useLoaded(load, inputs = [], intervalMs = 3000) {
   const [state, setState] = useState({});
-  const of = JSON.stringify(inputs);
-  useUntilGone(async (signal) => {
+  const inputsKey = JSON.stringify(inputs);
+  useAbortableEffect(async (signal) => {
     let data, wake;
     addEventListener("refresh", () => wake(), { signal });
     document.addEventListener("visibilitychange", () => document.hidden || wake(), { signal });
@@ -33,30 +36,30 @@ export function useLoaded(load, inputs = [], everyMs = 3000) {
         data = await load(data);
       } catch (failure) {
         error = failure;
-        // What was seen last stays while the cluster is in trouble, but not where it is refused or gone.
+        // Keep the last data during an outage, but discard it if access is denied or the resource is gone.
         if (error.status < 500) data = undefined;
       }
-      if (!signal.aborted) setState({ of, data, error });
-      if ((everyMs || error) && !document.hidden) setTimeout(wake, everyMs || 5000);
+      if (!signal.aborted) setState({ inputsKey, data, error });
+      if ((intervalMs || error) && !document.hidden) setTimeout(wake, intervalMs || 5000);
       await woken;
     }
-  }, [of]);
-  return state.of === of ? state : {};
+  }, [inputsKey]);
+  return state.inputsKey === inputsKey ? state : {};
 }
 
 /**
- * { data, error } of what `follow(place, signal)` yields in batches, newest first. Where it breaks off it is begun again, and finds in
- * `place` what it noted there.
+ * Returns { data, error } for the batches that `follow(cursor, signal)` yields, newest first. If `follow`
+ * fails or ends, it is restarted with the same `cursor` object, in which it can record where to resume.
  */
 export function useLive(follow) {
   const [state, setState] = useState({});
-  useUntilGone(async (signal) => {
-    const place = {};
+  useAbortableEffect(async (signal) => {
+    const cursor = {};
     let data, error, drawing;
     const draw = () => (drawing ??= setTimeout(() => ((drawing = null), setState({ data, error })), 100));
     while (!signal.aborted) {
       try {
-        for await (const batch of follow(place, signal)) {
+        for await (const batch of follow(cursor, signal)) {
           [data, error] = [[...batch, ...(data ?? [])].slice(0, LIVE_MAX), undefined];
           draw();
         }
@@ -64,7 +67,7 @@ export function useLive(follow) {
         error = failure;
         draw();
       }
-      await pause(2000);
+      await sleep(2000);
     }
   }, []);
   return state;

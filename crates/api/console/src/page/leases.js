@@ -1,9 +1,10 @@
-// Leases, and the locks and elections that are made of them: each who holds or waits has the key NAME/LEASE, and the oldest holds.
+// Leases, and the locks and elections built on them. Every holder or waiter has a key NAME/LEASE, and the
+// oldest key holds the lock.
 
 import { etcd } from "./api.js";
 import { escaped } from "./bytes.js";
-import { change } from "./dialog.js";
-import { NONE, counted, duration, number } from "./format.js";
+import { changeButton } from "./dialog.js";
+import { NONE, pluralize, duration, number } from "./format.js";
 import { useLoaded } from "./hooks.js";
 import { entry, range } from "./spaces.js";
 import { anchor, button, card, code, go, heading, html, loaded, search, table } from "./views.js";
@@ -13,7 +14,7 @@ const PAGE = 50;
 const hex = (id) => BigInt(id).toString(16);
 export const leaseLink = (id) => html`<code>${anchor(hex(id), "leases", { id: hex(id) })}</code>`;
 const keyLink = (key) => html`<div><code>${anchor(escaped(key), "keys", { key: escaped(key) })}</code></div>`;
-const ifDenied = (instead) => (error) => (error.status === 403 ? instead : Promise.reject(error));
+const ifDenied = (fallback) => (error) => (error.status === 403 ? fallback : Promise.reject(error));
 
 async function lease(id) {
   const { TTL = 0, grantedTTL, keys = [] } = await etcd("lease/timetolive", { ID: id, keys: true });
@@ -25,8 +26,8 @@ async function lock(prefix) {
   return kvs.map((holder) => ({ ...entry(holder), prefix, waiting: count - 1 }));
 }
 
-async function load(wanted, from) {
-  const ids = ((await etcd("lease/leases")).leases ?? []).map(({ ID }) => ID).filter((id) => hex(id).includes(wanted)).sort();
+async function load(idFilter, from) {
+  const ids = ((await etcd("lease/leases")).leases ?? []).map(({ ID }) => ID).filter((id) => hex(id).includes(idFilter)).sort();
   const leases = await Promise.all(ids.slice(from, from + PAGE).map((id) => lease(id).catch(ifDenied({ id }))));
   const queues = ({ id, keys = [] }) => keys.filter((key) => key.endsWith(`/${hex(id)}`)).map((key) => key.slice(0, -hex(id).length));
   const prefixes = [...new Set(leases.flatMap(queues))].sort();
@@ -38,12 +39,12 @@ function revoke(title, id) {
   async function plan() {
     const { keys } = await lease(id);
     return {
-      will: `revoke the lease ${hex(id)} and delete its ${counted(keys.length, "key")}. Who holds a lock by it loses that, and may not notice at once`,
+      effect: `revoke the lease ${hex(id)} and delete its ${pluralize(keys.length, "key")}. A client that holds a lock with this lease loses the lock and may not notice immediately`,
       details: table(keys, { Key: (key) => code(escaped(key)) }),
       run: () => etcd("lease/revoke", { ID: id }),
     };
   }
-  return change(title, { plan }, "danger");
+  return changeButton(title, { plan }, "danger");
 }
 
 const LOCKS = {
@@ -57,19 +58,19 @@ const LOCKS = {
 const LEASES = {
   Lease: ({ id }) => leaseLink(id),
   "#Time left": ({ left, granted }) => (granted ? `${duration(left)} of ${duration(granted)}` : NONE),
-  Keys: ({ keys }) => (keys ? [keys.slice(0, 3).map(keyLink), keys.length > 3 && `and ${number(keys.length - 3)} more`] : "not yours to see"),
+  Keys: ({ keys }) => (keys ? [keys.slice(0, 3).map(keyLink), keys.length > 3 && `and ${number(keys.length - 3)} more`] : "permission denied"),
   Actions: ({ id, keys }) => keys && revoke("Revoke", id),
 };
 
 export function Leases({ page, query: { id = "", from = 0 } }) {
   const next = Number(from) + PAGE;
   const show = ({ count, leases, locks, isAll }) => [
-    card("Locks and elections", table(locks, LOCKS, "None is held."), (id || !isAll) && html`<small>of the leases below, ${PAGE} at most</small>`),
-    card(counted(count, "lease"), table(leases, LEASES, "There is none."), count > next && button("Next page", () => go("leases", { id, from: next }))),
+    card("Locks and elections", table(locks, LOCKS, "No locks are held."), (id || !isAll) && html`<small>for the leases below, up to ${PAGE}</small>`),
+    card(pluralize(count, "lease"), table(leases, LEASES, "No leases."), count > next && button("Next page", () => go("leases", { id, from: next }))),
   ];
   return [
     heading(page.title),
-    search("Lease, in hexadecimal", id, "Find", (text) => go("leases", { id: text.trim().toLowerCase().replace(/^0+/, "") })),
+    search("Lease ID (hexadecimal)", id, "Find", (text) => go("leases", { id: text.trim().toLowerCase().replace(/^0+/, "") })),
     loaded(useLoaded(() => load(id, Number(from)), [], 5000), show),
   ];
 }

@@ -1,13 +1,13 @@
-// The frame: which pages there are, who is signed in, light or dark, and the keyboard.
+// The application shell: navigation, sign-in, theme and keyboard shortcuts.
 
 import { h, render } from "./vendor/preact.js";
 import { useErrorBoundary, useState } from "./vendor/hooks.js";
 import { has, json, session, signIn } from "./api.js";
 import { Cluster } from "./cluster.js";
 import { Colonies } from "./colonies.js";
-import { ask, field } from "./dialog.js";
+import { openDialog, field } from "./dialog.js";
 import { Groups } from "./groups.js";
-import { refresh, useLoaded, useUntilGone } from "./hooks.js";
+import { refresh, useLoaded, useAbortableEffect } from "./hooks.js";
 import { Keys } from "./keys.js";
 import { Leases } from "./leases.js";
 import { Projections } from "./projections.js";
@@ -25,14 +25,14 @@ const pages = () =>
     (has("etcd3") || has("eventstore")) && { name: "users", title: "Users and roles", view: Users },
     has("colonies") && { name: "colonies", title: "Colonies", view: Colonies },
     has("eventstore") && { name: "streams", title: "Streams", view: Streams },
-    has("eventstore") && { name: "groups", title: "Groups", view: Groups },
+    has("eventstore") && { name: "groups", title: "Subscriptions", view: Groups },
     has("eventstore") && { name: "projections", title: "Projections", view: Projections },
   ].filter(Boolean);
 
-function askWho() {
+function openSignIn() {
   const secret = (label) => field(label, "password", { type: "password", autocomplete: "current-password" });
   const fields = session.about.apis[0] === "balsa" ? secret("Token") : [field("Name", "name", { autocomplete: "username" }), secret("Password")];
-  ask("Sign in", { fields, take: signIn });
+  openDialog("Sign in", { fields, submit: signIn });
 }
 
 const THEMES = ["auto", "light", "dark"];
@@ -56,8 +56,8 @@ function onKey(event) {
 }
 
 async function about() {
-  const told = await json("about");
-  return (session.about = { ...told, aheadMs: told.now - Date.now() });
+  const status = await json("about");
+  return (session.about = { ...status, clockOffsetMs: status.now - Date.now() });
 }
 
 function Page({ page, query }) {
@@ -68,7 +68,7 @@ function Page({ page, query }) {
 function Console() {
   const [hash, setHash] = useState(location.hash);
   const { data, error } = useLoaded(about);
-  useUntilGone((signal) => {
+  useAbortableEffect((signal) => {
     const follow = () => {
       setHash(location.hash);
       document.querySelector("main")?.focus();
@@ -84,24 +84,24 @@ function Console() {
   document.title = `${page?.title ?? "Not found"} · Quorate`;
   const { user } = session;
   const trouble = error
-    ? "This member does not answer. The console of another one may."
-    : !data.hasLeader && "This member knows no leader. Until a majority is back, nothing that is kept can be read or changed here.";
+    ? "This member is not responding. Try the console of another member."
+    : !data.hasLeader && "This member has no leader. Stored data cannot be read or changed here until quorum is restored.";
   return html`
     <aside>
       <a class="brand" href="#/cluster"><img src="icon.svg" alt="" />Quorate</a>
-      ${tabs("Pages", pages().map((one) => [one.title, link(one.name), one.name === page?.name]), "pages")}
+      ${tabs("Pages", pages().map((item) => [item.title, link(item.name), item.name === page?.name]), "pages")}
       <footer>
-        ${user ? button(`Sign out ${user.name ?? ""}`, () => location.reload(), "quiet") : data.asks && button("Sign in", askWho, "quiet")}
+        ${user ? button(`Sign out ${user.name ?? ""}`, () => location.reload(), "quiet") : data.asks && button("Sign in", openSignIn, "quiet")}
         ${button(`Theme: ${root.dataset.theme}`, nextTheme, "quiet")}
       </footer>
     </aside>
     <main tabindex="-1">
       ${trouble && html`<p class="alert" role="alert">${trouble}</p>`}
-      ${page ? h(Page, { key: `${hash} ${user?.name}`, page, query }) : note("This member has no such page.")}
+      ${page ? h(Page, { key: `${hash} ${user?.name}`, page, query }) : note("This page is not available on this member.")}
     </main>
   `;
 }
 
 addEventListener("keydown", onKey);
-addEventListener("sign-in", askWho);
+addEventListener("sign-in", openSignIn);
 render(h(Console), document.getElementById("console"));

@@ -1,56 +1,58 @@
-// Processes of a colony, and what workflows have in common with them.
+// The processes of a colony, and the views that are shared with workflows.
 
 import { h } from "./vendor/preact.js";
-import { ofText } from "./bytes.js";
-import { confirmed } from "./dialog.js";
-import { cut, number, time } from "./format.js";
+import { fromText } from "./bytes.js";
+import { confirmButton } from "./dialog.js";
+import { truncate, number, time } from "./format.js";
 import { useLoaded } from "./hooks.js";
 import { call } from "./signing.js";
-import { anchor, badge, card, code, facts, go, html, link, loaded, note, search, table, tabs, value } from "./views.js";
+import { anchor, badge, card, code, properties, go, html, link, loaded, note, search, table, tabs, value } from "./views.js";
 
-/** No call lists more. */
+/** The maximum number of items that a list request returns. */
 export const LISTED_MAX = 100;
-/** By their numbers: name and tone. */
+/** The name and badge tone of each state, indexed by state number. */
 export const STATES = [["waiting", ""], ["running", "busy"], ["successful", "good"], ["failed", "bad"], ["cancelled", "warn"]];
 
 export const isOpen = ({ state }) => state < 2;
 export const idLink = (view, id) => id && html`<code>${anchor(id.slice(0, 12), "colonies", { view, id })}</code>`;
-export const firstOnes = (all, columns) =>
-  card(null, [table(all, columns, "There are none."), all.length === LISTED_MAX && note(`These are the first ${LISTED_MAX}.`)]);
+export const limitedTable = (all, columns) =>
+  card(null, [table(all, columns, "No entries."), all.length === LISTED_MAX && note(`Only the first ${LISTED_MAX} are shown.`)]);
 
-export const COURSE = {
-  By: (one) => one.initiatorname,
-  Submitted: (one) => time(one.submissiontime),
-  Started: (one) => time(one.starttime),
-  Ended: (one) => time(one.endtime),
+export const LIFECYCLE_COLUMNS = {
+  Initiator: (item) => item.initiatorname,
+  Submitted: (item) => time(item.submissiontime),
+  Started: (item) => time(item.starttime),
+  Ended: (item) => time(item.endtime),
 };
 
-export const course = (one) => ({ State: badge(...STATES[one.state]), ...Object.fromEntries(Object.entries(COURSE).map(([name, of]) => [name, of(one)])) });
+export const lifecycleFacts = (item) => ({ State: badge(...STATES[item.state]), ...Object.fromEntries(Object.entries(LIFECYCLE_COLUMNS).map(([name, of]) => [name, of(item)])) });
 
 const LOGS = {
   Time: (log) => time(log.timestamp / 1e6),
   Executor: (log) => log.executorname,
   Process: (log) => idLink("processes", log.processid),
-  Message: (log) => html`<samp>${cut(log.message, 4000)}</samp>`,
+  Message: (log) => html`<samp>${truncate(log.message, 4000)}</samp>`,
 };
-export const logTable = (logs) => table(logs, LOGS, "There are none.");
+export const logTable = (logs) => table(logs, LOGS, "No logs.");
 
-/** `view` is processes or workflows, `kind` the call that lists them. */
+/**
+ * Lists items by state. `view` is "processes" or "workflows", and `kind` is the message type that lists them.
+ */
 export function ByState({ view, kind, columns, query }) {
   const state = Math.max(0, STATES.findIndex(([name]) => name === query.state));
   const load = () => Promise.all([call("getcolonystatsmsg"), call(kind, { state, count: LISTED_MAX })]);
   return loaded(useLoaded(load), ([counts, all]) => {
-    const tab = ([name], place) => [html`<small>${name}</small><b>${number(counts[name + view])}</b>`, link("colonies", { view, state: name }), place === state];
-    return [tabs("State", STATES.map(tab), "tiles"), search("A whole id", "", "Open", (id) => go("colonies", { view, id: id.trim() })), firstOnes(all, columns)];
+    const tab = ([name], index) => [html`<small>${name}</small><b>${number(counts[name + view])}</b>`, link("colonies", { view, state: name }), index === state];
+    return [tabs("State", STATES.map(tab), "tiles"), search("Full ID", "", "Open", (id) => go("colonies", { view, id: id.trim() })), limitedTable(all, columns)];
   });
 }
 
 export function Processes({ query }) {
   const columns = {
-    Process: (one) => idLink("processes", one.processid),
-    Function: (one) => cut(one.spec.funcname),
-    "Executor type": (one) => one.spec.conditions.executortype,
-    ...COURSE,
+    Process: (item) => idLink("processes", item.processid),
+    Function: (item) => truncate(item.spec.funcname),
+    "Executor type": (item) => item.spec.conditions.executortype,
+    ...LIFECYCLE_COLUMNS,
   };
   return query.id ? h(Process, { processid: query.id }) : h(ByState, { view: "processes", kind: "getprocessesmsg", columns, query });
 }
@@ -59,21 +61,21 @@ function Process({ processid }) {
   async function load() {
     const [process, logs] = await Promise.all([call("getprocessmsg", { processid }), call("getlogsmsg", { processid, count: 200, latest: true })]);
     const executorid = process.assignedexecutorid;
-    const executor = executorid && (await call("getexecutorbyidmsg", { executorid }).then((one) => one.executorname, () => executorid));
+    const executor = executorid && (await call("getexecutorbyidmsg", { executorid }).then((item) => item.executorname, () => executorid));
     return { process, logs, executor };
   }
-  const asJson = (what) => value(ofText(JSON.stringify(what)));
+  const asJson = (what) => value(fromText(JSON.stringify(what)));
   return loaded(useLoaded(load), ({ process, logs, executor }) => {
     const { spec, processgraphid, attributes } = process;
-    const will = `cancel this process of ${spec.funcname}. An executor that runs it is not stopped, but can't close it any more`;
-    const cancel = isOpen(process) && !processgraphid && confirmed("Cancel process", will, () => call("cancelprocessmsg", { processid }), "danger");
+    const effect = `cancel this process of ${spec.funcname}. An executor that is running it is not stopped, but can no longer close it`;
+    const cancel = isOpen(process) && !processgraphid && confirmButton("Cancel process", effect, () => call("cancelprocessmsg", { processid }), "danger");
     const lists = { Errors: process.errors, Input: process.in, Output: process.out };
-    const more = { Executor: executor, Retries: process.retries, Workflow: idLink("workflows", processgraphid), Id: code(processid) };
+    const more = { Executor: executor, Retries: process.retries, Workflow: idLink("workflows", processgraphid), ID: code(processid) };
     return [
-      card(cut(spec.funcname) || "Process", facts({ ...course(process), ...more }), cancel),
+      card(truncate(spec.funcname) || "Process", properties({ ...lifecycleFacts(process), ...more }), cancel),
       Object.entries(lists).map(([title, list]) => list?.length > 0 && card(title, asJson(list))),
-      card("The newest logs", logTable(logs)),
-      attributes?.length > 0 && card("Attributes", table(attributes, { Key: (one) => code(one.key), Value: (one) => code(one.value) })),
+      card("Latest logs", logTable(logs)),
+      attributes?.length > 0 && card("Attributes", table(attributes, { Key: (item) => code(item.key), Value: (item) => code(item.value) })),
       card("Specification", asJson(spec)),
     ];
   });

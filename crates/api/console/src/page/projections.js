@@ -1,8 +1,8 @@
-// Projections: which run, how far they are, and why one is faulted.
+// Projections: their status, progress and fault reason.
 
 import { json, send } from "./api.js";
-import { confirmed } from "./dialog.js";
-import { cut, number } from "./format.js";
+import { confirmButton } from "./dialog.js";
+import { truncate, number } from "./format.js";
 import { useLoaded } from "./hooks.js";
 import { badge, card, heading, html, loaded, table } from "./views.js";
 
@@ -10,16 +10,16 @@ function stopOrStart({ name, status }) {
   const command = (verb) => () => send(`eventstore/projection/${encodeURIComponent(name)}/command/${verb}`, { method: "POST" });
   if (name.startsWith("$")) return null;
   return status === "Running"
-    ? confirmed("Stop", `stop ${name}. It keeps its state and its place`, command("disable"))
-    : confirmed("Start", `let ${name} go on where it was`, command("enable"));
+    ? confirmButton("Stop", `stop ${name}. It keeps its state and its position`, command("disable"))
+    : confirmButton("Start", `resume ${name} from its last position`, command("enable"));
 }
 
 const COLUMNS = {
-  Projection: ({ name }) => html`<b>${cut(name)}</b>`,
+  Projection: ({ name }) => html`<b>${truncate(name)}</b>`,
   Mode: ({ mode }) => mode,
   Status: ({ status, stateReason }) => [
     badge(status, status.includes("Faulted") ? "bad" : status === "Running" ? "good" : ""),
-    stateReason && html`<samp>${cut(stateReason, 1000)}</samp>`,
+    stateReason && html`<samp>${truncate(stateReason, 1000)}</samp>`,
   ],
   "#Progress": ({ progress }) => `${number(progress)} %`,
   Actions: stopOrStart,
@@ -27,5 +27,5 @@ const COLUMNS = {
 
 export function Projections() {
   const state = useLoaded(() => json("eventstore/projections/any"));
-  return [heading("Projections"), loaded(state, ({ projections }) => card(null, table(projections, COLUMNS, "There is none.")))];
+  return [heading("Projections"), loaded(state, ({ projections }) => card(null, table(projections, COLUMNS, "No projections.")))];
 }

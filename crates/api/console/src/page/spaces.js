@@ -1,37 +1,41 @@
-// The three APIs for keys behind one shape. Keys and values are bytes.
+// A common interface to the three key-value APIs. Keys and values are byte strings.
 //
-//   list(prefix, from)        { rows: [{ key, isFolder, revision }], next, count }
+//   list(prefix, from)        { rows: [{ key, isDirectory, revision }], next, count }
 //   get(key)                  { value, revision, … }, or null
-//   put(key, value, before)   where the API can, only if the key is still as `get` had it; so does remove(key, before)
-//   watch(prefix)             for `useLive`; it and history(key, newest) are missing where the API has none
+//   put(key, value, before)   conditional on the key still matching `before`, if the API supports that
+//   remove(key, before)       conditional in the same way
+//   watch(prefix)             for `useLive`; this and history(key, newest) are absent if the API lacks them
 
-import { Refusal, etcd, ifMissing, json, lines, parsed, post, send, whole } from "./api.js";
-import { inUrl, ofArray, ofText, prefixEnd } from "./bytes.js";
+import { ApiError, etcd, ifMissing, json, lines, readJson, post, send, readBody } from "./api.js";
+import { urlEncode, fromArray, fromText, prefixEnd } from "./bytes.js";
 import { LIVE_MAX } from "./hooks.js";
-import { glimpse } from "./views.js";
+import { preview } from "./views.js";
 
 const PAGE = 100;
-/** Calls for one page: each may find no more than one folder. */
+/** The maximum number of requests per page. In the worst case, each request finds only one directory. */
 const CALLS_MAX = 30;
 const VERSIONS = 10;
 
-const changedMeanwhile = () => new Refusal(409, "The key was changed meanwhile. Nothing was done: look at it again.");
+const conflictError = () => new ApiError(409, "The key was modified concurrently, so nothing was changed. Reload it and try again.");
 
-/** A page of a flat space with folders at the slashes. `some(from)` gives { found, more, count }. */
-async function folded(prefix, from, some) {
+/**
+ * Lists one page of a flat key space, grouping keys into directories at slashes. `fetchRange(from)` returns {
+ * found, more, count }.
+ */
+async function listGrouped(prefix, from, fetchRange) {
   const rows = [];
   let count;
   let next = from || prefix || "\0";
   for (let calls = 0; next && rows.length < PAGE && calls < CALLS_MAX; calls++) {
-    const answer = await some(next);
-    count ??= answer.count;
-    for (const row of answer.found) {
-      const folder = row.key.slice(0, row.key.indexOf("/", prefix.length) + 1);
-      if (!folder) rows.push(row);
-      else if (rows.at(-1)?.key !== folder) rows.push({ key: folder, isFolder: true });
+    const reply = await fetchRange(next);
+    count ??= reply.count;
+    for (const row of reply.found) {
+      const directory = row.key.slice(0, row.key.indexOf("/", prefix.length) + 1);
+      if (!directory) rows.push(row);
+      else if (rows.at(-1)?.key !== directory) rows.push({ key: directory, isDirectory: true });
     }
     const last = rows.at(-1);
-    next = answer.more && (last.isFolder ? prefixEnd(last.key) : `${last.key}\0`);
+    next = reply.more && (last.isDirectory ? prefixEnd(last.key) : `${last.key}\0`);
   }
   return { rows, next, count: from ? undefined : count };
 }
@@ -44,12 +48,12 @@ export const entry = ({ key, value = "", mod_revision, create_revision, version,
 
 async function ifUnchanged(key, before, request) {
   const compare = [{ key: btoa(key), target: "MOD", result: "EQUAL", mod_revision: before?.revision ?? 0 }];
-  if (!(await etcd("kv/txn", { compare, success: [request] })).succeeded) throw changedMeanwhile();
+  if (!(await etcd("kv/txn", { compare, success: [request] })).succeeded) throw conflictError();
 }
 
 export const ETCD3 = {
   list: (prefix, from) =>
-    folded(prefix, from, async (first) => {
+    listGrouped(prefix, from, async (first) => {
       const { kvs = [], more, count } = await etcd("kv/range", { ...range(prefix), key: btoa(first), keys_only: true, limit: PAGE });
       return { found: kvs.map(entry), more, count };
     }),
@@ -69,59 +73,59 @@ export const ETCD3 = {
   },
 
   watch: (prefix) =>
-    async function* (place, signal) {
-      const create_request = { ...range(prefix), start_revision: place.next };
+    async function* (cursor, signal) {
+      const create_request = { ...range(prefix), start_revision: cursor.next };
       for await (const { result, error } of lines(await send("etcd3/v3/watch", post({ create_request }, { signal })))) {
-        if (error || result.canceled) throw new Error(error?.message ?? result.cancel_reason ?? "What came since was compacted: watch anew.");
+        if (error || result.canceled) throw new Error(error?.message ?? result.cancel_reason ?? "The watched revision was compacted. Restart the watch.");
         const events = (result.events ?? []).slice(-LIVE_MAX).reverse();
-        place.next ??= Number(result.header.revision) + 1;
-        if (events.length) place.next = Number(events[0].kv.mod_revision) + 1;
-        yield events.map(({ type, kv }) => ({ ...entry(kv), action: type ? "delete" : "put", value: glimpse(atob(kv.value ?? "")) }));
+        cursor.next ??= Number(result.header.revision) + 1;
+        if (events.length) cursor.next = Number(events[0].kv.mod_revision) + 1;
+        yield events.map(({ type, kv }) => ({ ...entry(kv), action: type ? "delete" : "put", value: preview(atob(kv.value ?? "")) }));
       }
     },
 };
 
 const form = (method, body) => ({ method, body, headers: { "content-type": "application/x-www-form-urlencoded" } });
-const inTree = (key, query = "") => `etcd2/v2/keys/${inUrl(key.replace(/^\/+/, ""))}?${query}`;
+const treePath = (key, query = "") => `etcd2/v2/keys/${urlEncode(key.replace(/^\/+/, ""))}?${query}`;
 const node = ({ key = "", value = "", dir, modifiedIndex, createdIndex, ttl }) => ({
-  key: ofText(key.slice(1)) + (dir ? "/" : ""), isFolder: dir, value: ofText(value), revision: modifiedIndex, created: createdIndex, ttl,
+  key: fromText(key.slice(1)) + (dir ? "/" : ""), isDirectory: dir, value: fromText(value), revision: modifiedIndex, created: createdIndex, ttl,
 });
-const folderOf = (prefix) => prefix.slice(0, prefix.lastIndexOf("/") + 1);
-const compared = (error) => Promise.reject(error.status === 412 ? changedMeanwhile() : error);
+const directoryOf = (prefix) => prefix.slice(0, prefix.lastIndexOf("/") + 1);
+const rethrowConflict = (error) => Promise.reject(error.status === 412 ? conflictError() : error);
 
 export const TREE = {
   isText: true,
   async list(prefix) {
-    const folder = await json(inTree(folderOf(prefix), "sorted=true")).catch(ifMissing(null));
-    return { rows: (folder?.node.nodes ?? []).map(node).filter(({ key }) => key.startsWith(prefix.replace(/^\/+/, ""))) };
+    const directory = await json(treePath(directoryOf(prefix), "sorted=true")).catch(ifMissing(null));
+    return { rows: (directory?.node.nodes ?? []).map(node).filter(({ key }) => key.startsWith(prefix.replace(/^\/+/, ""))) };
   },
-  get: (key) => json(inTree(key)).then((answer) => node(answer.node), ifMissing(null)),
+  get: (key) => json(treePath(key)).then((reply) => node(reply.node), ifMissing(null)),
   put(key, value, before) {
     const condition = before ? `prevIndex=${before.revision}` : "prevExist=false";
-    return send(inTree(key, condition), form("PUT", `value=${inUrl(value)}${before?.ttl ? `&ttl=${before.ttl}` : ""}`)).catch(compared);
+    return send(treePath(key, condition), form("PUT", `value=${urlEncode(value)}${before?.ttl ? `&ttl=${before.ttl}` : ""}`)).catch(rethrowConflict);
   },
-  remove: (key, before) => send(inTree(key, `prevIndex=${before.revision}`), { method: "DELETE" }).catch(compared),
+  remove: (key, before) => send(treePath(key, `prevIndex=${before.revision}`), { method: "DELETE" }).catch(rethrowConflict),
 
   watch: (prefix) =>
-    async function* (place, signal) {
+    async function* (cursor, signal) {
       const indexOf = (response) => (response.body.cancel(), Number(response.headers.get("x-etcd-index")));
-      place.next ??= indexOf(await send(inTree(folderOf(prefix)))) + 1;
+      cursor.next ??= indexOf(await send(treePath(directoryOf(prefix)))) + 1;
       yield [];
       for (;;) {
-        const event = await parsed(await send(inTree(folderOf(prefix), `wait=true&recursive=true&waitIndex=${place.next}`), { signal }));
+        const event = await readJson(await send(treePath(directoryOf(prefix), `wait=true&recursive=true&waitIndex=${cursor.next}`), { signal }));
         const changed = node(event.node);
-        place.next = changed.revision + 1;
-        yield [{ ...changed, action: event.action, value: glimpse(changed.value) }];
+        cursor.next = changed.revision + 1;
+        yield [{ ...changed, action: event.action, value: preview(changed.value) }];
       }
     },
 };
 
 export const BALSA = {
   async list(prefix, after) {
-    const { keys, more } = await json(`balsa/keys?limit=${PAGE}&prefix=${inUrl(prefix)}${after && `&after=${inUrl(after)}`}`);
-    return { rows: keys.map((key) => ({ key: ofText(key) })), next: more && ofText(keys.at(-1)) };
+    const { keys, more } = await json(`balsa/keys?limit=${PAGE}&prefix=${urlEncode(prefix)}${after && `&after=${urlEncode(after)}`}`);
+    return { rows: keys.map((key) => ({ key: fromText(key) })), next: more && fromText(keys.at(-1)) };
   },
-  get: (key) => send(`balsa/get?key=${inUrl(key)}`).then(async (answer) => ({ value: ofArray(await whole(answer)) }), ifMissing(null)),
-  put: (key, value) => send("balsa/set", form("POST", `forward=true&key=${inUrl(key)}&value=${inUrl(value)}`)),
-  remove: (key) => send("balsa/remove", form("POST", `forward=true&key=${inUrl(key)}`)),
+  get: (key) => send(`balsa/get?key=${urlEncode(key)}`).then(async (reply) => ({ value: fromArray(await readBody(reply)) }), ifMissing(null)),
+  put: (key, value) => send("balsa/set", form("POST", `forward=true&key=${urlEncode(key)}&value=${urlEncode(value)}`)),
+  remove: (key) => send("balsa/remove", form("POST", `forward=true&key=${urlEncode(key)}`)),
 };

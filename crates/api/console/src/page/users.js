@@ -1,24 +1,25 @@
-// Users and roles. etcd and Event Store have the same accounts; roles with rights to keys are etcd's alone.
+// Users and roles. The etcd and Event Store APIs share accounts, but only etcd has roles with key
+// permissions.
 
 import { etcd, has, json, post, send, session } from "./api.js";
 import { escaped, prefixEnd, unescaped } from "./bytes.js";
-import { change, confirmed, field } from "./dialog.js";
+import { changeButton, confirmButton, field } from "./dialog.js";
 import { useLoaded } from "./hooks.js";
 import { range } from "./spaces.js";
 import { badge, card, code, go, heading, html, loaded, note, search, table } from "./views.js";
 
-/** Each is a call of its own. */
+/** Limited because each user and role takes a separate request. */
 const LISTED_MAX = 100;
-const RIGHTS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
+const PERMISSIONS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
 
 const ETCD = {
-  async load(isWanted) {
+  async load(matchesFilter) {
     const [{ users = [] }, { roles = [] }] = await Promise.all([etcd("auth/user/list"), etcd("auth/role/list")]);
-    const each = (names, get) => Promise.all(names.filter(isWanted).slice(0, LISTED_MAX).map(async (name) => ({ name, ...(await get(name)) })));
+    const each = (names, get) => Promise.all(names.filter(matchesFilter).slice(0, LISTED_MAX).map(async (name) => ({ name, ...(await get(name)) })));
     return {
       users: await each(users, (name) => etcd("auth/user/get", { name })),
       roles: await each(roles, (role) => etcd("auth/role/get", { role })),
-      isCut: [users, roles].some((names) => names.filter(isWanted).length > LISTED_MAX),
+      isTruncated: [users, roles].some((names) => names.filter(matchesFilter).length > LISTED_MAX),
     };
   },
   add: (name, password) => etcd("auth/user/add", { name, password }),
@@ -30,88 +31,88 @@ const ETCD = {
 
 const account = (name) => `eventstore/users/${encodeURIComponent(name)}`;
 
-async function regroup(name, role, added) {
+async function updateGroups(name, role, added) {
   const { fullName, groups } = (await json(account(name))).data;
   await send(account(name), post({ fullName, groups: [...groups.filter((group) => group !== role), ...added] }, { method: "PUT" }));
 }
 
 const EVENT_STORE = {
-  async load(isWanted) {
+  async load(matchesFilter) {
     const users = (await json(account(""))).data.map(({ loginName, groups, disabled }) => ({ name: loginName, roles: groups, disabled }));
-    return { users: users.filter(({ name }) => isWanted(name)) };
+    return { users: users.filter(({ name }) => matchesFilter(name)) };
   },
   add: (loginName, password) => send(account(""), post({ loginName, fullName: loginName, password })),
   remove: (name) => send(account(name), { method: "DELETE" }),
   setPassword: (name, newPassword) => send(`${account(name)}/command/reset-password`, post({ newPassword })),
-  grant: (name, role) => regroup(name, role, [role]),
-  revoke: (name, role) => regroup(name, role, []),
+  grant: (name, role) => updateGroups(name, role, [role]),
+  revoke: (name, role) => updateGroups(name, role, []),
 };
 
 const password = () => field("Password", "password", { type: "password", autocomplete: "new-password" });
-const revocable = (what, will, run) => html`<div>${what} ${confirmed("Revoke", will, run, "quiet")}</div>`;
+const revocable = (what, effect, run) => html`<div>${what} ${confirmButton("Revoke", effect, run, "quiet")}</div>`;
 
 function userCard(api, users) {
   const columns = {
     User: ({ name, disabled }) => html`<b>${name}</b> ${disabled && badge("disabled", "warn")}`,
-    Roles: ({ name, roles = [] }) => roles.map((role) => revocable(badge(role), `take the role ${role} from ${name}`, () => api.revoke(name, role))),
+    Roles: ({ name, roles = [] }) => roles.map((role) => revocable(badge(role), `revoke the role ${role} from ${name}`, () => api.revoke(name, role))),
     Actions: ({ name }) => [
-      change("Grant role", {
+      changeButton("Grant role", {
         fields: field("Role", "role"),
-        plan: ({ role }) => ({ will: `give ${name} all rights of the role ${role}`, run: () => api.grant(name, role) }),
+        plan: ({ role }) => ({ effect: `grant the role ${role} to ${name}`, run: () => api.grant(name, role) }),
       }),
-      change("Set password", {
+      changeButton("Set password", {
         fields: password(),
-        plan: (given) => ({ will: `replace the password of ${name}; clients that have the old one are refused`, run: () => api.setPassword(name, given.password) }),
+        plan: (values) => ({ effect: `replace the password of ${name}. Clients that use the old password will be rejected`, run: () => api.setPassword(name, values.password) }),
       }),
-      confirmed("Delete", `delete the user ${name}; its clients are refused`, () => api.remove(name), "danger"),
+      confirmButton("Delete", `delete the user ${name}. Clients that authenticate as this user will be rejected`, () => api.remove(name), "danger"),
     ],
   };
-  const plan = ({ name, password }) => ({ will: `add the user ${name}, with no role`, run: () => api.add(name, password) });
-  return card("Users", table(users, columns, "There is none."), change("New user", { fields: [field("Name", "name"), password()], plan }));
+  const plan = ({ name, password }) => ({ effect: `add the user ${name}, with no role`, run: () => api.add(name, password) });
+  return card("Users", table(users, columns, "No users."), changeButton("New user", { fields: [field("Name", "name"), password()], plan }));
 }
 
-function right({ permType = "READ", key = "", range_end = "" }) {
+function describePermission({ permType = "READ", key = "", range_end = "" }) {
   const [first, end] = [atob(key), atob(range_end)];
   const from = code(escaped(first));
-  if (!end) return html`${RIGHTS[permType]} the key ${from}`;
-  if (end === "\0") return html`${RIGHTS[permType]} all keys${first > "\0" && html` from ${from} on`}`;
-  return html`${RIGHTS[permType]} keys ${end === prefixEnd(first) ? html`that begin with ${from}` : html`from ${from} to before ${code(escaped(end))}`}`;
+  if (!end) return html`${PERMISSIONS[permType]} the key ${from}`;
+  if (end === "\0") return html`${PERMISSIONS[permType]} all keys${first > "\0" && html` from ${from} on`}`;
+  return html`${PERMISSIONS[permType]} keys ${end === prefixEnd(first) ? html`with prefix ${from}` : html`from ${from} up to but excluding ${code(escaped(end))}`}`;
 }
 
-function grantRight(name) {
-  const fields = [field("Prefix of keys; none for all", "prefix", { required: false }), field("Right", "kind", { options: Object.values(RIGHTS) })];
+function grantPermission(name) {
+  const fields = [field("Key prefix (empty for all keys)", "prefix", { required: false }), field("Permission", "kind", { options: Object.values(PERMISSIONS) })];
   function plan({ prefix, kind }) {
-    const perm = { permType: Object.keys(RIGHTS).find((type) => RIGHTS[type] === kind), ...range(unescaped(prefix)) };
-    return { will: html`let users with the role ${name} ${right(perm)}`, run: () => etcd("auth/role/grant", { name, perm }) };
+    const perm = { permType: Object.keys(PERMISSIONS).find((type) => PERMISSIONS[type] === kind), ...range(unescaped(prefix)) };
+    return { effect: html`let users with the role ${name} ${describePermission(perm)}`, run: () => etcd("auth/role/grant", { name, perm }) };
   }
-  return change("Grant right", { fields, plan });
+  return changeButton("Grant permission", { fields, plan });
 }
 
 function roleCard(roles) {
   const held = (role, perm) =>
-    revocable(right(perm), html`take from the role ${role} the right to ${right(perm)}`, () => etcd("auth/role/revoke", { role, ...perm }));
+    revocable(describePermission(perm), html`revoke from the role ${role} the permission to ${describePermission(perm)}`, () => etcd("auth/role/revoke", { role, ...perm }));
   const columns = {
     Role: ({ name }) => html`<b>${name}</b>`,
-    May: ({ name, perm = [] }) => (name === "root" ? "everything" : perm.map((one) => held(name, one))),
+    Permissions: ({ name, perm = [] }) => (name === "root" ? "everything" : perm.map((item) => held(name, item))),
     Actions: ({ name }) => [
-      grantRight(name),
-      confirmed("Delete", `delete the role ${name}, and take it from all its users`, () => etcd("auth/role/delete", { role: name }), "danger"),
+      grantPermission(name),
+      confirmButton("Delete", `delete the role ${name} and revoke it from all its users`, () => etcd("auth/role/delete", { role: name }), "danger"),
     ],
   };
-  const plan = ({ name }) => ({ will: `add the role ${name}`, run: () => etcd("auth/role/add", { name }) });
-  return card("Roles", table(roles, columns, "There is none."), change("New role", { fields: field("Name", "name"), plan }));
+  const plan = ({ name }) => ({ effect: `add the role ${name}`, run: () => etcd("auth/role/add", { name }) });
+  return card("Roles", table(roles, columns, "No roles."), changeButton("New role", { fields: field("Name", "name"), plan }));
 }
 
 export function Users({ page, query: { name = "" } }) {
   const api = has("etcd3") ? ETCD : EVENT_STORE;
-  const show = ({ users, roles, isCut }) => [
-    isCut && note(`The first ${LISTED_MAX} are shown: find others by their names.`),
+  const show = ({ users, roles, isTruncated }) => [
+    isTruncated && note(`Only the first ${LISTED_MAX} are shown. Search by name to find others.`),
     userCard(api, users),
     roles && roleCard(roles),
   ];
   return [
-    heading(page.title, session.about.asks ? badge("clients have to sign in", "good") : badge("not enabled: anybody may do anything", "warn")),
+    heading(page.title, session.about.asks ? badge("authentication enabled", "good") : badge("authentication disabled: all clients have full access", "warn")),
     search("User or role", name, "Find", (text) => go("users", { name: text })),
-    loaded(useLoaded(() => api.load((one) => one.includes(name)), [], 15_000), show),
+    loaded(useLoaded(() => api.load((item) => item.includes(name)), [], 15_000), show),
   ];
 }

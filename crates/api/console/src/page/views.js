@@ -1,10 +1,10 @@
-// What all pages are made of. Whatever is stored becomes text in them, never markup.
+// Components shared by all pages. Stored data is always rendered as text, never as markup.
 
 import { h } from "./vendor/preact.js";
 import { useMemo, useState } from "./vendor/hooks.js";
 import htm from "./vendor/htm.js";
 import { toArray, toHex, toText } from "./bytes.js";
-import { cut, indented, number, size } from "./format.js";
+import { truncate, indented, number, size } from "./format.js";
 
 export const html = htm.bind(h);
 
@@ -13,14 +13,14 @@ const TEXT_SHOWN_MAX = 64 << 10;
 const BINARY_SHOWN_MAX = 1024;
 
 export function link(page, query = {}) {
-  const given = String(new URLSearchParams(Object.entries(query).filter(([, value]) => value)));
-  return `#/${page}${given && "?"}${given}`;
+  const present = String(new URLSearchParams(Object.entries(query).filter(([, value]) => value)));
+  return `#/${page}${present && "?"}${present}`;
 }
 
 export const go = (page, query) => (location.hash = link(page, query));
-export const anchor = (text, page, query) => html`<a href=${link(page, query)}>${cut(text)}</a>`;
-export const code = (text) => html`<code>${cut(text, 2000)}</code>`;
-/** `tone` is good, bad, warn, busy, or nothing. */
+export const anchor = (text, page, query) => html`<a href=${link(page, query)}>${truncate(text)}</a>`;
+export const code = (text) => html`<code>${truncate(text, 2000)}</code>`;
+/** `tone` is "good", "bad", "warn", "busy" or empty. */
 export const badge = (text, tone = "") => html`<span class="badge ${tone}">${text}</span>`;
 export const button = (text, onClick, kind) => html`<button type="button" class=${kind} onClick=${onClick}>${text}</button>`;
 export const note = (text) => html`<p class="note">${text}</p>`;
@@ -31,47 +31,50 @@ export const card = (title, content, ...actions) => html`
   <section class="card">${title && html`<header><h2>${title}</h2><div class="actions">${actions}</div></header>`}${content}</section>
 `;
 
-export function facts(all, kind = "facts") {
-  const given = Object.entries(all).filter(([, value]) => value != null && value !== "");
-  return html`<dl class=${kind}>${given.map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
+export function properties(all, kind = "facts") {
+  const present = Object.entries(all).filter(([, value]) => value != null && value !== "");
+  return html`<dl class=${kind}>${present.map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
 }
 
-/** Each of `all` is [text, address, whether it is the current one]. */
+/** Each item of `all` is [text, href, isCurrent]. */
 export const tabs = (label, all, kind = "tabs") => html`
   <nav class=${kind} aria-label=${label}>
-    ${all.map(([text, href, is]) => html`<a href=${href} aria-current=${is ? "page" : null}>${text}</a>`)}
+    ${all.map(([text, href, isCurrent]) => html`<a href=${href} aria-current=${isCurrent ? "page" : null}>${text}</a>`)}
   </nav>
 `;
 
-/** A handler that gives the fields of a form to `take`. */
-export const submitted = (take) => (event) => {
+/** Returns an event handler that passes the form's values to `submit`. */
+export const submitted = (submit) => (event) => {
   event.preventDefault();
-  take(Object.fromEntries(new FormData(event.target)));
+  submit(Object.fromEntries(new FormData(event.target)));
 };
 
-export const search = (label, value, verb, take) => html`
-  <form role="search" key=${value} onSubmit=${submitted(({ text }) => take(text))}>
+export const search = (label, value, verb, submit) => html`
+  <form role="search" key=${value} onSubmit=${submitted(({ text }) => submit(text))}>
     <input name="text" aria-label=${label} placeholder=${label} defaultValue=${value} autocomplete="off" spellcheck=${false} />
     <button>${verb}</button>
   </form>
 `;
 
-/** What `useLoaded` or `useLive` has: drawn by `show`, below what went wrong. */
+/** Renders the state from `useLoaded` or `useLive`: the error, if any, followed by `show(data)`. */
 export function loaded({ data, error }, show) {
   const problem = error && html`
     <p class="alert" role="alert">
-      <span>${cut(error.message, 1000)} ${data !== undefined && "(Below is what was seen last.)"}</span>
-      ${error.wantsUser && button("Sign in", () => dispatchEvent(new Event("sign-in")))}
+      <span>${truncate(error.message, 1000)} ${data !== undefined && "(The data below may be stale.)"}</span>
+      ${error.needsSignIn && button("Sign in", () => dispatchEvent(new Event("sign-in")))}
     </p>`;
   return html`${problem}${data !== undefined ? show(data) : !error && html`<p class="note waiting">Loading…</p>`}`;
 }
 
-/** `columns` has for each heading what draws its cell. Headings that begin with # are of numbers; `Actions` is not shown. */
+/**
+ * `columns` maps each heading to the function that renders its cell. A heading that starts with # marks a
+ * numeric column. The heading `Actions` is hidden.
+ */
 export const table = (rows, columns, empty) => (rows.length ? h(Table, { rows, columns: Object.entries(columns) }) : note(empty));
 
 function Table({ rows, columns }) {
   const [count, setCount] = useState(ROWS);
-  const kind = (name) => (name === "Actions" ? "doing" : name.startsWith("#") ? "number" : null);
+  const kind = (name) => (name === "Actions" ? "row-actions" : name.startsWith("#") ? "number" : null);
   return html`
     <div class="scrolls">
       <table>
@@ -81,14 +84,14 @@ function Table({ rows, columns }) {
         </tbody>
       </table>
     </div>
-    ${rows.length > count && note(button(`More of ${number(rows.length)}`, () => setCount(count + ROWS)))}
+    ${rows.length > count && note(button(`Show more (${number(rows.length)} in total)`, () => setCount(count + ROWS)))}
   `;
 }
 
 const readable = (bytes) => (/[\0-\x08\x0e-\x1f]/.test(bytes) ? null : toText(bytes));
 
-/** One line of a value. */
-export const glimpse = (bytes) => cut(readable(bytes) ?? `binary, ${size(bytes.length)}`, 120);
+/** Returns a one-line preview of a value. */
+export const preview = (bytes) => truncate(readable(bytes) ?? `binary, ${size(bytes.length)}`, 120);
 
 function download(bytes) {
   const href = URL.createObjectURL(new Blob([toArray(bytes)], { type: "application/octet-stream" }));
@@ -99,7 +102,7 @@ function download(bytes) {
 export const value = (bytes) => h(Value, { bytes });
 
 function Value({ bytes }) {
-  const [shown, kind, isCut] = useMemo(() => {
+  const [shown, kind, isTruncated] = useMemo(() => {
     const text = readable(bytes);
     if (text === null) return [toHex(bytes.slice(0, BINARY_SHOWN_MAX)), "binary", bytes.length > BINARY_SHOWN_MAX];
     return [indented(text.slice(0, TEXT_SHOWN_MAX)), "text", text.length > TEXT_SHOWN_MAX];
@@ -108,7 +111,7 @@ function Value({ bytes }) {
     <figure>
       <pre>${shown}</pre>
       <figcaption>
-        ${size(bytes.length)}, ${kind}${isCut && "; only its beginning is shown"} ${button("Download", () => download(bytes), "quiet")}
+        ${size(bytes.length)}, ${kind}${isTruncated && "; truncated"} ${button("Download", () => download(bytes), "quiet")}
       </figcaption>
     </figure>
   `;

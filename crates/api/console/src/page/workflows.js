@@ -1,44 +1,44 @@
-// Workflows of a colony, each as a graph.
+// The workflows of a colony, drawn as graphs.
 
 import { h } from "./vendor/preact.js";
 import { useMemo } from "./vendor/hooks.js";
 import dagre from "./vendor/dagre.js";
-import { confirmed } from "./dialog.js";
-import { cut, number } from "./format.js";
+import { confirmButton } from "./dialog.js";
+import { truncate, number } from "./format.js";
 import { useLoaded } from "./hooks.js";
-import { ByState, COURSE, STATES, course, idLink, isOpen } from "./processes.js";
+import { ByState, LIFECYCLE_COLUMNS, STATES, lifecycleFacts, idLink, isOpen } from "./processes.js";
 import { call } from "./signing.js";
-import { badge, card, facts, html, link, loaded, note, table } from "./views.js";
+import { badge, card, properties, html, link, loaded, note, table } from "./views.js";
 
-/** Processes and dependencies together; more take seconds to lay out, and nobody could read them. */
+/** The limit on processes plus dependencies. Larger graphs take seconds to lay out and are unreadable. */
 const DRAWN_MAX = 500;
 const BOX = { width: 150, height: 52 };
-/** The API tells the state of a node by its colour. */
+/** The API encodes the state of a node as its colour. */
 const COLOURS = ["#eee8d8", "#4689cd", "#92d050", "#cb4239", "#f5a623"];
 const stateOf = (node) => STATES[COLOURS.indexOf(node.style.background)];
 
 export function Workflows({ query }) {
   const columns = {
-    Workflow: (one) => idLink("workflows", one.processgraphid),
-    "Begins with": (one) => cut(one.nodes[0]?.data.label ?? ""),
-    "#Processes": (one) => number(one.processids.length),
-    ...COURSE,
+    Workflow: (item) => idLink("workflows", item.processgraphid),
+    "First process": (item) => truncate(item.nodes[0]?.data.label ?? ""),
+    "#Processes": (item) => number(item.processids.length),
+    ...LIFECYCLE_COLUMNS,
   };
   return query.id ? h(Workflow, { processgraphid: query.id }) : h(ByState, { view: "workflows", kind: "getprocessgraphsmsg", columns, query });
 }
 
 function Workflow({ processgraphid }) {
-  const columns = { Process: (node) => idLink("processes", node.id), Name: (node) => cut(node.data.label), State: (node) => badge(...stateOf(node)) };
-  const will = "cancel all processes of this workflow that wait or run";
-  const cancel = confirmed("Cancel workflow", will, () => call("cancelprocessgraphmsg", { processgraphid }), "danger");
+  const columns = { Process: (node) => idLink("processes", node.id), Name: (node) => truncate(node.data.label), State: (node) => badge(...stateOf(node)) };
+  const effect = "cancel all processes of this workflow that are waiting or running";
+  const cancel = confirmButton("Cancel workflow", effect, () => call("cancelprocessgraphmsg", { processgraphid }), "danger");
   return loaded(useLoaded(() => call("getprocessgraphmsg", { processgraphid })), (workflow) => {
     const { nodes, edges } = workflow;
-    const shown = nodes.length + edges.length > DRAWN_MAX ? [note("It is too large to be drawn."), table(nodes, columns)] : h(Graph, { nodes, edges });
-    return card(html`Workflow ${idLink("workflows", processgraphid)}`, [facts(course(workflow)), shown], isOpen(workflow) && cancel);
+    const shown = nodes.length + edges.length > DRAWN_MAX ? [note("This workflow is too large to draw."), table(nodes, columns)] : h(Graph, { nodes, edges });
+    return card(html`Workflow ${idLink("workflows", processgraphid)}`, [properties(lifecycleFacts(workflow)), shown], isOpen(workflow) && cancel);
   });
 }
 
-function laidOut(nodes, edges) {
+function layOutGraph(nodes, edges) {
   const graph = new dagre.graphlib.Graph().setGraph({ rankdir: "LR", nodesep: 20, ranksep: 48, marginx: 16, marginy: 20 });
   nodes.forEach(({ id }) => graph.setNode(id, { ...BOX }));
   edges.forEach(({ source, target }) => graph.setEdge(source, target, {}));
@@ -47,14 +47,14 @@ function laidOut(nodes, edges) {
 }
 
 function Graph({ nodes, edges }) {
-  const graph = useMemo(() => laidOut(nodes, edges), [[...nodes, ...edges].map(({ id }) => id).join()]);
+  const graph = useMemo(() => layOutGraph(nodes, edges), [[...nodes, ...edges].map(({ id }) => id).join()]);
   function arrow({ source, target }) {
     const side = (id, sign) => ({ x: graph.node(id).x + (sign * BOX.width) / 2, y: graph.node(id).y });
-    // Between the two it keeps to the way that is free of other boxes.
+    // Follow the route that the layout computed around the other boxes.
     const between = graph.edge(source, target).points.slice(1, -1);
     const points = [side(source, 1), ...(between.length > 1 ? between : []), side(target, -1)];
-    const curve = ({ x, y }, place) => {
-      const from = points[place - 1];
+    const curve = ({ x, y }, index) => {
+      const from = points[index - 1];
       return from ? `C${(from.x + x) / 2},${from.y} ${(from.x + x) / 2},${y} ${x},${y}` : `M${x},${y}`;
     };
     return html`<path d="${points.map(curve).join(" ")} m-6,-4 l6,4 l-6,4" />`;
@@ -65,7 +65,7 @@ function Graph({ nodes, edges }) {
       <a href=${link("colonies", { view: "processes", id: node.id })} class=${tone}>
         <title>${node.data.label}</title>
         <rect x=${x - BOX.width / 2} y=${y - BOX.height / 2} rx="8" ...${BOX} />
-        <text x=${x} y=${y - 3}>${cut(node.data.label, 16)}</text>
+        <text x=${x} y=${y - 3}>${truncate(node.data.label, 16)}</text>
         <text x=${x} y=${y + 15} class="state">${state}</text>
       </a>`;
   }

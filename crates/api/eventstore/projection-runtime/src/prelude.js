@@ -1,16 +1,16 @@
-// What a projection's script may call, and how the node's requests are answered with it.
+// The API available to projection scripts, and the handlers that run a script for the node's requests.
 //
-// `allow(ms)` sets the time that is left for a step, `allowInAll(ms)` for the whole request;
-// `evaluate(text)` runs a script. A script can change what this code relies on:
-// the node trusts none of its answers.
+// `allow(ms)` sets the time limit for one step, and `allowInAll(ms)` the limit for the whole request.
+// `evaluate(text)` runs a script. A script can modify the built-ins that this code relies on, so the node
+// does not trust any response.
 (function (allow, allowInAll, evaluate) {
   const { parse, stringify } = JSON;
-  // For reading a request and writing its answer.
-  const OWN_TIME_MS = 10000;
-  // A batch ends early beyond these.
+  // The time limit for parsing a request and serializing its response.
+  const OVERHEAD_TIME_MS = 10000;
+  // A batch ends early when it exceeds one of these limits.
   const BATCH = { ms: 200, outputs: 1000, bytes: 1 << 20 };
   const LOGGED = { lines: 20, length: 1000 };
-  // Emitted events that cause each other; more is taken for a loop.
+  // The longest chain of emitted events that cause each other. A longer chain is treated as a loop.
   const DEPTH_MAX = 64;
   const OPTIONS = {
     $includeLinks: "boolean", biState: "boolean", resultStreamName: "string", reorderEvents: "boolean", processingLag: "number",
@@ -18,60 +18,60 @@
 
   const settings = {}, handlers = new Map(), transforms = [];
   let source, partitioning = "none", partitionOf, outputsState = false, handlerTimeMs = 0;
-  // While events are folded: what they have led to, and the one whose turn it is.
+  // State during a fold: the outputs so far and the event being processed.
   let outputs, outputBytes, current, logged = [];
 
-  function typed(type, what, value) {
+  function checkType(type, what, value) {
     if (typeof value !== type || value === null || value === "") {
-      throw new TypeError(`${what} has to be of type ${type}, and is ${stringify(value)}`);
+      throw new TypeError(`${what} must be of type ${type}, but is ${stringify(value)}`);
     }
     return value;
   }
 
   function from(kind, names) {
-    if (source) throw new Error("a projection has one source: fromStreams and fromCategories take several names");
-    source = { kind, names: [...new Set(names.flat())].map((name) => typed("string", "a source's name", name)) };
+    if (source) throw new Error("a projection can have only one source: use fromStreams or fromCategories for several names");
+    source = { kind, names: [...new Set(names.flat())].map((name) => checkType("string", "a source's name", name)) };
     return chain;
   }
 
-  const step = (work) => (...given) => (work(...given), chain);
+  const step = (work) => (...args) => (work(...args), chain);
   const chain = {
-    when: step((given) => {
-      for (const [type, handler] of Object.entries(typed("object", "what when() is given", given))) {
-        handlers.set(type, typed("function", `the handler of ${type}`, handler));
+    when: step((args) => {
+      for (const [type, handler] of Object.entries(checkType("object", "the argument of when()", args))) {
+        handlers.set(type, checkType("function", `the handler of ${type}`, handler));
       }
     }),
     whenAny: (handler) => chain.when({ $any: handler }),
     foreachStream: step(() => (partitioning = "stream")),
     partitionBy: step((by) => {
-      partitionOf = typed("function", "what partitionBy() is given", by);
+      partitionOf = checkType("function", "the argument of partitionBy()", by);
       partitioning = "script";
     }),
-    transformBy: step((by) => transforms.push(typed("function", "what transformBy() is given", by))),
+    transformBy: step((by) => transforms.push(checkType("function", "the argument of transformBy()", by))),
     filterBy: step((by) => {
-      typed("function", "what filterBy() is given", by);
+      checkType("function", "the argument of filterBy()", by);
       transforms.push((state) => (by(state) ? state : null));
     }),
     outputState: step(() => (outputsState = true)),
     outputTo: step((stream, pattern) => {
-      settings.resultStreamName = typed("string", "the stream of outputTo()", stream);
-      if (pattern !== undefined) settings.pattern = typed("string", "the pattern of outputTo()", pattern);
+      settings.resultStreamName = checkType("string", "the stream of outputTo()", stream);
+      if (pattern !== undefined) settings.pattern = checkType("string", "the pattern of outputTo()", pattern);
       outputsState = true;
     }),
   };
 
   // `stream` is null for a result.
   function output(stream, type, data, own, isText = false) {
-    if (!current) throw new Error("only the handler of an event can emit");
+    if (!current) throw new Error("events can be emitted only from an event handler");
     const $depth = current.isOwn ? ((current.linkMetadata ?? current.metadata)?.$depth ?? 0) + 1 : 1;
-    if ($depth > DEPTH_MAX) throw new Error(`${DEPTH_MAX} emitted events have caused one another: a projection reads what it emits`);
+    if ($depth > DEPTH_MAX) throw new Error(`emitted events caused each other ${DEPTH_MAX} times in a row: a projection reads its own output`);
     const caused = { $causedBy: current.eventId, $correlationId: current.metadata?.$correlationId };
-    const metadata = stringify({ ...caused, ...typed("object", "metadata", own ?? {}), $depth });
+    const metadata = stringify({ ...caused, ...checkType("object", "metadata", own ?? {}), $depth });
     outputs.push({ stream, partition: current.partition, type, data, metadata, isText });
     outputBytes += data.length + metadata.length;
   }
 
-  const target = (stream) => typed("string", "the stream that is emitted to", stream);
+  const target = (stream) => checkType("string", "the target stream", stream);
   Object.assign(globalThis, {
     fromAll: () => from("all", []),
     fromStream: (name) => from("streams", [name]),
@@ -80,30 +80,30 @@
     fromCategories: (...names) => from("categories", names),
     on_event: (type, handler) => void chain.when({ [type]: handler }),
     on_any: (handler) => void chain.whenAny(handler),
-    options(given) {
-      for (const [said, value] of Object.entries(given)) {
-        const name = Object.keys(OPTIONS).find((name) => name.toLowerCase() === said.toLowerCase());
-        if (!name) throw new Error(`${said} is no option; these are: ${Object.keys(OPTIONS).join(", ")}`);
-        settings[name] = typed(OPTIONS[name], `the option ${name}`, value);
+    options(args) {
+      for (const [key, value] of Object.entries(args)) {
+        const name = Object.keys(OPTIONS).find((name) => name.toLowerCase() === key.toLowerCase());
+        if (!name) throw new Error(`unknown option ${key}; the valid options are: ${Object.keys(OPTIONS).join(", ")}`);
+        settings[name] = checkType(OPTIONS[name], `the option ${name}`, value);
       }
     },
     emit(stream, type, data, metadata) {
-      output(target(stream), typed("string", "an event's type", type), stringify(typed("object", "an event's data", data)), metadata);
+      output(target(stream), checkType("string", "an event's type", type), stringify(checkType("object", "an event's data", data)), metadata);
     },
     linkTo(stream, event, metadata) {
-      const revision = typed("number", "the sequenceNumber of what is linked to", event?.sequenceNumber);
-      output(target(stream), "$>", `${revision}@${typed("string", "its streamId", event.streamId)}`, metadata);
+      const revision = checkType("number", "the sequenceNumber of the linked event", event?.sequenceNumber);
+      output(target(stream), "$>", `${revision}@${checkType("string", "its streamId", event.streamId)}`, metadata);
     },
     copyTo(stream, event, metadata) {
-      const type = typed("string", "the eventType of what is copied", event?.eventType), data = event.bodyRaw;
+      const type = checkType("string", "the eventType of the copied event", event?.eventType), data = event.bodyRaw;
       if (typeof data !== "string" || (!event.isJson && data.includes("\ufffd"))) {
-        throw new TypeError("copyTo() takes events of JSON or text: use linkTo() for others");
+        throw new TypeError("copyTo() accepts only JSON or text events: use linkTo() for binary events");
       }
       const original = typeof event.metadata === "object" && !Array.isArray(event.metadata) ? event.metadata : null;
-      const all = Object.entries({ ...original, ...typed("object", "metadata", metadata ?? {}) });
+      const all = Object.entries({ ...original, ...checkType("object", "metadata", metadata ?? {}) });
       output(target(stream), type, data, Object.fromEntries(all.filter(([name]) => !name.startsWith("$"))), !event.isJson);
     },
-    linkStreamTo: (stream, linked, metadata) => output(target(stream), "$@", typed("string", "a linked stream", linked), metadata),
+    linkStreamTo: (stream, linked, metadata) => output(target(stream), "$@", checkType("string", "a linked stream", linked), metadata),
     log(...parts) {
       if (logged.length === LOGGED.lines) return;
       const line = parts.map((part) => (typeof part === "object" ? stringify(part) : String(part))).join(" ");
@@ -120,7 +120,7 @@
     }
   }
 
-  function completed(event) {
+  function parseEventFields(event) {
     event.data = event.body = event.isJson ? parsedOrNull(event.bodyRaw) : null;
     event.metadata = parsedOrNull(event.metadataRaw);
     event.linkMetadata = parsedOrNull(event.linkMetadataRaw);
@@ -130,22 +130,22 @@
   function timed(work) {
     allow(handlerTimeMs);
     const value = work();
-    allow(OWN_TIME_MS);
-    if (value instanceof Promise) throw new TypeError("functions of a projection can't be async");
+    allow(OVERHEAD_TIME_MS);
+    if (value instanceof Promise) throw new TypeError("projection functions cannot be async");
     return value;
   }
 
-  const written = (value) => stringify(value) ?? "null";
+  const serialize = (value) => stringify(value) ?? "null";
   const initial = (name) => (handlers.has(name) ? timed(handlers.get(name)) : {});
   const isShared = () => handlers.has("$initShared") || settings.biState === true;
 
   function resultOf(text) {
     if (transforms.length === 0) return text;
     const state = parse(text);
-    return written(timed(() => transforms.reduce((value, transform) => (value == null ? null : transform(value)), state)));
+    return serialize(timed(() => transforms.reduce((value, transform) => (value == null ? null : transform(value)), state)));
   }
 
-  function handled(state, event, isNew) {
+  function callHandler(state, event, isNew) {
     if (event.deleted) return handlers.get("$deleted")(state, null, event.partition, event.deleted === "soft");
     if (isNew) handlers.get("$created")?.(state, event);
     const isSpecial = ["$init", "$initShared", "$created", "$deleted"].includes(event.eventType);
@@ -154,28 +154,29 @@
     return handlers.size === 0 ? (event.data ?? event.bodyRaw) : state;
   }
 
-  // `own` and `shared` are partitions: their `value`, their text as it is `stored`, and as it was last `shown` as a result.
+  // `own` and `shared` are partitions. Each has its `value`, its `stored` text, and the text last `published`
+  // as a result.
   function foldOne(event, own, shared) {
     const isUnread = !("value" in own), isNew = isUnread && own.stored === null;
     if (isUnread) own.value = isNew ? initial("$init") : parse(own.stored);
     const before = shared ? [own.value, shared.value] : own.value;
-    const returned = timed(() => handled(before, event, isNew));
+    const returned = timed(() => callHandler(before, event, isNew));
     const after = returned === undefined ? before : returned;
     if (shared) [own.value, shared.value] = after;
     else own.value = after;
     if (!outputsState && transforms.length === 0) return;
-    const text = written(own.value);
-    if (text === own.shown) return;
-    own.shown = text;
+    const text = serialize(own.value);
+    if (text === own.published) return;
+    own.published = text;
     own.result = resultOf(text);
     output(null, own.result === "null" ? "ResultRemoved" : "Result", own.result === "null" ? "" : own.result);
   }
 
   const requests = {
     define({ query, compilationTimeMs, executionTimeMs }) {
-      if (handlerTimeMs > 0) throw new Error("it is defined already");
+      if (handlerTimeMs > 0) throw new Error("the projection is already defined");
       handlerTimeMs = Math.max(executionTimeMs, 1);
-      allowInAll(OWN_TIME_MS + compilationTimeMs);
+      allowInAll(OVERHEAD_TIME_MS + compilationTimeMs);
       allow(compilationTimeMs);
       evaluate(query);
       if (!source) throw new Error("the query has no source: begin it with fromAll, fromCategory, fromStream or fromStreams");
@@ -192,7 +193,7 @@
     partition({ events }) {
       const until = Date.now() + BATCH.ms, names = [];
       for (const event of events) {
-        completed(event);
+        parseEventFields(event);
         const name = timed(() => partitionOf(event));
         names.push(typeof name === "string" || typeof name === "number" ? String(name) : null);
         if (Date.now() > until) break;
@@ -202,13 +203,13 @@
 
     fold({ events, states }) {
       const until = Date.now() + BATCH.ms;
-      const partitions = new Map(states.map(([name, stored]) => [name, { stored, shown: stored }]));
+      const partitions = new Map(states.map(([name, stored]) => [name, { stored, published: stored }]));
       const shared = isShared() ? partitions.get("") : null;
       if (shared) shared.value = shared.stored === null ? initial("$initShared") : parse(shared.stored);
       [outputs, outputBytes] = [[], 0];
       let done = 0;
       for (const event of events) {
-        current = { ...completed(event) };
+        current = { ...parseEventFields(event) };
         if (event.partition !== null) foldOne(event, partitions.get(event.partition), shared);
         done += 1;
         if (outputs.length > BATCH.outputs || outputBytes > BATCH.bytes || Date.now() > until) break;
@@ -216,30 +217,30 @@
       current = null;
       const changed = [];
       for (const [partition, own] of partitions) {
-        const state = "value" in own ? written(own.value) : own.stored;
+        const state = "value" in own ? serialize(own.value) : own.stored;
         if (state !== own.stored) changed.push({ partition, state, result: transforms.length > 0 ? own.result : null });
       }
       return { done, outputs: outputs.splice(0), changed, logged: logged.splice(0) };
     },
   };
 
-  // A script finds this function on its stack: calling it must not give it new time.
-  let isAnswering = false;
+  // A script can reach this function through its stack trace. Calling it must not reset the time limit.
+  let isHandlingRequest = false;
   return (line) => {
-    if (isAnswering) throw new Error("a script can't call its engine");
-    isAnswering = true;
-    allowInAll(OWN_TIME_MS + 4 * handlerTimeMs);
-    allow(OWN_TIME_MS);
+    if (isHandlingRequest) throw new Error("a script can't call its engine");
+    isHandlingRequest = true;
+    allowInAll(OVERHEAD_TIME_MS + 4 * handlerTimeMs);
+    allow(OVERHEAD_TIME_MS);
     try {
       const [name, request] = parse(line);
       return stringify({ Ok: requests[name](request) });
     } catch (error) {
-      // Without memory there is no error either.
+      // When memory is exhausted, the engine cannot allocate an error and throws null.
       const what = error === null ? "out of memory" : typeof error === "object" && !(error instanceof Error) ? stringify(error) : String(error);
       const where = /query:(\d+)/.exec(error?.stack);
       return stringify({ Err: what.slice(0, LOGGED.length).toWellFormed() + (where ? ` (line ${where[1]})` : "") });
     } finally {
-      isAnswering = false;
+      isHandlingRequest = false;
     }
   };
 });
