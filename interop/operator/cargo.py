@@ -1,7 +1,11 @@
 #!/usr/bin/env python3
-"""`cargo` for the pages: runs what the build of the whole workspace has made, where cargo would build it again in another flavour.
+"""A stand-in for `cargo` in the documentation tests.
 
-The real cargo parses each command line first. With UNBUILT set, a task ends at the first thing that it wants of cargo.
+It runs the binaries of the existing workspace build, where cargo would rebuild them with other features or
+another profile. The real cargo first checks that each command line is valid.
+
+If RECORD_CARGO_CALL names a file, any call other than `cargo xtask` writes its arguments there and fails.
+This stops an xtask task at its first call to cargo.
 """
 
 import argparse
@@ -11,38 +15,44 @@ import subprocess
 import sys
 from pathlib import Path
 
-words = sys.argv[1:]
-if words[0] == "xtask":
-    words = ["run", "-pxtask", "--", *words[1:]]
-elif "UNBUILT" in os.environ:
-    Path(os.environ["UNBUILT"]).write_text(" ".join(words))
+arguments = sys.argv[1:]
+if arguments[0] == "xtask":
+    arguments = ["run", "-pxtask", "--", *arguments[1:]]
+elif "RECORD_CARGO_CALL" in os.environ:
+    Path(os.environ["RECORD_CARGO_CALL"]).write_text(" ".join(arguments))
     sys.exit(1)
-end = words.index("--") if "--" in words else len(words)
-subprocess.run([os.environ["REAL_CARGO"], *words[:end], "--help"], check=True, stdout=subprocess.DEVNULL)
+separator = arguments.index("--") if "--" in arguments else len(arguments)
+cargo_arguments, binary_arguments = arguments[:separator], arguments[separator + 1 :]
+subprocess.run([os.environ["REAL_CARGO"], *cargo_arguments, "--help"], check=True, stdout=subprocess.DEVNULL)
 parser = argparse.ArgumentParser(allow_abbrev=False)
 parser.add_argument("task", choices=("build", "run", "test"))
 parser.add_argument("-p", action="append")
 parser.add_argument("--example")
 parser.add_argument("--target-dir")
-asked, _ = parser.parse_known_args(words[:end])
+options, _ = parser.parse_known_args(cargo_arguments)
 
 
-def programs(package):
-    """Those of a package that the command line means."""
-    built = map(json.loads, Path(os.environ["SCRATCH"], "built.json").read_text().splitlines())
-    found = [one["executable"] for one in built if one.get("executable")
-             and f'[package]\nname = "{package}"' in Path(one["manifest_path"]).read_text()
-             and one["profile"]["test"] == (asked.task == "test")
-             and asked.example == (one["target"]["name"] if "example" in one["target"]["kind"] else None)]
-    return found or sys.exit(f"{package} has nothing for: cargo {' '.join(words)}")
+def binaries(package):
+    """Returns the package's executables that the command line selects."""
+    artifacts = map(json.loads, Path(os.environ["SCRATCH"], "built.json").read_text().splitlines())
+    selected = [
+        artifact["executable"]
+        for artifact in artifacts
+        if artifact.get("executable")
+        and f'[package]\nname = "{package}"' in Path(artifact["manifest_path"]).read_text()
+        and artifact["profile"]["test"] == (options.task == "test")
+        and options.example
+        == (artifact["target"]["name"] if "example" in artifact["target"]["kind"] else None)
+    ]
+    return selected or sys.exit(f"{package} has no built executable for: cargo {' '.join(arguments)}")
 
 
-for program in [program for package in asked.p or ["quorate-cli"] for program in programs(package)]:
-    if asked.task == "run":
-        os.execv(program, [program, *words[end + 1:]])
-    elif asked.task == "test":
-        subprocess.run([program], check=True)
-    elif asked.target_dir:
-        assert Path("Cargo.lock").exists(), "there is no workspace here"
-        Path(asked.target_dir, "debug").mkdir(parents=True)
-        Path(asked.target_dir, "debug", Path(program).name).symlink_to(program)
+for binary in [binary for package in options.p or ["quorate-cli"] for binary in binaries(package)]:
+    if options.task == "run":
+        os.execv(binary, [binary, *binary_arguments])
+    elif options.task == "test":
+        subprocess.run([binary], check=True)
+    elif options.target_dir:
+        assert Path("Cargo.lock").exists(), "the current directory is not a cargo workspace"
+        Path(options.target_dir, "debug").mkdir(parents=True)
+        Path(options.target_dir, "debug", Path(binary).name).symlink_to(binary)

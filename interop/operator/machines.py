@@ -1,4 +1,4 @@
-"""Machines with bare Debian and its systemd, on a network of their own."""
+"""Containers that act as fresh Debian machines with systemd, on a private network."""
 
 import json
 from pathlib import Path
@@ -10,21 +10,28 @@ GATEWAY = "10.0.0.254"
 
 
 def bootstrap():
-    """Once. The machines reach no mirror, so apt's cache gets what they will install."""
-    if (DEBIAN / "whole").exists():
+    """Builds the Debian root file system, unless it exists already.
+
+    The machines cannot reach a mirror, so the packages that they will install are put into apt's cache.
+    """
+    if (DEBIAN / "complete").exists():
         return
-    sh(f"rm -rf {DEBIAN}; unshare -m debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus bookworm {DEBIAN}", timeout=None)
+    sh(
+        f"rm -rf {DEBIAN}; unshare -m debootstrap --variant=minbase "
+        f"--include=systemd,systemd-sysv,dbus bookworm {DEBIAN}",
+        timeout=None,
+    )
     sh(f"""apt="chroot {DEBIAN} apt-get -qy --no-install-recommends -o Acquire::Check-Valid-Until=false"
         printf '#!/bin/sh\nexit 101\n' | install /dev/stdin {DEBIAN}/usr/sbin/policy-rc.d
         export DEBIAN_FRONTEND=noninteractive
         $apt update; $apt install openssh-server libnss-myhostname; $apt install --download-only openssl curl prometheus
         cd {DEBIAN}; rm usr/sbin/policy-rc.d; : > etc/machine-id; : > etc/resolv.conf
         mkdir -p root/.ssh; ssh-keygen -qN '' -t ed25519 -f root/.ssh/id_ed25519; cp root/.ssh/{{id_ed25519.pub,authorized_keys}}
-        echo "* $(cat etc/ssh/ssh_host_ed25519_key.pub)" > root/.ssh/known_hosts; touch whole""")
+        echo "* $(cat etc/ssh/ssh_host_ed25519_key.pub)" > root/.ssh/known_hosts; touch complete""")
 
 
 def network(count):
-    """The namespaces n1, n2... have the addresses 10.0.0.1, 10.0.0.2..."""
+    """Creates the network namespaces n1, n2, ... with the addresses 10.0.0.1, 10.0.0.2, ..."""
     sh(f"""mount -t tmpfs none /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup
         ip link add switch up type bridge; ip address add {GATEWAY}/24 dev switch
         for n in $(seq {count}); do
@@ -34,7 +41,7 @@ def network(count):
 
 
 class Machine:
-    """m1, m2 or m3. Called with a command, it runs that in root's home."""
+    """The machine m1, m2 or m3. Calling it runs a shell command in root's home directory."""
 
     def __init__(self, n):
         self.n, self.name = n, f"m{n}"
@@ -45,11 +52,13 @@ class Machine:
 
     def boot(self):
         self.container = start(
-            f"systemd-nspawn -qbD {self.name} --register=no --keep-unit --console=passive --link-journal=no --resolv-conf=off "
+            f"systemd-nspawn -qbD {self.name} --register=no --keep-unit --console=passive "
+            "--link-journal=no --resolv-conf=off "
             f"--network-namespace-path=/run/netns/n{self.n}",
-            preexec_fn=lambda: Path(f"/sys/fs/cgroup/{self.name}/cgroup.procs").write_text("0"))
+            preexec_fn=lambda: Path(f"/sys/fs/cgroup/{self.name}/cgroup.procs").write_text("0"),
+        )
         init = eventually(sh, f"pgrep -xP {self.container.pid} systemd").strip()
-        self.within = ["nsenter", "-at", init, "env", "-iC", "/root", "HOME=/root", "PATH=/usr/sbin:/usr/bin"]
+        self.prefix = ["nsenter", "-at", init, "env", "-iC", "/root", "HOME=/root", "PATH=/usr/sbin:/usr/bin"]
         eventually(self, "systemctl is-active ssh")
 
     def reboot(self):
@@ -58,20 +67,27 @@ class Machine:
         self.boot()
 
     def __call__(self, command):
-        return sh(command, self.within)
+        return sh(command, self.prefix)
 
 
 def container(name, n, arguments=None, variables=(), mounts=None):
-    """Starts the image that is unpacked in `bundle` in the network namespace n: read-only, and without capabilities."""
+    """Starts the image in `bundle` in network namespace `n`, read-only and without capabilities."""
     config = json.loads(Path("bundle/config.json").read_text())
     config["root"] = {"path": str(Path("bundle/rootfs").resolve()), "readonly": True}
     process, mounts = config["process"], mounts or {}
     process.update(terminal=False, capabilities={}, rlimits=[], env=[*process["env"], *variables])
     process["args"][1:] = arguments or process["args"][1:]
     config["linux"].pop("resources", None)
-    next(space for space in config["linux"]["namespaces"] if space["type"] == "network")["path"] = f"/run/netns/n{n}"
-    config["mounts"] = [mount for mount in config["mounts"] if mount["destination"] not in (*mounts, "/sys/fs/cgroup")]
-    config["mounts"] += [{"destination": to, "source": str(Path(at).resolve()), "options": ["bind"]} for to, at in mounts.items()]
+    for namespace in config["linux"]["namespaces"]:
+        if namespace["type"] == "network":
+            namespace["path"] = f"/run/netns/n{n}"
+    config["mounts"] = [
+        mount for mount in config["mounts"] if mount["destination"] not in (*mounts, "/sys/fs/cgroup")
+    ]
+    config["mounts"] += [
+        {"destination": destination, "source": str(Path(source).resolve()), "options": ["bind"]}
+        for destination, source in mounts.items()
+    ]
     Path(name).mkdir(exist_ok=True)
     Path(name, "config.json").write_text(json.dumps(config))
     return start(f"runc run --bundle {name} {name}")
