@@ -1,17 +1,18 @@
 #!/usr/bin/env bash
-# The clustering guide of etcd 0.4, line by line, on other ports: each answer has to be what the guide (or, where the two
-# differ in form, etcd 0.4 itself) shows. The binary is called 'etcd', and is not told what it is to be.
+# Follows the etcd 0.4 clustering guide step by step, on other ports. Each response must match the guide or,
+# where the two differ in format, etcd 0.4 itself. The binary is invoked as 'etcd' and must detect the mode
+# from its flags.
 #
-# Usage: etcd2-clustering.sh BINARY FOLDER CLIENT1 CLIENT2 CLIENT3 PEER1 PEER2 PEER3 CLIENT4 PEER4   (ports)
+# Usage: etcd2-clustering.sh BINARY DIR CLIENT1 CLIENT2 CLIENT3 PEER1 PEER2 PEER3 CLIENT4 PEER4   (ports)
 set -euo pipefail
 
-binary=$1 folder=$2
+binary=$1 dir=$2
 client=(0 "$3" "$4" "$5" "$9") peer=(0 "$6" "$7" "$8" "${10}")
 pid=(0 0 0 0 0)
 WAIT_SECONDS=120
 
-mkdir -p "$folder"
-cd "$folder"
+mkdir -p "$dir"
+cd "$dir"
 ln -sf "$binary" etcd
 unset "${!ETCD_@}"
 
@@ -24,7 +25,7 @@ cleanup() {
 }
 trap cleanup EXIT
 
-# start NUMBER [more flags]: the guide's command line of a machine.
+# start NUMBER [FLAGS...]: starts a machine with the command line from the guide.
 start() {
   local n=$1; shift
   : > "machine$n.log"
@@ -33,12 +34,12 @@ start() {
   pid[n]=$!
 }
 
-said() { grep -q -e "$2" "machine$1.log"; }
+logged() { grep -q -e "$2" "machine$1.log"; }
 
 ready() {
   local n
   for n in "$@"; do
-    until_ "machine$n is ready" said "$n" 'ready to serve client requests'
+    until_ "machine$n is ready" logged "$n" 'ready to serve client requests'
   done
 }
 
@@ -71,7 +72,7 @@ reads_foo() { [ "$(get "$1" /v2/keys/foo)" = "$(foo get)" ]; }
 # ---- Example cluster of three machines ----
 start 1
 ready 1
-said 1 "because -peer-addr is a flag of etcd 0.4 alone" || fail "the choice of the etcd was not logged"
+logged 1 "because -peer-addr is a flag of etcd 0.4 alone" || fail "the choice of etcd version was not logged"
 start 2 -peers "127.0.0.1:${peer[1]},127.0.0.1:${peer[3]}"
 ready 2
 start 3 -peers "127.0.0.1:${peer[1]},127.0.0.1:${peer[2]}"
@@ -89,7 +90,7 @@ is "a set" "$(foo set)" "$(curl -sSL --max-time 30 "http://127.0.0.1:${client[1]
 until_ "machine2 has foo" reads_foo "${client[2]}"
 until_ "machine3 has foo" reads_foo "${client[3]}"
 
-# ---- What the peer port serves ----
+# ---- Peer port endpoints ----
 is "a machine's name" machine2 "$(get "${peer[2]}" /name)"
 is "the store's version" 2 "$(get "${peer[1]}" /version)"
 is "the client URL" "$(url "${client[3]}")" "$(get "${peer[3]}" /etcdURL)"
@@ -101,7 +102,7 @@ is "an unknown machine" null "$(get "${peer[1]}" /v2/admin/machines/nobody)"
   fail "machine1 on the peer port: $(get "${peer[1]}" /v2/admin/machines/machine1)"
 case "$(curl -sS --max-time 30 -d '{"name":"old","raftURL":"http://127.0.0.1:1"}' "http://127.0.0.1:${peer[1]}/join")" in
   *"a machine of etcd 0.4 can't take part"*) echo "ok: a machine of etcd 0.4 is told that it can't join" ;;
-  *) fail "a join of etcd 0.4 was not refused in words" ;;
+  *) fail "a join of etcd 0.4 was not rejected with an explanation" ;;
 esac
 
 # ---- Killing nodes in the cluster ----
@@ -117,7 +118,7 @@ until_ "machine1 reads" reads_foo "${client[1]}"
 
 # ---- Testing persistence ----
 interrupt 1; interrupt 2; interrupt 3
-# In any order, and with peers that do not answer.
+# Start in a different order, and with unreachable peers.
 start 3 -peers "127.0.0.1:${peer[1]},127.0.0.1:${peer[2]}"
 start 1
 start 2 -peers "127.0.0.1:1"
@@ -125,7 +126,7 @@ ready 1 2 3
 for n in 1 2 3; do
   until_ "machine$n reads after the restart" reads_foo "${client[n]}"
 done
-is "no index went by" "$machines" "$(get "${client[3]}" '/v2/keys/_etcd/machines?sorted=true')"
+is "the indexes are unchanged" "$machines" "$(get "${client[3]}" '/v2/keys/_etcd/machines?sorted=true')"
 
 die 1; die 2; die 3
 start 2 -peers "127.0.0.1:${peer[1]},127.0.0.1:${peer[3]}"
@@ -143,14 +144,14 @@ mkdir -p other
 : > other.log
 if ./etcd -peer-addr "127.0.0.1:${peer[4]}" -addr "127.0.0.1:${client[4]}" -bind-addr 127.0.0.1 -peer-bind-addr 127.0.0.1 \
   -data-dir other -name machine2 -r 1 -retry-interval 5 -peers "127.0.0.1:${peer[1]}" 2> other.log; then
-  fail "a second machine2 was taken"
+  fail "a second machine2 was accepted"
 fi
-grep -q "a member with this name exists already" other.log || { cat other.log >&2; fail "the second machine2 was not told why"; }
-grep -q "\[deprecated\] use -max-retry-attempts, not -r" other.log || fail "no word on the older flag"
+grep -q "a member with this name exists already" other.log || { cat other.log >&2; fail "the second machine2 did not log the reason"; }
+grep -q "\[deprecated\] use -max-retry-attempts, not -r" other.log || fail "no warning about the deprecated flag"
 kill -0 "$pid2" || fail "machine2 went down"
 echo "ok: a second machine of the same name is refused"
 
-# ---- Rejoining with an empty folder ----
+# ---- Rejoining with an empty data directory ----
 die 2
 rm -r machines/machine2
 start 2 -peers "127.0.0.1:${peer[1]},127.0.0.1:${peer[3]}"
@@ -158,7 +159,7 @@ ready 2
 until_ "machine2 reads after it was wiped" reads_foo "${client[2]}"
 is "still three machines" "$(printf '%s,%s,%s' "$(url "${client[1]}")" "$(url "${client[2]}")" "$(url "${client[3]}")" | sorted)" \
   "$(get "${client[3]}" /v2/machines | sorted)"
-echo "ok: rejoined with an empty folder"
+echo "ok: rejoined with an empty data directory"
 
 # ---- Another peer address ----
 die 3
@@ -182,4 +183,4 @@ until_ "machine3 reads after its removal" reads_foo "${client[3]}"
 echo "ok: removed, and back as a new machine"
 
 interrupt 1; interrupt 2; interrupt 3
-echo "all answers are as they should be"
+echo "all responses are as expected"

@@ -16,13 +16,13 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// What differs between any two members: only that it is there is compared.
-var private = regexp.MustCompile(`(^|\.)(cluster_id|member_id|raft_term|raftTerm|raftIndex|raftAppliedIndex|ID|leader|memberID|dbSize|dbSizeInUse|token|hash)$`)
+// memberSpecific matches fields that differ between any two members. Only their presence is compared.
+var memberSpecific = regexp.MustCompile(`(^|\.)(cluster_id|member_id|raft_term|raftTerm|raftIndex|raftAppliedIndex|ID|leader|memberID|dbSize|dbSizeInUse|token|hash)$`)
 
-// flat is an answer as its fields, each with its path.
-type flat map[string]string
+// flatResponse maps the path of each field of a response to its value.
+type flatResponse map[string]string
 
-func (f flat) add(path string, value any) {
+func (f flatResponse) add(path string, value any) {
 	switch value := value.(type) {
 	case map[string]any:
 		for name, field := range value {
@@ -32,23 +32,23 @@ func (f flat) add(path string, value any) {
 			f[path] = "(empty)"
 		}
 	case []any:
-		// Members come in the order of their ids, which differ.
+		// Members are listed in the order of their IDs, which differ between servers.
 		if strings.HasSuffix(path, "members") {
 			slices.SortFunc(value, func(a, b any) int { return strings.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
 		}
-		for at, element := range value {
-			f.add(fmt.Sprintf("%s[%d]", path, at), element)
+		for index, element := range value {
+			f.add(fmt.Sprintf("%s[%d]", path, index), element)
 		}
 	default:
 		text := fmt.Sprint(value)
-		if private.MatchString(path) {
+		if memberSpecific.MatchString(path) {
 			text = "(there)"
 		}
 		f[path] = text
 	}
 }
 
-func (f flat) addJSON(path, text string) {
+func (f flatResponse) addJSON(path, text string) {
 	var value any
 	if err := json.Unmarshal([]byte(text), &value); err != nil {
 		f[path] = text
@@ -57,33 +57,33 @@ func (f flat) addJSON(path, text string) {
 	f.add(path, value)
 }
 
-// answer has a step done, and makes fields of whatever it came to.
-func (t *target) answer(step *step) flat {
-	answer, err := step.run(t)
-	fields := flat{}
-	switch answer := answer.(type) {
+// execute runs a step and flattens its response or error.
+func (t *target) execute(step *step) flatResponse {
+	response, err := step.run(t)
+	fields := flatResponse{}
+	switch response := response.(type) {
 	case []proto.Message:
-		for at, message := range answer {
+		for index, message := range response {
 			text, _ := protojson.MarshalOptions{UseProtoNames: true}.Marshal(message)
-			shown := t.hide(string(text))
+			normalized := t.normalize(string(text))
 			path := ""
-			if len(answer) > 1 {
-				path = fmt.Sprintf("[%d]", at)
+			if len(response) > 1 {
+				path = fmt.Sprintf("[%d]", index)
 			}
-			fields.addJSON(path, shown)
+			fields.addJSON(path, normalized)
 		}
 	case string:
-		code, body, _ := strings.Cut(answer, " ")
+		code, body, _ := strings.Cut(response, " ")
 		fields["status"] = code
-		lines := strings.Split(strings.TrimSpace(t.hide(body)), "\n")
+		lines := strings.Split(strings.TrimSpace(t.normalize(body)), "\n")
 		if strings.HasPrefix(body, "[") {
 			// The checks of /readyz come in any order.
 			slices.Sort(lines)
 		}
-		for at, line := range lines {
+		for index, line := range lines {
 			path := "body"
 			if len(lines) > 1 {
-				path = fmt.Sprintf("body[%d]", at)
+				path = fmt.Sprintf("body[%d]", index)
 			}
 			fields.addJSON(path, line)
 		}
@@ -94,98 +94,100 @@ func (t *target) answer(step *step) flat {
 	return fields
 }
 
-// run has all steps done, one after the other.
-func (t *target) run(script *script) []flat {
-	var answers []flat
+// run executes all steps in order.
+func (t *target) run(script *script) []flatResponse {
+	var responses []flatResponse
 	for _, step := range script.steps {
-		answers = append(answers, t.answer(step))
+		responses = append(responses, t.execute(step))
 	}
-	return answers
+	return responses
 }
 
-// write puts answers into a file, each below its step. Fields that may differ are left out.
-func write(name string, script *script, answers []flat) error {
+// write saves the responses to a file, each below its step. Fields that may vary are omitted.
+func write(name string, script *script, responses []flatResponse) error {
 	var text strings.Builder
-	for at, step := range script.steps {
+	for index, step := range script.steps {
 		fmt.Fprintln(&text, step.text)
-		for _, path := range slices.Sorted(maps.Keys(answers[at])) {
-			if !isFree(path, step.meant) {
-				fmt.Fprintf(&text, "\t%s %q\n", path, answers[at][path])
+		for _, path := range slices.Sorted(maps.Keys(responses[index])) {
+			if !isOptional(path, step.expected) {
+				fmt.Fprintf(&text, "\t%s %q\n", path, responses[index][path])
 			}
 		}
 	}
 	return os.WriteFile(name, []byte(text.String()), 0o644)
 }
 
-// read takes back what write wrote; it must be of this script.
-func read(text string, script *script) ([]flat, error) {
-	var answers []flat
+// read parses a file produced by write. The file must have been recorded from the same script.
+func read(text string, script *script) ([]flatResponse, error) {
+	var responses []flatResponse
 	for number, line := range strings.Split(strings.TrimSuffix(text, "\n"), "\n") {
 		field, isField := strings.CutPrefix(line, "\t")
 		if !isField {
-			if len(answers) == len(script.steps) || script.steps[len(answers)].text != line {
-				return nil, fmt.Errorf("line %d of the answers is of another script: record them anew", number+1)
+			if len(responses) == len(script.steps) || script.steps[len(responses)].text != line {
+				return nil, fmt.Errorf("line %d of answers.txt does not match the script: record it again", number+1)
 			}
-			answers = append(answers, flat{})
+			responses = append(responses, flatResponse{})
 			continue
 		}
 		path, quoted, _ := strings.Cut(field, " ")
 		value, err := strconv.Unquote(quoted)
 		if err != nil {
-			return nil, fmt.Errorf("line %d of the answers: %w", number+1, err)
+			return nil, fmt.Errorf("line %d of answers.txt: %w", number+1, err)
 		}
-		answers[len(answers)-1][path] = value
+		responses[len(responses)-1][path] = value
 	}
-	if len(answers) != len(script.steps) {
-		return nil, errors.New("the answers are fewer than the steps: record them anew")
+	if len(responses) != len(script.steps) {
+		return nil, errors.New("answers.txt has fewer responses than the script has steps: record it again")
 	}
-	return answers, nil
+	return responses, nil
 }
 
-// compare says what differs and is not meant to, and what is meant to and does not.
-func compare(script *script, want, got []flat) []string {
+// compare returns the unexpected differences, and the expected differences that did not occur.
+func compare(script *script, want, got []flatResponse) []string {
 	var differences []string
-	for at, step := range script.steps {
+	for index, step := range script.steps {
 		paths := map[string]bool{}
-		for path := range maps.Keys(want[at]) {
+		for path := range maps.Keys(want[index]) {
 			paths[path] = true
 		}
-		for path := range maps.Keys(got[at]) {
+		for path := range maps.Keys(got[index]) {
 			paths[path] = true
 		}
 		for _, path := range slices.Sorted(maps.Keys(paths)) {
-			if want[at][path] == got[at][path] || isMeant(path, step.meant) || isMeant(path, script.meant) {
+			if want[index][path] == got[index][path] || isExpected(path, step.expected) || isExpected(path, script.expected) {
 				continue
 			}
 			differences = append(differences, fmt.Sprintf("%d: %s\n    %s: etcd %q, Quorate %q",
-				step.line, step.text, path, want[at][path], got[at][path]))
+				step.line, step.text, path, want[index][path], got[index][path]))
 		}
 	}
 	for _, step := range script.steps {
-		differences = append(differences, unseen(step.meant)...)
+		differences = append(differences, unseen(step.expected)...)
 	}
-	return append(differences, unseen(script.meant)...)
+	return append(differences, unseen(script.expected)...)
 }
 
-func isMeant(path string, all []*meant) bool {
-	for _, one := range all {
-		if one.path.MatchString(path) {
-			one.seen = true
+func isExpected(path string, all []*expectedDifference) bool {
+	for _, difference := range all {
+		if difference.path.MatchString(path) {
+			difference.seen = true
 			return true
 		}
 	}
 	return false
 }
 
-func isFree(path string, all []*meant) bool {
-	return slices.ContainsFunc(all, func(one *meant) bool { return one.free && one.path.MatchString(path) })
+func isOptional(path string, all []*expectedDifference) bool {
+	return slices.ContainsFunc(all, func(difference *expectedDifference) bool {
+		return difference.optional && difference.path.MatchString(path)
+	})
 }
 
-func unseen(all []*meant) []string {
+func unseen(all []*expectedDifference) []string {
 	var lines []string
-	for _, one := range all {
-		if !one.seen && !one.free {
-			lines = append(lines, fmt.Sprintf("%d: no such difference", one.line))
+	for _, difference := range all {
+		if !difference.seen && !difference.optional {
+			lines = append(lines, fmt.Sprintf("%d: the expected difference did not occur", difference.line))
 		}
 	}
 	return lines

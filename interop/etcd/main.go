@@ -1,11 +1,11 @@
-// Command compare sends an etcd and a Quorate the same calls, and compares what they answer, field by field.
+// Command compare sends the same requests to etcd and Quorate, and compares the responses field by field.
 //
-//	compare -quorate PROGRAM                   with what etcd answered when answers.txt was made
-//	compare -quorate PROGRAM -etcd PROGRAM     with what this etcd answers
-//	compare -etcd PROGRAM -record FILE         makes answers.txt
+//	compare -quorate BINARY                  compare with the etcd responses recorded in answers.txt
+//	compare -quorate BINARY -etcd BINARY     compare with a live etcd
+//	compare -etcd BINARY -record FILE        record answers.txt
 //
-// The calls, and what differs on purpose, are in script.txt: its first lines say how it is written. Differences that it does
-// not name, and such that it names and that are none, are printed, and end the program with status 1.
+// script.txt lists the requests and the intentional differences; its header describes the syntax. Unlisted
+// differences, and listed ones that do not occur, are printed and cause exit status 1.
 package main
 
 import (
@@ -23,9 +23,9 @@ var calls string
 var recorded string
 
 func main() {
-	etcd := flag.String("etcd", "", "the program etcd")
-	quorate := flag.String("quorate", "", "the program quorate")
-	record := flag.String("record", "", "a file that gets etcd's answers")
+	etcd := flag.String("etcd", "", "path of the etcd binary")
+	quorate := flag.String("quorate", "", "path of the quorate binary")
+	record := flag.String("record", "", "file in which to record etcd's responses")
 	flag.Parse()
 	differences, err := run(*etcd, *quorate, *record)
 	if err != nil {
@@ -45,9 +45,9 @@ func run(etcd, quorate, record string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	var want []flat
+	var want []flatResponse
 	if etcd != "" {
-		want, err = answersOf("etcd", script, etcd)
+		want, err = collectResponses("etcd", script, etcd)
 	} else {
 		want, err = read(recorded, script)
 	}
@@ -58,20 +58,20 @@ func run(etcd, quorate, record string) ([]string, error) {
 		return nil, write(record, script, want)
 	}
 	if quorate == "" {
-		return nil, errors.New("-quorate or -record is needed")
+		return nil, errors.New("-quorate or -record is required")
 	}
-	got, err := answersOf("Quorate", script, quorate, "server")
+	got, err := collectResponses("Quorate", script, quorate, "server")
 	if err != nil {
 		return nil, err
 	}
 	differences := compare(script, want, got)
-	fmt.Printf("compare: %d steps, %d differences that are not meant\n", len(script.steps), len(differences))
+	fmt.Printf("compare: %d steps, %d unexpected differences\n", len(script.steps), len(differences))
 	return differences, nil
 }
 
-// answersOf starts a server, has all steps done on it, and ends it.
-func answersOf(name string, script *script, program string, arguments ...string) ([]flat, error) {
-	target, err := start(name, program, arguments...)
+// collectResponses starts a server, runs all steps against it, and stops it.
+func collectResponses(name string, script *script, binary string, arguments ...string) ([]flatResponse, error) {
+	target, err := start(name, binary, arguments...)
 	if err != nil {
 		return nil, err
 	}

@@ -13,14 +13,14 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// method is a call that a service has.
+// method describes a gRPC method.
 type method struct {
 	path          string
 	input, output protoreflect.MessageType
-	// Answers more than once.
-	streams bool
-	// Takes more than one message.
-	asks bool
+	// Whether the server sends a stream of responses.
+	serverStreams bool
+	// Whether the client sends a stream of requests.
+	clientStreams bool
 }
 
 var packages = map[string]string{
@@ -38,7 +38,7 @@ func find(name string) (method, error) {
 	}
 	described := found.(protoreflect.ServiceDescriptor).Methods().ByName(protoreflect.Name(called))
 	if described == nil {
-		return method{}, fmt.Errorf("%s has no call %s", service, called)
+		return method{}, fmt.Errorf("%s has no method %s", service, called)
 	}
 	input, err := protoregistry.GlobalTypes.FindMessageByName(described.Input().FullName())
 	if err != nil {
@@ -49,13 +49,13 @@ func find(name string) (method, error) {
 	return method{path, input, output, described.IsStreamingServer(), described.IsStreamingClient()}, err
 }
 
-// meant is a difference that is there on purpose.
-type meant struct {
+// expectedDifference is an intentional difference from etcd.
+type expectedDifference struct {
 	line int
 	path *regexp.Regexp
 	seen bool
-	// It need not be there.
-	free bool
+	// Whether the difference may be absent.
+	optional bool
 }
 
 // step is one line of the script.
@@ -63,20 +63,20 @@ type step struct {
 	line int
 	text string
 	run  func(*target) (any, error)
-	// Of this step alone.
-	meant []*meant
+	// The differences expected in this step only.
+	expected []*expectedDifference
 }
 
 type script struct {
 	steps []*step
-	// Of all steps.
-	meant []*meant
+	// The differences expected in any step.
+	expected []*expectedDifference
 }
 
-// parse reads a script; its own beginning says how it is written.
+// parse reads a script. The header of script.txt describes the syntax.
 func parse(text string) (*script, error) {
 	parsed := &script{}
-	for at, line := range strings.Split(text, "\n") {
+	for index, line := range strings.Split(text, "\n") {
 		line = strings.TrimSpace(line)
 		if line == "" || strings.HasPrefix(line, "#") {
 			continue
@@ -86,22 +86,22 @@ func parse(text string) (*script, error) {
 			pattern, reason, _ := strings.Cut(rest, " ")
 			path, err := regexp.Compile("^(?:" + pattern + ")$")
 			if err != nil || reason == "" {
-				return nil, fmt.Errorf("line %d: a pattern and a reason are expected: %w", at+1, err)
+				return nil, fmt.Errorf("line %d: a pattern and a reason are expected: %w", index+1, err)
 			}
-			one := &meant{line: at + 1, path: path, free: first == "?"}
+			difference := &expectedDifference{line: index + 1, path: path, optional: first == "?"}
 			if first == "~~" {
-				parsed.meant = append(parsed.meant, one)
+				parsed.expected = append(parsed.expected, difference)
 			} else {
 				last := parsed.steps[len(parsed.steps)-1]
-				last.meant = append(last.meant, one)
+				last.expected = append(last.expected, difference)
 			}
 			continue
 		}
 		run, err := action(first, strings.TrimSpace(rest))
 		if err != nil {
-			return nil, fmt.Errorf("line %d: %w", at+1, err)
+			return nil, fmt.Errorf("line %d: %w", index+1, err)
 		}
-		parsed.steps = append(parsed.steps, &step{line: at + 1, text: line, run: run})
+		parsed.steps = append(parsed.steps, &step{line: index + 1, text: line, run: run})
 	}
 	return parsed, nil
 }
@@ -126,7 +126,7 @@ func action(first, rest string) (func(*target) (any, error), error) {
 			if err != nil {
 				return nil, err
 			}
-			if err := to.SendMsg(message); err != nil || to.method.asks {
+			if err := to.SendMsg(message); err != nil || to.method.clientStreams {
 				return nil, err
 			}
 			return nil, to.CloseSend()

@@ -24,22 +24,22 @@ import (
 )
 
 const (
-	startPatience = 30 * time.Second
-	// What takes longer is told as an answer that did not come.
-	callPatience = 5 * time.Second
-	stopPatience = 10 * time.Second
+	startTimeout = 30 * time.Second
+	// A call that takes longer is recorded as having no response.
+	callTimeout = 5 * time.Second
+	stopTimeout = 10 * time.Second
 )
 
-// target is one of the two servers, and what was learned of it on the way.
+// target is one of the two servers, with the state collected while the script runs.
 type target struct {
 	name    string
 	address string
 	peer    string
-	folder  string
+	dir     string
 	process *exec.Cmd
 	conn    *grpc.ClientConn
 	token   string
-	// What $names in the script stand for.
+	// The values of the script's $variables.
 	values  map[string]string
 	streams map[string]*stream
 }
@@ -50,9 +50,9 @@ type stream struct {
 	cancel context.CancelFunc
 }
 
-// start runs a member that is a cluster of its own, and waits until it answers.
-func start(name, program string, arguments ...string) (*target, error) {
-	folder, err := os.MkdirTemp("", "compare-")
+// start runs a single-member cluster and waits until it responds.
+func start(name, binary string, arguments ...string) (*target, error) {
+	dir, err := os.MkdirTemp("", "compare-")
 	if err != nil {
 		return nil, err
 	}
@@ -61,27 +61,27 @@ func start(name, program string, arguments ...string) (*target, error) {
 		return nil, err
 	}
 	peerURL := "http://" + peer
-	log, err := os.Create(filepath.Join(folder, "log"))
+	log, err := os.Create(filepath.Join(dir, "log"))
 	if err != nil {
 		return nil, err
 	}
-	arguments = append(arguments, "--name=m", "--data-dir="+filepath.Join(folder, "data"),
+	arguments = append(arguments, "--name=m", "--data-dir="+filepath.Join(dir, "data"),
 		"--listen-client-urls=http://"+client, "--advertise-client-urls=http://client.example:2379",
 		"--listen-peer-urls="+peerURL, "--initial-advertise-peer-urls="+peerURL, "--initial-cluster=m="+peerURL)
-	process := exec.Command(program, arguments...)
+	process := exec.Command(binary, arguments...)
 	process.Stdout, process.Stderr = log, log
 	if err := process.Start(); err != nil {
 		return nil, err
 	}
-	t := &target{name: name, address: client, peer: peer, folder: folder, process: process, values: map[string]string{}, streams: map[string]*stream{}}
+	t := &target{name: name, address: client, peer: peer, dir: dir, process: process, values: map[string]string{}, streams: map[string]*stream{}}
 	t.conn, err = grpc.NewClient(client, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err == nil {
 		err = t.await()
 	}
 	if err != nil {
-		said, _ := os.ReadFile(log.Name())
+		output, _ := os.ReadFile(log.Name())
 		t.stop()
-		return nil, fmt.Errorf("%s does not start: %w\n%s", name, err, said)
+		return nil, fmt.Errorf("%s failed to start: %w\n%s", name, err, output)
 	}
 	return t, nil
 }
@@ -101,14 +101,15 @@ func ports() (string, string, error) {
 }
 
 func (t *target) await() error {
-	ctx, cancel := context.WithTimeout(context.Background(), startPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
 	kv, last := pb.NewKVClient(t.conn), error(nil)
 	for ctx.Err() == nil {
-		answer, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("a")}, grpc.WaitForReady(true))
+		response, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("a")}, grpc.WaitForReady(true))
 		if err == nil {
-			t.values["me"] = fmt.Sprint(answer.Header.MemberId)
-			// etcd tells its version to the cluster a moment later, and answers some calls differently before.
+			t.values["me"] = fmt.Sprint(response.Header.MemberId)
+			// etcd publishes its version to the cluster shortly after startup, and some responses differ
+			// until then.
 			if version, err := t.http("GET", "/version", ""); err == nil && strings.Contains(version, `"storage":"3.7`) {
 				return nil
 			}
@@ -121,22 +122,22 @@ func (t *target) await() error {
 
 func (t *target) stop() {
 	_ = t.process.Process.Signal(syscall.SIGTERM)
-	timer := time.AfterFunc(stopPatience, func() { _ = t.process.Process.Kill() })
+	timer := time.AfterFunc(stopTimeout, func() { _ = t.process.Process.Kill() })
 	_ = t.process.Wait()
 	timer.Stop()
-	_ = os.RemoveAll(t.folder)
+	_ = os.RemoveAll(t.dir)
 }
 
-// fill puts what is known of this server in the place of $names.
-func (t *target) fill(text string) string {
+// expand replaces $variables with this server's values.
+func (t *target) expand(text string) string {
 	for name, value := range t.values {
 		text = strings.ReplaceAll(text, "$"+name, value)
 	}
 	return text
 }
 
-// hide puts names in the place of what is this server's own.
-func (t *target) hide(text string) string {
+// normalize replaces server-specific values with their variable names.
+func (t *target) normalize(text string) string {
 	text = strings.ReplaceAll(text, t.peer, "PEER")
 	for name, value := range t.values {
 		text = strings.ReplaceAll(text, value, "$"+name)
@@ -146,21 +147,21 @@ func (t *target) hide(text string) string {
 
 func (t *target) message(m method, text string) (proto.Message, error) {
 	message := m.input.New().Interface()
-	if err := prototext.Unmarshal([]byte(t.fill(text)), message); err != nil {
+	if err := prototext.Unmarshal([]byte(t.expand(text)), message); err != nil {
 		return nil, fmt.Errorf("%s %s: %w", m.path, text, err)
 	}
 	return message, nil
 }
 
 func (t *target) context() (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithTimeout(context.Background(), callPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	if t.token != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, "token", t.token)
 	}
 	return ctx, cancel
 }
 
-// call makes a unary call, or one that streams answers until it ends.
+// call makes a unary call, or a server-streaming call that it reads to the end.
 func (t *target) call(m method, text string) ([]proto.Message, error) {
 	request, err := t.message(m, text)
 	if err != nil {
@@ -168,14 +169,14 @@ func (t *target) call(m method, text string) ([]proto.Message, error) {
 	}
 	ctx, cancel := t.context()
 	defer cancel()
-	if !m.streams {
-		answer := m.output.New().Interface()
-		err := t.conn.Invoke(ctx, m.path, request, answer)
+	if !m.serverStreams {
+		response := m.output.New().Interface()
+		err := t.conn.Invoke(ctx, m.path, request, response)
 		if err != nil {
 			return nil, err
 		}
-		t.learn(answer)
-		return []proto.Message{answer}, nil
+		t.captureValues(response)
+		return []proto.Message{response}, nil
 	}
 	opened, err := t.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, m.path)
 	if err == nil {
@@ -184,29 +185,29 @@ func (t *target) call(m method, text string) ([]proto.Message, error) {
 	if err == nil {
 		err = opened.CloseSend()
 	}
-	var answers []proto.Message
+	var responses []proto.Message
 	for err == nil {
-		answer := m.output.New().Interface()
-		if err = opened.RecvMsg(answer); err == nil {
-			answers = append(answers, answer)
+		response := m.output.New().Interface()
+		if err = opened.RecvMsg(response); err == nil {
+			responses = append(responses, response)
 		}
 	}
 	if errors.Is(err, io.EOF) {
 		err = nil
 	}
-	return answers, err
+	return responses, err
 }
 
-func (t *target) learn(answer proto.Message) {
-	switch answer := answer.(type) {
+func (t *target) captureValues(response proto.Message) {
+	switch response := response.(type) {
 	case *pb.MemberAddResponse:
-		t.values["added"] = fmt.Sprint(answer.Member.ID)
+		t.values["added"] = fmt.Sprint(response.Member.ID)
 	case *pb.AuthenticateResponse:
-		t.token = answer.Token
+		t.token = response.Token
 	}
 }
 
-// open begins a stream that later steps speak on.
+// open starts a stream for use by later steps.
 func (t *target) open(name string, m method) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	if t.token != "" {
@@ -221,45 +222,45 @@ func (t *target) open(name string, m method) error {
 	return nil
 }
 
-// take reads answers of a stream. One that does not come ends the stream.
+// take reads count responses from a stream. A timeout cancels the stream.
 func (t *target) take(name string, count int) ([]proto.Message, error) {
 	from := t.streams[name]
-	timer := time.AfterFunc(callPatience, from.cancel)
+	timer := time.AfterFunc(callTimeout, from.cancel)
 	defer timer.Stop()
-	var answers []proto.Message
-	for len(answers) < count {
-		answer := from.method.output.New().Interface()
-		if err := from.RecvMsg(answer); err != nil {
+	var responses []proto.Message
+	for len(responses) < count {
+		response := from.method.output.New().Interface()
+		if err := from.RecvMsg(response); err != nil {
 			if status.Code(err).String() == "Canceled" {
-				err = fmt.Errorf("%d of %d answers came", len(answers), count)
+				err = fmt.Errorf("%d of %d answers came", len(responses), count)
 			}
-			return answers, err
+			return responses, err
 		}
-		answers = append(answers, answer)
+		responses = append(responses, response)
 	}
-	return answers, nil
+	return responses, nil
 }
 
 // http makes a request and returns status and body.
 func (t *target) http(verb, path, body string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), callPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	request, err := http.NewRequestWithContext(ctx, verb, "http://"+t.address+path, strings.NewReader(t.fill(body)))
+	request, err := http.NewRequestWithContext(ctx, verb, "http://"+t.address+path, strings.NewReader(t.expand(body)))
 	if err != nil {
 		return "", err
 	}
 	if t.token != "" {
 		request.Header.Set("Authorization", t.token)
 	}
-	answer, err := http.DefaultClient.Do(request)
+	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		return "", err
 	}
-	defer answer.Body.Close()
-	// A stream that goes on is read until the time is over.
-	text, err := io.ReadAll(answer.Body)
+	defer response.Body.Close()
+	// An endless stream is read until the timeout.
+	text, err := io.ReadAll(response.Body)
 	if err != nil && !errors.Is(err, context.DeadlineExceeded) {
 		return "", err
 	}
-	return fmt.Sprintf("%d %s", answer.StatusCode, text), nil
+	return fmt.Sprintf("%d %s", response.StatusCode, text), nil
 }

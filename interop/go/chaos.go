@@ -22,59 +22,60 @@ import (
 )
 
 const (
-	chaosPrefix     = "chaos/"
-	chaosMarker     = chaosPrefix + "marker"
-	chaosRegisters  = 12
-	chaosPinned     = 2 // workers that talk to one member only, for each member
-	chaosRoaming    = 4 // workers that may talk to any
-	chaosTimeout    = 3 * time.Second
-	chaosPause      = 10 * time.Millisecond // at most, between two calls of a worker
-	chaosKept       = 60 * time.Second      // of history is not compacted
-	chaosCompaction = 5 * time.Second
-	chaosArrival    = 300 * time.Second // for writes, reads and watches to arrive once all is well, however slow the machine
+	chaosPrefix        = "chaos/"
+	chaosMarker        = chaosPrefix + "marker"
+	chaosRegisters     = 12
+	chaosPinned        = 2 // workers per member that use only that member
+	chaosRoaming       = 4 // workers that may use any member
+	chaosTimeout       = 3 * time.Second
+	chaosPause         = 10 * time.Millisecond // the longest pause between two calls of a worker
+	chaosRetention     = 60 * time.Second      // history younger than this is not compacted
+	chaosCompaction    = 5 * time.Second
+	chaosSettleTimeout = 300 * time.Second // for writes, reads and watches to complete after the last fault
 )
 
-// chaotic is what the workers of one run share.
-type chaotic struct {
-	begin  time.Time
-	next   atomic.Int64
-	mu     sync.Mutex
-	calls  []*call
-	wrong  []string
-	failed map[string]int
-	// Writes that each member took from those that talk to it alone.
-	answered []atomic.Int64
-	// The highest revision that a client was told of.
+// chaosRun is the state shared by the workers of one run.
+type chaosRun struct {
+	begin      time.Time
+	next       atomic.Int64
+	mu         sync.Mutex
+	calls      []*call
+	violations []string
+	failed     map[string]int
+	// The number of writes that each member acknowledged to its pinned workers.
+	acknowledgedWrites []atomic.Int64
+	// The highest revision returned to any client.
 	head        atomic.Int64
 	compactions atomic.Int64
-	// How often each member, started again, heard of no leader for so long that it may show less than before.
+	// How often each member restarted and then had no leader for so long that its serializable reads may go
+	// backwards.
 	alone []int
 }
 
-func (c *chaotic) violation(format string, args ...any) {
+func (c *chaosRun) violation(format string, args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.wrong = append(c.wrong, fmt.Sprintf(format, args...))
+	c.violations = append(c.violations, fmt.Sprintf(format, args...))
 }
 
-// chaos reads, writes and watches until standard input closes, then judges the history.
+// chaos reads, writes and watches until standard input closes, then checks the history for linearizability.
 //
-// A line of standard input "alone N N N" says how often each member came back and heard of no leader for so long that it
-// showed what it knew, which may be less than it had shown before.
+// An input line "alone N N N" gives, for each member, how often it restarted and had no leader for so long
+// that it served reads from its local state, which may be older than what it served before.
 func chaos(o options) error {
 	ctx, stop := context.WithCancel(context.Background())
-	c := &chaotic{
-		begin: time.Now(), failed: map[string]int{}, answered: make([]atomic.Int64, len(o.endpoints)), alone: make([]int, len(o.endpoints)),
+	c := &chaosRun{
+		begin: time.Now(), failed: map[string]int{}, acknowledgedWrites: make([]atomic.Int64, len(o.endpoints)), alone: make([]int, len(o.endpoints)),
 	}
 	go func() {
 		defer stop()
 		for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-			c.told(lines.Text())
+			c.handleInput(lines.Text())
 		}
 	}()
 	var workers sync.WaitGroup
 	start := func(endpoints []string, number, pinned int) error {
-		client, err := dialSoon(endpoints...)
+		client, err := dialFastRetry(endpoints...)
 		if err != nil {
 			return err
 		}
@@ -87,8 +88,8 @@ func chaos(o options) error {
 		return nil
 	}
 	for number := range chaosPinned * len(o.endpoints) {
-		place := number % len(o.endpoints)
-		if err := start(o.endpoints[place:place+1], number, place); err != nil {
+		index := number % len(o.endpoints)
+		if err := start(o.endpoints[index:index+1], number, index); err != nil {
 			return err
 		}
 	}
@@ -107,90 +108,91 @@ func chaos(o options) error {
 	if head, err := c.settle(o, watches); err != nil {
 		c.violation("%v", err)
 	} else {
-		c.wrong = append(c.wrong, judge(c.calls, watches[0].until(head), c.excuses())...)
+		c.violations = append(c.violations, checkHistory(c.calls, watches[0].until(head), c.allowedRegressions())...)
 	}
 	return c.report(o, watches)
 }
 
-// progress lists now and then how many writes each member took, for who waits for that.
-func (c *chaotic) progress(ctx context.Context) {
+// progress periodically prints how many writes each member has acknowledged. The harness waits on these
+// lines.
+func (c *chaosRun) progress(ctx context.Context) {
 	for ctx.Err() == nil {
 		line := "answered"
-		for place := range c.answered {
-			line += fmt.Sprintf(" %d", c.answered[place].Load())
+		for index := range c.acknowledgedWrites {
+			line += fmt.Sprintf(" %d", c.acknowledgedWrites[index].Load())
 		}
 		fmt.Println(line)
 		sleep(ctx, 100*time.Millisecond)
 	}
 }
 
-// told takes a line from whoever runs this.
-func (c *chaotic) told(line string) {
+// handleInput processes one line of standard input.
+func (c *chaosRun) handleInput(line string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	numbers, found := strings.CutPrefix(line, "alone ")
-	for place, number := range strings.Fields(numbers) {
+	for index, number := range strings.Fields(numbers) {
 		times, err := strconv.Atoi(number)
-		if !found || err != nil || place >= len(c.alone) {
-			c.wrong = append(c.wrong, fmt.Sprintf("standard input says %q", line))
+		if !found || err != nil || index >= len(c.alone) {
+			c.violations = append(c.violations, fmt.Sprintf("unexpected input line %q", line))
 			return
 		}
-		c.alone[place] = times
+		c.alone[index] = times
 	}
 }
 
-// excuses lists how often each member may show less than before, by the ids that it had.
-func (c *chaotic) excuses() map[uint64]int {
-	of := map[uint64]int{}
+// allowedRegressions returns, by member ID, how often each member's revision may go backwards.
+func (c *chaosRun) allowedRegressions() map[uint64]int {
+	byMember := map[uint64]int{}
 	for _, call := range c.calls {
-		if place := call.worker; place >= 0 && place < chaosPinned*len(c.alone) && call.member != 0 {
-			of[call.member] = c.alone[place%len(c.alone)]
+		if index := call.worker; index >= 0 && index < chaosPinned*len(c.alone) && call.member != 0 {
+			byMember[call.member] = c.alone[index%len(c.alone)]
 		}
 	}
-	return of
+	return byMember
 }
 
-func (c *chaotic) now() int64 { return int64(time.Since(c.begin)) }
+func (c *chaosRun) now() int64 { return int64(time.Since(c.begin)) }
 
-// work makes one call after the other.
-func (c *chaotic) work(ctx context.Context, client *clientv3.Client, number, pinned int) {
+// work makes calls in sequence until ctx is done.
+func (c *chaosRun) work(ctx context.Context, client *clientv3.Client, number, pinned int) {
 	random := rand.New(rand.NewPCG(uint64(number), uint64(c.begin.UnixNano())))
-	known := map[string]sighting{}
+	known := map[string]observation{}
 	for ctx.Err() == nil {
 		next := &call{number: c.next.Add(1), worker: number}
-		run := c.draw(next, random, known)
-		// Not bounded by ctx: what was begun before the end is waited for.
+		run := c.chooseCall(next, random, known)
+		// Not derived from ctx, so that a call in flight at the end of the run can finish.
 		bounded, cancel := context.WithTimeout(context.Background(), chaosTimeout)
-		next.asked = c.now()
+		next.startedAt = c.now()
 		err := run(bounded, client)
-		next.told = c.now()
+		next.endedAt = c.now()
 		cancel()
-		c.note(next, err)
+		c.record(next, err)
 		if err == nil {
 			for _, seen := range next.saw {
 				known[seen.key] = seen
 			}
 			if pinned >= 0 && next.wrote {
-				c.answered[pinned].Add(1)
+				c.acknowledgedWrites[pinned].Add(1)
 			}
 		}
 		sleep(ctx, time.Duration(random.Int64N(int64(chaosPause))))
 	}
 }
 
-// note adds a call to the history.
-func (c *chaotic) note(of *call, err error) {
+// record adds a call to the history.
+func (c *chaosRun) record(op *call, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.calls = append(c.calls, of)
+	c.calls = append(c.calls, op)
 	if err == nil {
-		for head := c.head.Load(); of.revision > head && !c.head.CompareAndSwap(head, of.revision); head = c.head.Load() {
+		for head := c.head.Load(); op.revision > head && !c.head.CompareAndSwap(head, op.revision); head = c.head.Load() {
 		}
 		return
 	}
-	var strange strangeValue
-	if errors.As(err, &strange) {
-		c.wrong = append(c.wrong, fmt.Sprintf("%s: %v", of, err))
+	var valueErr unknownValueError
+	if errors.As(err, &valueErr) {
+		c.violations = append(c.violations, fmt.Sprintf("%s: %v", op, err))
 	}
 	code := status.Code(err)
 	var known rpctypes.EtcdError
@@ -198,149 +200,149 @@ func (c *chaotic) note(of *call, err error) {
 		code = known.Code()
 	}
 	if errors.Is(err, rpctypes.ErrFutureRev) {
-		c.wrong = append(c.wrong, fmt.Sprintf("%s was told that a revision that it knew is in the future", of))
+		c.violations = append(c.violations, fmt.Sprintf("%s failed with ErrFutureRev for a revision that had already been returned", op))
 	}
 	c.failed[fmt.Sprintf("%.90s", err.Error())]++
-	// A full queue and a full quota promise that nothing happened.
+	// A full queue or an exceeded quota guarantees that the call had no effect.
 	if code == codes.ResourceExhausted {
-		of.outcome = refused
+		op.outcome = rejected
 	} else {
-		of.outcome, of.told = unknown, unanswered
+		op.outcome, op.endedAt = unknown, noResponse
 	}
 }
 
-// strangeValue is an answer with a value that no call wrote.
-type strangeValue struct{ error }
+// unknownValueError reports a response with a value that no call wrote.
+type unknownValueError struct{ error }
 
-// draw decides what a call does; it returns what makes it and fills in what comes of it.
-func (c *chaotic) draw(of *call, random *rand.Rand, known map[string]sighting) func(context.Context, *clientv3.Client) error {
+// chooseCall picks a random operation. It returns a function that runs the call and records its result.
+func (c *chaosRun) chooseCall(op *call, random *rand.Rand, known map[string]observation) func(context.Context, *clientv3.Client) error {
 	key := fmt.Sprintf("%sregister/%d", chaosPrefix, random.IntN(chaosRegisters))
 	pair := []string{chaosPrefix + "pair/a", chaosPrefix + "pair/b"}
 	write := func(keys ...string) {
-		of.puts = keys
+		op.puts = keys
 	}
 	switch chance := random.IntN(100); {
 	case chance < 30:
-		of.kind = "put"
+		op.kind = "put"
 		write(key)
-		return of.txn
+		return op.txn
 	case chance < 34:
-		of.kind = "put of a new key"
-		write(fmt.Sprintf("%snew/%d", chaosPrefix, of.number))
-		return of.txn
+		op.kind = "put of a new key"
+		write(fmt.Sprintf("%snew/%d", chaosPrefix, op.number))
+		return op.txn
 	case chance < 44:
-		of.kind = "put of a pair"
+		op.kind = "put of a pair"
 		write(pair...)
-		return of.txn
+		return op.txn
 	case chance < 58:
-		of.kind, of.compares, of.expected = "swap", true, known[key].writer
-		of.sawAt = known[key].modified // what is compared, until there is an answer
+		op.kind, op.compares, op.expected = "swap", true, known[key].writer
+		op.sawAt = known[key].modified // the revision to compare with, until the response arrives
 		write(key)
-		return of.txn
+		return op.txn
 	case chance < 63:
-		of.kind, of.deletes = "delete", []string{key}
+		op.kind, op.deletes = "delete", []string{key}
 		write(chaosMarker)
-		return of.txn
+		return op.txn
 	case chance < 80:
-		of.kind = "get"
-		return func(ctx context.Context, client *clientv3.Client) error { return of.get(ctx, client, key) }
+		op.kind = "get"
+		return func(ctx context.Context, client *clientv3.Client) error { return op.get(ctx, client, key) }
 	case chance < 85:
-		of.kind = "get of a pair"
-		return func(ctx context.Context, client *clientv3.Client) error { return of.getBoth(ctx, client, pair) }
+		op.kind = "get of a pair"
+		return func(ctx context.Context, client *clientv3.Client) error { return op.getBoth(ctx, client, pair) }
 	case chance < 90:
-		of.kind = "get of the past"
+		op.kind = "historical get"
 		revision := max(1, c.head.Load()-random.Int64N(100))
 		return func(ctx context.Context, client *clientv3.Client) error {
-			return of.get(ctx, client, key, clientv3.WithRev(revision))
+			return op.get(ctx, client, key, clientv3.WithRev(revision))
 		}
 	default:
-		of.kind, of.serializable = "serializable get", true
+		op.kind, op.serializable = "serializable get", true
 		return func(ctx context.Context, client *clientv3.Client) error {
-			return of.get(ctx, client, key, clientv3.WithSerializable())
+			return op.get(ctx, client, key, clientv3.WithSerializable())
 		}
 	}
 }
 
-// txn puts and deletes what the call says, where its key is as it expects; else it looks.
-func (of *call) txn(ctx context.Context, client *clientv3.Client) error {
-	text := value(of.number)
-	if of.kind == "put" || of.kind == "put of a new key" {
-		answer, err := client.Put(ctx, of.puts[0], text)
+// txn applies the call's puts and deletes if its comparison holds, and otherwise reads the key.
+func (op *call) txn(ctx context.Context, client *clientv3.Client) error {
+	text := value(op.number)
+	if op.kind == "put" || op.kind == "put of a new key" {
+		response, err := client.Put(ctx, op.puts[0], text)
 		if err == nil {
-			of.wrote, of.revision, of.member = true, answer.Header.Revision, answer.Header.MemberId
+			op.wrote, op.revision, op.member = true, response.Header.Revision, response.Header.MemberId
 		}
 		return err
 	}
 	var then []clientv3.Op
-	for _, key := range of.puts {
+	for _, key := range op.puts {
 		then = append(then, clientv3.OpPut(key, text))
 	}
-	for _, key := range of.deletes {
+	for _, key := range op.deletes {
 		then = append(then, clientv3.OpDelete(key))
 	}
 	txn := client.Txn(ctx)
-	if of.compares {
-		txn = txn.If(clientv3.Compare(clientv3.ModRevision(of.puts[0]), "=", of.sawAt))
+	if op.compares {
+		txn = txn.If(clientv3.Compare(clientv3.ModRevision(op.puts[0]), "=", op.sawAt))
 	}
 	txn = txn.Then(then...)
-	if of.compares {
-		txn = txn.Else(clientv3.OpGet(of.puts[0]))
+	if op.compares {
+		txn = txn.Else(clientv3.OpGet(op.puts[0]))
 	}
-	answer, err := txn.Commit()
+	response, err := txn.Commit()
 	if err != nil {
 		return err
 	}
-	of.wrote, of.revision, of.member, of.sawAt = answer.Succeeded, answer.Header.Revision, answer.Header.MemberId, answer.Header.Revision
-	if !answer.Succeeded {
-		return of.look(of.puts[0], (*clientv3.GetResponse)(answer.Responses[0].GetResponseRange()))
+	op.wrote, op.revision, op.member, op.sawAt = response.Succeeded, response.Header.Revision, response.Header.MemberId, response.Header.Revision
+	if !response.Succeeded {
+		return op.observe(op.puts[0], (*clientv3.GetResponse)(response.Responses[0].GetResponseRange()))
 	}
 	return nil
 }
 
-func (of *call) get(ctx context.Context, client *clientv3.Client, key string, options ...clientv3.OpOption) error {
-	answer, err := client.Get(ctx, key, options...)
+func (op *call) get(ctx context.Context, client *clientv3.Client, key string, options ...clientv3.OpOption) error {
+	response, err := client.Get(ctx, key, options...)
 	if err != nil {
 		return err
 	}
-	of.revision, of.member, of.sawAt = answer.Header.Revision, answer.Header.MemberId, answer.Header.Revision
-	if asked := clientv3.OpGet(key, options...).Rev(); asked > 0 {
-		of.sawAt = asked
+	op.revision, op.member, op.sawAt = response.Header.Revision, response.Header.MemberId, response.Header.Revision
+	if requested := clientv3.OpGet(key, options...).Rev(); requested > 0 {
+		op.sawAt = requested
 	}
-	return of.look(key, answer)
+	return op.observe(key, response)
 }
 
-func (of *call) getBoth(ctx context.Context, client *clientv3.Client, keys []string) error {
-	answer, err := client.Txn(ctx).Then(clientv3.OpGet(keys[0]), clientv3.OpGet(keys[1])).Commit()
+func (op *call) getBoth(ctx context.Context, client *clientv3.Client, keys []string) error {
+	response, err := client.Txn(ctx).Then(clientv3.OpGet(keys[0]), clientv3.OpGet(keys[1])).Commit()
 	if err != nil {
 		return err
 	}
-	of.revision, of.member, of.sawAt = answer.Header.Revision, answer.Header.MemberId, answer.Header.Revision
-	for place, key := range keys {
-		if err := of.look(key, (*clientv3.GetResponse)(answer.Responses[place].GetResponseRange())); err != nil {
+	op.revision, op.member, op.sawAt = response.Header.Revision, response.Header.MemberId, response.Header.Revision
+	for index, key := range keys {
+		if err := op.observe(key, (*clientv3.GetResponse)(response.Responses[index].GetResponseRange())); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// look notes what an answer says of a key.
-func (of *call) look(key string, answer *clientv3.GetResponse) error {
-	seen := sighting{key: key}
-	if len(answer.Kvs) > 0 {
-		number, err := writer(string(answer.Kvs[0].Value))
+// observe records the state of a key in a response.
+func (op *call) observe(key string, response *clientv3.GetResponse) error {
+	seen := observation{key: key}
+	if len(response.Kvs) > 0 {
+		number, err := writer(string(response.Kvs[0].Value))
 		if err != nil {
-			return strangeValue{err}
+			return unknownValueError{err}
 		}
-		seen.writer, seen.modified = number, answer.Kvs[0].ModRevision
+		seen.writer, seen.modified = number, response.Kvs[0].ModRevision
 	}
-	of.saw = append(of.saw, seen)
+	op.saw = append(op.saw, seen)
 	return nil
 }
 
-// compact drops history that is older than chaosKept, and that all watches have seen: a watch may be without its member
-// for as long as that needs to come back.
-func (c *chaotic) compact(ctx context.Context, o options, watches []*follower) {
-	client, err := dialSoon(o.endpoints...)
+// compact discards history that is older than chaosRetention and that every watch has seen. A watch can be
+// disconnected for as long as its member takes to restart.
+func (c *chaosRun) compact(ctx context.Context, o options, watches []*historyWatch) {
+	client, err := dialFastRetry(o.endpoints...)
 	if err != nil {
 		return
 	}
@@ -348,7 +350,7 @@ func (c *chaotic) compact(ctx context.Context, o options, watches []*follower) {
 	var heads []int64
 	for ctx.Err() == nil {
 		heads = append(heads, c.head.Load())
-		if old := len(heads) - int(chaosKept/chaosCompaction) - 1; old >= 0 {
+		if old := len(heads) - int(chaosRetention/chaosCompaction) - 1; old >= 0 {
 			revision := heads[old]
 			for _, watch := range watches {
 				revision = min(revision, watch.seen())
@@ -365,16 +367,16 @@ func (c *chaotic) compact(ctx context.Context, o options, watches []*follower) {
 	}
 }
 
-// settle waits until each member answers and each watch saw everything, and looks at what is there. It returns the last
-// revision that counts: what has not got an answer may still come after it.
-func (c *chaotic) settle(o options, watches []*follower) (int64, error) {
-	deadline := time.Now().Add(chaosArrival)
+// settle waits until every member responds and every watch has caught up, then verifies each member's data.
+// It returns the last revision to check: calls without a response may still take effect after it.
+func (c *chaosRun) settle(o options, watches []*historyWatch) (int64, error) {
+	deadline := time.Now().Add(chaosSettleTimeout)
 	head, err := c.writeLast(o, deadline)
 	if err != nil {
 		return 0, err
 	}
 	for _, watch := range watches {
-		if err := watch.arrive(head, deadline); err != nil {
+		if err := watch.waitFor(head, deadline); err != nil {
 			return 0, err
 		}
 	}
@@ -383,10 +385,10 @@ func (c *chaotic) settle(o options, watches []*follower) (int64, error) {
 			return 0, fmt.Errorf("watches %s and %s differ: %w", watches[0].name, watch.name, err)
 		}
 	}
-	t := newTruth(watches[0].until(head))
+	t := newEventLog(watches[0].until(head))
 	hashes := map[uint32][]string{}
 	for _, endpoint := range o.endpoints {
-		hash, err := lookAt(endpoint, head, t)
+		hash, err := verifyMember(endpoint, head, t)
 		if err != nil {
 			return 0, fmt.Errorf("%s: %w", endpoint, err)
 		}
@@ -398,9 +400,9 @@ func (c *chaotic) settle(o options, watches []*follower) (int64, error) {
 	return head, nil
 }
 
-// writeLast makes a last put; the revision that it got.
-func (c *chaotic) writeLast(o options, deadline time.Time) (int64, error) {
-	client, err := dialSoon(o.endpoints...)
+// writeLast makes a final put and returns its revision.
+func (c *chaosRun) writeLast(o options, deadline time.Time) (int64, error) {
+	client, err := dialFastRetry(o.endpoints...)
 	if err != nil {
 		return 0, err
 	}
@@ -408,31 +410,31 @@ func (c *chaotic) writeLast(o options, deadline time.Time) (int64, error) {
 	for {
 		last := &call{number: c.next.Add(1), kind: "put", worker: -1, puts: []string{chaosMarker}}
 		call, cancel := context.WithTimeout(context.Background(), chaosTimeout)
-		last.asked = c.now()
+		last.startedAt = c.now()
 		err := last.txn(call, client)
-		last.told = c.now()
+		last.endedAt = c.now()
 		cancel()
-		c.note(last, err)
+		c.record(last, err)
 		if err == nil {
 			return last.revision, nil
 		}
 		if time.Now().After(deadline) {
-			return 0, fmt.Errorf("the cluster took no write within %v of the end: %w", chaosArrival, err)
+			return 0, fmt.Errorf("the cluster accepted no write within %v of the end: %w", chaosSettleTimeout, err)
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
 }
 
-// lookAt compares all that one member holds with what the watch said, and asks for its hash.
-func lookAt(endpoint string, revision int64, t truth) (uint32, error) {
-	client, err := dialSoon(endpoint)
+// verifyMember compares a member's data with what the watch reported, and returns the member's hash.
+func verifyMember(endpoint string, revision int64, t eventLog) (uint32, error) {
+	client, err := dialFastRetry(endpoint)
 	if err != nil {
 		return 0, err
 	}
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), chaosArrival)
+	ctx, cancel := context.WithTimeout(context.Background(), chaosSettleTimeout)
 	defer cancel()
-	held := map[string]sighting{}
+	held := map[string]observation{}
 	from, end := chaosPrefix, clientv3.GetPrefixRangeEnd(chaosPrefix)
 	for more := true; more; {
 		page, err := client.Get(ctx, from, clientv3.WithRange(end), clientv3.WithLimit(2000), clientv3.WithRev(revision))
@@ -444,19 +446,19 @@ func lookAt(endpoint string, revision int64, t truth) (uint32, error) {
 			if err != nil {
 				return 0, fmt.Errorf("%s: %w", kv.Key, err)
 			}
-			held[string(kv.Key)] = sighting{string(kv.Key), number, kv.ModRevision}
+			held[string(kv.Key)] = observation{string(kv.Key), number, kv.ModRevision}
 			from = string(kv.Key) + "\x00"
 		}
 		more = page.More
 	}
-	for key := range t.of {
-		if right := t.sighting(key, revision); held[key] != right && (right.writer != 0 || held[key].writer != 0) {
-			return 0, fmt.Errorf("it holds %v at revision %d, the watches say %v", held[key], revision, right)
+	for key := range t.byKey {
+		if right := t.observation(key, revision); held[key] != right && (right.writer != 0 || held[key].writer != 0) {
+			return 0, fmt.Errorf("the member has %v at revision %d, but the watches reported %v", held[key], revision, right)
 		}
 	}
 	for key := range held {
-		if len(t.of[key]) == 0 {
-			return 0, fmt.Errorf("it holds %s, of which no watch was told", key)
+		if len(t.byKey[key]) == 0 {
+			return 0, fmt.Errorf("the member has %s, which no watch reported", key)
 		}
 	}
 	hash, err := client.HashKV(ctx, endpoint, revision)
@@ -466,41 +468,41 @@ func lookAt(endpoint string, revision int64, t truth) (uint32, error) {
 	return hash.Hash, nil
 }
 
-func (c *chaotic) report(o options, watches []*follower) error {
+func (c *chaosRun) report(o options, watches []*historyWatch) error {
 	counts := map[string]*[3]int{}
-	for _, of := range c.calls {
-		if counts[of.kind] == nil {
-			counts[of.kind] = &[3]int{}
+	for _, op := range c.calls {
+		if counts[op.kind] == nil {
+			counts[op.kind] = &[3]int{}
 		}
-		counts[of.kind][of.outcome]++
+		counts[op.kind][op.outcome]++
 	}
-	fmt.Printf("operations: %d; answered, refused, without an answer:\n", len(c.calls))
+	fmt.Printf("operations: %d; succeeded, rejected, unknown outcome:\n", len(c.calls))
 	for _, kind := range sorted(counts) {
-		fmt.Printf("  %-18s %8d %6d %6d\n", kind, counts[kind][done], counts[kind][refused], counts[kind][unknown])
+		fmt.Printf("  %-18s %8d %6d %6d\n", kind, counts[kind][done], counts[kind][rejected], counts[kind][unknown])
 	}
-	fmt.Printf("watches: %d, each of %d events; %d compactions\n", len(watches), len(watches[0].until(unanswered)), c.compactions.Load())
+	fmt.Printf("watches: %d, each of %d events; %d compactions\n", len(watches), len(watches[0].until(noResponse)), c.compactions.Load())
 	for _, reason := range sorted(c.failed) {
 		fmt.Printf("  %6d x %s\n", c.failed[reason], reason)
 	}
-	fmt.Printf("history: %d violations\n", len(c.wrong))
+	fmt.Printf("history: %d violations\n", len(c.violations))
 	const shown = 20
-	for _, what := range c.wrong[:min(shown, len(c.wrong))] {
+	for _, what := range c.violations[:min(shown, len(c.violations))] {
 		fmt.Println("violation:", what)
 	}
-	if len(c.wrong) == 0 {
-		return expect(c.head.Load() > 0, "no call was answered")
+	if len(c.violations) == 0 {
+		return expect(c.head.Load() > 0, "no call succeeded")
 	}
 	if o.out != "" {
-		if err := c.keep(o.out, watches); err != nil {
+		if err := c.save(o.out, watches); err != nil {
 			return err
 		}
-		fmt.Println("history kept in", o.out)
+		fmt.Println("history saved to", o.out)
 	}
-	return fmt.Errorf("%d violations", len(c.wrong))
+	return fmt.Errorf("%d violations", len(c.violations))
 }
 
-// keep writes the history and what the first watch saw to a file, a line each.
-func (c *chaotic) keep(path string, watches []*follower) error {
+// save writes the calls and the events of all watches to a file, one JSON object per line.
+func (c *chaosRun) save(path string, watches []*historyWatch) error {
 	file, err := os.Create(path)
 	if err != nil {
 		return err
@@ -508,29 +510,29 @@ func (c *chaotic) keep(path string, watches []*follower) error {
 	defer file.Close()
 	out := bufio.NewWriter(file)
 	lines := json.NewEncoder(out)
-	for _, of := range c.calls {
+	for _, op := range c.calls {
 		saw := []string{}
-		for _, seen := range of.saw {
+		for _, seen := range op.saw {
 			saw = append(saw, fmt.Sprint(seen))
 		}
 		_ = lines.Encode(map[string]any{
-			"call": of.number, "kind": of.kind, "worker": of.worker, "asked": of.asked, "told": of.told,
-			"outcome": []string{"done", "refused", "unknown"}[of.outcome], "puts": of.puts, "deletes": of.deletes,
-			"wrote": of.wrote, "revision": of.revision, "member": fmt.Sprintf("%x", of.member), "saw": strings.Join(saw, " "),
-			"sawAt": of.sawAt, "expected": of.expected,
+			"call": op.number, "kind": op.kind, "worker": op.worker, "start": op.startedAt, "end": op.endedAt,
+			"outcome": []string{"done", "rejected", "unknown"}[op.outcome], "puts": op.puts, "deletes": op.deletes,
+			"wrote": op.wrote, "revision": op.revision, "member": fmt.Sprintf("%x", op.member), "saw": strings.Join(saw, " "),
+			"sawAt": op.sawAt, "expected": op.expected,
 		})
 	}
 	for _, watch := range watches {
-		for _, e := range watch.until(unanswered) {
+		for _, e := range watch.until(noResponse) {
 			_ = lines.Encode(map[string]any{"watch": watch.name, "revision": e.revision, "key": e.key, "writer": e.writer})
 		}
 	}
 	return out.Flush()
 }
 
-func sorted[V any](of map[string]V) []string {
+func sorted[V any](entries map[string]V) []string {
 	var keys []string
-	for key := range of {
+	for key := range entries {
 		keys = append(keys, key)
 	}
 	sort.Strings(keys)

@@ -16,30 +16,30 @@ import (
 )
 
 const (
-	contendPrefix  = "contend/"
-	counterPrefix  = contendPrefix + "counter/"
-	locks          = 2
-	lockers        = 6
-	candidates     = 3
-	sessionTTL     = 5 // seconds
-	shortLeaseTTL  = 4 // seconds
-	keptLeaseTTL   = 20
-	watchers       = 3
-	contendTimeout = 20 * time.Second
-	// How long a lease may outlive its TTL once no member is killed or paused any more, for what was not seen until the end to
-	// be seen, and for watches to arrive: generous, for a slow machine must not fail here.
-	contendArrival = 300 * time.Second
+	contendPrefix   = "contend/"
+	counterPrefix   = contendPrefix + "counter/"
+	locks           = 2
+	lockers         = 6
+	candidates      = 3
+	sessionTTL      = 5 // seconds
+	shortLeaseTTL   = 4 // seconds
+	renewedLeaseTTL = 20
+	watchers        = 3
+	contendTimeout  = 20 * time.Second
+	// The timeout, after the last fault, for leases to expire, for every kind of operation to succeed once,
+	// and for watches to catch up. It is generous so that a slow machine does not fail the test.
+	contendSettleTimeout = 300 * time.Second
 )
 
-// contention is what the workers of one run share: what was seen, and what must never be.
+// contention is the state shared by the workers of one run: statistics and violations.
 type contention struct {
 	mu         sync.Mutex
 	violations []string
-	// For each counter, who raised it to which value with an acknowledgement.
+	// For each counter and value, the worker whose increment to that value was acknowledged.
 	raised map[string]map[int64]string
 
-	acquired, elected, expired, kept, refused, events, lagged atomic.Int64
-	latestExpiry                                              atomic.Int64
+	acquired, elected, expired, renewed, failed, events, lagged atomic.Int64
+	latestExpiry                                                atomic.Int64
 }
 
 func (c *contention) violation(format string, args ...any) {
@@ -48,41 +48,43 @@ func (c *contention) violation(format string, args ...any) {
 	c.violations = append(c.violations, fmt.Sprintf(format, args...))
 }
 
-// raise notes that who raised a counter to value. No two may raise it to the same one: each held the lock.
+// raise records that who incremented a counter to value. Two increments to the same value mean that two
+// workers held the lock at the same time.
 func (c *contention) raise(counter string, value int64, who string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	of := c.raised[counter]
-	if of == nil {
-		of = map[int64]string{}
-		c.raised[counter] = of
+	byValue := c.raised[counter]
+	if byValue == nil {
+		byValue = map[int64]string{}
+		c.raised[counter] = byValue
 	}
-	if other, twice := of[value]; twice {
+	if other, twice := byValue[value]; twice {
 		c.violations = append(c.violations, fmt.Sprintf("%s was raised to %d by %s and by %s: both held the lock", counter, value, other, who))
 	}
-	of[value] = who
+	byValue[value] = who
 }
 
-// sawAll is whether each kind of thing happened at least once.
+// sawAll reports whether every kind of operation has succeeded at least once.
 func (c *contention) sawAll() bool {
-	return min(c.acquired.Load(), c.elected.Load(), c.expired.Load(), c.kept.Load(), c.events.Load()) > 0
+	return min(c.acquired.Load(), c.elected.Load(), c.expired.Load(), c.renewed.Load(), c.events.Load()) > 0
 }
 
-// contend runs locks, elections, leases and watches until standard input closes and each was seen to work, then checks
-// what was seen. While leaders change all the time, no lease may have ended: each gets its whole time again from a new one.
+// contend exercises locks, elections, leases and watches until standard input closes and each has worked at
+// least once, then checks the results. While the leader keeps changing, no lease may expire, because each new
+// leader restarts its TTL.
 func contend(o options) error {
 	ctx, stop := context.WithCancel(context.Background())
 	c := &contention{raised: map[string]map[int64]string{}}
 	go func() {
 		defer stop()
 		_, _ = io.Copy(io.Discard, os.Stdin)
-		for deadline := time.Now().Add(contendArrival); !c.sawAll() && time.Now().Before(deadline); {
+		for deadline := time.Now().Add(contendSettleTimeout); !c.sawAll() && time.Now().Before(deadline); {
 			time.Sleep(50 * time.Millisecond)
 		}
 	}()
 	var workers sync.WaitGroup
 	start := func(number int, work func(context.Context, *clientv3.Client, *contention, int)) error {
-		client, err := dialSoon(rotate(o.endpoints, number)...)
+		client, err := dialFastRetry(rotate(o.endpoints, number)...)
 		if err != nil {
 			return err
 		}
@@ -106,12 +108,12 @@ func contend(o options) error {
 		if err := start(number, leaseholder); err != nil {
 			return err
 		}
-		if err := start(number, keeper); err != nil {
+		if err := start(number, leaseRenewer); err != nil {
 			return err
 		}
 	}
-	// Watchers outlive the others, so that they must see all that those wrote.
-	// One that ended before its time does not ask where to end.
+	// Watchers outlive the other workers, so they must see all writes. The channel is buffered because a
+	// watcher that failed early never receives the final revision.
 	seen, watched := make(chan error, watchers), make(chan int64, watchers)
 	for number := range watchers {
 		go func() { seen <- watchCounters(o, c, number, watched) }()
@@ -136,7 +138,7 @@ func contend(o options) error {
 	return c.report()
 }
 
-// progress lists how often a lock was acquired so far, a line each time, for who waits for that.
+// progress periodically prints the number of lock acquisitions. The harness waits on these lines.
 func progress(ctx context.Context, c *contention) {
 	for ctx.Err() == nil {
 		fmt.Printf("acquired %d\n", c.acquired.Load())
@@ -147,17 +149,17 @@ func progress(ctx context.Context, c *contention) {
 func (c *contention) report() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	fmt.Printf("contend: %d locks held, %d terms of elected leaders, %d leases expired (the latest %d ms after its time), %d keep-alives, %d refused, %d events on %d watches (%d times too late for compaction), %d violations\n",
-		c.acquired.Load(), c.elected.Load(), c.expired.Load(), c.latestExpiry.Load(), c.kept.Load(), c.refused.Load(), c.events.Load(), watchers, c.lagged.Load(), len(c.violations))
+	fmt.Printf("contend: %d locks held, %d terms of elected leaders, %d leases expired (the latest %d ms after its TTL), %d keep-alives, %d failed requests, %d events on %d watches (%d restarts after compaction), %d violations\n",
+		c.acquired.Load(), c.elected.Load(), c.expired.Load(), c.latestExpiry.Load(), c.renewed.Load(), c.failed.Load(), c.events.Load(), watchers, c.lagged.Load(), len(c.violations))
 	for _, violation := range c.violations {
 		fmt.Fprintln(os.Stderr, "violation:", violation)
 	}
 	return errors.Join(
 		expect(len(c.violations) == 0, "%d violations", len(c.violations)),
 		expect(c.acquired.Load() > 0, "no lock was ever held"),
-		expect(c.elected.Load() > 0, "nobody was ever elected"),
+		expect(c.elected.Load() > 0, "no candidate was ever elected"),
 		expect(c.expired.Load() > 0, "no lease expired"),
-		expect(c.kept.Load() > 0, "no lease was kept alive"),
+		expect(c.renewed.Load() > 0, "no lease was kept alive"),
 		expect(c.events.Load() > 0, "no watch saw anything"),
 	)
 }
@@ -173,15 +175,14 @@ func bounded(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, contendTimeout)
 }
 
-// locker takes a lock again and again; while it holds it, it raises a counter by one, on the condition that the lock
-// is its own.
+// locker repeatedly acquires a lock and increments a counter, on condition that it still owns the lock.
 func locker(ctx context.Context, client *clientv3.Client, c *contention, number int) {
 	name := strconv.Itoa(number % locks)
 	counter := counterPrefix + "lock-" + name
 	for ctx.Err() == nil {
 		session, err := concurrency.NewSession(client, concurrency.WithTTL(sessionTTL), concurrency.WithContext(ctx))
 		if err != nil {
-			c.refused.Add(1)
+			c.failed.Add(1)
 			sleep(ctx, 20*time.Millisecond)
 			continue
 		}
@@ -190,7 +191,7 @@ func locker(ctx context.Context, client *clientv3.Client, c *contention, number 
 			call, cancel := bounded(ctx)
 			if err := mutex.Lock(call); err != nil {
 				cancel()
-				c.refused.Add(1)
+				c.failed.Add(1)
 				break
 			}
 			c.acquired.Add(1)
@@ -203,7 +204,8 @@ func locker(ctx context.Context, client *clientv3.Client, c *contention, number 
 				break
 			}
 		}
-		// Without an answer the lock stays until the session's lease ends: so it is for a client that died.
+		// If the request fails, the lock is held until the session's lease expires, as if the client had
+		// crashed.
 		_ = session.Close()
 	}
 }
@@ -217,11 +219,11 @@ func alive(session *concurrency.Session) bool {
 	}
 }
 
-// increment raises counter by one if owner holds, both in one transaction.
+// increment adds one to counter in a transaction that is conditional on owner.
 func increment(ctx context.Context, client *clientv3.Client, c *contention, counter, who string, owner clientv3.Cmp) {
 	got, err := client.Get(ctx, counter)
 	if err != nil {
-		c.refused.Add(1)
+		c.failed.Add(1)
 		return
 	}
 	value := int64(0)
@@ -231,29 +233,29 @@ func increment(ctx context.Context, client *clientv3.Client, c *contention, coun
 			return
 		}
 	}
-	answer, err := client.Txn(ctx).If(owner).Then(clientv3.OpPut(counter, strconv.FormatInt(value+1, 10))).Commit()
+	response, err := client.Txn(ctx).If(owner).Then(clientv3.OpPut(counter, strconv.FormatInt(value+1, 10))).Commit()
 	switch {
 	case err != nil:
-		c.refused.Add(1)
-	case answer.Succeeded:
+		c.failed.Add(1)
+	case response.Succeeded:
 		c.raise(counter, value+1, who)
 	}
 }
 
-// candidate campaigns, leads for a moment, resigns.
+// candidate repeatedly campaigns, increments a counter as leader, and resigns.
 func candidate(ctx context.Context, client *clientv3.Client, c *contention, number int) {
 	who := fmt.Sprintf("candidate %d", number)
 	for ctx.Err() == nil {
 		session, err := concurrency.NewSession(client, concurrency.WithTTL(sessionTTL), concurrency.WithContext(ctx))
 		if err != nil {
-			c.refused.Add(1)
+			c.failed.Add(1)
 			sleep(ctx, 20*time.Millisecond)
 			continue
 		}
 		election := concurrency.NewElection(session, contendPrefix+"election")
 		call, cancel := bounded(ctx)
 		if err := election.Campaign(call, who); err != nil {
-			c.refused.Add(1)
+			c.failed.Add(1)
 		} else {
 			c.elected.Add(1)
 			owner := clientv3.Compare(clientv3.CreateRevision(election.Key()), "=", election.Rev())
@@ -265,11 +267,11 @@ func candidate(ctx context.Context, client *clientv3.Client, c *contention, numb
 	}
 }
 
-// leaseholder grants short leases, lets them go, and looks when they end: never early, and soon.
+// leaseholder grants short leases and checks that they expire, but never early.
 func leaseholder(ctx context.Context, client *clientv3.Client, c *contention, number int) {
 	for seq := 0; ctx.Err() == nil; seq++ {
 		key := fmt.Sprintf("%slease/%d/%d", contendPrefix, number, seq)
-		asked := time.Now()
+		requestedAt := time.Now()
 		call, cancel := bounded(ctx)
 		lease, err := client.Grant(call, shortLeaseTTL)
 		if err == nil {
@@ -277,15 +279,15 @@ func leaseholder(ctx context.Context, client *clientv3.Client, c *contention, nu
 		}
 		cancel()
 		if err != nil {
-			c.refused.Add(1)
+			c.failed.Add(1)
 			sleep(ctx, 20*time.Millisecond)
 			continue
 		}
-		// The lease began after it was asked for, so the key must be there until then.
-		due := asked.Add(shortLeaseTTL * time.Second)
-		// While leaders change all the time a lease may live on, for each new one grants it its whole TTL again. So
-		// it is followed beyond the last fault, and must end then.
-		var calm time.Time
+		// The lease started after the request was sent, so the key must exist at least until this time.
+		due := requestedAt.Add(shortLeaseTTL * time.Second)
+		// Each new leader restarts the TTL, so a lease can survive as long as the leader keeps changing. It
+		// must expire after the last fault.
+		var faultsEndedAt time.Time
 		for {
 			call, cancel := bounded(context.Background())
 			got, err := client.Get(call, key)
@@ -301,11 +303,11 @@ func leaseholder(ctx context.Context, client *clientv3.Client, c *contention, nu
 				}
 				break
 			}
-			if ctx.Err() != nil && calm.IsZero() {
-				calm = now
+			if ctx.Err() != nil && faultsEndedAt.IsZero() {
+				faultsEndedAt = now
 			}
-			if !calm.IsZero() && now.Sub(calm) > shortLeaseTTL*time.Second+contendArrival {
-				c.violation("%s is there %v after the last fault, its lease was of %d s", key, now.Sub(calm), shortLeaseTTL)
+			if !faultsEndedAt.IsZero() && now.Sub(faultsEndedAt) > shortLeaseTTL*time.Second+contendSettleTimeout {
+				c.violation("%s still exists %v after the last fault, although its TTL was %d s", key, now.Sub(faultsEndedAt), shortLeaseTTL)
 				break
 			}
 			time.Sleep(50 * time.Millisecond)
@@ -313,33 +315,33 @@ func leaseholder(ctx context.Context, client *clientv3.Client, c *contention, nu
 	}
 }
 
-// keeper keeps a lease alive: from each acknowledged keep-alive on, the key must be there for the whole TTL.
-func keeper(ctx context.Context, client *clientv3.Client, c *contention, number int) {
+// leaseRenewer keeps a lease alive. After each acknowledged keep-alive, the key must exist for a full TTL.
+func leaseRenewer(ctx context.Context, client *clientv3.Client, c *contention, number int) {
 	for seq := 0; ctx.Err() == nil; seq++ {
 		key := fmt.Sprintf("%skept/%d/%d", contendPrefix, number, seq)
-		asked := time.Now()
+		requestedAt := time.Now()
 		call, cancel := bounded(ctx)
-		lease, err := client.Grant(call, keptLeaseTTL)
+		lease, err := client.Grant(call, renewedLeaseTTL)
 		if err == nil {
 			_, err = client.Put(call, key, "x", clientv3.WithLease(lease.ID))
 		}
 		cancel()
 		if err != nil {
-			c.refused.Add(1)
+			c.failed.Add(1)
 			sleep(ctx, 20*time.Millisecond)
 			continue
 		}
-		until := asked.Add(keptLeaseTTL * time.Second)
+		until := requestedAt.Add(renewedLeaseTTL * time.Second)
 		for ctx.Err() == nil {
-			asked := time.Now()
+			requestedAt := time.Now()
 			call, cancel := context.WithTimeout(ctx, 2*time.Second)
-			answer, err := client.KeepAliveOnce(call, lease.ID)
+			response, err := client.KeepAliveOnce(call, lease.ID)
 			cancel()
-			if err == nil && answer.TTL > 0 {
-				c.kept.Add(1)
-				until = asked.Add(time.Duration(answer.TTL) * time.Second)
+			if err == nil && response.TTL > 0 {
+				c.renewed.Add(1)
+				until = requestedAt.Add(time.Duration(response.TTL) * time.Second)
 			} else {
-				c.refused.Add(1)
+				c.failed.Add(1)
 			}
 			call, cancel = context.WithTimeout(ctx, 2*time.Second)
 			got, err := client.Get(call, key)
@@ -355,9 +357,10 @@ func keeper(ctx context.Context, client *clientv3.Client, c *contention, number 
 	}
 }
 
-// watchCounters follows all counters through one client until the given revision: each version once, in order.
+// watchCounters watches all counters up to the given revision, and checks that it sees each version once, in
+// order.
 func watchCounters(o options, c *contention, number int, until <-chan int64) error {
-	client, err := dialSoon(rotate(o.endpoints, number)...)
+	client, err := dialFastRetry(rotate(o.endpoints, number)...)
 	if err != nil {
 		return err
 	}
@@ -370,29 +373,29 @@ func watchCounters(o options, c *contention, number int, until <-chan int64) err
 	for head < 0 || last < head {
 		select {
 		case revision := <-until:
-			head, deadline = revision, time.After(contendArrival)
+			head, deadline = revision, time.After(contendSettleTimeout)
 		case <-deadline:
 			return fmt.Errorf("watch %d saw events up to revision %d, not to %d", number, last, head)
-		case answer, open := <-events:
-			if answer.CompactRevision > last+1 {
-				// Others compact what it had not seen yet, having been without a member that long.
-				last, versions, lagged = answer.CompactRevision-1, map[string]int64{}, true
+		case response, open := <-events:
+			if response.CompactRevision > last+1 {
+				// The watcher was disconnected for so long that events it had not seen were compacted.
+				last, versions, lagged = response.CompactRevision-1, map[string]int64{}, true
 				c.lagged.Add(1)
-				events = client.Watch(ctx, counterPrefix, clientv3.WithPrefix(), clientv3.WithRev(answer.CompactRevision), clientv3.WithProgressNotify())
+				events = client.Watch(ctx, counterPrefix, clientv3.WithPrefix(), clientv3.WithRev(response.CompactRevision), clientv3.WithProgressNotify())
 				continue
 			}
-			if isOfLearner(answer.Err()) {
+			if isLearnerError(response.Err()) {
 				sleep(ctx, 50*time.Millisecond)
 				events = client.Watch(ctx, counterPrefix, clientv3.WithPrefix(), clientv3.WithRev(last+1), clientv3.WithProgressNotify())
 				continue
 			}
-			if err := answer.Err(); err != nil {
+			if err := response.Err(); err != nil {
 				return fmt.Errorf("watch %d ended: %w", number, err)
 			}
 			if !open {
 				return fmt.Errorf("watch %d was closed", number)
 			}
-			for _, event := range answer.Events {
+			for _, event := range response.Events {
 				key := string(event.Kv.Key)
 				if event.Kv.ModRevision < last {
 					return fmt.Errorf("watch %d went back from revision %d to %d", number, last, event.Kv.ModRevision)
@@ -408,14 +411,14 @@ func watchCounters(o options, c *contention, number int, until <-chan int64) err
 	return nil
 }
 
-// settle writes a last time to a counter; its revision is where the watches have to arrive.
+// settle makes a final counter write and returns its revision, which the watches must reach.
 func settle(o options) (int64, error) {
 	client, err := dial(o.endpoints...)
 	if err != nil {
 		return 0, err
 	}
 	defer client.Close()
-	deadline := time.Now().Add(contendArrival)
+	deadline := time.Now().Add(contendSettleTimeout)
 	for {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		put, err := client.Put(ctx, counterPrefix+"end", "1")
@@ -424,20 +427,20 @@ func settle(o options) (int64, error) {
 			return put.Header.Revision, nil
 		}
 		if time.Now().After(deadline) {
-			return 0, fmt.Errorf("the cluster takes no write %v after the end: %w", contendArrival, err)
+			return 0, fmt.Errorf("the cluster accepts no write %v after the end: %w", contendSettleTimeout, err)
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
 }
 
-// checkCounters compares the counters with what was acknowledged: nothing acknowledged may be missing.
+// checkCounters verifies that the counters include every acknowledged increment.
 func (c *contention) checkCounters(o options) error {
 	client, err := dial(o.endpoints...)
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), contendArrival)
+	ctx, cancel := context.WithTimeout(context.Background(), contendSettleTimeout)
 	defer cancel()
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -11,8 +11,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// follower is a watch of everything from the first revision on, over whatever happens to the members.
-type follower struct {
+// historyWatch watches all keys from the first revision, across member failures.
+type historyWatch struct {
 	name   string
 	mu     sync.Mutex
 	events []event
@@ -20,17 +20,17 @@ type follower struct {
 	failed error
 }
 
-// watchAll starts a watch that may move between all members, and one for each member that stays with it.
-func (c *chaotic) watchAll(o options) ([]*follower, error) {
-	var all []*follower
+// watchAll starts one watch that can fail over between all members, and one pinned to each member.
+func (c *chaosRun) watchAll(o options) ([]*historyWatch, error) {
+	var all []*historyWatch
 	start := func(name string, endpoints []string) error {
-		client, err := dialSoon(endpoints...)
+		client, err := dialFastRetry(endpoints...)
 		if err != nil {
 			return err
 		}
-		f := &follower{name: name}
+		f := &historyWatch{name: name}
 		all = append(all, f)
-		// It ends with the process.
+		// The goroutine runs until the process exits.
 		go f.follow(client)
 		return nil
 	}
@@ -45,18 +45,18 @@ func (c *chaotic) watchAll(o options) ([]*follower, error) {
 	return all, nil
 }
 
-func (f *follower) follow(client *clientv3.Client) {
+func (f *historyWatch) follow(client *clientv3.Client) {
 	for again := true; again; {
 		again = false
-		answers := client.Watch(context.Background(), chaosPrefix, clientv3.WithPrefix(), clientv3.WithRev(f.seen()+1))
-		for answer := range answers {
-			if isOfLearner(answer.Err()) {
+		responses := client.Watch(context.Background(), chaosPrefix, clientv3.WithPrefix(), clientv3.WithRev(f.seen()+1))
+		for response := range responses {
+			if isLearnerError(response.Err()) {
 				again = true
 				continue
 			}
 			f.mu.Lock()
 			if f.failed == nil {
-				f.failed = f.take(answer)
+				f.failed = f.take(response)
 			}
 			f.mu.Unlock()
 		}
@@ -69,22 +69,23 @@ func (f *follower) follow(client *clientv3.Client) {
 	}
 }
 
-// isOfLearner is whether a member refused a watch because it has no vote yet, as one has that was just added again: it will
-// take the watch once it has been promoted.
-func isOfLearner(err error) bool {
+// isLearnerError reports whether a member rejected a watch because it is a learner, as a member is just after
+// it has been added again. It accepts the watch once it is promoted.
+func isLearnerError(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "rpc not supported for learner")
 }
 
-// take notes an answer's events. Events of one revision come in one answer, and revisions only go up.
-func (f *follower) take(answer clientv3.WatchResponse) error {
-	if err := answer.Err(); err != nil {
+// take records the events of a response. All events of a revision must arrive in one response, and revisions
+// must increase.
+func (f *historyWatch) take(response clientv3.WatchResponse) error {
+	if err := response.Err(); err != nil {
 		return fmt.Errorf("it ended after revision %d: %w", f.last, err)
 	}
 	before := f.last
-	for _, got := range answer.Events {
+	for _, got := range response.Events {
 		e := event{revision: got.Kv.ModRevision, key: string(got.Kv.Key)}
 		if e.revision <= before {
-			return fmt.Errorf("it saw revision %d of %s after an answer that went up to %d", e.revision, e.key, before)
+			return fmt.Errorf("it saw revision %d of %s after a response that went up to %d", e.revision, e.key, before)
 		}
 		if e.revision < f.last {
 			return fmt.Errorf("it saw revision %d of %s after %d", e.revision, e.key, f.last)
@@ -101,23 +102,23 @@ func (f *follower) take(answer clientv3.WatchResponse) error {
 	return nil
 }
 
-// seen is the last revision of which it saw an event.
-func (f *follower) seen() int64 {
+// seen returns the revision of the last event received.
+func (f *historyWatch) seen() int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.last
 }
 
-// until is what it saw so far, up to a revision.
-func (f *follower) until(revision int64) []event {
+// until returns the events received so far, up to and including revision.
+func (f *historyWatch) until(revision int64) []event {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	end := sort.Search(len(f.events), func(i int) bool { return f.events[i].revision > revision })
 	return f.events[:end:end]
 }
 
-// arrive waits until the watch saw the revision that is the last.
-func (f *follower) arrive(head int64, deadline time.Time) error {
+// waitFor waits until the watch has received the revision head.
+func (f *historyWatch) waitFor(head int64, deadline time.Time) error {
 	for {
 		f.mu.Lock()
 		last, failed := f.last, f.failed

@@ -17,10 +17,11 @@ import (
 
 const loadPrefix = "load/"
 
-// valueOf is what a key of the load holds, so that a check needs the keys alone.
+// valueOf derives a key's value from the key, so that verification needs only the list of keys.
 func valueOf(key string) string { return "value of " + key }
 
-// load puts unique keys until standard input closes. A key is listed once its put was acknowledged, never before.
+// load puts unique keys until standard input closes. It appends each key to the output file only after its
+// put is acknowledged.
 func load(o options) error {
 	file, err := os.OpenFile(o.out, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
@@ -37,7 +38,8 @@ func load(o options) error {
 	var lines sync.Mutex
 	var workers sync.WaitGroup
 	for worker := range o.workers {
-		// One connection a worker, each starting at another member, so that every member is written to.
+		// Each worker has its own connection and starts at a different member, so that every member receives
+		// writes.
 		client, err := dial(rotate(o.endpoints, worker)...)
 		if err != nil {
 			return err
@@ -67,7 +69,7 @@ func load(o options) error {
 		}()
 	}
 	workers.Wait()
-	fmt.Printf("load: %d puts acknowledged, %d without an answer\n", acknowledged.Load(), failed.Load())
+	fmt.Printf("load: %d puts acknowledged, %d without a response\n", acknowledged.Load(), failed.Load())
 	return expect(acknowledged.Load() > 0, "no put was acknowledged")
 }
 
@@ -76,8 +78,8 @@ func rotate(endpoints []string, by int) []string {
 	return append(append([]string{}, endpoints[by:]...), endpoints[:by]...)
 }
 
-// agreeWithin is for members that were just started to hold all, however slow the machine.
-const agreeWithin = 300 * time.Second
+// agreeTimeout is how long restarted members may take to catch up, even on a slow machine.
+const agreeTimeout = 300 * time.Second
 
 // verify checks that each listed key is on each member with its value, and that all members agree.
 func verify(o options) error {
@@ -85,7 +87,7 @@ func verify(o options) error {
 	if err != nil {
 		return err
 	}
-	deadline := time.Now().Add(agreeWithin)
+	deadline := time.Now().Add(agreeTimeout)
 	for {
 		err := agree(o.endpoints, expected)
 		if err == nil {
@@ -94,7 +96,8 @@ func verify(o options) error {
 		if time.Now().After(deadline) {
 			return err
 		}
-		// Members that have just started may have no leader yet, or still lag; what is lost stays lost.
+		// Retry while restarted members have no leader or lag behind. Data loss is permanent, so do not retry
+		// it.
 		var lost lostError
 		if errors.As(err, &lost) {
 			return err
@@ -180,7 +183,7 @@ func keysAt(ctx context.Context, client *clientv3.Client, revision int64) (map[s
 	}
 }
 
-// bulk makes n puts over a quarter as many keys, compacting now and then.
+// bulk makes n puts over n/4 keys and compacts periodically.
 func bulk(o options) error {
 	client, err := dial(o.endpoints...)
 	if err != nil {

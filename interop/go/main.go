@@ -1,20 +1,20 @@
 // Command interop drives a running cluster through etcd's own Go client.
 //
 //	interop smoke  -endpoints a,b,c            every kind of call, on each member in turn
-//	interop refuse -endpoints a,b,c            requests that have to be refused, and with which error
+//	interop refuse -endpoints a,b,c            invalid requests, which must fail with the expected errors
 //	interop load   -endpoints a,b,c -out FILE  unique puts until standard input closes; FILE lists the acknowledged ones
-//	interop verify -endpoints a,b,c -in FILE   each acknowledged put is there, and all members agree
-//	interop snetd  -endpoints a,b,c            what snet-daemon's storage does, until standard input closes
-//	interop bulk   -endpoints a,b,c -n N       many puts with compaction going on
-//	interop v2     -endpoints a,b,c [-old]     the v2 API, on each member in turn; -old: that of etcd 0.4
-//	interop chaos  -endpoints a,b,c -out FILE  reads, writes and watches until standard input closes, then judged; FILE
-//	                                           gets the history if something is wrong with it
-//	interop users  -endpoints a,b,c            makes the user of -user and -password root, and has all clients asked who they are
+//	interop verify -endpoints a,b,c -in FILE   each acknowledged put exists, and all members agree
+//	interop snetd  -endpoints a,b,c            snet-daemon's storage calls, until standard input closes
+//	interop bulk   -endpoints a,b,c -n N       many puts with periodic compaction
+//	interop v2     -endpoints a,b,c [-old]     the v2 API, on each member in turn; -old: the etcd 0.4 dialect
+//	interop chaos  -endpoints a,b,c -out FILE  reads, writes and watches until standard input closes, then a check; FILE
+//	                                           receives the history if it has violations
+//	interop users  -endpoints a,b,c            creates -user with the root role and enables authentication
 //	interop contend -endpoints a,b,c           locks, elections, leases and watches until standard input closes
 //
-// With -cacert, -cert and -key it uses TLS, and shows a certificate of its own.
+// With -cacert, -cert and -key, it uses TLS with a client certificate.
 //
-// It exits with status 0 only when all went as expected, and says on standard error what did not.
+// It exits with status 0 only if all checks pass, and reports failures on standard error.
 package main
 
 import (
@@ -48,7 +48,7 @@ type options struct {
 
 func main() {
 	if len(os.Args) < 2 {
-		fail(fmt.Errorf("a subcommand is needed: smoke, refuse, load, verify, bulk, chaos, contend, snetd, users, v2"))
+		fail(fmt.Errorf("a subcommand is required: smoke, refuse, load, verify, bulk, chaos, contend, snetd, users, v2"))
 	}
 	flags := flag.NewFlagSet(os.Args[1], flag.ExitOnError)
 	endpoints := flags.String("endpoints", "127.0.0.1:2379", "client addresses, comma-separated")
@@ -64,7 +64,7 @@ func main() {
 	flags.StringVar(&files.TrustedCAFile, "cacert", "", "file with the certificates to trust")
 	flags.StringVar(&files.CertFile, "cert", "", "file with the client's certificate")
 	flags.StringVar(&files.KeyFile, "key", "", "file with the client's key")
-	flags.StringVar(&user, "user", "", "user of the cluster, where it asks for one")
+	flags.StringVar(&user, "user", "", "user name, if authentication is enabled")
 	flags.StringVar(&password, "password", "", "the user's password")
 	_ = flags.Parse(os.Args[2:])
 	if files.TrustedCAFile != "" {
@@ -72,7 +72,7 @@ func main() {
 		if err != nil {
 			fail(err)
 		}
-		secured = config
+		tlsConfig = config
 	}
 	o.endpoints = strings.Split(*endpoints, ",")
 
@@ -81,7 +81,7 @@ func main() {
 		"chaos": chaos, "contend": contend, "snetd": snetd, "users": users, "v2": v2,
 	}[os.Args[1]]
 	if !known {
-		fail(fmt.Errorf("%q is no subcommand", os.Args[1]))
+		fail(fmt.Errorf("unknown subcommand %q", os.Args[1]))
 	}
 	if err := run(o); err != nil {
 		fail(err)
@@ -93,33 +93,34 @@ func fail(err error) {
 	os.Exit(1)
 }
 
-// secured is set where the members want TLS.
-var secured *tls.Config
+// tlsConfig is set if the members require TLS.
+var tlsConfig *tls.Config
 
-// user and password are set where the members ask who a client is.
+// user and password are set if the members require authentication.
 var user, password string
 
 func dial(endpoints ...string) (*clientv3.Client, error) {
 	return dialWith(nil, endpoints)
 }
 
-// dialSoon is dial, with a client that soon tries a member again that was down.
-func dialSoon(endpoints ...string) (*clientv3.Client, error) {
+// dialFastRetry is like dial, but the client reconnects quickly to a member that was down.
+func dialFastRetry(endpoints ...string) (*clientv3.Client, error) {
 	soon := backoff.DefaultConfig
 	soon.BaseDelay, soon.MaxDelay = 100*time.Millisecond, time.Second
 	option := grpc.WithConnectParams(grpc.ConnectParams{Backoff: soon, MinConnectTimeout: 2 * time.Second})
 	return dialWith([]grpc.DialOption{option}, endpoints)
 }
 
-// dialArrival is for members to answer again while a client logs in, however slow the machine.
-const dialArrival = 300 * time.Second
+// loginTimeout is how long a login may wait for a member to become available, even on a slow machine.
+const loginTimeout = 300 * time.Second
 
-// dialWith makes a client. One with a user logs in at once, for which a member has to be there: it is tried until one is.
+// dialWith creates a client. A client with a user authenticates immediately, so this retries until a member
+// is available.
 func dialWith(more []grpc.DialOption, endpoints []string) (*clientv3.Client, error) {
-	for deadline := time.Now().Add(dialArrival); ; time.Sleep(100 * time.Millisecond) {
+	for deadline := time.Now().Add(loginTimeout); ; time.Sleep(100 * time.Millisecond) {
 		client, err := dialOnce(more, endpoints)
-		var refused rpctypes.EtcdError
-		if err == nil || user == "" || errors.As(err, &refused) && refused.Code() != codes.Unavailable || time.Now().After(deadline) {
+		var etcdErr rpctypes.EtcdError
+		if err == nil || user == "" || errors.As(err, &etcdErr) && etcdErr.Code() != codes.Unavailable || time.Now().After(deadline) {
 			return client, err
 		}
 	}
@@ -128,11 +129,11 @@ func dialWith(more []grpc.DialOption, endpoints []string) (*clientv3.Client, err
 func dialOnce(more []grpc.DialOption, endpoints []string) (*clientv3.Client, error) {
 	return clientv3.New(clientv3.Config{
 		Endpoints:   endpoints,
-		TLS:         secured,
+		TLS:         tlsConfig,
 		Username:    user,
 		Password:    password,
 		DialTimeout: 10 * time.Second,
-		// Also known to etcd 3.4's client, as all that this program uses is.
+		// LogConfig also exists in the etcd 3.4 client, like everything else that this command uses.
 		LogConfig: &zap.Config{Level: zap.NewAtomicLevelAt(zap.FatalLevel), Encoding: "json"},
 		DialOptions: append(more, grpc.WithDefaultCallOptions(
 			grpc.MaxCallSendMsgSize(64<<20), grpc.MaxCallRecvMsgSize(256<<20))),

@@ -10,7 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// refuse sends what has to be refused, to each member, and checks the error and that the member lives on.
+// refuse sends invalid requests to each member, and checks the errors and that the member keeps serving.
 func refuse(o options) error {
 	for _, endpoint := range o.endpoints {
 		client, err := dial(endpoint)
@@ -18,18 +18,18 @@ func refuse(o options) error {
 			return fmt.Errorf("%s: %w", endpoint, err)
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 2*callTimeout)
-		err = refusals(ctx, client)
+		err = checkRejections(ctx, client)
 		cancel()
 		if err != nil {
 			return fmt.Errorf("%s: %w", endpoint, err)
 		}
 		_ = client.Close()
 	}
-	fmt.Printf("refuse: all refusals on %d members\n", len(o.endpoints))
+	fmt.Printf("refuse: all invalid requests rejected on %d members\n", len(o.endpoints))
 	return nil
 }
 
-func refusals(ctx context.Context, c *clientv3.Client) error {
+func checkRejections(ctx context.Context, c *clientv3.Client) error {
 	put := func(key, value string) error {
 		_, err := c.Put(ctx, key, value)
 		return err
@@ -46,7 +46,7 @@ func refusals(ctx context.Context, c *clientv3.Client) error {
 	_, twice := c.Txn(ctx).Then(clientv3.OpPut("refuse/a", "1"), clientv3.OpPut("refuse/a", "2")).Commit()
 	_, future := c.Compact(ctx, 1<<40)
 	huge := put("refuse/huge", strings.Repeat("x", 64<<20-1024))
-	for _, refusal := range []struct {
+	for _, test := range []struct {
 		what      string
 		got, want error
 	}{
@@ -58,15 +58,15 @@ func refusals(ctx context.Context, c *clientv3.Client) error {
 		{"a read in the future", get("refuse/a", clientv3.WithRev(1<<40)), rpctypes.ErrFutureRev},
 		{"a compaction in the future", future, rpctypes.ErrFutureRev},
 	} {
-		if !errors.Is(refusal.got, refusal.want) {
-			return fmt.Errorf("%s: got %v, want %v", refusal.what, refusal.got, refusal.want)
+		if !errors.Is(test.got, test.want) {
+			return fmt.Errorf("%s: got %v, want %v", test.what, test.got, test.want)
 		}
 	}
 	if huge == nil {
-		return errors.New("a request of 64 MB was taken")
+		return errors.New("a request of 64 MB was accepted")
 	}
 	if err := put("refuse/after", "x"); err != nil {
-		return fmt.Errorf("after the refusals: %w", err)
+		return fmt.Errorf("after the rejected requests: %w", err)
 	}
 	return nil
 }

@@ -123,15 +123,15 @@ func transactions(ctx context.Context, c *clientv3.Client, prefix string) error 
 	key := prefix + "txn"
 	absent := clientv3.Compare(clientv3.CreateRevision(key), "=", 0)
 	for round, created := range []bool{true, false} {
-		answer, err := c.Txn(ctx).If(absent).
+		response, err := c.Txn(ctx).If(absent).
 			Then(clientv3.OpPut(key, "made"), clientv3.OpGet(key)).
 			Else(clientv3.OpGet(key), clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpPut(key+"/nested", "x")}, nil)).
 			Commit()
 		if err != nil {
 			return err
 		}
-		if answer.Succeeded != created || len(answer.Responses) != 2 {
-			return fmt.Errorf("round %d: succeeded %v with %d responses", round, answer.Succeeded, len(answer.Responses))
+		if response.Succeeded != created || len(response.Responses) != 2 {
+			return fmt.Errorf("round %d: succeeded %v with %d responses", round, response.Succeeded, len(response.Responses))
 		}
 	}
 	swap, err := c.Txn(ctx).If(clientv3.Compare(clientv3.Value(key), "=", "made"), clientv3.Compare(clientv3.Version(key), "<", 2)).
@@ -151,8 +151,8 @@ func watches(ctx context.Context, c *clientv3.Client, prefix string) error {
 	all := c.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
 	deletesOnly := c.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithFilterPut(), clientv3.WithCreatedNotify())
 	for _, created := range []clientv3.WatchChan{all, deletesOnly} {
-		if answer := <-created; !answer.Created || answer.Err() != nil {
-			return fmt.Errorf("not created: %v %w", answer, answer.Err())
+		if response := <-created; !response.Created || response.Err() != nil {
+			return fmt.Errorf("not created: %v %w", response, response.Err())
 		}
 	}
 	for i := range 5 {
@@ -211,11 +211,11 @@ func take(ctx context.Context, watch clientv3.WatchChan, n int) ([]*clientv3.Eve
 	var events []*clientv3.Event
 	for len(events) < n {
 		select {
-		case answer, open := <-watch:
-			if !open || answer.Err() != nil {
-				return nil, fmt.Errorf("the watch ended after %d of %d events: %w", len(events), n, answer.Err())
+		case response, open := <-watch:
+			if !open || response.Err() != nil {
+				return nil, fmt.Errorf("the watch ended after %d of %d events: %w", len(events), n, response.Err())
 			}
-			events = append(events, answer.Events...)
+			events = append(events, response.Events...)
 		case <-ctx.Done():
 			return nil, fmt.Errorf("%d of %d events: %w", len(events), n, ctx.Err())
 		}
@@ -224,7 +224,7 @@ func take(ctx context.Context, watch clientv3.WatchChan, n int) ([]*clientv3.Eve
 }
 
 func deletes(ctx context.Context, c *clientv3.Client, prefix string) error {
-	answer, err := c.Delete(ctx, prefix+"range/", clientv3.WithPrefix(), clientv3.WithPrevKV())
+	response, err := c.Delete(ctx, prefix+"range/", clientv3.WithPrefix(), clientv3.WithPrevKV())
 	if err != nil {
 		return err
 	}
@@ -232,7 +232,7 @@ func deletes(ctx context.Context, c *clientv3.Client, prefix string) error {
 	if err != nil {
 		return err
 	}
-	return expect(answer.Deleted == 10 && len(answer.PrevKvs) == 10 && left.Count == 0, "deleted %d, left %d", answer.Deleted, left.Count)
+	return expect(response.Deleted == 10 && len(response.PrevKvs) == 10 && left.Count == 0, "deleted %d, left %d", response.Deleted, left.Count)
 }
 
 func maintenance(ctx context.Context, c *clientv3.Client, prefix string) error {

@@ -14,15 +14,15 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
-// What snet-daemon sets: a session of 10 s, requests of 3 s.
+// snet-daemon's settings: a session TTL of 10 s and a request timeout of 3 s.
 const (
 	sessionTTLSeconds = 10
-	daemonPatience    = 3 * time.Second
+	daemonTimeout     = 3 * time.Second
 	daemonRoot        = "sepolia/org/Z3JvdXA=//payment-channel/storage/"
 )
 
-// snetd makes the calls that snet-daemon makes until standard input closes, while members come and go. Each round is a
-// line on standard output. At the end every counter has to hold what was acknowledged.
+// snetd makes snet-daemon's calls until standard input closes, while members are stopped and restarted. It
+// prints one line per round. At the end, every counter must include all acknowledged increments.
 func snetd(o options) error {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
@@ -58,7 +58,7 @@ func snetd(o options) error {
 					failures <- err
 					return
 				}
-				if err := counted(client, &swapped, &unknown); err != nil {
+				if err := incrementCounter(client, &swapped, &unknown); err != nil {
 					failures <- err
 					return
 				}
@@ -77,7 +77,7 @@ func snetd(o options) error {
 	return tally(o, locked.Load(), swapped.Load(), unknown.Load())
 }
 
-// statusProbe is what the daemon's start does with its endpoint.
+// statusProbe makes the status check that the daemon makes at startup.
 func statusProbe(endpoint string) error {
 	client, err := dial(endpoint)
 	if err != nil {
@@ -93,7 +93,7 @@ func statusProbe(endpoint string) error {
 	return expect(status.Version != "" && status.Leader != 0, "a version and a leader: %v", status)
 }
 
-// atomicCalls are the forms of comparison that the daemon's storage uses, and what they have to answer.
+// atomicCalls checks the kinds of comparison that the daemon's storage uses.
 func atomicCalls(o options) error {
 	client, err := dial(o.endpoints...)
 	if err != nil {
@@ -120,7 +120,7 @@ func atomicCalls(o options) error {
 		return err
 	}
 	read := again.Responses[0].GetResponseRange().Kvs
-	if err := expect(len(read) == 1 && string(read[0].Value) == value, "the value that is there: %v", read); err != nil {
+	if err := expect(len(read) == 1 && string(read[0].Value) == value, "the existing value: %v", read); err != nil {
 		return err
 	}
 	unchanged := []clientv3.Cmp{
@@ -144,43 +144,43 @@ func atomicCalls(o options) error {
 		return err
 	}
 	return expect(len(listed.Kvs) == 2 && string(listed.Kvs[0].Key) == key && string(listed.Kvs[0].Value) == "next",
-		"keys with '//', '{', '|' and '=' are themselves: %v", listed.Kvs)
+		"keys with '//', '{', '|' and '=' are preserved: %v", listed.Kvs)
 }
 
-// passing says whether an error is one that a member's death explains.
-func passing(err error) bool { return err != nil }
+// isTransient reports whether a member failure could explain err. Any error could.
+func isTransient(err error) bool { return err != nil }
 
-// lockedPayment takes the daemon's mutex in a session of its own, and changes the channel by read and put, which only the
-// mutex keeps from losing an update: the put is a transaction under the mutex's own condition.
+// lockedPayment acquires the daemon's mutex in a new session and updates the channel with a read and a put.
+// Only the mutex prevents a lost update: the put is a transaction that is conditional on owning it.
 func lockedPayment(client *clientv3.Client, done, unknown *atomic.Int64) error {
 	session, err := concurrency.NewSession(client, concurrency.WithTTL(sessionTTLSeconds))
-	if passing(err) {
+	if isTransient(err) {
 		return nil
 	}
 	defer session.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), 60*time.Second)
 	defer cancel()
 	mutex := concurrency.NewMutex(session, daemonRoot+"lock/42")
-	if passing(mutex.Lock(ctx)) {
+	if isTransient(mutex.Lock(ctx)) {
 		return nil
 	}
 	defer func() { _ = mutex.Unlock(ctx) }()
 	if err := add(client, daemonRoot+"spent", done, unknown, mutex.IsOwner()); err != nil {
 		if errors.Is(err, errRaced) {
 			own, err := client.Get(ctx, mutex.Key())
-			if passing(err) || len(own.Kvs) == 0 || own.Kvs[0].CreateRevision != mutex.Header().Revision {
-				// The session ended meanwhile, and another may have the mutex.
+			if isTransient(err) || len(own.Kvs) == 0 || own.Kvs[0].CreateRevision != mutex.Header().Revision {
+				// The session has expired, so another client may hold the mutex.
 				return nil
 			}
-			return errors.New("two held the mutex at the same time, both with its key in place")
+			return errors.New("two clients held the mutex at the same time, both with its key in place")
 		}
 		return err
 	}
 	return nil
 }
 
-// counted is the daemon's ExecuteTransaction: a counter by compare and swap, retried until it succeeds.
-func counted(client *clientv3.Client, done, unknown *atomic.Int64) error {
+// incrementCounter mirrors the daemon's ExecuteTransaction: it retries a compare-and-swap until it succeeds.
+func incrementCounter(client *clientv3.Client, done, unknown *atomic.Int64) error {
 	for {
 		err := add(client, daemonRoot+"free-calls", done, unknown)
 		if !errors.Is(err, errRaced) {
@@ -189,14 +189,14 @@ func counted(client *clientv3.Client, done, unknown *atomic.Int64) error {
 	}
 }
 
-var errRaced = errors.New("the key was changed by another")
+var errRaced = errors.New("the key was changed concurrently")
 
-// add adds one to a counter if nobody else changes it meanwhile and the conditions hold.
+// add increments a counter if it is not changed concurrently and the conditions hold.
 func add(client *clientv3.Client, key string, done, unknown *atomic.Int64, conditions ...clientv3.Cmp) error {
-	ctx, cancel := context.WithTimeout(context.Background(), daemonPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), daemonTimeout)
 	defer cancel()
 	found, err := client.Get(ctx, key)
-	if passing(err) {
+	if isTransient(err) {
 		return nil
 	}
 	var value, revision int64
@@ -209,7 +209,7 @@ func add(client *clientv3.Client, key string, done, unknown *atomic.Int64, condi
 	same := clientv3.Compare(clientv3.ModRevision(key), "=", revision)
 	response, err := client.Txn(ctx).If(append(conditions, same)...).
 		Then(clientv3.OpPut(key, fmt.Sprint(value+1))).Else(clientv3.OpGet(key)).Commit()
-	if passing(err) {
+	if isTransient(err) {
 		unknown.Add(1)
 		return nil
 	}
@@ -219,13 +219,14 @@ func add(client *clientv3.Client, key string, done, unknown *atomic.Int64, condi
 	}
 	now := response.Responses[0].GetResponseRange().Kvs
 	if len(conditions) > 0 && (len(now) == 0 && revision == 0 || len(now) > 0 && now[0].ModRevision == revision) {
-		// The session ended: the mutex's condition did its work.
+		// The session expired, and the mutex's condition prevented the write.
 		return nil
 	}
 	return errRaced
 }
 
-// tally compares the counters with what was acknowledged. What had no answer may have happened or not.
+// tally compares the counters with the acknowledged increments. Increments without a response may or may not
+// be included.
 func tally(o options, locked, swapped, unknown int64) error {
 	client, err := dial(o.endpoints...)
 	if err != nil {
@@ -240,7 +241,7 @@ func tally(o options, locked, swapped, unknown int64) error {
 		if err != nil {
 			return err
 		}
-		if err := expect(len(found.Kvs) == 1, "%s is there", key); err != nil {
+		if err := expect(len(found.Kvs) == 1, "%s must exist", key); err != nil {
 			return err
 		}
 		var value int64
@@ -250,7 +251,7 @@ func tally(o options, locked, swapped, unknown int64) error {
 		total += value
 	}
 	acknowledged := locked + swapped
-	fmt.Printf("snetd: %d payments under the mutex and %d free calls acknowledged, %d without an answer; the counters hold %d\n",
+	fmt.Printf("snetd: %d payments under the mutex and %d free calls acknowledged, %d without a response; the counters hold %d\n",
 		locked, swapped, unknown, total)
 	return expect(locked > 0 && swapped > 0 && acknowledged <= total && total <= acknowledged+unknown,
 		"the counters hold what was acknowledged")

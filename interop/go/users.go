@@ -10,10 +10,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// users makes the given user root and turns authentication on. What is there already is left as it is.
+// users gives the user the root role and enables authentication. An existing user or role is left unchanged.
 func users(o options) error {
 	if user == "" {
-		return fmt.Errorf("-user and -password are needed")
+		return fmt.Errorf("-user and -password are required")
 	}
 	client, err := dial(o.endpoints...)
 	if err != nil {

@@ -10,8 +10,8 @@ import (
 	client "go.etcd.io/etcd/client/v2"
 )
 
-// v2 makes every kind of call of etcd's own v2 client on each member. The dialect of etcd 0.4 (-old) has no member list
-// and no users, and names in order have no zeros in front.
+// v2 makes every kind of call of etcd's v2 client on each member. The etcd 0.4 dialect (-old) has no member
+// list or users, and its in-order keys are not zero-padded.
 func v2(o options) error {
 	for number, endpoint := range o.endpoints {
 		others := append(append([]string{}, o.endpoints[number+1:]...), o.endpoints[:number]...)
@@ -33,17 +33,17 @@ func v2(o options) error {
 
 func v2Client(user, password string, endpoints ...string) (client.Client, error) {
 	urls := make([]string, len(endpoints))
-	for at, endpoint := range endpoints {
-		urls[at] = "http://" + endpoint
+	for i, endpoint := range endpoints {
+		urls[i] = "http://" + endpoint
 	}
 	return client.New(client.Config{Endpoints: urls, Username: user, Password: password})
 }
 
-// code checks that an error has this code of the protocol.
-func code(err error, wanted int) error {
+// code checks that err has the expected protocol error code.
+func code(err error, expected int) error {
 	var failed client.Error
-	if !errors.As(err, &failed) || failed.Code != wanted {
-		return fmt.Errorf("wanted error %d, got %v", wanted, err)
+	if !errors.As(err, &failed) || failed.Code != expected {
+		return fmt.Errorf("expected error %d, got %v", expected, err)
 	}
 	return nil
 }
@@ -87,9 +87,9 @@ func v2On(ctx context.Context, o options, endpoint string, others []string, root
 }
 
 func v2Keys(ctx context.Context, keys client.KeysAPI, root string) error {
-	made, err := keys.Create(ctx, root+"/a", "1")
-	if err != nil || made.Action != "create" || made.Node.Value != "1" {
-		return fmt.Errorf("create: %v %v", made, err)
+	created, err := keys.Create(ctx, root+"/a", "1")
+	if err != nil || created.Action != "create" || created.Node.Value != "1" {
+		return fmt.Errorf("create: %v %v", created, err)
 	}
 	if _, err := keys.Create(ctx, root+"/a", "2"); code(err, client.ErrorCodeNodeExist) != nil {
 		return code(err, client.ErrorCodeNodeExist)
@@ -107,27 +107,27 @@ func v2Keys(ctx context.Context, keys client.KeysAPI, root string) error {
 		return fmt.Errorf("update: %v %v", updated, err)
 	}
 	if _, err := keys.Get(ctx, root+"/none", nil); !client.IsKeyNotFound(err) {
-		return fmt.Errorf("a key that is not there: %v", err)
+		return fmt.Errorf("a missing key: %v", err)
 	}
 	return nil
 }
 
 func v2Conditions(ctx context.Context, keys client.KeysAPI, root string) error {
 	if _, err := keys.Set(ctx, root+"/c", "2", &client.SetOptions{PrevValue: "x"}); !client.IsKeyNotFound(err) {
-		return fmt.Errorf("a swap of nothing: %v", err)
+		return fmt.Errorf("a swap of a missing key: %v", err)
 	}
-	made, err := keys.Set(ctx, root+"/c", "1", nil)
+	created, err := keys.Set(ctx, root+"/c", "1", nil)
 	if err != nil {
 		return err
 	}
 	if _, err := keys.Set(ctx, root+"/c", "2", &client.SetOptions{PrevValue: "x"}); code(err, client.ErrorCodeTestFailed) != nil {
 		return code(err, client.ErrorCodeTestFailed)
 	}
-	swapped, err := keys.Set(ctx, root+"/c", "2", &client.SetOptions{PrevValue: "1", PrevIndex: made.Node.ModifiedIndex})
+	swapped, err := keys.Set(ctx, root+"/c", "2", &client.SetOptions{PrevValue: "1", PrevIndex: created.Node.ModifiedIndex})
 	if err != nil || swapped.Action != "compareAndSwap" {
 		return fmt.Errorf("swap: %v %v", swapped, err)
 	}
-	if _, err := keys.Delete(ctx, root+"/c", &client.DeleteOptions{PrevIndex: made.Node.ModifiedIndex}); code(err, client.ErrorCodeTestFailed) != nil {
+	if _, err := keys.Delete(ctx, root+"/c", &client.DeleteOptions{PrevIndex: created.Node.ModifiedIndex}); code(err, client.ErrorCodeTestFailed) != nil {
 		return code(err, client.ErrorCodeTestFailed)
 	}
 	deleted, err := keys.Delete(ctx, root+"/c", &client.DeleteOptions{PrevValue: "2"})
@@ -164,11 +164,11 @@ func v2Directories(ctx context.Context, keys client.KeysAPI, root string) error 
 }
 
 func v2TTL(ctx context.Context, keys client.KeysAPI, root string) error {
-	made, err := keys.Set(ctx, root+"/ttl", "1", &client.SetOptions{TTL: 2 * time.Second})
-	if err != nil || made.Node.TTL != 2 || made.Node.Expiration == nil {
-		return fmt.Errorf("set: %v %v", made, err)
+	created, err := keys.Set(ctx, root+"/ttl", "1", &client.SetOptions{TTL: 2 * time.Second})
+	if err != nil || created.Node.TTL != 2 || created.Node.Expiration == nil {
+		return fmt.Errorf("set: %v %v", created, err)
 	}
-	watcher := keys.Watcher(root+"/ttl", &client.WatcherOptions{AfterIndex: made.Node.ModifiedIndex})
+	watcher := keys.Watcher(root+"/ttl", &client.WatcherOptions{AfterIndex: created.Node.ModifiedIndex})
 	ended, err := watcher.Next(ctx)
 	if err != nil || ended.Action != "expire" || ended.PrevNode.Value != "1" {
 		return fmt.Errorf("end: %v %v", ended, err)
@@ -178,16 +178,16 @@ func v2TTL(ctx context.Context, keys client.KeysAPI, root string) error {
 
 func v2InOrder(ctx context.Context, keys client.KeysAPI, root string, old bool) error {
 	var names []string
-	for at := range 3 {
-		made, err := keys.CreateInOrder(ctx, root+"/q", fmt.Sprint(at), nil)
-		if err != nil || made.Action != "create" {
-			return fmt.Errorf("%v %v", made, err)
+	for i := range 3 {
+		created, err := keys.CreateInOrder(ctx, root+"/q", fmt.Sprint(i), nil)
+		if err != nil || created.Action != "create" {
+			return fmt.Errorf("%v %v", created, err)
 		}
-		name := made.Node.Key[len(root+"/q/"):]
+		name := created.Node.Key[len(root+"/q/"):]
 		if padded := len(name) == 20; padded == old {
 			return fmt.Errorf("a name of %d digits: %s", len(name), name)
 		}
-		names = append(names, made.Node.Key)
+		names = append(names, created.Node.Key)
 	}
 	listed, err := keys.Get(ctx, root+"/q", &client.GetOptions{Sort: true, Quorum: true})
 	if err != nil || len(listed.Node.Nodes) != len(names) {
@@ -199,7 +199,8 @@ func v2InOrder(ctx context.Context, keys client.KeysAPI, root string, old bool) 
 	return nil
 }
 
-// v2Watch: one client waits while others write; it sees each event once, in order, also those of the past.
+// v2Watch checks that a watcher sees each event once and in order, including past events, while another
+// client writes.
 func v2Watch(ctx context.Context, keys client.KeysAPI, others []string, root string) error {
 	const events = 30
 	before, err := keys.Set(ctx, root+"/w/first", "0", nil)
@@ -216,8 +217,8 @@ func v2Watch(ctx context.Context, keys client.KeysAPI, others []string, root str
 	failed := make(chan error, 1)
 	go func() {
 		writer := client.NewKeysAPI(other)
-		for at := range events {
-			if _, err := writer.Set(ctx, fmt.Sprintf("%s/w/%d", root, at%3), fmt.Sprint(at), nil); err != nil {
+		for i := range events {
+			if _, err := writer.Set(ctx, fmt.Sprintf("%s/w/%d", root, i%3), fmt.Sprint(i), nil); err != nil {
 				failed <- err
 				return
 			}
@@ -226,20 +227,20 @@ func v2Watch(ctx context.Context, keys client.KeysAPI, others []string, root str
 	}()
 	watcher := keys.Watcher(root+"/w", &client.WatcherOptions{AfterIndex: before.Node.ModifiedIndex, Recursive: true})
 	last := before.Node.ModifiedIndex
-	for at := range events {
+	for i := range events {
 		event, err := watcher.Next(ctx)
 		if err != nil {
-			return fmt.Errorf("event %d: %w", at, err)
+			return fmt.Errorf("event %d: %w", i, err)
 		}
-		if event.Node.Value != fmt.Sprint(at) || event.Node.ModifiedIndex <= last {
-			return fmt.Errorf("event %d is %v after %d", at, event.Node, last)
+		if event.Node.Value != fmt.Sprint(i) || event.Node.ModifiedIndex <= last {
+			return fmt.Errorf("event %d is %v after %d", i, event.Node, last)
 		}
 		last = event.Node.ModifiedIndex
 	}
 	return <-failed
 }
 
-// v2Users: users and roles through one member, and what they allow through the others.
+// v2Users creates users and roles through one member, and checks that every member enforces them.
 func v2Users(endpoints []string) (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 4*callTimeout)
 	defer cancel()
@@ -291,15 +292,15 @@ func v2Users(endpoints []string) (err error) {
 		if _, err := keys.Set(ctx, "/shared/a", "2", nil); code(err, client.ErrorCodeUnauthorized) != nil {
 			return fmt.Errorf("%s: %w", endpoint, code(err, client.ErrorCodeUnauthorized))
 		}
-		wrong, err := v2Client("gopher", "guess", endpoint)
+		badPassword, err := v2Client("gopher", "guess", endpoint)
 		if err != nil {
 			return err
 		}
-		if _, err := client.NewKeysAPI(wrong).Get(ctx, "/shared/a", nil); code(err, client.ErrorCodeUnauthorized) != nil {
+		if _, err := client.NewKeysAPI(badPassword).Get(ctx, "/shared/a", nil); code(err, client.ErrorCodeUnauthorized) != nil {
 			return fmt.Errorf("%s: %w", endpoint, code(err, client.ErrorCodeUnauthorized))
 		}
 		if _, err := client.NewAuthUserAPI(c).ListUsers(ctx); err == nil {
-			return fmt.Errorf("%s: a user without the right lists users", endpoint)
+			return fmt.Errorf("%s: a user without permission can list users", endpoint)
 		}
 	}
 	if _, err := client.NewAuthUserAPI(root).ChangePassword(ctx, "gopher", "other"); err != nil {

@@ -1,4 +1,4 @@
-// The program that holds servers to the standard of HTTP/2.
+// The HTTP/2 conformance test tool.
 module quorate/interop/http2
 
 go 1.26.0

@@ -24,25 +24,25 @@ import java.util.concurrent.atomic.AtomicReference;
 import java.util.stream.Stream;
 
 /**
- * jetcd through whatever happens to the members, until standard input closes: one client that is never made anew puts unique
- * keys, watches them from the first on, and keeps a lease alive.
+ * Tests jetcd across member failures until standard input closes. A single long-lived client puts unique
+ * keys, watches them from the first revision, and keeps a lease alive.
  *
  * <p>Usage: Steady HOST:PORT,HOST:PORT,... FILE CA CERTIFICATE KEY USER PASSWORD. Each acknowledged key is appended to the file, and
- * holds "value of KEY". It ends with 0 if the watch saw each version of each key once and in order, and the lease never ended.
+ * holds "value of KEY". The exit status is 0 if the watch saw each version of each key once and in order, and the lease never expired.
  */
 final class Steady {
     private static final String PREFIX = "load/jetcd/";
     private static final String LEASED = "steady/jetcd";
     private static final long LEASE_SECONDS = 20;
     private static final long CALL_SECONDS = 5;
-    /** For all to arrive once nothing goes wrong any more, however slow the machine. */
-    private static final long ARRIVAL_SECONDS = 300;
+    /** The timeout for operations to complete after the last fault, even on a slow machine. */
+    private static final long SETTLE_SECONDS = 300;
 
-    private final AtomicReference<String> wrong = new AtomicReference<>();
-    /** How many events there were of each key, and the revision of the last of all. */
+    private final AtomicReference<String> firstFailure = new AtomicReference<>();
+    /** The number of events per key, and the revision of the last event. */
     private final Map<String, Long> seen = new HashMap<>();
     private long last;
-    private final Queue<String> troubles = new ConcurrentLinkedQueue<>();
+    private final Queue<String> watchErrors = new ConcurrentLinkedQueue<>();
 
     public static void main(String[] arguments) throws Exception {
         new Steady().run(arguments);
@@ -56,39 +56,40 @@ final class Steady {
             .build();
         WatchOption all = WatchOption.builder().isPrefix(true).withRevision(1).build();
         client.getWatchClient().watch(bytes(PREFIX), all,
-            // Broken connections are told as errors, and as ends; it goes on by itself, or does not: the events show which.
-            Watch.listener(this::note, error -> troubles.add(error.getMessage() + " (" + error.getCause() + ")"), () -> {}));
+            // jetcd reports a broken connection as an error or a completion. The events show whether it
+            // resumed.
+            Watch.listener(this::recordEvents, error -> watchErrors.add(error.getMessage() + " (" + error.getCause() + ")"), () -> {}));
         long lease = until("a lease", () -> client.getLeaseClient().grant(LEASE_SECONDS).get(CALL_SECONDS, SECONDS).getID());
         PutOption leased = PutOption.builder().withLeaseId(lease).build();
         until("a leased key", () -> client.getKVClient().put(bytes(LEASED), bytes("x"), leased).get(CALL_SECONDS, SECONDS));
         client.getLeaseClient().keepAlive(lease, new StreamObserver<>() {
-            @Override public void onNext(LeaseKeepAliveResponse answer) {}
+            @Override public void onNext(LeaseKeepAliveResponse response) {}
             @Override public void onError(Throwable error) {}
-            @Override public void onCompleted() { fail("jetcd takes the lease for ended"); }
+            @Override public void onCompleted() { fail("jetcd considers the lease expired"); }
         });
         int[] counts = put(client, arguments[1]);
 
         String end = PREFIX + "end";
         long head = until("a last put", () ->
             client.getKVClient().put(bytes(end), bytes("value of " + end)).get(CALL_SECONDS, SECONDS).getHeader().getRevision());
-        arrive(head);
+        awaitRevision(head);
         GetOption range = GetOption.builder().isPrefix(true).withRevision(head).build();
-        List<KeyValue> there = until("all keys", () ->
+        List<KeyValue> stored = until("all keys", () ->
             client.getKVClient().get(bytes(PREFIX), range).get(CALL_SECONDS, SECONDS).getKvs());
         synchronized (this) {
-            for (KeyValue pair : there) {
+            for (KeyValue pair : stored) {
                 String key = pair.getKey().toString(UTF_8);
                 if (seen.getOrDefault(key, 0L) != pair.getVersion()) {
                     fail("the watch saw " + seen.get(key) + " of " + pair.getVersion() + " versions of " + key);
                 }
             }
         }
-        long kept = until("the leased key", () -> client.getKVClient().get(bytes(LEASED)).get(CALL_SECONDS, SECONDS).getCount());
-        if (kept != 1) {
-            fail("a lease that was kept alive ended");
+        long leasedKeys = until("the leased key", () -> client.getKVClient().get(bytes(LEASED)).get(CALL_SECONDS, SECONDS).getCount());
+        if (leasedKeys != 1) {
+            fail("a lease that was kept alive expired");
         }
         check();
-        System.out.printf("jetcd: %d puts acknowledged, %d without an answer; %d keys watched%n", counts[0], counts[1], there.size());
+        System.out.printf("jetcd: %d puts acknowledged, %d without a response; %d keys watched%n", counts[0], counts[1], stored.size());
     }
 
     /** Puts until standard input closes, and at least once. */
@@ -104,14 +105,14 @@ final class Steady {
         input.start();
         long begin = System.nanoTime();
         try (FileOutputStream acknowledged = new FileOutputStream(file, true)) {
-            while (input.isAlive() || counts[0] == 0 && System.nanoTime() - begin < SECONDS.toNanos(ARRIVAL_SECONDS)) {
+            while (input.isAlive() || counts[0] == 0 && System.nanoTime() - begin < SECONDS.toNanos(SETTLE_SECONDS)) {
                 String key = PREFIX + (counts[0] + counts[1]);
                 try {
                     client.getKVClient().put(bytes(key), bytes("value of " + key)).get(CALL_SECONDS, SECONDS);
                     counts[0]++;
-                    // One write each: others append to the same file.
+                    // Use a single write per line, because other processes append to the same file.
                     acknowledged.write((key + "\n").getBytes(UTF_8));
-                } catch (Exception error) { // Whatever it is: the outcome is not known.
+                } catch (Exception error) { // After any error, the outcome is unknown.
                     counts[1]++;
                 }
             }
@@ -119,8 +120,8 @@ final class Steady {
         return counts;
     }
 
-    private synchronized void note(WatchResponse answer) {
-        for (WatchEvent event : answer.getEvents()) {
+    private synchronized void recordEvents(WatchResponse response) {
+        for (WatchEvent event : response.getEvents()) {
             KeyValue pair = event.getKeyValue();
             String key = pair.getKey().toString(UTF_8);
             long version = seen.merge(key, 1L, Long::sum);
@@ -133,12 +134,12 @@ final class Steady {
         notifyAll();
     }
 
-    private synchronized void arrive(long head) throws InterruptedException {
-        long deadline = System.nanoTime() + SECONDS.toNanos(ARRIVAL_SECONDS);
+    private synchronized void awaitRevision(long head) throws InterruptedException {
+        long deadline = System.nanoTime() + SECONDS.toNanos(SETTLE_SECONDS);
         while (last < head) {
             check();
             if (System.nanoTime() > deadline) {
-                fail("the watch saw events up to revision " + last + ", not to " + head + "; it told of " + troubles);
+                fail("the watch saw events up to revision " + last + ", not to " + head + "; errors: " + watchErrors);
             }
             wait(SECONDS.toMillis(1));
         }
@@ -148,15 +149,15 @@ final class Steady {
         T make() throws Exception;
     }
 
-    /** Makes a call again until it is answered. */
+    /** Retries a call until it succeeds or the timeout expires. */
     private <T> T until(String what, Call<T> call) throws Exception {
-        long deadline = System.nanoTime() + SECONDS.toNanos(ARRIVAL_SECONDS);
+        long deadline = System.nanoTime() + SECONDS.toNanos(SETTLE_SECONDS);
         while (true) {
             try {
                 return call.make();
             } catch (Exception error) {
                 if (System.nanoTime() > deadline) {
-                    throw new Exception("no answer: " + what, error);
+                    throw new Exception("no response: " + what, error);
                 }
                 Thread.sleep(100);
             }
@@ -164,12 +165,12 @@ final class Steady {
     }
 
     private void fail(String what) {
-        wrong.compareAndSet(null, what);
+        firstFailure.compareAndSet(null, what);
     }
 
     private void check() {
-        if (wrong.get() != null) {
-            System.err.println("jetcd: " + wrong.get());
+        if (firstFailure.get() != null) {
+            System.err.println("jetcd: " + firstFailure.get());
             System.exit(1);
         }
     }

@@ -1,4 +1,4 @@
-<!-- What Steady.java needs. It is compiled by javac: this names its libraries. -->
+<!-- The dependencies of Steady.java, which is compiled directly with javac. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>example.quorate</groupId>

@@ -6,8 +6,8 @@ import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import path from "node:path";
 
-// The package lies where it was installed, which is not beside this file.
-const require = createRequire(path.join(process.env.NODE_FOLDER ?? process.cwd(), "package.json"));
+// The package is installed outside the source tree.
+const require = createRequire(path.join(process.env.NODE_DIR ?? process.cwd(), "package.json"));
 const { Etcd3 } = require("etcd3");
 
 const endpoints = process.argv[2].split(",");
@@ -40,12 +40,12 @@ async function smoke(endpoint, number) {
   assert.deepEqual(keys, [9, 8, 7].map((i) => `${prefix}range/${i}`));
   assert.equal(await client.getAll().prefix(`${prefix}range/`).count(), 10);
 
-  const answer = await client
+  const response = await client
     .if(`${prefix}k`, "Value", "==", "two")
     .then(client.put(`${prefix}k`).value("three"))
     .else(client.delete().key(`${prefix}k`))
     .commit();
-  assert.equal(answer.succeeded, true);
+  assert.equal(response.succeeded, true);
   assert.equal(await client.get(`${prefix}k`).string(), "three");
 
   await client.stm().transact(async (tx) => {
@@ -79,8 +79,8 @@ async function smoke(endpoint, number) {
   client.close();
 }
 
-// A client that waits for ever would keep the process alive for ever.
-const giveUp = setTimeout(() => { console.error("no end after 120 s"); process.exit(1); }, 120_000);
+// Without this timeout, a client that hangs would keep the process alive forever.
+const giveUp = setTimeout(() => { console.error("timed out after 120 s"); process.exit(1); }, 120_000);
 for (const [number, endpoint] of endpoints.entries()) await smoke(endpoint, number);
 clearTimeout(giveUp);
 console.log(`npm etcd3: all calls on ${endpoints.length} members`);

@@ -8,20 +8,20 @@ import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import path from "node:path";
 
-// The package lies where it was installed, which is not beside this file.
-const require = createRequire(path.join(process.env.NODE_FOLDER ?? process.cwd(), "package.json"));
+// The package is installed outside the source tree.
+const require = createRequire(path.join(process.env.NODE_DIR ?? process.cwd(), "package.json"));
 const Etcd = require("node-etcd");
 const endpoints = process.argv[2].split(",");
 const old = process.argv.includes("--old");
 
-// The client's calls end with (error, body, headers).
+// The client's callbacks receive (error, body, headers).
 function call(client, method, ...args) {
   return new Promise((resolve, reject) => {
     client[method](...args, (error, body, headers) => (error ? reject(error) : resolve({ body, headers })));
   });
 }
 
-async function refused(code, client, method, ...args) {
+async function assertRejected(code, client, method, ...args) {
   const error = await call(client, method, ...args).then(() => null, (failed) => failed);
   assert.equal(error?.errorCode ?? error?.error?.errorCode, code, `${method} ${JSON.stringify(args)}: ${error}`);
 }
@@ -32,34 +32,34 @@ async function keys(client, root) {
   const got = await call(client, "get", `${root}/a`, { quorum: true });
   assert.equal(got.body.node.value, "1 <&>é");
   assert.ok(Number(got.headers["x-etcd-index"]) >= got.body.node.modifiedIndex);
-  await refused(100, client, "get", `${root}/none`);
-  await refused(101, client, "compareAndSwap", `${root}/a`, "2", "other");
+  await assertRejected(100, client, "get", `${root}/none`);
+  await assertRejected(101, client, "compareAndSwap", `${root}/a`, "2", "other");
   const swapped = await call(client, "compareAndSwap", `${root}/a`, "2", "1 <&>é");
   assert.equal(swapped.body.action, "compareAndSwap");
-  await refused(101, client, "compareAndDelete", `${root}/a`, "other");
+  await assertRejected(101, client, "compareAndDelete", `${root}/a`, "other");
   const deleted = await call(client, "compareAndDelete", `${root}/a`, "2");
   assert.equal(deleted.body.action, "compareAndDelete");
 }
 
 async function directories(client, root) {
   await call(client, "mkdir", `${root}/d`);
-  await refused(102, client, "set", `${root}/d`, "1");
+  await assertRejected(102, client, "set", `${root}/d`, "1");
   await call(client, "set", `${root}/d/b/x`, "x");
   await call(client, "set", `${root}/d/a`, "a");
-  await refused(104, client, "set", `${root}/d/a/b`, "1");
+  await assertRejected(104, client, "set", `${root}/d/a/b`, "1");
   const listed = await call(client, "get", `${root}/d`, { recursive: true, sorted: true, quorum: true });
   assert.deepEqual(listed.body.node.nodes.map((node) => node.key), [`${root}/d/a`, `${root}/d/b`]);
   assert.equal(listed.body.node.nodes[1].nodes[0].value, "x");
-  await refused(108, client, "rmdir", `${root}/d`);
+  await assertRejected(108, client, "rmdir", `${root}/d`);
   await call(client, "rmdir", `${root}/d`, { recursive: true });
-  const made = [];
+  const created = [];
   for (const value of ["x", "y", "z"]) {
     const { body } = await call(client, "create", `${root}/q`, value);
     assert.equal(body.node.key.split("/").pop().length === 20, !old);
-    made.push(body.node.key);
+    created.push(body.node.key);
   }
   const queue = await call(client, "get", `${root}/q`, { sorted: true, quorum: true });
-  assert.deepEqual(queue.body.node.nodes.map((node) => node.key), [...made].sort());
+  assert.deepEqual(queue.body.node.nodes.map((node) => node.key), [...created].sort());
 }
 
 async function watches(client, other, root) {
@@ -93,7 +93,7 @@ for (const [number, endpoint] of endpoints.entries()) {
   const stats = await call(client, "selfStats");
   assert.match(stats.body.state, /leader|follower/i);
   if (old) {
-    // It looks for the machines where 0.4 has them: in the tree.
+    // The client reads the machine list from the key space, where etcd 0.4 stores it.
     const machines = await call(client, "machines");
     assert.equal(machines.body.node.nodes.length, endpoints.length);
     assert.match(String((await call(client, "leader")).body), /^http:/);

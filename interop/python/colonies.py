@@ -1,4 +1,4 @@
-"""Drives the servers of Colonies through pycolonies: each feature, then many processes while servers may come and go.
+"""Tests Colonies servers with pycolonies: each feature, then many processes while servers are restarted.
 
 usage: colonies.py HOST:PORT,HOST:PORT,... SERVER_KEY [PROCESSES]
 """
@@ -19,11 +19,11 @@ SERVER_KEY = sys.argv[2]
 PROCESSES = int(sys.argv[3]) if len(sys.argv) > 3 else 200
 EXECUTORS = 8
 COLONY = "interop"
-PATIENCE = 60
+TIMEOUT_SECONDS = 60
 
 
-class Party:
-    """Somebody with a key."""
+class Identity:
+    """An identity with a private key."""
 
     def __init__(self) -> None:
         crypto = Crypto()
@@ -31,40 +31,40 @@ class Party:
         self.id = crypto.id(self.key)
 
 
-OWNER, USER = Party(), Party()
+OWNER, USER = Identity(), Identity()
 
 
-def anywhere(call, lasting=PATIENCE):
-    """Asks one server after the other until one answers. What a server refuses is an answer, unless nobody leads."""
-    until = time.monotonic() + lasting
-    turn = 0
+def with_failover(call, retry_seconds=TIMEOUT_SECONDS):
+    """Tries the servers in turn until one responds. Only connection and leadership errors are retried."""
+    until = time.monotonic() + retry_seconds
+    attempt = 0
     while True:
         try:
-            return call(SERVERS[turn % len(SERVERS)])
+            return call(SERVERS[attempt % len(SERVERS)])
         except ColoniesConnectionError as error:
             text = str(error)
             lost = any(part in text for part in ("Connection", "leader", "timed out", "stopped", "Expecting value"))
             if not lost or time.monotonic() > until:
                 raise
-            turn += 1
+            attempt += 1
             time.sleep(0.05)
 
 
-def refused(call, part: str) -> None:
+def assert_rejected(call, part: str) -> None:
     try:
-        answer = call()
+        result = call()
     except ColoniesConnectionError as error:
         assert part in str(error), error
     else:
-        raise AssertionError(f"{answer} and no refusal with {part!r}")
+        raise AssertionError(f"expected an error containing {part!r}, got {result}")
 
 
-def executor(name: str, kind: str) -> Party:
-    party = Party()
-    told = {"executorid": party.id, "executorname": name, "executortype": kind, "colonyname": COLONY}
-    anywhere(lambda server: server.add_executor(told, OWNER.key))
-    anywhere(lambda server: server.approve_executor(COLONY, name, OWNER.key))
-    return party
+def executor(name: str, kind: str) -> Identity:
+    identity = Identity()
+    request = {"executorid": identity.id, "executorname": name, "executortype": kind, "colonyname": COLONY}
+    with_failover(lambda server: server.add_executor(request, OWNER.key))
+    with_failover(lambda server: server.approve_executor(COLONY, name, OWNER.key))
+    return identity
 
 
 def spec(name: str, kind: str, after=()) -> FuncSpec:
@@ -80,7 +80,7 @@ def features() -> None:
     first, other = SERVERS[0], SERVERS[-1]
     worker = executor("worker", "python")
 
-    # Whatever server is asked, the answer is the same.
+    # Every server returns the same result.
     process = first.submit_func_spec(func_spec("echo", ["hello"], COLONY, "python"), USER.key)
     assigned = other.assign(COLONY, 10, worker.key)
     assert assigned.processid == process.processid and assigned.spec.args == ["hello"], assigned
@@ -88,25 +88,25 @@ def features() -> None:
     other.add_attribute(process.processid, "pages", "7", worker.key)
     done = threading.Timer(0.3, lambda: other.close(process.processid, ["hello", 1, 2.5], worker.key))
     done.start()
-    waited = first.wait(process, PATIENCE, USER.key)
+    waited = first.wait(process, TIMEOUT_SECONDS, USER.key)
     assert waited.state == Colonies.SUCCESSFUL and waited.output == ["hello", 1, 2.5], waited
     assert [log["message"] for log in first.get_process_log(COLONY, process.processid, 10, 0, USER.key)] == ["under way"]
     assert ("pages", "7") in [(one.key, one.value) for one in waited.attributes], waited.attributes
-    refused(lambda: first.close(process.processid, ["again"], executor("thief", "python").key), "")
-    refused(lambda: first.assign(COLONY, 0, worker.key), "")
+    assert_rejected(lambda: first.close(process.processid, ["again"], executor("thief", "python").key), "")
+    assert_rejected(lambda: first.assign(COLONY, 0, worker.key), "")
 
-    # It waits at one server, and hears of what another one takes.
+    # An executor waiting on one server receives a process submitted to another.
     late = threading.Timer(0.3, lambda: other.submit_func_spec(func_spec("late", [], COLONY, "python"), USER.key))
     late.start()
-    assigned = first.assign(COLONY, PATIENCE, worker.key)
+    assigned = first.assign(COLONY, TIMEOUT_SECONDS, worker.key)
     first.fail(assigned.processid, ["broken"], worker.key)
     failed = other.get_process(assigned.processid, USER.key)
     assert failed.state == Colonies.FAILED and failed.errors == ["broken"], failed
 
-    # Of those that wait, one is woken that has room for the process.
-    def wait_with(party: Party, cpu: str) -> None:
-        message = {"msgtype": "assignprocessmsg", "colonyname": COLONY, "timeout": 10 * PATIENCE, "availablecpu": cpu}
-        taken.put((cpu, first._Colonies__rpc(message, party.key)["spec"]["funcname"]))
+    # The process goes to a waiting executor that has enough capacity for it.
+    def wait_with(identity: Identity, cpu: str) -> None:
+        message = {"msgtype": "assignprocessmsg", "colonyname": COLONY, "timeout": 10 * TIMEOUT_SECONDS, "availablecpu": cpu}
+        taken.put((cpu, first._Colonies__rpc(message, identity.key)["spec"]["funcname"]))
 
     taken = queue.Queue()
     for cpu in ["100m", "900m"]:
@@ -131,7 +131,7 @@ def features() -> None:
     assert order == ["a", "b", "d", "c"], order
     assert first.get_processgraph(graph.processgraphid, USER.key).state == Colonies.SUCCESSFUL
 
-    # A cron by the second, and one that is run by hand.
+    # A cron that fires every second, and one that is run manually.
     cron = first.add_cron("tick", "* * * * * *", False, workflow(spec("tick", "ticker")), COLONY, USER.key)
     ticker = executor("ticker", "ticker")
     ticks = []
@@ -145,7 +145,7 @@ def features() -> None:
     rare = first.add_cron("rare", "0 0 0 29 2 *", True, workflow(spec("rare", "nobody")), COLONY, USER.key)
     rare = first._Colonies__rpc({"msgtype": "addcronmsg", "cron": {**rare, "waitforprevprocessgraph": True}}, USER.key)
     runs = {server.run_cron(rare["cronid"], USER.key)["prevprocessgraphid"] for server in SERVERS}
-    assert len(runs) == 1 and "" not in runs, f"a cron does not wait for its run before: {runs}"
+    assert len(runs) == 1 and "" not in runs, f"a cron does not wait for its previous run: {runs}"
 
     # Three arguments start a workflow.
     generator = {"name": "three", "colonyname": COLONY, "trigger": 3, "timeout": -1}
@@ -157,35 +157,35 @@ def features() -> None:
         other._Colonies__rpc(message, USER.key)
     assigned = first.assign(COLONY, 10, packer.key)
     assert assigned.spec.args == ["one", "two", "three"], assigned
-    # All that one collects has to fit into the process that it is for.
+    # All arguments that a generator collects must fit into one process.
     many = first.add_generator({**generator, "name": "many", "trigger": 10_000}, USER.key)
     message = {"msgtype": "packgeneratormsg", "generatorid": many["generatorid"], "arg": "x" * 10_000}
-    refused(lambda: other._Colonies__rpc(message, USER.key), "at most 6710 each")
+    assert_rejected(lambda: other._Colonies__rpc(message, USER.key), "at most 6710 each")
     other._Colonies__rpc({**message, "arg": "x" * 6_000}, USER.key)
 
-    # What is said on a channel at one server is heard at another.
+    # A channel message sent through one server is received through another.
     talk = spec("talk", "python")
     talk.channels = ["chat"]
     process = first.submit_func_spec(talk, USER.key)
     first.assign(COLONY, 10, worker.key)
-    heard = []
+    received = []
 
     def listen(entries) -> bool:
-        heard.extend(entry["payload"] for entry in entries)
-        return len(heard) < 2
+        received.extend(entry["payload"] for entry in entries)
+        return len(received) < 2
 
     listener = threading.Thread(
-        target=lambda: other.subscribe_channel(process.processid, "chat", USER.key, timeout=PATIENCE, callback=listen)
+        target=lambda: other.subscribe_channel(process.processid, "chat", USER.key, timeout=TIMEOUT_SECONDS, callback=listen)
     )
     listener.start()
     first.channel_append(process.processid, "chat", 1, "hello", worker.key)
     first.channel_append(process.processid, "chat", 2, "there", worker.key)
-    listener.join(PATIENCE)
-    assert heard == [b"hello", b"there"], heard
+    listener.join(TIMEOUT_SECONDS)
+    assert received == [b"hello", b"there"], received
     assert len(other.channel_read(process.processid, "chat", 0, 0, USER.key)) == 2
     first.close(process.processid, [], worker.key)
 
-    # A blueprint is looked after by the executors that its definition names.
+    # A blueprint is reconciled by the executors that its definition names.
     definition = {
         "kind": "Lamp",
         "metadata": {"name": "lamps", "colonyname": COLONY},
@@ -200,74 +200,74 @@ def features() -> None:
     first.add_blueprint_definition(definition, OWNER.key)
     lamp = {"kind": "Lamp", "metadata": {"name": "desk", "colonyname": COLONY}, "spec": {"on": True}}
     first.add_blueprint(lamp, USER.key)
-    keeper = executor("keeper", "lamps")
-    assigned = other.assign(COLONY, 10, keeper.key)
+    reconciler = executor("keeper", "lamps")
+    assigned = other.assign(COLONY, 10, reconciler.key)
     assert assigned.spec.funcname == "reconcile", assigned
-    other.close(assigned.processid, [], keeper.key)
+    other.close(assigned.processid, [], reconciler.key)
     first.update_blueprint_status(COLONY, "desk", {"lit": True}, USER.key)
-    shown = other.get_blueprint(COLONY, "desk", USER.key)
-    assert shown["spec"]["on"] is True and shown["status"] == {"lit": True}, shown
-    history = other.get_blueprint_history(shown["blueprintid"], USER.key)
+    fetched = other.get_blueprint(COLONY, "desk", USER.key)
+    assert fetched["spec"]["on"] is True and fetched["status"] == {"lit": True}, fetched
+    history = other.get_blueprint_history(fetched["blueprintid"], USER.key)
     assert len(history) >= 1, history
     first.remove_blueprint(COLONY, "desk", USER.key)
 
-    # Nobody reaches into another colony, nor anybody with a broken signature.
-    stranger = Party()
-    refused(lambda: first.get_process(process.processid, stranger.key), "")
-    refused(lambda: first.submit_func_spec(func_spec("x", [], COLONY, "python"), stranger.key), "not a member")
-    refused(lambda: first.list_colonies(OWNER.key), "Access denied")
+    # A key from outside the colony, or without the required role, is rejected.
+    outsider = Identity()
+    assert_rejected(lambda: first.get_process(process.processid, outsider.key), "")
+    assert_rejected(lambda: first.submit_func_spec(func_spec("x", [], COLONY, "python"), outsider.key), "not a member")
+    assert_rejected(lambda: first.list_colonies(OWNER.key), "Access denied")
 
 
-def work_off() -> None:
-    """Executors at all servers take what they are given; each process is closed once, with what its executor said."""
+def run_processes() -> None:
+    """Runs executors concurrently, and checks that each process is closed once with its executor's output."""
     submitted = []
     for number in range(PROCESSES):
-        # A server may die with the news of a process on its way to an executor: then its time runs out, and it waits again.
-        told = func_spec("count", [number], COLONY, "counter", maxexectime=5)
-        submitted.append(anywhere(lambda server: server.submit_func_spec(told, USER.key)).processid)
+        # If a server dies before it delivers an assignment, the process times out and is queued again.
+        request = func_spec("count", [number], COLONY, "counter", maxexectime=5)
+        submitted.append(with_failover(lambda server: server.submit_func_spec(request, USER.key)).processid)
     closed = Counter()
     lock = threading.Lock()
 
-    def run(place: int, party: Party) -> None:
+    def run(index: int, identity: Identity) -> None:
         while True:
             with lock:
                 if len(closed) >= len(submitted):
                     return
             try:
-                process = anywhere(lambda server: server.assign(COLONY, 1, party.key))
+                process = with_failover(lambda server: server.assign(COLONY, 1, identity.key))
             except ColoniesConnectionError:
                 continue
-            output = [process.spec.args[0], place]
+            output = [process.spec.args[0], index]
             try:
-                anywhere(lambda server: server.close(process.processid, output, party.key))
+                with_failover(lambda server: server.close(process.processid, output, identity.key))
             except ColoniesConnectionError as error:
                 raise AssertionError(f"an executor can't close its own process: {error}") from error
             with lock:
                 closed[process.processid] += 1
 
-    parties = [executor(f"counter{place}", "counter") for place in range(EXECUTORS)]
-    threads = [threading.Thread(target=run, args=at, daemon=True) for at in enumerate(parties)]
+    identities = [executor(f"counter{index}", "counter") for index in range(EXECUTORS)]
+    threads = [threading.Thread(target=run, args=at, daemon=True) for at in enumerate(identities)]
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(10 * PATIENCE)
+        thread.join(10 * TIMEOUT_SECONDS)
         assert not thread.is_alive(), f"{len(closed)} of {len(submitted)} are closed"
     twice = [process for process, times in closed.items() if times > 1]
-    # One that was submitted again by a client that heard nothing is another process; none of ours is missing.
+    # A submission that was retried after a lost response creates an extra process, but none may be missing.
     missing = set(submitted) - set(closed)
     assert not twice and not missing, f"twice: {twice}, never: {missing}"
     for number, process in enumerate(submitted[:20]):
-        shown = anywhere(lambda server: server.get_process(process, USER.key))
-        assert shown.state == Colonies.SUCCESSFUL and shown.output[0] == number, shown
+        fetched = with_failover(lambda server: server.get_process(process, USER.key))
+        assert fetched.state == Colonies.SUCCESSFUL and fetched.output[0] == number, fetched
 
 
 def main() -> None:
-    anywhere(lambda server: server.add_colony({"name": COLONY, "colonyid": OWNER.id}, SERVER_KEY))
+    with_failover(lambda server: server.add_colony({"name": COLONY, "colonyid": OWNER.id}, SERVER_KEY))
     user = {"colonyname": COLONY, "userid": USER.id, "name": "interop", "email": "", "phone": ""}
-    anywhere(lambda server: server.add_user(user, OWNER.key))
+    with_failover(lambda server: server.add_user(user, OWNER.key))
     features()
     print("features work", flush=True)
-    work_off()
+    run_processes()
     print(json.dumps({"closed": PROCESSES}))
 
 

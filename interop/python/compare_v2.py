@@ -1,7 +1,7 @@
-"""Sends the same requests to two servers of the v2 API and compares the answers field by field.
+"""Sends the same requests to two servers of the v2 API and compares the responses field by field.
 
-Usage: compare_v2.py REFERENCE_URL OUR_URL [--dialect 04]. Both trees must be new. Prints each difference; the last line
-counts. Standard library only.
+Usage: compare_v2.py REFERENCE_URL OUR_URL [--dialect 04]. Both key spaces must be empty. Prints each difference; the last line
+is a summary. Standard library only.
 """
 
 import base64
@@ -22,27 +22,27 @@ TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d{1,9})?Z")
 class Server:
     def __init__(self, url):
         self.url = url.rstrip("/")
-        # Who asks where a request does not say.
-        self.who = None
+        # The Authorization header for requests that do not specify one.
+        self.authorization = None
 
-    def ask(self, method, path, form=None, who=None):
-        """Status, headers and body of an answer; redirects are not followed."""
+    def send(self, method, path, form=None, authorization=None):
+        """Returns the status, headers and body of the response. Redirects are not followed."""
         body = None if form is None else form.encode()
         request = urllib.request.Request(self.url + path, data=body, method=method)
         if body is not None:
             request.add_header("Content-Type", "application/json" if form.startswith("{") else FORM)
-        who = self.who if who is None else who
-        if who:
-            request.add_header("Authorization", who)
+        authorization = self.authorization if authorization is None else authorization
+        if authorization:
+            request.add_header("Authorization", authorization)
         try:
-            answer = OPENER.open(request, timeout=15)
+            response = OPENER.open(request, timeout=15)
         except urllib.error.HTTPError as error:
-            answer = error
-        with answer:
-            return answer.status, answer.headers, answer.read().decode()
+            response = error
+        with response:
+            return response.status, response.headers, response.read().decode()
 
     def index(self):
-        return int(self.ask("GET", "/v2/keys/")[1]["X-Etcd-Index"])
+        return int(self.send("GET", "/v2/keys/")[1]["X-Etcd-Index"])
 
 
 class NoRedirects(urllib.request.HTTPRedirectHandler):
@@ -53,25 +53,27 @@ class NoRedirects(urllib.request.HTTPRedirectHandler):
 OPENER = urllib.request.build_opener(NoRedirects, urllib.request.ProxyHandler({}))
 
 
-def level(servers):
-    """Brings all trees to one index: what a server writes for itself at its founding takes some."""
+def align_indexes(servers):
+    """Brings all servers to the same index. They differ because each server makes its own writes at
+    bootstrap.
+    """
     goal = max(server.index() for server in servers) + 2
     for server in servers:
         while server.index() < goal - 1:
-            server.ask("PUT", "/v2/keys/level", "value=1")
-        server.ask("DELETE", "/v2/keys/level")
+            server.send("PUT", "/v2/keys/level", "value=1")
+        server.send("DELETE", "/v2/keys/level")
         assert server.index() == goal, (server.url, server.index(), goal)
 
 
-def shown(answer):
-    """What is compared of an answer."""
-    status, headers, body = answer
+def comparable(response):
+    """Returns the parts of a response that are compared."""
+    status, headers, body = response
     found = {"status": status, "body": TIME.sub("<time>", body)}
     for name in COMPARED_HEADERS:
         found[name] = headers[name]
     for name in PRESENT_HEADERS:
         found[name] = headers[name] is not None
-    # Go answers listings that nobody wants sorted in any order.
+    # etcd returns unsorted listings in arbitrary order.
     try:
         found["body"] = json.dumps(sorted_nodes(json.loads(found["body"])), ensure_ascii=True)
         found["ends"] = body[-1:]
@@ -98,8 +100,8 @@ def form(**fields):
     return urllib.parse.urlencode(fields)
 
 
-def requests_of_both():
-    """Requests that both dialects know: method, path, form."""
+def common_requests():
+    """Yields the method, path and form of requests that both dialects support."""
     keys = "/v2/keys"
     yield "GET", keys + "/none", None
     yield "PUT", keys + "/foo", form(value="bar")
@@ -192,7 +194,7 @@ def watches(first):
     yield "GET", f"{keys}/?wait=true&recursive=true&waitIndex={first + 1}", None
 
 
-def requests_of_2():
+def v2_requests():
     keys = "/v2/keys"
     yield "GET", keys, None
     for name in ["recursive", "sorted", "wait", "dir", "quorum", "stream", "noValueOnSuccess"]:
@@ -227,8 +229,10 @@ def requests_of_2():
     yield "GET", "/v2/leader", None
 
 
-def parameters_of_2():
-    """Each parameter in forms that are right and wrong, with each method; each kind of node with each change."""
+def v2_parameter_requests():
+    """Yields valid and invalid values of each parameter for each method, and each change to each kind of
+    node.
+    """
     keys = "/v2/keys"
     for flag in ["recursive", "sorted", "dir", "quorum", "stream", "noValueOnSuccess", "prevExist", "refresh", "wait"]:
         for value in ["", "2", "yes", "TRUE", "tRUE", "0"]:
@@ -237,7 +241,7 @@ def parameters_of_2():
             yield "DELETE", keys + "/p/flag?" + form(**{flag: value}), None
             yield "HEAD", keys + "/p?" + form(**{flag: value}), None
     for number in ["", "0", "-1", "+1", "1.5", "1e3", "0x10", " 1", "9" * 30, "a"]:
-        # A TTL of 0 ends at once here, and a little later there.
+        # A TTL of 0 expires immediately in Quorate, but slightly later in etcd.
         for name in ["prevIndex", "waitIndex"] if number == "0" else ["ttl", "prevIndex", "waitIndex"]:
             yield "PUT", keys + "/p/number", form(value="1", **{name: number})
             yield "POST", keys + "/p/order", form(value="1", **{name: number})
@@ -293,7 +297,7 @@ def parameters_of_2():
     yield "HEAD", "/v2/members", None
 
 
-def requests_of_04():
+def v04_requests():
     keys = "/v2/keys"
     yield "GET", keys + "/foo?recursive=TRUE", None
     yield "GET", keys + "/foo?recursive=maybe", None
@@ -364,8 +368,8 @@ def kv(read=None, write=None):
     return {"kv": {"read": read, "write": write}}
 
 
-def changes_of_users():
-    """Users and roles while nobody is asked who they are, and switching that on."""
+def user_management_requests():
+    """Manages users and roles while authentication is disabled, then enables it."""
     auth = "/v2/auth"
     for path in ["enable", "users", "users/", "users/none", "roles", "roles/", "roles/none", "roles/root", "", "none"]:
         yield "GET", f"{auth}/{path}", None
@@ -431,43 +435,43 @@ def changes_of_users():
     yield "GET", auth + "/users", None
     yield "PUT", auth + "/enable", ""
     yield "GET", auth + "/enable", None
-    for who in ["", BOB, basic("none", "x"), basic("root", "x"), "Basic !", "Basic", "Bearer x", ROOT]:
-        yield "PUT", auth + "/enable", "", who
+    for authorization in ["", BOB, basic("none", "x"), basic("root", "x"), "Basic !", "Basic", "Bearer x", ROOT]:
+        yield "PUT", auth + "/enable", "", authorization
         for path in ["enable", "users", "users/alice", "roles", "roles/none"]:
-            yield "GET", f"{auth}/{path}", None, who
+            yield "GET", f"{auth}/{path}", None, authorization
     yield "DELETE", auth + "/users/root", None, ROOT
     yield (*role("guest", permissions=kv(read=["/x"])), ROOT)
     yield (*role("guest", revoke=kv(read=["/*"], write=["/*"]), grant=kv(read=["/open", "/g/*"])), ROOT)
     yield (*user("alice", password="alicepw2"), BOB)
 
 
-def requests_of_users():
-    """Who may do what. Nothing here changes users or roles."""
+def permission_requests():
+    """Checks permissions. These requests do not change users or roles."""
     keys = "/v2/keys"
     for path in ["/open", "/g/x", "/r/w", "/r/x", "/b", "/bb/c", "/a"]:
         yield "PUT", keys + path, form(value="1"), ROOT
-    # Theirs takes its time for each password that it checks.
-    for who in ["", BOB, "Basic !", basic("none", ""), ROOT, basic("bob", "wrong")]:
+    # etcd is slow to check each password.
+    for authorization in ["", BOB, "Basic !", basic("none", ""), ROOT, basic("bob", "wrong")]:
         for path in ["", "/", "/open", "/g/", "/r/", "/r/w", "/bb", "/a", "/none"]:
-            yield "GET", keys + path, None, who
-            yield "GET", keys + path + "?recursive=true&sorted=true", None, who
-        yield "HEAD", keys + "/r/w", None, who
-        yield "HEAD", keys + "/none", None, who
+            yield "GET", keys + path, None, authorization
+            yield "GET", keys + path + "?recursive=true&sorted=true", None, authorization
+        yield "HEAD", keys + "/r/w", None, authorization
+        yield "HEAD", keys + "/none", None, authorization
         for path in ["/open", "/r/w", "/r/x", "/b/", "/a"]:
-            yield "PUT", keys + path, form(value="2"), who
-            yield "PUT", keys + path, form(value="3", prevValue="2"), who
-        yield "POST", keys + "/bb", form(value="q"), who
-        yield "DELETE", keys + "/bb?recursive=true", None, who
-        yield "DELETE", keys + "/bb?recursive=maybe", None, who
-        yield "DELETE", keys + "/a?prevValue=3", None, who
-        yield "GET", keys + "/r?wait=true&waitIndex=x", None, who
+            yield "PUT", keys + path, form(value="2"), authorization
+            yield "PUT", keys + path, form(value="3", prevValue="2"), authorization
+        yield "POST", keys + "/bb", form(value="q"), authorization
+        yield "DELETE", keys + "/bb?recursive=true", None, authorization
+        yield "DELETE", keys + "/bb?recursive=maybe", None, authorization
+        yield "DELETE", keys + "/a?prevValue=3", None, authorization
+        yield "GET", keys + "/r?wait=true&waitIndex=x", None, authorization
         for path in ["/v2/members/leader/x", "/v2/stats/store/x", "/v2/machines/x"]:
-            yield "GET", path, None, who
-        yield "POST", "/v2/members", "{}", who
-        yield "DELETE", "/v2/members/12", None, who
+            yield "GET", path, None, authorization
+        yield "POST", "/v2/members", "{}", authorization
+        yield "DELETE", "/v2/members/12", None, authorization
 
 
-def ends_of_users():
+def disable_auth_requests():
     yield "DELETE", "/v2/auth/enable", None, BOB
     yield "DELETE", "/v2/auth/enable", None, ROOT
     yield "DELETE", "/v2/auth/enable", None, ROOT
@@ -484,7 +488,7 @@ def names(value):
 
 
 def counts(server):
-    return json.loads(server.ask("GET", "/v2/stats/store")[2])
+    return json.loads(server.send("GET", "/v2/stats/store")[2])
 
 
 class Comparison:
@@ -494,38 +498,38 @@ class Comparison:
         self.differences = 0
 
     def run(self, requests, ignored=()):
-        for method, path, body, *who in requests:
-            theirs, ours = (shown(server.ask(method, path, body, *who)) for server in self.servers)
+        for method, path, body, *authorization in requests:
+            theirs, ours = (comparable(server.send(method, path, body, *authorization)) for server in self.servers)
             self.compared += 1
             for name in sorted(set(theirs) | set(ours)):
                 if name not in ignored:
-                    self.same(f"{method} {path} {body or ''} {who}\n  {name}", theirs.get(name), ours.get(name))
+                    self.same(f"{method} {path} {body or ''} {authorization}\n  {name}", theirs.get(name), ours.get(name))
 
     def same(self, what, theirs, ours):
         if theirs != ours:
             self.differences += 1
             print(f"{what}: {theirs!r}\n  ours:  {ours!r}")
 
-    def figures(self, before):
-        """What was counted since, and which figures there are."""
+    def compare_statistics(self, before):
+        """Compares the counter increases since `before`, and the names of the statistics fields."""
         counted = [
             {name: now[name] - then[name] for name in now}
             for now, then in zip((counts(server) for server in self.servers), before)
         ]
-        # Of the others it counts some failures as successes, and what it reads for itself.
+        # The other counters differ: etcd counts some failures as successes, and counts its own reads.
         for name in ["setsSuccess", "setsFail", "createSuccess", "createFail", "expireCount", "watchers"]:
             self.compared += 1
             self.same(f"counted in /v2/stats/store: {name}", *(count[name] for count in counted))
         for path in ["/v2/stats/self", "/v2/stats/leader", "/v2/stats/store"]:
             self.compared += 1
-            self.same(path, *(names(json.loads(server.ask("GET", path)[2])) for server in self.servers))
+            self.same(path, *(names(json.loads(server.send("GET", path)[2])) for server in self.servers))
 
-    def ends(self):
-        """Nodes that expire, and what history has forgotten."""
+    def compare_expiry(self):
+        """Compares key expiry, and watches for events that have left the history."""
         for server in self.servers:
-            server.ask("PUT", "/v2/keys/ends/a", form(value="1", ttl="1"))
-            server.ask("PUT", "/v2/keys/ends/dir/b", form(value="1"))
-            server.ask("PUT", "/v2/keys/ends/dir", form(dir="true", ttl="2", prevExist="true"))
+            server.send("PUT", "/v2/keys/ends/a", form(value="1", ttl="1"))
+            server.send("PUT", "/v2/keys/ends/dir/b", form(value="1"))
+            server.send("PUT", "/v2/keys/ends/dir", form(dir="true", ttl="2", prevExist="true"))
         time.sleep(4)
         first = self.servers[0].index() - 1
         self.run([("GET", "/v2/keys/ends?recursive=true&sorted=true", None), ("GET", "/v2/keys/ends/a", None)])
@@ -533,44 +537,44 @@ class Comparison:
         self.run([("GET", f"/v2/keys/ends/dir/b?wait=true&waitIndex={first}", None)])
         for server in self.servers:
             for _ in range(1010):
-                server.ask("PUT", "/v2/keys/ends/many", form(value="1"))
+                server.send("PUT", "/v2/keys/ends/many", form(value="1"))
         self.run(("GET", f"/v2/keys/ends?wait=true&recursive=true&waitIndex={n}", None) for n in (1, 2, first))
 
 
 def main():
     old = "--dialect" in sys.argv
     comparison = Comparison(Server(sys.argv[1]), Server(sys.argv[2]))
-    level(comparison.servers)
+    align_indexes(comparison.servers)
     counted = ("x-raft-index", "x-raft-term") if old else ()
-    comparison.run((r for r in requests_of_both() if "stats" not in r[1]), counted)
-    level(comparison.servers)
+    comparison.run((r for r in common_requests() if "stats" not in r[1]), counted)
+    align_indexes(comparison.servers)
     first = comparison.servers[0].index() + 1
     for server in comparison.servers:
-        server.ask("PUT", "/v2/keys/w/a", form(value="1"))
-        server.ask("PUT", "/v2/keys/w/b/c", form(value="2", ttl="100"))
-        server.ask("PUT", "/v2/keys/w/b/c", form(value="3"))
-        server.ask("DELETE", "/v2/keys/w/b?recursive=true")
-        server.ask("PUT", "/v2/keys/w/a", form(value="4", prevValue="1"))
-        server.ask("DELETE", "/v2/keys/w/a?prevValue=4")
+        server.send("PUT", "/v2/keys/w/a", form(value="1"))
+        server.send("PUT", "/v2/keys/w/b/c", form(value="2", ttl="100"))
+        server.send("PUT", "/v2/keys/w/b/c", form(value="3"))
+        server.send("DELETE", "/v2/keys/w/b?recursive=true")
+        server.send("PUT", "/v2/keys/w/a", form(value="4", prevValue="1"))
+        server.send("DELETE", "/v2/keys/w/a?prevValue=4")
     comparison.run(watches(first), counted)
-    comparison.run(requests_of_04() if old else requests_of_2(), counted)
+    comparison.run(v04_requests() if old else v2_requests(), counted)
     if not old:
-        level(comparison.servers)
+        align_indexes(comparison.servers)
         before = [counts(server) for server in comparison.servers]
-        comparison.run(parameters_of_2())
-        comparison.figures(before)
-        comparison.ends()
+        comparison.run(v2_parameter_requests())
+        comparison.compare_statistics(before)
+        comparison.compare_expiry()
     if not old:
-        # Here, users and roles move no index of the tree.
-        comparison.run(changes_of_users(), ("x-etcd-index",))
+        # In Quorate, changes to users and roles do not advance the v2 index.
+        comparison.run(user_management_requests(), ("x-etcd-index",))
         for server in comparison.servers:
-            server.who = ROOT
-        level(comparison.servers)
+            server.authorization = ROOT
+        align_indexes(comparison.servers)
         for server in comparison.servers:
-            server.who = None
-        comparison.run(requests_of_users())
-        comparison.run(ends_of_users(), ("x-etcd-index", "body"))
-    print(f"{comparison.compared} answers compared, {comparison.differences} differences")
+            server.authorization = None
+        comparison.run(permission_requests())
+        comparison.run(disable_auth_requests(), ("x-etcd-index", "body"))
+    print(f"{comparison.compared} responses compared, {comparison.differences} differences")
     return 1 if comparison.differences else 0
 
 

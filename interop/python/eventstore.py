@@ -1,4 +1,4 @@
-"""Drives nodes for Event Store's clients through kurrentdbclient: each feature, then writers and readers while nodes come and go.
+"""Tests the Event Store API with kurrentdbclient: each feature, then writers and readers while nodes restart.
 
 usage: eventstore.py HOST:PORT,HOST:PORT,... EVENTS [CA-FILE]
 """
@@ -32,7 +32,7 @@ NODES = sys.argv[1].split(",")
 EVENTS = int(sys.argv[2])
 CA = open(sys.argv[3], "rb").read() if len(sys.argv) > 3 else None
 WRITERS, CONSUMERS = 4, 3
-PATIENCE = 60
+TIMEOUT_SECONDS = 60
 READERS = []
 
 
@@ -44,7 +44,9 @@ def connect(number: int, user="admin:changeit") -> KurrentDBClient:
 
 
 def reader(number: int) -> KurrentDBClient:
-    """Held on to: a client that nobody has any more ends its subscriptions, which takes seconds where their node is gone."""
+    """Returns a client that is never garbage collected. Collecting a client closes its subscriptions, which
+    takes seconds if their node is down.
+    """
     READERS.append(connect(number))
     return READERS[-1]
 
@@ -53,7 +55,7 @@ def event(kind="Counted", data=b"{}", **more) -> NewEvent:
     return NewEvent(type=kind, data=data, **more)
 
 
-def refused(call, error) -> Exception:
+def assert_raises(call, error) -> Exception:
     try:
         call()
     except error as raised:
@@ -62,7 +64,7 @@ def refused(call, error) -> Exception:
 
 
 def features() -> None:
-    # Whichever node is asked: they are one cluster.
+    # The nodes form one cluster, so any node can serve any request.
     here, there = connect(0), connect(1)
     orders = f"order-{uuid4()}"
     first = event("Placed", b'{"a": 1}', metadata=b'{"$correlationId": "c1"}')
@@ -72,12 +74,12 @@ def features() -> None:
     assert [(one.type, one.stream_position) for one in seen] == [("Placed", 0), ("Paid", 1), ("Sent", 2)], seen
     assert seen[0].id == first.id and seen[0].metadata == first.metadata
     assert seen[0].commit_position < seen[1].commit_position < seen[2].commit_position
-    refused(lambda: there.append_to_stream(orders, current_version=0, events=[event()]), WrongCurrentVersionError)
-    # Said again, it is done once.
+    assert_raises(lambda: there.append_to_stream(orders, current_version=0, events=[event()]), WrongCurrentVersionError)
+    # A repeated append is idempotent.
     here.append_to_stream(orders, current_version=StreamState.NO_STREAM, events=[first])
     assert there.get_current_version(orders) == 2
 
-    # Lists that follow from the events.
+    # Virtual streams derived from the events.
     for name in ["$ce-order", "$et-Placed", "$bc-c1"]:
         listed = there.get_stream(name, resolve_links=True)
         assert first.id in [one.id for one in listed], name
@@ -87,13 +89,13 @@ def features() -> None:
     here.set_stream_metadata(orders, metadata={**metadata, "$maxCount": 1}, current_version=version)
     assert [one.stream_position for one in there.get_stream(orders)] == [2]
     here.delete_stream(orders, current_version=2)
-    refused(lambda: there.get_stream(orders), NotFoundError)
+    assert_raises(lambda: there.get_stream(orders), NotFoundError)
     there.append_to_stream(orders, current_version=StreamState.ANY, events=[event()])
     assert [one.stream_position for one in here.get_stream(orders)] == [3]
     here.tombstone_stream(orders, current_version=StreamState.ANY)
-    refused(lambda: there.get_stream(orders), StreamIsDeletedError)
+    assert_raises(lambda: there.get_stream(orders), StreamIsDeletedError)
 
-    # A subscription says when it has seen everything, and goes on.
+    # A subscription reports when it has caught up, then continues with live events.
     live = f"live-{uuid4()}"
     subscription = there.subscribe_to_all(from_end=True, include_caught_up=True)
     assert isinstance(next(subscription), CaughtUp)
@@ -101,22 +103,23 @@ def features() -> None:
     assert next(subscription).type == "Live"
     subscription.stop()
 
-    # What a consumer parks can be given again, and parked again once the group starts over; also what it had by a link.
+    # A parked event can be replayed, and parked again after the subscription is reset. This also holds for an
+    # event that was delivered through a link.
     links, link = f"links-{uuid4()}", NewEvent(type="$>", data=f"0@{live}".encode(), content_type="application/octet-stream")
     here.append_to_stream(links, current_version=StreamState.ANY, events=[link])
     for source in [live, links]:
         here.create_subscription_to_stream("parking", source, resolve_links=True)
         for _ in range(2):
             consumer = there.read_subscription_to_stream("parking", source)
-            given = next(consumer)
-            consumer.nack(given, "park")
-            until = time.monotonic() + PATIENCE
+            delivered = next(consumer)
+            consumer.nack(delivered, "park")
+            until = time.monotonic() + TIMEOUT_SECONDS
             while here.get_subscription_info("parking", source).parked_message_count == 0:
                 assert time.monotonic() < until, "nothing is parked"
                 time.sleep(0.05)
             here.replay_parked_events("parking", source)
             again = next(consumer)
-            assert (again.id, again.type) == (given.id, "Live"), again
+            assert (again.id, again.type) == (delivered.id, "Live"), again
             consumer.ack(again)
             consumer.stop()
             here.update_subscription_to_stream("parking", source, from_end=True)
@@ -124,28 +127,28 @@ def features() -> None:
         here.delete_subscription("parking", source)
 
 
-def checks_and_bounds() -> None:
+def checks_and_limits() -> None:
     client, at_any = connect(2), {"current_version": StreamState.ANY}
     records = [NewRecord(stream_name=name, type="T", data=b"{}") for name in ["seat", "guest", "seat"]]
     for _ in range(2):
         client.append_records(records, [StreamStateCheck("seat", StreamState.NO_STREAM)])
     checks = [StreamStateCheck("seat", 0), StreamStateCheck("guest", 0), StreamStateCheck("nobody", 3)]
     new = NewRecord(stream_name="seat", type="T", data=b"{}")
-    failures = refused(lambda: client.append_records(new, checks), ConsistencyChecksFailedError).failures
+    failures = assert_raises(lambda: client.append_records(new, checks), ConsistencyChecksFailedError).failures
     assert [(one.check_index, one.stream_state_failure.actual_state) for one in failures] == [(0, 1), (2, -1)], failures
 
     for events in [[event() for _ in range(10_001)], [event(data=bytes(2**24 + 1)), event()]]:
-        refused(lambda: client.append_events("large", events=events, **at_any), MaximumAppendSizeExceededError)
-    # These go into the log in pieces. Sent twice, they are there once.
+        assert_raises(lambda: client.append_events("large", events=events, **at_any), MaximumAppendSizeExceededError)
+    # These events are written to the log in chunks. Sending them twice stores them once.
     events = [event(data=os.urandom(size)) for size in [2**24, 0, 1, 2**18, *[3000] * 300]]
     assert len({client.append_events("large", events=events, **at_any) for _ in range(2)}) == 1
     assert [one.data for one in connect(0).get_stream("large")] == [one.data for one in events]
     client.tombstone_stream("large", **at_any)
-    # The names of its lists, and of its metadata, would be too long.
+    # The names of this stream's virtual streams and metadata stream would be too long.
     client.append_to_stream("n" * 1022 + "-1", events=[event()], **at_any)
-    refused(lambda: client.delete_stream("n" * 1022 + "-1", **at_any), KurrentDBClientError)
+    assert_raises(lambda: client.delete_stream("n" * 1022 + "-1", **at_any), KurrentDBClientError)
 
-    # More than is sent ahead to a client at once.
+    # More events than the server buffers for one client.
     with client.subscribe_to_stream("flood", include_caught_up=True, include_fell_behind=True) as subscription:
         assert isinstance(next(subscription), CaughtUp)
         flood = [event(data=bytes(200_000 if at < 9 else 1)) for at in range(1100)]
@@ -159,24 +162,24 @@ def checks_and_bounds() -> None:
     client.create_subscription_to_stream("slow", "flood")
     with client.read_subscription_to_stream("slow", "flood") as consumer:
         assert [next(consumer).id for _ in range(12)] == ids[:12]
-    assert b'quorate_group_events_parked{group="slow",stream="flood"} 0' in asked("/metrics", node=2)[1]
+    assert b'quorate_group_events_parked{group="slow",stream="flood"} 0' in http_request("/metrics", node=2)[1]
 
 
 def atom() -> None:
-    """Events come and go in XML, too."""
+    """Events can also be written and read as XML."""
     one = f"<EventId>{uuid4()}</EventId><EventType>Marked</EventType><Data><Sum>7</Sum></Data>"
     body = f"<Events><Event>{one}</Event></Events>".encode()
-    assert asked("/streams/marked", body=body, kind="application/vnd.eventstore.events+xml")[0] == 201
-    assert asked("/streams/marked", body=body[:-2], kind="application/vnd.eventstore.events+xml")[0] == 400
-    assert json.loads(asked("/streams/marked/0", kind="application/json")[1]) == {"Sum": "7"}
+    assert http_request("/streams/marked", body=body, kind="application/vnd.eventstore.events+xml")[0] == 201
+    assert http_request("/streams/marked", body=body[:-2], kind="application/vnd.eventstore.events+xml")[0] == 400
+    assert json.loads(http_request("/streams/marked/0", kind="application/json")[1]) == {"Sum": "7"}
     for kind in ["application/xml", "application/vnd.eventstore.event+xml", "application/atom+xml"]:
-        assert ElementTree.fromstring(asked("/streams/marked/0", kind=kind)[1]).findtext(".//{*}Sum") == "7", kind
-    page = json.loads(asked("/streams/$all/filtered?context=eventtype&type=prefix&data=Mark")[1])
+        assert ElementTree.fromstring(http_request("/streams/marked/0", kind=kind)[1]).findtext(".//{*}Sum") == "7", kind
+    page = json.loads(http_request("/streams/$all/filtered?context=eventtype&type=prefix&data=Mark")[1])
     assert [entry["title"] for entry in page["entries"]] == ["0@marked"], page
 
 
-def asked(path, user="admin:changeit", body=None, method=None, node=0, kind=None, headers=None):
-    """The status and the answer of a request that the client's library has no call for."""
+def http_request(path, user="admin:changeit", body=None, method=None, node=0, kind=None, headers=None):
+    """Sends an HTTP request that the client library does not support. Returns the status and body."""
     address = path if "://" in path else f"{'https' if CA else 'http'}://{NODES[node % len(NODES)]}{path}"
     request = urllib.request.Request(address, data=body if kind else body and json.dumps(body).encode(), method=method, headers=headers or {})
     request.add_header("Content-Type", kind or "application/json")
@@ -184,87 +187,87 @@ def asked(path, user="admin:changeit", body=None, method=None, node=0, kind=None
     request.add_header("Authorization", "Basic " + base64.b64encode(user.encode()).decode())
     context = ssl.create_default_context(cafile=sys.argv[3]) if CA else None
     try:
-        answer = urllib.request.urlopen(request, context=context)
-        return answer.status, answer.read()
+        response = urllib.request.urlopen(request, context=context)
+        return response.status, response.read()
     except urllib.error.HTTPError as error:
         return error.code, error.read()
 
 
-def by_http(path, user, body=None):
-    return asked(path, user, body)[0]
+def http_status(path, user, body=None):
+    return http_request(path, user, body)[0]
 
 
-def groups_by_http() -> None:
-    """Consumers that speak nothing but HTTP: events are taken at one node, and settled at another."""
+def http_subscriptions() -> None:
+    """Tests HTTP consumers: events are received from one node and acknowledged on another."""
     group = "/subscriptions/by-http/readers"
 
     def take(count, node=0):
-        status, page = asked(f"{group}/{count}?embed=body", node=node)
+        status, page = http_request(f"{group}/{count}?embed=body", node=node)
         assert status == 200, (status, page)
         return json.loads(page)
 
-    def link(of, relation):
-        return next(link["uri"] for link in of["links"] if link["relation"] == relation).split("/subscriptions")[1]
+    def link(resource, relation):
+        return next(link["uri"] for link in resource["links"] if link["relation"] == relation).split("/subscriptions")[1]
 
-    def say(of, relation, more="", node=1):
-        assert asked("/subscriptions" + link(of, relation) + more, method="POST", node=node)[0] == 202
+    def send(resource, relation, more="", node=1):
+        assert http_request("/subscriptions" + link(resource, relation) + more, method="POST", node=node)[0] == 202
 
-    assert asked(group, body={"startFrom": 0, "MaxRetryCount": 3}, method="PUT")[0] == 201
-    assert asked(group, body={"startFrom": 0}, method="PUT")[0] == 409
-    assert asked(group, body={"bufferSize": 10, "readBatchSize": 10}, method="POST")[0] == 400
-    assert asked(group, body={"startFrom": 0}, method="POST")[0] == 200
+    assert http_request(group, body={"startFrom": 0, "MaxRetryCount": 3}, method="PUT")[0] == 201
+    assert http_request(group, body={"startFrom": 0}, method="PUT")[0] == 409
+    assert http_request(group, body={"bufferSize": 10, "readBatchSize": 10}, method="POST")[0] == 400
+    assert http_request(group, body={"startFrom": 0}, method="POST")[0] == 200
     assert take(5)["entries"] == []
     connect(0).append_to_stream("by-http", events=[event(data=b"%d" % one) for one in range(3)], current_version=StreamState.ANY)
     first = take(2)
     assert [entry["data"] for entry in first["entries"]] == ["1", "0"], first
-    say(first, "ackAll")
+    send(first, "ackAll")
     last = take(5, node=2)["entries"]
     assert [entry["data"] for entry in last] == ["2"], last
-    say(last[0], "nack", "?action=park")
-    status, page = asked("/subscriptions/viewparkedmessages/by-http/readers/0/forward/9?embed=body")
+    send(last[0], "nack", "?action=park")
+    status, page = http_request("/subscriptions/viewparkedmessages/by-http/readers/0/forward/9?embed=body")
     assert status == 200 and [entry["data"] for entry in json.loads(page)["entries"]] == ["2"], page
     assert take(5)["entries"] == []
-    assert asked(f"{group}/replayParked", method="POST")[0] == 200
+    assert http_request(f"{group}/replayParked", method="POST")[0] == 200
     again = take(1, node=1)
     assert [entry["data"] for entry in again["entries"]] == ["2"], again
-    say(again, "nackAll", "&action=park", node=0)
-    assert json.loads(asked(f"{group}/info")[1])["parkedMessageCount"] == 1
-    assert asked(f"{group}/truncateParked", method="POST")[0] == 200
-    assert json.loads(asked(f"{group}/info")[1])["parkedMessageCount"] == 0
-    assert json.loads(asked(f"{group}/info")[1])["totalInFlightMessages"] == 0
-    assert asked(group, method="DELETE")[0] == 200
-    assert asked(group)[0] == 404
+    send(again, "nackAll", "&action=park", node=0)
+    assert json.loads(http_request(f"{group}/info")[1])["parkedMessageCount"] == 1
+    assert http_request(f"{group}/truncateParked", method="POST")[0] == 200
+    assert json.loads(http_request(f"{group}/info")[1])["parkedMessageCount"] == 0
+    assert json.loads(http_request(f"{group}/info")[1])["totalInFlightMessages"] == 0
+    assert http_request(group, method="DELETE")[0] == 200
+    assert http_request(group)[0] == 404
 
 
 def users() -> None:
-    """Who has a name and a password does what its groups and the streams' lists allow."""
+    """An authenticated user can do only what the user's groups and the stream ACLs allow."""
     ann = {"loginName": "ann", "fullName": "Ann", "password": "hers", "groups": ["readers"]}
-    assert asked("/users", body=ann, headers={"Origin": "https://elsewhere.example"})[0] == 403
-    assert by_http("/users", "admin:changeit", ann) == 201
+    assert http_request("/users", body=ann, headers={"Origin": "https://elsewhere.example"})[0] == 403
+    assert http_status("/users", "admin:changeit", ann) == 201
     own = connect(1, "ann:hers")
     stream = f"shared-{uuid4()}"
     own.append_to_stream(stream, current_version=StreamState.NO_STREAM, events=[event()])
-    refused(lambda: own.get_stream("$users"), KurrentDBClientError)
-    refused(lambda: next(own.read_all()), KurrentDBClientError)
-    refused(lambda: connect(2, "ann:wrong").get_stream(stream), KurrentDBClientError)
+    assert_raises(lambda: own.get_stream("$users"), KurrentDBClientError)
+    assert_raises(lambda: next(own.read_all()), KurrentDBClientError)
+    assert_raises(lambda: connect(2, "ann:wrong").get_stream(stream), KurrentDBClientError)
     acl = {"$acl": {"$r": ["readers"], "$w": "$admins"}}
     connect(2).set_stream_metadata(stream, metadata=acl, current_version=StreamState.ANY)
     assert len(own.get_stream(stream)) == 1
-    refused(
+    assert_raises(
         lambda: own.append_to_stream(stream, current_version=StreamState.ANY, events=[event()]),
         KurrentDBClientError,
     )
-    assert by_http("/users/ann/command/disable", "admin:changeit", {}) == 200
-    refused(lambda: own.get_stream(stream), KurrentDBClientError)
+    assert http_status("/users/ann/command/disable", "admin:changeit", {}) == 200
+    assert_raises(lambda: own.get_stream(stream), KurrentDBClientError)
     print("users work", flush=True)
 
 
-def lasting(call, number=0):
-    """Asks one node after the other until one answers. What a node refuses is an answer."""
-    until = time.monotonic() + PATIENCE
-    for turn in itertools.count(number):
+def with_failover(call, number=0):
+    """Tries the nodes in turn until one responds. Definite rejections are not retried."""
+    until = time.monotonic() + TIMEOUT_SECONDS
+    for attempt in itertools.count(number):
         try:
-            return call(connect(turn))
+            return call(connect(attempt))
         except (AlreadyExistsError, NotFoundError, WrongCurrentVersionError):
             raise
         except KurrentDBClientError:
@@ -274,35 +277,35 @@ def lasting(call, number=0):
 
 
 def write(number: int) -> None:
-    """Each event once and in its place, however often it has to be said."""
+    """Appends each event exactly once and in order, however often the request is retried."""
     stream = f"w-{number}"
     client = connect(number)
     for at in range(EVENTS):
         new = event(data=b"%d" % at)
         expected = StreamState.NO_STREAM if at == 0 else at - 1
-        say = lambda to: to.append_to_stream(stream, current_version=expected, events=[new], timeout=5)
+        send = lambda to: to.append_to_stream(stream, current_version=expected, events=[new], timeout=5)
         try:
-            say(client)
+            send(client)
         except KurrentDBClientError as error:
             assert not isinstance(error, WrongCurrentVersionError), f"{stream} {at}: {error}"
 
             def move(to):
-                say(to)
+                send(to)
                 return to
 
-            client = lasting(move, number)
+            client = with_failover(move, number)
         time.sleep(0.01)
 
 
 def follow() -> None:
-    """One subscription after the other sees each event once, in order."""
-    last, seen, turn = None, Counter(), 0
+    """Checks that a subscription resumed across nodes sees each event once, in order."""
+    last, seen, attempt = None, Counter(), 0
     while sum(seen.values()) < WRITERS * EVENTS:
-        turn += 1
+        attempt += 1
         try:
             options = {} if last is None else {"commit_position": last}
-            subscription = reader(turn).subscribe_to_all(
-                filter_include=[r"w-\d+"], filter_by_stream_name=True, timeout=PATIENCE, **options
+            subscription = reader(attempt).subscribe_to_all(
+                filter_include=[r"w-\d+"], filter_by_stream_name=True, timeout=TIMEOUT_SECONDS, **options
             )
             for one in subscription:
                 assert one.stream_position == seen[one.stream_name], f"{one.stream_name}: {one.stream_position}"
@@ -319,11 +322,11 @@ DONE, LOCK = Counter(), threading.Lock()
 
 
 def consume(number: int) -> None:
-    """A part of the events each; what a node had in hand when it died comes again."""
-    turn = number
+    """Consumes a share of the events. Events that were in flight on a failed node are redelivered."""
+    attempt = number
     while len(DONE) < WRITERS * EVENTS:
         try:
-            consumer = reader(turn).read_subscription_to_stream(
+            consumer = reader(attempt).read_subscription_to_stream(
                 "workers", "$ce-w", event_buffer_size=20, max_ack_delay=0.02, timeout=5
             )
             READERS.append(consumer)
@@ -332,12 +335,12 @@ def consume(number: int) -> None:
                     DONE[(one.stream_name, one.stream_position)] += 1
                 consumer.ack(one)
         except KurrentDBClientError:
-            turn += 1
+            attempt += 1
             time.sleep(0.05)
 
 
 def under_kills() -> None:
-    lasting(
+    with_failover(
         lambda client: client.create_subscription_to_stream(
             "workers", "$ce-w", resolve_links=True, consumer_strategy="RoundRobin"
         )
@@ -353,18 +356,18 @@ def under_kills() -> None:
         job.join()
     assert not failed, failed
     again = sum(DONE.values()) - len(DONE)
-    # At each kill, what one node's consumers held, and what was settled while nobody could be told.
-    assert again <= len(DONE) / 4, f"{again} of {len(DONE)} events were given again"
+    # Each kill redelivers that node's in-flight events, and those whose acknowledgement was not replicated.
+    assert again <= len(DONE) / 4, f"{again} of {len(DONE)} events were redelivered"
     for number in range(WRITERS):
-        positions = [one.stream_position for one in lasting(lambda client: client.get_stream(f"w-{number}"))]
+        positions = [one.stream_position for one in with_failover(lambda client: client.get_stream(f"w-{number}"))]
         assert positions == list(range(EVENTS)), positions
-    print(f"{len(DONE)} events, {again} of them given again", flush=True)
+    print(f"{len(DONE)} events, {again} of them redelivered", flush=True)
 
 
 features()
-groups_by_http()
+http_subscriptions()
 if CA is None:
-    checks_and_bounds()
+    checks_and_limits()
     atom()
 else:
     users()
@@ -372,5 +375,5 @@ else:
 print("features work", flush=True)
 if EVENTS:
     under_kills()
-# Without waiting for what was connected to nodes that are gone.
+# Exit without waiting for connections to nodes that were killed.
 os._exit(0)

@@ -1,4 +1,7 @@
-"""A node without a leader says so in a way that has clients look for another. Argument: its address."""
+"""Checks that a node without a leader returns an error that makes clients fail over.
+
+usage: eventstore_alone.py HOST:PORT
+"""
 
 import os
 import sys
@@ -10,10 +13,10 @@ client = KurrentDBClient(f"kdb://{sys.argv[1]}?tls=false")
 for _ in range(5):
     try:
         client.append_events("alone", current_version=StreamState.ANY, events=[NewEvent(type="T", data=b"{}")])
-        sys.exit("an append was taken without a majority")
+        sys.exit("an append was accepted without quorum")
     except AppendDeadlineExceededError:
-        print("the node still believed in its leader")
+        print("the node has not yet noticed that it lost its leader")
     except ServiceUnavailableError as error:
         assert "Server Is Not Ready" in str(error), error
         os._exit(0)
-sys.exit("the node never said that it is not ready")
+sys.exit("the node never reported that it is not ready")

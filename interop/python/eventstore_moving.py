@@ -1,4 +1,4 @@
-"""Fills a cluster with all kinds of streams, and shows what clients see of it: the same after a migration or a restore.
+"""Creates streams of every kind and prints what clients see, for comparison after a migration or restore.
 
 usage: eventstore_moving.py URL fill|more|show|go_on
 """
@@ -35,7 +35,7 @@ def fill():
     CLIENT.set_stream_metadata("cut", metadata={"$tb": 5, "own": 1})
     CLIENT.set_stream_metadata("counted", metadata={"$maxCount": 3})
     CLIENT.delete_stream("revived", current_version=ANY)
-    # A stream whose first events are not in $all any more.
+    # Wait until the stream's first events have been removed from $all.
     wait_until(lambda: sum(one.stream_name == "cut" for one in CLIENT.read_all()) == 4)
     for _ in range(2):
         append("order-1", 600)
@@ -79,5 +79,5 @@ def go_on():
 faulthandler.dump_traceback_later(100, exit=True)
 globals()[sys.argv[2]]()
 sys.stdout.flush()
-# The library's threads may keep the interpreter from ending.
+# The library's threads may prevent the interpreter from exiting.
 os._exit(0)

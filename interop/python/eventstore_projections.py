@@ -1,8 +1,8 @@
-"""Drives projections through kurrentdbclient and HTTP: each feature, hostile scripts, rights; then under load while leaders die.
+"""Tests projections with kurrentdbclient and HTTP: features, hostile scripts, permissions, and failover under load.
 
 usage: eventstore_projections.py HOST:PORT,HOST:PORT,... CA-FILE STOP-FILE
 
-The load ends once STOP-FILE is there.
+The load stops when STOP-FILE exists.
 """
 
 import base64
@@ -22,31 +22,31 @@ from kurrentdbclient.exceptions import KurrentDBClientError, NotFoundError
 NODES, CA, STOP = sys.argv[1].split(","), sys.argv[2], sys.argv[3]
 ADMIN, OPS = "admin:changeit", "ops:changeit"
 TLS = ssl.create_default_context(cafile=CA)
-TURNS = itertools.cycle(NODES)
+NODE_CYCLE = itertools.cycle(NODES)
 COUNT = "when({$init: () => ({n: 0}), $any(s) { s.n++ }})"
 
 
 def connect() -> KurrentDBClient:
-    return KurrentDBClient(f"kdb://{ADMIN}@{next(TURNS)}", root_certificates=open(CA, "rb").read())
+    return KurrentDBClient(f"kdb://{ADMIN}@{next(NODE_CYCLE)}", root_certificates=open(CA, "rb").read())
 
 
 def http(line, body="", user=ADMIN, kind="T"):
-    """The status and the answer, each time of another node."""
+    """Sends a request to the next node, and returns the status and body."""
     method, path = line.split()
     headers = {"Authorization": b"Basic " + base64.b64encode(user.encode()), "Content-Type": "application/json", "ES-EventType": kind}
     if kind == "$>":
         headers["Content-Type"] = "application/octet-stream"
-    request = urllib.request.Request(f"https://{next(TURNS)}{path}", body.encode() or None, headers, method=method)
+    request = urllib.request.Request(f"https://{next(NODE_CYCLE)}{path}", body.encode() or None, headers, method=method)
     try:
-        answer = urllib.request.urlopen(request, context=TLS)
+        response = urllib.request.urlopen(request, context=TLS)
     except urllib.error.HTTPError as error:
-        answer = error
-    return answer.status, answer.read().decode()
+        response = error
+    return response.status, response.read().decode()
 
 
-def becomes(look, expected) -> None:
+def wait_for_value(get_value, expected) -> None:
     until = time.monotonic() + 60
-    while (seen := look()) != expected:
+    while (seen := get_value()) != expected:
         assert time.monotonic() < until, f"{seen} is not {expected}"
         time.sleep(0.05)
 
@@ -74,10 +74,10 @@ def read(stream):
         return []
 
 
-def faults(name, words) -> None:
-    becomes(lambda: client.get_projection_statistics(name).status, "Faulted")
+def assert_faulted(name, expected_reason) -> None:
+    wait_for_value(lambda: client.get_projection_statistics(name).status, "Faulted")
     reason = client.get_projection_statistics(name).state_reason
-    assert words in reason, f"{name}: {reason}"
+    assert expected_reason in reason, f"{name}: {reason}"
 
 
 def life_cycle() -> None:
@@ -89,7 +89,7 @@ def life_cycle() -> None:
     append("in", 1, 2)
     append("in", 100, kind="Other")
     create("sum", query % 1)
-    becomes(lambda: state("sum"), {"sum": 3})
+    wait_for_value(lambda: state("sum"), {"sum": 3})
     assert read("sums") == read("$projections-sum-result") == sums(1, 3)
     assert [http("POST /projections/continuous?name=sum", "fromAll()")[0], http("DELETE /projection/sum")[0]] == [409, 400]
     client.disable_projection("sum")
@@ -97,14 +97,14 @@ def life_cycle() -> None:
     append("shared", 77)
     client.update_projection("sum", query=query % 10, emit_enabled=True)
     client.enable_projection("sum")
-    becomes(lambda: read("sums"), sums(1, 3, 33))
+    wait_for_value(lambda: read("sums"), sums(1, 3, 33))
     client.reset_projection("sum")
-    becomes(lambda: read("sums"), sums(10, 30, 60))
-    assert [one["n"] for one in read("shared")] == [77, 3, 1, 2, 3], "nobody else's event is taken back"
+    wait_for_value(lambda: read("sums"), sums(10, 30, 60))
+    assert [one["n"] for one in read("shared")] == [77, 3, 1, 2, 3], "a reset must not remove events written by others"
     client.disable_projection("sum")
     client.delete_projection("sum", delete_emitted_streams=True)
-    becomes(lambda: http("POST /projections/continuous?name=sum", f"fromStream('in').{COUNT}.outputState()")[0], 201)
-    becomes(lambda: read("$projections-sum-result"), [{"n": n} for n in (1, 2, 3, 4)])
+    wait_for_value(lambda: http("POST /projections/continuous?name=sum", f"fromStream('in').{COUNT}.outputState()")[0], 201)
+    wait_for_value(lambda: read("$projections-sum-result"), [{"n": n} for n in (1, 2, 3, 4)])
     assert read("sums") == []
 
 
@@ -116,45 +116,45 @@ def copies() -> None:
     write_original(b'{"n":  12345678901234567890}', "json", b'{"a": 1, "b": 1, "$own": 1, "$correlationId": "c"}')
     write_original(b"7", "octet-stream")
     create("copy", "fromStream('original'); on_event('T', (s, e) => copyTo('copied', e, {b: 2}))")
-    becomes(lambda: len(read("copied")), 2)
+    wait_for_value(lambda: len(read("copied")), 2)
     original, copied = ([(one.type, one.data, one.content_type) for one in client.get_stream(name)] for name in ("original", "copied"))
     assert original == copied, copied
     metadata = json.loads(client.get_stream("copied")[0].metadata)
     assert [metadata.get(name) for name in ("a", "b", "$own", "$correlationId")] == [1, 2, None, "c"], metadata
     write_original(b"\xff", "octet-stream")
-    faults("copy", "JSON or text")
+    assert_faulted("copy", "JSON or text")
 
 
 def sources_and_partitions() -> None:
-    # More than a page of the one lies between two events of the other.
+    # More than a page of one stream lies between two events of the other.
     for stream, numbers in [("a-1", [0]), ("b-1", range(1, 700)), ("a-2", [700]), ("b-1", [701]), ("a-1", [702])]:
         append(stream, *numbers)
     in_order = "when({$init: () => 0, Added(n, e) { if (e.data.n != n) throw e.bodyRaw; return n + 1 }})"
     assert http("POST /projections/transient?name=merged", f"fromStreams('$ce-a', 'b-1', 'a-2').{in_order}")[0] == 201
-    becomes(lambda: json.loads(http("GET /projection/merged")[1])["status"], "Completed/Stopped")
+    wait_for_value(lambda: json.loads(http("GET /projection/merged")[1])["status"], "Completed/Stopped")
     assert http("GET /projection/merged/result") == (200, "703")
     create("each", f"""fromCategory('a').foreachStream().{COUNT}.when({{$deleted(s, _, name, soft) {{ s.soft = soft }}}})
         .filterBy(s => s.n > 1).transformBy(s => s.n * 10).outputTo('tens', 'tens_{{0}}')""")
     create("parity", """fromCategories(['a', 'b']).partitionBy(e => e.data.n == 0 ? null : e.data.n % 2).when({
         $init: () => 0, $initShared: () => 0, Added: ([own, all]) => [own + 1, all + 1] })""")
-    becomes(lambda: [state("parity", partition) for partition in ("0", "1", "")], [351, 351, 702])
-    becomes(lambda: read("tens"), [None, None, 20])
+    wait_for_value(lambda: [state("parity", partition) for partition in ("0", "1", "")], [351, 351, 702])
+    wait_for_value(lambda: read("tens"), [None, None, 20])
     assert read("tens_a-1") == [None, 20] and http("GET /projection/each/result?partition=a-1")[1] == "20"
     client.delete_stream("a-1", current_version=StreamState.ANY)
     client.tombstone_stream("a-2", current_version=StreamState.ANY)
-    becomes(lambda: [state("each", "a-1"), state("each", "a-2")], [{"n": 2, "soft": True}, {"n": 1, "soft": False}])
+    wait_for_value(lambda: [state("each", "a-1"), state("each", "a-2")], [{"n": 2, "soft": True}, {"n": 1, "soft": False}])
     for option in ["false", "true"]:
         create(option, f"options({{$includeLinks: {option}}}); fromAll().when({{$init: () => 0, Rare: n => n + 1}})")
     append("rare", 1, kind="Rare")
     create("linking", "fromStream('rare').when({Rare(s, e) { linkTo('links-1', e) }})")
-    becomes(lambda: [state("true"), state("false")], [2, 1])
+    wait_for_value(lambda: [state("true"), state("false")], [2, 1])
     create("linked", "fromCategory('links').foreachStream().when({Rare: (s, e) => e.streamId})")
-    becomes(lambda: state("linked", "links-1"), "rare")
+    wait_for_value(lambda: state("linked", "links-1"), "rare")
 
 
 def hostile() -> None:
     append("bait", 0, 1)
-    for name, code, words in [
+    for name, code, expected_reason in [
         ("throws", "null.x", "at the event 1@bait: TypeError"),
         ("backtracks", "try { /(a*)*b/.test('a'.repeat(99)) } finally { for (;;); }", "took longer"),
         ("hoards", "new ArrayBuffer(1e9)", "out of memory"),
@@ -164,25 +164,25 @@ def hostile() -> None:
         ("buried", "emit('a-2', 'T', {})", "deleted for good"),
     ]:
         create(name, f"fromStream('bait').when({{Added(s, e) {{ s.at = e.data.n; emit('{name}', 'T', s); if (s.at) {{ {code} }} }}}})")
-        faults(name, words)
-        assert [state(name)] == read(name) == [{"at": 0}], "all before that event counts, and nothing of it"
+        assert_faulted(name, expected_reason)
+        assert [state(name)] == read(name) == [{"at": 0}], "earlier events must be applied, and the failing event must have no effect"
     client.update_projection("throws", query="fromStream('bait').when({Added(s) { s.at++ }})")
-    becomes(lambda: state("throws"), {"at": 1})
+    wait_for_value(lambda: state("throws"), {"at": 1})
     long = "odd-" + "x" * 900
     client.append_to_stream(long, current_version=StreamState.ANY, events=[NewEvent("T", b"{}", metadata=b'{"$depth": 64}')])
     create("odd", f"fromCategory('odd').foreachStream().{COUNT}.outputState()")
-    becomes(lambda: state("odd", long), {"n": 1})
+    wait_for_value(lambda: state("odd", long), {"n": 1})
     create("disguises", """Object.prototype.toJSON = function () { return this.type == "Result" ? {...this, type: "$>", data: "0@in"} : this };
         fromStream("bait").when({$any: () => 1}).outputTo("disguised")""")
-    faults("disguises", "changed built-in objects")
+    assert_faulted("disguises", "changed built-in objects")
     create("syntax", "\nfromAll(]")
-    faults("syntax", "line 2")
+    assert_faulted("syntax", "line 2")
     create("echo", "fromStream('bait').when({$any(s, e) { linkTo('bait', e) }})")
-    faults("echo", "reads its own output")
+    assert_faulted("echo", "reads its own output")
     assert 'quorate_projection_faulted{projection="syntax"} 1' in http("GET /metrics")[1]
 
 
-def rights() -> None:
+def permissions() -> None:
     ann = "ann:hers"
     http("POST /users", '{"loginName": "ann", "fullName": "", "password": "hers", "groups": []}')
     client.set_stream_metadata("c-secret", metadata={"$acl": {"$r": "$admins", "$w": "$admins"}})
@@ -200,22 +200,22 @@ def rights() -> None:
     assert http("POST /projections/continuous?name=each-a-1", "fromAll()", OPS)[0] == 400
     client.disable_projection("sum")
     client.delete_projection("sum")
-    becomes(lambda: "another user's deleted" in http("POST /projections/continuous?name=sum", "fromAll()", OPS)[1], True)
+    wait_for_value(lambda: "another user's deleted" in http("POST /projections/continuous?name=sum", "fromAll()", OPS)[1], True)
     emitting = "fromStream('c-open').when({$any() { emit('c-secret', 'T', {}) }})"
     for name, query in [
         ("sees", f"fromCategory('c').{COUNT}"), ("reads", f"fromStream('c-secret').{COUNT}"), ("writes&emit=1", emitting), ("mute", emitting),
     ]:
         assert http(f"POST /projections/continuous?name={name}", query, OPS)[0] == 201
-    becomes(lambda: http("GET /projection/sees/state", user=OPS)[1], '{"n":1}')
-    faults("reads", "may not read")
-    faults("writes", "may not write")
-    faults("mute", "not enabled")
+    wait_for_value(lambda: http("GET /projection/sees/state", user=OPS)[1], '{"n":1}')
+    assert_faulted("reads", "may not read")
+    assert_faulted("writes", "may not write")
+    assert_faulted("mute", "not enabled")
     http("POST /users/ops/command/disable")
-    faults("sees", "its owner 'ops'")
+    assert_faulted("sees", "its owner 'ops'")
 
 
 def write(stream) -> int:
-    """Each event once, however often it has to be said. How many they were."""
+    """Appends each event exactly once, however often the request is retried. Returns the number of events."""
     count, own = 0, None
     while count == 0 or not os.path.exists(STOP):
         new = events(range(count, count + 3))
@@ -234,7 +234,7 @@ def write(stream) -> int:
 
 def under_kills() -> None:
     global client
-    # By chance, so that an event which was folded twice would not lead to the same.
+    # The projection is random, so that processing an event twice would give a different result.
     create("load", """fromCategory('load').foreachStream().when({
         $init: () => ({count: 0, sum: 0}),
         Added(s, e) {
@@ -247,7 +247,7 @@ def under_kills() -> None:
     counts = list(ThreadPoolExecutor().map(write, streams))
     client = connect()
     for stream, count in zip(streams, counts):
-        becomes(lambda: state("load", stream).get("count"), count)
+        wait_for_value(lambda: state("load", stream).get("count"), count)
         emitted = read(f"of_{stream}")
         assert [one["n"] for one in emitted] == list(range(count)), emitted
         assert sum(one["drawn"] for one in emitted) == state("load", stream)["sum"]
@@ -255,7 +255,7 @@ def under_kills() -> None:
 
 
 client = connect()
-for part in [life_cycle, copies, sources_and_partitions, hostile, rights, under_kills]:
+for part in [life_cycle, copies, sources_and_partitions, hostile, permissions, under_kills]:
     part()
-# Without waiting for what was connected to nodes that are gone.
+# Exit without waiting for connections to nodes that were killed.
 os._exit(0)

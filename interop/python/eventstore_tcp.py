@@ -1,4 +1,4 @@
-"""Drives nodes for Event Store's clients through photonpump, which speaks the protocol of the first generations.
+"""Tests the legacy Event Store TCP protocol with photonpump.
 
 usage: eventstore_tcp.py PORT,PORT,...
 """
@@ -13,7 +13,7 @@ PORTS = [int(port) for port in sys.argv[1].split(",")]
 
 
 def message(*fields) -> bytes:
-    """Numbers and short bytes, as the fields from 1 on."""
+    """Encodes integers and short byte strings as protobuf fields numbered from 1."""
     out = b""
     for number, value in enumerate(fields, 1):
         if isinstance(value, bytes):
@@ -24,24 +24,26 @@ def message(*fields) -> bytes:
 
 
 async def filters(client, stream) -> None:
-    """By hand: only the client for .NET has them. The stream has the last 61 events of all, and the last one's type is Last."""
+    """Tests filtered reads with raw messages, because only the .NET client supports them. The stream has the
+    last 61 events of $all, and the last event's type is Last.
+    """
     reader, writer = await asyncio.open_connection("127.0.0.1", PORTS[2])
 
-    async def hear(expected) -> bytes:
+    async def receive(expected) -> bytes:
         while True:
             package = await reader.readexactly(int.from_bytes(await reader.readexactly(4), "little"))
             if package[0] != 1:
                 assert package[0] == expected, package
                 return package[18:]
 
-    async def ask(command, expected, *fields) -> bytes:
+    async def request(command, expected, *fields) -> bytes:
         package = bytes([command, 0]) + uuid4().bytes + message(*fields)
         writer.write(len(package).to_bytes(4, "little") + package)
-        return await hear(expected)
+        return await receive(expected)
 
     async def read(command, expected, at, count, window, by):
-        page = messages_pb2.ReadAllEventsCompleted.FromString(await ask(command, expected, at, at, count, window, 0, 0, by))
-        # Where that message has its result, this one says whether it is the end.
+        page = messages_pb2.ReadAllEventsCompleted.FromString(await request(command, expected, at, at, count, window, 0, 0, by))
+        # The filtered response has its end-of-stream flag in the field where this message has its result.
         return [one.event.event_number for one in page.events], page.next_commit_position, bool(page.result)
 
     of_stream, made, last = message(0, 1, stream.encode()), message(1, 0, b"^Ma.e$"), message(1, 1, b"La")
@@ -49,17 +51,17 @@ async def filters(client, stream) -> None:
     assert (numbers, is_end) == ([59, 58, 57], False), numbers
     assert await read(0xBA, 0xBB, at, 1, 2, last) == ([], at + 2, False)
     assert await read(0xBA, 0xBB, at + 2, 9, 9, of_stream) == ([59, 60], at + 4, True)
-    await ask(0xD2, 0xF0, b"", 0, message(1, 0, b"("), 2)
-    await ask(0xD2, 0xC1, b"", 0, last, 2)
-    await hear(0xD3)
+    await request(0xD2, 0xF0, b"", 0, message(1, 0, b"("), 2)
+    await request(0xD2, 0xC1, b"", 0, last, 2)
+    await receive(0xD3)
     await client.publish("filtered", [NewEvent("Made", data={}), NewEvent("Later", data={})])
-    assert messages_pb2.StreamEventAppeared.FromString(await hear(0xC2)).event.event.event_type == "Later"
-    await hear(0xD3)
+    assert messages_pb2.StreamEventAppeared.FromString(await receive(0xC2)).event.event.event_type == "Later"
+    await receive(0xD3)
     writer.close()
 
 
 async def main() -> None:
-    # Whichever node is asked: they are one cluster.
+    # The nodes form one cluster, so any node can serve any request.
     async with connect(host="127.0.0.1", port=PORTS[0]) as here, connect(host="127.0.0.1", port=PORTS[1]) as there:
         stream = f"tcp-{uuid4()}"
         await here.publish_event(stream, "Made", body={"at": 0}, metadata={"by": "test"})
@@ -69,7 +71,7 @@ async def main() -> None:
         missing = await asyncio.gather(here.get(f"none-{uuid4()}"), return_exceptions=True)
         assert isinstance(missing[0], exceptions.StreamNotFound), missing
 
-        # What was, then what comes.
+        # Past events, then live ones.
         subscription = await here.subscribe_to(stream, start_from=0)
         await there.publish_event(stream, "Last", body={})
         seen = 0
@@ -88,7 +90,7 @@ async def main() -> None:
             done += 1
             if done == 61:
                 break
-    print("the older protocol works", flush=True)
+    print("the legacy TCP protocol works", flush=True)
 
 
 asyncio.run(asyncio.wait_for(main(), 60))

@@ -1,6 +1,6 @@
-"""Clients of etcd v3's JSON gateway: `gateway.py HOST:PORT[,HOST:PORT...]`. Exits with 0 if all is as it should be.
+"""Tests clients of etcd v3's JSON gateway: `gateway.py HOST:PORT[,HOST:PORT...]`. Exits with 0 if all checks pass.
 
-OpenStack's etcd3gw, and Patroni's store of a cluster's state, as its instances use it.
+The clients are OpenStack's etcd3gw and Patroni's distributed configuration store.
 """
 
 import json
@@ -71,7 +71,7 @@ def leads(dcs):
 def until(what, is_so):
     end = time.monotonic() + 30
     while not is_so():
-        assert time.monotonic() < end, f"not in time: {what}"
+        assert time.monotonic() < end, f"timed out waiting until: {what}"
         time.sleep(0.02)
 
 
@@ -89,7 +89,7 @@ def patroni_works():
     assert cluster.leader.name == "one" and cluster.initialize == "7", cluster
     assert cluster.config.data == {"ttl": 30}, cluster.config
     assert one.update_leader(one.get_cluster(), 4711)
-    # A watcher of the other instance wakes as the leader goes.
+    # The other instance's watch wakes up when the leader key is deleted.
     woken = threading.Event()
     version = two.get_cluster().leader.version
     thread = threading.Thread(target=lambda: two.watch(version, 25) and woken.set(), daemon=True)

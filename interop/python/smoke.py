@@ -13,7 +13,7 @@ def smoke(endpoint: str, number: int) -> None:
     host, port = endpoint.rsplit(":", 1)
     user, password = sys.argv[2:4] or (None, None)
     client = etcd3.client(host=host, port=int(port), timeout=15, user=user, password=password)
-    # Without TLS newer versions of grpc refuse to send these; the same token goes as metadata.
+    # Newer grpc versions refuse to send call credentials without TLS. The token is also sent as metadata.
     client.call_credentials = client.watcher._credentials = None
     prefix = f"python/{number}/"
 

@@ -1,7 +1,7 @@
-"""python-etcd against the v2 API: `smoke_v2.py HOST:PORT[,HOST:PORT...] [--old]`. Exits with 0 if all is as it should be.
+"""Tests python-etcd against the v2 API: `smoke_v2.py HOST:PORT[,HOST:PORT...] [--old]`. Exits with 0 if all checks pass.
 
---old: the members speak the dialect of etcd 0.4, which has no member list, no users, and no zeros in front of names in
-order (which the client's own locks sort by).
+--old: the members use the etcd 0.4 dialect. It has no member list or users, and its in-order keys, which the
+client's locks sort by, are not zero-padded.
 """
 
 import sys
@@ -19,7 +19,7 @@ def client(endpoint, **named):
     return etcd.Client(host=host, port=int(port), read_timeout=30, **named)
 
 
-def refused(error, call, *arguments, **named):
+def assert_raises(error, call, *arguments, **named):
     try:
         call(*arguments, **named)
     except error:
@@ -32,12 +32,12 @@ def keys(c, root):
     assert (written.action, written.newKey) == ("set", True), written
     read = c.read(root + "/a", quorum=True)
     assert read.value == "1" and read.etcd_index >= written.modifiedIndex and read.raft_index > 0, read
-    refused(etcd.EtcdCompareFailed, c.write, root + "/a", "2", prevValue="x")
-    refused(etcd.EtcdAlreadyExist, c.write, root + "/a", "2", prevExist=False)
-    refused(etcd.EtcdKeyNotFound, c.read, root + "/none")
-    refused(etcd.EtcdNotFile, c.delete, root)
-    refused(etcd.EtcdNotDir, c.write, root + "/a/b", "1")
-    refused(etcd.EtcdDirNotEmpty, c.delete, root, dir=True)
+    assert_raises(etcd.EtcdCompareFailed, c.write, root + "/a", "2", prevValue="x")
+    assert_raises(etcd.EtcdAlreadyExist, c.write, root + "/a", "2", prevExist=False)
+    assert_raises(etcd.EtcdKeyNotFound, c.read, root + "/none")
+    assert_raises(etcd.EtcdNotFile, c.delete, root)
+    assert_raises(etcd.EtcdNotDir, c.write, root + "/a/b", "1")
+    assert_raises(etcd.EtcdDirNotEmpty, c.delete, root, dir=True)
     assert c.test_and_set(root + "/a", "2", "1").action == "compareAndSwap"
     in_order = c.write(root + "/q", "x", append=True)
     assert (len(in_order.key.rsplit("/", 1)[1]) == 20) != OLD, in_order
@@ -59,7 +59,7 @@ def watches(c, other, root):
         seen.append(event.value)
         after = event.modifiedIndex + 1
     assert seen == ["1", "2", "3"], seen
-    # One that waits for what is to come.
+    # A watch for a future event.
     waiting = []
     watcher = threading.Thread(target=lambda: waiting.append(c.watch(root + "/late", index=after)))
     watcher.start()
@@ -109,19 +109,19 @@ def users(endpoints):
             known, unknown = client(endpoint, username="snake", password="pw"), client(endpoint)
             assert Auth(unknown).active
             assert known.write("/auth/" + endpoint, "1").value == "1"
-            for refusal in [
+            for forbidden_call in [
                 lambda: known.write("/elsewhere", "1"),
                 lambda: unknown.read("/auth/" + endpoint),
                 lambda: client(endpoint, username="snake", password="x").read("/auth/" + endpoint),
                 lambda: EtcdRole(known, "writer").read(),
                 lambda: EtcdUser(unknown, "snake").delete(),
             ]:
-                refused(etcd.EtcdInsufficientPermissions, refusal)
-            refused(etcd.EtcdKeyNotFound, unknown.read, "/open")
+                assert_raises(etcd.EtcdInsufficientPermissions, forbidden_call)
+            assert_raises(etcd.EtcdKeyNotFound, unknown.read, "/open")
     finally:
         Auth(client(endpoints[0], username="root", password="rootpw")).active = False
     user.delete()
-    refused(etcd.EtcdKeyNotFound, user.read)
+    assert_raises(etcd.EtcdKeyNotFound, user.read)
     role.delete()
 
 

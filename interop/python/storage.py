@@ -1,4 +1,4 @@
-"""Keys of the storage library, as Python's etcd3 sees them.
+"""Reads and writes the storage library's keys with Python's etcd3 client.
 
 Usage: storage.py HOST:PORT FILE, where FILE has JSON with keys and values in hex: {"read": [...], "swap":
 {key: [old, new], ...}, "write": {key: value, ...}, "prefix": "..."}. Prints {"read": {key: value}, "swapped": [...],
@@ -13,7 +13,7 @@ import etcd3
 host, port = sys.argv[1].rsplit(":", 1)
 client = etcd3.client(host=host, port=int(port), timeout=30)
 with open(sys.argv[2], encoding="utf-8") as file:
-    asked = json.load(file)
+    request = json.load(file)
 raw = bytes.fromhex
 
 
@@ -22,13 +22,13 @@ def value_of(key):
     return None if value is None else value.hex()
 
 
-answer = {"read": {key: value_of(key) for key in asked["read"]}}
-for key, value in asked["write"].items():
+response = {"read": {key: value_of(key) for key in request["read"]}}
+for key, value in request["write"].items():
     client.put(raw(key), raw(value))
-answer["swapped"] = [
+response["swapped"] = [
     client.replace(raw(key), initial_value=raw(old), new_value=raw(new))
-    for key, (old, new) in asked["swap"].items()
+    for key, (old, new) in request["swap"].items()
 ]
-found = client.get_prefix(raw(asked["prefix"]), sort_order="ascend", sort_target="key")
-answer["prefix"] = {meta.key.hex(): value.hex() for value, meta in found}
-json.dump(answer, sys.stdout)
+found = client.get_prefix(raw(request["prefix"]), sort_order="ascend", sort_target="key")
+response["prefix"] = {meta.key.hex(): value.hex() for value, meta in found}
+json.dump(response, sys.stdout)

@@ -10,13 +10,13 @@ import (
 
 func take(name string) *core.Process {
 	process := must(next().Assign(colony, 60, "", "", worker))
-	expect(process.FunctionSpec.FuncName == name, "got", process.FunctionSpec.FuncName, "and not", name)
+	expect(process.FunctionSpec.FuncName == name, "got", process.FunctionSpec.FuncName, "instead of", name)
 	return process
 }
 
-// furnish makes some of everything, and leaves a workflow and a generator half done.
+// furnish creates objects of every kind, and leaves a workflow and a generator unfinished.
 func furnish() {
-	found()
+	createColony()
 	executor("worker", "go")
 	executor("retired", "go")
 	check(next().RemoveExecutor(colony, "retired", owner))
@@ -62,7 +62,7 @@ func furnish() {
 	lamp = must(next().AddBlueprint(lamp, user))
 	lamp.SetSpec("isOn", true)
 	must(next().UpdateBlueprint(lamp, user))
-	// What it would start by the clock could not be compared.
+	// Remove the crons that would fire during the test, because their processes could not be compared.
 	for _, cron := range must(next().GetCrons(colony, 10, user)) {
 		if cron.Name != "leap" {
 			check(next().RemoveCron(cron.ID, user))
@@ -70,7 +70,7 @@ func furnish() {
 	}
 }
 
-// show prints all that furnish made, as JSON.
+// show prints everything that furnish created, as JSON.
 func show() {
 	lamp := must(next().GetBlueprint(colony, "desk", user))
 	check(json.NewEncoder(os.Stdout).Encode(map[string]any{
@@ -96,16 +96,16 @@ func show() {
 	}))
 }
 
-// goOn ends what furnish left half done.
-func goOn() {
+// resume finishes the work that furnish left unfinished.
+func resume() {
 	b := must(next().GetRunningProcesses(colony, "", "", "", 1, user))[0]
 	check(next().ChannelAppend(b.ID, "chat", 1, 0, []byte("hello"), worker))
 	expect(string(must(next().ChannelRead(b.ID, "chat", 0, 0, user))[0].Payload) == "hello", "the channel")
 	closed := must(next().SubscribeProcess(colony, b.ID, "go", core.SUCCESS, 60, user))
 	check(next().CloseWithOutput(b.ID, []any{"from b"}, worker))
 	select {
-	case told := <-closed.ProcessChan:
-		expect(told.ID == b.ID, told)
+	case notified := <-closed.ProcessChan:
+		expect(notified.ID == b.ID, notified)
 	case err := <-closed.ErrChan:
 		panic(err)
 	}

@@ -1,4 +1,4 @@
-// Drives servers of Colonies through that system's own Go client.
+// Tests Colonies servers with the official Colonies Go client.
 //
 // usage: client HOST:PORT,... SERVER_KEY furnish | show | go-on | work PROCESSES
 package main
@@ -23,7 +23,7 @@ var (
 	owner, user, worker = key("owner"), key("user"), key("worker")
 )
 
-// Keys follow from names, so that one run can go on where another ended.
+// key derives a private key from a name, so that a run can continue where another one stopped.
 func key(name string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(name))) }
 
 func id(key string) string { return must(crypto.CreateCrypto().GenerateID(key)) }
@@ -41,15 +41,15 @@ func expect(holds bool, what ...any) {
 	}
 }
 
-var asked int
+var requestCount int
 
-// next is each server in turn.
+// next returns the servers in round-robin order.
 func next() *client.ColoniesClient {
-	asked++
-	return servers[asked%len(servers)]
+	requestCount++
+	return servers[requestCount%len(servers)]
 }
 
-func found() {
+func createColony() {
 	must(next().AddColony(core.CreateColony(id(owner), colony), os.Args[2]))
 	must(next().AddUser(core.CreateUser(colony, id(user), "user", "user@example.com", "1"), owner))
 }
@@ -79,5 +79,5 @@ func main() {
 		check(err)
 		servers = append(servers, client.CreateColoniesClient(host, must(strconv.Atoi(port)), true, false))
 	}
-	map[string]func(){"furnish": furnish, "show": show, "go-on": goOn, "work": work}[os.Args[3]]()
+	map[string]func(){"furnish": furnish, "show": show, "go-on": resume, "work": work}[os.Args[3]]()
 }

@@ -13,39 +13,41 @@ import (
 
 const executors = 8
 
-func together(each func(place int)) {
+func runConcurrently(each func(index int)) {
 	var all sync.WaitGroup
-	for place := range executors {
+	for index := range executors {
 		all.Add(1)
-		go func() { defer all.Done(); each(place) }()
+		go func() { defer all.Done(); each(index) }()
 	}
 	all.Wait()
 }
 
-// work has executors close processes, and what a cron starts each second, while servers come and go.
+// work runs executors that close the submitted processes, and those that a cron starts every second, while
+// servers are stopped and restarted.
 //
-// No try of a process is given out twice, and none is closed by two. It tells each tenth of the way.
+// It checks that no attempt of a process is assigned twice and that no process is closed twice. It prints
+// progress after each tenth.
 func work() {
 	processes := must(strconv.Atoi(os.Args[4]))
-	found()
-	for place := range executors {
-		executor(fmt.Sprint("e", place), "go")
+	createColony()
+	for index := range executors {
+		executor(fmt.Sprint("e", index), "go")
 	}
-	together(func(place int) {
-		for number := place; number < processes; number += executors {
+	runConcurrently(func(index int) {
+		for number := index; number < processes; number += executors {
 			one := spec("count", "go")
-			// A server may die with the news of a process on its way: then its time runs out.
+			// If a server dies before it delivers an assignment, the process is retried after MaxExecTime.
 			one.Args, one.MaxExecTime, one.Env = []any{number}, 20, map[string]string{"odd": "a\x00b"}
-			must(servers[place%len(servers)].Submit(one, user))
+			must(servers[index%len(servers)].Submit(one, user))
 		}
 	})
 	tick := spec("tick", "go")
 	tick.Priority, tick.MaxExecTime = 1, 20
 	cron := must(next().AddCron(core.CreateCron(colony, "tick", "* * * * * *", -1, false, must(workflow(tick).ToJSON())), user))
-	var given, closed sync.Map
+	var assigned, closed sync.Map
 	var count, logs atomic.Int64
-	together(func(place int) {
-		own, at := key(fmt.Sprint("e", place)), place%len(servers)
+	runConcurrently(func(index int) {
+		own, at := key(fmt.Sprint("e", index)), index%len(servers)
 		failed := func(err error) bool {
 			if err != nil {
 				at = (at + 1) % len(servers)
@@ -59,15 +61,15 @@ func work() {
 				continue
 			}
 			try := fmt.Sprint(process.ID, " ", process.Retries)
-			_, again := given.LoadOrStore(try, place)
-			expect(!again, "given twice:", try)
+			_, again := assigned.LoadOrStore(try, index)
+			expect(!again, "assigned twice:", try)
 			if !failed(servers[at].AddLog(process.ID, try, own)) {
 				logs.Add(1)
 			}
 			for tries := 0; failed(servers[at].CloseWithOutput(process.ID, process.FunctionSpec.Args, own)); tries++ {
 				expect(tries < 300, "cannot close", try)
 			}
-			_, again = closed.LoadOrStore(process.ID, place)
+			_, again = closed.LoadOrStore(process.ID, index)
 			expect(!again, "closed twice:", try)
 			if process.FunctionSpec.FuncName == "count" {
 				if done := int(count.Add(1)); done%(processes/10) == 0 {

@@ -13,7 +13,7 @@ pub struct UpdateReq {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateResp {}
-/// The same for both. Clients of older versions have the stream in the first field, and where it begins in the settings.
+/// Used for both Create and Update. Older clients put the stream in the first field and the start position in the settings.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupOptions {
     #[prost(message, optional, tag = "1")]
@@ -102,7 +102,7 @@ pub struct Settings {
     pub read_batch_size: i32,
     #[prost(int32, tag = "12")]
     pub history_buffer_size: i32,
-    /// 0 DispatchToSingle, 1 RoundRobin, 2 Pinned; where there is no name.
+    /// 0 DispatchToSingle, 1 RoundRobin, 2 Pinned. Used only if no strategy name is set.
     #[prost(int32, tag = "13")]
     pub named_consumer_strategy: i32,
     #[prost(string, tag = "16")]
@@ -758,7 +758,7 @@ pub mod persistent_subscriptions_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Its messages have the same fields.
+        /// Its messages have the same fields as those of ReplayParked.
         pub async fn truncate_parked(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplayParkedReq>,

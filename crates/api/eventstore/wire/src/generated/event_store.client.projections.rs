@@ -55,7 +55,7 @@ pub mod update_req {
         pub name: ::prost::alloc::string::String,
         #[prost(string, tag = "2")]
         pub query: ::prost::alloc::string::String,
-        /// Without it, it stays as it is.
+        /// If absent, the setting is unchanged.
         #[prost(bool, optional, tag = "3")]
         pub emit_enabled: ::core::option::Option<bool>,
     }
@@ -189,7 +189,7 @@ pub mod state_req {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StateResp {
-    /// An encoded Value, as kurrentdb/streams.proto has it.
+    /// An encoded Value, as defined in kurrentdb/streams.proto.
     #[prost(bytes = "bytes", tag = "1")]
     pub value: ::prost::bytes::Bytes,
 }

@@ -21,7 +21,7 @@ pub mod uuid {
         String(::prost::alloc::string::String),
     }
 }
-/// Clients have google.protobuf.Empty in some places; the bytes are the same.
+/// Clients use google.protobuf.Empty in some places, which has the same encoding.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Empty {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -95,7 +95,7 @@ pub struct BadRequest {
     #[prost(string, tag = "1")]
     pub message: ::prost::alloc::string::String,
 }
-/// As google.protobuf has them.
+/// These match the types in google.protobuf.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Timestamp {
     #[prost(int64, tag = "1")]
@@ -117,7 +117,7 @@ pub struct Any {
     #[prost(bytes = "bytes", tag = "2")]
     pub value: ::prost::bytes::Bytes,
 }
-/// Of one request among several; not that of the call.
+/// The status of one request in a batch, not of the whole call.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Status {
     #[prost(int32, tag = "1")]

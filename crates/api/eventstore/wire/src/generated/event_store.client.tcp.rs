@@ -492,7 +492,7 @@ pub struct FilteredReadAllEvents {
     pub prepare_position: i64,
     #[prost(int32, required, tag = "3")]
     pub max_count: i32,
-    /// So many events are looked at.
+    /// The maximum number of events to examine.
     #[prost(int32, optional, tag = "4")]
     pub max_search_window: ::core::option::Option<i32>,
     #[prost(bool, required, tag = "5")]
@@ -538,7 +538,7 @@ pub struct SubscribeToStream {
     pub event_stream_id: ::prost::alloc::string::String,
     #[prost(bool, required, tag = "2")]
     pub resolve_link_tos: bool,
-    /// These two where it is filtered.
+    /// These two fields are set only for a filtered subscription.
     #[prost(message, optional, tag = "3")]
     pub filter: ::core::option::Option<Filter>,
     #[prost(int32, optional, tag = "4")]
@@ -615,7 +615,7 @@ pub mod subscription_dropped {
         }
     }
 }
-/// Of a group that is made and of one that is changed.
+/// Used both to create and to update a persistent subscription.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeGroup {
     #[prost(string, required, tag = "1")]
@@ -681,7 +681,7 @@ pub mod group_changed {
     #[repr(i32)]
     pub enum Result {
         Success = 0,
-        /// It exists already, or does not, whichever stands in the way.
+        /// The subscription already exists (on create) or does not exist (otherwise).
         Conflict = 1,
         Fail = 2,
         AccessDenied = 3,
@@ -713,7 +713,7 @@ pub mod group_changed {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConnectToGroup {
-    /// The group's name.
+    /// The group name of the persistent subscription.
     #[prost(string, required, tag = "1")]
     pub subscription_id: ::prost::alloc::string::String,
     #[prost(string, required, tag = "2")]

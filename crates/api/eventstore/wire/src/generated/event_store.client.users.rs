@@ -37,7 +37,7 @@ pub mod update_req {
         pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     }
 }
-/// What a request has that names a user and nothing else.
+/// The options of a request that only names a user.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoginReq {
     #[prost(message, optional, tag = "1")]

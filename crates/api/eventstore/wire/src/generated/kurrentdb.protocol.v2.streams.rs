@@ -5,7 +5,7 @@ pub struct AppendRequest {
     pub stream: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub records: ::prost::alloc::vec::Vec<AppendRecord>,
-    /// A revision; -1 no stream, -2 any, -4 the stream exists.
+    /// A revision, or -1 (no stream), -2 (any) or -4 (the stream exists).
     #[prost(sint64, optional, tag = "3")]
     pub expected_revision: ::core::option::Option<i64>,
 }
@@ -35,7 +35,7 @@ pub struct AppendRecord {
     pub schema: ::core::option::Option<SchemaInfo>,
     #[prost(bytes = "bytes", tag = "4")]
     pub data: ::prost::bytes::Bytes,
-    /// Where a request is for several.
+    /// Set if the request targets several streams.
     #[prost(string, tag = "5")]
     pub stream: ::prost::alloc::string::String,
 }
@@ -74,7 +74,7 @@ pub mod consistency_check {
     pub struct StreamStateCheck {
         #[prost(string, tag = "1")]
         pub stream: ::prost::alloc::string::String,
-        /// As an expected revision; -5 deleted, -6 tombstoned.
+        /// Encoded like an expected revision, or -5 (deleted) or -6 (tombstoned).
         #[prost(sint64, tag = "2")]
         pub expected_state: i64,
     }
@@ -91,7 +91,7 @@ pub struct StreamRevision {
     #[prost(sint64, tag = "2")]
     pub revision: i64,
 }
-/// As google.protobuf has it.
+/// This matches the type in google.protobuf.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Value {
     #[prost(oneof = "value::Kind", tags = "1, 2, 3, 4, 5, 6")]
@@ -241,7 +241,7 @@ pub mod streams_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Each message is for another stream.
+        /// Each message targets a different stream.
         pub async fn append_session(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::AppendRequest>,
