@@ -15,7 +15,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No member of {{ $labels.job }} has a leader."
-          description: "Start the members that are down. If they are permanently lost, see 'Disaster recovery' in the documentation."
+          description: "Start the members that are down. If they are permanently lost, see docs/disaster-recovery.md."
       - alert: QuorateMemberCutOff
         expr: etcd_server_has_leader{job=~".*quorate.*"} == 0 and on (job) etcd_server_has_leader{job=~".*quorate.*"} == 1
         for: 3m
@@ -64,7 +64,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is full."
-          description: "Free disk space. The operations guide explains how to recover from a full disk."
+          description: "Free disk space. See 'A full disk' in docs/troubleshooting.md."
       - alert: QuorateAlarm
         expr: max by (job, alarm_type) (etcd_debugging_server_alarms{job=~".*quorate.*"}) == 1
         labels: {severity: critical}
@@ -82,7 +82,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has corrupt data that no other member can repair."
-          description: "The operations guide explains how to recover from disk corruption."
+          description: "See 'Disk corruption' in docs/troubleshooting.md."
       - alert: QuorateFewOpenFilesLeft
         expr: process_open_fds{job=~".*quorate.*"} / process_max_fds{job=~".*quorate.*"} > 0.8
         for: 10m
