@@ -1,7 +1,8 @@
 //! The primitives of Quorate's binary formats: varints, and a bounds-checked reader for byte slices.
 //!
-//! The WAL, the store, the Raft messages, the peer frames and the models' commands all decode through [`ByteReader`]. Each
-//! format adds its own error type and validation. Fixed-width integers are little-endian.
+//! The WAL, the store, the Raft messages, the peer frames and the models' commands all decode through
+//! [`ByteReader`]. Each format adds its own error type and validation. Fixed-width integers are
+//! little-endian.
 
 #![forbid(unsafe_code)]
 

@@ -4,8 +4,8 @@ use crate::varint::{VARINT_BYTES_MAX, VarintError, take_varint};
 
 /// Reads consecutive fields from a byte slice.
 ///
-/// No method panics, allocates or reads past the end. A method returns `None` if the input is too short or the field is
-/// malformed; the reader's position is then unspecified.
+/// No method panics, allocates or reads past the end. A method returns `None` if the input is too short or
+/// the field is malformed; the reader's position is then unspecified.
 #[derive(Clone, Copy, Debug)]
 pub struct ByteReader<'a> {
     rest: &'a [u8],

@@ -1,4 +1,5 @@
-//! Unsigned LEB128 varints: seven bits per byte, least significant group first. The high bit marks a continuation.
+//! Unsigned LEB128 varints: seven bits per byte, least significant group first. The high bit marks a
+//! continuation.
 
 /// The length of the longest varint, which holds 64 bits.
 pub const VARINT_BYTES_MAX: usize = 10;
@@ -28,7 +29,8 @@ pub fn put_varints<const N: usize>(out: &mut Vec<u8>, values: [u64; N]) {
     values.into_iter().for_each(|value| put_varint(out, value));
 }
 
-/// Decodes a varint of at most `bytes_max` bytes from the start of `bytes`, and advances `bytes` past it on success.
+/// Decodes a varint of at most `bytes_max` bytes from the start of `bytes`, and advances `bytes` past it on
+/// success.
 #[inline]
 pub(crate) fn take_varint(bytes: &mut &[u8], bytes_max: usize) -> Result<u64, VarintError> {
     let mut value = 0u64;
