@@ -111,7 +111,7 @@ impl Console {
             Event::Consensus(Observation::VoteGranted { from, term, tally }) => {
                 ("DEBUG", format!("vote granted: from={} term={term} tally={tally}", name(from)))
             }
-            Event::Consensus(Observation::VoteRefused { from, term }) => {
+            Event::Consensus(Observation::VoteRejected { from, term }) => {
                 ("DEBUG", format!("vote refused: from={} term={term}", name(from)))
             }
             Event::Consensus(Observation::ElectionWon { tally }) => {
@@ -143,7 +143,7 @@ impl Console {
                     "failed to get previous log: previous-index={previous} last-index={last} error=\"log not found\""
                 ),
             ),
-            Event::Consensus(Observation::PreviousDiffers { ours, theirs, .. }) => {
+            Event::Consensus(Observation::PreviousDiffers { local_term: ours, leader_term: theirs, .. }) => {
                 ("WARN", format!("previous log term mis-match: ours={ours} remote={theirs}"))
             }
             Event::Lost { count } | Event::Consensus(Observation::Lost { count }) => {

@@ -1,8 +1,8 @@
-//! The bytes of a message; `docs/formats/raft-messages.md` is the contract.
+//! The wire format of Raft messages, as specified in `docs/formats/raft-messages.md`.
 //!
-//! Decoding refuses whatever a correct member cannot have sent, so that a [`crate::Message`] always agrees with itself:
-//! entries follow each other, terms do not decrease, numbers leave room to count on. Every message has exactly one
-//! encoding: what decodes encodes to the same bytes.
+//! Decoding rejects anything that a correct member cannot have sent, so a [`crate::Message`] is always
+//! internally consistent: entries are consecutive, terms do not decrease, and numbers are far from overflow.
+//! The encoding is canonical: a decoded message encodes to the same bytes.
 
 use bytes::Bytes;
 use quorate_codec::{ByteReader, VarintError, put_varint};
@@ -17,71 +17,72 @@ use crate::{ENTRY_BYTES_MAX, MEMBERS_MAX, MESSAGE_BYTES_MAX, NUMBER_MAX};
 /// The first byte of every message.
 pub const FORMAT_VERSION: u8 = 1;
 
-/// The context by which the `raft` crate marks a vote request of a leadership transfer.
+/// The context with which the `raft` crate marks a vote request that belongs to a leadership transfer.
 const TRANSFER_CONTEXT: &[u8] = raft::CAMPAIGN_TRANSFER;
-/// The fewest bytes that an entry takes: kind, term, length.
+/// The minimum encoded size of an entry: one byte each for kind, term and length.
 const ENTRY_BYTES_MIN: usize = 3;
 
-/// Why bytes are not a message.
+/// An error from decoding a Raft message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    #[error("raft message of {len} bytes is longer than {MESSAGE_BYTES_MAX}")]
+    #[error("raft message of {len} bytes exceeds the limit of {MESSAGE_BYTES_MAX} bytes")]
     TooLong { len: usize },
-    #[error("raft message ends early, at byte {at}")]
-    Truncated { at: usize },
-    #[error("raft message has {extra} bytes after its end")]
+    #[error("raft message is truncated at byte {offset}")]
+    Truncated { offset: usize },
+    #[error("raft message has {extra} trailing bytes")]
     Trailing { extra: usize },
-    #[error("raft message has format version {version}, this build speaks {FORMAT_VERSION}")]
+    #[error("raft message has format version {version}, but this binary supports version {FORMAT_VERSION}")]
     Version { version: u8 },
     #[error("raft message has unknown kind {kind}")]
     Kind { kind: u8 },
     #[error("raft message has unknown flags {flags:#04x}")]
     Flags { flags: u8 },
-    #[error("raft message has a number at byte {at} that is malformed or larger than any real one")]
-    Number { at: usize },
-    #[error("raft message names impossible members: from {from:x} to {to:x}")]
+    #[error("raft message has a malformed or out-of-range number at byte {offset}")]
+    Number { offset: usize },
+    #[error("raft message has an invalid sender or receiver: from {from:x} to {to:x}")]
     Members { from: u64, to: u64 },
-    #[error("raft message contradicts itself: {what}")]
-    Contradiction { what: &'static str },
+    #[error("raft message is inconsistent: {reason}")]
+    Inconsistent { reason: &'static str },
     #[error("raft message has an entry of unknown kind {kind}")]
     EntryKind { kind: u8 },
-    #[error("raft message has an entry with {len} bytes of data, which its kind or the limit does not allow")]
+    #[error("raft message has an entry with {len} bytes of data, which is invalid for its kind or exceeds \
+         the limit")]
     EntryLength { len: u64 },
-    #[error("raft message carries a bad membership: {0}")]
+    #[error("raft message contains an invalid membership: {0}")]
     Membership(#[from] MembershipError),
 }
 
-/// Appends the encoding of `m`, a message of kind `of`, to `out`.
-pub(crate) fn encode(of: MessageKind, m: &eraftpb::Message, out: &mut Vec<u8>) {
-    out.extend_from_slice(&[FORMAT_VERSION, of as u8]);
-    out.extend_from_slice(&m.from.to_le_bytes());
-    out.extend_from_slice(&m.to.to_le_bytes());
-    put_varint(out, m.term);
-    match of {
-        MessageKind::Append => encode_append(m, out),
+/// Appends the encoding of `message` to `out`.
+pub(crate) fn encode(message_kind: MessageKind, message: &eraftpb::Message, out: &mut Vec<u8>) {
+    out.extend_from_slice(&[FORMAT_VERSION, message_kind as u8]);
+    out.extend_from_slice(&message.from.to_le_bytes());
+    out.extend_from_slice(&message.to.to_le_bytes());
+    put_varint(out, message.term);
+    match message_kind {
+        MessageKind::Append => encode_append(message, out),
         MessageKind::AppendResponse => {
-            out.push(m.reject.into());
-            put_varint(out, m.index);
-            put_varint(out, m.commit);
-            if m.reject {
-                put_varint(out, m.reject_hint);
-                put_varint(out, m.log_term);
+            out.push(message.reject.into());
+            put_varint(out, message.index);
+            put_varint(out, message.commit);
+            if message.reject {
+                put_varint(out, message.reject_hint);
+                put_varint(out, message.log_term);
             }
         }
         MessageKind::RequestVote | MessageKind::RequestPreVote => {
-            out.push((m.context == TRANSFER_CONTEXT).into());
-            put_varint(out, m.index);
-            put_varint(out, m.log_term);
-            put_varint(out, m.commit);
-            put_varint(out, m.commit_term);
+            out.push((message.context == TRANSFER_CONTEXT).into());
+            put_varint(out, message.index);
+            put_varint(out, message.log_term);
+            put_varint(out, message.commit);
+            put_varint(out, message.commit_term);
         }
         MessageKind::RequestVoteResponse | MessageKind::RequestPreVoteResponse => {
-            out.push(m.reject.into());
-            put_varint(out, m.commit);
-            put_varint(out, m.commit_term);
+            out.push(message.reject.into());
+            put_varint(out, message.commit);
+            put_varint(out, message.commit_term);
         }
         MessageKind::Snapshot => {
-            let point = SnapshotPoint::from_raft(m.get_snapshot());
+            let point = SnapshotPoint::from_raft(message.get_snapshot());
             put_varint(out, point.index.0);
             put_varint(out, point.term.0);
             for members in [&point.membership.voters, &point.membership.learners] {
@@ -90,32 +91,32 @@ pub(crate) fn encode(of: MessageKind, m: &eraftpb::Message, out: &mut Vec<u8>) {
             }
         }
         MessageKind::Heartbeat | MessageKind::HeartbeatResponse => {
-            out.push((!m.context.is_empty()).into());
-            put_varint(out, m.commit);
-            out.extend_from_slice(&m.context);
+            out.push((!message.context.is_empty()).into());
+            put_varint(out, message.commit);
+            out.extend_from_slice(&message.context);
         }
         MessageKind::TimeoutNow => {}
         MessageKind::ReadIndex | MessageKind::ReadIndexResponse => {
-            put_varint(out, m.index);
-            if let Some(entry) = m.entries.first() {
+            put_varint(out, message.index);
+            if let Some(entry) = message.entries.first() {
                 out.extend_from_slice(&entry.data);
             }
         }
     }
 }
 
-fn encode_append(m: &eraftpb::Message, out: &mut Vec<u8>) {
-    // An entry's index is its place: it is not written.
+fn encode_append(message: &eraftpb::Message, out: &mut Vec<u8>) {
+    // Entry indexes are not encoded, because they follow from the message's index.
     assert!(
-        m.entries.first().is_none_or(|first| first.index == m.index + 1),
-        "entries follow what the append names"
+        message.entries.first().is_none_or(|first| first.index == message.index + 1),
+        "the entries of an append must directly follow its index"
     );
-    out.reserve(m.entries.iter().map(|entry| payload(entry).len() + 16).sum::<usize>() + 48);
-    put_varint(out, m.index);
-    put_varint(out, m.log_term);
-    put_varint(out, m.commit);
-    put_varint(out, m.entries.len() as u64);
-    for entry in m.entries.iter() {
+    out.reserve(message.entries.iter().map(|entry| payload(entry).len() + 16).sum::<usize>() + 48);
+    put_varint(out, message.index);
+    put_varint(out, message.log_term);
+    put_varint(out, message.commit);
+    put_varint(out, message.entries.len() as u64);
+    for entry in message.entries.iter() {
         let data = payload(entry);
         out.push(kind(entry).code());
         put_varint(out, entry.term);
@@ -140,7 +141,7 @@ impl MessageDecoder<'_> {
     }
 
     fn truncated(&self) -> DecodeError {
-        DecodeError::Truncated { at: self.bytes.len() }
+        DecodeError::Truncated { offset: self.bytes.len() }
     }
 
     fn byte(&mut self) -> Result<u8, DecodeError> {
@@ -156,7 +157,7 @@ impl MessageDecoder<'_> {
         self.fields.u64().ok_or_else(|| self.truncated())
     }
 
-    /// A number of at most [`NUMBER_MAX`], in its shortest form.
+    /// Reads a varint, which must be in its shortest form and at most [`NUMBER_MAX`].
     fn varint(&mut self) -> Result<u64, DecodeError> {
         /// The length of [`NUMBER_MAX`] as a varint.
         const NUMBER_BYTES_MAX: usize = 9;
@@ -165,23 +166,24 @@ impl MessageDecoder<'_> {
         let is_padded = matches!(self.bytes[start..self.offset()], [_, .., 0]);
         match decoded {
             Ok(number) if number <= NUMBER_MAX && !is_padded => Ok(number),
-            Ok(_) | Err(VarintError::Overflow) => Err(DecodeError::Number { at: start }),
+            Ok(_) | Err(VarintError::Overflow) => Err(DecodeError::Number { offset: start }),
             Err(VarintError::Truncated) => Err(self.truncated()),
         }
     }
 
-    /// A byte of flags. No kind has more than one: it rejects, is of a transfer, or has a read's token.
+    /// Reads a flags byte. Each message kind has at most one flag: rejection, leadership transfer or presence
+    /// of a read token.
     fn flag(&mut self) -> Result<bool, DecodeError> {
         let flags = self.byte()?;
         if flags <= 1 { Ok(flags == 1) } else { Err(DecodeError::Flags { flags }) }
     }
 }
 
-fn require(holds: bool, what: &'static str) -> Result<(), DecodeError> {
-    if holds { Ok(()) } else { Err(DecodeError::Contradiction { what }) }
+fn require(condition: bool, reason: &'static str) -> Result<(), DecodeError> {
+    if condition { Ok(()) } else { Err(DecodeError::Inconsistent { reason }) }
 }
 
-/// Reads one message that fills `bytes` exactly.
+/// Decodes one message, which must span all of `bytes`.
 pub(crate) fn decode(bytes: &Bytes) -> Result<(MessageKind, eraftpb::Message), DecodeError> {
     if bytes.len() > MESSAGE_BYTES_MAX {
         return Err(DecodeError::TooLong { len: bytes.len() });
@@ -192,110 +194,110 @@ pub(crate) fn decode(bytes: &Bytes) -> Result<(MessageKind, eraftpb::Message), D
         return Err(DecodeError::Version { version });
     }
     let kind = reader.byte()?;
-    let (of, raft_type) = MessageKind::from_code(kind).ok_or(DecodeError::Kind { kind })?;
-    let mut m = eraftpb::Message { from: reader.fixed()?, to: reader.fixed()?, ..Default::default() };
-    m.set_msg_type(raft_type);
-    m.term = reader.varint()?;
-    if m.from == 0 || m.to == 0 || m.from == m.to {
-        return Err(DecodeError::Members { from: m.from, to: m.to });
+    let (message_kind, raft_type) = MessageKind::from_code(kind).ok_or(DecodeError::Kind { kind })?;
+    let mut message = eraftpb::Message { from: reader.fixed()?, to: reader.fixed()?, ..Default::default() };
+    message.set_msg_type(raft_type);
+    message.term = reader.varint()?;
+    if message.from == 0 || message.to == 0 || message.from == message.to {
+        return Err(DecodeError::Members { from: message.from, to: message.to });
     }
-    require((m.term == 0) == (of == MessageKind::ReadIndex), "only a read request has term 0")?;
-    decode_body(of, &mut m, &mut reader)?;
+    require((message.term == 0) == (message_kind == MessageKind::ReadIndex), "the term must be 0 in a read request and nonzero otherwise")?;
+    decode_body(message_kind, &mut message, &mut reader)?;
     match reader.remaining() {
-        0 => Ok((of, m)),
+        0 => Ok((message_kind, message)),
         extra => Err(DecodeError::Trailing { extra }),
     }
 }
 
 fn decode_body(
-    of: MessageKind,
-    m: &mut eraftpb::Message,
+    message_kind: MessageKind,
+    message: &mut eraftpb::Message,
     reader: &mut MessageDecoder<'_>,
 ) -> Result<(), DecodeError> {
-    match of {
-        MessageKind::Append => decode_append(m, reader)?,
+    match message_kind {
+        MessageKind::Append => decode_append(message, reader)?,
         MessageKind::AppendResponse => {
-            m.reject = reader.flag()?;
-            m.index = reader.varint()?;
-            m.commit = reader.varint()?;
-            if m.reject {
-                m.reject_hint = reader.varint()?;
-                m.log_term = reader.varint()?;
-                require(m.reject_hint <= m.index, "a rejection's hint is beyond what it rejects")?;
+            message.reject = reader.flag()?;
+            message.index = reader.varint()?;
+            message.commit = reader.varint()?;
+            if message.reject {
+                message.reject_hint = reader.varint()?;
+                message.log_term = reader.varint()?;
+                require(message.reject_hint <= message.index, "the rejection hint exceeds the rejected index")?;
             }
         }
         MessageKind::RequestVote | MessageKind::RequestPreVote => {
             if reader.flag()? {
-                m.context = Bytes::from_static(TRANSFER_CONTEXT);
+                message.context = Bytes::from_static(TRANSFER_CONTEXT);
             }
-            m.index = reader.varint()?;
-            m.log_term = reader.varint()?;
-            m.commit = reader.varint()?;
-            m.commit_term = reader.varint()?;
-            require((m.index == 0) == (m.log_term == 0), "index 0 and term 0 belong together")?;
-            require(m.log_term <= m.term, "the log's term is beyond the message's")?;
-            require(m.commit <= m.index && m.commit_term <= m.log_term, "the commit is beyond the log")?;
+            message.index = reader.varint()?;
+            message.log_term = reader.varint()?;
+            message.commit = reader.varint()?;
+            message.commit_term = reader.varint()?;
+            require((message.index == 0) == (message.log_term == 0), "the log index and log term must both be 0 or both be nonzero")?;
+            require(message.log_term <= message.term, "the log term exceeds the message's term")?;
+            require(message.commit <= message.index && message.commit_term <= message.log_term, "the commit index or term is past the end of the log")?;
         }
         MessageKind::RequestVoteResponse | MessageKind::RequestPreVoteResponse => {
-            m.reject = reader.flag()?;
-            m.commit = reader.varint()?;
-            m.commit_term = reader.varint()?;
+            message.reject = reader.flag()?;
+            message.commit = reader.varint()?;
+            message.commit_term = reader.varint()?;
         }
-        MessageKind::Snapshot => decode_snapshot(m, reader)?,
+        MessageKind::Snapshot => decode_snapshot(message, reader)?,
         MessageKind::Heartbeat | MessageKind::HeartbeatResponse => {
-            let read = reader.flag()?;
-            m.commit = reader.varint()?;
-            if read {
-                m.context = reader.take(ReadToken::BYTES)?;
+            let has_read_token = reader.flag()?;
+            message.commit = reader.varint()?;
+            if has_read_token {
+                message.context = reader.take(ReadToken::BYTES)?;
             }
         }
         MessageKind::TimeoutNow => {}
         MessageKind::ReadIndex | MessageKind::ReadIndexResponse => {
-            m.index = reader.varint()?;
+            message.index = reader.varint()?;
             let token = reader.take(ReadToken::BYTES)?;
-            let asker = ReadToken::from_bytes(&token).expect("exactly that many bytes").member.0;
-            let expected = if of == MessageKind::ReadIndex { m.from } else { m.to };
-            require(asker == expected, "a read round names another member as its asker")?;
-            require(of == MessageKind::ReadIndexResponse || m.index == 0, "a read request has an index")?;
-            m.set_entries(vec![eraftpb::Entry { data: token, ..Default::default() }].into());
+            let requester = ReadToken::from_bytes(&token).expect("the slice has the length of a read token").member.0;
+            let expected = if message_kind == MessageKind::ReadIndex { message.from } else { message.to };
+            require(requester == expected, "the read token names a different requester")?;
+            require(message_kind == MessageKind::ReadIndexResponse || message.index == 0, "a read request must have index 0")?;
+            message.set_entries(vec![eraftpb::Entry { data: token, ..Default::default() }].into());
         }
     }
     Ok(())
 }
 
-fn decode_append(m: &mut eraftpb::Message, reader: &mut MessageDecoder<'_>) -> Result<(), DecodeError> {
-    m.index = reader.varint()?;
-    m.log_term = reader.varint()?;
-    m.commit = reader.varint()?;
-    require((m.index == 0) == (m.log_term == 0), "index 0 and term 0 belong together")?;
-    require(m.log_term <= m.term, "the log's term is beyond the message's")?;
+fn decode_append(message: &mut eraftpb::Message, reader: &mut MessageDecoder<'_>) -> Result<(), DecodeError> {
+    message.index = reader.varint()?;
+    message.log_term = reader.varint()?;
+    message.commit = reader.varint()?;
+    require((message.index == 0) == (message.log_term == 0), "the log index and log term must both be 0 or both be nonzero")?;
+    require(message.log_term <= message.term, "the log term exceeds the message's term")?;
     let count = reader.varint()?;
-    let counted = usize::try_from(count).unwrap_or(usize::MAX);
-    if counted > reader.remaining() / ENTRY_BYTES_MIN {
+    let capacity = usize::try_from(count).unwrap_or(usize::MAX);
+    if capacity > reader.remaining() / ENTRY_BYTES_MIN {
         return Err(reader.truncated());
     }
-    require(m.index + count <= NUMBER_MAX, "its last index is larger than any real one")?;
-    let mut entries = Vec::with_capacity(counted);
-    let mut term = m.log_term.max(1);
-    for index in m.index + 1..=m.index + count {
+    require(message.index + count <= NUMBER_MAX, "the last entry's index is out of range")?;
+    let mut entries = Vec::with_capacity(capacity);
+    let mut term = message.log_term.max(1);
+    for index in message.index + 1..=message.index + count {
         let kind = reader.byte()?;
         let kind = EntryKind::from_code(kind).ok_or(DecodeError::EntryKind { kind })?;
         let entry_term = reader.varint()?;
-        require(entry_term >= term && entry_term <= m.term, "an entry's term does not fit its place")?;
+        require(entry_term >= term && entry_term <= message.term, "an entry's term is lower than its predecessor's or higher than the message's")?;
         term = entry_term;
         let len = reader.varint()?;
-        let fits = usize::try_from(len).ok().filter(|len| *len <= ENTRY_BYTES_MAX && kind.admits_len(*len));
-        let data = reader.take(fits.ok_or(DecodeError::EntryLength { len })?)?;
+        let valid_len = usize::try_from(len).ok().filter(|len| *len <= ENTRY_BYTES_MAX && kind.is_valid_len(*len));
+        let data = reader.take(valid_len.ok_or(DecodeError::EntryLength { len })?)?;
         entries.push(raft_entry(kind, term, index, data));
     }
-    m.set_entries(entries.into());
+    message.set_entries(entries.into());
     Ok(())
 }
 
-fn decode_snapshot(m: &mut eraftpb::Message, reader: &mut MessageDecoder<'_>) -> Result<(), DecodeError> {
+fn decode_snapshot(message: &mut eraftpb::Message, reader: &mut MessageDecoder<'_>) -> Result<(), DecodeError> {
     let (index, term) = (reader.varint()?, reader.varint()?);
-    require(index > 0 && term > 0, "a snapshot of nothing")?;
-    require(term <= m.term, "the snapshot's term is beyond the message's")?;
+    require(index > 0 && term > 0, "the snapshot has index 0 or term 0")?;
+    require(term <= message.term, "the snapshot's term exceeds the message's term")?;
     let mut lists = [Vec::new(), Vec::new()];
     for list in &mut lists {
         let count = reader.varint()?;
@@ -308,10 +310,10 @@ fn decode_snapshot(m: &mut eraftpb::Message, reader: &mut MessageDecoder<'_>) ->
     }
     let [voters, learners] = lists;
     let membership = Membership { voters, learners };
-    membership.check()?;
-    require(!membership.is_empty(), "a snapshot without members")?;
+    membership.validate()?;
+    require(!membership.is_empty(), "the snapshot has no members")?;
     let point =
         SnapshotPoint { index: quorate_ids::LogIndex(index), term: quorate_ids::Term(term), membership };
-    m.set_snapshot(point.to_raft());
+    message.set_snapshot(point.to_raft());
     Ok(())
 }

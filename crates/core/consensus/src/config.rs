@@ -1,40 +1,44 @@
-//! How a consensus instance is set up: timings in ticks, bounds in bytes and counts, the seed.
+//! The configuration of a consensus instance: timeouts in ticks, limits and the random seed.
 
 use quorate_ids::MemberId;
 
 use crate::{ENTRY_BYTES_MAX, MESSAGE_BYTES_MAX};
 
-/// Settings of one member's consensus.
+/// The consensus configuration of one member.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This member. Never 0.
+    /// The ID of this member. Must not be 0.
     pub id: MemberId,
-    /// Ticks without word from a leader before an election; the real timeout is drawn from `[n, 2n)` for each election.
+    /// The base number of ticks without a message from the leader before an election starts. The actual
+    /// timeout is drawn from `[n, 2n)` for each election.
     pub election_timeout_ticks: usize,
-    /// Ticks between a leader's heartbeats; less than `election_timeout_ticks`.
+    /// The number of ticks between a leader's heartbeats. Must be less than `election_timeout_ticks`.
     pub heartbeat_ticks: usize,
-    /// An append message carries at most this many bytes of entries (or one entry, if that alone is larger).
+    /// The maximum size of the entries in one append message. A single larger entry is sent alone.
     pub message_bytes_max: usize,
-    /// Append messages on their way to one follower, unacknowledged.
+    /// The maximum number of unacknowledged append messages per follower.
     pub inflight_messages_max: usize,
-    /// One [`crate::Ready`] carries at most this many bytes of committed entries (at least one entry).
+    /// The maximum size of the committed entries in one [`crate::Ready`]. A single larger entry is returned
+    /// alone.
     pub committed_bytes_per_ready_max: usize,
-    /// A leader refuses proposals while this many bytes are proposed and not yet committed.
+    /// A leader rejects proposals while this many proposed bytes are uncommitted.
     pub uncommitted_bytes_max: usize,
-    /// The log in memory (since the last compaction) refuses proposals and appends beyond this many bytes.
+    /// The maximum size of the in-memory log, which starts at the last compaction. Proposals and appends
+    /// beyond it are rejected.
     pub log_bytes_max: usize,
-    /// Read rounds that a leader holds open at a time.
+    /// The maximum number of concurrent read rounds on a leader.
     pub reads_pending_max: usize,
-    /// Decides the election timeouts. Members of one cluster should differ in it, or elections may tie; `id` is mixed in.
+    /// The seed for election timeouts, which is mixed with `id`. Members of a cluster should use different
+    /// seeds to avoid split votes.
     pub seed: u64,
-    /// Ask before disturbing: a candidate first finds out whether it could win.
+    /// Enables pre-vote: a candidate checks that it could win before it increases its term.
     pub pre_vote: bool,
-    /// Note what happens for [`crate::Consensus::take_observations`].
+    /// Enables the recording of events for [`crate::Consensus::take_observations`].
     pub observe: bool,
 }
 
 impl Config {
-    /// The house's defaults for member `id`.
+    /// Returns the default configuration for member `id`.
     #[must_use]
     pub fn new(id: MemberId, seed: u64) -> Self {
         Self {
@@ -54,43 +58,44 @@ impl Config {
     }
 
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
-        // Room for a message's header and its entries' headers beside the data.
+        // Space for the headers of the message and its entries, in addition to their data.
         const HEADROOM_BYTES: usize = 64 * 1024;
-        let refuse = |what| Err(ConfigError { what });
+        let invalid = |reason| Err(ConfigError { reason });
         if self.id == MemberId::ZERO {
-            return refuse("the member id must not be 0");
+            return invalid("the member ID must not be 0");
         }
         if self.heartbeat_ticks == 0 || self.election_timeout_ticks <= self.heartbeat_ticks {
-            return refuse(
-                "election_timeout_ticks must be greater than heartbeat_ticks, and that greater than 0",
+            return invalid(
+                "heartbeat_ticks must be greater than 0 and less than election_timeout_ticks",
             );
         }
         if self.message_bytes_max == 0 || self.message_bytes_max > MESSAGE_BYTES_MAX - HEADROOM_BYTES {
-            return refuse("message_bytes_max must be between 1 and 8 MiB less 64 KiB");
+            return invalid("message_bytes_max must be between 1 and 8 MiB minus 64 KiB");
         }
         if self.inflight_messages_max == 0
             || self.reads_pending_max == 0
             || self.committed_bytes_per_ready_max == 0
         {
-            return refuse(
+            return invalid(
                 "inflight_messages_max, reads_pending_max and committed_bytes_per_ready_max must not be 0",
             );
         }
         if self.uncommitted_bytes_max < ENTRY_BYTES_MAX || self.uncommitted_bytes_max < self.message_bytes_max
         {
-            return refuse("uncommitted_bytes_max must hold one entry of 4 MiB and one message");
+            return invalid("uncommitted_bytes_max must be at least the maximum entry size (4 MiB) and at least \
+                 message_bytes_max");
         }
         if self.log_bytes_max < self.uncommitted_bytes_max {
-            return refuse("log_bytes_max must be at least uncommitted_bytes_max");
+            return invalid("log_bytes_max must be at least uncommitted_bytes_max");
         }
         Ok(())
     }
 }
 
-/// A setting that cannot be.
+/// An invalid consensus configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("consensus settings refused: {what}")]
+#[error("invalid consensus configuration: {reason}")]
 pub struct ConfigError {
-    /// Which rule the settings break.
-    pub what: &'static str,
+    /// The rule that the configuration violates.
+    pub reason: &'static str,
 }

@@ -1,13 +1,16 @@
-//! The driver: inputs of a turn, and what follows from them.
+//! The consensus driver and its inputs.
 //!
-//! Invariants between fields:
-//! - After every call the election timeout inside `node` is `election_timeout_ticks`, which changes exactly when role,
-//!   term or leader change (`timeout_for`).
-//! - `outstanding` knows every ready that was handed out and is not durable yet; `node`'s own log holds their entries.
-//! - `unjudged` are the committed membership entries that were handed out and not judged; `applied` never passes them.
-//! - A leader that is not a voter does not exist: it steps down in the call that applies its removal.
-//! - Nobody whose log ends before `heard_committed` wins an election here or gets this member's vote. Raft alone comes to
-//!   the same as long as all remember what they acknowledged; where one has forgotten it, this holds still.
+//! Invariants:
+//! - After every call, the election timeout inside `node` equals `election_timeout_ticks`. That value is
+//!   redrawn exactly when the role, term or leader changes (see `timeout_drawn_for`).
+//! - `outstanding` tracks every ready that was returned and is not durable yet. The log inside `node` holds
+//!   their entries.
+//! - `undecided_membership` holds the committed membership entries that were returned but not yet accepted or
+//!   rejected. The applied index never passes them.
+//! - A leader is always a voter: it steps down in the call that applies its removal.
+//! - A candidate whose log ends before `known_commit` never gets this member's vote, and that includes this
+//!   member itself. Raft alone guarantees this only if every member retains what it acknowledged; this check
+//!   also holds when a member has lost data.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,89 +24,90 @@ use crate::log::MemoryLog;
 use crate::membership::{Membership, MembershipChange, MembershipError, SnapshotPoint};
 use crate::message::{Message, MessageKind};
 use crate::mutants::planted;
-use crate::observe::Observed;
-use crate::outstanding::Outstanding;
+use crate::observe::ObservationBuffer;
+use crate::outstanding::OutstandingReadies;
 use crate::reads::{ReadOutcome, ReadToken};
 use crate::ready::RoleChange;
-use crate::restored::{Restored, RestoredError};
-use crate::status::{Progress, ReplicationState, Role, Status};
+use crate::restored::{RestoredState, RestoredStateError};
+use crate::status::{ReplicationProgress, ReplicationState, Role, ConsensusStatus};
 use crate::validation::StepError;
 
-/// Why consensus cannot start.
+/// An error from starting consensus.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]
-    Restored(#[from] RestoredError),
-    #[error("the raft crate refused to start: {0}")]
+    Restored(#[from] RestoredStateError),
+    #[error("the raft crate failed to start: {0}")]
     Raft(String),
 }
 
-/// Why leadership is not handed on.
+/// The reason why a leadership transfer cannot start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// Ask the leader, if one is known.
+    /// This member is not the leader. Send the request to `leader`, if one is known.
     #[error("not the leader")]
     NotLeader { leader: Option<MemberId> },
-    #[error("member {to} is not a voter; only a voter can lead")]
+    #[error("member {to} is not a voter; only a voter can become leader")]
     NotAVoter { to: MemberId },
-    #[error("member {to} is the leader already")]
+    #[error("member {to} is already the leader")]
     AlreadyLeader { to: MemberId },
 }
 
-/// Why the log is not compacted.
+/// An attempt to compact entries that have not been applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot compact the log through {through}: only {applied} is applied")]
+#[error("cannot compact the log through index {through}: the applied index is only {applied}")]
 pub struct CompactError {
     pub through: LogIndex,
     pub applied: LogIndex,
 }
 
-/// Why a snapshot cannot be offered.
+/// The reason why a snapshot cannot be offered to followers.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotPointError {
-    #[error("a snapshot at {index} is beyond what is committed, {commit}")]
+    #[error("snapshot index {index} is past the commit index {commit}")]
     BeyondCommit { index: LogIndex, commit: LogIndex },
-    #[error("a snapshot at {index} is older than the log, which starts after {compacted}")]
-    BelowLog { index: LogIndex, compacted: LogIndex },
-    #[error("the entry at {index} has term {log}, not the snapshot's {snapshot}")]
+    #[error("snapshot index {index} is before the log, which starts after index {compacted}")]
+    BeforeLog { index: LogIndex, compacted: LogIndex },
+    #[error("the entry at index {index} has term {log}, but the snapshot has term {snapshot}")]
     Term { index: LogIndex, log: Term, snapshot: Term },
-    #[error("the snapshot's membership is refused: {0}")]
+    #[error("the snapshot's membership is invalid: {0}")]
     Membership(#[from] MembershipError),
 }
 
-/// What this member last acknowledged, and when.
+/// An append acknowledgement that this member sent, and the tick at which it did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Ack {
+struct AppendAck {
     to: u64,
     term: u64,
     index: u64,
     tick: u64,
 }
 
-/// One member's consensus.
+/// The Raft state machine of one member.
 pub struct Consensus {
     pub(crate) config: Config,
     pub(crate) node: RawNode<MemoryLog>,
-    pub(crate) outstanding: Outstanding,
-    pub(crate) unjudged: VecDeque<LogIndex>,
+    pub(crate) outstanding: OutstandingReadies,
+    pub(crate) undecided_membership: VecDeque<LogIndex>,
     pub(crate) reported_role: Option<RoleChange>,
-    pub(crate) observed: Observed,
+    pub(crate) observed: ObservationBuffer,
     pub(crate) ticks: u64,
-    /// The greatest index that anybody called committed. The own log may end before it.
-    pub(crate) heard_committed: LogIndex,
-    /// Something was proposed since the last ready.
-    pub(crate) has_unsent: bool,
-    acked: Option<Ack>,
+    /// The highest commit index that any peer has reported. It may be past the end of the local log.
+    pub(crate) known_commit: LogIndex,
+    /// Whether something was proposed since the last ready.
+    pub(crate) has_unsent_proposals: bool,
+    last_ack: Option<AppendAck>,
     timeouts: ElectionTimeouts,
-    timeout_for: (StateRole, u64, u64),
+    timeout_drawn_for: (StateRole, u64, u64),
     election_timeout_ticks: usize,
 }
 
 impl Consensus {
-    /// Starts from durable state. The commit index becomes the greater of the hard state's and what is applied.
-    pub fn new(config: Config, restored: Restored) -> Result<Self, StartError> {
+    /// Starts from the durable state in `restored`. The commit index is set to the greater of the stored
+    /// commit index and the applied index.
+    pub fn new(config: Config, restored: RestoredState) -> Result<Self, StartError> {
         config.validate()?;
         restored.validate()?;
         let hard_state = HardState { commit: restored.commit(), ..restored.hard_state };
@@ -114,7 +118,7 @@ impl Consensus {
             applied: restored.applied.0,
             max_size_per_msg: config.message_bytes_max as u64,
             max_inflight_msgs: config.inflight_messages_max,
-            // A leader that hears from no majority for an election timeout steps down.
+            // A leader steps down if it has no contact with a majority for an election timeout.
             check_quorum: true,
             pre_vote: config.pre_vote,
             batch_append: true,
@@ -128,129 +132,137 @@ impl Consensus {
             (restored.compacted.0.0, restored.compacted.1.0),
             restored.entries.into_iter().map(Entry::into_raft).collect(),
         );
-        // Role changes, votes and the like are in our outputs; nothing reads the crate's own log lines.
+        // Discard the `raft` crate's log output. Role changes, votes and similar events are reported through
+        // our own outputs.
         let silent = slog::Logger::root(slog::Discard, slog::o!());
         let node =
             RawNode::new(&raft_config, log, &silent).map_err(|error| StartError::Raft(error.to_string()))?;
         let mut timeouts = ElectionTimeouts::new(config.seed, config.id.0, config.election_timeout_ticks);
         let election_timeout_ticks = timeouts.draw();
         let mut consensus = Self {
-            outstanding: Outstanding::new((node.raft.term, node.raft.vote)),
-            unjudged: VecDeque::new(),
+            outstanding: OutstandingReadies::new((node.raft.term, node.raft.vote)),
+            undecided_membership: VecDeque::new(),
             reported_role: None,
-            observed: Observed::default(),
+            observed: ObservationBuffer::default(),
             ticks: 0,
-            heard_committed: LogIndex::ZERO,
-            has_unsent: false,
-            acked: None,
-            timeout_for: (node.raft.state, node.raft.term, node.raft.leader_id),
+            known_commit: LogIndex::ZERO,
+            has_unsent_proposals: false,
+            last_ack: None,
+            timeout_drawn_for: (node.raft.state, node.raft.term, node.raft.leader_id),
             config,
             node,
             timeouts,
             election_timeout_ticks,
         };
-        consensus.settle();
+        consensus.finish_input();
         Ok(consensus)
     }
 
-    /// One tick of the caller's clock has passed.
+    /// Advances logical time by one tick.
     pub fn tick(&mut self) {
         self.ticks += 1;
         let raft = &self.node.raft;
         let would_campaign = raft.state != StateRole::Leader
             && raft.promotable()
             && raft.election_elapsed + 1 >= self.election_timeout_ticks;
-        // An election that may not begin yet waits for the next tick.
-        let ticks = !would_campaign || self.may_campaign();
-        let before = self.before(None);
-        if ticks {
+        // If this tick would start an election that is not allowed yet, skip it and try again on the next
+        // one.
+        let should_tick = !would_campaign || self.may_campaign();
+        let before = self.capture_state(None);
+        if should_tick {
             self.node.tick();
         }
-        self.settle();
-        self.compare(before, would_campaign && ticks);
+        self.finish_input();
+        self.observe_changes(before, would_campaign && should_tick);
     }
 
-    /// Takes a message of a peer. An error means that it had no effect.
+    /// Processes a message from a peer. If this returns an error, the message had no effect.
     ///
-    /// A snapshot message is stepped after its data has arrived, minutes later if need be. If it is still news, the next
-    /// ready has [`crate::Ready::snapshot`]; if not, it is ignored and the data can be thrown away. Where its term is over
-    /// it is answered to the present leader: what it stands for is committed in any term.
+    /// A snapshot message must be stepped after its data has arrived, which may be minutes later. If the
+    /// snapshot is still needed, the next ready contains [`crate::Ready::snapshot`]; otherwise it is ignored
+    /// and the data can be discarded. If the message's term has ended, the response goes to the current
+    /// leader, because a snapshot holds only committed state, which is valid in any term.
     pub fn step(&mut self, mut message: Message) -> Result<(), StepError> {
         self.validate(&message)?;
         if message.kind() == MessageKind::Append {
-            self.hear_committed(message.commit());
+            self.record_peer_commit(message.commit());
         }
         if message.kind() == MessageKind::Snapshot && message.term().0 < self.node.raft.term {
             message.readdress(self.node.raft.leader_id, self.node.raft.term);
         }
-        if self.must_refuse(&message) {
-            // Refused, not dropped: a candidate and a voter that never hear of each other's terms would never agree on one.
-            message.forget_log();
+        if self.must_reject_vote(&message) {
+            // Reject the vote request instead of dropping it. A candidate and a voter that never learn each
+            // other's terms would never converge on one.
+            message.clear_candidate_log();
         }
         if message.kind() == MessageKind::ReadIndex && self.is_quorum_with(message.from()) {
-            self.answer_read(message);
+            self.respond_to_read(message);
             return Ok(());
         }
         let from = message.from();
-        let before = self.before(Some(&message));
+        let before = self.capture_state(Some(&message));
         let (is_append, entries) = (message.kind() == MessageKind::Append, message.entries_count());
-        let answers_before = self.node.raft.msgs.len();
-        let stepped = self.node.step(message.raft);
-        if is_append && self.node.raft.msgs.len() == answers_before + 1 {
-            self.note_ack(entries == 0);
+        let messages_before = self.node.raft.msgs.len();
+        let result = self.node.step(message.raft);
+        if is_append && self.node.raft.msgs.len() == messages_before + 1 {
+            self.suppress_redundant_ack(entries == 0);
         }
-        self.settle();
-        self.compare(before, false);
-        stepped.map_err(|error| match error {
+        self.finish_input();
+        self.observe_changes(before, false);
+        result.map_err(|error| match error {
             raft::Error::StepPeerNotFound => StepError::UnknownMember { from },
-            other => StepError::Refused(other.to_string()),
+            other => StepError::Rejected(other.to_string()),
         })
     }
 
-    /// Whether this leader can answer a read of `asker` without a round. The asker takes the answer only while its own term is
-    /// no later; so after the read began neither of the two had voted in a later term, and no later leader can have been.
-    fn is_quorum_with(&self, asker: MemberId) -> bool {
+    /// Returns whether this leader and `requester` form a quorum, so that a read needs no heartbeat round.
+    /// The requester accepts the response only if its own term is not higher. Neither of the two had
+    /// therefore voted in a later term when the read began, so no later leader can have existed.
+    fn is_quorum_with(&self, requester: MemberId) -> bool {
         let raft = &self.node.raft;
-        let is_quorum = raft.prs().has_quorum(&[raft.id, asker.0].into_iter().collect());
+        let is_quorum = raft.prs().has_quorum(&[raft.id, requester.0].into_iter().collect());
         is_quorum && raft.commit_to_current_term()
     }
 
-    fn answer_read(&mut self, question: Message) {
+    fn respond_to_read(&mut self, request: Message) {
         let raft = &mut self.node.raft;
-        assert_eq!(raft.state, StateRole::Leader, "others refuse the question");
-        let mut answer = question.raft;
-        answer.set_msg_type(raft::eraftpb::MessageType::MsgReadIndexResp);
-        (answer.to, answer.from) = (answer.from, raft.id);
-        (answer.term, answer.index) = (raft.term, raft.raft_log.committed);
-        raft.msgs.push(answer);
+        assert_eq!(raft.state, StateRole::Leader, "validation rejects read requests on non-leaders");
+        let mut response = request.raft;
+        response.set_msg_type(raft::eraftpb::MessageType::MsgReadIndexResp);
+        (response.to, response.from) = (response.from, raft.id);
+        (response.term, response.index) = (raft.term, raft.raft_log.committed);
+        raft.msgs.push(response);
     }
 
-    /// Another member says that everything up to `index` is committed, whether or not this one has it.
-    pub fn hear_committed(&mut self, index: LogIndex) {
-        if planted!(OverlookCommitted) {
+    /// Records that a peer reported `index` as committed, whether or not this member has that entry.
+    pub fn record_peer_commit(&mut self, index: LogIndex) {
+        if planted!(IgnoreKnownCommit) {
             return;
         }
-        self.heard_committed = self.heard_committed.max(index);
+        self.known_commit = self.known_commit.max(index);
     }
 
-    /// A leader tells its followers of each commit with an append that carries nothing, and every append is acknowledged;
-    /// where that says nothing new it is left out, which spares each write two messages. Once a tick it is repeated, for
-    /// the leader may have missed it: it sends appends to a follower that seems to lag with each heartbeat.
-    fn note_ack(&mut self, of_nothing: bool) {
-        let answers = &mut self.node.raft.msgs;
-        let Some(answer) = answers.last() else { return };
-        if answer.get_msg_type() != raft::eraftpb::MessageType::MsgAppendResponse || answer.reject {
+    /// Drops the pending append acknowledgement if it is redundant.
+    ///
+    /// A leader announces each commit with an empty append, and the `raft` crate acknowledges every append.
+    /// Omitting acknowledgements that carry no new information saves two messages per write. One is still
+    /// sent per tick in case the leader missed the last; with each heartbeat, the leader sends appends to any
+    /// follower that appears to lag.
+    fn suppress_redundant_ack(&mut self, append_was_empty: bool) {
+        let messages = &mut self.node.raft.msgs;
+        let Some(response) = messages.last() else { return };
+        if response.get_msg_type() != raft::eraftpb::MessageType::MsgAppendResponse || response.reject {
             return;
         }
-        let ack = Ack { to: answer.to, term: answer.term, index: answer.index, tick: self.ticks };
-        if of_nothing && self.acked == Some(ack) {
-            answers.pop();
+        let ack = AppendAck { to: response.to, term: response.term, index: response.index, tick: self.ticks };
+        if append_was_empty && self.last_ack == Some(ack) {
+            messages.pop();
         }
-        self.acked = Some(ack);
+        self.last_ack = Some(ack);
     }
 
-    /// Asks for the index that a linearizable read must wait for. `number` must never be used again by this member, not
-    /// even after a restart; the answer names it. Followers ask the leader.
+    /// Requests the index that a linearizable read must wait for. A follower forwards the request to the
+    /// leader. `number` identifies the response, and this member must never reuse it, even after a restart.
     pub fn read_index(&mut self, number: u64) -> ReadOutcome {
         let raft = &self.node.raft;
         match raft.state {
@@ -265,12 +277,12 @@ impl Consensus {
         }
         let token = ReadToken { member: self.config.id, number };
         self.node.read_index(token.to_bytes());
-        self.settle();
+        self.finish_input();
         ReadOutcome::Started
     }
 
-    /// Begins to hand leadership to `to`: it is first brought up to date, then told to stand. Proposals are refused
-    /// meanwhile. Given up after an election timeout.
+    /// Starts transferring leadership to `to`, which is first brought up to date and then told to campaign.
+    /// Proposals are rejected in the meantime. The transfer is aborted after an election timeout.
     pub fn transfer_leadership(&mut self, to: MemberId) -> Result<(), TransferError> {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
@@ -283,28 +295,30 @@ impl Consensus {
             return Err(TransferError::NotAVoter { to });
         }
         self.node.transfer_leader(to.0);
-        self.settle();
+        self.finish_input();
         Ok(())
     }
 
-    /// Stands for election at once, if this member may. Returns whether it did.
+    /// Starts an election immediately if this member is eligible, and returns whether it did.
     pub fn campaign(&mut self) -> bool {
         let raft = &self.node.raft;
         if raft.state == StateRole::Leader || !self.may_campaign() || self.lacks_committed() {
             return false;
         }
-        let before = self.before(None);
-        let stepped = self.node.campaign();
-        self.settle();
-        self.compare(before, false);
-        stepped.is_ok()
+        let before = self.capture_state(None);
+        let result = self.node.campaign();
+        self.finish_input();
+        self.observe_changes(before, false);
+        result.is_ok()
     }
 
-    /// Shortens the present wait for an election, once: for a member that has just started, hears of no leader and reaches
-    /// a majority. What is left is drawn anew, from two ticks up to half an election timeout more, so that members that
-    /// start at the same time do not stand at the same time. A sole voter need not wait at all, and the one that
-    /// `is_first` among those it reaches only for the next tick.
-    pub fn hasten_election(&mut self, is_first: bool) {
+    /// Shortens the current election timeout once. Intended for a member that has just started, knows of no
+    /// leader and can reach a majority.
+    ///
+    /// The remaining time is randomized between two ticks and two ticks plus half an election timeout, so
+    /// that members that start together do not campaign together. A sole voter campaigns immediately. A
+    /// member that `is_first` among those it can reach campaigns on the next tick.
+    pub fn shorten_election_timeout(&mut self, is_first: bool) {
         const TICKS_LEFT_MIN: usize = 2;
         let membership = self.membership();
         if membership.voters == [self.config.id] {
@@ -315,32 +329,33 @@ impl Consensus {
         if raft.state != StateRole::Follower || raft.leader_id != 0 || !raft.promotable() {
             return;
         }
-        let drawn = self.election_timeout_ticks.saturating_sub(self.config.election_timeout_ticks);
-        let left = if is_first { 1 } else { TICKS_LEFT_MIN + drawn / 2 };
-        let elapsed = self.election_timeout_ticks.saturating_sub(left);
+        let jitter_ticks = self.election_timeout_ticks.saturating_sub(self.config.election_timeout_ticks);
+        let remaining_ticks = if is_first { 1 } else { TICKS_LEFT_MIN + jitter_ticks / 2 };
+        let elapsed = self.election_timeout_ticks.saturating_sub(remaining_ticks);
         raft.election_elapsed = raft.election_elapsed.max(elapsed);
     }
 
-    /// A leader sends heartbeats now: a follower that has come back need not wait for the next.
+    /// Makes a leader send heartbeats immediately, so that a reconnected follower need not wait for the next
+    /// interval.
     pub fn ping(&mut self) {
         self.node.ping();
     }
 
-    /// The connection to `id` failed: what was sent to it may be lost.
+    /// Reports that the connection to `id` failed, so messages sent to it may have been lost.
     pub fn report_unreachable(&mut self, id: MemberId) {
         self.node.report_unreachable(id.0);
-        self.settle();
+        self.finish_input();
     }
 
-    /// The snapshot for `id` arrived and was installed there (`ok`), or will not. A leader sends that follower nothing
-    /// until it hears of one or the other, so this must be called for every snapshot message that was sent.
+    /// Reports whether the snapshot sent to `id` was installed (`ok`) or failed. The leader sends that
+    /// follower nothing until then, so this must be called for every snapshot message that was sent.
     pub fn report_snapshot(&mut self, id: MemberId, ok: bool) {
         self.node.report_snapshot(id.0, if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure });
-        self.settle();
+        self.finish_input();
     }
 
-    /// Everything up to ready `number` is durable. Call it before sending that ready's `persisted_messages`; what follows
-    /// (commits, messages) comes with the next [`Consensus::ready`].
+    /// Reports that all readies up to `number` are durable. Call it before sending that ready's
+    /// `persisted_messages`. Resulting commits and messages appear in the next [`Consensus::ready`].
     pub fn persisted(&mut self, number: u64) {
         let snapshot = self.outstanding.persisted(number);
         self.node.on_persist_ready(number);
@@ -350,60 +365,66 @@ impl Consensus {
         if planted!(CommitWithoutQuorum) {
             self.commit_without_quorum();
         }
-        self.settle();
+        self.finish_input();
     }
 
-    /// The caller has applied everything up to `index`. Membership entries up to there must have been judged.
+    /// Reports that the caller has applied all entries up to `index`. Membership entries in that range must
+    /// already have been passed to [`Self::apply_membership`].
     pub fn applied(&mut self, index: LogIndex) {
         assert!(
-            self.unjudged.front().is_none_or(|unjudged| *unjudged > index),
-            "index {index} is applied while membership entry {:?} is not judged",
-            self.unjudged.front()
+            self.undecided_membership.front().is_none_or(|undecided_membership| *undecided_membership > index),
+            "index {index} was applied before membership entry {:?} was accepted or rejected",
+            self.undecided_membership.front()
         );
         self.apply_to(index);
-        self.settle();
+        self.finish_input();
     }
 
     fn apply_to(&mut self, index: LogIndex) {
         let raft_log = &self.node.raft.raft_log;
         let readable = raft_log.committed.min(raft_log.persisted);
-        assert!(index.0 <= readable, "index {index} is applied, only {readable} is committed and durable");
-        // A snapshot may have overtaken the apply stage.
+        assert!(index.0 <= readable, "index {index} was applied, but entries are committed and durable only up to {readable}");
+        // An installed snapshot may already be ahead of the apply stage.
         if index.0 > raft_log.applied {
             self.node.advance_apply_to(index.0);
         }
     }
 
-    /// Judges the committed membership entry at `index`: applies `change`, or rejects it (`None`). Judged entries come in
-    /// log order, each right after the ready that carried it. A change that makes no sense is an error and counts as
-    /// rejected; every member that judges the same entries comes to the same membership, which is returned.
+    /// Applies `change` for the committed membership entry at `index`, or rejects the entry if `change` is
+    /// `None`. Returns the resulting membership.
+    ///
+    /// Call it for each membership entry in log order, directly after the ready that contained it. An invalid
+    /// change returns an error and counts as rejected, so all members that process the same entries reach the
+    /// same membership.
     pub fn apply_membership(
         &mut self,
         index: LogIndex,
         change: Option<&MembershipChange>,
     ) -> Result<Membership, MembershipError> {
-        let next = self.unjudged.pop_front();
-        assert_eq!(next, Some(index), "membership entries are judged once each, in order");
+        let next = self.undecided_membership.pop_front();
+        assert_eq!(next, Some(index), "each membership entry must be decided exactly once, in log order");
         let Some(change) = change else { return Ok(self.membership()) };
-        let expected = self.membership().after(change)?;
-        let before = self.before(None);
+        let expected = self.membership().with_change(change)?;
+        let before = self.capture_state(None);
         let state = self
             .node
             .apply_conf_change(&change.to_raft())
-            .expect("a checked change of one member is applied");
-        assert_eq!(Membership::from_raft(&state), expected, "both sides count the same members");
+            .expect("a validated single-member change can be applied");
+        assert_eq!(Membership::from_raft(&state), expected, "the raft crate must compute the same membership");
         let raft = &mut self.node.raft;
-        // The `raft` crate lets a removed leader go on, and would panic when it next counts itself.
+        // The `raft` crate lets a removed leader continue, and would panic when that leader next counts
+        // itself.
         if raft.state != StateRole::Follower && !raft.promotable() {
             let term = raft.term;
             raft.become_follower(term, raft::INVALID_ID);
         }
-        self.settle();
-        self.compare(before, false);
+        self.finish_input();
+        self.observe_changes(before, false);
         Ok(expected)
     }
 
-    /// Entries up to `through` leave memory. They must be applied, and the store must be able to do without them.
+    /// Drops the entries up to `through` from memory. They must have been applied, and the store must no
+    /// longer need them.
     pub fn compact(&mut self, through: LogIndex) -> Result<(), CompactError> {
         let applied = LogIndex(self.node.raft.raft_log.applied);
         if through > applied {
@@ -413,11 +434,11 @@ impl Consensus {
         Ok(())
     }
 
-    /// What may be offered to a follower that needs older entries than the log has, or nothing (`None`). The point must
-    /// stay available until another replaces it. It is offered only to members that it includes.
+    /// Sets or clears the snapshot to offer to followers that need compacted entries. The snapshot must
+    /// remain available until it is replaced. It is offered only to members that its membership includes.
     pub fn set_snapshot_point(&mut self, point: Option<SnapshotPoint>) -> Result<(), SnapshotPointError> {
         if let Some(point) = &point {
-            point.membership.check()?;
+            point.membership.validate()?;
             let raft_log = &self.node.raft.raft_log;
             if point.index.0 > raft_log.committed {
                 let commit = LogIndex(raft_log.committed);
@@ -425,7 +446,7 @@ impl Consensus {
             }
             let compacted = LogIndex(self.node.store().compacted().0);
             if point.index < compacted || point.index == LogIndex::ZERO {
-                return Err(SnapshotPointError::BelowLog { index: point.index, compacted });
+                return Err(SnapshotPointError::BeforeLog { index: point.index, compacted });
             }
             let log = Term(raft_log.term(point.index.0).unwrap_or(0));
             if log != point.term {
@@ -436,14 +457,14 @@ impl Consensus {
         Ok(())
     }
 
-    /// Role, leader and term: what [`Self::status`] says of them, without its cost.
+    /// Returns the role, leader and term. Cheaper than [`Self::status`].
     #[must_use]
     pub fn leadership(&self) -> (Role, Option<MemberId>, Term) {
         let raft = &self.node.raft;
         (Role::from_raft(raft.state), member(raft.leader_id), Term(raft.term))
     }
 
-    /// Where the log ends, with what no ready has handed out yet.
+    /// Returns the index of the last entry, including entries that no ready has returned yet.
     #[must_use]
     pub fn last_index(&self) -> LogIndex {
         LogIndex(self.node.raft.raft_log.last_index())
@@ -454,19 +475,21 @@ impl Consensus {
         self.node.raft.raft_log.committed == self.last_index().0
     }
 
-    /// Whether this leader waits for a quorum to confirm it.
+    /// Returns whether this leader has reads that are waiting for quorum confirmation.
     #[must_use]
-    pub fn has_open_reads(&self) -> bool {
+    pub fn has_pending_reads(&self) -> bool {
         self.node.raft.pending_read_count() > 0
     }
 
-    /// The index up to which the log can be compacted so that at least the newest `bytes` of it stay.
+    /// Returns the highest index up to which the log can be compacted while retaining at least its newest
+    /// `bytes`.
     #[must_use]
-    pub fn compactable(&self, bytes: usize) -> LogIndex {
-        LogIndex(self.node.store().compactable(bytes))
+    pub fn compactable_index(&self, bytes: usize) -> LogIndex {
+        LogIndex(self.node.store().compactable_index(bytes))
     }
 
-    /// The log that is in memory: the index just before it, and its entries in order, durable or not.
+    /// Returns the in-memory log: the index that precedes it, and its entries in order, whether durable or
+    /// not.
     #[must_use]
     pub fn log(&self) -> (LogIndex, Vec<Entry>) {
         let raft_log = &self.node.raft.raft_log;
@@ -480,17 +503,17 @@ impl Consensus {
         (LogIndex(from), stable.chain(unstable).map(Entry::from_raft).collect())
     }
 
-    /// Bytes that the log takes in memory.
+    /// Returns the memory used by the log, in bytes.
     #[must_use]
     pub fn log_bytes(&self) -> usize {
         self.node.store().bytes() + self.node.raft.raft_log.unstable.entries_size
     }
 
-    /// The present state.
+    /// Returns the current status.
     #[must_use]
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> ConsensusStatus {
         let raft = &self.node.raft;
-        Status {
+        ConsensusStatus {
             id: self.config.id,
             role: Role::from_raft(raft.state),
             term: Term(raft.term),
@@ -510,7 +533,7 @@ impl Consensus {
         }
     }
 
-    fn progress(&self) -> BTreeMap<MemberId, Progress> {
+    fn progress(&self) -> BTreeMap<MemberId, ReplicationProgress> {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
             return BTreeMap::new();
@@ -519,7 +542,7 @@ impl Consensus {
         others
             .map(|(id, pr)| {
                 let id = MemberId(*id);
-                let progress = Progress {
+                let progress = ReplicationProgress {
                     matched: LogIndex(pr.matched),
                     state: match pr.state {
                         raft::ProgressState::Probe => ReplicationState::Probe,
@@ -533,24 +556,25 @@ impl Consensus {
             .collect()
     }
 
-    /// Puts our election timeout in place of the one that the `raft` crate may have drawn during the call.
-    fn settle(&mut self) {
+    /// Runs after every input. Replaces any election timeout that the `raft` crate drew with our seeded one,
+    /// and asserts the invariants.
+    fn finish_input(&mut self) {
         let raft = &mut self.node.raft;
-        let now = (raft.state, raft.term, raft.leader_id);
-        if now != self.timeout_for {
-            assert!(raft.term >= self.timeout_for.1, "terms do not go back");
-            self.timeout_for = now;
+        let current = (raft.state, raft.term, raft.leader_id);
+        if current != self.timeout_drawn_for {
+            assert!(raft.term >= self.timeout_drawn_for.1, "the term must not decrease");
+            self.timeout_drawn_for = current;
             self.election_timeout_ticks = self.timeouts.draw();
         }
         raft.set_randomized_election_timeout(self.election_timeout_ticks);
         let log = &raft.raft_log;
-        assert!(log.applied <= log.committed, "only what is committed is applied");
-        assert!(log.committed <= log.last_index(), "what is committed is in the log");
-        assert!(log.persisted <= log.last_index(), "what is durable is in the log");
-        assert!(self.outstanding.durable().0 <= raft.term, "no term is durable before it began");
+        assert!(log.applied <= log.committed, "the applied index must not exceed the commit index");
+        assert!(log.committed <= log.last_index(), "the commit index must not exceed the last index");
+        assert!(log.persisted <= log.last_index(), "the persisted index must not exceed the last index");
+        assert!(self.outstanding.durable().0 <= raft.term, "the durable term must not exceed the current term");
         if raft.state == StateRole::Leader {
-            assert_eq!(raft.leader_id, raft.id, "a leader follows nobody");
-            assert_eq!(raft.vote, raft.id, "a leader has voted for itself");
+            assert_eq!(raft.leader_id, raft.id, "a leader must name itself as leader");
+            assert_eq!(raft.vote, raft.id, "a leader must have voted for itself");
         }
     }
 
@@ -571,7 +595,7 @@ impl std::fmt::Debug for Consensus {
     }
 }
 
-// A whole instance moves between threads; the simulator keeps many on one.
+// An instance must be able to move between threads, although the simulator runs many on one.
 const _: fn() = || {
     fn assert_send<T: Send>() {}
     assert_send::<Consensus>();

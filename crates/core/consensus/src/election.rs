@@ -1,9 +1,11 @@
-//! Election timeouts from a seed.
+//! Deterministic election timeouts derived from a seed.
 //!
-//! The `raft` crate draws its timeout from a thread-local generator whenever a member changes role, leader or term. We
-//! draw our own at exactly those changes and put it in place after every call, so its draw is never used.
+//! The `raft` crate draws its timeout from a thread-local generator whenever the role, leader or term
+//! changes. We draw our own timeout at exactly those changes and install it after every call, so the crate's
+//! value is never used.
 
-/// A small deterministic generator (SplitMix64, Steele et al. 2014). Good enough to spread elections; nothing secret.
+/// A small deterministic generator (SplitMix64, Steele et al. 2014). It is adequate for spreading out
+/// elections, but not cryptographically secure.
 #[derive(Clone, Debug)]
 pub(crate) struct ElectionTimeouts {
     state: u64,
@@ -24,10 +26,10 @@ impl ElectionTimeouts {
         z ^ (z >> 31)
     }
 
-    /// A timeout in ticks, in `[n, 2n)`.
+    /// Returns a timeout in `[n, 2n)` ticks, where `n` is the configured election timeout.
     pub(crate) fn draw(&mut self) -> usize {
         let n = self.election_timeout_ticks as u64;
-        self.election_timeout_ticks + usize::try_from(self.next() % n).expect("less than a usize")
+        self.election_timeout_ticks + usize::try_from(self.next() % n).expect("the remainder fits in a usize")
     }
 }
 
@@ -46,6 +48,6 @@ mod tests {
             assert!((10..20).contains(&drawn));
             seen.insert(drawn);
         }
-        assert_eq!(seen.len(), 10, "every timeout comes up");
+        assert_eq!(seen.len(), 10, "every possible timeout occurs");
     }
 }

@@ -1,39 +1,39 @@
-//! The log's entries and the hard state, in this house's own types.
+//! Quorate's own types for log entries and the hard state.
 //!
-//! Inside, an entry is the `raft` crate's. A membership entry carries our own bytes (see [`crate::MembershipEntry`]) in that
-//! crate's `context`; its `data` field only matters in the moment of the proposal, so it is neither sent nor stored.
+//! Internally, entries use the `raft` crate's type. A membership entry carries our encoding (see
+//! [`crate::MembershipEntry`]) in that type's `context` field. Its `data` field matters only when the entry
+//! is proposed, so it is neither sent nor stored.
 
 use bytes::Bytes;
 use quorate_ids::{LogIndex, MemberId, Term};
 use raft::eraftpb;
 
-/// What an entry is for.
-/// The numbers are part of the format.
+/// The kind of a log entry. The discriminants are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
-    /// A new leader's first entry; its data is empty.
+    /// The first entry of a new leader. Its data is empty.
     Empty = 0,
-    /// A command; its data is not empty.
+    /// A command. Its data is never empty.
     Command = 1,
-    /// A change of membership; its data decodes as [`crate::MembershipEntry`].
+    /// A membership change. Its data decodes as a [`crate::MembershipEntry`].
     Membership = 2,
 }
 
 impl EntryKind {
-    /// The byte that stands for this kind in messages and may stand for it in a log.
+    /// Returns the byte that encodes this kind in messages, and that a log may use too.
     #[must_use]
     pub fn code(self) -> u8 {
         self as u8
     }
 
-    /// The kind that a byte stands for.
+    /// Returns the kind that `code` encodes, if any.
     #[must_use]
     pub fn from_code(code: u8) -> Option<Self> {
         [Self::Empty, Self::Command, Self::Membership].into_iter().find(|kind| kind.code() == code)
     }
 
-    /// Whether data of `len` bytes may belong to an entry of this kind.
-    pub(crate) fn admits_len(self, len: usize) -> bool {
+    /// Returns whether an entry of this kind may have `len` bytes of data.
+    pub(crate) fn is_valid_len(self, len: usize) -> bool {
         match self {
             Self::Empty => len == 0,
             Self::Command | Self::Membership => len > 0,
@@ -65,7 +65,7 @@ impl Entry {
     }
 }
 
-/// The kind of a `raft` entry.
+/// Returns the kind of a `raft` entry.
 pub(crate) fn kind(entry: &eraftpb::Entry) -> EntryKind {
     match entry.get_entry_type() {
         eraftpb::EntryType::EntryNormal if entry.data.is_empty() => EntryKind::Empty,
@@ -74,7 +74,7 @@ pub(crate) fn kind(entry: &eraftpb::Entry) -> EntryKind {
     }
 }
 
-/// The bytes of a `raft` entry that are sent and stored.
+/// Returns the bytes of a `raft` entry that are sent and stored.
 pub(crate) fn payload(entry: &eraftpb::Entry) -> &Bytes {
     match kind(entry) {
         EntryKind::Membership => &entry.context,
@@ -82,7 +82,7 @@ pub(crate) fn payload(entry: &eraftpb::Entry) -> &Bytes {
     }
 }
 
-/// A `raft` entry as it is received or restored.
+/// Builds a `raft` entry from received or restored parts.
 pub(crate) fn raft_entry(kind: EntryKind, term: u64, index: u64, data: Bytes) -> eraftpb::Entry {
     let mut entry = eraftpb::Entry { term, index, ..Default::default() };
     match kind {
@@ -96,12 +96,12 @@ pub(crate) fn raft_entry(kind: EntryKind, term: u64, index: u64, data: Bytes) ->
     entry
 }
 
-/// What must survive a restart beside the entries.
+/// The Raft state that must survive a restart, in addition to the entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The latest term that this member has seen.
     pub term: Term,
-    /// Whom it voted for in that term.
+    /// The member that it voted for in that term.
     pub vote: Option<MemberId>,
     /// The highest index that it knows to be committed.
     pub commit: LogIndex,
@@ -122,7 +122,7 @@ impl HardState {
     }
 }
 
-/// A member id, where the `raft` crate says "nobody" with 0.
+/// Converts a `raft` member ID, in which 0 means none.
 pub(crate) fn member(id: u64) -> Option<MemberId> {
     (id != 0).then_some(MemberId(id))
 }

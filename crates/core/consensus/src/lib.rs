@@ -1,16 +1,21 @@
-//! Consensus: a sans-IO driver around the `raft` crate.
+//! A sans-IO consensus driver around the `raft` crate.
 //!
-//! Inputs go in ([`Consensus::tick`], [`Consensus::step`], [`Consensus::propose`], ...), and all outputs of a turn come out
-//! of one place, [`Consensus::ready`]. Invariants that this crate keeps:
+//! The caller feeds in inputs ([`Consensus::tick`], [`Consensus::step`], [`Consensus::propose`], ...) and
+//! then collects all outputs of that iteration from [`Consensus::ready`].
 //!
-//! - No clock, thread or random number: time is `tick()`, and every election timeout comes from the seed in [`Config`],
-//!   so the same inputs in the same order give the same outputs.
-//! - Nothing that a peer sends can panic: a message is checked when it is decoded (it agrees with itself) and again when
-//!   it is stepped (it agrees with this member's log). What the `raft` crate would abort on gets a typed error.
-//! - What promises something to a peer leaves only after it is durable: such messages are in
-//!   [`Ready::persisted_messages`]. A leader's messages may leave at once only while its own term is durable.
-//! - Memory is bounded: the log by `log_bytes_max`, proposals by `uncommitted_bytes_max`, reads by `reads_pending_max`.
-//! - Nothing outside this crate names the `raft` crate or a protobuf type. Peers exchange the byte format of
+//! Invariants:
+//!
+//! - The crate uses no clock, thread or random source. Time advances through `tick()`, and election timeouts
+//!   derive from the seed in [`Config`], so the same inputs in the same order produce the same outputs.
+//! - No peer message can cause a panic. A message is checked for internal consistency when it is decoded, and
+//!   against this member's log when it is stepped. Anything that would make the `raft` crate abort becomes a
+//!   typed error.
+//! - A message that makes a promise to a peer is sent only after the promised state is durable; such messages
+//!   are in [`Ready::persisted_messages`]. A leader's messages may be sent immediately only once its term is
+//!   durable.
+//! - Memory is bounded: the log by `log_bytes_max`, proposals by `uncommitted_bytes_max` and reads by
+//!   `reads_pending_max`.
+//! - No other crate refers to the `raft` crate or its protobuf types. Peers use the wire format in
 //!   `docs/formats/raft-messages.md`.
 
 #![forbid(unsafe_code)]
@@ -40,20 +45,21 @@ pub use entry::{Entry, EntryKind, HardState};
 pub use membership::{
     Membership, MembershipChange, MembershipDecodeError, MembershipEntry, MembershipError, SnapshotPoint,
 };
-pub use message::{AppendAnswer, AppendSpan, Message, MessageKind};
+pub use message::{AppendResult, AppendSpan, Message, MessageKind};
 pub use observe::{OBSERVATIONS_MAX, Observation};
 pub use proposals::ProposeError;
 pub use reads::{ReadOutcome, ReadToken};
 pub use ready::{Ready, RoleChange};
-pub use restored::{Restored, RestoredError};
-pub use status::{Progress, ReplicationState, Role, Status};
+pub use restored::{RestoredState, RestoredStateError};
+pub use status::{ReplicationProgress, ReplicationState, Role, ConsensusStatus};
 pub use validation::StepError;
 
-/// The largest data of one entry, in bytes. Larger commands travel as several entries.
+/// The maximum size of an entry's data. Larger commands are split into several entries.
 pub const ENTRY_BYTES_MAX: usize = 4 * 1024 * 1024 - 4096;
-/// The largest encoded message, in bytes; a longer one is refused before it is decoded.
+/// The maximum size of an encoded message. A larger one is rejected before it is decoded.
 pub const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// The most voters, and the most learners, that a membership may have.
+/// The maximum number of voters, and separately of learners, in a membership.
 pub const MEMBERS_MAX: usize = 128;
-/// The largest term or log index that is taken from outside: leaves room to count on without overflow.
+/// The largest term or log index accepted as input. It leaves enough headroom to keep counting without
+/// overflow.
 pub const NUMBER_MAX: u64 = 1 << 62;

@@ -1,9 +1,10 @@
-//! The log since the last compaction, in memory, as the `raft` crate's storage.
+//! The in-memory log since the last compaction, which serves as the `raft` crate's storage.
 //!
 //! Invariants:
 //! - `entries[i]` has index `compacted.0 + 1 + i`.
 //! - `bytes` is the sum of [`entry_bytes`] over `entries`.
-//! - It holds what was handed out for persistence, durable or not; what is durable the `raft` crate counts itself.
+//! - The log holds every entry that was returned for persistence, whether durable or not. The `raft` crate
+//!   tracks durability itself.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -13,10 +14,10 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError, eraftpb};
 use crate::entry::{HardState, payload};
 use crate::membership::{Membership, SnapshotPoint};
 
-/// What an entry costs in memory beside its data, in bytes.
+/// The memory that an entry uses in addition to its data.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = std::mem::size_of::<eraftpb::Entry>();
 
-/// What an entry costs in memory, in bytes.
+/// Returns the memory that an entry uses, in bytes.
 pub(crate) fn entry_bytes(entry: &eraftpb::Entry) -> usize {
     ENTRY_OVERHEAD_BYTES + payload(entry).len()
 }
@@ -28,8 +29,9 @@ pub(crate) struct MemoryLog {
     entries: VecDeque<eraftpb::Entry>,
     bytes: usize,
     snapshot: Option<SnapshotPoint>,
-    /// Followers that needed a snapshot when none could be offered. The trait gives us `&self` there.
-    snapshots_wanted: RefCell<BTreeSet<u64>>,
+    /// The followers that needed a snapshot when none could be offered. It is a `RefCell` because
+    /// `Storage::snapshot` takes `&self`.
+    snapshot_requests: RefCell<BTreeSet<u64>>,
 }
 
 impl MemoryLog {
@@ -47,7 +49,7 @@ impl MemoryLog {
             entries,
             bytes,
             snapshot: None,
-            snapshots_wanted: RefCell::default(),
+            snapshot_requests: RefCell::default(),
         }
     }
 
@@ -63,13 +65,13 @@ impl MemoryLog {
         self.compacted.0 + self.entries.len() as u64
     }
 
-    /// Appends, replacing whatever stands at the first new index and after it.
+    /// Appends `entries`, replacing any existing entries at or after the first new index.
     pub(crate) fn append(&mut self, entries: &[eraftpb::Entry]) {
         let Some(first) = entries.first() else { return };
-        assert!(first.index > self.compacted.0, "entry {} is already compacted away", first.index);
-        assert!(first.index <= self.last() + 1, "entry {} after {} leaves a gap", first.index, self.last());
+        assert!(first.index > self.compacted.0, "entry {} has already been compacted", first.index);
+        assert!(first.index <= self.last() + 1, "appending entry {} after entry {} would leave a gap", first.index, self.last());
         while self.last() >= first.index {
-            let replaced = self.entries.pop_back().expect("last() counts it");
+            let replaced = self.entries.pop_back().expect("the log is not empty");
             self.bytes -= entry_bytes(&replaced);
         }
         self.bytes += entries.iter().map(entry_bytes).sum::<usize>();
@@ -77,13 +79,13 @@ impl MemoryLog {
         assert_eq!(
             entries.last().map(|last| last.index),
             Some(self.last()),
-            "entries stand at their indexes"
+            "entry indexes must be consecutive"
         );
     }
 
-    /// Forgets all entries: a snapshot takes their place.
+    /// Replaces all entries with a snapshot.
     pub(crate) fn restore(&mut self, point: &SnapshotPoint) {
-        assert!(point.index.0 >= self.compacted.0, "a snapshot takes nothing back");
+        assert!(point.index.0 >= self.compacted.0, "a snapshot must not precede the compacted index");
         self.compacted = (point.index.0, point.term.0);
         self.entries.clear();
         self.bytes = 0;
@@ -92,20 +94,21 @@ impl MemoryLog {
         }
     }
 
-    /// Drops the entries up to `through`, which must be present or already gone.
+    /// Drops the entries up to `through`, which must not be past the end of the log.
     pub(crate) fn compact(&mut self, through: u64) {
-        assert!(through <= self.last(), "compaction through {through} beyond the log's end {}", self.last());
+        assert!(through <= self.last(), "cannot compact through index {through}: the log ends at {}", self.last());
         while self.compacted.0 < through {
-            let dropped = self.entries.pop_front().expect("last() counts it");
+            let dropped = self.entries.pop_front().expect("the log is not empty");
             self.bytes -= entry_bytes(&dropped);
-            assert_eq!(dropped.index, self.compacted.0 + 1, "entries stand at their indexes");
+            assert_eq!(dropped.index, self.compacted.0 + 1, "entry indexes must be consecutive");
             self.compacted = (dropped.index, dropped.term);
         }
-        assert_eq!(self.entries.is_empty(), self.bytes == 0, "the bytes are those of the entries");
+        assert_eq!(self.entries.is_empty(), self.bytes == 0, "the byte count must match the entries");
     }
 
-    /// The greatest index after which at least `bytes` of entries remain; the compacted one where there are fewer.
-    pub(crate) fn compactable(&self, bytes: usize) -> u64 {
+    /// Returns the highest index after which at least `bytes` of entries remain, or the compacted index if
+    /// the log is smaller than that.
+    pub(crate) fn compactable_index(&self, bytes: usize) -> u64 {
         let mut surplus = self.bytes.saturating_sub(bytes);
         let mut through = self.compacted.0;
         for entry in &self.entries {
@@ -123,15 +126,15 @@ impl MemoryLog {
         self.snapshot = point;
     }
 
-    pub(crate) fn has_snapshots_wanted(&self) -> bool {
-        !self.snapshots_wanted.borrow().is_empty()
+    pub(crate) fn has_snapshot_requests(&self) -> bool {
+        !self.snapshot_requests.borrow().is_empty()
     }
 
-    pub(crate) fn take_snapshots_wanted(&mut self) -> BTreeSet<u64> {
-        std::mem::take(self.snapshots_wanted.get_mut())
+    pub(crate) fn take_snapshot_requests(&mut self) -> BTreeSet<u64> {
+        std::mem::take(self.snapshot_requests.get_mut())
     }
 
-    fn at(&self, index: u64) -> Option<&eraftpb::Entry> {
+    fn entry_at(&self, index: u64) -> Option<&eraftpb::Entry> {
         let offset = index.checked_sub(self.compacted.0 + 1)?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
@@ -157,16 +160,16 @@ impl Storage for MemoryLog {
         }
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
         let mut bytes = 0u64;
-        let mut found = Vec::new();
+        let mut selected = Vec::new();
         for index in low..high {
-            let entry = self.at(index).expect("within the bounds just checked");
+            let entry = self.entry_at(index).expect("the index was checked against the log's range");
             bytes += entry_bytes(entry) as u64;
-            if bytes > bytes_max && !found.is_empty() {
+            if bytes > bytes_max && !selected.is_empty() {
                 break;
             }
-            found.push(entry.clone());
+            selected.push(entry.clone());
         }
-        Ok(found)
+        Ok(selected)
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
@@ -176,7 +179,7 @@ impl Storage for MemoryLog {
         if index < self.compacted.0 {
             return Err(StorageError::Compacted.into());
         }
-        self.at(index).map(|entry| entry.term).ok_or_else(|| StorageError::Unavailable.into())
+        self.entry_at(index).map(|entry| entry.term).ok_or_else(|| StorageError::Unavailable.into())
     }
 
     fn first_index(&self) -> raft::Result<u64> {
@@ -187,7 +190,8 @@ impl Storage for MemoryLog {
         Ok(self.last())
     }
 
-    /// The offered point, if the log goes on from it and it already knows the receiver; else the receiver is noted.
+    /// Returns the offered snapshot if the log continues from it and its membership includes the receiver.
+    /// Otherwise records that the receiver needs a snapshot.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         match &self.snapshot {
             Some(point)
@@ -198,7 +202,7 @@ impl Storage for MemoryLog {
                 Ok(point.to_raft())
             }
             _ => {
-                self.snapshots_wanted.borrow_mut().insert(to);
+                self.snapshot_requests.borrow_mut().insert(to);
                 Err(StorageError::SnapshotTemporarilyUnavailable.into())
             }
         }

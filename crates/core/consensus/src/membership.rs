@@ -1,7 +1,7 @@
-//! Who takes part: voters and learners, the changes to them, and the point of a snapshot that carries them.
+//! Cluster membership: voters and learners, membership changes, and snapshot metadata.
 //!
-//! Membership changes one member at a time (no joint phase), so any majority before a change and any majority after it
-//! share a member. A change takes effect on each member when its entry is committed there and judged.
+//! Membership changes one member at a time, without joint consensus, so any majority before a change overlaps
+//! any majority after it. A change takes effect on a member once its entry is committed and accepted there.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_ids::{LogIndex, MemberId, Term};
@@ -9,17 +9,17 @@ use raft::eraftpb;
 
 use crate::{ENTRY_BYTES_MAX, MEMBERS_MAX};
 
-/// The members as of some log index. Both lists are sorted and share no member.
+/// The members as of some log index. The two lists are sorted and disjoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// They vote and count for a majority.
+    /// The members that vote and count toward a quorum.
     pub voters: Vec<MemberId>,
-    /// They receive the log and do not count.
+    /// The members that receive the log but do not count toward a quorum.
     pub learners: Vec<MemberId>,
 }
 
 impl Membership {
-    /// A membership from lists in any order.
+    /// Builds a membership from lists in any order.
     pub fn new(
         voters: impl IntoIterator<Item = MemberId>,
         learners: impl IntoIterator<Item = MemberId>,
@@ -28,36 +28,37 @@ impl Membership {
             Self { voters: voters.into_iter().collect(), learners: learners.into_iter().collect() };
         membership.voters.sort_unstable();
         membership.learners.sort_unstable();
-        membership.check()?;
+        membership.validate()?;
         Ok(membership)
     }
 
-    /// Whether `id` is a voter or a learner.
+    /// Returns whether `id` is a voter or a learner.
     #[must_use]
     pub fn contains(&self, id: MemberId) -> bool {
         self.is_voter(id) || self.is_learner(id)
     }
 
-    /// Whether `id` is a voter.
+    /// Returns whether `id` is a voter.
     #[must_use]
     pub fn is_voter(&self, id: MemberId) -> bool {
         self.voters.binary_search(&id).is_ok()
     }
 
-    /// Whether `id` is a learner.
+    /// Returns whether `id` is a learner.
     #[must_use]
     pub fn is_learner(&self, id: MemberId) -> bool {
         self.learners.binary_search(&id).is_ok()
     }
 
-    /// Nobody: the membership of a member that has not joined yet.
+    /// Returns whether there are no members, as on a member that has not joined yet.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.voters.is_empty() && self.learners.is_empty()
     }
 
-    /// Sorted, disjoint, within bounds, and with a voter unless there is nobody at all.
-    pub(crate) fn check(&self) -> Result<(), MembershipError> {
+    /// Checks that the lists are sorted, disjoint and within the size limit, and that a non-empty membership
+    /// has a voter.
+    pub(crate) fn validate(&self) -> Result<(), MembershipError> {
         let sorted = |ids: &[MemberId]| ids.windows(2).all(|pair| pair[0] < pair[1]);
         if self.voters.len() > MEMBERS_MAX || self.learners.len() > MEMBERS_MAX {
             return Err(MembershipError::TooMany);
@@ -77,8 +78,8 @@ impl Membership {
         Ok(())
     }
 
-    /// The membership after `change`, or why that change makes no sense here.
-    pub fn after(&self, change: &MembershipChange) -> Result<Self, MembershipError> {
+    /// Returns the membership after `change`, or the reason why the change is invalid.
+    pub fn with_change(&self, change: &MembershipChange) -> Result<Self, MembershipError> {
         let mut voters = self.voters.clone();
         let mut learners = self.learners.clone();
         match *change {
@@ -125,7 +126,7 @@ impl Membership {
         state
     }
 
-    /// Sorts; the `raft` crate keeps its members in hash sets.
+    /// Converts and sorts the lists, because the `raft` crate stores its members in hash sets.
     pub(crate) fn from_raft(state: &eraftpb::ConfState) -> Self {
         let sorted = |ids: &[u64]| {
             let mut ids: Vec<MemberId> = ids.iter().copied().map(MemberId).collect();
@@ -136,23 +137,23 @@ impl Membership {
     }
 }
 
-/// One change of membership.
+/// A change that affects one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembershipChange {
-    /// A new member that receives the log and does not count.
+    /// Adds a learner, which receives the log but does not vote.
     AddLearner(MemberId),
-    /// A new member that counts at once. Mind that it counts before it has the log.
+    /// Adds a voter. It counts toward the quorum immediately, even before it has the log.
     AddVoter(MemberId),
-    /// A learner becomes a voter.
+    /// Turns a learner into a voter.
     Promote(MemberId),
-    /// A voter becomes a learner.
+    /// Turns a voter into a learner.
     Demote(MemberId),
-    /// A voter or learner leaves for good; its id is never used again.
+    /// Removes a voter or learner permanently. Its ID is never reused.
     Remove(MemberId),
 }
 
 impl MembershipChange {
-    /// The member that it is about.
+    /// Returns the member that the change affects.
     #[must_use]
     pub fn member(&self) -> MemberId {
         match *self {
@@ -187,7 +188,8 @@ impl MembershipChange {
     }
 }
 
-/// The data of a membership entry: the change, and what the proposer has to say about it (opaque here).
+/// The data of a membership entry: the change, and a context from the proposer that this crate does not
+/// interpret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembershipEntry {
     pub change: MembershipChange,
@@ -195,14 +197,15 @@ pub struct MembershipEntry {
 }
 
 impl MembershipEntry {
-    /// The version of the bytes that [`Self::encode`] writes.
+    /// The format version that [`Self::encode`] writes.
     pub const VERSION: u8 = 1;
-    /// Bytes before the context: version, change, member id.
+    /// The size of the fields before the context: version, change type and member ID.
     pub const HEADER_BYTES: usize = 10;
-    /// The longest context, in bytes.
+    /// The maximum size of the context.
     pub const CONTEXT_BYTES_MAX: usize = ENTRY_BYTES_MAX - Self::HEADER_BYTES;
 
-    /// The data of an entry of kind [`crate::EntryKind::Membership`]; see `docs/formats/raft-messages.md`.
+    /// Encodes the data of an entry of kind [`crate::EntryKind::Membership`]; see
+    /// `docs/formats/raft-messages.md`.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(Self::HEADER_BYTES + self.context.len());
@@ -213,8 +216,8 @@ impl MembershipEntry {
         bytes.freeze()
     }
 
-    /// Reads a membership entry's data. A version or change that this build does not know is an error: whoever meets it
-    /// must stop applying, never skip it.
+    /// Decodes a membership entry's data. An unknown version or change type is an error; the caller must then
+    /// stop applying entries and must never skip this one.
     pub fn decode(data: &Bytes) -> Result<Self, MembershipDecodeError> {
         if data.len() < Self::HEADER_BYTES {
             return Err(MembershipDecodeError::Truncated { len: data.len() });
@@ -238,20 +241,20 @@ impl MembershipEntry {
     }
 }
 
-/// Why the data of a membership entry cannot be read.
+/// An error from decoding a membership entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipDecodeError {
-    #[error("membership entry of {len} bytes is too short; the log is damaged or not ours")]
+    #[error("membership entry of {len} bytes is too short; the log is corrupt or was not written by quorate")]
     Truncated { len: usize },
-    #[error("membership entry has version {version}, which this build does not know; upgrade this member")]
+    #[error("membership entry has version {version}, which this binary does not support; upgrade this member")]
     UnknownVersion { version: u8 },
-    #[error("membership entry has change {change}, which this build does not know; upgrade this member")]
+    #[error("membership entry has change type {change}, which this binary does not support; upgrade this member")]
     UnknownChange { change: u8 },
-    #[error("membership entry names member 0, which cannot be")]
+    #[error("membership entry has the invalid member ID 0")]
     ZeroId,
 }
 
-/// Why a membership, or a change to one, is refused.
+/// The reason why a membership or a membership change is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     #[error("member {id} is already a member")]
@@ -266,13 +269,14 @@ pub enum MembershipError {
     NoVoter,
     #[error("more than {MEMBERS_MAX} voters or learners")]
     TooMany,
-    #[error("member ids are not in ascending order or repeat")]
+    #[error("member IDs are unsorted or contain duplicates")]
     Unordered,
-    #[error("member id 0 cannot be")]
+    #[error("member ID 0 is invalid")]
     ZeroId,
 }
 
-/// What a snapshot stands for: all entries up to `index`, and the members as of it. The data travels elsewhere.
+/// The metadata of a snapshot, which covers all entries up to `index` and records the membership at that
+/// index. The data is transferred separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotPoint {
     pub index: LogIndex,

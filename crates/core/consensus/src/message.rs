@@ -1,6 +1,7 @@
-//! A message between members: opaque, and always in agreement with itself.
+//! Raft messages between members. A message is opaque and always internally consistent.
 //!
-//! Only two things make a [`Message`]: this member's own consensus, and [`Message::decode`], which checks it.
+//! A [`Message`] can come only from this member's own consensus instance or from [`Message::decode`], which
+//! validates it.
 
 use bytes::Bytes;
 use quorate_ids::{LogIndex, MemberId, Term};
@@ -10,8 +11,7 @@ use crate::codec::{self, DecodeError};
 use crate::entry::{Entry, payload};
 use crate::membership::SnapshotPoint;
 
-/// What a message is for.
-/// The numbers are part of the format.
+/// The type of a message. The discriminants are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MessageKind {
     Append = 1,
@@ -28,8 +28,8 @@ pub enum MessageKind {
     ReadIndexResponse = 12,
 }
 
-/// Each kind, and what the `raft` crate calls it. Its other types stay within one process, or are
-/// forwarded proposals and transfers, which are not ours.
+/// Maps each kind to the `raft` crate's message type. That crate's other types are either local to one
+/// process, or are forwarded proposals and transfers, which Quorate does not use.
 const KINDS: [(MessageKind, MessageType); 12] = [
     (MessageKind::Append, MessageType::MsgAppend),
     (MessageKind::AppendResponse, MessageType::MsgAppendResponse),
@@ -46,27 +46,27 @@ const KINDS: [(MessageKind, MessageType); 12] = [
 ];
 
 impl MessageKind {
-    /// The kind with this number, and the `raft` crate's type of it.
+    /// Returns the kind that `code` encodes, together with the corresponding `raft` type.
     pub(crate) fn from_code(code: u8) -> Option<(Self, MessageType)> {
         KINDS.iter().copied().find(|(kind, _)| *kind as u8 == code)
     }
 }
 
-/// The part of the log that an append stands for: what comes after `after`, up to and with `through`. Both are equal where it
-/// carries no entries.
+/// The range of the log that an append covers: the entries after `after`, up to and including `through`. The
+/// two are equal if the append has no entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendSpan {
     pub after: LogIndex,
     pub through: LogIndex,
 }
 
-/// What a follower says to an append.
+/// A follower's response to an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AppendAnswer {
-    /// It has the leader's log up to here.
-    Has { through: LogIndex },
-    /// Its log differs, or ends, before what was to come after `after`.
-    Rejects { after: LogIndex },
+pub enum AppendResult {
+    /// The follower's log matches the leader's up to `through`.
+    Accepted { through: LogIndex },
+    /// The follower's log ends before `after` or conflicts with the leader's at that index.
+    Rejected { after: LogIndex },
 }
 
 /// A message from one member to another.
@@ -77,49 +77,50 @@ pub struct Message {
 }
 
 impl Message {
-    /// The member that sends it.
+    /// Returns the sender.
     #[must_use]
     pub fn from(&self) -> MemberId {
         MemberId(self.raft.from)
     }
 
-    /// The member that it is for.
+    /// Returns the receiver.
     #[must_use]
     pub fn to(&self) -> MemberId {
         MemberId(self.raft.to)
     }
 
-    /// The sender's term; [`Term::ZERO`] for [`MessageKind::ReadIndex`], which has none.
+    /// Returns the sender's term, or [`Term::ZERO`] for [`MessageKind::ReadIndex`], which has no term.
     #[must_use]
     pub fn term(&self) -> Term {
         Term(self.raft.term)
     }
 
-    /// What it is for.
+    /// Returns the type of the message.
     #[must_use]
     pub fn kind(&self) -> MessageKind {
         self.kind
     }
 
-    /// Bytes of data in the entries of the log that it carries. A read round's token travels in an entry, too, and is none.
+    /// Returns the total data size of the log entries in the message. A read token, which is also stored in
+    /// an entry, does not count.
     #[must_use]
     pub fn entries_bytes(&self) -> usize {
         self.raft.entries.iter().take(self.entries_count()).map(|entry| payload(entry).len()).sum()
     }
 
-    /// How many entries it carries.
+    /// Returns the number of log entries in the message.
     #[must_use]
     pub fn entries_count(&self) -> usize {
         if self.kind == MessageKind::Append { self.raft.entries.len() } else { 0 }
     }
 
-    /// How far the sender of an append or a heartbeat says that the log is committed.
+    /// Returns the commit index that an append or a heartbeat reports.
     #[must_use]
     pub fn commit(&self) -> LogIndex {
         LogIndex(self.raft.commit)
     }
 
-    /// What an append stands for; `None` for other kinds.
+    /// Returns the range that an append covers, or `None` for other kinds.
     #[must_use]
     pub fn append_span(&self) -> Option<AppendSpan> {
         (self.kind == MessageKind::Append).then(|| {
@@ -129,35 +130,36 @@ impl Message {
         })
     }
 
-    /// What an answer to an append says; `None` for other kinds.
+    /// Returns the result in an append response, or `None` for other kinds.
     #[must_use]
-    pub fn append_answer(&self) -> Option<AppendAnswer> {
+    pub fn append_result(&self) -> Option<AppendResult> {
         let index = LogIndex(self.raft.index);
         (self.kind == MessageKind::AppendResponse).then_some(if self.raft.reject {
-            AppendAnswer::Rejects { after: index }
+            AppendResult::Rejected { after: index }
         } else {
-            AppendAnswer::Has { through: index }
+            AppendResult::Accepted { through: index }
         })
     }
 
-    /// The entries that it carries.
+    /// Returns the log entries in the message.
     pub fn entries(&self) -> impl Iterator<Item = Entry> + '_ {
         self.raft.entries.iter().take(self.entries_count()).map(Entry::from_raft)
     }
 
-    /// The snapshot that the sender offers. The receiver fetches the store's files first and steps the message when it
-    /// has them, however long that takes; until then it must not step it.
+    /// Returns the snapshot that the sender offers, if this is a snapshot message. The receiver must fetch
+    /// the store's files before it steps the message, however long that takes.
     #[must_use]
-    pub fn is_snapshot(&self) -> Option<SnapshotPoint> {
+    pub fn snapshot_point(&self) -> Option<SnapshotPoint> {
         (self.kind == MessageKind::Snapshot).then(|| SnapshotPoint::from_raft(self.raft.get_snapshot()))
     }
 
-    /// Appends the bytes of `docs/formats/raft-messages.md` to `out`.
+    /// Appends the encoding specified in `docs/formats/raft-messages.md` to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         codec::encode(self.kind, &self.raft, out);
     }
 
-    /// Reads one message that fills `bytes` exactly. Entry data is copied; see [`Self::decode_shared`].
+    /// Decodes one message, which must span all of `bytes`. Entry data is copied; see
+    /// [`Self::decode_shared`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         if bytes.len() > crate::MESSAGE_BYTES_MAX {
             return Err(DecodeError::TooLong { len: bytes.len() });
@@ -165,19 +167,19 @@ impl Message {
         Self::decode_shared(&Bytes::copy_from_slice(bytes))
     }
 
-    /// As [`Self::decode`], but entry data shares memory with `bytes` instead of being copied.
+    /// Decodes like [`Self::decode`], but entry data shares memory with `bytes` instead of being copied.
     pub fn decode_shared(bytes: &Bytes) -> Result<Self, DecodeError> {
         codec::decode(bytes).map(|(kind, raft)| Self { kind, raft })
     }
 
-    /// `None` for a kind that never leaves a member.
+    /// Wraps a `raft` message. Returns `None` for a type that is never sent to a peer.
     pub(crate) fn from_raft(raft: eraftpb::Message) -> Option<Self> {
-        let (kind, _) = KINDS.iter().find(|(_, of)| *of == raft.get_msg_type())?;
+        let (kind, _) = KINDS.iter().find(|(_, raft_type)| *raft_type == raft.get_msg_type())?;
         Some(Self { kind: *kind, raft })
     }
 
-    /// What a candidate would ask whose log is empty.
-    pub(crate) fn forget_log(&mut self) {
+    /// Makes a vote request look as if the candidate's log were empty, so that it is rejected.
+    pub(crate) fn clear_candidate_log(&mut self) {
         (self.raft.index, self.raft.log_term) = (0, 0);
     }
 
@@ -224,8 +226,8 @@ impl std::fmt::Debug for Message {
     }
 }
 
-/// Cuts an append of more than `bytes_max` bytes of entries into several that carry the same, in order. (The `raft` crate
-/// merges appends of one turn without a bound.)
+/// Splits an append with more than `bytes_max` bytes of entries into several consecutive appends. The `raft`
+/// crate merges the appends of one iteration without a size limit.
 pub(crate) fn split_append(mut message: eraftpb::Message, bytes_max: usize) -> Vec<eraftpb::Message> {
     let total: usize = message.entries.iter().map(|entry| payload(entry).len()).sum();
     if message.get_msg_type() != MessageType::MsgAppend || total <= bytes_max {
@@ -238,7 +240,7 @@ pub(crate) fn split_append(mut message: eraftpb::Message, bytes_max: usize) -> V
     for entry in entries {
         let len = payload(&entry).len();
         if part_bytes > 0 && part_bytes + len > bytes_max {
-            let last = part.entries.last().expect("it has bytes");
+            let last = part.entries.last().expect("a part with a nonzero size has an entry");
             let mut next = message.clone();
             (next.index, next.log_term) = (last.index, last.term);
             parts.push(std::mem::replace(&mut part, next));
@@ -251,13 +253,15 @@ pub(crate) fn split_append(mut message: eraftpb::Message, bytes_max: usize) -> V
     parts
 }
 
-/// Makes an append say what its entries follow. `term_of` gives the term of an entry of this leader's log; an append
-/// whose place in the log is not known any more is dropped, as a network may drop it.
+/// Corrects an append's previous index and term to match its first entry. `term_of` looks up the term of an
+/// entry in the leader's log. If that term is no longer known, the append is dropped, which is as safe as
+/// network loss.
 ///
-/// The `raft` crate (0.7) adds a batch of entries to an append without entries for the same follower that is still in
-/// its outbox, whatever place that one stands for. After a follower's log was found to be shorter than thought the two
-/// places differ, and the follower would append old entries behind newer ones.
-pub(crate) fn anchored(
+/// This works around a bug in the `raft` crate (0.7), which merges new entries into an empty append for the
+/// same follower that is still in its outbox, regardless of that append's previous index. The indexes differ
+/// once a follower's log has turned out to be shorter than assumed, and the follower would then append old
+/// entries after newer ones.
+pub(crate) fn fix_previous_index(
     mut message: eraftpb::Message,
     term_of: impl Fn(u64) -> Option<u64>,
 ) -> Option<eraftpb::Message> {
@@ -282,14 +286,14 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_were_added_to_an_append_for_another_place_are_sent_for_their_own() {
-        let told = anchored(append(614, 2, &[552, 553]), |index| (index == 551).then_some(1)).unwrap();
-        assert_eq!((told.index, told.log_term), (551, 1));
-        assert_eq!(told.entries.len(), 2);
-        assert!(anchored(append(614, 2, &[552]), |_| None).is_none(), "that place is compacted away");
-        let whole = append(551, 1, &[552]);
-        assert_eq!(anchored(whole.clone(), |_| None), Some(whole));
+    fn previous_index_is_corrected_for_merged_entries() {
+        let fixed = fix_previous_index(append(614, 2, &[552, 553]), |index| (index == 551).then_some(1)).unwrap();
+        assert_eq!((fixed.index, fixed.log_term), (551, 1));
+        assert_eq!(fixed.entries.len(), 2);
+        assert!(fix_previous_index(append(614, 2, &[552]), |_| None).is_none(), "the previous entry has been compacted");
+        let consistent = append(551, 1, &[552]);
+        assert_eq!(fix_previous_index(consistent.clone(), |_| None), Some(consistent));
         let empty = append(614, 2, &[]);
-        assert_eq!(anchored(empty.clone(), |_| None), Some(empty));
+        assert_eq!(fix_previous_index(empty.clone(), |_| None), Some(empty));
     }
 }

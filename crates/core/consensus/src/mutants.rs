@@ -1,15 +1,17 @@
-//! Deliberate mistakes, to prove that the simulator's oracles catch them. A normal build has none: `planted!` is false.
+//! Planted bugs, which prove that the simulator's oracles detect them. In a normal build, `planted!` is
+//! always false.
 
-/// A deliberate mistake.
+/// A bug that the simulator can plant.
 #[cfg(feature = "mutants")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// A leader treats what it alone has persisted as committed.
+    /// A leader commits entries as soon as it has persisted them itself.
     CommitWithoutQuorum,
-    /// The vote is missing from every hard state that is handed out for persistence.
+    /// The vote is omitted from every hard state that is returned for persistence.
     ForgetVote,
-    /// A member whose log ends before what it heard to be committed stands for election, and votes for such.
-    OverlookCommitted,
+    /// A member campaigns even though its log ends before a known commit index, and votes for candidates
+    /// whose log does.
+    IgnoreKnownCommit,
 }
 
 quorate_ids::planting!();

@@ -1,9 +1,11 @@
-//! What happens inside consensus, told to whoever follows it: elections as they go, and how followers are brought up to
-//! date. Nothing here decides anything.
+//! Events that report the progress of elections and replication to an observer. They never influence
+//! consensus.
 //!
-//! Invariants: without [`crate::Config::observe`] nothing is noted and nothing is compared; an observation is made from
-//! the state before a call and after it, so that none tells what did not happen; at most [`OBSERVATIONS_MAX`] wait, and
-//! how many were left out is told.
+//! Invariants:
+//! - Unless [`crate::Config::observe`] is set, nothing is recorded or compared.
+//! - Observations are derived by comparing the state before and after a call, so they report only what
+//!   actually happened.
+//! - At most [`OBSERVATIONS_MAX`] observations are buffered, and the number of dropped ones is reported.
 
 use quorate_ids::{LogIndex, MemberId, Term};
 use raft::{GetEntriesContext, ProgressState, StateRole, Storage};
@@ -12,98 +14,101 @@ use crate::consensus::Consensus;
 use crate::entry::{Entry, member};
 use crate::message::{Message, MessageKind};
 
-/// Observations that may wait to be taken.
+/// The maximum number of buffered observations.
 pub const OBSERVATIONS_MAX: usize = 4096;
 
-/// Something that happened. `M` is how members are named.
+/// A consensus event. `M` is the type that identifies members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Observation<M = MemberId> {
-    /// No leader was heard of for an election timeout (`again`: nor did the last election give one).
+    /// An election timeout passed without a message from a leader. `again` is true if the previous election
+    /// did not produce a leader either.
     ElectionTimeout { last_leader: Option<M>, again: bool },
-    /// This member stands for election.
+    /// This member became a candidate.
     Candidate { term: Term },
-    /// Votes that a candidate needs.
+    /// The number of votes that this candidate needs to win.
     VotesNeeded { needed: usize },
-    /// A vote for this member, with all that it has now. Its own is the first.
+    /// This member received a vote. `tally` is its total so far, starting with its own vote.
     VoteGranted { from: M, term: Term, tally: usize },
-    /// A vote that this candidate asked for and did not get.
-    VoteRefused { from: M, term: Term },
+    /// A member rejected this candidate's vote request.
+    VoteRejected { from: M, term: Term },
     /// A majority has voted for this member.
     ElectionWon { tally: usize },
-    /// This member leads from now on.
+    /// This member became the leader.
     Leader { term: Term },
-    /// This member follows: nobody yet, or a leader that it did not follow before.
+    /// This member became a follower, possibly with no known leader, or learned of a new leader.
     Follower { leader: Option<M> },
-    /// As leader: a follower lacks what the entries sent to it stand on; it is sent older ones, from `next` on.
+    /// On a leader: a follower lacks the entry that precedes an append. The leader resends from index `next`.
     AppendRejected { peer: M, next: LogIndex },
-    /// As leader: a follower's log agrees, and entries are sent ahead of its acknowledgements.
+    /// On a leader: a follower's log matches, so entries are sent without waiting for acknowledgements.
     Pipelining { peer: M },
-    /// As follower: the leader's entries stand on one that this log does not reach to.
+    /// On a follower: the previous entry of an append is past the end of the local log.
     PreviousMissing { previous: LogIndex, last: LogIndex },
-    /// As follower: the leader's entries stand on one of another term.
-    PreviousDiffers { previous: LogIndex, ours: Term, theirs: Term },
-    /// So many observations were left out here.
+    /// On a follower: the previous entry of an append has a different term in the local log.
+    PreviousDiffers { previous: LogIndex, local_term: Term, leader_term: Term },
+    /// `count` observations were dropped because the buffer was full.
     Lost { count: u64 },
 }
 
-/// Observations that wait to be taken.
+/// The observations that have not been taken yet.
 #[derive(Debug, Default)]
-pub(crate) struct Observed {
-    waiting: Vec<Observation>,
+pub(crate) struct ObservationBuffer {
+    pending: Vec<Observation>,
     lost: u64,
-    /// Whom this member follows is told with the first entries from there: its log holds none yet.
-    held: bool,
+    /// Whether the `Follower` event is deferred until the leader's first entries arrive, because the local
+    /// log is empty.
+    follower_event_deferred: bool,
 }
 
-/// What is compared with what is after a call.
-pub(crate) struct Before {
+/// The state before a call, for comparison with the state after it.
+pub(crate) struct StateBeforeCall {
     state: StateRole,
     term: u64,
     leader: u64,
     granted: usize,
-    /// The voter whose answer the call brings, and whether it is a yes.
+    /// The voter whose response the call processes, and whether it grants the vote.
     vote: Option<(MemberId, bool)>,
-    /// The follower whose answer the call brings.
+    /// The follower whose response the call processes, with its replication state and next index.
     follower: Option<(MemberId, ProgressState, u64)>,
-    refusal: Option<Observation>,
-    /// The call is about a heartbeat.
+    append_mismatch: Option<Observation>,
+    /// Whether the call processes a heartbeat.
     heartbeat: bool,
-    /// The call is about entries or a snapshot from a leader.
+    /// Whether the call processes entries or a snapshot from a leader.
     entries: bool,
 }
 
 impl Consensus {
-    /// Whether observations are made.
+    /// Returns whether observations are recorded.
     #[must_use]
     pub fn is_observed(&self) -> bool {
         self.config.observe
     }
 
-    /// What happened since the last call, in order.
+    /// Returns the observations since the last call, in order.
     pub fn take_observations(&mut self) -> Vec<Observation> {
-        let mut waiting = std::mem::take(&mut self.observed.waiting);
+        let mut pending = std::mem::take(&mut self.observed.pending);
         let lost = std::mem::take(&mut self.observed.lost);
         if lost > 0 {
-            waiting.push(Observation::Lost { count: lost });
+            pending.push(Observation::Lost { count: lost });
         }
-        waiting
+        pending
     }
 
-    fn note(&mut self, observation: Observation) {
-        if self.observed.waiting.len() < OBSERVATIONS_MAX {
-            self.observed.waiting.push(observation);
+    fn record_observation(&mut self, observation: Observation) {
+        if self.observed.pending.len() < OBSERVATIONS_MAX {
+            self.observed.pending.push(observation);
         } else {
             self.observed.lost += 1;
         }
     }
 
-    /// To be called before a call that may change something, with the message that it is about.
-    pub(crate) fn before(&self, message: Option<&Message>) -> Option<Before> {
+    /// Captures the state before a call that may change it. `message` is the message that the call processes,
+    /// if any.
+    pub(crate) fn capture_state(&self, message: Option<&Message>) -> Option<StateBeforeCall> {
         if !self.config.observe {
             return None;
         }
         let raft = &self.node.raft;
-        let (mut vote, mut follower, mut refusal) = (None, None, None);
+        let (mut vote, mut follower, mut append_mismatch) = (None, None, None);
         if let Some(message) = message {
             let m = &message.raft;
             match message.kind() {
@@ -116,107 +121,111 @@ impl Consensus {
                     let progress = raft.prs().get(m.from);
                     follower = progress.map(|pr| (message.from(), pr.state, pr.next_idx));
                 }
-                MessageKind::Append if m.term >= raft.term => refusal = self.missing(m.index, m.log_term),
+                MessageKind::Append if m.term >= raft.term => append_mismatch = self.find_append_mismatch(m.index, m.log_term),
                 _ => {}
             }
         }
         let granted = raft.prs().tally_votes().0;
         let kind = message.map(Message::kind);
-        Some(Before {
+        Some(StateBeforeCall {
             state: raft.state,
             term: raft.term,
             leader: raft.leader_id,
             granted,
             vote,
             follower,
-            refusal,
+            append_mismatch,
             heartbeat: kind == Some(MessageKind::Heartbeat),
             entries: matches!(kind, Some(MessageKind::Append | MessageKind::Snapshot)),
         })
     }
 
-    /// Why entries that stand on this one can't be appended, if so.
-    fn missing(&self, previous: u64, log_term: u64) -> Option<Observation> {
+    /// Returns the reason why entries cannot be appended after index `previous` with `log_term`, if there is
+    /// one.
+    fn find_append_mismatch(&self, previous: u64, log_term: u64) -> Option<Observation> {
         let raft_log = &self.node.raft.raft_log;
         let last = raft_log.last_index();
         if previous > last {
             return Some(Observation::PreviousMissing { previous: LogIndex(previous), last: LogIndex(last) });
         }
-        let ours = raft_log.term(previous).ok()?;
-        (previous > raft_log.committed && ours != log_term).then_some(Observation::PreviousDiffers {
+        let local_term = raft_log.term(previous).ok()?;
+        (previous > raft_log.committed && local_term != log_term).then_some(Observation::PreviousDiffers {
             previous: LogIndex(previous),
-            ours: Term(ours),
-            theirs: Term(log_term),
+            local_term: Term(local_term),
+            leader_term: Term(log_term),
         })
     }
 
-    /// To be called after the call. `timed_out`: it was a tick with which an election timeout ended.
-    pub(crate) fn compare(&mut self, before: Option<Before>, timed_out: bool) {
+    /// Records observations by comparing the current state with `before`. `timed_out` is true if the call was
+    /// a tick that ended an election timeout.
+    pub(crate) fn observe_changes(&mut self, before: Option<StateBeforeCall>, timed_out: bool) {
         let Some(before) = before else { return };
-        if let Some(refusal) = before.refusal {
-            self.note(refusal);
+        if let Some(append_mismatch) = before.append_mismatch {
+            self.record_observation(append_mismatch);
         }
-        self.compare_follower(&before);
+        self.observe_follower_changes(&before);
         let raft = &self.node.raft;
         let (state, term, leader) = (raft.state, Term(raft.term), raft.leader_id);
         if timed_out && state != StateRole::Follower {
             let again = before.state != StateRole::Follower;
-            self.note(Observation::ElectionTimeout { last_leader: member(before.leader), again });
+            self.record_observation(Observation::ElectionTimeout { last_leader: member(before.leader), again });
         }
         let mut tally = before.granted;
         if term.0 > before.term && matches!(state, StateRole::Candidate | StateRole::Leader) {
-            self.note(Observation::Candidate { term });
+            self.record_observation(Observation::Candidate { term });
             let needed = self.membership().voters.len() / 2 + 1;
-            self.note(Observation::VotesNeeded { needed });
+            self.record_observation(Observation::VotesNeeded { needed });
             tally = 1;
-            self.note(Observation::VoteGranted { from: self.config.id, term, tally });
+            self.record_observation(Observation::VoteGranted { from: self.config.id, term, tally });
         }
-        if let Some((from, yes)) = before.vote {
-            // A winner has counted, and forgotten, all votes.
+        if let Some((from, is_granted)) = before.vote {
+            // A winner has already counted its votes and reset the tally.
             let counted = state == StateRole::Leader || self.node.raft.prs().tally_votes().0 > before.granted;
-            if !yes {
-                self.note(Observation::VoteRefused { from, term });
+            if !is_granted {
+                self.record_observation(Observation::VoteRejected { from, term });
             } else if counted {
                 tally = before.granted + 1;
-                self.note(Observation::VoteGranted { from, term, tally });
+                self.record_observation(Observation::VoteGranted { from, term, tally });
             }
         }
         match state {
             StateRole::Leader if before.state != StateRole::Leader => {
-                self.note(Observation::ElectionWon { tally });
-                self.note(Observation::Leader { term });
+                self.record_observation(Observation::ElectionWon { tally });
+                self.record_observation(Observation::Leader { term });
             }
             StateRole::Follower
                 if before.state != StateRole::Follower || (leader != before.leader && leader != 0) =>
             {
-                // A newcomer: why its leader has to send older entries comes first.
+                // On a joining member, defer this event so that the reason why the leader must send older
+                // entries is reported first.
                 let log = &self.node.raft.raft_log;
-                self.observed.held = before.heartbeat && leader != 0 && log.last_index() < log.first_index();
-                if !self.observed.held {
-                    self.note(Observation::Follower { leader: member(leader) });
+                self.observed.follower_event_deferred = before.heartbeat && leader != 0 && log.last_index() < log.first_index();
+                if !self.observed.follower_event_deferred {
+                    self.record_observation(Observation::Follower { leader: member(leader) });
                 }
             }
-            StateRole::Follower if self.observed.held && before.entries => {
-                self.observed.held = false;
-                self.note(Observation::Follower { leader: member(leader) });
+            StateRole::Follower if self.observed.follower_event_deferred && before.entries => {
+                self.observed.follower_event_deferred = false;
+                self.record_observation(Observation::Follower { leader: member(leader) });
             }
             _ => {}
         }
     }
 
-    fn compare_follower(&mut self, before: &Before) {
+    fn observe_follower_changes(&mut self, before: &StateBeforeCall) {
         let Some((peer, state, next)) = before.follower else { return };
-        let Some(now) = self.node.raft.prs().get(peer.0) else { return };
-        let (state_now, next_now) = (now.state, now.next_idx);
+        let Some(progress) = self.node.raft.prs().get(peer.0) else { return };
+        let (state_now, next_now) = (progress.state, progress.next_idx);
         if next_now < next {
-            self.note(Observation::AppendRejected { peer, next: LogIndex(next_now) });
+            self.record_observation(Observation::AppendRejected { peer, next: LogIndex(next_now) });
         }
         if state != ProgressState::Replicate && state_now == ProgressState::Replicate {
-            self.note(Observation::Pipelining { peer });
+            self.record_observation(Observation::Pipelining { peer });
         }
     }
 
-    /// Entries from `from` on, as far as they are still in memory: at most `entries_max`, of about `bytes_max` bytes.
+    /// Entries from `from` on, as far as they are still in memory: at most `entries_max`, of about
+    /// `bytes_max` bytes.
     #[must_use]
     pub fn entries_from(&self, from: LogIndex, entries_max: usize, bytes_max: usize) -> Vec<Entry> {
         let log = self.node.store();
@@ -225,7 +234,7 @@ impl Consensus {
         if low >= high {
             return Vec::new();
         }
-        let found = log.entries(low, high, Some(bytes_max as u64), GetEntriesContext::empty(false));
-        found.unwrap_or_default().iter().map(Entry::from_raft).collect()
+        let entries = log.entries(low, high, Some(bytes_max as u64), GetEntriesContext::empty(false));
+        entries.unwrap_or_default().iter().map(Entry::from_raft).collect()
     }
 }

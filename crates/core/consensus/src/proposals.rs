@@ -1,4 +1,5 @@
-//! Proposals: only a leader takes them, only within bounds. Forwarding to a leader is the caller's.
+//! Proposals. Only a leader accepts them, and only within the configured limits. The caller is responsible
+//! for forwarding to the leader.
 
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -12,32 +13,33 @@ use crate::entry::{EntryKind, member, raft_entry};
 use crate::log::ENTRY_OVERHEAD_BYTES;
 use crate::membership::{Membership, MembershipChange, MembershipEntry, MembershipError};
 
-/// Why a proposal was not taken. Nothing of it is in the log.
+/// The reason why a proposal was rejected. Nothing was appended to the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Ask the leader, if one is known.
+    /// This member is not the leader. Send the proposal to `leader`, if one is known.
     #[error("not the leader")]
     NotLeader { leader: Option<MemberId> },
-    #[error("leadership is being handed to member {to}; ask again shortly")]
+    #[error("leadership is being transferred to member {to}; retry shortly")]
     Transferring { to: MemberId },
-    #[error("{bytes} bytes are proposed and not yet committed; ask again when some are")]
+    #[error("{bytes} bytes of proposals are not yet committed; retry later")]
     UncommittedFull { bytes: usize },
-    #[error("the log takes {bytes} bytes of memory and must be compacted first")]
+    #[error("the log uses {bytes} bytes of memory and must be compacted first")]
     LogFull { bytes: usize },
     #[error("a command must not be empty")]
     Empty,
-    #[error("a command of {len} bytes is larger than {ENTRY_BYTES_MAX}; send it in parts")]
+    #[error("command of {len} bytes exceeds the limit of {ENTRY_BYTES_MAX} bytes; split it into chunks")]
     TooLarge { len: usize },
-    /// One at a time, and at the start of a term only after everything before it is applied.
-    #[error("another change of membership may be under way; ask again when index {until} is applied")]
+    /// Only one membership change may be pending. At the start of a term, all earlier entries must be applied
+    /// first.
+    #[error("another membership change may be in progress; retry after index {until} is applied")]
     MembershipPending { until: LogIndex },
-    #[error("change of membership refused: {0}")]
+    #[error("membership change rejected: {0}")]
     Membership(#[from] MembershipError),
 }
 
 impl Consensus {
-    /// Appends one command to the log of this leader. Returns the index and term that it has: it is committed exactly if
-    /// an entry of that term is committed at that index.
+    /// Appends a command to the leader's log and returns its index and term. The command is committed if and
+    /// only if an entry of that term is committed at that index.
     pub fn propose(&mut self, data: Bytes) -> Result<(LogIndex, Term), ProposeError> {
         self.check_may_propose()?;
         if data.is_empty() {
@@ -55,17 +57,18 @@ impl Consensus {
             return Err(ProposeError::LogFull { bytes: log_bytes });
         }
         let raft = &mut self.node.raft;
-        let is_taken = raft.append_entry(&mut [raft_entry(EntryKind::Command, 0, 0, data)]);
-        assert!(is_taken, "a checked proposal is taken");
-        self.has_unsent = true;
+        let is_accepted = raft.append_entry(&mut [raft_entry(EntryKind::Command, 0, 0, data)]);
+        assert!(is_accepted, "the raft crate must accept a validated proposal");
+        self.has_unsent_proposals = true;
         Ok((LogIndex(raft.raft_log.last_index()), Term(raft.term)))
     }
 
-    /// Sends all that was proposed since the last ready. Left to itself the `raft` crate sends at each proposal, and counts
-    /// each against `inflight_messages_max`, though they leave as one message.
+    /// Sends all entries proposed since the last ready. By default the `raft` crate would send on every
+    /// proposal and count each send against `inflight_messages_max`, even though they are merged into one
+    /// message.
     pub(crate) fn send_proposed(&mut self) {
         let raft = &mut self.node.raft;
-        if !std::mem::take(&mut self.has_unsent) || raft.state != StateRole::Leader {
+        if !std::mem::take(&mut self.has_unsent_proposals) || raft.state != StateRole::Leader {
             return;
         }
         let followers: Vec<u64> = raft.prs().iter().map(|(id, _)| *id).filter(|id| *id != raft.id).collect();
@@ -80,8 +83,8 @@ impl Consensus {
         }
     }
 
-    /// Proposes one change of membership. It takes effect when its entry is committed and judged
-    /// ([`Consensus::apply_membership`]); `context` travels with it.
+    /// Proposes a membership change, with `context` attached. The change takes effect when its entry is
+    /// committed and accepted through [`Consensus::apply_membership`].
     pub fn propose_membership(
         &mut self,
         change: MembershipChange,
@@ -95,14 +98,15 @@ impl Consensus {
         if raft.has_pending_conf() {
             return Err(ProposeError::MembershipPending { until: LogIndex(raft.pending_conf_index) });
         }
-        if let Some(unjudged) = self.unjudged.front() {
-            return Err(ProposeError::MembershipPending { until: *unjudged });
+        if let Some(undecided) = self.undecided_membership.front() {
+            return Err(ProposeError::MembershipPending { until: *undecided });
         }
-        self.membership().after(&change)?;
+        self.membership().with_change(&change)?;
         let uncommitted_bytes = self.node.raft.uncommitted_size();
         let data = MembershipEntry { change, context }.encode();
-        // What the `raft` crate reads in the moment of the proposal; our own bytes are what stays.
-        let raft_change = change.to_raft().write_to_bytes().expect("a message of numbers always encodes");
+        // The `raft` crate reads this encoding only during the proposal. Our own encoding is the one that is
+        // sent and stored.
+        let raft_change = change.to_raft().write_to_bytes().expect("a message of integer fields always encodes");
         if uncommitted_bytes + raft_change.len() > self.config.uncommitted_bytes_max {
             return Err(ProposeError::UncommittedFull { bytes: uncommitted_bytes });
         }
@@ -112,13 +116,14 @@ impl Consensus {
         let mut message = eraftpb::Message { from: self.config.id.0, ..Default::default() };
         message.set_msg_type(eraftpb::MessageType::MsgPropose);
         message.set_entries(vec![entry].into());
-        // Every reason to refuse was checked before: leader, no transfer, a member, within the bound of uncommitted bytes.
-        self.node.raft.step(message).expect("a checked proposal is taken");
-        assert_eq!(self.node.raft.pending_conf_index, first.0, "the change is in the log as such");
+        // All reasons for rejection were ruled out above: this member is the leader and a member, no transfer
+        // is in progress, and the uncommitted bytes are within the limit.
+        self.node.raft.step(message).expect("the raft crate accepts a validated proposal");
+        assert_eq!(self.node.raft.pending_conf_index, first.0, "the entry must be appended as a membership change");
         Ok((first, Term(self.node.raft.term)))
     }
 
-    /// The members as this member's consensus counts them now.
+    /// Returns the membership that consensus currently uses on this member.
     #[must_use]
     pub fn membership(&self) -> Membership {
         Membership::from_raft(&self.node.raft.prs().conf().to_conf_state())

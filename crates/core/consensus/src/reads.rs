@@ -1,9 +1,10 @@
-//! Read rounds: what a read asks a majority, and who asked.
+//! Types for read rounds, in which a leader confirms a read index with a quorum.
 
 use quorate_ids::MemberId;
 
-/// What ties an answer to its question: the member that asked, and a number that it never uses again. The leader keeps
-/// one open round per token, so tokens of different members must differ; that is why the member is part of it.
+/// Matches a read index response to its request. It consists of the requesting member and a number that this
+/// member never reuses. The member is included because the leader keeps one round per token, so tokens of
+/// different members must differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReadToken {
     pub member: MemberId,
@@ -23,19 +24,20 @@ impl ReadToken {
     }
 }
 
-/// What became of a question for the read index.
+/// The immediate result of a read index request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum ReadOutcome {
-    /// A round has begun; the answer comes in [`crate::Ready::reads`]. It may never come: the leader changes, or a
-    /// message is lost, or a leader that was asked has no commit of its term yet. Ask again, with a fresh number, when
-    /// the role or leader changes or a heartbeat or two pass without an answer.
+    /// A round has started, and its result will appear in [`crate::Ready::reads`]. It may never arrive if the
+    /// leader changes, a message is lost, or the leader has not committed an entry of its term yet. Retry
+    /// with a new number when the role or leader changes, or after one or two heartbeat intervals without a
+    /// result.
     Started,
-    /// This leader has not committed an entry of its own term yet, so it cannot know what is committed. Ask again, with
-    /// a fresh number, when its first entry is committed.
+    /// This leader has not committed an entry of its own term yet, so it does not know the commit index.
+    /// Retry with a new number once its first entry is committed.
     NoCommitInTerm,
-    /// Nobody to ask: no leader is known.
+    /// No leader is known.
     NoLeader,
-    /// As many rounds as `reads_pending_max` are open already. Share one of them.
+    /// `reads_pending_max` rounds are already pending. The read should share one of them.
     Full,
 }

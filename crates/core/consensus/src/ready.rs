@@ -1,4 +1,4 @@
-//! All outputs of a turn.
+//! The outputs of one consensus iteration.
 
 use quorate_ids::{LogIndex, MemberId, Term};
 
@@ -7,7 +7,7 @@ use crate::entry::{Entry, HardState};
 use crate::membership::SnapshotPoint;
 use crate::message::{Message, MessageKind};
 use crate::mutants::planted;
-use crate::outstanding::Unpersisted;
+use crate::outstanding::UnpersistedReady;
 use crate::reads::ReadToken;
 use crate::status::Role;
 
@@ -19,45 +19,50 @@ pub struct RoleChange {
     pub term: Term,
 }
 
-/// What to do after a turn.
+/// The work that the caller must perform after an iteration.
 ///
-/// Several readies may be outstanding. Each is persisted as a unit: `snapshot` first (it replaces the log), then
-/// `entries`, then `hard_state`, in the order of the numbers; then [`Consensus::persisted`] is called with the number.
-/// That call is needed for every ready, also for one that writes nothing. `committed` may be applied at once.
+/// Several readies may be outstanding. They must be persisted in order of their numbers, each as a unit:
+/// first `snapshot`, which replaces the log, then `entries`, then `hard_state`. The caller must then call
+/// [`Consensus::persisted`] with the number, even if the ready writes nothing. `committed` may be applied
+/// immediately.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Ready {
-    /// Ascending; the argument of [`Consensus::persisted`].
+    /// An increasing number that identifies this ready to [`Consensus::persisted`].
     pub number: u64,
-    /// May leave at once, whatever the disk does.
+    /// Messages that may be sent immediately, without waiting for the disk.
     pub messages: Vec<Message>,
-    /// May leave only when everything up to `number` is durable.
+    /// Messages that may be sent only after all readies up to `number` are durable.
     pub persisted_messages: Vec<Message>,
-    /// To append. The first may stand at an index that the log already has: it and all after it are replaced.
+    /// Entries to append. If the log already has the first one's index, that entry and all later ones are
+    /// replaced.
     pub entries: Vec<Entry>,
-    /// To record, if it changed.
+    /// The hard state to persist, if it has changed.
     pub hard_state: Option<HardState>,
-    /// Whether persisting needs a sync. If not (only the commit index moved), a write that a crash may lose is enough.
+    /// Whether persisting requires a sync. If false, only the commit index has changed, and it is safe to
+    /// lose the write in a crash.
     pub must_sync: bool,
-    /// To apply, in order; committed and durable here. A membership entry among them must be judged at once:
-    /// [`Consensus::apply_membership`].
+    /// Entries to apply, in order. They are committed and locally durable. Each membership entry must be
+    /// passed to [`Consensus::apply_membership`] immediately.
     pub committed: Vec<Entry>,
-    /// Answers to [`Consensus::read_index`]: the read may be served when that index is applied.
+    /// Results of [`Consensus::read_index`], as pairs of request number and read index. A read may be served
+    /// once its index is applied.
     pub reads: Vec<(u64, LogIndex)>,
     pub role_change: Option<RoleChange>,
-    /// An installed snapshot to record: log and membership start anew from it. Nothing before it will be committed
-    /// again.
+    /// An installed snapshot to persist. It replaces the log and the membership, and no entry before it will
+    /// be returned as committed again.
     pub snapshot: Option<SnapshotPoint>,
-    /// Followers that need a snapshot while none can be offered: make one that includes them, then call
-    /// [`Consensus::set_snapshot_point`]. Said again at every attempt.
-    pub snapshots_wanted: Vec<MemberId>,
+    /// Followers that need a snapshot when none can be offered. The caller should create one whose membership
+    /// includes them and call [`Consensus::set_snapshot_point`]. A follower is reported again on every
+    /// attempt.
+    pub snapshot_requests: Vec<MemberId>,
 }
 
 impl Consensus {
-    /// All outputs since the last call, or `None` if there is nothing to do. Call until `None`: committed entries come in
-    /// pages of `committed_bytes_per_ready_max`.
+    /// Returns all outputs since the last call, or `None` if there are none. Call it until it returns `None`,
+    /// because committed entries are returned in pages of `committed_bytes_per_ready_max`.
     pub fn ready(&mut self) -> Option<Ready> {
         self.send_proposed();
-        if !self.node.has_ready() && !self.node.store().has_snapshots_wanted() {
+        if !self.node.has_ready() && !self.node.store().has_snapshot_requests() {
             return None;
         }
         let mut raft_ready = self.node.ready();
@@ -67,7 +72,7 @@ impl Consensus {
             (!raft_ready.snapshot().is_empty()).then(|| SnapshotPoint::from_raft(raft_ready.snapshot()));
         if let Some(point) = &snapshot {
             self.node.mut_store().restore(point);
-            self.unjudged.clear();
+            self.undecided_membership.clear();
         }
         let raft_entries = raft_ready.take_entries();
         self.node.mut_store().append(&raft_entries);
@@ -75,7 +80,7 @@ impl Consensus {
         if planted!(ForgetVote) {
             hard_state = hard_state.map(|state| HardState { vote: None, ..state });
         }
-        self.outstanding.push(Unpersisted {
+        self.outstanding.push(UnpersistedReady {
             number,
             term_and_vote: raft_ready.hs().map(|hs| (hs.term, hs.vote)),
             changes_log: snapshot.is_some() || !raft_entries.is_empty(),
@@ -84,16 +89,16 @@ impl Consensus {
         });
         let mut messages = raft_ready.take_messages();
         messages.append(&mut raft_ready.take_persisted_messages());
-        let (messages, persisted_messages) = self.sort_out(messages);
+        let (messages, persisted_messages) = self.partition_messages(messages);
         let committed: Vec<Entry> =
             raft_ready.take_committed_entries().iter().map(Entry::from_raft).collect();
         if let Some(last) = committed.last() {
             let log = &self.node.raft.raft_log;
-            assert!(last.index.0 <= log.committed, "only what is committed is handed out");
-            assert!(last.index.0 <= log.persisted, "only what is durable here is handed out");
+            assert!(last.index.0 <= log.committed, "entries to apply must be committed");
+            assert!(last.index.0 <= log.persisted, "entries to apply must be locally durable");
         }
         let changes = committed.iter().filter(|entry| entry.kind == crate::EntryKind::Membership);
-        self.unjudged.extend(changes.map(|entry| entry.index));
+        self.undecided_membership.extend(changes.map(|entry| entry.index));
         let reads = raft_ready
             .take_read_states()
             .into_iter()
@@ -103,10 +108,10 @@ impl Consensus {
             })
             .collect();
         let entries = raft_entries.iter().map(Entry::from_raft).collect();
-        // The log in memory has it all: the `raft` crate may forget its copy.
+        // The in-memory log holds these entries, so the `raft` crate may drop its copy.
         self.node.advance_append_async(raft_ready);
-        let snapshots_wanted =
-            self.node.mut_store().take_snapshots_wanted().into_iter().map(MemberId).collect();
+        let snapshot_requests =
+            self.node.mut_store().take_snapshot_requests().into_iter().map(MemberId).collect();
         Some(Ready {
             number,
             messages,
@@ -118,40 +123,42 @@ impl Consensus {
             reads,
             role_change: self.role_change(),
             snapshot,
-            snapshots_wanted,
+            snapshot_requests,
         })
     }
 
-    /// Which messages may leave at once, and which promise something that must be durable first.
+    /// Splits messages into those that may be sent immediately and those that must wait until the state is
+    /// durable.
     ///
-    /// A leader's messages may leave at once if its term is durable, which it always is but for a sole voter: that one
-    /// leads before its vote for itself is written, and after a crash it could lead the same term again with other
-    /// entries. A heartbeat's answer and a read request promise nothing about the log, only the term.
-    fn sort_out(&self, messages: Vec<raft::eraftpb::Message>) -> (Vec<Message>, Vec<Message>) {
+    /// A leader's messages may be sent immediately if its term is durable. That is always true except for a
+    /// sole voter, which becomes leader before its own vote is written, and after a crash could lead the same
+    /// term again with different entries. Heartbeat responses and read requests depend only on the term, not
+    /// on the log.
+    fn partition_messages(&self, messages: Vec<raft::eraftpb::Message>) -> (Vec<Message>, Vec<Message>) {
         let raft = &self.node.raft;
         let term_durable = self.outstanding.durable() == (raft.term, raft.vote);
-        let leads = raft.state == raft::StateRole::Leader;
+        let is_leader = raft.state == raft::StateRole::Leader;
         let message_bytes_max = self.config.message_bytes_max;
         messages
             .into_iter()
-            .filter_map(|message| crate::message::anchored(message, |index| self.term_at(index)))
+            .filter_map(|message| crate::message::fix_previous_index(message, |index| self.term_at(index)))
             .flat_map(|message| crate::message::split_append(message, message_bytes_max))
             .filter_map(Message::from_raft)
             .partition(|message| {
                 term_durable
-                    && (leads
+                    && (is_leader
                         || matches!(message.kind(), MessageKind::HeartbeatResponse | MessageKind::ReadIndex))
             })
     }
 
-    /// The term of an entry that the log still knows.
+    /// Returns the term of the entry at `index`, if the log still knows it.
     fn term_at(&self, index: u64) -> Option<u64> {
         self.node.raft.raft_log.term(index).ok().filter(|term| *term > 0)
     }
 
     fn role_change(&mut self) -> Option<RoleChange> {
         let (role, leader, term) = self.leadership();
-        let now = RoleChange { role, leader, term };
-        (self.reported_role.replace(now) != Some(now)).then_some(now)
+        let current = RoleChange { role, leader, term };
+        (self.reported_role.replace(current) != Some(current)).then_some(current)
     }
 }

@@ -1,17 +1,18 @@
-//! What a member knows about itself and, as leader, about the others. For decisions and metrics; not for safety.
+//! A member's view of its own consensus state and, on a leader, of its followers. It serves policy decisions
+//! and metrics; safety must not depend on it.
 
 use std::collections::BTreeMap;
 
 use quorate_ids::{LogIndex, MemberId, Term};
 
-/// The part that a member plays.
+/// The Raft role of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
     #[default]
     Follower,
-    /// Asks whether it could win an election.
+    /// The member is running a pre-vote to find out whether it could win an election.
     PreCandidate,
-    /// Asks for votes.
+    /// The member is requesting votes.
     Candidate,
     Leader,
 }
@@ -27,53 +28,54 @@ impl Role {
     }
 }
 
-/// How a leader sends the log to a follower.
+/// The mode in which a leader replicates its log to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicationState {
-    /// Looks for where the logs agree, one message per heartbeat.
+    /// The leader searches for the last matching entry, with one message per heartbeat.
     Probe,
-    /// Sends ahead of acknowledgements.
+    /// The leader sends entries without waiting for acknowledgements.
     Replicate,
-    /// Waits for a snapshot to be installed or to fail ([`crate::Consensus::report_snapshot`]).
+    /// The leader waits until a snapshot is installed or fails (see [`crate::Consensus::report_snapshot`]).
     Snapshot,
 }
 
 /// A leader's view of one other member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Progress {
-    /// The highest index known to be durable there.
+pub struct ReplicationProgress {
+    /// The highest index known to be durable on that member.
     pub matched: LogIndex,
     pub state: ReplicationState,
-    /// It was heard from since the last check for a majority.
+    /// Whether the member has responded since the last quorum check.
     pub recent_active: bool,
 }
 
-/// A member's state at one moment.
+/// A point-in-time view of a member's consensus state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
+pub struct ConsensusStatus {
     pub id: MemberId,
     pub role: Role,
     pub term: Term,
     pub vote: Option<MemberId>,
     pub leader: Option<MemberId>,
     pub commit: LogIndex,
-    /// What [`crate::Consensus::applied`] last said, or a snapshot brought.
+    /// The index last passed to [`crate::Consensus::applied`], or that of an installed snapshot.
     pub applied: LogIndex,
-    /// The end of the durable part of the log.
+    /// The index of the last durable entry.
     pub persisted: LogIndex,
     pub last_index: LogIndex,
-    /// The first index still in memory.
+    /// The index of the first entry that is still in memory.
     pub first_index: LogIndex,
-    /// Bytes that the log takes in memory.
+    /// The memory used by the log.
     pub log_bytes: usize,
-    /// Whether this leader has committed an entry of its own term: from then on it answers reads.
+    /// Whether this member is the leader and has committed an entry of its own term, which it needs to serve
+    /// reads.
     pub committed_in_term: bool,
-    /// The member that leadership is being handed to.
+    /// The target of the leadership transfer in progress, if any.
     pub transferring_to: Option<MemberId>,
-    /// Readies handed out and not yet reported as persisted.
+    /// The number of readies that have been returned but not yet reported as persisted.
     pub readies_unpersisted: usize,
-    /// The timeout that the seed gave for the present wait.
+    /// The randomized election timeout that is currently in effect.
     pub election_timeout_ticks: usize,
-    /// As leader: the others.
-    pub progress: BTreeMap<MemberId, Progress>,
+    /// The replication progress of all other members. Empty unless this member is the leader.
+    pub progress: BTreeMap<MemberId, ReplicationProgress>,
 }

@@ -1,4 +1,5 @@
-//! Does a message fit this member's state? What the `raft` crate would abort on is refused here, each with its reason.
+//! Validates messages against this member's state. Messages that would make the `raft` crate abort are
+//! rejected here, each with a specific error.
 
 use quorate_ids::{LogIndex, MemberId, Term};
 use raft::StateRole;
@@ -8,87 +9,92 @@ use crate::entry::payload;
 use crate::log::ENTRY_OVERHEAD_BYTES;
 use crate::message::{Message, MessageKind};
 
-/// Why a message was not stepped. It had no effect; a lost message is always safe.
+/// The reason why a message was rejected. The message had no effect, which is as safe as losing it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StepError {
-    #[error("message for member {to} reached member {id}")]
-    NotForMe { to: MemberId, id: MemberId },
-    #[error("member {from} is not a member here")]
+    #[error("message for member {to} was delivered to member {id}")]
+    WrongRecipient { to: MemberId, id: MemberId },
+    #[error("member {from} is not in this member's view of the cluster")]
     UnknownMember { from: MemberId },
-    /// This member acknowledged entries that it does not have: a leader names no more than that. It must not vote any more.
+    /// This member has lost entries that it acknowledged, since a leader never sends a commit index beyond a
+    /// follower's acknowledgement. It must no longer vote.
     #[error(
-        "leader says index {commit} is committed here, the log ends at {last}: this member has lost log entries"
+        "the leader reports commit index {commit}, but the local log ends at {last}: this member has \
+         lost log entries"
     )]
     CommitBeyondLog { commit: LogIndex, last: LogIndex },
-    #[error("follower {from} claims index {index}, this leader's log ends at {last}")]
+    #[error("follower {from} acknowledged index {index}, but the leader's log ends at {last}")]
     AckBeyondLog { from: MemberId, index: LogIndex, last: LogIndex },
-    /// It is older than what the follower acknowledged since, or the follower has lost entries. The latter must not be sent
-    /// them again as if nothing had happened: the next heartbeat tells it what it lacks.
+    /// Either the rejection is older than a later acknowledgement, or the follower has lost entries. In the
+    /// second case the leader must not silently resend them; the next heartbeat makes the follower detect the
+    /// loss.
     #[error(
-        "follower {from} says that its log matches up to {end} only; it acknowledged {acknowledged} in this term"
+        "follower {from} reports that its log matches only up to {end}, but it acknowledged \
+         {acknowledged} in this term"
     )]
-    AckTakenBack { from: MemberId, end: LogIndex, acknowledged: LogIndex },
-    #[error("snapshot at {index} of term {term} contradicts what is committed here")]
+    AckRegressed { from: MemberId, end: LogIndex, acknowledged: LogIndex },
+    #[error("snapshot at index {index} with term {term} conflicts with the local committed log")]
     SnapshotConflict { index: LogIndex, term: Term },
-    #[error("snapshot does not include this member {id}; the leader must make a newer one")]
-    SnapshotWithoutMe { id: MemberId },
-    /// Its term is over. Step it again when a leader is known.
-    #[error("snapshot of an earlier term, and no leader is known to answer to")]
+    #[error("the snapshot's membership does not include this member ({id}); the leader must create a newer \
+         snapshot")]
+    NotInSnapshot { id: MemberId },
+    /// The snapshot's term has ended. Step the message again once a leader is known.
+    #[error("the snapshot is from an earlier term, and there is no known leader to respond to")]
     SnapshotWithoutLeader,
-    #[error("the log takes {bytes} bytes of memory; no appends until it is compacted")]
+    #[error("the log uses {bytes} bytes of memory; appends are rejected until it is compacted")]
     LogFull { bytes: usize },
-    #[error("not leader; only a leader answers read rounds")]
+    #[error("not the leader; only the leader serves read index requests")]
     NotLeader,
-    #[error("{pending} read rounds are open already")]
+    #[error("{pending} read rounds are already pending")]
     ReadsFull { pending: usize },
-    /// It could win only with the vote of a member that has forgotten what it acknowledged.
-    #[error("the log of candidate {from} ends at {end}; {committed} is known to be committed")]
+    /// This candidate could win only with the vote of a member that has lost acknowledged entries.
+    #[error("the log of candidate {from} ends at {end}, but index {committed} is known to be committed")]
     CandidateLacksCommitted { from: MemberId, end: LogIndex, committed: LogIndex },
-    /// A voter's state must be durable, its log complete as far as it knows, and no snapshot under way, before it wins or
-    /// begins an election.
+    /// Before a voter starts or wins an election, its state must be durable, its log must contain all entries
+    /// known to be committed, and no snapshot may be in progress.
     #[error(
-        "this member cannot stand for election now: not a voter, its own state is not durable yet, or its log lacks what is \
-         committed"
+        "this member cannot campaign: it is not a voter, its state is not durable yet, or its log lacks \
+         committed entries"
     )]
-    CannotStand,
-    #[error("refused by the protocol: {0}")]
-    Refused(String),
+    CannotCampaign,
+    #[error("rejected by the raft crate: {0}")]
+    Rejected(String),
 }
 
 impl Consensus {
-    /// Each refusal is one that the `raft` crate would panic on, or that would corrupt its view.
+    /// Rejects messages that would make the `raft` crate panic or would corrupt its state.
     pub(crate) fn validate(&self, message: &Message) -> Result<(), StepError> {
         let raft = &self.node.raft;
         if message.to() != self.config.id {
-            return Err(StepError::NotForMe { to: message.to(), id: self.config.id });
+            return Err(StepError::WrongRecipient { to: message.to(), id: self.config.id });
         }
         let m = &message.raft;
         let last = raft.raft_log.last_index();
-        let known = raft.prs().get(m.from).ok_or(StepError::UnknownMember { from: message.from() });
+        let sender_progress = raft.prs().get(m.from).ok_or(StepError::UnknownMember { from: message.from() });
         match message.kind() {
             MessageKind::Heartbeat if m.term >= raft.term && m.commit > last => {
                 Err(StepError::CommitBeyondLog { commit: message.commit(), last: LogIndex(last) })
             }
             MessageKind::Append => {
                 let bytes = self.log_bytes();
-                let more: usize = m.entries.iter().map(|e| payload(e).len() + ENTRY_OVERHEAD_BYTES).sum();
-                if more > 0 && bytes + more > self.config.log_bytes_max {
+                let additional_bytes: usize = m.entries.iter().map(|e| payload(e).len() + ENTRY_OVERHEAD_BYTES).sum();
+                if additional_bytes > 0 && bytes + additional_bytes > self.config.log_bytes_max {
                     return Err(StepError::LogFull { bytes });
                 }
                 Ok(())
             }
             MessageKind::AppendResponse => {
-                let progress = known?;
-                let leads = raft.state == StateRole::Leader && m.term == raft.term;
-                if leads && m.reject && m.reject_hint < progress.matched {
-                    return Err(StepError::AckTakenBack {
+                let progress = sender_progress?;
+                let is_leader = raft.state == StateRole::Leader && m.term == raft.term;
+                if is_leader && m.reject && m.reject_hint < progress.matched {
+                    return Err(StepError::AckRegressed {
                         from: message.from(),
                         end: LogIndex(m.reject_hint),
                         acknowledged: LogIndex(progress.matched),
                     });
                 }
                 let claimed = m.index.max(m.commit);
-                if leads && claimed > last {
+                if is_leader && claimed > last {
                     return Err(StepError::AckBeyondLog {
                         from: message.from(),
                         index: LogIndex(claimed),
@@ -97,25 +103,25 @@ impl Consensus {
                 }
                 Ok(())
             }
-            MessageKind::HeartbeatResponse => known.map(drop),
+            MessageKind::HeartbeatResponse => sender_progress.map(drop),
             MessageKind::RequestVoteResponse | MessageKind::RequestPreVoteResponse => {
-                known?;
-                // Winning asserts that the log is durable; a real answer comes only after the request left, which
-                // was after that.
+                sender_progress?;
+                // The `raft` crate asserts that a winner's log is durable. A genuine response satisfies that,
+                // because the request is sent only once the log is durable.
                 let may_win = match raft.state {
                     StateRole::Candidate => self.is_durable() && !self.lacks_committed(),
                     StateRole::PreCandidate => self.may_campaign() && !self.lacks_committed(),
                     StateRole::Follower | StateRole::Leader => true,
                 };
-                if m.reject || may_win { Ok(()) } else { Err(StepError::CannotStand) }
+                if m.reject || may_win { Ok(()) } else { Err(StepError::CannotCampaign) }
             }
             MessageKind::TimeoutNow if self.may_campaign() && !self.lacks_committed() => Ok(()),
-            MessageKind::TimeoutNow => Err(StepError::CannotStand),
+            MessageKind::TimeoutNow => Err(StepError::CannotCampaign),
             MessageKind::ReadIndex => {
                 if raft.state != StateRole::Leader {
                     return Err(StepError::NotLeader);
                 }
-                known?;
+                sender_progress?;
                 let pending = raft.pending_read_count();
                 if pending >= self.config.reads_pending_max {
                     return Err(StepError::ReadsFull { pending });
@@ -123,11 +129,12 @@ impl Consensus {
                 Ok(())
             }
             MessageKind::Snapshot => self.validate_snapshot(message),
-            // One without a log would find any other complete.
+            // A member with an empty log would consider any candidate up to date, so the request must be
+            // dropped.
             MessageKind::RequestVote | MessageKind::RequestPreVote
-                if self.must_refuse(message) && last == 0 =>
+                if self.must_reject_vote(message) && last == 0 =>
             {
-                let (from, end, committed) = (message.from(), LogIndex(m.index), self.heard_committed);
+                let (from, end, committed) = (message.from(), LogIndex(m.index), self.known_commit);
                 Err(StepError::CandidateLacksCommitted { from, end, committed })
             }
             MessageKind::RequestVote | MessageKind::RequestPreVote => Ok(()),
@@ -137,7 +144,7 @@ impl Consensus {
 
     fn validate_snapshot(&self, message: &Message) -> Result<(), StepError> {
         let raft = &self.node.raft;
-        let point = message.is_snapshot().expect("a message of kind Snapshot has a point");
+        let point = message.snapshot_point().expect("a snapshot message has a snapshot point");
         if message.term().0 < raft.term
             && (raft.state != StateRole::Follower || raft.leader_id == 0 || raft.leader_id == raft.id)
         {
@@ -149,47 +156,50 @@ impl Consensus {
             return Err(conflict);
         }
         if point.index.0 > committed {
-            // Terms never decrease along a log, so not from what is committed to the snapshot either.
+            // Terms never decrease along a log, so the snapshot's term cannot be lower than that of the last
+            // committed entry.
             let committed_term = raft.raft_log.term(committed).unwrap_or(0);
             if point.term.0 < committed_term {
                 return Err(conflict);
             }
             if !point.membership.contains(self.config.id) {
-                return Err(StepError::SnapshotWithoutMe { id: self.config.id });
+                return Err(StepError::NotInSnapshot { id: self.config.id });
             }
         }
         Ok(())
     }
 
-    /// Whether the whole log, the term and the vote are durable.
+    /// Returns whether the entire log, the term and the vote are durable.
     pub(crate) fn is_durable(&self) -> bool {
         let raft = &self.node.raft;
         raft.raft_log.unstable_entries().is_empty()
             && raft.raft_log.unstable_snapshot().is_none()
-            && !self.outstanding.log_on_its_way()
+            && !self.outstanding.has_unpersisted_log()
             && raft.raft_log.persisted == raft.raft_log.last_index()
             && self.outstanding.durable() == (raft.term, raft.vote)
     }
 
-    /// Whether a candidate's log ends before what this member knows to be committed.
-    pub(crate) fn must_refuse(&self, message: &Message) -> bool {
-        let stands = matches!(message.kind(), MessageKind::RequestVote | MessageKind::RequestPreVote);
-        stands && message.raft.index < self.heard_committed.0
+    /// Returns whether `message` is a vote request from a candidate whose log ends before the known commit
+    /// index.
+    pub(crate) fn must_reject_vote(&self, message: &Message) -> bool {
+        let is_vote_request = matches!(message.kind(), MessageKind::RequestVote | MessageKind::RequestPreVote);
+        is_vote_request && message.raft.index < self.known_commit.0
     }
 
-    /// Whether the log ends before what this member knows to be committed. Then it may stand, which tells it that there is no
-    /// leader any more, but not win.
+    /// Returns whether the local log ends before the known commit index. Such a member may still campaign,
+    /// which makes it notice that there is no leader, but must not win.
     pub(crate) fn lacks_committed(&self) -> bool {
-        self.node.raft.raft_log.last_index() < self.heard_committed.0
+        self.node.raft.raft_log.last_index() < self.known_commit.0
     }
 
-    /// Whether an election may begin now. Not while a snapshot is being installed (what is committed cannot be read
-    /// from the log then), and a sole voter, which wins at once, only when everything is durable.
+    /// Returns whether an election may start. It may not while a snapshot is being installed, because
+    /// committed entries cannot be read from the log then. A sole voter wins immediately, so all of its state
+    /// must be durable first.
     pub(crate) fn may_campaign(&self) -> bool {
         let raft = &self.node.raft;
         raft.promotable()
             && raft.raft_log.unstable_snapshot().is_none()
-            && !self.outstanding.snapshot_on_its_way()
+            && !self.outstanding.has_unpersisted_snapshot()
             && raft.raft_log.applied >= self.node.store().compacted().0
             && (!raft.prs().is_singleton() || self.is_durable())
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_consensus::{
-    Config, Consensus, EntryKind, Membership, MembershipEntry, Message, MessageKind, Ready, Restored,
+    Config, Consensus, EntryKind, Membership, MembershipEntry, Message, MessageKind, Ready, RestoredState,
     StepError,
 };
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
@@ -93,7 +93,7 @@ pub fn raft_message(input: &[u8]) -> Outcome {
     for voters in [&[1, 2, 3][..], &[1], &[]] {
         let mut member = started(1, voters);
         let stepped = member.step(message.clone());
-        assert!(!matches!(stepped, Err(StepError::Refused(_))), "an unforeseen refusal: {stepped:?}");
+        assert!(!matches!(stepped, Err(StepError::Rejected(_))), "an unforeseen refusal: {stepped:?}");
         turn(&mut member);
         member.tick();
         turn(&mut member);
@@ -103,9 +103,9 @@ pub fn raft_message(input: &[u8]) -> Outcome {
 
 fn started(id: u64, voters: &[u64]) -> Consensus {
     let restored = if voters.is_empty() {
-        Restored::joining()
+        RestoredState::joining()
     } else {
-        Restored::founding(Membership::new(voters.iter().map(|id| MemberId(*id)), []).expect("different ids"))
+        RestoredState::bootstrap(Membership::new(voters.iter().map(|id| MemberId(*id)), []).expect("different ids"))
     };
     Consensus::new(Config::new(MemberId(id), 9), restored).expect("settings and state are in order")
 }

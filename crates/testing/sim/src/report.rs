@@ -36,7 +36,7 @@ mod planted {
         ("overlook-echoes", Mutant::Log(Log::OverlookEchoes)),
         ("commit-without-quorum", Mutant::Consensus(Consensus::CommitWithoutQuorum)),
         ("forget-vote", Mutant::Consensus(Consensus::ForgetVote)),
-        ("overlook-committed", Mutant::Consensus(Consensus::OverlookCommitted)),
+        ("overlook-committed", Mutant::Consensus(Consensus::IgnoreKnownCommit)),
         ("promise-before-write", Mutant::Member(Member::PromiseBeforeWrite)),
         ("apply-twice", Mutant::Member(Member::ApplyTwice)),
         ("apply-differently", Mutant::Member(Member::ApplyDifferently)),
@@ -177,7 +177,7 @@ impl Mutant {
                         | Member::CommitBeforeEntries
                         | Member::ForgetTheSurvivor
                         | Member::LeaveAtOnce
-                ) | Self::Consensus(quorate_consensus::mutants::Mutant::OverlookCommitted)
+                ) | Self::Consensus(quorate_consensus::mutants::Mutant::IgnoreKnownCommit)
                     | Self::Models(quorate_models::mutants::Mutant::CountEmptyTables)
             )
         }

@@ -1,14 +1,14 @@
-//! Elections and plain replication.
+//! Tests of elections and basic replication.
 
 use quorate_consensus::Role;
 
-use crate::network::Network;
+use crate::network::TestCluster;
 
 #[test]
 fn three_members_elect_a_leader_by_ticks_and_replicate() {
-    let mut network = Network::founding(&[1, 2, 3]);
+    let mut network = TestCluster::bootstrap(&[1, 2, 3]);
     network.ticks(40);
-    let leader = network.leader().expect("somebody leads");
+    let leader = network.leader().expect("a leader was elected");
     network.propose(leader, "a");
     network.propose(leader, "b");
     network.run();
@@ -21,7 +21,7 @@ fn three_members_elect_a_leader_by_ticks_and_replicate() {
 #[test]
 fn the_same_seed_gives_the_same_election() {
     let run = || {
-        let mut network = Network::founding(&[1, 2, 3]);
+        let mut network = TestCluster::bootstrap(&[1, 2, 3]);
         network.ticks(40);
         network.trace
     };
@@ -29,8 +29,8 @@ fn the_same_seed_gives_the_same_election() {
 }
 
 #[test]
-fn a_single_member_leads_itself() {
-    let mut network = Network::founding(&[7]);
+fn single_member_elects_itself() {
+    let mut network = TestCluster::bootstrap(&[7]);
     network.ticks(25);
     assert_eq!(network.member(7).consensus.status().role, Role::Leader);
     network.propose(7, "alone");
@@ -39,13 +39,13 @@ fn a_single_member_leads_itself() {
 }
 
 #[test]
-fn a_member_back_from_a_partition_does_not_disturb() {
-    let mut network = Network::founding(&[1, 2, 3]);
+fn member_returning_from_partition_does_not_disrupt_leader() {
+    let mut network = TestCluster::bootstrap(&[1, 2, 3]);
     network.elect(1);
     let term = network.member(1).consensus.status().term;
     network.isolate(3);
     network.ticks(60);
-    assert_eq!(network.member(3).consensus.status().term, term, "it asks, it does not raise its term");
+    assert_eq!(network.member(3).consensus.status().term, term, "a pre-vote does not increase the term");
     network.heal();
     network.ticks(5);
     assert_eq!(network.leader(), Some(1));
@@ -54,7 +54,7 @@ fn a_member_back_from_a_partition_does_not_disturb() {
 
 #[test]
 fn a_leader_without_a_majority_steps_down() {
-    let mut network = Network::founding(&[1, 2, 3]);
+    let mut network = TestCluster::bootstrap(&[1, 2, 3]);
     network.elect(1);
     network.isolate(1);
     network.ticks(21);

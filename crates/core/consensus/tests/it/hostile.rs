@@ -1,20 +1,20 @@
-//! Whatever peers send, in whatever order, between whatever else happens: no panic. Nothing is caught here, so any abort
-//! inside the raft crate fails the test; overflow checks are on.
+//! Property tests: no sequence of peer messages and local events may cause a panic. Panics are not caught, so
+//! any abort inside the `raft` crate fails the test. Overflow checks are enabled.
 
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use quorate_consensus::{
-    Config, Consensus, EntryKind, MembershipChange, MembershipEntry, Message, Ready, Restored, StepError,
+    Config, Consensus, EntryKind, MembershipChange, MembershipEntry, Message, Ready, RestoredState, StepError,
 };
 use quorate_ids::{LogIndex, MemberId};
 
 use crate::network::{id, members};
 use crate::wire;
 
-/// Something that happens to member 1.
+/// An input to member 1.
 #[derive(Clone, Debug)]
-enum Event {
+enum FuzzEvent {
     Forged(Forged),
     Tick(u8),
     Propose(u8),
@@ -24,9 +24,9 @@ enum Event {
     Campaign,
     Unreachable(u64),
     SnapshotReport(u64, bool),
-    /// Take readies, judge and apply what they commit.
+    /// Takes all readies and applies their committed entries.
     Ready,
-    /// The oldest outstanding ready is durable.
+    /// Makes the oldest outstanding ready durable.
     Persist,
     Compact,
     OfferSnapshot,
@@ -36,7 +36,8 @@ fn peer() -> impl Strategy<Value = u64> {
     prop_oneof![6 => 2..4u64, 1 => 4..6u64]
 }
 
-/// Mostly near what the run will be at, now and then as large as a message may say.
+/// Generates mostly small numbers near the run's real ones, and occasionally the largest that a message may
+/// contain.
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![20 => 0..12u64, 1 => Just(1u64 << 62)]
 }
@@ -51,11 +52,11 @@ fn entries() -> impl Strategy<Value = Vec<(u8, u64, Vec<u8>)>> {
         1 => Just((2u8, vec![9, 9])),
     ];
     proptest::collection::vec((0..2u64, data), 0..5)
-        .prop_map(|entries| entries.into_iter().map(|(more, (kind, data))| (kind, more, data)).collect())
+        .prop_map(|entries| entries.into_iter().map(|(term_delta, (kind, data))| (kind, term_delta, data)).collect())
 }
 
 fn change() -> impl Strategy<Value = MembershipChange> {
-    (0..4u8, 1..6u64).prop_map(|(what, member)| match what {
+    (0..4u8, 1..6u64).prop_map(|(variant, member)| match variant {
         0 => MembershipChange::AddLearner(id(member)),
         1 => MembershipChange::AddVoter(id(member)),
         2 => MembershipChange::Promote(id(member)),
@@ -63,31 +64,33 @@ fn change() -> impl Strategy<Value = MembershipChange> {
     })
 }
 
-/// A message that is not built until it happens, so that it can be near what the victim is at.
+/// A template for a message. It is encoded only on delivery, so that its numbers can be close to the victim's
+/// state.
 #[derive(Clone, Debug)]
 struct Forged {
     kind: u8,
     from: u64,
-    term: Number,
-    index: Number,
-    other_index: Number,
-    /// Take the term that the victim has at `index`.
-    fitting: bool,
+    term: RelativeNumber,
+    index: RelativeNumber,
+    other_index: RelativeNumber,
+    /// Whether to use the term that the victim's log has at `index`.
+    use_matching_term: bool,
     flag: bool,
     small: u64,
     entries: Vec<(u8, u64, Vec<u8>)>,
 }
 
-/// A number relative to the victim's own (its term, its last index), or its commit index, or as it is.
+/// A number that is relative to the victim's own value (its term or last index), relative to its commit
+/// index, or absolute.
 #[derive(Clone, Debug)]
-enum Number {
+enum RelativeNumber {
     Near(i64),
     Commit(i64),
     Exactly(u64),
 }
 
-impl Number {
-    fn from(&self, own: u64, commit: u64) -> u64 {
+impl RelativeNumber {
+    fn resolve(&self, own: u64, commit: u64) -> u64 {
         match *self {
             Self::Near(delta) => own.saturating_add_signed(delta),
             Self::Commit(delta) => commit.saturating_add_signed(delta),
@@ -99,16 +102,16 @@ impl Number {
 
 fn forged() -> impl Strategy<Value = Forged> {
     let term = prop_oneof![
-        12 => Just(Number::Near(0)),
-        3 => Just(Number::Near(1)),
-        1 => (-2..3i64).prop_map(Number::Near),
-        1 => Just(Number::Exactly((1 << 62) - 1)),
+        12 => Just(RelativeNumber::Near(0)),
+        3 => Just(RelativeNumber::Near(1)),
+        1 => (-2..3i64).prop_map(RelativeNumber::Near),
+        1 => Just(RelativeNumber::Exactly((1 << 62) - 1)),
     ]
     .boxed();
     let index = prop_oneof![
-        6 => (-3..3i64).prop_map(Number::Near),
-        4 => (-2..3i64).prop_map(Number::Commit),
-        2 => number().prop_map(Number::Exactly),
+        6 => (-3..3i64).prop_map(RelativeNumber::Near),
+        4 => (-2..3i64).prop_map(RelativeNumber::Commit),
+        2 => number().prop_map(RelativeNumber::Exactly),
     ]
     .boxed();
     let kind = prop_oneof![
@@ -117,13 +120,13 @@ fn forged() -> impl Strategy<Value = Forged> {
     ];
     let flags = (prop::bool::weighted(0.7), prop::bool::weighted(0.25), 0..4u64);
     (kind, peer(), term, index.clone(), index, flags, entries()).prop_map(
-        |(kind, from, term, index, other_index, (fitting, flag, small), entries)| Forged {
+        |(kind, from, term, index, other_index, (use_matching_term, flag, small), entries)| Forged {
             kind,
             from,
             term,
             index,
             other_index,
-            fitting,
+            use_matching_term,
             flag,
             small,
             entries,
@@ -134,11 +137,11 @@ fn forged() -> impl Strategy<Value = Forged> {
 impl Forged {
     fn bytes(&self, victim: &Victim) -> Vec<u8> {
         let status = victim.consensus.status();
-        let term = self.term.from(status.term.0, 0).max(1);
-        let index = self.index.from(status.last_index.0, status.commit.0);
-        let other = self.other_index.from(status.last_index.0, status.commit.0);
+        let term = self.term.resolve(status.term.0, 0).max(1);
+        let index = self.index.resolve(status.last_index.0, status.commit.0);
+        let other = self.other_index.resolve(status.last_index.0, status.commit.0);
         let own_term = victim.terms.get(&index).copied().unwrap_or(1);
-        let at_term = if self.fitting { own_term } else { self.small.max(1) };
+        let at_term = if self.use_matching_term { own_term } else { self.small.max(1) };
         let at_term = if index == 0 { 0 } else { at_term };
         let term_ahead = term.saturating_add(1).min(1 << 62);
         let (from, flag) = (self.from, self.flag);
@@ -146,8 +149,8 @@ impl Forged {
             1 => {
                 let mut entry_term = at_term.max(1);
                 let mut entries = Vec::new();
-                for (kind, more, data) in &self.entries {
-                    entry_term = if self.flag { term } else { entry_term + more };
+                for (kind, term_delta, data) in &self.entries {
+                    entry_term = if self.flag { term } else { entry_term + term_delta };
                     entries.push((*kind, entry_term, data.as_slice()));
                 }
                 wire::append(from, 1, term.max(entry_term).max(at_term), (index, at_term), other, &entries)
@@ -186,38 +189,38 @@ impl Forged {
     }
 }
 
-fn event() -> impl Strategy<Value = Event> {
+fn event() -> impl Strategy<Value = FuzzEvent> {
     prop_oneof![
-        30 => forged().prop_map(Event::Forged),
-        4 => (1..25u8).prop_map(Event::Tick),
-        4 => (1..4u8).prop_map(Event::Propose),
-        2 => change().prop_map(Event::ProposeMembership),
-        2 => (0..5u64).prop_map(Event::Read),
-        1 => (1..6u64).prop_map(Event::Transfer),
-        3 => Just(Event::Campaign),
-        1 => (1..6u64).prop_map(Event::Unreachable),
-        1 => (1..6u64, any::<bool>()).prop_map(|(id, ok)| Event::SnapshotReport(id, ok)),
-        12 => Just(Event::Ready),
-        12 => Just(Event::Persist),
-        2 => Just(Event::Compact),
-        2 => Just(Event::OfferSnapshot),
+        30 => forged().prop_map(FuzzEvent::Forged),
+        4 => (1..25u8).prop_map(FuzzEvent::Tick),
+        4 => (1..4u8).prop_map(FuzzEvent::Propose),
+        2 => change().prop_map(FuzzEvent::ProposeMembership),
+        2 => (0..5u64).prop_map(FuzzEvent::Read),
+        1 => (1..6u64).prop_map(FuzzEvent::Transfer),
+        3 => Just(FuzzEvent::Campaign),
+        1 => (1..6u64).prop_map(FuzzEvent::Unreachable),
+        1 => (1..6u64, any::<bool>()).prop_map(|(id, ok)| FuzzEvent::SnapshotReport(id, ok)),
+        12 => Just(FuzzEvent::Ready),
+        12 => Just(FuzzEvent::Persist),
+        2 => Just(FuzzEvent::Compact),
+        2 => Just(FuzzEvent::OfferSnapshot),
     ]
 }
 
-/// Member 1 with a disk that is as slow as the events say.
+/// The member under test (member 1). Its readies become durable only on `Persist` events.
 struct Victim {
     consensus: Consensus,
     outstanding: Vec<Ready>,
     applied: LogIndex,
-    /// The terms of the log, by index.
+    /// The term of each log entry, by index.
     terms: BTreeMap<u64, u64>,
 }
 
 impl Victim {
     fn new(voters: &[u64]) -> Self {
         let disk = match voters {
-            [] => Restored::joining(),
-            voters => Restored::founding(members(voters, &[])),
+            [] => RestoredState::joining(),
+            voters => RestoredState::bootstrap(members(voters, &[])),
         };
         let applied = disk.applied;
         Self {
@@ -234,7 +237,7 @@ impl Victim {
                 if entry.kind == EntryKind::Membership {
                     let decoded = MembershipEntry::decode(&entry.data).ok();
                     let change = decoded.as_ref().map(|entry| &entry.change);
-                    // Refusals are expected; every member would refuse the same.
+                    // Errors are expected; every member would reject the same changes.
                     let _ = self.consensus.apply_membership(entry.index, change);
                 }
                 self.applied = entry.index;
@@ -249,47 +252,47 @@ impl Victim {
         }
     }
 
-    fn happen(&mut self, event: Event) {
+    fn apply_event(&mut self, event: FuzzEvent) {
         match event {
-            Event::Forged(forged) => {
+            FuzzEvent::Forged(forged) => {
                 if let Ok(message) = Message::decode(&forged.bytes(self)) {
-                    let refused = self.consensus.step(message);
+                    let result = self.consensus.step(message);
                     assert!(
-                        !matches!(refused, Err(StepError::Refused(_))),
-                        "an unforeseen refusal: {refused:?}"
+                        !matches!(result, Err(StepError::Rejected(_))),
+                        "unexpected rejection by the raft crate: {result:?}"
                     );
                 }
             }
-            Event::Tick(count) => (0..count).for_each(|_| self.consensus.tick()),
-            Event::Propose(count) => {
+            FuzzEvent::Tick(count) => (0..count).for_each(|_| self.consensus.tick()),
+            FuzzEvent::Propose(count) => {
                 for _ in 0..count {
                     let _ = self.consensus.propose(bytes::Bytes::from_static(b"x"));
                 }
             }
-            Event::ProposeMembership(change) => {
+            FuzzEvent::ProposeMembership(change) => {
                 let _ = self.consensus.propose_membership(change, Default::default());
             }
-            Event::Read(number) => {
+            FuzzEvent::Read(number) => {
                 let _ = self.consensus.read_index(number);
             }
-            Event::Transfer(to) => {
+            FuzzEvent::Transfer(to) => {
                 let _ = self.consensus.transfer_leadership(MemberId(to));
             }
-            Event::Campaign => {
+            FuzzEvent::Campaign => {
                 self.consensus.campaign();
             }
-            Event::Unreachable(peer) => self.consensus.report_unreachable(id(peer)),
-            Event::SnapshotReport(peer, ok) => self.consensus.report_snapshot(id(peer), ok),
-            Event::Ready => self.ready(),
-            Event::Persist if self.outstanding.is_empty() => {}
-            Event::Persist => {
+            FuzzEvent::Unreachable(peer) => self.consensus.report_unreachable(id(peer)),
+            FuzzEvent::SnapshotReport(peer, ok) => self.consensus.report_snapshot(id(peer), ok),
+            FuzzEvent::Ready => self.ready(),
+            FuzzEvent::Persist if self.outstanding.is_empty() => {}
+            FuzzEvent::Persist => {
                 let ready = self.outstanding.remove(0);
                 self.consensus.persisted(ready.number);
             }
-            Event::Compact => {
+            FuzzEvent::Compact => {
                 let _ = self.consensus.compact(self.consensus.status().applied);
             }
-            Event::OfferSnapshot => {
+            FuzzEvent::OfferSnapshot => {
                 let status = self.consensus.status();
                 let membership = self.consensus.membership();
                 for term in 1..=status.term.0.min(6) {
@@ -302,16 +305,16 @@ impl Victim {
                 }
             }
         }
-        self.check();
+        self.assert_invariants();
     }
 
-    fn check(&self) {
+    fn assert_invariants(&self) {
         let status = self.consensus.status();
         assert!(status.applied <= status.commit && status.commit <= status.last_index);
         assert!(status.persisted <= status.last_index);
         assert!(self.applied >= status.applied || !self.outstanding.is_empty());
-        let led = status.role == quorate_consensus::Role::Leader;
-        assert!(!led || self.consensus.membership().is_voter(id(1)), "only a voter leads");
+        let is_leader = status.role == quorate_consensus::Role::Leader;
+        assert!(!is_leader || self.consensus.membership().is_voter(id(1)), "a leader must be a voter");
     }
 }
 
@@ -321,24 +324,24 @@ proptest! {
     #[test]
     fn a_voter_survives_hostile_peers(events in proptest::collection::vec(event(), 1..120)) {
         let mut victim = Victim::new(&[1, 2, 3]);
-        events.into_iter().for_each(|event| victim.happen(event));
+        events.into_iter().for_each(|event| victim.apply_event(event));
     }
 
     #[test]
     fn a_sole_voter_survives_hostile_peers(events in proptest::collection::vec(event(), 1..120)) {
         let mut victim = Victim::new(&[1]);
-        events.into_iter().for_each(|event| victim.happen(event));
+        events.into_iter().for_each(|event| victim.apply_event(event));
     }
 
     #[test]
-    fn a_joiner_survives_hostile_peers(events in proptest::collection::vec(event(), 1..120)) {
+    fn joining_member_survives_hostile_peers(events in proptest::collection::vec(event(), 1..120)) {
         let mut victim = Victim::new(&[]);
-        events.into_iter().for_each(|event| victim.happen(event));
+        events.into_iter().for_each(|event| victim.apply_event(event));
     }
 
     #[test]
-    fn an_even_pair_survives_hostile_peers(events in proptest::collection::vec(event(), 1..120)) {
+    fn two_voter_cluster_survives_hostile_peers(events in proptest::collection::vec(event(), 1..120)) {
         let mut victim = Victim::new(&[1, 2]);
-        events.into_iter().for_each(|event| victim.happen(event));
+        events.into_iter().for_each(|event| victim.apply_event(event));
     }
 }

@@ -1,4 +1,4 @@
-//! Consensus as its callers see it: whole clusters in memory, every message through its bytes.
+//! Tests of the public consensus interface. They run in-memory clusters and encode and decode every message.
 
 mod elections;
 mod hostile;

@@ -1,14 +1,14 @@
-//! A cluster in memory: members with disks that sync when told to, and a network that carries encoded messages in order,
-//! cuts links and drops what crosses them. Deterministic: the same calls give the same run.
+//! A deterministic in-memory cluster for tests. Disks sync on demand. The network delivers encoded messages
+//! in order, and drops those on links that are cut.
 //!
-//! It checks all the time that no two members apply different entries at one index, that each applies without gaps,
-//! that no term has two leaders, and that no committed index goes back.
+//! The harness continuously checks that no two members apply different entries at one index, that each member
+//! applies entries without gaps, that no term has two leaders, and that no commit index decreases.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quorate_consensus::{
-    Config, Consensus, Entry, EntryKind, HardState, Membership, MembershipEntry, Message, Ready, Restored,
+    Config, Consensus, Entry, EntryKind, HardState, Membership, MembershipEntry, Message, Ready, RestoredState,
     Role, SnapshotPoint,
 };
 use quorate_ids::{LogIndex, MemberId, Term};
@@ -21,49 +21,49 @@ pub fn members(voters: &[u64], learners: &[u64]) -> Membership {
     Membership::new(voters.iter().copied().map(id), learners.iter().copied().map(id)).unwrap()
 }
 
-pub struct Member {
+pub struct TestMember {
     pub consensus: Consensus,
     pub config: Config,
-    /// What a restart gives back.
-    pub disk: Restored,
-    /// Handed out and not yet durable.
+    /// The durable state, which survives a restart.
+    pub disk: RestoredState,
+    /// The readies that are not durable yet.
     pub unsynced: VecDeque<Ready>,
     /// While set, nothing becomes durable.
     pub stalled: bool,
-    /// While set, a snapshot message waits here instead of being stepped.
+    /// While set, snapshot messages are queued in `held` instead of being stepped.
     pub hold_snapshots: bool,
     pub held: Vec<Message>,
     pub applied: LogIndex,
     pub reads: Vec<(u64, LogIndex)>,
     pub commands: Vec<Bytes>,
-    pub snapshots_wanted: BTreeSet<MemberId>,
+    pub snapshot_requests: BTreeSet<MemberId>,
     pub rejects_membership: bool,
 }
 
 #[derive(Default)]
-pub struct Network {
-    pub members: BTreeMap<MemberId, Member>,
+pub struct TestCluster {
+    pub members: BTreeMap<MemberId, TestMember>,
     pub in_flight: VecDeque<(MemberId, MemberId, Vec<u8>)>,
-    /// Links (from, to) that lose everything.
+    /// The links (from, to) that drop all messages.
     pub cut: BTreeSet<(MemberId, MemberId)>,
-    /// Everything that was delivered, for stories.
+    /// A log of all delivered messages and events, for scenario tests.
     pub trace: Vec<String>,
     agreed: BTreeMap<LogIndex, (Term, EntryKind, Bytes)>,
     leaders: BTreeMap<Term, MemberId>,
 }
 
-impl Network {
-    pub fn founding(voters: &[u64]) -> Self {
+impl TestCluster {
+    pub fn bootstrap(voters: &[u64]) -> Self {
         let mut network = Self::default();
         let membership = members(voters, &[]);
         for voter in voters {
-            network.start(Config::new(id(*voter), 1), Restored::founding(membership.clone()));
+            network.start(Config::new(id(*voter), 1), RestoredState::bootstrap(membership.clone()));
         }
         network
     }
 
-    pub fn start(&mut self, config: Config, disk: Restored) {
-        let member = Member {
+    pub fn start(&mut self, config: Config, disk: RestoredState) {
+        let member = TestMember {
             consensus: Consensus::new(config.clone(), disk.clone()).unwrap(),
             applied: disk.applied,
             config,
@@ -74,28 +74,28 @@ impl Network {
             held: Vec::new(),
             reads: Vec::new(),
             commands: Vec::new(),
-            snapshots_wanted: BTreeSet::new(),
+            snapshot_requests: BTreeSet::new(),
             rejects_membership: false,
         };
         self.members.insert(member.config.id, member);
     }
 
-    pub fn joining(&mut self, number: u64) {
-        self.start(Config::new(id(number), 1), Restored::joining());
+    pub fn start_joining(&mut self, number: u64) {
+        self.start(Config::new(id(number), 1), RestoredState::joining());
     }
 
-    /// A crash and a restart: what was not durable is gone.
+    /// Crashes and restarts a member, which loses all state that is not durable.
     pub fn restart(&mut self, number: u64) {
         let member = self.members.remove(&id(number)).unwrap();
         self.in_flight.retain(|(from, to, _)| *from != id(number) && *to != id(number));
         self.start(member.config, member.disk);
     }
 
-    pub fn member(&self, number: u64) -> &Member {
+    pub fn member(&self, number: u64) -> &TestMember {
         &self.members[&id(number)]
     }
 
-    pub fn member_mut(&mut self, number: u64) -> &mut Member {
+    pub fn member_mut(&mut self, number: u64) -> &mut TestMember {
         self.members.get_mut(&id(number)).unwrap()
     }
 
@@ -115,17 +115,17 @@ impl Network {
     }
 
     pub fn leader(&self) -> Option<u64> {
-        let leads = |member: &&Member| member.consensus.status().role == Role::Leader;
+        let is_leader = |member: &&TestMember| member.consensus.status().role == Role::Leader;
         self.members
             .values()
-            .filter(leads)
+            .filter(is_leader)
             .max_by_key(|member| member.consensus.status().term)
             .map(|member| member.config.id.0)
     }
 
-    /// Lets `number` stand for election and runs until nothing moves.
+    /// Makes member `number` campaign, and runs until the cluster is idle.
     pub fn elect(&mut self, number: u64) {
-        assert!(self.consensus(number).campaign(), "{number} may stand");
+        assert!(self.consensus(number).campaign(), "member {number} must be able to campaign");
         self.run();
         assert_eq!(self.member(number).consensus.status().role, Role::Leader);
     }
@@ -146,62 +146,62 @@ impl Network {
         (0..count).for_each(|_| self.tick_all());
     }
 
-    /// Handles readies and delivers messages until nothing moves.
+    /// Handles readies and delivers messages until the cluster is idle.
     pub fn run(&mut self) {
         for _ in 0..10_000 {
             let ids: Vec<MemberId> = self.members.keys().copied().collect();
-            let mut moved = false;
+            let mut made_progress = false;
             for member in ids {
-                moved |= self.handle_readies(member);
-                moved |= self.sync(member);
+                made_progress |= self.handle_readies(member);
+                made_progress |= self.sync(member);
             }
-            moved |= self.deliver_one();
-            if !moved {
+            made_progress |= self.deliver_one();
+            if !made_progress {
                 return;
             }
         }
-        panic!("the cluster does not come to rest");
+        panic!("the cluster never became idle");
     }
 
-    /// Takes all readies of one member; its disk syncs later.
-    pub fn handle_readies(&mut self, of: MemberId) -> bool {
-        let mut moved = false;
-        while let Some(mut ready) = self.members.get_mut(&of).unwrap().consensus.ready() {
-            moved = true;
+    /// Processes all readies of one member, without syncing its disk.
+    pub fn handle_readies(&mut self, member_id: MemberId) -> bool {
+        let mut made_progress = false;
+        while let Some(mut ready) = self.members.get_mut(&member_id).unwrap().consensus.ready() {
+            made_progress = true;
             self.send(&ready.messages);
-            self.note(of, &ready);
+            self.record_role_change(member_id, &ready);
             for entry in std::mem::take(&mut ready.committed) {
-                self.apply(of, &entry);
+                self.apply(member_id, &entry);
             }
-            let member = self.members.get_mut(&of).unwrap();
+            let member = self.members.get_mut(&member_id).unwrap();
             member.reads.append(&mut ready.reads);
-            member.snapshots_wanted.extend(&ready.snapshots_wanted);
+            member.snapshot_requests.extend(&ready.snapshot_requests);
             member.unsynced.push_back(ready);
         }
-        moved
+        made_progress
     }
 
-    fn note(&mut self, of: MemberId, ready: &Ready) {
+    fn record_role_change(&mut self, member_id: MemberId, ready: &Ready) {
         let Some(change) = ready.role_change else { return };
         if change.role == Role::Leader {
-            let first = *self.leaders.entry(change.term).or_insert(of);
-            assert_eq!(first, of, "term {} has two leaders", change.term);
+            let first = *self.leaders.entry(change.term).or_insert(member_id);
+            assert_eq!(first, member_id, "term {} has two leaders", change.term);
         }
         let leader = change.leader.map_or("nobody".into(), |leader| leader.to_string());
-        self.trace.push(format!("{of} is {:?} of term {}, leader {leader}", change.role, change.term));
+        self.trace.push(format!("{member_id} is {:?} of term {}, leader {leader}", change.role, change.term));
     }
 
-    fn apply(&mut self, of: MemberId, entry: &Entry) {
-        let said = (entry.term, entry.kind, entry.data.clone());
-        let agreed = self.agreed.entry(entry.index).or_insert_with(|| said.clone());
-        assert_eq!(*agreed, said, "member {of} applies another entry at {}", entry.index);
-        let member = self.members.get_mut(&of).unwrap();
-        assert_eq!(entry.index, member.applied.next(), "member {of} applies with a gap");
+    fn apply(&mut self, member_id: MemberId, entry: &Entry) {
+        let applied_entry = (entry.term, entry.kind, entry.data.clone());
+        let agreed = self.agreed.entry(entry.index).or_insert_with(|| applied_entry.clone());
+        assert_eq!(*agreed, applied_entry, "member {member_id} applied a different entry at index {}", entry.index);
+        let member = self.members.get_mut(&member_id).unwrap();
+        assert_eq!(entry.index, member.applied.next(), "member {member_id} skipped an entry");
         if entry.kind == EntryKind::Membership {
             let change = MembershipEntry::decode(&entry.data).unwrap().change;
-            let verdict = (!member.rejects_membership).then_some(&change);
-            let judged = member.consensus.apply_membership(entry.index, verdict);
-            self.trace.push(format!("{of} judges {change:?}: {judged:?}"));
+            let accepted_change = (!member.rejects_membership).then_some(&change);
+            let result = member.consensus.apply_membership(entry.index, accepted_change);
+            self.trace.push(format!("{member_id} judges {change:?}: {result:?}"));
         }
         if entry.kind == EntryKind::Command {
             member.commands.push(entry.data.clone());
@@ -218,32 +218,32 @@ impl Network {
         }
     }
 
-    /// Makes everything that was handed out durable, in order.
-    pub fn sync(&mut self, of: MemberId) -> bool {
-        let member = self.members.get_mut(&of).unwrap();
+    /// Makes all outstanding readies of one member durable, in order.
+    pub fn sync(&mut self, member_id: MemberId) -> bool {
+        let member = self.members.get_mut(&member_id).unwrap();
         if member.stalled {
             return false;
         }
-        let mut moved = false;
-        while let Some(ready) = self.members.get_mut(&of).unwrap().unsynced.pop_front() {
-            moved = true;
-            let member = self.members.get_mut(&of).unwrap();
+        let mut made_progress = false;
+        while let Some(ready) = self.members.get_mut(&member_id).unwrap().unsynced.pop_front() {
+            made_progress = true;
+            let member = self.members.get_mut(&member_id).unwrap();
             member.write(&ready);
             member.consensus.persisted(ready.number);
             self.send(&ready.persisted_messages);
         }
-        moved
+        made_progress
     }
 
-    /// Delivers the oldest message, or loses it where the link is cut or the receiver does not exist.
+    /// Delivers the oldest message, or drops it if the link is cut or the receiver does not exist.
     pub fn deliver_one(&mut self) -> bool {
         let Some((from, to, bytes)) = self.in_flight.pop_front() else { return false };
-        let message = Message::decode(&bytes).expect("what a member sends can be read");
+        let message = Message::decode(&bytes).expect("messages from a real member can be decoded");
         let Some(member) = self.members.get_mut(&to).filter(|_| !self.cut.contains(&(from, to))) else {
             return true;
         };
         self.trace.push(format!("{message:?}"));
-        if member.hold_snapshots && message.is_snapshot().is_some() {
+        if member.hold_snapshots && message.snapshot_point().is_some() {
             member.held.push(message);
             return true;
         }
@@ -254,7 +254,7 @@ impl Network {
     }
 }
 
-impl Member {
+impl TestMember {
     fn write(&mut self, ready: &Ready) {
         if let Some(SnapshotPoint { index, term, membership }) = &ready.snapshot {
             self.disk.compacted = (*index, *term);
@@ -272,7 +272,7 @@ impl Member {
         }
     }
 
-    /// A checkpoint of the store: the disk needs the log only after it.
+    /// Checkpoints the store, so that the disk needs only later entries.
     pub fn checkpoint(&mut self) -> SnapshotPoint {
         let index = self.applied;
         let entry = self.disk.entries.iter().find(|entry| entry.index == index);
@@ -283,7 +283,7 @@ impl Member {
         SnapshotPoint { index, term, membership }
     }
 
-    /// A checkpoint, offered to lagging followers, and the log before it dropped.
+    /// Takes a checkpoint, offers it to lagging followers and drops the log before it.
     pub fn compact(&mut self) {
         let point = self.checkpoint();
         self.consensus.set_snapshot_point(Some(point.clone())).unwrap();

@@ -1,17 +1,17 @@
-//! Followers that need what the leader's log no longer has.
+//! Tests with followers that need entries that the leader has compacted.
 
 use quorate_ids::LogIndex;
 
-use crate::network::{Network, id};
+use crate::network::{TestCluster, id};
 
 #[test]
 fn a_lagging_follower_gets_a_snapshot_and_then_the_log() {
-    let mut network = Network::founding(&[1, 2, 3]);
+    let mut network = TestCluster::bootstrap(&[1, 2, 3]);
     network.elect(1);
     network.isolate(3);
     network.propose(1, "a");
     network.run();
-    let mut restarted = Network::founding(&[1]);
+    let mut restarted = TestCluster::bootstrap(&[1]);
     restarted.elect(1);
     restarted.propose(1, "x");
     restarted.run();
@@ -28,21 +28,21 @@ fn a_lagging_follower_gets_a_snapshot_and_then_the_log() {
     network.heal();
     network.ticks(2);
     let third = network.member(3);
-    assert_eq!(third.commands, ["b"], "a came with the snapshot");
+    assert_eq!(third.commands, ["b"], "command a is part of the snapshot");
     assert_eq!(third.disk.compacted.0, LogIndex(3));
     assert_eq!(third.consensus.status().commit, network.member(1).consensus.status().commit);
 }
 
 #[test]
-fn a_joiner_waits_for_a_snapshot_that_knows_it() {
-    let mut network = Network::founding(&[1, 2, 3]);
+fn joining_member_waits_for_snapshot_that_includes_it() {
+    let mut network = TestCluster::bootstrap(&[1, 2, 3]);
     network.elect(1);
-    network.joining(4);
+    network.start_joining(4);
     let change = quorate_consensus::MembershipChange::AddLearner(id(4));
     network.consensus(1).propose_membership(change, "four".into()).unwrap();
     network.run();
     network.ticks(2);
-    assert!(network.member(1).snapshots_wanted.contains(&id(4)), "no snapshot to offer yet");
+    assert!(network.member(1).snapshot_requests.contains(&id(4)), "no snapshot to offer yet");
     assert!(network.member(4).consensus.membership().is_empty());
     network.member_mut(1).compact();
     network.ticks(2);
@@ -53,8 +53,8 @@ fn a_joiner_waits_for_a_snapshot_that_knows_it() {
 }
 
 #[test]
-fn a_snapshot_stepped_a_term_later_is_installed_and_answered_to_the_new_leader() {
-    let mut network = Network::founding(&[1, 2, 3]);
+fn snapshot_from_earlier_term_is_installed_and_acknowledged_to_new_leader() {
+    let mut network = TestCluster::bootstrap(&[1, 2, 3]);
     network.elect(1);
     network.isolate(3);
     network.propose(1, "a");
@@ -64,7 +64,7 @@ fn a_snapshot_stepped_a_term_later_is_installed_and_answered_to_the_new_leader()
     network.member_mut(3).hold_snapshots = true;
     network.heal();
     network.ticks(2);
-    let held = network.member_mut(3).held.pop().expect("its data is being fetched");
+    let held = network.member_mut(3).held.pop().expect("the snapshot message was held back");
     network.consensus(1).transfer_leadership(id(2)).unwrap();
     network.run();
     assert_eq!(network.leader(), Some(2));
@@ -76,5 +76,5 @@ fn a_snapshot_stepped_a_term_later_is_installed_and_answered_to_the_new_leader()
     assert_eq!(network.member(3).commands, ["b"]);
     network.consensus(3).step(held).unwrap();
     let ready = network.consensus(3).ready();
-    assert!(ready.is_none_or(|ready| ready.snapshot.is_none()), "the second time it is no news");
+    assert!(ready.is_none_or(|ready| ready.snapshot.is_none()), "a repeated snapshot is ignored");
 }

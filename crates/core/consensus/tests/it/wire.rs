@@ -1,5 +1,5 @@
-//! The byte format, written a second time from `docs/formats/raft-messages.md`, so that the document and the code check
-//! each other; and what decoding makes of bytes that nobody meant.
+//! An independent encoder written from `docs/formats/raft-messages.md`, so that the specification and the
+//! code check each other, and tests of decoding malformed input.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -63,7 +63,7 @@ pub fn append_response(
     out
 }
 
-/// A vote (`kind` 3) or pre-vote (5) request.
+/// Encodes a vote (`kind` 3) or pre-vote (5) request.
 pub fn vote(
     kind: u8,
     from: u64,
@@ -79,7 +79,7 @@ pub fn vote(
     out
 }
 
-/// A vote (4) or pre-vote (6) response.
+/// Encodes a vote (`kind` 4) or pre-vote (6) response.
 pub fn vote_response(kind: u8, from: u64, to: u64, term: u64, reject: bool, commit: (u64, u64)) -> Vec<u8> {
     let mut out = header(kind, from, to, term);
     out.push(u8::from(reject));
@@ -106,7 +106,7 @@ pub fn snapshot(
     out
 }
 
-/// A heartbeat (8) or its response (9).
+/// Encodes a heartbeat (`kind` 8) or its response (9).
 pub fn heartbeat(kind: u8, from: u64, to: u64, term: u64, commit: u64, read: Option<(u64, u64)>) -> Vec<u8> {
     let mut out = header(kind, from, to, term);
     out.push(u8::from(read.is_some()));
@@ -118,7 +118,7 @@ pub fn heartbeat(kind: u8, from: u64, to: u64, term: u64, commit: u64, read: Opt
     out
 }
 
-/// A read index request (11) or response (12).
+/// Encodes a read index request (`kind` 11) or response (12).
 pub fn read_index(kind: u8, from: u64, to: u64, term: u64, index: u64, token: (u64, u64)) -> Vec<u8> {
     let mut out = header(kind, from, to, term);
     varint(&mut out, index);
@@ -166,7 +166,7 @@ fn every_kind_is_read_and_written_as_documented() {
         assert_eq!(Message::decode_shared(&Bytes::from(bytes)).unwrap(), message);
         assert!(
             kind == MessageKind::Append || message.entries_bytes() == 0,
-            "{message:?} carries nothing of the log"
+            "{message:?} must not contain log entries"
         );
     }
     let message = Message::decode(&samples()[0].1).unwrap();
@@ -175,7 +175,7 @@ fn every_kind_is_read_and_written_as_documented() {
 }
 
 #[test]
-fn every_prefix_and_every_addition_is_refused() {
+fn truncated_and_extended_messages_are_rejected() {
     for (_, bytes) in samples() {
         for len in 0..bytes.len() {
             assert!(Message::decode(&bytes[..len]).is_err());
@@ -187,51 +187,51 @@ fn every_prefix_and_every_addition_is_refused() {
 }
 
 #[test]
-fn contradictions_are_refused_each_with_its_reason() {
-    let contradicts = |bytes: Vec<u8>| {
-        let refused = Message::decode(&bytes);
-        assert!(matches!(refused, Err(DecodeError::Contradiction { .. })), "{refused:?}");
+fn invalid_messages_are_rejected_with_specific_errors() {
+    let assert_inconsistent = |bytes: Vec<u8>| {
+        let result = Message::decode(&bytes);
+        assert!(matches!(result, Err(DecodeError::Inconsistent { .. })), "{result:?}");
     };
-    contradicts(append(1, 2, 5, (3, 0), 0, &[]));
-    contradicts(append(1, 2, 5, (0, 3), 0, &[]));
-    contradicts(append(1, 2, 5, (3, 6), 0, &[]));
-    contradicts(append(1, 2, 5, (3, 4), 0, &[(1, 3, b"older than what it follows")]));
-    contradicts(append(1, 2, 5, (3, 4), 0, &[(1, 6, b"newer than its sender")]));
-    contradicts(append(1, 2, 5, (1 << 62, 4), 0, &[(1, 5, b"no index left")]));
-    contradicts(header(10, 1, 2, 0));
-    contradicts(read_index(11, 2, 1, 6, 0, (2, 5)));
-    contradicts(read_index(11, 2, 1, 0, 0, (3, 5)));
-    contradicts(read_index(12, 1, 2, 6, 8, (1, 5)));
-    contradicts(snapshot(1, 2, 6, (0, 5), &[1], &[]));
-    contradicts(snapshot(1, 2, 6, (4, 7), &[1], &[]));
-    contradicts(snapshot(1, 2, 6, (4, 5), &[], &[]));
-    contradicts(vote(3, 1, 2, 6, false, (12, 7), (8, 4)));
-    contradicts(vote(3, 1, 2, 6, false, (12, 5), (13, 4)));
-    let refuses = |bytes: Vec<u8>| Message::decode(&bytes).unwrap_err();
-    assert!(matches!(refuses(snapshot(1, 2, 6, (4, 5), &[2, 1], &[])), DecodeError::Membership(_)));
-    assert!(matches!(refuses(snapshot(1, 2, 6, (4, 5), &[1, 1], &[])), DecodeError::Membership(_)));
-    assert!(matches!(refuses(snapshot(1, 2, 6, (4, 5), &[1], &[1])), DecodeError::Membership(_)));
-    assert!(matches!(refuses(snapshot(1, 2, 6, (4, 5), &[0, 1], &[])), DecodeError::Membership(_)));
-    assert!(matches!(refuses(header(10, 0, 2, 1)), DecodeError::Members { .. }));
-    assert!(matches!(refuses(header(10, 2, 2, 1)), DecodeError::Members { .. }));
-    assert!(matches!(refuses(header(13, 1, 2, 1)), DecodeError::Kind { kind: 13 }));
-    assert!(matches!(refuses(vec![2, 10]), DecodeError::Version { version: 2 }));
-    assert!(matches!(refuses(append(1, 2, 5, (3, 4), 0, &[(1, 5, b"")])), DecodeError::EntryLength { .. }));
-    assert!(matches!(refuses(append(1, 2, 5, (3, 4), 0, &[(0, 5, b"x")])), DecodeError::EntryLength { .. }));
+    assert_inconsistent(append(1, 2, 5, (3, 0), 0, &[]));
+    assert_inconsistent(append(1, 2, 5, (0, 3), 0, &[]));
+    assert_inconsistent(append(1, 2, 5, (3, 6), 0, &[]));
+    assert_inconsistent(append(1, 2, 5, (3, 4), 0, &[(1, 3, b"older than what it follows")]));
+    assert_inconsistent(append(1, 2, 5, (3, 4), 0, &[(1, 6, b"newer than its sender")]));
+    assert_inconsistent(append(1, 2, 5, (1 << 62, 4), 0, &[(1, 5, b"no index left")]));
+    assert_inconsistent(header(10, 1, 2, 0));
+    assert_inconsistent(read_index(11, 2, 1, 6, 0, (2, 5)));
+    assert_inconsistent(read_index(11, 2, 1, 0, 0, (3, 5)));
+    assert_inconsistent(read_index(12, 1, 2, 6, 8, (1, 5)));
+    assert_inconsistent(snapshot(1, 2, 6, (0, 5), &[1], &[]));
+    assert_inconsistent(snapshot(1, 2, 6, (4, 7), &[1], &[]));
+    assert_inconsistent(snapshot(1, 2, 6, (4, 5), &[], &[]));
+    assert_inconsistent(vote(3, 1, 2, 6, false, (12, 7), (8, 4)));
+    assert_inconsistent(vote(3, 1, 2, 6, false, (12, 5), (13, 4)));
+    let decode_error = |bytes: Vec<u8>| Message::decode(&bytes).unwrap_err();
+    assert!(matches!(decode_error(snapshot(1, 2, 6, (4, 5), &[2, 1], &[])), DecodeError::Membership(_)));
+    assert!(matches!(decode_error(snapshot(1, 2, 6, (4, 5), &[1, 1], &[])), DecodeError::Membership(_)));
+    assert!(matches!(decode_error(snapshot(1, 2, 6, (4, 5), &[1], &[1])), DecodeError::Membership(_)));
+    assert!(matches!(decode_error(snapshot(1, 2, 6, (4, 5), &[0, 1], &[])), DecodeError::Membership(_)));
+    assert!(matches!(decode_error(header(10, 0, 2, 1)), DecodeError::Members { .. }));
+    assert!(matches!(decode_error(header(10, 2, 2, 1)), DecodeError::Members { .. }));
+    assert!(matches!(decode_error(header(13, 1, 2, 1)), DecodeError::Kind { kind: 13 }));
+    assert!(matches!(decode_error(vec![2, 10]), DecodeError::Version { version: 2 }));
+    assert!(matches!(decode_error(append(1, 2, 5, (3, 4), 0, &[(1, 5, b"")])), DecodeError::EntryLength { .. }));
+    assert!(matches!(decode_error(append(1, 2, 5, (3, 4), 0, &[(0, 5, b"x")])), DecodeError::EntryLength { .. }));
     assert!(matches!(
-        refuses(append(1, 2, 5, (3, 4), 0, &[(3, 5, b"x")])),
+        decode_error(append(1, 2, 5, (3, 4), 0, &[(3, 5, b"x")])),
         DecodeError::EntryKind { kind: 3 }
     ));
-    assert!(matches!(refuses(vec![0; MESSAGE_BYTES_MAX + 1]), DecodeError::TooLong { .. }));
-    assert!(matches!(refuses(header(10, 1, 2, (1 << 62) + 1)), DecodeError::Number { .. }));
+    assert!(matches!(decode_error(vec![0; MESSAGE_BYTES_MAX + 1]), DecodeError::TooLong { .. }));
+    assert!(matches!(decode_error(header(10, 1, 2, (1 << 62) + 1)), DecodeError::Number { .. }));
     let mut overlong = header(10, 1, 2, 1);
     overlong.pop();
     overlong.extend([0x81, 0x00]);
-    assert!(matches!(refuses(overlong), DecodeError::Number { .. }));
+    assert!(matches!(decode_error(overlong), DecodeError::Number { .. }));
 }
 
 #[test]
-fn a_count_that_the_bytes_cannot_hold_reserves_nothing() {
+fn oversized_entry_count_allocates_nothing() {
     let mut bytes = header(1, 1, 2, 5);
     [3, 4, 0, 1 << 61].into_iter().for_each(|n| varint(&mut bytes, n));
     assert!(matches!(Message::decode(&bytes), Err(DecodeError::Truncated { .. })));
@@ -239,17 +239,17 @@ fn a_count_that_the_bytes_cannot_hold_reserves_nothing() {
 
 proptest! {
     #[test]
-    fn whatever_decodes_has_one_encoding(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn decoded_message_has_canonical_encoding(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(message) = Message::decode(&bytes) {
             prop_assert_eq!(encoded(&message), bytes);
         }
     }
 
     #[test]
-    fn a_damaged_message_is_refused_or_has_one_encoding(
-        which in 0..15usize, at in any::<prop::sample::Index>(), byte in any::<u8>(),
+    fn corrupt_message_is_rejected_or_canonical(
+        sample in 0..15usize, at in any::<prop::sample::Index>(), byte in any::<u8>(),
     ) {
-        let mut bytes = samples()[which].1.clone();
+        let mut bytes = samples()[sample].1.clone();
         let at = at.index(bytes.len());
         bytes[at] = byte;
         if let Ok(message) = Message::decode(&bytes) {
@@ -265,8 +265,8 @@ proptest! {
         let mut term = after.1;
         let entries: Vec<(u8, u64, Vec<u8>)> = entries
             .into_iter()
-            .map(|(more, data)| {
-                term += more;
+            .map(|(term_delta, data)| {
+                term += term_delta;
                 (1, term, data)
             })
             .collect();

@@ -12,7 +12,7 @@ mod survivor;
 
 use std::sync::Arc;
 
-use quorate_consensus::{Consensus, Entry, HardState, Membership, Restored};
+use quorate_consensus::{Consensus, Entry, HardState, Membership, RestoredState};
 use quorate_disk::Disk;
 use quorate_ids::{Identity, Incarnation, LogIndex, MemberId, Term};
 use quorate_models::{Feeds, tables_larger_than_memory};
@@ -378,7 +378,7 @@ fn restored(
     recovered: &Recovered,
     snapshot_meta: &SnapshotMeta,
     applied: SnapshotPoint,
-) -> Result<Restored, OpenError> {
+) -> Result<RestoredState, OpenError> {
     let mut entries = Vec::with_capacity(recovered.entries.len());
     for (index, term, payload) in &recovered.entries {
         entries.push(entry_of(*index, *term, payload.clone()).ok_or(OpenError::Entry(*index))?);
@@ -408,7 +408,7 @@ fn restored(
         hard_state.term = last_term;
         hard_state.vote = None;
     }
-    Ok(Restored {
+    Ok(RestoredState {
         hard_state,
         membership: snapshot_meta.membership.clone(),
         compacted,

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_consensus::{AppendAnswer, AppendSpan, Message, MessageKind};
+use quorate_consensus::{AppendResult, AppendSpan, Message, MessageKind};
 use quorate_ids::{LogIndex, MemberId, Monotonic};
 
 use crate::membership::MemberList;
@@ -205,11 +205,11 @@ impl Traffic {
             MessageKind::Heartbeat => self.received.count(true, bytes, now),
             MessageKind::AppendResponse => {
                 let follower = self.followers.get_mut(&message.from());
-                match (follower, message.append_answer()) {
-                    (Some(follower), Some(AppendAnswer::Has { through })) => {
+                match (follower, message.append_result()) {
+                    (Some(follower), Some(AppendResult::Accepted { through })) => {
                         follower.acknowledged(through, now)
                     }
-                    (Some(follower), Some(AppendAnswer::Rejects { after })) => follower.refused(after),
+                    (Some(follower), Some(AppendResult::Rejected { after })) => follower.refused(after),
                     _ => {}
                 }
             }

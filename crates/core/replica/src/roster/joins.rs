@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_consensus::{Progress, ReplicationState};
+use quorate_consensus::{ReplicationProgress, ReplicationState};
 use quorate_ids::{LogIndex, MemberId, Monotonic};
 
 use crate::membership::{Member, MemberList, MembershipRequest};
@@ -41,7 +41,7 @@ pub fn step_towards(
 }
 
 /// Whether a learner has what it needs to count.
-pub fn has_caught_up(learner: &Progress, last_index: LogIndex) -> bool {
+pub fn has_caught_up(learner: &ReplicationProgress, last_index: LogIndex) -> bool {
     // A learner that got everything by snapshot is probed until the next entry: what it has counts, not the state.
     learner.state != ReplicationState::Snapshot
         && learner.recent_active

@@ -103,7 +103,7 @@ impl LogWorld {
             Identity { cluster: ClusterId(7), member: member_id(member), incarnation: Incarnation(9) };
         let voters: Vec<MemberId> = (0..self.plan.members).map(member_id).collect();
         let membership = Membership::new(voters, Vec::new()).expect("a membership of few voters");
-        let mut restored = Restored::founding(membership);
+        let mut restored = RestoredState::bootstrap(membership);
         let wal_config = self.wal_config();
         let exists = Wal::exists(&*disk, &wal_config)
             .map_err(|error| WalError::InvalidConfig { what: error.to_string() })?;

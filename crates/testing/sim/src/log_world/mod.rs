@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_consensus::{
-    Config, Consensus, Entry, EntryKind, HardState, Membership, Message, Restored, Role,
+    Config, Consensus, Entry, EntryKind, HardState, Membership, Message, RestoredState, Role,
 };
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
 use quorate_wal::{Identity, Record, Wal, WalError};

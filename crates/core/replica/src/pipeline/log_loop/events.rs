@@ -46,14 +46,14 @@ fn to_event(observation: Observation, members: &MemberList) -> Event {
         Candidate { term } => Candidate { term },
         VotesNeeded { needed } => VotesNeeded { needed },
         VoteGranted { from, term, tally } => VoteGranted { from: named(from), term, tally },
-        VoteRefused { from, term } => VoteRefused { from: named(from), term },
+        VoteRejected { from, term } => VoteRejected { from: named(from), term },
         ElectionWon { tally } => ElectionWon { tally },
         Leader { term } => Leader { term },
         Follower { leader } => Follower { leader: leader.map(named) },
         AppendRejected { peer, next } => AppendRejected { peer: named(peer), next },
         Pipelining { peer } => Pipelining { peer: named(peer) },
         PreviousMissing { previous, last } => PreviousMissing { previous, last },
-        PreviousDiffers { previous, ours, theirs } => PreviousDiffers { previous, ours, theirs },
+        PreviousDiffers { previous, local_term: ours, leader_term: theirs } => PreviousDiffers { previous, local_term: ours, leader_term: theirs },
         Lost { count } => return Event::Lost { count },
     })
 }

@@ -59,7 +59,7 @@ impl LogLoop {
                 self.space.record_exemption(now.monotonic);
             }
             Frame::Hashes { index, hash } => {
-                self.consensus.hear_committed(index);
+                self.consensus.record_peer_commit(index);
                 self.compare_table_hash(from, index, hash);
             }
             Frame::Transfer { term, to } if term == self.consensus.leadership().2 => {
@@ -132,13 +132,13 @@ impl LogLoop {
         if self.space.drops_entries_of(&message, now.monotonic) {
             return;
         }
-        match message.is_snapshot() {
+        match message.snapshot_point() {
             Some(point) => {
                 self.snapshot_offered(SnapshotPoint { index: point.index, term: point.term }, message)
             }
-            None if message.kind() == MessageKind::HeartbeatResponse && self.consensus.has_open_reads() => {
+            None if message.kind() == MessageKind::HeartbeatResponse && self.consensus.has_pending_reads() => {
                 self.step_consensus(message);
-                self.transport.record_read_confirmation(from, !self.consensus.has_open_reads());
+                self.transport.record_read_confirmation(from, !self.consensus.has_pending_reads());
             }
             None => self.step_consensus(message),
         }

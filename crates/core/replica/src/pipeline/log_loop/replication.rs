@@ -47,7 +47,7 @@ impl LogLoop {
         for (token, index) in ready.reads {
             self.reads.complete_round(token, index, &self.consensus, &mut self.out);
         }
-        if !ready.snapshots_wanted.is_empty() {
+        if !ready.snapshot_requests.is_empty() {
             self.out.push(ApplyInput::CheckpointNow);
         }
     }
@@ -111,7 +111,7 @@ impl LogLoop {
         }
         let retained_bytes =
             if self.space.may_retain_log(self.is_leader()) { self.config.log_retained_bytes } else { 0 };
-        let through = self.consensus.compactable(retained_bytes).min(point.index).min(self.backlog.applied());
+        let through = self.consensus.compactable_index(retained_bytes).min(point.index).min(self.backlog.applied());
         match self.consensus.compact(through) {
             Ok(()) => self.wal.release_through(through),
             Err(error) => tracing::debug!(%error, "the log was not compacted"),
@@ -223,7 +223,7 @@ impl LogLoop {
     // Incoming snapshots, in the order of their steps.
 
     pub(super) fn snapshot_offered(&mut self, point: SnapshotPoint, message: Message) {
-        self.consensus.hear_committed(point.index);
+        self.consensus.record_peer_commit(point.index);
         if let Some(stale) = self.snapshots.offered(point, message, self.backlog.committed(), &mut self.out) {
             self.step_consensus(stale);
         }

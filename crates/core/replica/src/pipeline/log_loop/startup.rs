@@ -115,7 +115,7 @@ impl Startup {
         if membership.is_voter(self.me) && reachable >= quorum(voters.len()) {
             self.connected = None;
             if self.elects_early {
-                consensus.hasten_election(has_lowest_id);
+                consensus.shorten_election_timeout(has_lowest_id);
             }
         }
     }
