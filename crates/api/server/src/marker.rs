@@ -77,7 +77,7 @@ impl Marker {
 
 /// Writes a small file durably and as a whole, by way of `NAME.new`. Makes the folder where it lacks.
 pub fn replace(folder: &Path, name: &str, text: &str) -> io::Result<()> {
-    quorate_member::private_folder(folder)?;
+    quorate_member::create_private_dir(folder)?;
     let new = folder.join(format!("{name}.new"));
     let mut file = File::create(&new)?;
     file.write_all(text.as_bytes())?;

@@ -1,13 +1,14 @@
-//! The one door to durable storage.
+//! The interface to durable storage.
 //!
-//! Everything that Quorate keeps on disk goes through [`Disk`] and [`File`], so the simulator can own every byte.
-//! Invariants that an implementation must keep:
+//! All of Quorate's disk I/O goes through [`Disk`] and [`File`], so that the simulator can control every
+//! byte. An implementation must uphold these invariants:
 //!
-//! - Paths are relative to the data folder, with `/` between parts; no `..`, no absolute path.
-//! - After [`File::sync_data`] (or a write to a file opened with [`Mode::sync`]) returned, the bytes and
-//!   the file's length survive a crash. Before that any part of an unsynced write may be lost or torn.
-//! - A new, renamed or removed name is durable only after [`Disk::sync_dir`] of its folder.
-//! - Calls block. Whoever must not block runs them on a thread of its own.
+//! - Paths are relative to the data directory and use `/` as the separator. They are never absolute and never
+//!   contain `..`.
+//! - Once [`File::sync_data`] (or a write to a file opened with [`OpenMode::sync`]) has returned, the data
+//!   and the file's length survive a crash. Until then, any part of an unsynced write may be lost or torn.
+//! - Creating, renaming or removing a file is durable only after [`Disk::sync_dir`] on its directory.
+//! - All calls block. Callers that must not block run them on a dedicated thread.
 
 mod memory;
 mod real;
@@ -17,66 +18,68 @@ use std::io;
 use std::sync::Arc;
 
 pub use memory::MemoryDisk;
-pub use real::{RealDisk, private_folder};
+pub use real::{RealDisk, create_private_dir};
 pub use swap::lock_memory;
 
-/// Alignment, in bytes, of offsets, lengths and buffers for files opened with [`Mode::direct`].
+/// Alignment, in bytes, of offsets, lengths and buffers for files opened with [`OpenMode::direct`].
 pub const DIRECT_ALIGN_BYTES: usize = 4096;
 
-/// How to open a file.
+/// Options for opening a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Mode {
-    /// Make the file if it is missing.
+pub struct OpenMode {
+    /// Creates the file if it does not exist.
     pub create: bool,
-    /// Fail if the file exists (implies `create`).
+    /// Fails if the file exists. Implies `create`.
     pub create_new: bool,
-    /// Open for reading only.
+    /// Opens the file for reading only.
     pub read_only: bool,
-    /// Bypass the page cache where the file system allows it; see [`File::is_direct`].
+    /// Bypasses the page cache if the file system supports it; see [`File::is_direct`].
     pub direct: bool,
-    /// Each write is durable when it returns (O_DSYNC).
+    /// Makes each write durable before it returns (`O_DSYNC`).
     pub sync: bool,
 }
 
-/// A file's name (relative to the data folder) and length in bytes.
+/// A file's path, relative to the data directory, and its length in bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Listed {
+pub struct FileInfo {
     pub path: String,
     pub len: u64,
 }
 
-/// A folder tree on durable storage.
+/// A directory tree on durable storage.
 pub trait Disk: Send + Sync + 'static {
-    /// Opens a file. Parent folders are made when `create` is asked for.
-    fn open(&self, path: &str, mode: Mode) -> io::Result<Arc<dyn File>>;
-    /// The files directly inside `folder` ("" is the root), sorted by name; empty where it does not exist.
-    fn list(&self, folder: &str) -> io::Result<Vec<Listed>>;
+    /// Opens a file. If `create` is set, missing parent directories are created too.
+    fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>>;
+    /// Returns the files directly inside `dir` (`""` is the root), sorted by name. The list is empty if the
+    /// directory does not exist.
+    fn list(&self, dir: &str) -> io::Result<Vec<FileInfo>>;
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, path: &str) -> io::Result<()>;
-    /// Makes names in `folder` durable.
-    fn sync_dir(&self, folder: &str) -> io::Result<()>;
-    /// Bytes that may still be written, where known.
+    /// Makes the directory entries of `dir` durable.
+    fn sync_dir(&self, dir: &str) -> io::Result<()>;
+    /// Returns the number of bytes that can still be written, as far as that is known.
     fn free_bytes(&self) -> io::Result<u64>;
 }
 
 /// An open file. Dropping it closes it.
-// `len` asks the disk and may fail: an `is_empty` beside it would only hide that.
+// `len` performs I/O and can fail, which an `is_empty` method would obscure.
 #[allow(clippy::len_without_is_empty)]
 pub trait File: Send + Sync {
-    /// Fills `buf` from `offset`, or fails with `UnexpectedEof`.
+    /// Fills `buf` with the bytes at `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
-    /// As [`Self::read_at`] if that needs no wait for the device; `Ok(false)` where it would.
+    /// Reads like [`Self::read_at`], but returns `Ok(false)` instead of waiting for the device.
     fn try_read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<bool>;
-    /// A hint that these bytes may be read soon. It does not wait for them.
+    /// Hints that this range may be read soon. Does not wait for the data.
     fn prefetch(&self, _offset: u32, _len: u32) {}
-    /// Writes all of `data` at `offset`, growing the file where needed.
+    /// Writes all of `data` at `offset`, extending the file if necessary.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
     fn sync_data(&self) -> io::Result<()>;
     fn len(&self) -> io::Result<u64>;
-    /// Reserves space so that writes below `len` cannot fail for want of it; the file reads as zeros there.
+    /// Allocates space so that writes below `len` cannot fail for lack of it. Newly allocated space reads as
+    /// zeros.
     fn preallocate(&self, len: u64) -> io::Result<()>;
     fn truncate(&self, len: u64) -> io::Result<()>;
-    /// True where reads and writes must be aligned to [`DIRECT_ALIGN_BYTES`].
+    /// Returns whether reads and writes must be aligned to [`DIRECT_ALIGN_BYTES`].
     fn is_direct(&self) -> bool;
 }
 
@@ -88,7 +91,7 @@ pub struct AlignedBuf {
 }
 
 impl AlignedBuf {
-    /// A buffer of `len` zero bytes.
+    /// Allocates a buffer of `len` zero bytes.
     #[must_use]
     pub fn zeroed(len: usize) -> Self {
         let storage = vec![0u8; len + DIRECT_ALIGN_BYTES];

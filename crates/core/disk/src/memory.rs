@@ -1,19 +1,20 @@
-//! A disk in memory: for memory-only members and for tests.
+//! An in-memory disk, for memory-only members and for tests.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use crate::{Disk, File, Listed, Mode};
+use crate::{Disk, File, FileInfo, OpenMode};
 
 #[derive(Default)]
-struct Contents(RwLock<Vec<u8>>);
+struct FileContents(RwLock<Vec<u8>>);
 
-/// A folder tree in memory. Clones share it.
+/// A directory tree in memory. Clones share the same files.
 #[derive(Clone, Default)]
 pub struct MemoryDisk {
-    files: Arc<RwLock<BTreeMap<String, Arc<Contents>>>>,
-    /// What all files together may have, if that is limited. Held then while one grows.
+    files: Arc<RwLock<BTreeMap<String, Arc<FileContents>>>>,
+    /// The limit on the total size of all files in bytes, if any. When there is a limit, this lock is held
+    /// while a file grows.
     capacity: Arc<Mutex<Option<u64>>>,
 }
 
@@ -29,7 +30,8 @@ impl MemoryDisk {
         Self::default()
     }
 
-    /// From now on all files together have at most so many bytes; what would make them larger finds the disk full.
+    /// Limits the total size of all files to `bytes`. A write that would exceed the limit fails with
+    /// `StorageFull`.
     pub fn set_capacity(&self, bytes: u64) {
         *self.capacity.lock().unwrap_or_else(PoisonError::into_inner) = Some(bytes);
     }
@@ -39,17 +41,17 @@ impl MemoryDisk {
         files.values().map(|contents| contents.0.read().expect("memory file lock").len() as u64).sum()
     }
 
-    /// Lets `contents` have `len` bytes at least.
-    fn grow(&self, contents: &Contents, len: usize) -> io::Result<()> {
-        let has = || contents.0.read().expect("memory file lock").len();
-        if len <= has() {
+    /// Extends `contents` to at least `len` bytes.
+    fn grow(&self, contents: &FileContents, len: usize) -> io::Result<()> {
+        let current_len = || contents.0.read().expect("memory file lock").len();
+        if len <= current_len() {
             return Ok(());
         }
-        let limited = self.capacity.lock().unwrap_or_else(PoisonError::into_inner);
-        let capacity = *limited;
-        // Where there is no limit, files need not wait for each other.
-        let _growing = capacity.is_some().then_some(limited);
-        if capacity.is_some_and(|bytes| self.used_bytes() + len.saturating_sub(has()) as u64 > bytes) {
+        let capacity_guard = self.capacity.lock().unwrap_or_else(PoisonError::into_inner);
+        let capacity = *capacity_guard;
+        // Without a limit, files can grow concurrently, so the lock is released.
+        let _growth_guard = capacity.is_some().then_some(capacity_guard);
+        if capacity.is_some_and(|bytes| self.used_bytes() + len.saturating_sub(current_len()) as u64 > bytes) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let mut bytes = contents.0.write().expect("memory file lock");
@@ -65,36 +67,36 @@ fn not_found(path: &str) -> io::Error {
 }
 
 impl Disk for MemoryDisk {
-    fn open(&self, path: &str, mode: Mode) -> io::Result<Arc<dyn File>> {
+    fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut files = self.files.write().expect("memory disk lock");
-        if let Some(found) = files.get(path) {
+        if let Some(existing) = files.get(path) {
             if mode.create_new {
-                return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{path}: exists")));
+                return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{path}: file already exists")));
             }
-            return Ok(Arc::new(MemoryFile { contents: found.clone(), disk: self.clone() }));
+            return Ok(Arc::new(MemoryFile { contents: existing.clone(), disk: self.clone() }));
         }
         if !mode.create && !mode.create_new {
             return Err(not_found(path));
         }
-        let contents = Arc::new(Contents::default());
+        let contents = Arc::new(FileContents::default());
         files.insert(path.to_owned(), contents.clone());
         Ok(Arc::new(MemoryFile { contents, disk: self.clone() }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {
+    fn list(&self, dir: &str) -> io::Result<Vec<FileInfo>> {
         let files = self.files.read().expect("memory disk lock");
-        let inside = |path: &str| -> bool {
-            let rest = if folder.is_empty() {
+        let is_direct_child = |path: &str| -> bool {
+            let rest = if dir.is_empty() {
                 Some(path)
             } else {
-                path.strip_prefix(folder).and_then(|rest| rest.strip_prefix('/'))
+                path.strip_prefix(dir).and_then(|rest| rest.strip_prefix('/'))
             };
             rest.is_some_and(|rest| !rest.contains('/'))
         };
         Ok(files
             .iter()
-            .filter(|(path, _)| inside(path))
-            .map(|(path, contents)| Listed {
+            .filter(|(path, _)| is_direct_child(path))
+            .map(|(path, contents)| FileInfo {
                 path: path.clone(),
                 len: contents.0.read().expect("memory file lock").len() as u64,
             })
@@ -113,7 +115,7 @@ impl Disk for MemoryDisk {
         removed.map(|_| ()).ok_or_else(|| not_found(path))
     }
 
-    fn sync_dir(&self, _folder: &str) -> io::Result<()> {
+    fn sync_dir(&self, _dir: &str) -> io::Result<()> {
         Ok(())
     }
 
@@ -124,7 +126,7 @@ impl Disk for MemoryDisk {
 }
 
 struct MemoryFile {
-    contents: Arc<Contents>,
+    contents: Arc<FileContents>,
     disk: MemoryDisk,
 }
 
@@ -133,8 +135,8 @@ impl File for MemoryFile {
         let bytes = self.contents.0.read().expect("memory file lock");
         let start = usize::try_from(offset).map_err(|_| io::ErrorKind::UnexpectedEof)?;
         let end = start.checked_add(buf.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
-        let found = bytes.get(start..end).ok_or(io::ErrorKind::UnexpectedEof)?;
-        buf.copy_from_slice(found);
+        let source = bytes.get(start..end).ok_or(io::ErrorKind::UnexpectedEof)?;
+        buf.copy_from_slice(source);
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! Files under a folder of the operating system.
+//! A [`Disk`] backed by a directory of the local file system.
 
 use std::fs;
 use std::io;
@@ -7,44 +7,46 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::{Disk, File, Listed, Mode};
+use crate::{Disk, File, FileInfo, OpenMode};
 
-/// Makes a folder that only its owner may look into, and those above it that are missing. One that is there stays as it is.
-pub fn private_folder(path: &Path) -> io::Result<()> {
+/// Creates a directory and any missing parents with permissions for the owner only. An existing directory is
+/// left unchanged.
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// The folder tree under one root.
+/// A directory tree of the local file system.
 #[derive(Clone, Debug)]
 pub struct RealDisk {
     root: PathBuf,
-    syncs: bool,
+    sync_enabled: bool,
 }
 
 impl RealDisk {
-    /// A disk rooted at `root`; the folder is made where missing, readable by its owner alone.
+    /// Returns a disk rooted at `root`. If the directory is missing, it is created with permissions for the
+    /// owner only.
     pub fn new(root: impl AsRef<Path>) -> io::Result<Self> {
         let root = root.as_ref().to_owned();
-        private_folder(&root)?;
-        Ok(Self { root, syncs: true })
+        create_private_dir(&root)?;
+        Ok(Self { root, sync_enabled: true })
     }
 
-    /// The same folder, without any of the promises about crashes that [`Disk`] asks for: everything goes through the system's
-    /// cache, which writes when it likes.
+    /// Disables all syncing, and with it the crash guarantees that [`Disk`] requires. All writes go to the
+    /// page cache, which the kernel flushes at its discretion.
     #[must_use]
     pub fn without_sync(self) -> Self {
-        Self { syncs: false, ..self }
+        Self { sync_enabled: false, ..self }
     }
 
-    fn full(&self, path: &str) -> io::Result<PathBuf> {
-        let plain = Path::new(path).components().all(|c| matches!(c, std::path::Component::Normal(_)));
-        if !plain {
+    fn resolve_path(&self, path: &str) -> io::Result<PathBuf> {
+        let is_normal = Path::new(path).components().all(|c| matches!(c, std::path::Component::Normal(_)));
+        if !is_normal {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                format!("{path}: not a plain relative path"),
+                format!("{path}: path must be relative and must not contain '.' or '..'"),
             ));
         }
         Ok(self.root.join(path))
@@ -52,15 +54,15 @@ impl RealDisk {
 }
 
 impl Disk for RealDisk {
-    fn open(&self, path: &str, mode: Mode) -> io::Result<Arc<dyn File>> {
-        let full = self.full(path)?;
-        let mode = if self.syncs { mode } else { Mode { sync: false, direct: false, ..mode } };
+    fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
+        let full_path = self.resolve_path(path)?;
+        let mode = if self.sync_enabled { mode } else { OpenMode { sync: false, direct: false, ..mode } };
         if (mode.create || mode.create_new)
-            && let Some(parent) = full.parent()
+            && let Some(parent) = full_path.parent()
         {
-            private_folder(parent)?;
+            create_private_dir(parent)?;
         }
-        let open = |mode: Mode| {
+        let open = |mode: OpenMode| {
             let flag = |set: bool, flag| if set { flag } else { 0 };
             let file = fs::OpenOptions::new()
                 .read(true)
@@ -69,51 +71,51 @@ impl Disk for RealDisk {
                 .create_new(mode.create_new)
                 .mode(0o600)
                 .custom_flags(flag(mode.sync, libc::O_DSYNC) | flag(mode.direct, libc::O_DIRECT))
-                .open(&full)?;
-            io::Result::Ok(RealFile { file, direct: mode.direct, syncs: self.syncs })
+                .open(&full_path)?;
+            io::Result::Ok(RealFile { file, direct: mode.direct, sync_enabled: self.sync_enabled })
         };
         Ok(Arc::new(match open(mode) {
-            // tmpfs and some network file systems refuse O_DIRECT with EINVAL.
+            // tmpfs and some network file systems reject `O_DIRECT` with `EINVAL`.
             Err(e) if mode.direct && e.raw_os_error() == Some(libc::EINVAL) => {
                 let create = mode.create || mode.create_new;
-                open(Mode { direct: false, create, create_new: false, ..mode })?
+                open(OpenMode { direct: false, create, create_new: false, ..mode })?
             }
             opened => opened?,
         }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {
-        let full = if folder.is_empty() { self.root.clone() } else { self.full(folder)? };
-        let entries = match fs::read_dir(&full) {
+    fn list(&self, dir: &str) -> io::Result<Vec<FileInfo>> {
+        let full_path = if dir.is_empty() { self.root.clone() } else { self.resolve_path(dir)? };
+        let entries = match fs::read_dir(&full_path) {
             Ok(entries) => entries,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(e) => return Err(e),
         };
-        let mut listed = Vec::new();
+        let mut files = Vec::new();
         for entry in entries {
             let entry = entry?;
             let meta = entry.metadata()?;
             let Some(name) = entry.file_name().to_str().map(str::to_owned) else { continue };
             if meta.is_file() {
-                let path = if folder.is_empty() { name } else { format!("{folder}/{name}") };
-                listed.push(Listed { path, len: meta.len() });
+                let path = if dir.is_empty() { name } else { format!("{dir}/{name}") };
+                files.push(FileInfo { path, len: meta.len() });
             }
         }
-        listed.sort();
-        Ok(listed)
+        files.sort();
+        Ok(files)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.full(from)?, self.full(to)?)
+        fs::rename(self.resolve_path(from)?, self.resolve_path(to)?)
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        fs::remove_file(self.full(path)?)
+        fs::remove_file(self.resolve_path(path)?)
     }
 
-    fn sync_dir(&self, folder: &str) -> io::Result<()> {
-        let full = if folder.is_empty() { self.root.clone() } else { self.full(folder)? };
-        if self.syncs { fs::File::open(full)?.sync_all() } else { Ok(()) }
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
+        let full_path = if dir.is_empty() { self.root.clone() } else { self.resolve_path(dir)? };
+        if self.sync_enabled { fs::File::open(full_path)?.sync_all() } else { Ok(()) }
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
@@ -132,7 +134,7 @@ impl Disk for RealDisk {
 struct RealFile {
     file: fs::File,
     direct: bool,
-    syncs: bool,
+    sync_enabled: bool,
 }
 
 impl File for RealFile {
@@ -145,12 +147,12 @@ impl File for RealFile {
         let offset = libc::off_t::try_from(offset).map_err(|_| io::ErrorKind::InvalidInput)?;
         // SAFETY: `iov` points at `buf`, which is live and writable for the whole call.
         let read = unsafe { libc::preadv2(self.file.as_raw_fd(), &iov, 1, offset, libc::RWF_NOWAIT) };
-        // A short read, EAGAIN and "not supported here" all mean: a plain read must decide.
+        // After a short read, `EAGAIN` or "not supported", the caller must fall back to a blocking read.
         Ok(usize::try_from(read).is_ok_and(|read| read == buf.len()))
     }
 
     fn prefetch(&self, offset: u32, len: u32) {
-        // SAFETY: the descriptor is open for as long as `self` lives. A hint that fails does no harm.
+        // SAFETY: the descriptor is open for as long as `self` lives. A failed hint is harmless.
         unsafe {
             libc::posix_fadvise(self.file.as_raw_fd(), offset.into(), len.into(), libc::POSIX_FADV_WILLNEED)
         };
@@ -161,7 +163,7 @@ impl File for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        if self.syncs { self.file.sync_data() } else { Ok(()) }
+        if self.sync_enabled { self.file.sync_data() } else { Ok(()) }
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -169,11 +171,11 @@ impl File for RealFile {
     }
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
-        let want = libc::off_t::try_from(len).map_err(|_| io::ErrorKind::InvalidInput)?;
+        let target_len = libc::off_t::try_from(len).map_err(|_| io::ErrorKind::InvalidInput)?;
         loop {
             // SAFETY: the descriptor is open for as long as `self` lives.
-            let failed = unsafe { libc::posix_fallocate(self.file.as_raw_fd(), 0, want) };
-            match failed {
+            let status = unsafe { libc::posix_fallocate(self.file.as_raw_fd(), 0, target_len) };
+            match status {
                 0 => return Ok(()),
                 libc::EINTR => {}
                 error => return Err(io::Error::from_raw_os_error(error)),

@@ -22,7 +22,7 @@ pub use large::PiecesTurn;
 pub use last_requests::LastRequests;
 pub use metrics::Metrics;
 pub use observer::{Events, Observer, observer};
-pub use quorate_disk::{MemoryDisk, private_folder};
+pub use quorate_disk::{MemoryDisk, create_private_dir};
 pub use quorate_ids::UnsupportedFormat;
 pub use quorate_store::{BACKUP_MAGIC, Backup, BackupError};
 pub use seldom::Seldom;

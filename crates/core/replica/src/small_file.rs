@@ -2,12 +2,12 @@
 
 use std::io;
 
-use quorate_disk::{Disk, Mode};
+use quorate_disk::{Disk, OpenMode};
 
 /// Puts `bytes` in the place of what `file` held. After a crash it is the old or the new whole; durable when this returns.
 pub fn replace(disk: &dyn Disk, file: &str, bytes: &[u8]) -> io::Result<()> {
     let beside = next(file);
-    let new = disk.open(&beside, Mode { create: true, ..Mode::default() })?;
+    let new = disk.open(&beside, OpenMode { create: true, ..OpenMode::default() })?;
     let written = new.truncate(0).and_then(|()| new.write_at(bytes, 0)).and_then(|()| new.sync_data());
     if let Err(error) = written.and_then(|()| disk.rename(&beside, file)) {
         // Nobody needs a part of it.
@@ -30,7 +30,7 @@ pub fn read(disk: &dyn Disk, file: &str) -> io::Result<Option<Vec<u8>>> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let found = match disk.open(file, Mode { read_only: true, ..Mode::default() }) {
+    let found = match disk.open(file, OpenMode { read_only: true, ..OpenMode::default() }) {
         Ok(found) => found,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
@@ -65,7 +65,7 @@ mod tests {
     fn what_a_crash_left_of_the_next_file_is_gone_after_a_start() {
         let disk = MemoryDisk::new();
         replace(&disk, "levels", b"whole").expect("written");
-        let part = disk.open("levels.new", Mode { create: true, ..Mode::default() }).expect("a file");
+        let part = disk.open("levels.new", OpenMode { create: true, ..OpenMode::default() }).expect("a file");
         part.write_at(b"pa", 0).expect("written");
         assert_eq!(read(&disk, "levels").expect("read"), Some(b"whole".to_vec()));
         let files: Vec<String> =

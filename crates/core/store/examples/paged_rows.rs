@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use quorate_disk::{Disk, File, Listed, Mode, RealDisk};
+use quorate_disk::{Disk, File, FileInfo, OpenMode, RealDisk};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId};
 use quorate_store::{
     CheckpointMeta, Cold, FoldStep, Identity, MergeStep, RewriteStep, Store, StoreConfig, TableId, Unpaced,
@@ -28,10 +28,10 @@ struct Counted<T: ?Sized> {
 }
 
 impl Disk for Counted<RealDisk> {
-    fn open(&self, path: &str, mode: Mode) -> io::Result<Arc<dyn File>> {
+    fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         Ok(Arc::new(Counted { below: self.below.open(path, mode)?, counts: self.counts.clone() }))
     }
-    fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {
+    fn list(&self, folder: &str) -> io::Result<Vec<FileInfo>> {
         self.below.list(folder)
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_codec::ByteReader;
-use quorate_disk::{Disk, Mode};
+use quorate_disk::{Disk, OpenMode};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term, UnsupportedFormat};
 
 use crate::config::{METADATA_BYTES_MAX, SEGMENT_BLOCK_BYTES};
@@ -241,7 +241,7 @@ impl Manifest {
     fn read_named(disk: &dyn Disk, generation: u64, name: &str) -> Result<Option<Self>, OpenError> {
         let path = format!("{}/{name}", generation_folder(generation));
         let failed = |e| OpenError::Store(StoreError::reading(&path, 0, e));
-        let file = match disk.open(&path, Mode { read_only: true, ..Mode::default() }) {
+        let file = match disk.open(&path, OpenMode { read_only: true, ..OpenMode::default() }) {
             Ok(file) => file,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(failed(e)),
@@ -269,7 +269,7 @@ pub(crate) struct Found {
 
 fn write_beside(disk: &dyn Disk, path: &str, bytes: &[u8]) -> Result<(), StoreError> {
     let failed = |e| StoreError::io(path, e);
-    let file = disk.open(path, Mode { create: true, ..Mode::default() }).map_err(failed)?;
+    let file = disk.open(path, OpenMode { create: true, ..OpenMode::default() }).map_err(failed)?;
     file.truncate(0).map_err(failed)?;
     file.write_at(bytes, 0).map_err(failed)?;
     file.sync_data().map_err(failed)

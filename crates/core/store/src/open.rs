@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_disk::{Disk, MemoryDisk, Mode};
+use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_ids::{ClusterId, Identity, Incarnation, MemberId};
 
 use crate::checkpoint::{Keeper, remove_if_there};
@@ -265,7 +265,7 @@ fn remove_strays(disk: &dyn Disk, manifest: &Manifest) -> Result<(), StoreError>
             None => remove_if_there(disk, &listed.path)?,
             Some(Some(len)) if *len < listed.len => {
                 // Only space depends on it, and the next start tries again.
-                let _ = disk.open(&listed.path, Mode::default()).and_then(|file| file.truncate(*len));
+                let _ = disk.open(&listed.path, OpenMode::default()).and_then(|file| file.truncate(*len));
             }
             Some(_) => {}
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_disk::{AlignedBuf, DIRECT_ALIGN_BYTES, Disk, File, Mode};
+use quorate_disk::{AlignedBuf, DIRECT_ALIGN_BYTES, Disk, File, OpenMode};
 
 use crate::config::{PIECE_BYTES, PREALLOCATE_BYTES};
 use crate::{Pace, StoreError};
@@ -54,7 +54,7 @@ pub(crate) struct PacedFile {
 impl PacedFile {
     /// Starts `path` anew: what an attempt before left there is gone.
     pub(crate) fn create(disk: &dyn Disk, path: &str) -> Result<Self, StoreError> {
-        let mode = Mode { create: true, direct: true, ..Mode::default() };
+        let mode = OpenMode { create: true, direct: true, ..OpenMode::default() };
         let file = disk.open(path, mode).map_err(|e| StoreError::io(path, e))?;
         file.truncate(0).map_err(|e| StoreError::io(path, e))?;
         let buf = AlignedBuf::zeroed(PIECE_BYTES);

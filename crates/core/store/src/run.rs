@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use quorate_codec::{ByteReader, put_varint};
-use quorate_disk::{Disk, File, Mode};
+use quorate_disk::{Disk, File, OpenMode};
 
 use crate::config::{RUN_BLOCK_BYTES, run_path};
 use crate::fields::put_bytes;
@@ -157,7 +157,7 @@ pub(crate) struct RunReader {
 
 impl RunReader {
     pub(crate) fn open(disk: &dyn Disk, path: &str, info: RunInfo) -> Result<Self, StoreError> {
-        let mode = Mode { read_only: true, ..Mode::default() };
+        let mode = OpenMode { read_only: true, ..OpenMode::default() };
         let file = disk.open(path, mode).map_err(|e| match e.kind() {
             std::io::ErrorKind::NotFound => {
                 StoreError::corrupt(path, 0, "the manifest names this file; it is missing")

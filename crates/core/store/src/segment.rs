@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use quorate_disk::{Disk, File, Mode};
+use quorate_disk::{Disk, File, OpenMode};
 use quorate_ids::Identity;
 
 use crate::config::{SEGMENT_BLOCK_BYTES, segment_name};
@@ -91,13 +91,13 @@ impl SegmentFile {
         if let Some(reader) = self.reader.get() {
             return Ok(reader);
         }
-        let opened = self.disk.open(&self.path, Mode { read_only: true, ..Mode::default() })?;
+        let opened = self.disk.open(&self.path, OpenMode { read_only: true, ..OpenMode::default() })?;
         Ok(self.reader.get_or_init(|| opened))
     }
 
     /// For a checkpoint to write to.
     pub(crate) fn writer(&self) -> Result<Arc<dyn File>, StoreError> {
-        let mode = Mode { create: true, direct: true, ..Mode::default() };
+        let mode = OpenMode { create: true, direct: true, ..OpenMode::default() };
         self.disk.open(&self.path, mode).map_err(|e| StoreError::io(&self.path, e))
     }
 }

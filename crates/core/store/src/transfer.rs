@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use quorate_disk::{DIRECT_ALIGN_BYTES, Disk, File, Mode};
+use quorate_disk::{DIRECT_ALIGN_BYTES, Disk, File, OpenMode};
 
 use crate::checkpoint::remove_if_there;
 use crate::config::{PIECE_BYTES, SEGMENT_BLOCK_BYTES, run_name, segment_name};
@@ -141,7 +141,7 @@ impl Export {
         if let Some((_, file)) = open.as_ref().filter(|(opened, _)| opened == path) {
             return Ok(file.clone());
         }
-        let file = self.disk.open(path, Mode { read_only: true, ..Mode::default() })?;
+        let file = self.disk.open(path, OpenMode { read_only: true, ..OpenMode::default() })?;
         *open = Some((path.to_owned(), file.clone()));
         Ok(file)
     }
@@ -342,7 +342,7 @@ impl Incoming {
 /// The file has the checksum that the manifest says.
 fn check_whole(disk: &dyn Disk, path: &str, file: &ExportFile) -> Result<(), StoreError> {
     let reader =
-        disk.open(path, Mode { read_only: true, ..Mode::default() }).map_err(|e| StoreError::io(path, e))?;
+        disk.open(path, OpenMode { read_only: true, ..OpenMode::default() }).map_err(|e| StoreError::io(path, e))?;
     let mut piece = vec![0; PIECE_BYTES];
     let (mut offset, mut crc) = (0, 0);
     while offset < file.len {

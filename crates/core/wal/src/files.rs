@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
-use quorate_disk::{AlignedBuf, Disk, File, Listed, Mode};
+use quorate_disk::{AlignedBuf, Disk, File, FileInfo, OpenMode};
 
 use crate::error::{Failure, is_no_space};
 use crate::format::{BLOCK_BYTES, ENTRY_PREFIX_BYTES, SEGMENT_HEADER_BYTES, framed_bytes};
@@ -31,8 +31,8 @@ pub struct Folder {
 
 /// What lies in the folder.
 pub struct Listing {
-    pub segments: Vec<Listed>,
-    pub unfinished: Vec<Listed>,
+    pub segments: Vec<FileInfo>,
+    pub unfinished: Vec<FileInfo>,
     /// The number that the next new file gets.
     pub next_number: u64,
 }
@@ -98,17 +98,17 @@ impl Folder {
 
     fn open_file(&self, path: &str, skip_sync: bool) -> io::Result<(Arc<dyn File>, bool)> {
         if self.config.direct {
-            let file = self.disk.open(path, Mode { direct: true, sync: !skip_sync, ..Mode::default() })?;
+            let file = self.disk.open(path, OpenMode { direct: true, sync: !skip_sync, ..OpenMode::default() })?;
             if file.is_direct() {
                 return Ok((file, !skip_sync));
             }
         }
-        Ok((self.disk.open(path, Mode::default())?, false))
+        Ok((self.disk.open(path, OpenMode::default())?, false))
     }
 
     /// Begins a segment: takes its space.
     pub fn begin(&self, number: u64) -> Result<Unfinished, WalError> {
-        let mode = Mode { create_new: true, direct: self.config.direct, ..Mode::default() };
+        let mode = OpenMode { create_new: true, direct: self.config.direct, ..OpenMode::default() };
         let begun = self.disk.open(&self.path(number, UNFINISHED_ENDING), mode).and_then(|file| {
             file.preallocate(self.config.segment_size_bytes)?;
             Ok(Unfinished { number, file, filled_bytes: 0 })

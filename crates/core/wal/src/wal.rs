@@ -174,7 +174,7 @@ impl Wal {
     pub fn check_format(disk: &dyn Disk, config: &Config) -> Result<(), quorate_ids::UnsupportedFormat> {
         let mut block = vec![0; SEGMENT_HEADER_BYTES];
         for listed in disk.list(&config.folder).unwrap_or_default() {
-            let file = disk.open(&listed.path, quorate_disk::Mode { read_only: true, ..Default::default() });
+            let file = disk.open(&listed.path, quorate_disk::OpenMode { read_only: true, ..Default::default() });
             if file.and_then(|file| file.read_at(&mut block, 0)).is_ok()
                 && let format::HeaderBlock::OtherVersion { version } = format::decode_header(&block)
             {

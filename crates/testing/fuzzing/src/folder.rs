@@ -1,7 +1,7 @@
 //! A folder of files as one input: for each file the name's length (one byte), the name, the file's length, the length
 //! of what follows (four bytes each, little-endian), and the file's first bytes; the rest of it is zeros.
 
-use quorate_disk::{Disk, MemoryDisk, Mode};
+use quorate_disk::{Disk, MemoryDisk, OpenMode};
 
 /// A file is at most this long, whatever the input says: what is looked for is memory that the code takes, not this.
 const FILE_BYTES_MAX: usize = 64 * 1024;
@@ -49,7 +49,7 @@ pub fn write(files: &[File]) -> Vec<u8> {
 pub fn on_disk(files: &[File]) -> MemoryDisk {
     let disk = MemoryDisk::new();
     for (name, bytes) in files {
-        let file = disk.open(name, Mode { create: true, ..Mode::default() }).expect("memory takes any name");
+        let file = disk.open(name, OpenMode { create: true, ..OpenMode::default() }).expect("memory takes any name");
         file.write_at(bytes, 0).expect("memory takes any bytes");
     }
     disk
@@ -59,7 +59,7 @@ pub fn on_disk(files: &[File]) -> MemoryDisk {
 pub fn of_disk(disk: &MemoryDisk, folder: &str) -> Vec<File> {
     let listed = disk.list(folder).expect("a folder in memory");
     let read = |path: &str, len: u64| {
-        let file = disk.open(path, Mode { read_only: true, ..Mode::default() }).expect("a listed file");
+        let file = disk.open(path, OpenMode { read_only: true, ..OpenMode::default() }).expect("a listed file");
         let mut bytes = vec![0; len as usize];
         file.read_at(&mut bytes, 0).expect("a file in memory");
         bytes

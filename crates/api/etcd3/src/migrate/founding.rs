@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use quorate_ids::{ClusterId, MemberId};
-use quorate_member::{Backup, Founders, found_from, found_with, private_folder};
+use quorate_member::{Backup, Founders, found_from, found_with, create_private_dir};
 use quorate_models::ModelId;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::Member;
@@ -188,7 +188,7 @@ fn beside(folder: &Path) -> Result<PathBuf, MigrateError> {
     };
     let mut name = name.to_owned();
     name.push(".migrating");
-    private_folder(parent(folder)).map_err(MigrateError::io("making", parent(folder)))?;
+    create_private_dir(parent(folder)).map_err(MigrateError::io("making", parent(folder)))?;
     Ok(parent(folder).join(name))
 }
 
@@ -200,7 +200,7 @@ pub(super) fn clear(folder: &Path) -> Result<File, MigrateError> {
     if folder.exists() && !mark.is_file() {
         return Err(MigrateError::InTheWay(folder.to_owned()));
     }
-    private_folder(folder).map_err(io("making"))?;
+    create_private_dir(folder).map_err(io("making"))?;
     let file = File::create(&mark).map_err(io("marking"))?;
     if let Err(TryLockError::WouldBlock) = file.try_lock() {
         return Err(MigrateError::UnderWay(folder.to_owned()));

@@ -33,7 +33,7 @@ pub(super) fn keep(folder: Option<&Path>, pledge: Option<&Pledge>) -> Result<(),
 fn write(folder: &Path, pledge: Option<&Pledge>) -> io::Result<()> {
     let [path, new] = FILES.map(|name| folder.join(name));
     if let Some(pledge) = pledge {
-        quorate_member::private_folder(folder)?;
+        quorate_member::create_private_dir(folder)?;
         let mut file = File::create(&new)?;
         file.write_all(&serde_json::to_vec(pledge)?)?;
         file.sync_all()?;

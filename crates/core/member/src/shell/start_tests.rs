@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use quorate_disk::{File, Listed, MemoryDisk, Mode};
+use quorate_disk::{File, FileInfo, MemoryDisk, OpenMode};
 use quorate_models::keys;
 use quorate_replica::RequestError;
 
@@ -26,12 +26,12 @@ struct DefectiveFile {
 }
 
 impl Disk for Defective {
-    fn open(&self, path: &str, mode: Mode) -> io::Result<Arc<dyn File>> {
+    fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let file = self.disk.open(path, mode)?;
         Ok(Arc::new(DefectiveFile { file, panics: self.panics.clone() }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {
+    fn list(&self, folder: &str) -> io::Result<Vec<FileInfo>> {
         self.disk.list(folder)
     }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorate_disk::{Disk, File, Listed, Mode};
+use quorate_disk::{Disk, File, FileInfo, OpenMode};
 
 use crate::metrics::Metrics;
 
@@ -37,7 +37,7 @@ fn timed(metrics: &Metrics, work: impl FnOnce() -> io::Result<()>) -> io::Result
 }
 
 impl Disk for TimedDisk {
-    fn open(&self, path: &str, mode: Mode) -> io::Result<Arc<dyn File>> {
+    fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let file = self.disk.open(path, mode)?;
         if path.starts_with(&self.wal_folder) {
             return Ok(file);
@@ -45,7 +45,7 @@ impl Disk for TimedDisk {
         Ok(Arc::new(TimedFile { file, syncs: mode.sync, metrics: self.metrics.clone() }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {
+    fn list(&self, folder: &str) -> io::Result<Vec<FileInfo>> {
         self.disk.list(folder)
     }
 

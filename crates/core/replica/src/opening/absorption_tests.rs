@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_disk::{Disk, MemoryDisk, Mode};
+use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_ids::{ClusterId, Identity, Incarnation, MemberId};
 use quorate_models::ModelId;
 use quorate_store::Store;
@@ -225,7 +225,7 @@ fn a_crash_at_any_step_of_the_move_leaves_a_member_of_the_other_cluster() {
 fn a_record_that_was_not_finished_moves_nobody() {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
     drop(opened(&disk, Some(&founding(1))).expect("a founding"));
-    let file = disk.open("joining.new", Mode { create: true, ..Mode::default() }).expect("a file");
+    let file = disk.open("joining.new", OpenMode { create: true, ..OpenMode::default() }).expect("a file");
     file.write_at(b"half", 0).expect("written");
     assert_eq!(opened(&disk, Some(&founding(1))).expect("it starts").identity, identity());
 }
@@ -241,7 +241,7 @@ fn a_move_that_may_have_been_noted_is_not_refused() {
 #[test]
 fn a_damaged_record_is_an_error_that_names_the_cure() {
     let disk = disk_that_moves();
-    let file = disk.open("joining", Mode::default()).expect("the record");
+    let file = disk.open("joining", OpenMode::default()).expect("the record");
     file.write_at(&[0xff], 12).expect("written");
     let error = opened(&disk, Some(&founding(1))).err().expect("refused").to_string();
     assert!(error.contains("--give-up-data"), "{error}");

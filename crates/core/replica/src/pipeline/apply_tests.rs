@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_consensus::{Entry, EntryKind};
-use quorate_disk::{Disk, MemoryDisk, Mode};
+use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_ids::{ClusterTime, LogIndex, MemberId, Monotonic, Origin, Term, WallTime};
 use quorate_models::keys::tables::KEYS;
 use quorate_models::keys::{
@@ -110,7 +110,7 @@ impl Subject {
         let store = &self.stages.store;
         let at = store.read().get(KEYS, key.as_bytes()).and_then(|entry| entry.body).expect("a value");
         let path = format!("{}/segment-{:08x}", quorate_store::generation_folder(1), at.segment);
-        let file = self.disk.open(&path, Mode::default()).expect("the segment");
+        let file = self.disk.open(&path, OpenMode::default()).expect("the segment");
         let (mut byte, offset) = ([0], u64::from(at.offset) + 100);
         file.read_at(&mut byte, offset).expect("a byte");
         file.write_at(&[byte[0] ^ 1], offset).expect("a byte");

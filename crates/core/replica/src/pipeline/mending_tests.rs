@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use quorate_disk::{Disk, MemoryDisk, Mode};
+use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_ids::{ClusterId, Incarnation};
 use quorate_store::{
     BodyError, CheckpointMeta, Identity, Owners, RewriteStep, StoreConfig, Unpaced, generation_folder,
@@ -58,7 +58,7 @@ impl Subject {
     fn damage(&self, version: u64, within: u64) -> Location {
         let at = self.at(version);
         let path = format!("{}/segment-{:08x}", generation_folder(0), at.segment);
-        let file = self.disk.open(&path, Mode::default()).expect("the segment");
+        let file = self.disk.open(&path, OpenMode::default()).expect("the segment");
         let (mut byte, offset) = ([0], u64::from(at.offset) + within);
         file.read_at(&mut byte, offset).expect("a byte");
         file.write_at(&[byte[0] ^ 4], offset).expect("a byte");

@@ -15,7 +15,7 @@ use std::io;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_disk::{Disk, File, Mode};
+use quorate_disk::{Disk, File, OpenMode};
 
 use crate::frame::Space;
 
@@ -250,7 +250,7 @@ fn found(disk: &dyn Disk, wanted_bytes: u64, needed_bytes: u64) -> State {
 }
 
 fn open_file(disk: &dyn Disk) -> io::Result<Arc<dyn File>> {
-    disk.open(FILE, Mode { create: true, ..Mode::default() })
+    disk.open(FILE, OpenMode { create: true, ..OpenMode::default() })
 }
 
 /// `None`: nothing that makes sense.
@@ -279,7 +279,7 @@ pub(crate) fn no_reserve() -> Arc<Reserve> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_disk::{Listed, MemoryDisk};
+    use quorate_disk::{FileInfo, MemoryDisk};
 
     use super::*;
 
@@ -311,10 +311,10 @@ mod tests {
     }
 
     impl Disk for SmallDisk {
-        fn open(&self, path: &str, mode: Mode) -> io::Result<Arc<dyn File>> {
+        fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
             Ok(Arc::new(SmallFile(self.files.open(path, mode)?, self.clone())))
         }
-        fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {
+        fn list(&self, folder: &str) -> io::Result<Vec<FileInfo>> {
             self.files.list(folder)
         }
         fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -437,11 +437,11 @@ mod tests {
     #[test]
     fn a_file_that_makes_no_sense_is_written_anew() {
         let disk = SmallDisk::new(1 << 20);
-        let file = disk.open(FILE, Mode { create: true, ..Mode::default() }).expect("a file");
+        let file = disk.open(FILE, OpenMode { create: true, ..OpenMode::default() }).expect("a file");
         file.write_at(&[7; 9000], 0).expect("a write");
         assert_eq!(disk.reserve(WHOLE, PIECE).space(), Space::Enough);
         assert_eq!(disk.len(), Some(HEADER_BYTES + WHOLE));
-        let known = disk.open(FILE, Mode::default()).expect("the file");
+        let known = disk.open(FILE, OpenMode::default()).expect("the file");
         assert_eq!(read_header(known.as_ref(), HEADER_BYTES), Some(WHOLE));
     }
 }

@@ -1,6 +1,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_disk::{MemoryDisk, Mode};
+use quorate_disk::{MemoryDisk, OpenMode};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, Term, WallTime};
 use quorate_store::{CheckpointMeta, Owners, StoreConfig, TableId, Unpaced};
 
@@ -108,7 +108,7 @@ fn a_snapshot_that_does_not_fit_is_not_begun_and_asked_for_again_after_a_while()
 }
 
 fn leave(disk: &MemoryDisk, path: &str) {
-    let file = disk.open(path, Mode { create: true, ..Mode::default() }).expect("opened");
+    let file = disk.open(path, OpenMode { create: true, ..OpenMode::default() }).expect("opened");
     file.write_at(b"left", 0).expect("written");
 }
 
@@ -148,10 +148,10 @@ struct Refuses {
 }
 
 impl Disk for Refuses {
-    fn open(&self, path: &str, mode: Mode) -> std::io::Result<Arc<dyn quorate_disk::File>> {
+    fn open(&self, path: &str, mode: OpenMode) -> std::io::Result<Arc<dyn quorate_disk::File>> {
         self.disk.open(path, mode)
     }
-    fn list(&self, folder: &str) -> std::io::Result<Vec<quorate_disk::Listed>> {
+    fn list(&self, folder: &str) -> std::io::Result<Vec<quorate_disk::FileInfo>> {
         self.disk.list(folder)
     }
     fn rename(&self, from: &str, to: &str) -> std::io::Result<()> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_disk::{Disk, MemoryDisk, Mode};
+use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_store::{
     BodyError, Incoming, MergeStep, OpenError, RewriteStep, Store, StoreConfig, StoreError, Unpaced,
     generation_folder,
@@ -27,7 +27,7 @@ fn filled(disk: &MemoryDisk) -> Subject {
 }
 
 fn flip(disk: &MemoryDisk, path: &str, offset: u64) {
-    let file = disk.open(path, Mode::default()).expect("the file");
+    let file = disk.open(path, OpenMode::default()).expect("the file");
     let mut byte = [0];
     file.read_at(&mut byte, offset).expect("a byte");
     file.write_at(&[byte[0] ^ (1 << (offset % 8))], offset).expect("a byte");
@@ -141,7 +141,7 @@ fn a_missing_or_shortened_file_stops_the_open() {
         let disk = MemoryDisk::new();
         filled(&disk);
         let (path, _) = files(&disk, kind).remove(0);
-        disk.open(&path, Mode::default()).and_then(|file| file.truncate(20)).expect("a truncate");
+        disk.open(&path, OpenMode::default()).and_then(|file| file.truncate(20)).expect("a truncate");
         let open = || Store::open(Arc::new(disk.clone()), cold(), identity(1), 0).map(|_| ());
         let corrupt = |found: Result<(), OpenError>| match found {
             Err(OpenError::Store(StoreError::Corrupt { path: named, .. })) => assert_eq!(named, path),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use quorate_disk::{Disk, File, Listed, Mode};
+use quorate_disk::{Disk, File, FileInfo, OpenMode};
 
 #[derive(Clone)]
 enum Change {
@@ -171,7 +171,7 @@ fn missing() -> io::Error {
 }
 
 impl Disk for FaultDisk {
-    fn open(&self, path: &str, mode: Mode) -> io::Result<Arc<dyn File>> {
+    fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut state = self.state();
         let inode = match state.names.get(path) {
             Some(_) if mode.create_new => return Err(io::Error::from(io::ErrorKind::AlreadyExists)),
@@ -189,12 +189,12 @@ impl Disk for FaultDisk {
         Ok(Arc::new(FaultFile { disk: self.clone(), inode }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {
+    fn list(&self, folder: &str) -> io::Result<Vec<FileInfo>> {
         let state = self.state();
         let inside = |path: &str| path.strip_prefix(folder).and_then(|rest| rest.strip_prefix('/')).is_some();
         let listed = state.names.iter().filter(|(path, _)| inside(path));
         Ok(listed
-            .map(|(path, &n)| Listed { path: path.clone(), len: state.inodes[n].now.len() as u64 })
+            .map(|(path, &n)| FileInfo { path: path.clone(), len: state.inodes[n].now.len() as u64 })
             .collect())
     }
 

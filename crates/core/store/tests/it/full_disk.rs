@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_disk::{Disk, Mode};
+use quorate_disk::{Disk, OpenMode};
 use quorate_store::{MergeStep, RewriteStep, Store, StoreError, Unpaced, generation_folder};
 
 use crate::fault_disk::FaultDisk;
@@ -48,7 +48,7 @@ fn a_run_that_found_the_disk_full_is_gone_once_there_is_space() {
         subject.checkpoint();
     }
     let first = format!("{}/run-{:016x}", generation_folder(0), 0);
-    disk.open(&first, Mode::default()).and_then(|file| file.write_at(&[7; 9], 30)).expect("damage");
+    disk.open(&first, OpenMode::default()).and_then(|file| file.write_at(&[7; 9], 30)).expect("damage");
     (0..4000u64).for_each(|n| subject.put_row(KEYS, &n.to_be_bytes(), &[7; 50]));
     let meta = subject.meta();
     let frozen = subject.store.write().freeze(meta).expect("a freeze");

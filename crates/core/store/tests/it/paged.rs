@@ -214,7 +214,7 @@ fn a_store_whose_paged_tables_are_empty_is_one_of_before() {
         (0..50u64).for_each(|n| subject.put(crate::support::KEYS, &n.to_be_bytes(), b"row", &body(n, 100)));
         subject.checkpoint();
         let read = |path: &str| {
-            let file = disk.open(path, quorate_disk::Mode::default()).expect("a file");
+            let file = disk.open(path, quorate_disk::OpenMode::default()).expect("a file");
             let mut bytes = vec![0; file.len().expect("a length") as usize];
             file.read_at(&mut bytes, 0).expect("its bytes");
             bytes

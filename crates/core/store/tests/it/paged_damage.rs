@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_disk::{Disk, MemoryDisk, Mode};
+use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_store::{BodyError, FoldStep, RewriteStep, Store, StoreConfig, generation_folder};
 
 use crate::paged_support::{EVENTS, Events, check, cold_leaf, config, mend};
@@ -40,7 +40,7 @@ fn members(with_bodies: bool) -> (MemoryDisk, Events, Events) {
 
 fn flip(disk: &MemoryDisk, segment: u32, offset: u64) {
     let file = disk
-        .open(&format!("{}/segment-{segment:08x}", generation_folder(0)), Mode::default())
+        .open(&format!("{}/segment-{segment:08x}", generation_folder(0)), OpenMode::default())
         .expect("a segment");
     let mut byte = [0];
     file.read_at(&mut byte, offset).expect("a byte");

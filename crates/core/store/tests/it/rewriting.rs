@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use quorate_disk::{Disk, MemoryDisk, Mode};
+use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_ids::LogIndex;
 use quorate_store::{
     BodyError, CheckpointMeta, Owners, RewriteStep, Store, StoreConfig, Unpaced, generation_folder,
@@ -112,7 +112,7 @@ fn a_damaged_record_holds_its_segment_until_a_peer_mends_it() {
         let key = 20u64.to_be_bytes();
         let at = subject.store.read().get(KEYS, &key).and_then(|entry| entry.body).expect("a body");
         let path = format!("{}/segment-{:08x}", generation_folder(0), at.segment);
-        let file = disk.open(&path, Mode::default()).expect("the segment");
+        let file = disk.open(&path, OpenMode::default()).expect("the segment");
         let mut byte = [0];
         let offset = u64::from(at.offset) + within;
         file.read_at(&mut byte, offset).expect("a byte");

@@ -1,6 +1,6 @@
 //! What is damaged below the provably durable end is found, always; what is foreign, newer or lost has its own error.
 
-use quorate_disk::{Disk, Mode};
+use quorate_disk::{Disk, OpenMode};
 use quorate_ids::{ClusterId, LogIndex, MemberId, Term};
 use quorate_wal::{Config, Identity, Record, Recovered, Wal, WalError};
 
@@ -362,7 +362,7 @@ fn opening_a_damaged_log_changes_nothing_on_disk() {
     open(&disk).unwrap_err();
     assert_eq!(disk.paths().iter().map(|path| disk.bytes(path)).collect::<Vec<_>>(), before);
     assert_eq!(disk.counts().0, writes);
-    assert!(disk.open(&path, Mode::default()).is_ok());
+    assert!(disk.open(&path, OpenMode::default()).is_ok());
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use quorate_disk::{DIRECT_ALIGN_BYTES, Disk, File, Listed, Mode};
+use quorate_disk::{DIRECT_ALIGN_BYTES, Disk, File, FileInfo, OpenMode};
 
 pub const SECTOR_BYTES: usize = 512;
 
@@ -291,7 +291,7 @@ impl FaultDisk {
 }
 
 impl Disk for FaultDisk {
-    fn open(&self, path: &str, mode: Mode) -> io::Result<Arc<dyn File>> {
+    fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut inner = self.lock();
         let id = match inner.names.get(path) {
             Some(_) if mode.create_new => return Err(io::ErrorKind::AlreadyExists.into()),
@@ -310,14 +310,14 @@ impl Disk for FaultDisk {
         Ok(Arc::new(FaultFile { disk: self.clone(), id, direct, sync: mode.sync }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {
+    fn list(&self, folder: &str) -> io::Result<Vec<FileInfo>> {
         let inner = self.lock();
         let inside = |path: &String| {
             path.strip_prefix(folder)
                 .and_then(|rest| rest.strip_prefix('/'))
                 .is_some_and(|rest| !rest.contains('/'))
         };
-        let listed = |(path, id): (&String, &u64)| Listed {
+        let listed = |(path, id): (&String, &u64)| FileInfo {
             path: path.clone(),
             len: inner.contents[id].visible.len() as u64,
         };

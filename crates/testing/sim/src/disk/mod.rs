@@ -21,7 +21,7 @@ use std::io;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use quorate_disk::{Disk, File, Listed, Mode};
+use quorate_disk::{Disk, File, FileInfo, OpenMode};
 use quorate_sim_allocator::{Owner, Work};
 
 use crate::rng::{Ppm, Rng};
@@ -361,7 +361,7 @@ fn checked(path: &str) -> io::Result<()> {
 }
 
 impl Disk for SimDisk {
-    fn open(&self, path: &str, mode: Mode) -> io::Result<Arc<dyn File>> {
+    fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         checked(path)?;
         let mut state = self.lock();
         let (issued, _) = state.spend(2_000, 0);
@@ -403,13 +403,13 @@ impl Disk for SimDisk {
         }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {
+    fn list(&self, folder: &str) -> io::Result<Vec<FileInfo>> {
         let state = self.lock();
         let view = &state.names.view.names;
         Ok(view
             .iter()
             .filter(|(path, _)| parent(path) == folder)
-            .map(|(path, inode)| Listed { path: path.clone(), len: state.inodes[inode].view.len() })
+            .map(|(path, inode)| FileInfo { path: path.clone(), len: state.inodes[inode].view.len() })
             .collect())
     }
 

@@ -4,10 +4,10 @@ fn disk(seed: u64) -> SimDisk {
     SimDisk::new(Rng::new(seed), Latency::default(), true)
 }
 
-const CREATE: Mode = Mode { create: true, create_new: false, read_only: false, direct: false, sync: false };
+const CREATE: OpenMode = OpenMode { create: true, create_new: false, read_only: false, direct: false, sync: false };
 
 fn contents(disk: &SimDisk, path: &str) -> Option<Vec<u8>> {
-    let file = disk.open(path, Mode::default()).ok()?;
+    let file = disk.open(path, OpenMode::default()).ok()?;
     let mut bytes = vec![0; file.len().unwrap() as usize];
     file.read_at(&mut bytes, 0).unwrap();
     Some(bytes)
@@ -157,7 +157,7 @@ fn a_stuck_disk_completes_nothing_before_it_is_free_again() {
 #[test]
 fn direct_files_refuse_what_is_not_aligned() {
     let disk = disk(1);
-    let file = disk.open("a", Mode { direct: true, ..CREATE }).unwrap();
+    let file = disk.open("a", OpenMode { direct: true, ..CREATE }).unwrap();
     assert!(file.is_direct());
     assert!(file.write_at(&quorate_disk::AlignedBuf::zeroed(4096), 512).is_err());
     file.write_at(&quorate_disk::AlignedBuf::zeroed(4096), 4096).unwrap();
@@ -168,7 +168,7 @@ fn a_killed_process_is_gone_only_when_the_call_that_it_was_in_is_complete() {
     let disk = disk(3);
     disk.set_stuck(5_000_000);
     disk.begin(1_000);
-    let file = disk.open("a", Mode { create: true, ..Mode::default() }).expect("opens");
+    let file = disk.open("a", OpenMode { create: true, ..OpenMode::default() }).expect("opens");
     file.write_at(b"x", 0).expect("writes");
     disk.crash(1_500, CrashKind::Process);
     assert_eq!(disk.quiet_at(), 5_000_000);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorate_disk::{AlignedBuf, DIRECT_ALIGN_BYTES, Disk as _, Mode, RealDisk};
+use quorate_disk::{AlignedBuf, DIRECT_ALIGN_BYTES, Disk as _, OpenMode, RealDisk};
 use rustix::process::{Resource, getrlimit};
 
 use super::Severity::{Problem, Warning};
@@ -108,7 +108,7 @@ fn disk(folder: &Path, findings: &mut Findings) -> io::Result<()> {
 /// Writes as the log does: block by block, into a file that has its size already.
 fn sync_p99(disk: &RealDisk) -> io::Result<Duration> {
     let path = format!(".quorate-doctor-{}", std::process::id());
-    let file = disk.open(&path, Mode { create_new: true, direct: true, sync: true, ..Mode::default() })?;
+    let file = disk.open(&path, OpenMode { create_new: true, direct: true, sync: true, ..OpenMode::default() })?;
     // Without a name it goes with this process, however that ends.
     disk.remove(&path)?;
     let mut blocks = AlignedBuf::zeroed(SYNCS * DIRECT_ALIGN_BYTES);
