@@ -1,11 +1,11 @@
-//! The numbers that must not be mixed up, as newtypes.
+//! Newtypes for identifiers, indexes and timestamps that must not be mixed up.
 //!
-//! Every crate of the house shares these; they carry no behaviour beyond ordering, printing and a successor.
+//! All Quorate crates share these types. They provide only ordering, formatting and a successor function.
 
 #![forbid(unsafe_code)]
 
 mod format;
-mod planting;
+mod planted_bugs;
 
 use std::fmt;
 
@@ -20,7 +20,8 @@ macro_rules! number {
         impl $name {
             pub const ZERO: Self = Self(0);
 
-            /// The next value. Panics on overflow: at a million a second that takes 584,000 years.
+            /// Returns the next value. Panics on overflow, which takes 584,000 years at a million increments
+            /// per second.
             #[must_use]
             pub fn next(self) -> Self {
                 Self(self.0.checked_add(1).expect(concat!(stringify!($name), " overflow")))
@@ -46,73 +47,80 @@ number!(
     Term, "{}"
 );
 number!(
-    /// A place in the replicated log, counted from 1; 0 is "before the first entry".
+    /// An index in the replicated log. The first entry has index 1; 0 means "before the first entry".
     LogIndex, "{}"
 );
 number!(
-    /// One incarnation of one member: its Raft id. Never used again once removed. Never 0.
+    /// The Raft ID of one incarnation of a member. It is never 0, and is never reused after the member is
+    /// removed.
     MemberId, "{:x}"
 );
 number!(
-    /// A cluster. Never 0.
+    /// The ID of a cluster. It is never 0.
     ClusterId, "{:x}"
 );
 number!(
-    /// The random number that a data folder gets when it is made: tells a wiped member from the one before.
+    /// The random ID that a data directory is given at creation. It distinguishes a member whose data was
+    /// wiped from its predecessor.
     Incarnation, "{:x}"
 );
 number!(
-    /// A revision of the keys model: counts the changes of the whole key space. An empty store is at 1.
+    /// A revision of the keys model, which counts changes to the entire key space. An empty store is at
+    /// revision 1.
     Revision, "{}"
 );
 number!(
-    /// An index of the tree model: counts the changes of the whole tree. A tree that never changed is at 0.
+    /// An index of the tree model, which counts changes to the entire tree. A tree that has never changed is
+    /// at index 0.
     TreeIndex, "{}"
 );
 number!(
-    /// Nanoseconds on a clock that never goes back within one process and means nothing outside it.
+    /// A reading of the process's monotonic clock, in nanoseconds. It has no meaning outside that process.
     Monotonic, "{}"
 );
 number!(
-    /// Cluster time in nanoseconds: the leader's monotonic clock, carried by every entry, never going back.
+    /// Cluster time in nanoseconds. It follows the leader's monotonic clock, is carried by every entry and
+    /// never decreases.
     ClusterTime, "{}"
 );
 number!(
-    /// Wall time in nanoseconds since 1970-01-01 UTC, never going back within a log.
+    /// Wall-clock time in nanoseconds since 1970-01-01 UTC. It never decreases within a log.
     WallTime, "{}"
 );
 
 impl Monotonic {
-    /// Nanoseconds since `earlier`; 0 where `earlier` is later.
+    /// Returns the nanoseconds elapsed since `earlier`, or 0 if `earlier` is in the future.
     #[must_use]
     pub fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// This time plus `nanos`.
+    /// Returns this time plus `nanos`, saturating on overflow.
     #[must_use]
     pub fn plus(self, nanos: u64) -> Self {
         Self(self.0.saturating_add(nanos))
     }
 }
 
-/// Which request of which run of which member. `start` is new at every start, so nothing old answers anything new.
+/// Identifies a request by the member that received it, that member's process start and a sequence number.
+/// `start` differs on every start, so a result from before a restart is never matched to a new request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Origin {
+pub struct RequestOrigin {
     pub member: MemberId,
     pub start: u64,
     pub seq: u64,
 }
 
-/// Who a member is, and so whose a log or a store is: neither opens under another cluster, member or incarnation.
+/// The identity of a member, and thus the owner of a WAL or store. Neither can be opened with a different
+/// cluster ID, member ID or incarnation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Identity {
+pub struct MemberIdentity {
     pub cluster: ClusterId,
     pub member: MemberId,
     pub incarnation: Incarnation,
 }
 
-impl fmt::Display for Identity {
+impl fmt::Display for MemberIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "cluster {} member {} incarnation {}", self.cluster, self.member, self.incarnation)
     }

@@ -18,7 +18,7 @@ use quorate_replica::joining::Admits;
 use quorate_replica::membership::{Member, MemberList, MembershipRequest};
 use quorate_replica::pipeline::{LogInput, Mended, TransferInput};
 use quorate_replica::{
-    Applied, Identity, LogView, MembershipRefusal, Reply, RequestError, Statistics, Status, Visible,
+    Applied, MemberIdentity, LogView, MembershipRefusal, Reply, RequestError, Statistics, Status, Visible,
 };
 use quorate_store::{BodyError, Location, Store};
 use quorate_tls::Connector;
@@ -41,7 +41,7 @@ type QuestionOf<M> = <<M as Model>::Leader as Leader<M>>::Question;
 type AnswerOf<M> = <<M as Model>::Leader as Leader<M>>::Answer;
 
 pub(crate) struct Shared {
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     pub store: Store,
     pub feeds: Feeds,
     pub metrics: Arc<Metrics>,
@@ -94,7 +94,7 @@ pub struct Handle {
 
 impl Handle {
     #[must_use]
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> MemberIdentity {
         self.shared.identity
     }
 

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_ids::{ClusterTime, Monotonic, Origin, Revision, Term, WallTime};
+use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Revision, Term, WallTime};
 use quorate_store::{Store, TableId, Tables};
 
 use crate::mutants::planted;
@@ -230,7 +230,7 @@ macro_rules! models {
                 reply: &Reply,
                 led: (Term, ClusterTime),
                 now: Monotonic,
-            ) -> Vec<(Origin, Answer)> {
+            ) -> Vec<(RequestOrigin, Answer)> {
                 match (command, reply) {
                     $((Command::$name(command), Reply::$name(reply)) => {
                         let mut answers = Vec::new();
@@ -242,7 +242,7 @@ macro_rules! models {
             }
 
             /// `None`: [`Self::saw`] answers it later.
-            pub fn ask(&mut self, asker: Origin, question: Question, now: Monotonic) -> Option<Answer> {
+            pub fn ask(&mut self, asker: RequestOrigin, question: Question, now: Monotonic) -> Option<Answer> {
                 match question {
                     $(Question::$name(question) => {
                         Leader::<$model>::ask(&mut self.$field, asker, question, now).map(Answer::$name)

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use quorate_ids::{ClusterTime, Monotonic, Origin, Term, WallTime};
+use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_store::{Store, TableId, Tables};
 
 use crate::accounts::Warrant;
@@ -158,11 +158,11 @@ pub trait Leader<M: Model>: Default {
         reply: &M::Reply,
         led: (Term, ClusterTime),
         now: Monotonic,
-        answers: &mut Vec<(Origin, Self::Answer)>,
+        answers: &mut Vec<(RequestOrigin, Self::Answer)>,
     );
 
     /// `None`: [`Self::saw`] answers it later.
-    fn ask(&mut self, asker: Origin, question: Self::Question, now: Monotonic) -> Option<Self::Answer>;
+    fn ask(&mut self, asker: RequestOrigin, question: Self::Question, now: Monotonic) -> Option<Self::Answer>;
 
     /// When something is due next.
     fn next_deadline(&self, model: &M) -> Option<Monotonic>;
@@ -185,11 +185,11 @@ impl<M: Model> Leader<M> for () {
         _: &M::Reply,
         _: (Term, ClusterTime),
         _: Monotonic,
-        _: &mut Vec<(Origin, Nothing)>,
+        _: &mut Vec<(RequestOrigin, Nothing)>,
     ) {
     }
 
-    fn ask(&mut self, _: Origin, question: Nothing, _: Monotonic) -> Option<Nothing> {
+    fn ask(&mut self, _: RequestOrigin, question: Nothing, _: Monotonic) -> Option<Nothing> {
         match question {}
     }
 

@@ -8,7 +8,7 @@
 //! know stops applying and says so; it never skips an entry.
 
 use bytes::{Bytes, BytesMut};
-use quorate_ids::{ClusterTime, MemberId, Origin, WallTime};
+use quorate_ids::{ClusterTime, MemberId, RequestOrigin, WallTime};
 use quorate_models::ModelId;
 
 use crate::fields::Writer;
@@ -22,7 +22,7 @@ pub const COMMAND_BYTES_MAX: usize = quorate_consensus::MembershipEntry::CONTEXT
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     pub model: ModelId,
-    pub origin: Origin,
+    pub origin: RequestOrigin,
     pub cluster_time: ClusterTime,
     pub wall_time: WallTime,
     pub command: Bytes,
@@ -62,7 +62,7 @@ impl Envelope {
         let word = |at: usize| u64::from_le_bytes(entry[at..at + 8].try_into().expect("eight bytes"));
         Ok(Self {
             model: ModelId(u16::from_le_bytes([entry[2], entry[3]])),
-            origin: Origin { member: MemberId(word(4)), start: word(12), seq: word(20) },
+            origin: RequestOrigin { member: MemberId(word(4)), start: word(12), seq: word(20) },
             cluster_time: ClusterTime(word(28)),
             wall_time: WallTime(word(36)),
             command: entry.slice(HEADER_BYTES..),
@@ -77,7 +77,7 @@ mod tests {
     fn sample() -> Envelope {
         Envelope {
             model: ModelId::KEYS,
-            origin: Origin { member: MemberId(7), start: 8, seq: 9 },
+            origin: RequestOrigin { member: MemberId(7), start: 8, seq: 9 },
             cluster_time: ClusterTime(10),
             wall_time: WallTime(11),
             command: Bytes::from_static(b"put"),

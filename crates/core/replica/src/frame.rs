@@ -9,7 +9,7 @@ mod codec;
 mod tests;
 
 use bytes::Bytes;
-use quorate_ids::{ClusterId, Identity, Incarnation, LogIndex, MemberId, Term};
+use quorate_ids::{ClusterId, MemberIdentity, Incarnation, LogIndex, MemberId, Term};
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_models::{Answer, ModelId, Question};
 
@@ -60,8 +60,8 @@ pub struct Hello {
 impl Hello {
     /// What `me` says to `to`, in the protocol of this program.
     #[must_use]
-    pub fn new(me: Identity, lane: Lane, to: MemberId) -> Self {
-        let Identity { cluster, member, incarnation } = me;
+    pub fn new(me: MemberIdentity, lane: Lane, to: MemberId) -> Self {
+        let MemberIdentity { cluster, member, incarnation } = me;
         Self { version: PROTOCOL_VERSION, cluster, member, incarnation, lane, to }
     }
 }

@@ -24,6 +24,6 @@ mod statistics;
 pub use event::Event;
 pub use log_view::{LogContent, LogEntry, LogView};
 pub use membership::{Member, MemberList, MembershipRequest};
-pub use quorate_ids::Identity;
+pub use quorate_ids::MemberIdentity;
 pub use request::{Applied, MembershipRefusal, Reply, RequestError, Status, Visible};
 pub use statistics::{AppendStatistics, Flow, FollowerStatistics, Latency, Rate, Statistics};

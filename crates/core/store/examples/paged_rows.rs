@@ -15,7 +15,7 @@ use std::time::Instant;
 use quorate_disk::{Disk, File, FileInfo, OpenMode, RealDisk};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId};
 use quorate_store::{
-    CheckpointMeta, Cold, FoldStep, Identity, MergeStep, RewriteStep, Store, StoreConfig, TableId, Unpaced,
+    CheckpointMeta, Cold, FoldStep, MemberIdentity, MergeStep, RewriteStep, Store, StoreConfig, TableId, Unpaced,
 };
 
 const EVENTS: TableId = TableId(0x30);
@@ -128,7 +128,7 @@ fn main() {
     let counts: Arc<(AtomicU64, AtomicU64)> = Arc::default();
     let real = Arc::new(RealDisk::new(&folder).expect("a folder"));
     let disk = Arc::new(Counted { below: real, counts: counts.clone() });
-    let identity = Identity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
+    let identity = MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
     let config = StoreConfig { paged: vec![EVENTS], ..StoreConfig::default() };
     let key = |n: u64| if is_ordered { n } else { n.wrapping_mul(0x9e37_79b9_7f4a_7c15) }.to_be_bytes();
 

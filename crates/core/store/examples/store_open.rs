@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use quorate_disk::{Disk, RealDisk};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId};
 use quorate_store::{
-    CheckpointMeta, Identity, MergeStep, Owners, Store, StoreConfig, TableId, Unpaced, generation_folder,
+    CheckpointMeta, MemberIdentity, MergeStep, Owners, Store, StoreConfig, TableId, Unpaced, generation_folder,
 };
 
 const KEYS: TableId = TableId(0x10);
@@ -38,7 +38,7 @@ fn main() {
     let keys: u64 = arguments.next().map_or(1_000_000, |keys| keys.parse().expect("a number of keys"));
     let folder = arguments.next().map_or_else(|| tempfile::tempdir().expect("a folder").keep(), Into::into);
     let disk = Arc::new(RealDisk::new(&folder).expect("a folder"));
-    let identity = Identity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
+    let identity = MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
     let config = StoreConfig::default();
     let store = Store::create(disk.clone(), config.clone(), identity, 0).expect("an empty folder");
 

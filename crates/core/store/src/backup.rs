@@ -13,7 +13,7 @@ use quorate_ids::UnsupportedFormat;
 use crate::manifest::Manifest;
 use crate::transfer::files_of;
 use crate::{
-    CheckpointMeta, Chunk, Export, Identity, Incoming, IncomingError, OpenError, PIECE_BYTES, Unpaced,
+    CheckpointMeta, Chunk, Export, MemberIdentity, Incoming, IncomingError, OpenError, PIECE_BYTES, Unpaced,
 };
 
 /// What a backup begins with.
@@ -103,7 +103,7 @@ impl Backup {
     pub fn install(
         self,
         disk: Arc<dyn Disk>,
-        identity: Identity,
+        identity: MemberIdentity,
         generation: u64,
         meta: CheckpointMeta,
     ) -> Result<(), BackupError> {

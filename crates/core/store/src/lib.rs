@@ -65,7 +65,7 @@ pub use open::Opened;
 pub use paged::{Cold, FoldStep, PAGED_KEY_BYTES_MAX, Row};
 pub use pins::Pin;
 use pins::Pins;
-pub use quorate_ids::Identity;
+pub use quorate_ids::MemberIdentity;
 pub use record::FetchedRecord;
 pub use rewrite::{DamagedRecord, RewriteStep};
 pub use runs::MergeStep;

@@ -15,7 +15,7 @@ use crate::config::{METADATA_BYTES_MAX, SEGMENT_BLOCK_BYTES};
 use crate::fields::put_bytes;
 use crate::paged::DIRECTORY;
 use crate::run::RunInfo;
-use crate::{CheckpointMeta, Identity, OpenError, StoreError, TableId, generation_folder};
+use crate::{CheckpointMeta, MemberIdentity, OpenError, StoreError, TableId, generation_folder};
 
 pub(crate) const MANIFEST_NAME: &str = "manifest";
 pub(crate) const COPY_NAME: &str = "manifest.copy";
@@ -47,7 +47,7 @@ pub(crate) struct TableInfo {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
-    pub(crate) identity: Identity,
+    pub(crate) identity: MemberIdentity,
     pub(crate) generation: u64,
     /// Counts the commits of this generation.
     pub(crate) counter: u64,
@@ -63,7 +63,7 @@ pub(crate) struct Manifest {
 }
 
 impl Manifest {
-    pub(crate) fn empty(identity: Identity, generation: u64) -> Self {
+    pub(crate) fn empty(identity: MemberIdentity, generation: u64) -> Self {
         Self { identity, generation, ..Self::default() }
     }
 
@@ -141,7 +141,7 @@ impl Manifest {
 
     fn decode_rest(rest: &[u8]) -> Option<Self> {
         let mut fields = ByteReader::new(rest);
-        let identity = Identity {
+        let identity = MemberIdentity {
             cluster: ClusterId(fields.u64()?),
             member: MemberId(fields.u64()?),
             incarnation: Incarnation(fields.u64()?),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk, OpenMode};
-use quorate_ids::{ClusterId, Identity, Incarnation, MemberId};
+use quorate_ids::{ClusterId, MemberIdentity, Incarnation, MemberId};
 
 use crate::checkpoint::{Keeper, remove_if_there};
 use crate::config::{run_name, segment_name};
@@ -35,7 +35,7 @@ impl Store {
     pub fn create(
         disk: Arc<dyn Disk>,
         config: StoreConfig,
-        identity: Identity,
+        identity: MemberIdentity,
         generation: u64,
     ) -> Result<Self, OpenError> {
         if Manifest::read(disk.as_ref(), generation)?.is_some() {
@@ -55,7 +55,7 @@ impl Store {
     pub fn open(
         disk: Arc<dyn Disk>,
         config: StoreConfig,
-        identity: Identity,
+        identity: MemberIdentity,
         generation: u64,
     ) -> Result<(Self, Opened), OpenError> {
         let (tables, manifest, opened) = load(&disk, config, identity, generation, 0)?;
@@ -74,7 +74,7 @@ impl Store {
     /// An empty store on a disk in memory, for tests and memory-only members.
     #[must_use]
     pub fn in_memory() -> Self {
-        let identity = Identity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
+        let identity = MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
         Self::create(Arc::new(MemoryDisk::new()), StoreConfig::default(), identity, 0)
             .expect("an empty disk in memory takes a store")
     }
@@ -140,7 +140,7 @@ fn missing_is_fine(error: std::io::Error) -> std::io::Result<()> {
 fn load(
     disk: &Arc<dyn Disk>,
     config: StoreConfig,
-    identity: Identity,
+    identity: MemberIdentity,
     generation: u64,
     base: u32,
 ) -> Result<(Tables, Manifest, Opened), OpenError> {
@@ -174,7 +174,7 @@ fn load(
     Ok((tables, manifest, opened))
 }
 
-fn check_identity(manifest: &Manifest, expected: Identity) -> Result<(), OpenError> {
+fn check_identity(manifest: &Manifest, expected: MemberIdentity) -> Result<(), OpenError> {
     let found = manifest.identity;
     let pairs = [
         ("cluster", found.cluster.0, expected.cluster.0),

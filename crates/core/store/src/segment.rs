@@ -6,7 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use quorate_disk::{Disk, File, OpenMode};
-use quorate_ids::Identity;
+use quorate_ids::MemberIdentity;
 
 use crate::config::{SEGMENT_BLOCK_BYTES, segment_name};
 use crate::{StoreError, generation_folder};
@@ -19,12 +19,12 @@ const SEGMENT_HEADER_BYTES: usize = 56;
 #[derive(Clone)]
 pub(crate) struct SegmentSource {
     disk: Arc<dyn Disk>,
-    identity: Identity,
+    identity: MemberIdentity,
     pub(crate) generation: u64,
 }
 
 impl SegmentSource {
-    pub(crate) fn new(disk: Arc<dyn Disk>, identity: Identity, generation: u64) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, identity: MemberIdentity, generation: u64) -> Self {
         Self { disk, identity, generation }
     }
 

@@ -19,7 +19,7 @@ use crate::paced::PacedFile;
 use crate::run::{RunInfo, RunReader};
 use crate::scan::SegmentScan;
 use crate::segment::{SegmentSource, check_header};
-use crate::{CheckpointMeta, Identity, OpenError, Pace, Pin, Store, StoreError, generation_folder};
+use crate::{CheckpointMeta, MemberIdentity, OpenError, Pace, Pin, Store, StoreError, generation_folder};
 
 /// A file of an export, and of what a receiver still needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -194,7 +194,7 @@ impl Incoming {
     /// installed names `identity` instead. Whole files of an attempt before are kept where they are still wanted.
     pub fn begin(
         disk: Arc<dyn Disk>,
-        identity: Identity,
+        identity: MemberIdentity,
         generation: u64,
         manifest: &[u8],
     ) -> Result<Self, IncomingError> {

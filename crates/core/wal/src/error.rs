@@ -4,7 +4,7 @@ use std::io;
 
 use quorate_ids::{LogIndex, UnsupportedFormat};
 
-use crate::Identity;
+use crate::MemberIdentity;
 
 /// Every way in which a call on the log can fail.
 #[derive(Debug, thiserror::Error)]
@@ -32,7 +32,7 @@ pub enum WalError {
     UnsupportedFormat(#[from] UnsupportedFormat),
 
     #[error("{file} belongs to {found}, but this is {expected}; point the member at its own data folder")]
-    WrongIdentity { file: String, expected: Identity, found: Identity },
+    WrongIdentity { file: String, expected: MemberIdentity, found: MemberIdentity },
 
     /// Bytes that were durable once cannot be read back. Nothing was changed on disk.
     #[error(

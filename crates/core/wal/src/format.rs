@@ -11,7 +11,7 @@ use quorate_disk::DIRECT_ALIGN_BYTES;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
 
 use crate::state::State;
-use crate::{HardState, Identity, RestartPoint};
+use crate::{HardState, MemberIdentity, RestartPoint};
 
 /// The unit of writing. Everything that goes to a segment file starts and ends at a multiple of it.
 pub const BLOCK_BYTES: usize = DIRECT_ALIGN_BYTES;
@@ -238,7 +238,7 @@ impl<'a> RawRecord<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
     pub segment_size_bytes: u64,
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     /// Counts the segments of the log, in its order, from 1.
     pub sequence: u64,
     /// The generation of this use: greater than that of any record written before.
@@ -337,7 +337,7 @@ pub fn decode_header(block: &[u8]) -> HeaderBlock {
     let word = |i: usize| u64_at(block, 16 + i * 8).unwrap_or(0);
     HeaderBlock::Valid(SegmentHeader {
         segment_size_bytes: word(0),
-        identity: Identity {
+        identity: MemberIdentity {
             cluster: ClusterId(word(1)),
             member: MemberId(word(2)),
             incarnation: Incarnation(word(3)),
@@ -365,7 +365,7 @@ pub fn decode_header(block: &[u8]) -> HeaderBlock {
 
 /// What the CRC of every record of a log starts from: bytes of another member's log, or bytes that a client put
 /// into a payload, are never taken for a record of this one.
-pub fn record_seed(identity: &Identity) -> u32 {
+pub fn record_seed(identity: &MemberIdentity) -> u32 {
     let mut bytes = [0; 24];
     put_words(&mut bytes, [identity.cluster.0, identity.member.0, identity.incarnation.0]);
     crc32c::crc32c(&bytes)

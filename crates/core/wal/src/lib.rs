@@ -35,7 +35,7 @@ use quorate_ids::{LogIndex, MemberId, Term};
 
 pub use error::{Failure, WalError};
 pub use format::FORMAT_VERSION;
-pub use quorate_ids::Identity;
+pub use quorate_ids::MemberIdentity;
 pub use wal::{Stats, Wal};
 
 /// Size of a segment where nothing else is asked for.
@@ -150,7 +150,7 @@ impl fmt::Display for TailPlace {
 /// What a log held when it was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     pub hard_state: HardState,
     /// In order, without a gap. May begin with entries that were released, because space is freed by whole segments;
     /// where not empty it ends at `last_index`.

@@ -23,7 +23,7 @@ use crate::mutants::planted;
 use crate::scan::{Chain, Survey, displaced, survey};
 use crate::state::State;
 use crate::wal::{Kept, Parts, note};
-use crate::{Identity, Position, Recovered, SEGMENT_SIZE_BYTES_MAX, TailPlace, WalError};
+use crate::{MemberIdentity, Position, Recovered, SEGMENT_SIZE_BYTES_MAX, TailPlace, WalError};
 
 /// A file with a header that is whole.
 struct Segment {
@@ -41,7 +41,7 @@ struct Found {
     broken: Option<String>,
 }
 
-pub fn recover(folder: Folder, expected: Option<Identity>) -> Result<(Parts, Recovered), WalError> {
+pub fn recover(folder: Folder, expected: Option<MemberIdentity>) -> Result<(Parts, Recovered), WalError> {
     let listing = folder.list()?;
     if listing.segments.is_empty() {
         return Err(WalError::Missing { folder: folder.config.folder.clone() });
@@ -80,7 +80,7 @@ pub fn recover(folder: Folder, expected: Option<Identity>) -> Result<(Parts, Rec
     Ok(replay.finish(folder, identity, spares, listing.next_number, &last))
 }
 
-fn read_headers(folder: &Folder, listing: &Listing, expected: Option<Identity>) -> Result<Found, WalError> {
+fn read_headers(folder: &Folder, listing: &Listing, expected: Option<MemberIdentity>) -> Result<Found, WalError> {
     let mut found = Found::default();
     let mut expected = expected;
     let mut foreign = None;
@@ -127,7 +127,7 @@ fn read_headers(folder: &Folder, listing: &Listing, expected: Option<Identity>) 
 }
 
 /// A file that does not begin as a segment is no segment, unless records of this log were written over its header.
-fn why_foreign(file: &SegmentFile, identity: Option<Identity>) -> WalError {
+fn why_foreign(file: &SegmentFile, identity: Option<MemberIdentity>) -> WalError {
     let bytes = match file.read_whole() {
         Ok(bytes) => bytes,
         Err(error) => return error,
@@ -404,7 +404,7 @@ impl Replay {
     fn finish(
         self,
         folder: Folder,
-        identity: Identity,
+        identity: MemberIdentity,
         spares: VecDeque<SegmentFile>,
         next_number: u64,
         last: &LastBytes,

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
     use crate::format::{Content, encode_record};
     use crate::state::State;
-    use crate::{Identity, Position};
+    use crate::{MemberIdentity, Position};
     use quorate_ids::{ClusterId, Incarnation, MemberId};
 
     const SEED: u32 = 77;
@@ -159,7 +159,7 @@ mod tests {
     fn header() -> SegmentHeader {
         SegmentHeader {
             segment_size_bytes: 8192,
-            identity: Identity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) },
+            identity: MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) },
             sequence: 2,
             generation: 5,
             base: BASE,

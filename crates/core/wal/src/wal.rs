@@ -20,7 +20,7 @@ use crate::files::{Folder, SegmentFile, Unfinished};
 use crate::format::{self, Content, Frame, SEGMENT_HEADER_BYTES, SegmentHeader, framed_bytes};
 use crate::recovery;
 use crate::state::State;
-use crate::{Config, Identity, Position, Record, Recovered, SEGMENT_RESERVE_BYTES, WalError};
+use crate::{Config, MemberIdentity, Position, Record, Recovered, SEGMENT_RESERVE_BYTES, WalError};
 
 const FRAMED_EMPTY_BYTES: u64 = framed_bytes(0) as u64;
 const FRAMED_RELEASE_BYTES: u64 = framed_bytes(16) as u64;
@@ -42,7 +42,7 @@ pub(crate) struct Kept {
 /// What opening and making a log both end in.
 pub(crate) struct Parts {
     pub folder: Folder,
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     pub state: State,
     pub kept: VecDeque<Kept>,
     pub spares: VecDeque<SegmentFile>,
@@ -72,7 +72,7 @@ pub struct Stats {
 /// An open log. One owner; calls block.
 pub struct Wal {
     folder: Folder,
-    identity: Identity,
+    identity: MemberIdentity,
     seed: u32,
     state: State,
     kept: VecDeque<Kept>,
@@ -103,7 +103,7 @@ impl Wal {
     pub fn create(
         disk: Arc<dyn Disk>,
         config: Config,
-        identity: Identity,
+        identity: MemberIdentity,
         store_generation: u64,
     ) -> Result<Self, WalError> {
         let folder = Folder::new(disk, config)?;
@@ -158,7 +158,7 @@ impl Wal {
     pub fn open(
         disk: Arc<dyn Disk>,
         config: Config,
-        expected: Option<Identity>,
+        expected: Option<MemberIdentity>,
     ) -> Result<(Self, Recovered), WalError> {
         let (parts, recovered) = recovery::recover(Folder::new(disk, config)?, expected)?;
         Ok((Self::assemble(parts), recovered))
@@ -313,7 +313,7 @@ impl Wal {
     }
 
     #[must_use]
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> MemberIdentity {
         self.identity
     }
 

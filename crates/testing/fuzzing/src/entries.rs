@@ -1,7 +1,7 @@
 //! Entries of the log: the envelope, and the command in it.
 
 use bytes::Bytes;
-use quorate_ids::{ClusterTime, LogIndex, MemberId, Origin, Revision, Term, TreeIndex, WallTime};
+use quorate_ids::{ClusterTime, LogIndex, MemberId, RequestOrigin, Revision, Term, TreeIndex, WallTime};
 use quorate_models::{Command, ModelId, jobs, keys, staged, streams, tree};
 use quorate_replica::envelope::Envelope;
 
@@ -33,7 +33,7 @@ pub fn command(model: ModelId, bytes: &Bytes) -> bool {
 }
 
 fn envelope(model: ModelId, command: Bytes) -> Vec<u8> {
-    let origin = Origin { member: MemberId(7), start: 8, seq: 9 };
+    let origin = RequestOrigin { member: MemberId(7), start: 8, seq: 9 };
     let (cluster_time, wall_time) = (ClusterTime(10), WallTime(11));
     Envelope { model, origin, cluster_time, wall_time, command }.encode().to_vec()
 }

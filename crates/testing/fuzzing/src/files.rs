@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
 use quorate_store::{Owners, Store, StoreConfig, TableId, Unpaced};
-use quorate_wal::{Config, HardState, Identity, Record, Recovered, Wal};
+use quorate_wal::{Config, HardState, MemberIdentity, Record, Recovered, Wal};
 
 use crate::{Outcome, folder};
 
@@ -35,8 +35,8 @@ fn wal_config() -> Config {
     }
 }
 
-fn wal_identity() -> Identity {
-    Identity { cluster: ClusterId(1), member: MemberId(2), incarnation: Incarnation(3) }
+fn wal_identity() -> MemberIdentity {
+    MemberIdentity { cluster: ClusterId(1), member: MemberId(2), incarnation: Incarnation(3) }
 }
 
 fn recover(disk: &MemoryDisk) -> Option<(Wal, Recovered)> {
@@ -168,8 +168,8 @@ pub fn flagged(flags: &[(&str, u8)], folders: &[(&str, Vec<u8>)]) -> Vec<(String
     folders.iter().flat_map(each).collect()
 }
 
-pub fn store_identity() -> quorate_store::Identity {
-    quorate_store::Identity { cluster: ClusterId(1), member: MemberId(2), incarnation: Incarnation(3) }
+pub fn store_identity() -> quorate_store::MemberIdentity {
+    quorate_store::MemberIdentity { cluster: ClusterId(1), member: MemberId(2), incarnation: Incarnation(3) }
 }
 
 /// Opens the store of generation 0. What opens has the hashes that it says, and can be read from end to end.

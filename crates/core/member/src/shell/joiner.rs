@@ -5,7 +5,7 @@ use std::panic::resume_unwind;
 use std::time::{Duration, Instant};
 
 use quorate_ids::{Incarnation, Monotonic};
-use quorate_replica::Identity;
+use quorate_replica::MemberIdentity;
 use quorate_replica::joining::{
     Asking, AskingWants, Newcomer, NotAdmitted, Offer, Question, Reply, Told, believed,
 };
@@ -79,7 +79,7 @@ async fn ask_each(config: &Config, join: &JoinConfig, newcomer: Newcomer) -> Res
 }
 
 /// Whether a peer says, soon, that member `me` was removed from its cluster.
-pub fn peers_say_removed(config: &Config, join: &JoinConfig, me: Identity) -> Result<bool, StartError> {
+pub fn peers_say_removed(config: &Config, join: &JoinConfig, me: MemberIdentity) -> Result<bool, StartError> {
     let own = &config.advertise_peer_urls;
     on_own_thread(async {
         for url in join.peers.iter().filter(|url| !own.contains(url)) {

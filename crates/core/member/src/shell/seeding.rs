@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_ids::{ClusterId, Incarnation, MemberId};
 use quorate_models::ModelId;
-use quorate_replica::Identity;
+use quorate_replica::MemberIdentity;
 use quorate_replica::membership::{Member, MemberList};
 use quorate_replica::opening::{Founding, SeedError, seed, seed_from};
 use quorate_store::Backup;
@@ -28,7 +28,7 @@ impl Founders {
             // Several founders do not know each other's, and all must begin with the same list.
             alone.incarnation = incarnation;
         }
-        let identity = Identity { cluster, member: me, incarnation };
+        let identity = MemberIdentity { cluster, member: me, incarnation };
         Founding::Found { identity, members: MemberList::founded_by(members) }
     }
 }

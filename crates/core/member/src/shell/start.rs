@@ -18,7 +18,7 @@ use quorate_replica::opening::{
 };
 use quorate_replica::pipeline::{CheckpointRule, INBOX_MAX, LogInput, LogLoopConfig};
 use quorate_replica::roster::{PeerBook, amnesia};
-use quorate_replica::{Identity, Status};
+use quorate_replica::{MemberIdentity, Status};
 use quorate_wal::Wal;
 use tokio::sync::watch;
 
@@ -180,7 +180,7 @@ fn join_by_request(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<
 }
 
 /// Whose the data is, and the members of its last checkpoint.
-fn look_into(config: &Config, disks: &Disks) -> Result<(Identity, MemberList), StartError> {
+fn look_into(config: &Config, disks: &Disks) -> Result<(MemberIdentity, MemberList), StartError> {
     let (feeds, now) = (Feeds::new(config.feed_bytes_max), Clock::start().now());
     let as_it_is = OpenConfig { force_new_cluster: false, ..open_config(config) };
     let stages = open(&disks.wal, &disks.data, as_it_is, None, feeds, now)?;
@@ -251,7 +251,7 @@ pub(super) fn open_config(config: &Config) -> OpenConfig {
         store: config.store.clone(),
         consensus,
         log_loop: LogLoopConfig {
-            identity: Identity::default(),
+            identity: MemberIdentity::default(),
             start: random_u64(),
             tick_nanos: nanos(tick),
             election_timeout_nanos: nanos(config.election_timeout),

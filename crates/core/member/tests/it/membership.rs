@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_interop::free_port;
 use quorate_member::{Config, Handle, InitialState, Running, StartError, Stopped, start};
 use quorate_replica::frame::{Frame, Hello, Lane, PROTOCOL_VERSION};
-use quorate_replica::{Identity, Member, MembershipRefusal, MembershipRequest, RequestError};
+use quorate_replica::{MemberIdentity, Member, MembershipRefusal, MembershipRequest, RequestError};
 
 use crate::joining::{founder, url};
 use crate::{PATIENCE, put, read, run, write, write_soon};
@@ -171,7 +171,7 @@ fn a_member_that_was_removed_while_it_was_away_is_told_when_it_returns_and_ends(
 }
 
 /// Says hello to a member as `who`; returns what it answers.
-fn hello(port: u16, version: u16, who: Identity, to: Identity) -> Frame {
+fn hello(port: u16, version: u16, who: MemberIdentity, to: MemberIdentity) -> Frame {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("connected");
     let hello = Frame::Hello(Hello {
         version,
@@ -201,23 +201,23 @@ fn strangers_and_wiped_members_are_refused_by_their_reason() {
         }
     });
     let (me, peer) = (members[0].handle().identity(), members[1].handle().identity());
-    let refused = |who: Identity| match hello(ports[0].1, PROTOCOL_VERSION, who, me) {
+    let refused = |who: MemberIdentity| match hello(ports[0].1, PROTOCOL_VERSION, who, me) {
         Frame::Refused { reason } => reason,
         other => panic!("{who:?} was answered {other:?}"),
     };
     // All that a hello says is known to whoever asks who the members are: the member itself is asked whether it is it.
     let reason = refused(peer);
     assert!(reason.contains("says that this connection is not its own"), "{reason}");
-    let wiped = Identity { incarnation: quorate_ids::Incarnation(peer.incarnation.0 ^ 1), ..peer };
+    let wiped = MemberIdentity { incarnation: quorate_ids::Incarnation(peer.incarnation.0 ^ 1), ..peer };
     let reason = refused(wiped);
     assert!(reason.contains("remove it from the cluster and add it again"), "{reason}");
-    let stranger = Identity { cluster: quorate_ids::ClusterId(peer.cluster.0 ^ 1), ..peer };
+    let stranger = MemberIdentity { cluster: quorate_ids::ClusterId(peer.cluster.0 ^ 1), ..peer };
     let reason = refused(stranger);
     assert!(reason.contains("cluster ID mismatch"), "{reason}");
-    let unknown = Identity { member: quorate_ids::MemberId(1), ..peer };
+    let unknown = MemberIdentity { member: quorate_ids::MemberId(1), ..peer };
     assert!(refused(unknown).contains("not known here"));
     // A joining member, which has no cluster ID yet, is checked too.
-    let joining = Identity { cluster: quorate_ids::ClusterId(0), ..peer };
+    let joining = MemberIdentity { cluster: quorate_ids::ClusterId(0), ..peer };
     for (version, who) in
         [(PROTOCOL_VERSION - 1, peer), (PROTOCOL_VERSION + 1, peer), (PROTOCOL_VERSION - 1, joining)]
     {

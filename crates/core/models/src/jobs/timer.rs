@@ -4,7 +4,7 @@
 //! twice, or too early, it changes nothing.
 
 use bytes::Bytes;
-use quorate_ids::{ClusterTime, Monotonic, Origin, Term, WallTime};
+use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_store::Store;
 
 use super::Jobs;
@@ -73,7 +73,7 @@ impl Leader<Jobs> for Timer {
         _: &Reply,
         (term, time): (Term, ClusterTime),
         now: Monotonic,
-        _: &mut Vec<(Origin, Nothing)>,
+        _: &mut Vec<(RequestOrigin, Nothing)>,
     ) {
         match &command.action {
             Action::Expire { term: decided_in } | Action::Flush { term: decided_in, .. }
@@ -85,7 +85,7 @@ impl Leader<Jobs> for Timer {
         }
     }
 
-    fn ask(&mut self, _: Origin, question: Nothing, _: Monotonic) -> Option<Nothing> {
+    fn ask(&mut self, _: RequestOrigin, question: Nothing, _: Monotonic) -> Option<Nothing> {
         match question {}
     }
 

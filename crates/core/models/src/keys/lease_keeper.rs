@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_ids::{ClusterTime, Monotonic, Origin, Term, WallTime};
+use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_store::Store;
 
 use super::{Command, Keys, LeaseClock, Reply, encode, leases};
@@ -42,11 +42,11 @@ pub enum LeaseAnswer {
 pub struct LeaseKeeper {
     /// `None`: the term has no entry yet.
     clock: Option<LeaseClock>,
-    undecided: BTreeMap<i64, Vec<(Origin, LeaseQuestion)>>,
+    undecided: BTreeMap<i64, Vec<(RequestOrigin, LeaseQuestion)>>,
 }
 
 impl LeaseKeeper {
-    fn decided(&mut self, id: i64, now: Monotonic, answers: &mut Vec<(Origin, LeaseAnswer)>) {
+    fn decided(&mut self, id: i64, now: Monotonic, answers: &mut Vec<(RequestOrigin, LeaseAnswer)>) {
         for (asker, question) in self.undecided.remove(&id).unwrap_or_default() {
             answers.extend(self.ask(asker, question, now).map(|answer| (asker, answer)));
         }
@@ -72,7 +72,7 @@ impl Leader<Keys> for LeaseKeeper {
         reply: &Reply,
         _: (Term, ClusterTime),
         now: Monotonic,
-        answers: &mut Vec<(Origin, LeaseAnswer)>,
+        answers: &mut Vec<(RequestOrigin, LeaseAnswer)>,
     ) {
         let Some(clock) = &mut self.clock else { return };
         match (command.bare(), reply) {
@@ -97,7 +97,7 @@ impl Leader<Keys> for LeaseKeeper {
         }
     }
 
-    fn ask(&mut self, asker: Origin, question: LeaseQuestion, now: Monotonic) -> Option<LeaseAnswer> {
+    fn ask(&mut self, asker: RequestOrigin, question: LeaseQuestion, now: Monotonic) -> Option<LeaseAnswer> {
         let LeaseQuestion { lease, renew } = question;
         let clock = self.clock.as_mut()?;
         if clock.is_expiring(lease) {

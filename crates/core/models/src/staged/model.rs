@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use quorate_ids::{ClusterTime, LogIndex, Monotonic, Origin, Term, WallTime};
+use quorate_ids::{ClusterTime, LogIndex, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_store::{Location, Owners, Store, TableId, Tables};
 
 use super::command::kind;
@@ -288,14 +288,14 @@ impl Leader<Staged> for StagedKeeper {
         _: &Reply,
         (_, time): (Term, ClusterTime),
         now: Monotonic,
-        _: &mut Vec<(Origin, Nothing)>,
+        _: &mut Vec<(RequestOrigin, Nothing)>,
     ) {
         if matches!(command, Command::Expire) {
             self.clock.ended(time, now);
         }
     }
 
-    fn ask(&mut self, _: Origin, question: Nothing, _: Monotonic) -> Option<Nothing> {
+    fn ask(&mut self, _: RequestOrigin, question: Nothing, _: Monotonic) -> Option<Nothing> {
         match question {}
     }
 

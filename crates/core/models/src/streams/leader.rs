@@ -1,7 +1,7 @@
 //! What only a leader does for streams: it says that the time of consumers and uploads has run out, and that space can come back.
 
 use bytes::Bytes;
-use quorate_ids::{ClusterTime, Monotonic, Origin, Term, WallTime};
+use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_store::Store;
 
 use super::groups::GroupCommand;
@@ -36,7 +36,7 @@ impl Leader<Streams> for StreamsLeader {
         reply: &Reply,
         (term, time): (Term, ClusterTime),
         now: Monotonic,
-        _: &mut Vec<(Origin, Nothing)>,
+        _: &mut Vec<(RequestOrigin, Nothing)>,
     ) {
         let command = command.bare();
         if matches!(command, Command::Group(GroupCommand::Expire { term: decided_in }) if *decided_in == term.0)
@@ -49,7 +49,7 @@ impl Leader<Streams> for StreamsLeader {
         self.sweep.saw(command, reply, term, now);
     }
 
-    fn ask(&mut self, _: Origin, question: Nothing, _: Monotonic) -> Option<Nothing> {
+    fn ask(&mut self, _: RequestOrigin, question: Nothing, _: Monotonic) -> Option<Nothing> {
         match question {}
     }
 

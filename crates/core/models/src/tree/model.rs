@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_ids::{ClusterTime, Monotonic, Origin, Term, TreeIndex, WallTime};
+use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Term, TreeIndex, WallTime};
 use quorate_store::{Store, Tables};
 
 use super::codec::kind;
@@ -91,14 +91,14 @@ impl Leader<Tree> for DueClock {
         _: &Reply,
         (term, time): (Term, ClusterTime),
         now: Monotonic,
-        _: &mut Vec<(Origin, Nothing)>,
+        _: &mut Vec<(RequestOrigin, Nothing)>,
     ) {
         if matches!(command, Command::Expire { term: decided_in, .. } if *decided_in == term) {
             self.ended(time, now);
         }
     }
 
-    fn ask(&mut self, _: Origin, question: Nothing, _: Monotonic) -> Option<Nothing> {
+    fn ask(&mut self, _: RequestOrigin, question: Nothing, _: Monotonic) -> Option<Nothing> {
         match question {}
     }
 

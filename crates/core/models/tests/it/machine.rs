@@ -9,7 +9,7 @@ use quorate_models::accounts::{Asked, users_state};
 use quorate_models::keys::watch::RevisionEvents;
 use quorate_models::keys::{self, Command, DeleteRange, Keys, Put, RangeEnd, RangeQuery, RangeReply, Reply};
 use quorate_models::{Cursor, Model as _, Stamps, Step};
-use quorate_store::{CheckpointMeta, Identity, RewriteStep, Store, StoreConfig, Unpaced};
+use quorate_store::{CheckpointMeta, MemberIdentity, RewriteStep, Store, StoreConfig, Unpaced};
 
 pub struct Machine {
     pub store: Store,
@@ -33,7 +33,7 @@ impl Machine {
         // With little data, segments end at a quarter of it.
         let config =
             StoreConfig { body_cache_bytes: 0, segment_bytes_max: 64 << 10, ..StoreConfig::default() };
-        let identity = Identity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
+        let identity = MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
         Self::over(Store::create(Arc::new(MemoryDisk::new()), config, identity, 0).expect("a store"))
     }
 

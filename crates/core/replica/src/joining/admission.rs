@@ -6,7 +6,7 @@
 //! after the admission began; the newcomer is told that it is a member only after that is committed; whatever cuts an admission short,
 //! whoever leads finishes or undoes it.
 
-use quorate_ids::{Identity, Incarnation, MemberId, Monotonic};
+use quorate_ids::{MemberIdentity, Incarnation, MemberId, Monotonic};
 
 use super::{
     AbsorbRefusal, Admits, Admitted, Introduction, JoinError, JoinRefusal, Newcomer, Offer, Question, Reply,
@@ -52,7 +52,7 @@ pub enum Came {
 /// The host as it is when something came.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
-    pub me: Identity,
+    pub me: MemberIdentity,
     pub members: &'a [Member],
     pub now: Now,
     /// The host's setting.
@@ -331,7 +331,7 @@ mod tests {
 
     #[test]
     fn a_holder_that_led_may_take_an_election_longer_to_be_known_as_dead() {
-        let me = Identity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
+        let me = MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
         let view = |timeouts: u64| View {
             me,
             members: &[],

@@ -26,7 +26,7 @@ mod asking;
 mod codec;
 mod vitals;
 
-use quorate_ids::{ClusterId, Identity, Incarnation, MemberId};
+use quorate_ids::{ClusterId, MemberIdentity, Incarnation, MemberId};
 
 use crate::membership::{Member, MemberList};
 use crate::request::{MembershipRefusal, RequestError};
@@ -241,7 +241,7 @@ pub fn believed<'a>(answers: &'a [Told], peer_urls: &[String]) -> Option<&'a Tol
 /// Whether those who answered are a majority of a cluster that expects `me` at one of `peer_urls`. If it went on alone, they
 /// would hear from it there that they were removed.
 #[must_use]
-pub fn is_expected_by_a_majority(answers: &[Told], me: Identity, peer_urls: &[String]) -> bool {
+pub fn is_expected_by_a_majority(answers: &[Told], me: MemberIdentity, peer_urls: &[String]) -> bool {
     let others = || answers.iter().filter(|told| told.cluster == me.cluster && told.by != me.member);
     others().any(|Told { members, .. }| {
         let voters = || members.iter().filter(|member| !member.is_learner);
@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn a_minority_does_not_hold_up_a_survivor_nor_does_a_majority_a_copy_elsewhere() {
-        let me = Identity { cluster: ClusterId(1), member: MemberId(3), incarnation: Incarnation(1) };
+        let me = MemberIdentity { cluster: ClusterId(1), member: MemberId(3), incarnation: Incarnation(1) };
         let expects = |by: &[u64], me, url: &str| {
             let answers: Vec<_> = by.iter().map(|by| told(*by, &founders())).collect();
             is_expected_by_a_majority(&answers, me, &[url.to_owned()])
@@ -275,7 +275,7 @@ mod tests {
         assert!(expects(&[1, 2], me, "http://m3"));
         assert!(!expects(&[1, 1, 3], me, "http://m3"));
         assert!(!expects(&[1, 2], me, "http://elsewhere"));
-        assert!(!expects(&[1, 2], Identity { cluster: ClusterId(2), ..me }, "http://m3"));
+        assert!(!expects(&[1, 2], MemberIdentity { cluster: ClusterId(2), ..me }, "http://m3"));
     }
 
     fn founders() -> MemberList {

@@ -13,7 +13,7 @@ use std::io;
 use std::sync::Arc;
 
 use quorate_disk::Disk;
-use quorate_ids::Identity;
+use quorate_ids::MemberIdentity;
 use quorate_store::Store;
 use quorate_wal::Wal;
 
@@ -75,7 +75,7 @@ pub(crate) fn begin(
     let Some(offer) = pending(disk.as_ref()).map_err(OpenError::Joining)? else { return Ok(None) };
     Wal::remove(wal_disk.clone(), wal.clone())?;
     Store::erase(disk.as_ref(), FIRST_GENERATION)?;
-    let identity = Identity { cluster: offer.cluster, member: offer.member, incarnation: offer.incarnation };
+    let identity = MemberIdentity { cluster: offer.cluster, member: offer.member, incarnation: offer.incarnation };
     Ok(Some(Founding::Join { identity, members: offer.members }))
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk, OpenMode};
-use quorate_ids::{ClusterId, Identity, Incarnation, MemberId};
+use quorate_ids::{ClusterId, MemberIdentity, Incarnation, MemberId};
 use quorate_models::ModelId;
 use quorate_store::Store;
 use quorate_wal::Wal;
@@ -184,8 +184,8 @@ fn what_a_member_is_already_it_confirms() {
     assert_eq!(rig.reply(), Some(&Reply::Absorbed));
 }
 
-fn moved() -> Identity {
-    Identity { cluster: ClusterId(8), member: MemberId(5), incarnation: identity().incarnation }
+fn moved() -> MemberIdentity {
+    MemberIdentity { cluster: ClusterId(8), member: MemberId(5), incarnation: identity().incarnation }
 }
 
 /// A founded member's disk with the record of its move.
@@ -198,7 +198,7 @@ fn disk_that_moves() -> Arc<dyn Disk> {
 
 #[test]
 fn a_crash_at_any_step_of_the_move_leaves_a_member_of_the_other_cluster() {
-    type Step = fn(&Arc<dyn Disk>, Identity);
+    type Step = fn(&Arc<dyn Disk>, MemberIdentity);
     let steps: [Step; 4] = [
         |disk, _| Wal::remove(disk.clone(), config().wal).expect("removed"),
         |disk, _| Store::erase(disk.as_ref(), 1).expect("erased"),

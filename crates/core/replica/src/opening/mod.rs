@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use quorate_consensus::{Consensus, Entry, HardState, Membership, RestoredState};
 use quorate_disk::Disk;
-use quorate_ids::{Identity, Incarnation, LogIndex, MemberId, Term};
+use quorate_ids::{MemberIdentity, Incarnation, LogIndex, MemberId, Term};
 use quorate_models::{Feeds, tables_larger_than_memory};
 use quorate_store::{CheckpointMeta, Store, StoreConfig, Unpaced};
 use quorate_wal::{Record, Recovered, TailPlace, Wal};
@@ -44,27 +44,27 @@ pub(crate) const FOUNDING_TERM: Term = Term(1);
 #[derive(Clone, Debug)]
 pub enum Founding {
     /// A member of a new cluster, whose voters are these.
-    Found { identity: Identity, members: MemberList },
+    Found { identity: MemberIdentity, members: MemberList },
     /// A member that a running cluster has added; these are its members, itself among them.
-    Join { identity: Identity, members: MemberList },
+    Join { identity: MemberIdentity, members: MemberList },
 }
 
 impl Founding {
     #[must_use]
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> MemberIdentity {
         match self {
             Self::Found { identity, .. } | Self::Join { identity, .. } => *identity,
         }
     }
 
     /// Whether it is that of the member whose log this is, in whatever incarnation.
-    fn is_of(&self, owner: Identity) -> bool {
+    fn is_of(&self, owner: MemberIdentity) -> bool {
         (self.identity().cluster, self.identity().member) == (owner.cluster, owner.member)
     }
 
     /// This founding, as the one that the log of `owner` was made for: each start draws a new one, and a crash may have
     /// come after the log was made.
-    fn under(&self, owner: Identity) -> Self {
+    fn under(&self, owner: MemberIdentity) -> Self {
         match self {
             Self::Found { identity, members } if identity.member == owner.member => {
                 let incarnation = owner.incarnation;
@@ -75,7 +75,7 @@ impl Founding {
                     member
                 });
                 Self::Found {
-                    identity: Identity { incarnation, ..*identity },
+                    identity: MemberIdentity { incarnation, ..*identity },
                     members: MemberList::founded_by(members),
                 }
             }
@@ -158,7 +158,7 @@ pub enum OpenError {
 
 /// A member's stages, ready to run.
 pub struct Stages {
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     pub log_loop: LogLoop,
     pub log_writer: LogWriter,
     pub apply: ApplyStage,
@@ -332,7 +332,7 @@ fn cure(error: &quorate_store::OpenError) -> &'static str {
 pub(crate) fn open_store(
     disk: &Arc<dyn Disk>,
     config: &OpenConfig,
-    identity: Identity,
+    identity: MemberIdentity,
     recovered: &Recovered,
     founding: Option<&Founding>,
 ) -> Result<(Store, CheckpointMeta), OpenError> {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_consensus::{Entry, EntryKind};
 use quorate_disk::Disk;
-use quorate_ids::{ClusterTime, Identity, Incarnation, MemberId, Origin, WallTime};
+use quorate_ids::{ClusterTime, MemberIdentity, Incarnation, MemberId, RequestOrigin, WallTime};
 use quorate_models::{Feeds, ModelId, keys, tree};
 use quorate_store::{Backup, BackupError, CheckpointMeta, Unpaced};
 
@@ -102,7 +102,7 @@ impl Seeding {
         let snapshot_meta = SnapshotMeta::decode(&meta.metadata).map_err(OpenError::from)?;
         let point = SnapshotPoint { index: meta.applied_index, term: meta.applied_term };
         // What is asked in nobody's name is answered to this stage.
-        let nobody = Identity { member: MemberId::ZERO, incarnation: Incarnation::ZERO, ..identity };
+        let nobody = MemberIdentity { member: MemberId::ZERO, incarnation: Incarnation::ZERO, ..identity };
         let feeds = Feeds::new(FEED_BYTES);
         let of_apply = ApplyConfig {
             identity: nobody,
@@ -118,7 +118,7 @@ impl Seeding {
     fn take(&mut self, model: ModelId, command: Bytes) -> Result<(), SeedError> {
         let envelope = Envelope {
             model,
-            origin: Origin::default(),
+            origin: RequestOrigin::default(),
             cluster_time: ClusterTime::default(),
             wall_time: WallTime::default(),
             command,

@@ -15,9 +15,9 @@ use std::io;
 
 use quorate_consensus::{Entry, EntryKind, MembershipChange, MembershipEntry};
 use quorate_disk::Disk;
-use quorate_ids::{ClusterTime, LogIndex, MemberId, Origin, WallTime};
+use quorate_ids::{ClusterTime, LogIndex, MemberId, RequestOrigin, WallTime};
 use quorate_models::ModelId;
-use quorate_wal::{HardState, Identity, Record, Recovered, Wal};
+use quorate_wal::{HardState, MemberIdentity, Record, Recovered, Wal};
 
 use crate::envelope::Envelope;
 use crate::membership::{MemberList, MembershipRequest};
@@ -31,7 +31,7 @@ use crate::small_file;
 const FILE: &str = "survivor";
 
 /// Whether an earlier start of this very log was to make a cluster of one, and was cut short.
-pub(crate) fn is_begun(disk: &dyn Disk, log: Identity) -> io::Result<bool> {
+pub(crate) fn is_begun(disk: &dyn Disk, log: MemberIdentity) -> io::Result<bool> {
     match small_file::read(disk, FILE)? {
         Some(noted) if noted == log.to_string().as_bytes() => Ok(true),
         // Log and store were given up since.
@@ -41,7 +41,7 @@ pub(crate) fn is_begun(disk: &dyn Disk, log: Identity) -> io::Result<bool> {
 }
 
 /// Notes the wish; durable when this returns.
-fn begin(disk: &dyn Disk, log: Identity) -> Result<(), OpenError> {
+fn begin(disk: &dyn Disk, log: MemberIdentity) -> Result<(), OpenError> {
     if planted!(ForgetTheSurvivor) {
         return Ok(());
     }
@@ -90,7 +90,7 @@ fn commit_all(
         tracing::warn!(?request, "as asked, this member goes on without the others");
         let envelope = Envelope {
             model: ModelId::MEMBER,
-            origin: Origin { member: me, start: 0, seq: 0 },
+            origin: RequestOrigin { member: me, start: 0, seq: 0 },
             cluster_time: stamps.0,
             wall_time: stamps.1,
             command: request.encode(),

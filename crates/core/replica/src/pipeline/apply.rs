@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use quorate_consensus::Membership;
-use quorate_ids::{Identity, LogIndex, MemberId, Monotonic, Origin, Revision, Term, WallTime};
+use quorate_ids::{MemberIdentity, LogIndex, MemberId, Monotonic, RequestOrigin, Revision, Term, WallTime};
 use quorate_models::keys::tables::HISTORY;
 use quorate_models::{Answer, Cursor, Feeds, Leaders, Models, Reply as ModelReply, Stamps, Step, staged};
 use quorate_store::{BodyError, CheckpointMeta, Location, Pin, Store, Tables};
@@ -63,7 +63,7 @@ pub struct CheckpointRule {
 /// What an apply stage is made with.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ApplyConfig {
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     /// Of this run: see [`Origin`].
     pub start: u64,
     pub checkpoint: CheckpointRule,
@@ -546,7 +546,7 @@ impl ApplyStage {
                 answers.extend(to_askers(self.config.identity, self.config.start, decided));
             }
         }
-        let Origin { member, start, seq } = envelope.origin;
+        let RequestOrigin { member, start, seq } = envelope.origin;
         if member == self.config.identity.member
             && start == self.config.start
             && let Some(reply) = reply
@@ -697,10 +697,10 @@ fn may_read(seqs: Vec<u64>, index: LogIndex) -> impl Iterator<Item = Output> {
 }
 
 /// Answers on their way to the clients, or to the members that asked for their clients: one frame for each member.
-fn to_askers(identity: Identity, start: u64, answers: Vec<(Origin, Answer)>) -> impl Iterator<Item = Output> {
+fn to_askers(identity: MemberIdentity, start: u64, answers: Vec<(RequestOrigin, Answer)>) -> impl Iterator<Item = Output> {
     let mut own = Vec::new();
     let mut others: BTreeMap<(MemberId, u64), Vec<_>> = BTreeMap::new();
-    for (Origin { member, start: asker_start, seq }, answer) in answers {
+    for (RequestOrigin { member, start: asker_start, seq }, answer) in answers {
         if member == identity.member && asker_start == start {
             own.push(Effect::AnswerQuestion { seq, outcome: Ok(answer) }.into());
         } else {

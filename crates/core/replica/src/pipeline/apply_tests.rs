@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_consensus::{Entry, EntryKind};
 use quorate_disk::{Disk, MemoryDisk, OpenMode};
-use quorate_ids::{ClusterTime, LogIndex, MemberId, Monotonic, Origin, Term, WallTime};
+use quorate_ids::{ClusterTime, LogIndex, MemberId, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_models::keys::tables::KEYS;
 use quorate_models::keys::{
     self, Command, Compare, CompareOp, CompareTarget, LeaseAnswer, LeaseQuestion, Op, Put, RangeEnd, Txn,
@@ -30,7 +30,7 @@ struct Subject {
 fn entry(index: u64, command: &Command) -> Committed {
     let envelope = Envelope {
         model: ModelId::KEYS,
-        origin: Origin::default(),
+        origin: RequestOrigin::default(),
         cluster_time: ClusterTime(index),
         wall_time: WallTime(index),
         command: keys::encode(command),
@@ -238,7 +238,7 @@ fn entries_that_change_nothing_make_a_checkpoint_too_so_that_their_log_can_go() 
 fn what_a_member_asks_about_many_leases_is_answered_by_one_frame() {
     let mut subject = Subject::new();
     let asks = [7, 8, 9].map(|seq| Asked {
-        asker: Origin { member: MemberId(2), start: 5, seq },
+        asker: RequestOrigin { member: MemberId(2), start: 5, seq },
         question: Question::Keys(LeaseQuestion { lease: 404, renew: true }),
     });
     subject.stages.apply.step(ApplyInput::Lead { term: Term(1) });

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk};
-use quorate_ids::{Identity, LogIndex, MemberId};
+use quorate_ids::{MemberIdentity, LogIndex, MemberId};
 use quorate_models::{Feeds, ModelId};
 
 use super::tests::{TICK_NANOS, at, config, founding, identity, put};
@@ -34,7 +34,7 @@ impl Three {
         for id in 1..=3 {
             let Founding::Found { members, .. } = founding(3) else { unreachable!() };
             let founding =
-                Founding::Found { identity: Identity { member: MemberId(id), ..identity() }, members };
+                Founding::Found { identity: MemberIdentity { member: MemberId(id), ..identity() }, members };
             let (disk, mut config): (Arc<dyn Disk>, _) = (Arc::new(MemoryDisk::new()), config());
             config.log_loop.linger_nanos = LINGER_NANOS;
             config.log_loop.apply_lag_entries_max = u64::MAX;

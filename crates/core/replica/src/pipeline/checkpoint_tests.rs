@@ -1,6 +1,6 @@
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterId, Incarnation, MemberId, Term};
-use quorate_store::{CheckpointMeta, Identity, Owners, StoreConfig, TableId, Tables, Unpaced};
+use quorate_store::{CheckpointMeta, MemberIdentity, Owners, StoreConfig, TableId, Tables, Unpaced};
 
 use super::*;
 use crate::pipeline::{CheckpointInput, Input, LogInput, Output};
@@ -33,7 +33,7 @@ fn is_durable(told: &[Output]) -> bool {
 fn on_a_full_disk_a_checkpoint_may_take_all_of_the_reserve() {
     let small = MemoryDisk::new();
     let disk: Arc<dyn Disk> = Arc::new(small.clone());
-    let identity = Identity { cluster: ClusterId(7), member: MemberId(1), incarnation: Incarnation(1) };
+    let identity = MemberIdentity { cluster: ClusterId(7), member: MemberId(1), incarnation: Incarnation(1) };
     let store = Store::create(disk.clone(), StoreConfig::default(), identity, 1).expect("a new store");
     let reserve = Reserve::open(disk.clone(), PIECES * PIECE_BYTES, PIECE_BYTES, PIECES * PIECE_BYTES);
     small.set_capacity(u64::MAX);
@@ -57,7 +57,7 @@ fn values_that_are_overwritten_all_the_time_take_twice_their_size_and_a_constant
     const PUTS_OF_A_CHECKPOINT: u64 = 100;
     let disk = MemoryDisk::new();
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let identity = Identity { cluster: ClusterId(7), member: MemberId(1), incarnation: Incarnation(1) };
+    let identity = MemberIdentity { cluster: ClusterId(7), member: MemberId(1), incarnation: Incarnation(1) };
     let config = StoreConfig {
         front_bytes_max: 4 << 20,
         segment_bytes_max: 4 << 20,

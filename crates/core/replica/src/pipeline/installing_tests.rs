@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_disk::{Disk, MemoryDisk};
-use quorate_ids::{ClusterTime, LogIndex, MemberId, Origin, Term, WallTime};
+use quorate_ids::{ClusterTime, LogIndex, MemberId, RequestOrigin, Term, WallTime};
 use quorate_models::ModelId;
 
 use super::tests::{at, founding, opened, put};
@@ -79,7 +79,7 @@ impl Installing {
 
     /// The first request of a member is committed right behind the snapshot.
     fn commits(&mut self, of: MemberId, model: ModelId, command: Bytes) {
-        let origin = Origin { member: of, start: 1, seq: 1 };
+        let origin = RequestOrigin { member: of, start: 1, seq: 1 };
         let (cluster_time, wall_time) = (ClusterTime(HOUR), WallTime(HOUR));
         let data = Envelope { model, origin, cluster_time, wall_time, command }.encode();
         let head = [10, 5, 11, 1, 1, 5, u8::try_from(data.len()).expect("a short command")];

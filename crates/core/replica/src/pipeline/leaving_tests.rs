@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk};
-use quorate_ids::{ClusterId, Identity, Incarnation, MemberId};
+use quorate_ids::{ClusterId, MemberIdentity, Incarnation, MemberId};
 use quorate_models::Feeds;
 
 use super::tests::{TICK_NANOS, at, config};
@@ -38,7 +38,7 @@ impl Two {
         let list = MemberList::founded_by(IDS.map(|id| Member { id, ..Member::default() }));
         let members = IDS.map(|member| {
             let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-            let identity = Identity { cluster: ClusterId(7), member, incarnation: Incarnation(member.0) };
+            let identity = MemberIdentity { cluster: ClusterId(7), member, incarnation: Incarnation(member.0) };
             let founding = Founding::Found { identity, members: list.clone() };
             let mut config = config();
             config.consensus.seed = member.0;

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_ids::{ClusterId, Incarnation};
 use quorate_store::{
-    BodyError, CheckpointMeta, Identity, Owners, RewriteStep, StoreConfig, Unpaced, generation_folder,
+    BodyError, CheckpointMeta, MemberIdentity, Owners, RewriteStep, StoreConfig, Unpaced, generation_folder,
 };
 
 use super::*;
@@ -22,7 +22,7 @@ impl Subject {
     fn new(member: u64, versions: u64) -> Self {
         let disk = MemoryDisk::new();
         let identity =
-            Identity { cluster: ClusterId(7), member: MemberId(member), incarnation: Incarnation(member) };
+            MemberIdentity { cluster: ClusterId(7), member: MemberId(member), incarnation: Incarnation(member) };
         let config = StoreConfig { body_cache_bytes: 0, ..StoreConfig::default() };
         let store = Store::create(Arc::new(disk.clone()), config, identity, 0).expect("a new store");
         let subject = Self { disk, store };

@@ -54,7 +54,7 @@ mod way;
 
 use bytes::Bytes;
 use quorate_consensus::{Entry, HardState, Membership};
-use quorate_ids::{ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, Origin, Term, WallTime};
+use quorate_ids::{ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_models::{ModelId, Question};
 use quorate_store::{Location, TableId};
 
@@ -202,7 +202,7 @@ pub enum ApplyInput {
 /// A question for the leader, and who asks it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
-    pub asker: Origin,
+    pub asker: RequestOrigin,
     pub question: Question,
 }
 

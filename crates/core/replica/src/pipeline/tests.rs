@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_consensus::{EntryKind, Message};
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{
-    ClusterId, ClusterTime, Identity, Incarnation, LogIndex, MemberId, Monotonic, Term, WallTime,
+    ClusterId, ClusterTime, MemberIdentity, Incarnation, LogIndex, MemberId, Monotonic, Term, WallTime,
 };
 use quorate_models::{Feeds, keys};
 use quorate_store::StoreConfig;
@@ -21,8 +21,8 @@ use crate::pipeline::{Effect, Input, LogInput, Output, TransferInput};
 
 pub(crate) const TICK_NANOS: u64 = 10_000_000;
 
-pub(crate) fn identity() -> Identity {
-    Identity { cluster: ClusterId(7), member: MemberId(1), incarnation: Incarnation(9) }
+pub(crate) fn identity() -> MemberIdentity {
+    MemberIdentity { cluster: ClusterId(7), member: MemberId(1), incarnation: Incarnation(9) }
 }
 
 pub(crate) fn founding(members: u64) -> Founding {
@@ -115,7 +115,7 @@ fn a_lone_founding_that_a_crash_cut_short_is_listed_under_the_incarnation_of_its
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
     drop(Wal::create(disk.clone(), config().wal, identity(), 1).expect("a log without a founding"));
     // The next start draws another incarnation; whoever joins later would refuse a founder that is not what it says.
-    let again = Identity { incarnation: Incarnation(10), ..identity() };
+    let again = MemberIdentity { incarnation: Incarnation(10), ..identity() };
     let me = Member { id: again.member, incarnation: again.incarnation, ..Member::default() };
     let founding = Founding::Found { identity: again, members: MemberList::founded_by([me]) };
     let stages = opened(&disk, Some(&founding)).expect("the founding goes on");

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use quorate_disk::Disk;
 use quorate_ids::{MemberId, Monotonic};
 use quorate_store::{
-    Chunk, Export, Identity, Incoming, IncomingError, Location, Pace, Store, StoreError, generation_folder,
+    Chunk, Export, MemberIdentity, Incoming, IncomingError, Location, Pace, Store, StoreError, generation_folder,
 };
 
 use super::Now;
@@ -101,7 +101,7 @@ struct NoRoom {
 pub struct TransferStage {
     disk: Arc<dyn Disk>,
     store: Store,
-    identity: Identity,
+    identity: MemberIdentity,
     generation: u64,
     sending: BTreeMap<MemberId, Sending>,
     fetching: Option<Fetching>,
@@ -122,7 +122,7 @@ impl TransferStage {
     pub fn new(
         disk: Arc<dyn Disk>,
         store: Store,
-        identity: Identity,
+        identity: MemberIdentity,
         generation: u64,
         reserve: Arc<Reserve>,
     ) -> Self {

@@ -20,7 +20,7 @@ fn at(nanos: u64) -> Now {
 
 /// A stage over a store with a body of so many bytes.
 fn stage(id: MemberId, disk: &MemoryDisk, body_bytes: usize) -> TransferStage {
-    let identity = Identity { cluster: ClusterId(7), member: id, incarnation: Incarnation(id.0) };
+    let identity = MemberIdentity { cluster: ClusterId(7), member: id, incarnation: Incarnation(id.0) };
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let store = Store::create(shared.clone(), StoreConfig::default(), identity, 1).expect("a new store");
     let frozen = {

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_ids::{Identity, Incarnation, MemberId, Monotonic};
+use quorate_ids::{MemberIdentity, Incarnation, MemberId, Monotonic};
 
 use super::introductions::Held;
 use crate::membership::MemberList;
@@ -57,7 +57,7 @@ impl Inquiry {
 /// Whether `by`, whose members are `told`, remembers this member with another data folder and has a say in it. `known` is
 /// the incarnation in which `by` was first met here.
 #[must_use]
-pub fn is_the_younger(me: Identity, by: MemberId, told: &MemberList, known: Incarnation) -> bool {
+pub fn is_the_younger(me: MemberIdentity, by: MemberId, told: &MemberList, known: Incarnation) -> bool {
     let in_list = |id| told.get(id).map_or(Incarnation::ZERO, |member| member.incarnation);
     let (first, teller) = (in_list(me.member), in_list(by));
     let has_a_say = known == Incarnation::ZERO || known == teller;
@@ -79,7 +79,7 @@ mod tests {
             ..Member::default()
         };
         let told = MemberList::founded_by([member(1, 10), member(2, 20), member(3, 30)]);
-        let me = |incarnation| Identity {
+        let me = |incarnation| MemberIdentity {
             cluster: ClusterId(7),
             member: MemberId(1),
             incarnation: Incarnation(incarnation),

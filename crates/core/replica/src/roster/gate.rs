@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_ids::{ClusterId, Identity, Incarnation, MemberId};
+use quorate_ids::{ClusterId, MemberIdentity, Incarnation, MemberId};
 
 use crate::frame::{Hello, PROTOCOL_VERSION};
 use crate::membership::{Member, MemberList};
@@ -23,7 +23,7 @@ pub enum Shut {
         me.member,
         me.cluster
     )]
-    Cluster { member: MemberId, theirs: ClusterId, me: Identity },
+    Cluster { member: MemberId, theirs: ClusterId, me: MemberIdentity },
     #[error("member {member} was removed from the cluster")]
     Removed { member: MemberId },
     /// The list may be behind: other members can tell.
@@ -47,7 +47,7 @@ pub enum Shut {
 
 /// Judges the hello of a peer that connected to this member.
 pub fn judge(
-    me: Identity,
+    me: MemberIdentity,
     members: &MemberList,
     guests: &BTreeMap<MemberId, Member>,
     hello: &Hello,
@@ -68,7 +68,7 @@ pub fn judge(
 
 /// Judges the hello with which a peer answered this member's.
 pub fn judge_answer(
-    me: Identity,
+    me: MemberIdentity,
     members: &MemberList,
     guests: &BTreeMap<MemberId, Member>,
     answer: &Hello,
@@ -77,7 +77,7 @@ pub fn judge_answer(
     is_first(members, guests, answer.member, answer.incarnation)
 }
 
-fn is_of_this_cluster(me: Identity, hello: &Hello) -> Result<(), Shut> {
+fn is_of_this_cluster(me: MemberIdentity, hello: &Hello) -> Result<(), Shut> {
     if hello.version != PROTOCOL_VERSION {
         return Err(Shut::Version { theirs: hello.version });
     }
@@ -108,8 +108,8 @@ mod tests {
     use crate::frame::Lane;
     use crate::membership::MembershipRequest;
 
-    const ME: Identity =
-        Identity { cluster: ClusterId(7), member: MemberId(1), incarnation: Incarnation(10) };
+    const ME: MemberIdentity =
+        MemberIdentity { cluster: ClusterId(7), member: MemberId(1), incarnation: Incarnation(10) };
 
     fn hello(member: u64, incarnation: u64) -> Hello {
         Hello {

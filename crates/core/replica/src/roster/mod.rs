@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_consensus::Membership;
-use quorate_ids::{Identity, Incarnation, MemberId, Monotonic};
+use quorate_ids::{MemberIdentity, Incarnation, MemberId, Monotonic};
 
 use crate::joining::Told;
 use crate::membership::{Member, MemberList};
@@ -40,7 +40,7 @@ use unknown_peers::UnknownPeers;
 /// newer than `members`.
 #[derive(Default)]
 pub(crate) struct Roster {
-    pub me: Identity,
+    pub me: MemberIdentity,
     pub members: MemberList,
     pub membership: Membership,
     /// The list that no restart goes back behind.
@@ -62,7 +62,7 @@ pub(crate) struct Roster {
 }
 
 impl Roster {
-    pub fn new(me: Identity, members: MemberList, membership: Membership) -> Self {
+    pub fn new(me: MemberIdentity, members: MemberList, membership: Membership) -> Self {
         Self { me, kept: Arc::new(members.clone()), members, membership, ..Self::default() }
     }
 

@@ -8,15 +8,15 @@ use bytes::Bytes;
 use quorate_disk::Disk;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
 use quorate_store::{
-    CheckpointMeta, Durable, Entry, Identity, Location, Owners, Store, StoreConfig, StoreError, TableId,
+    CheckpointMeta, Durable, Entry, MemberIdentity, Location, Owners, Store, StoreConfig, StoreError, TableId,
     Unpaced,
 };
 
 pub const KEYS: TableId = TableId(0x10);
 pub const HISTORY: TableId = TableId(0x11);
 
-pub fn identity(member: u64) -> Identity {
-    Identity { cluster: ClusterId(7), member: MemberId(member), incarnation: Incarnation(member * 31) }
+pub fn identity(member: u64) -> MemberIdentity {
+    MemberIdentity { cluster: ClusterId(7), member: MemberId(member), incarnation: Incarnation(member * 31) }
 }
 
 /// Small bounds, so that few records fill a front, a segment, a run tier.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::ClusterId;
 use quorate_store::{
-    Backup, BodyError, Export, Identity, Incoming, IncomingError, OpenError, RewriteStep, Store, Unpaced,
+    Backup, BodyError, Export, MemberIdentity, Incoming, IncomingError, OpenError, RewriteStep, Store, Unpaced,
     generation_folder,
 };
 
@@ -46,7 +46,7 @@ fn a_backup_becomes_the_store_of_another_cluster_and_any_damage_is_found() {
     }
     let open = |bytes: &[u8]| Backup::open(std::io::Cursor::new(bytes.to_vec()));
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-    let other = Identity { cluster: ClusterId(99), ..identity(2) };
+    let other = MemberIdentity { cluster: ClusterId(99), ..identity(2) };
     open(&file)
         .and_then(|backup| backup.install(disk.clone(), other, 1, sender.meta()))
         .expect("it is whole");
@@ -159,7 +159,7 @@ fn what_does_not_fit_is_refused() {
     let sender = filled(Arc::new(MemoryDisk::new()));
     let export = sender.store.export();
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-    let stranger = Identity { cluster: ClusterId(8), ..identity(2) };
+    let stranger = MemberIdentity { cluster: ClusterId(8), ..identity(2) };
     let other = Incoming::begin(disk.clone(), stranger, 1, &export.manifest()).map(|_| ());
     assert!(matches!(other, Err(IncomingError::OtherCluster { found: 7, expected: 8 })));
     assert!(Incoming::begin(disk.clone(), identity(2), 1, &export.manifest()[..50]).is_err());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_disk::{Disk, MemoryDisk, RealDisk};
 use quorate_ids::{Incarnation, LogIndex, Term};
-use quorate_wal::{Config, Identity, Position, Record, Wal, WalError};
+use quorate_wal::{Config, MemberIdentity, Position, Record, Wal, WalError};
 
 use crate::fault_disk::FaultDisk;
 use crate::model::{IDENTITY, Model, entry, restart, small, vote};
@@ -255,7 +255,7 @@ fn a_log_that_is_opened_and_marked_over_and_over_moves_on_and_stays_readable() {
 fn a_log_of_somebody_else_is_refused_with_both_names() {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
     drop(Wal::create(disk.clone(), small(), IDENTITY, 1).unwrap());
-    let other = Identity { incarnation: Incarnation(0xbad), ..IDENTITY };
+    let other = MemberIdentity { incarnation: Incarnation(0xbad), ..IDENTITY };
     let Err(error) = Wal::open(disk.clone(), small(), Some(other)) else {
         panic!("another incarnation's log")
     };

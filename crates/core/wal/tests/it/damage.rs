@@ -2,7 +2,7 @@
 
 use quorate_disk::{Disk, OpenMode};
 use quorate_ids::{ClusterId, LogIndex, MemberId, Term};
-use quorate_wal::{Config, Identity, Record, Recovered, Wal, WalError};
+use quorate_wal::{Config, MemberIdentity, Record, Recovered, Wal, WalError};
 
 use crate::fault_disk::{Dice, FaultDisk};
 use crate::model::{IDENTITY, Model, create_with_spare, entry, restart, small, vote};
@@ -303,7 +303,7 @@ fn a_log_of_nothing_but_garbage_never_panics() {
 fn a_segment_of_another_member_among_ours_is_refused() {
     let (disk, ..) = marked_log();
     let other = FaultDisk::new(true);
-    let identity = Identity { cluster: ClusterId(9), member: MemberId(9), ..IDENTITY };
+    let identity = MemberIdentity { cluster: ClusterId(9), member: MemberId(9), ..IDENTITY };
     drop(Wal::create(other.shared(), small(), identity, 1).unwrap());
     disk.replace("wal/00000000000000ee.wal", &other.bytes(&other.paths()[0]));
     let error = open(&disk).unwrap_err();

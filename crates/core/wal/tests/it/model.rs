@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
-use quorate_wal::{Config, HardState, Identity, Record, Recovered, RestartPoint, Wal, WalError};
+use quorate_wal::{Config, HardState, MemberIdentity, Record, Recovered, RestartPoint, Wal, WalError};
 
 use crate::fault_disk::FaultDisk;
 
-pub const IDENTITY: Identity =
-    Identity { cluster: ClusterId(0xc1), member: MemberId(0x3e), incarnation: Incarnation(0x1ca) };
+pub const IDENTITY: MemberIdentity =
+    MemberIdentity { cluster: ClusterId(0xc1), member: MemberId(0x3e), incarnation: Incarnation(0x1ca) };
 
 /// Small segments, so that a few entries fill one.
 pub fn small() -> Config {

@@ -100,7 +100,7 @@ impl LogWorld {
     fn open(&mut self, member: usize) -> Result<(Consensus, Wal), WalError> {
         let disk: Arc<dyn quorate_disk::Disk> = Arc::new(self.machines[member].disk.clone());
         let identity =
-            Identity { cluster: ClusterId(7), member: member_id(member), incarnation: Incarnation(9) };
+            MemberIdentity { cluster: ClusterId(7), member: member_id(member), incarnation: Incarnation(9) };
         let voters: Vec<MemberId> = (0..self.plan.members).map(member_id).collect();
         let membership = Membership::new(voters, Vec::new()).expect("a membership of few voters");
         let mut restored = RestoredState::bootstrap(membership);

@@ -16,7 +16,7 @@ use quorate_consensus::{
     Config, Consensus, Entry, EntryKind, HardState, Membership, Message, RestoredState, Role,
 };
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
-use quorate_wal::{Identity, Record, Wal, WalError};
+use quorate_wal::{MemberIdentity, Record, Wal, WalError};
 
 use crate::disk::{CrashKind, DiskFaults, Latency, Lie, SimDisk};
 use crate::events::{EventHash, Events};

@@ -31,7 +31,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_consensus::{Entry, EntryKind, MembershipEntry};
-use quorate_ids::{LogIndex, Origin, Revision, Term};
+use quorate_ids::{LogIndex, RequestOrigin, Revision, Term};
 use quorate_models::keys::{self, Command, Event, KeysError, OpReply, RangeQuery, RangeReply, Reply};
 use quorate_models::{ModelId, Stamps};
 use quorate_replica::envelope::Envelope;
@@ -96,7 +96,7 @@ pub struct Oracle {
     log: Vec<Logged>,
     /// Revision of the store after each index.
     revisions: Vec<u64>,
-    asked: BTreeMap<Origin, Asked>,
+    asked: BTreeMap<RequestOrigin, Asked>,
     hashes: BTreeMap<LogIndex, (u128, usize)>,
     floor: Floor,
     stamps: (u64, u64),
@@ -306,7 +306,7 @@ impl Oracle {
     }
 
     /// A client's command begins.
-    pub fn asked(&mut self, origin: Origin) {
+    pub fn asked(&mut self, origin: RequestOrigin) {
         let asked = Asked { floor: self.floor, fate: Fate::Open, entered: false, expected: None };
         let old = self.asked.insert(origin, asked);
         assert!(old.is_none(), "the simulator used {origin:?} twice");
@@ -315,7 +315,7 @@ impl Oracle {
     /// A client's command got this answer, with every value loaded; `None` where a damaged disk kept one from it.
     pub fn answered(
         &mut self,
-        origin: Origin,
+        origin: RequestOrigin,
         index: LogIndex,
         reply: Option<&quorate_models::Reply>,
     ) -> Checked {
@@ -342,7 +342,7 @@ impl Oracle {
     }
 
     /// The operator was told that its change of the members is committed, or that the log refused it.
-    pub fn changed(&mut self, origin: Origin) -> Checked {
+    pub fn changed(&mut self, origin: RequestOrigin) -> Checked {
         let entered = self.asked.remove(&origin).is_some_and(|asked| asked.entered);
         ensure!(entered, "the change {origin:?} was acknowledged, yet nobody committed it");
         Ok(())
@@ -356,12 +356,12 @@ impl Oracle {
 
     /// Whether a request is in the log.
     #[must_use]
-    pub fn entered(&self, origin: Origin) -> bool {
+    pub fn entered(&self, origin: RequestOrigin) -> bool {
         self.asked.get(&origin).is_some_and(|asked| asked.entered)
     }
 
     /// A client was told that its command did not happen (`certain`) or may have happened.
-    pub fn failed(&mut self, origin: Origin, certain: bool) -> Checked {
+    pub fn failed(&mut self, origin: RequestOrigin, certain: bool) -> Checked {
         let Some(asked) = self.asked.get_mut(&origin) else {
             return Err(Violation(format!("{origin:?} was answered twice")));
         };

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_disk::Disk;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId};
-use quorate_store::{BodyError, Cold, Export, Frozen, Identity, Incoming, Location, Store, StoreConfig};
+use quorate_store::{BodyError, Cold, Export, Frozen, MemberIdentity, Incoming, Location, Store, StoreConfig};
 
 use crate::disk::{CrashKind, DiskFaults, Latency, SimDisk};
 use crate::events::EventHash;
@@ -101,8 +101,8 @@ pub fn run(options: Options) -> Outcome {
     world.outcome(violation)
 }
 
-fn identity(member: usize) -> Identity {
-    Identity { cluster: ClusterId(7), member: MemberId(member as u64 + 1), incarnation: Incarnation(9) }
+fn identity(member: usize) -> MemberIdentity {
+    MemberIdentity { cluster: ClusterId(7), member: MemberId(member as u64 + 1), incarnation: Incarnation(9) }
 }
 
 impl StoreWorld {

@@ -6,7 +6,7 @@ use quorate_disk::Disk;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId};
 use quorate_replica::joining::Offer;
 use quorate_replica::opening::{Founding, pending_move};
-use quorate_replica::{Identity, MemberList, MembershipRequest};
+use quorate_replica::{MemberIdentity, MemberList, MembershipRequest};
 use quorate_wal::Wal;
 
 use super::founding::{Begins, NOBODY, url};
@@ -24,7 +24,7 @@ impl World {
         let incarnation = Incarnation(newcomers.rng.draw().max(1));
         let identity = match newcomers.way {
             Way::Absorbed => {
-                Identity { cluster: ClusterId(1_000 + id), member: MemberId(10_000 + id), incarnation }
+                MemberIdentity { cluster: ClusterId(1_000 + id), member: MemberId(10_000 + id), incarnation }
             }
             Way::Asks => NOBODY,
         };
@@ -65,7 +65,7 @@ impl World {
             Some(founded) => {
                 // Each start draws anew; the log keeps the one that it was begun with.
                 let incarnation = Incarnation(self.newcomers_rng().draw().max(1));
-                let identity = Identity { incarnation, ..founded };
+                let identity = MemberIdentity { incarnation, ..founded };
                 let members = alone(machine, identity);
                 Begins::With(Some(Founding::Found { identity, members }))
             }
@@ -79,11 +79,11 @@ impl World {
     }
 
     /// A member says who it is at its start: what it was before, or what it said that it moved to.
-    pub(super) fn came_back(&mut self, machine: usize, as_whom: Identity, list: &MemberList) -> Checked {
+    pub(super) fn came_back(&mut self, machine: usize, as_whom: MemberIdentity, list: &MemberList) -> Checked {
         let here = &mut self.machines[machine];
         if let Some(moved) = &here.moved {
             let wanted =
-                Identity { cluster: moved.cluster, member: moved.member, incarnation: moved.incarnation };
+                MemberIdentity { cluster: moved.cluster, member: moved.member, incarnation: moved.incarnation };
             ensure!(
                 as_whom == wanted,
                 "m{machine} said that it moved to {wanted:?}, and came back as {as_whom:?}"
@@ -140,7 +140,7 @@ impl World {
     pub(super) fn is_now(&mut self, member: usize, offer: &Offer) {
         let machine = &mut self.machines[member];
         let identity =
-            Identity { cluster: offer.cluster, member: offer.member, incarnation: offer.incarnation };
+            MemberIdentity { cluster: offer.cluster, member: offer.member, incarnation: offer.incarnation };
         if machine.identity != identity && machine.founded.is_some() {
             // What the machine was in its own cluster is no measure of what it is in this one.
             machine.log_end = LogIndex::ZERO;

@@ -3,7 +3,7 @@
 //! Invariant: each request ends once, with an answer, a refusal (it did not happen), or an unknown outcome.
 
 use bytes::Bytes;
-use quorate_ids::{LogIndex, Origin, Revision};
+use quorate_ids::{LogIndex, RequestOrigin, Revision};
 use quorate_models::accounts::users_state;
 use quorate_models::keys::{
     self, Command, KeysError, LeaseAnswer, LeaseQuestion, RangeEnd, RangeQuery, Reply,
@@ -45,7 +45,7 @@ pub enum Delivery {
 pub(super) enum Pending {
     /// The pin keeps what the answer will name: old values are read once it is here.
     Command {
-        origin: Origin,
+        origin: RequestOrigin,
         since: u64,
         pin: Pin,
     },
@@ -295,7 +295,7 @@ impl World {
         command: Bytes,
     ) -> Checked {
         let (seq, start) = self.next_seq(member);
-        let origin = Origin { member: self.id_of(member), start, seq };
+        let origin = RequestOrigin { member: self.id_of(member), start, seq };
         let running = self.machines[member].running.as_ref().expect("a client asks a running member");
         let pin = running.stages.store.pin();
         self.clients[client].pending = Some(Pending::Command { origin, since: self.events.now(), pin });
@@ -414,7 +414,7 @@ impl World {
         &mut self,
         client: usize,
         member: usize,
-        origin: Origin,
+        origin: RequestOrigin,
         since: u64,
         applied: Applied,
     ) -> Checked {

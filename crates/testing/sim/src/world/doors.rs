@@ -12,7 +12,7 @@ use quorate_replica::joining::{Offer, Question, Reply, Told};
 use quorate_replica::pipeline::{Input, LogInput};
 use quorate_replica::roster::Pass;
 use quorate_replica::roster::gate::{self, Shut};
-use quorate_replica::{Identity, Member, MemberList};
+use quorate_replica::{MemberIdentity, Member, MemberList};
 
 use super::member::Door;
 use super::{Event, MILLI, Sent, World, member_id};
@@ -63,7 +63,7 @@ impl World {
     /// Both sides judge each other; returns when what they noted is durable.
     fn handshake(&mut self, from: usize, to: usize, sent: Sent) -> Checked<Option<u64>> {
         let (dials, answers) = (self.machines[from].identity, self.machines[to].identity);
-        let hello = |who: Identity, to: MemberId| Hello {
+        let hello = |who: MemberIdentity, to: MemberId| Hello {
             version: PROTOCOL_VERSION,
             cluster: who.cluster,
             member: who.member,
@@ -126,7 +126,7 @@ impl World {
         self.events.after(MILLI, Event::Hand { member, epoch, input: Input::Log(input) });
     }
 
-    fn shut(&mut self, member: usize, other: Identity, shut: &Shut) -> Checked<Option<u64>> {
+    fn shut(&mut self, member: usize, other: MemberIdentity, shut: &Shut) -> Checked<Option<u64>> {
         match shut {
             Shut::Unknown { .. } => {
                 self.count("handshake: not known yet");
@@ -150,7 +150,7 @@ impl World {
     }
 
     /// The peer book has the last word: a first meeting is durable before the peer is answered.
-    fn meets(&mut self, member: usize, peer: Identity) -> Checked<Option<u64>> {
+    fn meets(&mut self, member: usize, peer: MemberIdentity) -> Checked<Option<u64>> {
         let now = self.events.now();
         let machine = &mut self.machines[member];
         machine.disk.begin(now);
@@ -179,7 +179,7 @@ impl World {
         Ok(Some(open_at))
     }
 
-    fn is_its_first(&mut self, by: usize, peer: Identity) -> Checked {
+    fn is_its_first(&mut self, by: usize, peer: MemberIdentity) -> Checked {
         // Who lost its own disk knows nobody. What must not come of that, the scenario of a lost majority looks at.
         let knows_nobody = self.machines[by].wiped || self.machines[by].refounds;
         let Some(operator) = self.operator.as_mut().filter(|_| !knows_nobody) else { return Ok(()) };

@@ -10,7 +10,7 @@ use quorate_ids::{ClusterId, Incarnation, MemberId};
 use quorate_replica::joining::{Offer, Told, believed};
 use quorate_replica::opening::{Founding, move_to, pending_move};
 use quorate_replica::pipeline::{Input, LogInput};
-use quorate_replica::{Identity, Member, MemberList};
+use quorate_replica::{MemberIdentity, Member, MemberList};
 use quorate_wal::Wal;
 
 use super::{Event, Kind, World, member_id};
@@ -20,12 +20,12 @@ pub(super) const CLUSTER: ClusterId = ClusterId(77);
 /// The same cluster, founded a second time by members that do not know of the first.
 pub(super) const REFOUNDED: ClusterId = ClusterId(78);
 /// The member of a machine that stands empty.
-pub(super) const NOBODY: Identity =
-    Identity { cluster: CLUSTER, member: MemberId::ZERO, incarnation: Incarnation::ZERO };
+pub(super) const NOBODY: MemberIdentity =
+    MemberIdentity { cluster: CLUSTER, member: MemberId::ZERO, incarnation: Incarnation::ZERO };
 
 /// The founder on this machine.
-pub(super) fn identity(member: usize) -> Identity {
-    Identity { cluster: CLUSTER, member: member_id(member), incarnation: Incarnation(1_000 + member as u64) }
+pub(super) fn identity(member: usize) -> MemberIdentity {
+    MemberIdentity { cluster: CLUSTER, member: member_id(member), incarnation: Incarnation(1_000 + member as u64) }
 }
 
 pub(super) fn url(member: usize) -> String {

@@ -6,7 +6,7 @@
 //! whoever died holding it.
 
 use bytes::Bytes;
-use quorate_ids::{Origin, Revision};
+use quorate_ids::{RequestOrigin, Revision};
 use quorate_models::keys::{
     self, Command, Compare, CompareOp, CompareTarget, DeleteRange, LeaseAnswer, Op, OpReply, Put, RangeEnd,
     RangeQuery, Reply, Txn,
@@ -46,7 +46,7 @@ enum Asked {
 struct Pending {
     asked: Asked,
     since: u64,
-    origin: Option<Origin>,
+    origin: Option<RequestOrigin>,
 }
 
 /// One that takes the lock, holds it for a while, and frees it or dies.
@@ -236,7 +236,7 @@ impl World {
     ) -> Checked {
         let since = self.events.now();
         let (seq, start) = self.next_seq(member);
-        let origin = command.is_some().then(|| Origin { member: self.id_of(member), start, seq });
+        let origin = command.is_some().then(|| RequestOrigin { member: self.id_of(member), start, seq });
         let asked = if matches!(asked, Asked::Look(_)) { Asked::Look(self.oracle.floor()) } else { asked };
         if let Some(origin) = origin {
             self.oracle.asked(origin);
@@ -316,7 +316,7 @@ impl World {
         member: usize,
         asked: Asked,
         since: u64,
-        origin: Option<Origin>,
+        origin: Option<RequestOrigin>,
         applied: Applied,
     ) -> Checked {
         let (Some(origin), Replied::Model(ModelReply::Keys(reply))) = (origin, applied.reply) else {

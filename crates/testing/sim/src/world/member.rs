@@ -13,7 +13,7 @@ use quorate_replica::kinds::Kinds;
 use quorate_replica::opening::Stages;
 use quorate_replica::pipeline::{Input, Now, Stage};
 use quorate_replica::roster::{Passes, PeerBook};
-use quorate_replica::{Identity, Member, MemberList, Status, Visible};
+use quorate_replica::{MemberIdentity, Member, MemberList, Status, Visible};
 
 use super::damage::LogRot;
 use super::founding::REFOUNDED;
@@ -90,11 +90,11 @@ impl Running {
 
 pub struct Machine {
     /// Whom it runs, or ran last.
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     /// Its member was added to a cluster that ran already.
     pub joins: bool,
     /// The cluster of its own that its settings have it found.
-    pub founded: Option<Identity>,
+    pub founded: Option<MemberIdentity>,
     /// What its member said that it moved to.
     pub moved: Option<Offer>,
     /// The name in its settings, where that is not its own.

@@ -12,14 +12,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_ids::{ClusterId, MemberId, Origin};
+use quorate_ids::{ClusterId, MemberId, RequestOrigin};
 use quorate_models::accounts::{UsersChange, users_state};
 use quorate_models::keys::{self, Command, Put, RangeEnd, RangeQuery};
 use quorate_models::{ModelId, tree};
 use quorate_replica::joining::Admits;
 use quorate_replica::pipeline::{Input, LogInput};
 use quorate_replica::roster::votes;
-use quorate_replica::{Identity, Member, MemberList, MembershipRequest, Reply, RequestError};
+use quorate_replica::{MemberIdentity, Member, MemberList, MembershipRequest, Reply, RequestError};
 
 use super::clients::Delivery;
 use super::founding::{CLUSTER, NOBODY, url};
@@ -65,7 +65,7 @@ pub struct Newcomers {
     pub(super) off_at: BTreeMap<usize, u64>,
     published_at: BTreeMap<usize, u64>,
     tries: usize,
-    writes: BTreeMap<u64, (ClusterId, Origin)>,
+    writes: BTreeMap<u64, (ClusterId, RequestOrigin)>,
     operation: u64,
     pub(super) hosting: Hosting,
 }
@@ -110,7 +110,7 @@ fn own_name(member: usize) -> String {
 }
 
 /// The members of a cluster that one machine founds.
-pub(super) fn alone(member: usize, identity: Identity) -> MemberList {
+pub(super) fn alone(member: usize, identity: MemberIdentity) -> MemberList {
     MemberList::founded_by([Member {
         id: identity.member,
         name: own_name(member),
@@ -275,7 +275,7 @@ impl World {
     fn operator_asks(&mut self, machine: usize, model: ModelId, command: Bytes) -> Checked {
         let cluster = self.machines[machine].identity.cluster;
         let (seq, start) = self.next_seq(machine);
-        let origin = Origin { member: self.id_of(machine), start, seq };
+        let origin = RequestOrigin { member: self.id_of(machine), start, seq };
         let Some(newcomers) = &mut self.newcomers else { return Ok(()) };
         newcomers.operation += 1;
         let operation = newcomers.operation;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_ids::{Incarnation, LogIndex, MemberId, Origin};
+use quorate_ids::{Incarnation, LogIndex, MemberId, RequestOrigin};
 use quorate_replica::pipeline::{Input, LogInput};
 use quorate_replica::{MemberList, MembershipRequest, RequestError};
 
@@ -30,7 +30,7 @@ const VOTERS_MAX: usize = 5;
 const LEARNERS_MAX: usize = 2;
 
 struct Pending {
-    origin: Origin,
+    origin: RequestOrigin,
     operation: u64,
 }
 
@@ -206,7 +206,7 @@ impl World {
         operator.operation += 1;
         let operation = operator.operation;
         let (seq, start) = self.next_seq(member);
-        let origin = Origin { member: self.id_of(member), start, seq };
+        let origin = RequestOrigin { member: self.id_of(member), start, seq };
         if let Some(operator) = &mut self.operator {
             operator.pending = Some(Pending { origin, operation });
         }
@@ -293,7 +293,7 @@ impl World {
     fn begin_member(&mut self, member: usize, id: MemberId) {
         self.trace(|| format!("m{member} is set up as {id}"));
         let machine = &mut self.machines[member];
-        machine.identity = quorate_replica::Identity { member: id, ..NOBODY };
+        machine.identity = quorate_replica::MemberIdentity { member: id, ..NOBODY };
         machine.joins = true;
         machine.wiped = false;
         machine.given_up = false;

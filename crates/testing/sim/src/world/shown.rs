@@ -4,7 +4,7 @@
 //! election timeouts may show what its log knows to be committed, although there is more in its log.
 
 use quorate_ids::{Incarnation, LogIndex, MemberId, Revision, TreeIndex};
-use quorate_replica::{Identity, Status};
+use quorate_replica::{MemberIdentity, Status};
 
 use super::World;
 use super::member::Running;
@@ -56,7 +56,7 @@ impl World {
         index: Option<TreeIndex>,
     ) -> Checked {
         let machine = &self.machines[member];
-        let Identity { member: id, incarnation, .. } = machine.identity;
+        let MemberIdentity { member: id, incarnation, .. } = machine.identity;
         let mut before = machine.shown;
         if (before.member, before.incarnation) != (id, incarnation) {
             before = Shown { member: id, incarnation, epoch: machine.epoch, ..Shown::default() };

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_ids::MemberId;
-use quorate_replica::Identity;
+use quorate_replica::MemberIdentity;
 use quorate_replica::frame::Lane;
 use quorate_replica::joining::{Offer, Question, Reply};
 use quorate_replica::membership::{Member, MemberList};
@@ -62,7 +62,7 @@ struct Queue {
 }
 
 struct State {
-    identity: Identity,
+    identity: MemberIdentity,
     book: PeerBook,
     /// For the peers that have TLS.
     tls: Option<Arc<Connector>>,

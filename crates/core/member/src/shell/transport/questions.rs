@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorate_ids::{ClusterId, Identity, MemberId};
+use quorate_ids::{ClusterId, MemberIdentity, MemberId};
 use quorate_replica::frame::{Frame, Hello, Lane};
 use quorate_replica::joining::{Newcomer, Question, Reply};
 use quorate_replica::membership::{Member, MemberList};
@@ -139,7 +139,7 @@ pub(super) async fn tell_members(state: &State, mut stream: Stream<Socket>) -> R
 
 /// Asks the peer at `url` who the members of its cluster are: what a joiner needs to know before it has one.
 pub async fn ask_members(url: &str, tls: Option<&Connector>) -> Option<(ClusterId, MemberList)> {
-    let nobody = Hello::new(Identity::default(), Lane::Control, MemberId::ZERO);
+    let nobody = Hello::new(MemberIdentity::default(), Lane::Control, MemberId::ZERO);
     match exchange(url, tls, Frame::Hello(nobody)).await.ok()? {
         Frame::Members { cluster, list } => Some((cluster, MemberList::decode(&list).ok()?)),
         _ => None,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{
-    ClusterId, ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, Origin, Term, WallTime,
+    ClusterId, ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, RequestOrigin, Term, WallTime,
 };
 use quorate_models::jobs::{
     self, Action, Command, Event, Identity, Job, Jobs, Limits, Name, Needs, Number, Placement, Process,
@@ -13,8 +13,8 @@ use quorate_models::jobs::{
 use quorate_models::{Cursor, Leader as _, Model as _, Stamps, Step};
 use quorate_store::{CheckpointMeta, Store, StoreConfig, Unpaced};
 
-const IDENTITY: quorate_store::Identity =
-    quorate_store::Identity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
+const IDENTITY: quorate_store::MemberIdentity =
+    quorate_store::MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
 
 pub const SERVER: Identity = Identity([1; 32]);
 pub const OWNER: Identity = Identity([2; 32]);
@@ -111,7 +111,7 @@ impl Machine {
         self.jobs.publish(&reply, &self.feed);
         let now = Monotonic(stamps.cluster_time.0);
         self.timer.applied(&self.store, stamps.cluster_time, now);
-        self.timer.saw(&command, &reply, (Term(1), stamps.cluster_time), now, &mut Vec::<(Origin, _)>::new());
+        self.timer.saw(&command, &reply, (Term(1), stamps.cluster_time), now, &mut Vec::<(RequestOrigin, _)>::new());
         reply
     }
 

@@ -22,8 +22,8 @@ use quorate_models::streams::{
 use quorate_models::{Cursor, Model as _, Stamps, Step, tables_larger_than_memory};
 use quorate_store::{CheckpointMeta, Cold, FoldStep, Store, StoreConfig, Tables, Unpaced};
 
-const IDENTITY: quorate_store::Identity =
-    quorate_store::Identity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
+const IDENTITY: quorate_store::MemberIdentity =
+    quorate_store::MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
 
 struct Machine {
     store: Store,

@@ -9,12 +9,12 @@ use quorate_models::tree::{
     self, Command, Event, Get, Node, Path, Reply, Tree, TreeError, Value, Write, load_event, load_value,
 };
 use quorate_models::{Cursor, Model as _, Stamps, Step};
-use quorate_store::{CheckpointMeta, Identity, RewriteStep, Store, StoreConfig, Unpaced};
+use quorate_store::{CheckpointMeta, MemberIdentity, RewriteStep, Store, StoreConfig, Unpaced};
 
 use super::reference::Reference;
 
-const IDENTITY: Identity =
-    Identity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
+const IDENTITY: MemberIdentity =
+    MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
 
 pub struct Machine {
     disk: Arc<dyn Disk>,

@@ -1,6 +1,6 @@
 //! The limits and timeouts of the log loop, and the queue lengths that they bound.
 
-use quorate_ids::{Identity, Origin};
+use quorate_ids::{MemberIdentity, RequestOrigin};
 
 use crate::joining::Admits;
 use crate::kinds::Kinds;
@@ -8,7 +8,7 @@ use crate::kinds::Kinds;
 /// The limits and timeouts of the log loop.
 #[derive(Clone, Debug)]
 pub struct LogLoopConfig {
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     /// Identifies this run of the member. It changes at every start.
     pub start: u64,
     pub tick_nanos: u64,
@@ -49,8 +49,8 @@ pub struct LogLoopConfig {
 
 impl LogLoopConfig {
     /// Returns the origin of request `seq` in this run. Sequence number 0 marks a request that no client waits for.
-    pub(super) fn origin(&self, seq: u64) -> Origin {
-        Origin { member: self.identity.member, start: self.start, seq }
+    pub(super) fn origin(&self, seq: u64) -> RequestOrigin {
+        RequestOrigin { member: self.identity.member, start: self.start, seq }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_consensus::{Message, MessageKind, StepError};
-use quorate_ids::{LogIndex, MemberId, Origin};
+use quorate_ids::{LogIndex, MemberId, RequestOrigin};
 
 use super::LogLoop;
 use super::lifecycle::{AcceptedMerge, check_cluster_unused};
@@ -68,7 +68,7 @@ impl LogLoop {
             Frame::Level(version) => self.versions.record_announcement(from, version, &mut self.out),
             Frame::Questions { asked } => {
                 for (start, seq, question) in asked {
-                    let asker = Origin { member: from, start, seq };
+                    let asker = RequestOrigin { member: from, start, seq };
                     self.accept_read(PendingRead::LeaderQuery(Asked { asker, question }));
                 }
             }

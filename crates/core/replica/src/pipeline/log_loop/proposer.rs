@@ -1,7 +1,7 @@
 //! The leader's path from a request to a log entry: admission checks, timestamps and the Raft proposal.
 
 use quorate_consensus::{Consensus, ProposeError};
-use quorate_ids::{MemberId, Monotonic, Origin, Term};
+use quorate_ids::{MemberId, Monotonic, RequestOrigin, Term};
 use quorate_models::ModelId;
 
 use super::backlog::ApplyBacklog;
@@ -46,7 +46,7 @@ pub(super) struct Proposer<'a> {
 
 impl Proposer<'_> {
     /// Appends `request` to the log and returns the term of its entry.
-    pub fn propose(&mut self, origin: Origin, request: Request, now: Now) -> Result<Term, ForwardRefusal> {
+    pub fn propose(&mut self, origin: RequestOrigin, request: Request, now: Now) -> Result<Term, ForwardRefusal> {
         if self.space.rejects(&request, self.backlog) {
             return Err(ForwardRefusal::NoSpace);
         }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_consensus::Role;
-use quorate_ids::{MemberId, Monotonic, Origin, Term};
+use quorate_ids::{MemberId, Monotonic, RequestOrigin, Term};
 use quorate_models::{ModelId, keys};
 
 use super::outbox::Outbox;
@@ -334,7 +334,7 @@ fn propose_forwarded(batch: ForwardedBatch, proposer: &mut Proposer<'_>, now: No
             tracing::warn!(peer = %from, "a forwarded membership request that makes no sense was dropped");
             continue;
         };
-        let origin = Origin { member: from, start, seq };
+        let origin = RequestOrigin { member: from, start, seq };
         let proposed =
             if leads_term { proposer.propose(origin, request, now) } else { Err(ForwardRefusal::NotLeader) };
         if let Err(reason) = proposed {

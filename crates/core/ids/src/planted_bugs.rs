@@ -1,18 +1,19 @@
-//! How the simulator plants deliberate mistakes. It is here because every crate that has some stands on this one.
+//! Support for the bugs that the simulator plants deliberately. It lives here because every crate with
+//! planted bugs depends on this one.
 
-/// For the module `mutants` of a crate, beside its enum `Mutant`: makes `plant` and `planted!`. Without that crate's feature
-/// `mutants` nothing can be planted, and `planted!` is `false`.
+/// Defines `plant` and `planted!`. Invoke it in a crate's `mutants` module, next to the `Mutant` enum.
+/// Without that crate's `mutants` feature no bug can be planted, and `planted!` evaluates to `false`.
 #[macro_export]
-#[allow(clippy::crate_in_macro_def, reason = "the calling crate is meant")]
+#[allow(clippy::crate_in_macro_def, reason = "`crate` deliberately refers to the calling crate")]
 macro_rules! planting {
     () => {
         #[cfg(feature = "mutants")]
         thread_local! {
-            // The simulator runs a whole cluster on one thread.
+            // A thread-local is enough because the simulator runs an entire cluster on one thread.
             pub(crate) static PLANTED: std::cell::Cell<Option<Mutant>> = const { std::cell::Cell::new(None) };
         }
 
-        /// Plants a mistake in all that runs on this thread from now on.
+        /// Enables `mutant` for all code that subsequently runs on this thread.
         #[cfg(feature = "mutants")]
         pub fn plant(mutant: Option<Mutant>) {
             PLANTED.set(mutant);
