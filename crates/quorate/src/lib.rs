@@ -74,7 +74,7 @@ pub use quorate_client as client;
 #[cfg(feature = "etcd3")]
 pub use quorate_client::Client;
 pub use quorate_ids::{ClusterId, MemberId};
-pub use quorate_member::{Handle, InitialState, JoinConfig, Place};
+pub use quorate_member::{MemberHandle, InitialState, JoinConfig, ListenAddress};
 pub use quorate_net::listener::WebRules;
 pub use quorate_replica::RequestError;
 pub use quorate_replica::joining::{Admits, Admitted, JoinError, JoinRefusal};

@@ -9,7 +9,7 @@ use quorate_server::server::SharedApis;
 
 #[cfg(feature = "etcd3")]
 use crate::{Client, Config, StartError};
-use crate::{ClusterId, Handle, MemberId, MemberStopped, Place};
+use crate::{ClusterId, MemberHandle, MemberId, MemberStopped, ListenAddress};
 
 /// The implementations that servers of every protocol borrow from other API crates.
 #[cfg(any(feature = "etcd3", feature = "etcd2", feature = "eventstore"))]
@@ -114,7 +114,7 @@ impl Server {
 
     /// Where the other members are listened for; the real ports where 0 was asked for.
     #[must_use]
-    pub fn peer_places(&self) -> &[Place] {
+    pub fn peer_places(&self) -> &[ListenAddress] {
         self.0.peer_places()
     }
 
@@ -137,7 +137,7 @@ impl Server {
     /// The member's parts as faces use them: for programs that bring a protocol of their own. See [`Server::client`]
     /// for reading and writing keys. After the member was joined to another cluster it is another one.
     #[must_use]
-    pub fn handle(&self) -> Handle {
+    pub fn handle(&self) -> MemberHandle {
         self.0.handle()
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::{Method, Request, Response, StatusCode};
-use quorate::Handle;
+use quorate::MemberHandle;
 use quorate_models::counter::{self, Counter};
 use quorate::api::{HttpStatus as _, Answering, Body, Face, RequestBody, Stopping, TEXT, ThreadFace, not_allowed, reply};
 
@@ -11,7 +11,7 @@ const PATH: &str = "/counters/";
 
 /// The face. Its net threads keep nothing of their own, so it is its own [`ThreadFace`].
 #[derive(Clone)]
-pub struct Counters(pub Handle);
+pub struct Counters(pub MemberHandle);
 
 impl Face for Counters {
     fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
@@ -30,7 +30,7 @@ impl ThreadFace for Counters {
     }
 }
 
-async fn answer(handle: Handle, method: Method, name: Vec<u8>) -> Response<Body> {
+async fn answer(handle: MemberHandle, method: Method, name: Vec<u8>) -> Response<Body> {
     let number = match (method, counter::next(&name)) {
         (_, Err(error)) => return reply(StatusCode::BAD_REQUEST, TEXT, error.to_string()),
         (Method::POST, Ok(next)) => handle.propose::<Counter>(next).await.map(|applied| applied.reply),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use ::http::header::{CONTENT_LENGTH, ORIGIN};
 use ::http::request::Parts;
 use ::http::{Method, Request, Response, StatusCode};
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::{accounts, asks_users};
 use quorate_net::listener::{
     Answering, Body, ClientNames, Face, Outgoing, RequestBody, Stopping, TEXT, ThreadFace, not_allowed,
@@ -42,7 +42,7 @@ pub struct Config {
 pub struct Backups(Arc<Shared>);
 
 struct Shared {
-    handle: Handle,
+    handle: MemberHandle,
     config: Config,
     passwords: Passwords,
     turn: Arc<Semaphore>,
@@ -50,7 +50,7 @@ struct Shared {
 
 impl Backups {
     #[must_use]
-    pub fn new(handle: Handle, config: Config) -> Self {
+    pub fn new(handle: MemberHandle, config: Config) -> Self {
         let (passwords, turn) = (Passwords::new(COST_DEFAULT), Arc::new(Semaphore::new(1)));
         Self(Arc::new(Shared { handle, config, passwords, turn }))
     }

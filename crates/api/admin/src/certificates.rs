@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntGaugeVec, Opts};
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_tls::Acceptor;
 
 /// Asks the ports at each scrape, so that a renewed certificate counts once it is in use.
@@ -28,7 +28,7 @@ impl Expiries {
     }
 
     /// Adds it to the metrics of a member, unless they have it.
-    pub fn register(&self, handle: &Handle) {
+    pub fn register(&self, handle: &MemberHandle) {
         let _ = handle.metrics().registry.register(Box::new(self.clone()));
     }
 }

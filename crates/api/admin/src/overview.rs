@@ -5,7 +5,7 @@
 use std::ops::ControlFlow;
 
 use prometheus::{IntGauge, IntGaugeVec, Opts, Registry};
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::{jobs, keys, streams};
 use quorate_store::Tables;
 
@@ -15,7 +15,7 @@ use crate::metrics::add;
 const STATES: [&str; 5] = ["waiting", "running", "successful", "failed", "cancelled"];
 
 /// A registry with what holds now. Nobody but this member is asked.
-pub fn overview(handle: &Handle) -> Registry {
+pub fn overview(handle: &MemberHandle) -> Registry {
     let gauges = Gauges(Registry::new());
     gauges.by("quorate_build_info", "The version of Quorate.", "version", [(env!("CARGO_PKG_VERSION"), 1)]);
     gauges.one(

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use jiff::Timestamp;
-use quorate_member::Events;
+use quorate_member::EventReceiver;
 use quorate_replica::Event;
 use quorate_replica::event::{MembershipChange, Observation, Peer};
 
@@ -58,7 +58,7 @@ impl Console {
     }
 
     /// Shows events until there will be no more.
-    pub fn follow(&self, events: &Events) {
+    pub fn follow(&self, events: &EventReceiver) {
         let (mut begun, mut again) = (false, false);
         while let Some(event) = events.wait() {
             // A node that is joined begins anew in another cluster, and for people it is still the same one.
@@ -338,7 +338,7 @@ mod tests {
             Event::Consensus(Observation::Follower { leader: Some(peer(1, false)) }),
             Event::Consensus(Observation::Follower { leader: None }),
         ] {
-            observer.tell(event);
+            observer.notify(event);
         }
         drop(observer);
         let kept = Arc::new(Kept::default());

@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_net::listener::{
     Answering, Api, Body, BodyBudget, Face, RequestBody, Share, Stopping, ThreadFace, whole,
 };
@@ -82,7 +82,7 @@ const BODY_BYTES_MAX: usize = 64 << 20;
 pub struct Balsa(Arc<Shared>);
 
 struct Shared {
-    handle: Handle,
+    handle: MemberHandle,
     config: Config,
     lease_ids: AtomicU64,
     /// See [`Shared::round_began`].
@@ -91,7 +91,7 @@ struct Shared {
 
 impl Balsa {
     #[must_use]
-    pub fn new(handle: Handle, config: Config) -> Self {
+    pub fn new(handle: MemberHandle, config: Config) -> Self {
         // Far from those of etcd3's face on the same member, which begins to count in the same moment.
         const OWN_RANGE: u64 = 1 << 47;
         let lease_ids =

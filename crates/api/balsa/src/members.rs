@@ -154,13 +154,13 @@ impl Shared {
             console.log(&format!("Not a leader, forwarding to {} at {address}", leader.name));
         }
         let scheme = if self.config.raft_https { "https" } else { "http" };
-        let admitted = self.handle.absorb(name, &format!("{scheme}://{host}:{port}"), voter).await;
+        let admitted = self.handle.merge(name, &format!("{scheme}://{host}:{port}"), voter).await;
         let admitted = admitted.map_err(|error| {
             console.log(&format!("Invalid voter: {error}"));
             join_failed(error)
         })?;
         let settled = async {
-            while !self.handle.is_settled(admitted.member) {
+            while !self.handle.has_finished_joining(admitted.member) {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         };

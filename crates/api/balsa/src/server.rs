@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api_etcd3::server::default_apis;
-use quorate_member::{Handle, JoinConfig, Observer, Running, observer};
+use quorate_member::{MemberHandle, JoinConfig, Observer, RunningMember, observer};
 use quorate_net::listener::{Face, Faces};
 use quorate_replica::joining::Admits;
 use quorate_server::config::ServerConfig;
@@ -111,7 +111,7 @@ impl Settings {
         config.member.initial_cluster_token = token.to_owned();
         config.member.checkpoint_entries = self.snapshot_entries;
         config.member.learners_max = LEARNERS_MAX;
-        config.member.admits = match self.closed {
+        config.member.join_policy = match self.closed {
             false => Admits::Anyone,
             true if self.token.is_some() => Admits::Named,
             true => Admits::Added,
@@ -132,7 +132,7 @@ pub fn start(settings: &Settings, sink: Arc<dyn Sink>, shared: SharedApis) -> Re
     refuse(&settings.volume_dir, "balsa")?;
     let token = founding_token(&settings.volume_dir).map_err(|source| {
         let what = format!("the folder {}", settings.volume_dir.display());
-        quorate_member::StartError::Io { what, source }
+        quorate_member::StartError::Io { context: what, source }
     })?;
     let plan = settings.config(&token).check()?;
     let client_tls = tls::client(&plan).map_err(ConfigError::from)?;
@@ -142,13 +142,13 @@ pub fn start(settings: &Settings, sink: Arc<dyn Sink>, shared: SharedApis) -> Re
     let mut member = plan.member(peer_tls);
     member.observer = Some(told_on(Arc::clone(&console))?);
     // People are to see an election as Raft tells it: first nobody is heard of for a while.
-    member.hasten_start = false;
+    member.early_first_election = false;
     member.log_retained_bytes = settings.log_retained_bytes;
     if !settings.join.is_empty() {
         let scheme = if raft_https { "https" } else { "http" };
         let peers = settings.join.iter().map(|address| format!("{scheme}://{address}"));
         let join = JoinConfig::new(peers);
-        member.join = Some(JoinConfig { wants_vote: settings.voter, patience: JOIN_PATIENCE, ..join });
+        member.join = Some(JoinConfig { auto_promote: settings.voter, timeout: JOIN_PATIENCE, ..join });
     }
     let face = crate::Config {
         prefix: settings.key_prefix.clone(),
@@ -162,7 +162,7 @@ pub fn start(settings: &Settings, sink: Arc<dyn Sink>, shared: SharedApis) -> Re
     let mut listen = listen_config(&plan, client_tls.as_ref(), &port);
     listen.local = local.clone();
     let of_faces = plan.clone();
-    let shows = Box::new(move |member: &Running| {
+    let shows = Box::new(move |member: &RunningMember| {
         let etcd = default_apis(&member.handle(), &of_faces);
         let mut faces: Vec<Arc<dyn Face>> = vec![Arc::new(Balsa::new(member.handle(), face.clone()))];
         // Clients of etcd could not show a token.
@@ -179,7 +179,7 @@ pub fn start(settings: &Settings, sink: Arc<dyn Sink>, shared: SharedApis) -> Re
 
 /// Creates the balsa API for the client ports of an etcd v3 server. `prefix` is prepended to every key.
 #[must_use]
-pub fn api_with_prefix(handle: &Handle, plan: &Plan, prefix: &str) -> Arc<dyn Face> {
+pub fn api_with_prefix(handle: &MemberHandle, plan: &Plan, prefix: &str) -> Arc<dyn Face> {
     let config = crate::Config {
         prefix: prefix.to_owned(),
         request_bytes_max: plan.config.member.request_bytes_max,
@@ -196,7 +196,7 @@ pub fn api_with_prefix(handle: &Handle, plan: &Plan, prefix: &str) -> Arc<dyn Fa
 fn told_on(console: Arc<Console>) -> Result<Observer, quorate_member::StartError> {
     let (observer, events) = observer(EVENTS_WAITING_MAX);
     let thread = std::thread::Builder::new().name("quorate-console".to_owned());
-    let failed = |source| quorate_member::StartError::Io { what: "starting the console".to_owned(), source };
+    let failed = |source| quorate_member::StartError::Io { context: "starting the console".to_owned(), source };
     thread.spawn(move || console.follow(&events)).map_err(failed)?;
     Ok(observer)
 }

@@ -199,7 +199,7 @@ impl Shared {
     }
 
     async fn renew(&self, lease: i64) -> Result<LeaseAnswer, RequestError> {
-        self.handle.ask_leader::<Keys>(LeaseQuestion { lease, renew: true }).await
+        self.handle.query_leader::<Keys>(LeaseQuestion { lease, renew: true }).await
     }
 
     /// Moves what was put aside, and goes on asking where it is not known what became of that: a second move finds nothing

@@ -8,7 +8,7 @@ use quorate_api_balsa::{Balsa, Config, Console, Sink};
 use quorate_api_etcd3::{self as etcd3, Etcd3};
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_etcd3_wire::etcdserverpb::kv_client::KvClient;
-use quorate_member::{Running, start};
+use quorate_member::{RunningMember, start};
 use quorate_net::listener::{BodyBudget, Face, Faces, ListenConfig, Serving, serve};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -30,7 +30,7 @@ impl Sink for Heard {
 }
 
 struct Node {
-    running: Option<Running>,
+    running: Option<RunningMember>,
     serving: Option<Serving>,
     faces: Faces,
     addr: SocketAddr,
@@ -53,7 +53,7 @@ impl Answer {
     }
 }
 
-async fn member() -> Running {
+async fn member() -> RunningMember {
     let config = quorate_member::Config {
         heartbeat_interval: Duration::from_millis(10),
         election_timeout: Duration::from_millis(100),

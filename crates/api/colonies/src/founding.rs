@@ -1,6 +1,6 @@
 //! What a server says to its cluster at the start: whose it is, and what holds for all.
 
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::jobs::{self, Action, Command, Identity, Jobs, Refusal, Reply, Salt};
 use quorate_replica::RequestError;
 
@@ -61,7 +61,7 @@ pub enum FoundingError {
 }
 
 /// Makes a cluster its owner's, if it is nobody's yet, and tells it what this server was started with.
-pub async fn found(handle: &Handle, terms: &Terms) -> Result<(), FoundingError> {
+pub async fn found(handle: &MemberHandle, terms: &Terms) -> Result<(), FoundingError> {
     let by = match &terms.server_id {
         Some(id) => Some(id.parse::<Identity>().map_err(|_| FoundingError::NoId(id.clone()))?),
         None => None,
@@ -86,14 +86,14 @@ pub async fn found(handle: &Handle, terms: &Terms) -> Result<(), FoundingError> 
     set_space(handle, terms.history_bytes_max).await
 }
 
-async fn set_space(handle: &Handle, bytes_max: u64) -> Result<(), FoundingError> {
+async fn set_space(handle: &MemberHandle, bytes_max: u64) -> Result<(), FoundingError> {
     if jobs::space_max(&handle.store().read()) == bytes_max {
         return Ok(());
     }
     act(handle, Identity::default(), Action::SetSpace { bytes_max }).await
 }
 
-async fn set_policy(handle: &Handle, terms: &Terms) -> Result<(), FoundingError> {
+async fn set_policy(handle: &MemberHandle, terms: &Terms) -> Result<(), FoundingError> {
     let known = jobs::policy(&handle.store().read());
     if known.backlog_max > 0 && terms.backlog_max.is_none() {
         tracing::warn!(
@@ -109,7 +109,7 @@ async fn set_policy(handle: &Handle, terms: &Terms) -> Result<(), FoundingError>
     act(handle, Identity::default(), Action::SetPolicy(policy)).await
 }
 
-async fn act(handle: &Handle, by: Identity, action: Action) -> Result<(), FoundingError> {
+async fn act(handle: &MemberHandle, by: Identity, action: Action) -> Result<(), FoundingError> {
     match handle.propose::<Jobs>(jobs::encode(&Command { by, action })).await?.reply {
         Reply::Refused(Refusal::AnotherOwner) => Err(FoundingError::AnotherOwner),
         Reply::Refused(_) => Err(FoundingError::NoOwner),

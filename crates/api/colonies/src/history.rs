@@ -8,7 +8,7 @@ use std::time::Duration;
 use prometheus::IntGauge;
 use quorate_admin::overview::all_colonies;
 use quorate_colonies_wire::objects;
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::jobs::tables::JOBS_BACKLOG;
 use quorate_models::jobs::{self, Action, Ended, Id, Identity, Number, Unwritten};
 
@@ -80,7 +80,7 @@ pub struct History {
 
 impl History {
     #[must_use]
-    pub fn new(handle: Handle) -> Self {
+    pub fn new(handle: MemberHandle) -> Self {
         let [waiting, waited] = [
             ("quorate_colonies_history_backlog", "Entries that wait to be written to the history."),
             ("quorate_colonies_history_backlog_age_seconds", "How long the oldest of them has waited."),

@@ -44,7 +44,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request, Response};
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::jobs::{self, Refusal};
 use quorate_net::listener::websocket::{self, Sockets};
 use quorate_net::listener::{
@@ -120,7 +120,7 @@ pub struct Colonies {
 }
 
 struct Shared {
-    handle: Handle,
+    handle: MemberHandle,
     config: Config,
     lobby: Lobby,
     signers: signers::Signers,
@@ -134,7 +134,7 @@ struct Shared {
 
 impl Colonies {
     #[must_use]
-    pub fn new(handle: Handle, config: Config) -> Self {
+    pub fn new(handle: MemberHandle, config: Config) -> Self {
         if !config.timezone.is_empty() && jiff::tz::TimeZone::get(&config.timezone).is_err() {
             tracing::warn!(
                 TZ = config.timezone,

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_member::{Handle, InitialState};
+use quorate_member::{MemberHandle, InitialState};
 use quorate_server::config::ServerConfig;
 use quorate_server::plan::ConfigError;
 use quorate_server::ports::FacePort;
@@ -139,7 +139,7 @@ pub fn server_config(settings: &Settings) -> ServerConfig {
     config.member.initial_cluster_token = "colonies".to_owned();
     config.member.initial_state = settings.initial_state;
     config.member.force_new_cluster = settings.force_new_cluster;
-    config.member.give_up_data = settings.give_up_data;
+    config.member.discard_data = settings.give_up_data;
     config.member.request_bytes_max = settings.request_bytes_max;
     if let Some(own) = settings.servers.iter().find(|server| server.name == settings.name) {
         let founders =
@@ -154,7 +154,7 @@ pub fn server_config(settings: &Settings) -> ServerConfig {
 /// Tells a cluster whose it is and what holds for all its servers, until it has heard.
 pub async fn own(member: &server::Server, terms: &Terms) -> Result<(), NotReady> {
     loop {
-        let handle: Handle = member.handle();
+        let handle: MemberHandle = member.handle();
         match found(&handle, terms).await {
             Ok(()) => return Ok(()),
             Err(FoundingError::Request(_)) if handle.status().failed.is_none() => {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_admin::alarms::alarm_name;
 use quorate_ids::MemberId;
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::keys;
 use quorate_net::listener::{Body, outgoing};
 use quorate_replica::Member;
@@ -27,7 +27,7 @@ const KEPT_MILLIS: i64 = 60 * 60 * 1000;
 pub(super) struct Hour(Mutex<VecDeque<(i64, Bytes)>>);
 
 /// Goes on for as long as the hour is there.
-pub(super) async fn sample(handle: Handle, hour: Weak<Hour>) {
+pub(super) async fn sample(handle: MemberHandle, hour: Weak<Hour>) {
     // Times only go forward, whatever is done to the wall clock.
     let (began, began_at) = (Instant::now(), jiff::Timestamp::now().as_millisecond());
     let mut pause = PAUSE_MIN;
@@ -44,13 +44,13 @@ pub(super) async fn sample(handle: Handle, hour: Weak<Hour>) {
 }
 
 /// By id, those that answer. A member lags by what was known to be committed before it was asked.
-async fn ask_all(handle: &Handle) -> Value {
+async fn ask_all(handle: &MemberHandle) -> Value {
     let (members, own, committed) = (handle.members(), handle.identity().member, handle.status().committed.0);
     let peers: Vec<&Member> =
         members.iter().filter(|peer| peer.id != own && handle.is_connected(peer.id)).collect();
-    let answers = join_all(peers.iter().map(|peer| handle.vitals_of(peer))).await;
+    let answers = join_all(peers.iter().map(|peer| handle.peer_status_report(peer))).await;
     let newest = answers.iter().flatten().map(|vitals| vitals.committed).fold(committed, u64::max);
-    let own = shown(own, &handle.vitals().await, newest);
+    let own = shown(own, &handle.status_report().await, newest);
     let peers =
         peers.iter().zip(answers).filter_map(|(peer, vitals)| Some(shown(peer.id, &vitals?, committed)));
     Value::Object(peers.chain([own]).collect())
@@ -84,7 +84,7 @@ impl Hour {
     }
 
     /// How the cluster is now, and the samples that are newer than `after`.
-    pub fn page(&self, handle: &Handle, after: i64) -> Body {
+    pub fn page(&self, handle: &MemberHandle, after: i64) -> Body {
         let (identity, status) = (handle.identity(), handle.status());
         let member = |member: &Member| {
             json!({

@@ -16,7 +16,7 @@ pub mod port;
 use std::sync::{Arc, Once, OnceLock};
 
 use http::{Method, Request, Response, StatusCode, Uri};
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_net::listener::{
     Answering, Api, Body, Face, FromConsole, JSON, RequestBody, Stopping, ThreadFace, head_of, not_allowed,
     not_found, reply,
@@ -38,7 +38,7 @@ pub enum Hosts {
 pub struct Console(Arc<Shared>);
 
 struct Shared {
-    handle: Handle,
+    handle: MemberHandle,
     hosts: Hosts,
     /// In the order of [`Api`].
     faces: Vec<(Api, Arc<dyn Face>)>,
@@ -49,7 +49,7 @@ struct Shared {
 impl Console {
     /// A console for those of `faces` that have an [`Api`].
     #[must_use]
-    pub fn new(handle: Handle, hosts: Hosts, faces: Vec<Arc<dyn Face>>) -> Self {
+    pub fn new(handle: MemberHandle, hosts: Hosts, faces: Vec<Arc<dyn Face>>) -> Self {
         let mut faces: Vec<_> = faces.into_iter().filter_map(|face| Some((face.api()?, face))).collect();
         faces.sort_by_key(|(api, _)| *api);
         faces.dedup_by_key(|(api, _)| *api);

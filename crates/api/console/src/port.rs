@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use quorate_member::{Place, Running};
+use quorate_member::{ListenAddress, RunningMember};
 use quorate_net::listener::{Faces, ListenConfig, ListenPort};
 use quorate_server::console::ConsoleAddress;
 use quorate_server::plan::Plan;
@@ -25,7 +25,7 @@ struct WithConsole {
 }
 
 impl Shows for WithConsole {
-    fn show(&self, member: &Running) -> Result<(), StartError> {
+    fn show(&self, member: &RunningMember) -> Result<(), StartError> {
         self.others.show(member)?;
         let faces = self.shown.iter().flat_map(Faces::current).collect();
         self.own.replace(vec![Arc::new(Console::new(member.handle(), self.hosts.clone(), faces))]);
@@ -44,7 +44,7 @@ pub fn add(plan: &Plan, listen: &mut ListenConfig, others: Box<dyn Shows>) -> Bo
     listen.ports.push(ListenPort {
         tls,
         reserve: RESERVE,
-        ..ListenPort::plain(Place::Tcp(addr), own.clone())
+        ..ListenPort::plain(ListenAddress::Tcp(addr), own.clone())
     });
     Box::new(WithConsole { others, shown, own, hosts })
 }

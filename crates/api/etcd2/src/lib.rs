@@ -38,7 +38,7 @@ use std::time::{Duration, SystemTime};
 
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
-use quorate_member::{CLUSTER_TOKEN_DEFAULT, Handle};
+use quorate_member::{CLUSTER_TOKEN_DEFAULT, MemberHandle};
 use quorate_models::tree::{self, Tree};
 use quorate_net::listener::{
     Answering, Api, Body, BodyBudget, Face, RequestBody, Stopping, TEXT, ThreadFace, reply,
@@ -122,7 +122,7 @@ pub struct Etcd2 {
 }
 
 struct Shared {
-    handle: Handle,
+    handle: MemberHandle,
     config: Config,
     started: SystemTime,
     leadership: cluster::Leadership,
@@ -187,7 +187,7 @@ impl Shared {
 
 impl Etcd2 {
     #[must_use]
-    pub fn new(handle: Handle, config: Config) -> Self {
+    pub fn new(handle: MemberHandle, config: Config) -> Self {
         let shared = Shared {
             handle,
             config,
@@ -284,7 +284,7 @@ fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
 }
 
 impl Thread {
-    fn handle(&self) -> &Handle {
+    fn handle(&self) -> &MemberHandle {
         &self.shared.handle
     }
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use http::{Response, request};
 use quorate_ids::TreeIndex;
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::tree::{self, FeedEvent, Found, WatchId, WatchSet};
 use quorate_net::listener::{Body, Outgoing, outgoing};
 use quorate_replica::Visible;
@@ -74,7 +74,7 @@ impl Watchers {
     /// Hands events out as they happen, until the member ends.
     pub(super) async fn run(
         self: Arc<Self>,
-        handle: Handle,
+        handle: MemberHandle,
         mut visible: tokio::sync::watch::Receiver<Visible>,
     ) {
         loop {
@@ -90,7 +90,7 @@ impl Watchers {
     }
 
     /// Hands out some events; false: there are none.
-    fn hand_out(&self, handle: &Handle) -> bool {
+    fn hand_out(&self, handle: &MemberHandle) -> bool {
         let feed = handle.tree_feed();
         let mut state = self.lock();
         let state = &mut *state;
@@ -123,7 +123,7 @@ impl Watchers {
     }
 
     /// From now on, events from `from` on are kept for the one who waits.
-    fn add(self: &Arc<Self>, handle: &Handle, watch: tree::Watch, from: TreeIndex, stream: bool) -> Waiting {
+    fn add(self: &Arc<Self>, handle: &MemberHandle, watch: tree::Watch, from: TreeIndex, stream: bool) -> Waiting {
         let mut state = self.lock();
         if state.set.is_empty() {
             state.next = handle.tree_feed().next();

@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_admin::alarms::{ALARM_CORRUPT, ALARM_NO_SPACE};
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::keys;
 
 use super::errors::{CORRUPT, NO_SPACE, Status};
@@ -33,7 +33,7 @@ impl Alarms {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).looked = None;
     }
 
-    fn known(&self, handle: &Handle) -> Known {
+    fn known(&self, handle: &MemberHandle) -> Known {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if known.looked.is_none_or(|looked| looked.elapsed() >= LOOK_EVERY) {
             let tables = handle.store().read();
@@ -52,17 +52,17 @@ impl Alarms {
     }
 
     /// Bytes of the data that something still needs, as of the last look.
-    pub fn live_bytes(&self, handle: &Handle) -> u64 {
+    pub fn live_bytes(&self, handle: &MemberHandle) -> u64 {
         self.known(handle).live_bytes
     }
 
     /// Refuses changes while members disagree. What there is can be read, and saved.
-    pub fn check(&self, handle: &Handle) -> Result<(), Status> {
+    pub fn check(&self, handle: &MemberHandle) -> Result<(), Status> {
         if self.known(handle).corrupt { Err(CORRUPT) } else { Ok(()) }
     }
 
     /// Refuses what takes space while there is none.
-    pub fn check_space(&self, handle: &Handle) -> Result<(), Status> {
+    pub fn check_space(&self, handle: &MemberHandle) -> Result<(), Status> {
         let known = self.known(handle);
         match known {
             Known { corrupt: true, .. } => Err(CORRUPT),

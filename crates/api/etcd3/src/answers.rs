@@ -8,7 +8,7 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use quorate_etcd3_wire::{etcdserverpb as pb, mvccpb};
 use quorate_ids::Revision;
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::keys::{
     DeleteReply, KeyMeta, KeyValue, KeysError, OpReply, PutReply, RangeReply, TxnReply, Value, unreadable,
     value_in,
@@ -24,7 +24,7 @@ pub fn signed(revision: Revision) -> i64 {
 }
 
 /// Reads a value, wherever it lies.
-pub async fn value(handle: &Handle, value: Value) -> Result<Bytes, KeysError> {
+pub async fn value(handle: &MemberHandle, value: Value) -> Result<Bytes, KeysError> {
     match value {
         Value::Here(bytes) => Ok(bytes),
         Value::Absent => Ok(Bytes::new()),
@@ -33,7 +33,7 @@ pub async fn value(handle: &Handle, value: Value) -> Result<Bytes, KeysError> {
 }
 
 /// A version as a message.
-pub async fn key_value(handle: &Handle, kv: KeyValue) -> Result<mvccpb::KeyValue, Status> {
+pub async fn key_value(handle: &MemberHandle, kv: KeyValue) -> Result<mvccpb::KeyValue, Status> {
     Ok(mvccpb::KeyValue {
         value: value(handle, kv.value).await?,
         create_revision: signed(kv.meta.create_revision),
@@ -44,7 +44,7 @@ pub async fn key_value(handle: &Handle, kv: KeyValue) -> Result<mvccpb::KeyValue
     })
 }
 
-async fn key_values(handle: &Handle, kvs: Vec<KeyValue>) -> Result<Vec<mvccpb::KeyValue>, Status> {
+async fn key_values(handle: &MemberHandle, kvs: Vec<KeyValue>) -> Result<Vec<mvccpb::KeyValue>, Status> {
     let mut out = Vec::with_capacity(kvs.len());
     for kv in kvs {
         out.push(key_value(handle, kv).await?);
@@ -53,7 +53,7 @@ async fn key_values(handle: &Handle, kvs: Vec<KeyValue>) -> Result<Vec<mvccpb::K
 }
 
 pub async fn put(
-    handle: &Handle,
+    handle: &MemberHandle,
     header: Option<pb::ResponseHeader>,
     reply: PutReply,
 ) -> Result<pb::PutResponse, Status> {
@@ -65,7 +65,7 @@ pub async fn put(
 }
 
 pub async fn delete_range(
-    handle: &Handle,
+    handle: &MemberHandle,
     header: Option<pb::ResponseHeader>,
     reply: DeleteReply,
 ) -> Result<pb::DeleteRangeResponse, Status> {
@@ -78,7 +78,7 @@ pub async fn delete_range(
 }
 
 pub async fn range(
-    handle: &Handle,
+    handle: &MemberHandle,
     header: Option<pb::ResponseHeader>,
     reply: RangeReply,
 ) -> Result<pb::RangeResponse, Status> {
@@ -93,7 +93,7 @@ pub async fn range(
 
 /// The answers of a transaction's operations have headers that hold nothing but a revision.
 pub async fn txn(
-    handle: &Handle,
+    handle: &MemberHandle,
     header: Option<pb::ResponseHeader>,
     reply: TxnReply,
 ) -> Result<pb::TxnResponse, Status> {
@@ -278,7 +278,7 @@ impl RangeAnswer {
 
     /// Writes on until `out` has `bytes` or more, or the message is whole; whether there is more to write. A value
     /// that is not at hand is read.
-    pub async fn write(&mut self, handle: &Handle, out: &mut Vec<u8>, bytes: usize) -> Result<bool, Status> {
+    pub async fn write(&mut self, handle: &MemberHandle, out: &mut Vec<u8>, bytes: usize) -> Result<bool, Status> {
         if let Some(header) = self.header.take() {
             put_len(out, tag::RANGE_HEADER, header.encoded_len());
             header.encode_raw(out);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ::http::{HeaderMap, Request, Response};
 use bytes::Bytes;
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::asks_users;
 use quorate_net::grpc::{self, Messages};
 use quorate_net::listener::{Body, Outgoing, RequestBody, Taken, outgoing};
@@ -137,7 +137,7 @@ fn respond(thread: &Arc<Thread>, answer: Result<Answer, Status>, mut started: St
 }
 
 /// Sends a large range as the client takes it.
-async fn send_range(handle: Handle, mut range: RangeAnswer, outgoing: Outgoing, mut started: Started) {
+async fn send_range(handle: MemberHandle, mut range: RangeAnswer, outgoing: Outgoing, mut started: Started) {
     let deadline = tokio::time::Instant::now() + LARGE_ANSWER_TIME_MAX;
     let mut out = Vec::with_capacity(PIECE_BYTES);
     grpc::put_prefix(&mut out, range.message_bytes());

@@ -85,7 +85,7 @@ impl Call<'_> {
     }
 
     async fn ask_of_lease(&self, lease: i64, renew: bool) -> Result<LeaseAnswer, Status> {
-        Ok(self.handle().ask_leader::<Keys>(LeaseQuestion { lease, renew }).await?)
+        Ok(self.handle().query_leader::<Keys>(LeaseQuestion { lease, renew }).await?)
     }
 
     /// What the leader says; a lease that does not exist has a time to live of -1.

@@ -57,7 +57,7 @@ use std::time::Duration;
 use ::http::Request;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::{Revision, Term};
-use quorate_member::{CLUSTER_TOKEN_DEFAULT, Handle};
+use quorate_member::{CLUSTER_TOKEN_DEFAULT, MemberHandle};
 use quorate_net::grpc;
 use quorate_net::listener::{Answering, Api, BodyBudget, Budget, Face, RequestBody, Stopping, ThreadFace};
 use quorate_replica::Visible;
@@ -149,7 +149,7 @@ pub struct Etcd3 {
 }
 
 struct Shared {
-    handle: Handle,
+    handle: MemberHandle,
     config: Config,
     metrics: metrics::Metrics,
     access: access::Access,
@@ -167,7 +167,7 @@ struct Shared {
 
 impl Etcd3 {
     #[must_use]
-    pub fn new(handle: Handle, config: Config) -> Self {
+    pub fn new(handle: MemberHandle, config: Config) -> Self {
         let lease_ids = AtomicU64::new(lease::first_id(handle.identity().member));
         let metrics = metrics::Metrics::new(&handle, &config);
         let answer_bytes = Budget::new(config.answer_bytes_max);
@@ -255,7 +255,7 @@ impl ThreadFace for OnThread {
 }
 
 impl Thread {
-    fn handle(&self) -> &Handle {
+    fn handle(&self) -> &MemberHandle {
         &self.shared.handle
     }
 

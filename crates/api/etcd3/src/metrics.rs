@@ -15,7 +15,7 @@ use prometheus::{
 use quorate_admin::alarms::alarm_name;
 use quorate_admin::metrics::add;
 use quorate_admin::process_metrics::Process;
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::{accounts, keys};
 use quorate_net::grpc;
 use quorate_net::listener::Body;
@@ -64,7 +64,7 @@ pub struct Sent {
 
 impl Metrics {
     #[must_use]
-    pub fn new(handle: &Handle, config: &Config) -> Self {
+    pub fn new(handle: &MemberHandle, config: &Config) -> Self {
         let registry = Registry::new();
         let counter = |name: &str, help: &str| add(&registry, IntCounter::new(name, help));
         let gauge = |name: &str, help: &str| add(&registry, IntGauge::new(name, help));
@@ -124,7 +124,7 @@ impl Metrics {
     }
 
     /// Everything that the member and this face count, in Prometheus' text format. Of two of one name, the member's.
-    pub fn text(&self, handle: &Handle) -> Result<Vec<u8>, prometheus::Error> {
+    pub fn text(&self, handle: &MemberHandle) -> Result<Vec<u8>, prometheus::Error> {
         self.process.look();
         let mut families = handle.metrics().registry.gather();
         let theirs: std::collections::BTreeSet<_> =
@@ -179,7 +179,7 @@ fn of_methods(registry: &Registry, config: &Config) -> Vec<Arc<OfMethod>> {
 }
 
 /// A registry with what the store holds now.
-fn of_store(handle: &Handle) -> Registry {
+fn of_store(handle: &MemberHandle) -> Registry {
     let registry = Registry::new();
     let gauge = |name: &str, help: &str, value: u64| {
         add(&registry, IntGauge::new(name, help)).set(i64::try_from(value).unwrap_or(i64::MAX));

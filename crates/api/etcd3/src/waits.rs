@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::keys::watch::Feed;
 use quorate_replica::Visible;
 use tokio::sync::Notify;
@@ -35,7 +35,7 @@ pub struct Waiting<'a> {
 
 impl Waits {
     /// Starts the task of this thread, in its runtime. It ends with that.
-    pub fn start(handle: &Handle) -> Arc<Self> {
+    pub fn start(handle: &MemberHandle) -> Arc<Self> {
         let waits = Arc::new(Self::default());
         let feed = Arc::clone(handle.feed());
         tokio::spawn(Arc::clone(&waits).run(feed, handle.visible()));

@@ -48,7 +48,7 @@ use std::time::Duration;
 use ::http::request::Parts;
 use ::http::{Request, Response};
 use bytes::Bytes;
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_net::grpc::{self, Messages, Status};
 use quorate_net::listener::{
@@ -134,7 +134,7 @@ pub struct EventStore {
 }
 
 struct Shared {
-    handle: Handle,
+    handle: MemberHandle,
     config: Config,
     renewal: groups::Renewal,
     by_http: groups::ByHttp,
@@ -166,7 +166,7 @@ impl Deref for Call {
 
 impl EventStore {
     #[must_use]
-    pub fn new(handle: Handle, mut config: Config) -> Self {
+    pub fn new(handle: MemberHandle, mut config: Config) -> Self {
         let append_bytes_max = handle.request_bytes_max().saturating_sub(BESIDE_EVENTS_BYTES);
         config.append_bytes_max = config.append_bytes_max.min(append_bytes_max);
         config.event_bytes_max = config.event_bytes_max.min(config.append_bytes_max);

@@ -1,7 +1,7 @@
 //! The way of a command into the log. What the events of a large append say goes ahead of it, in pieces.
 
 use bytes::Bytes;
-use quorate_member::PiecesTurn;
+use quorate_member::ChunkPermit;
 use quorate_models::Authority;
 use quorate_models::staged::PIECE_BYTES;
 use quorate_models::streams::{
@@ -73,21 +73,21 @@ impl Shared {
     }
 
     /// Returns the command that appends what was uploaded.
-    async fn upload(&self, mut append: Append) -> Result<(Upload, PiecesTurn<'_>), RequestError> {
+    async fn upload(&self, mut append: Append) -> Result<(Upload, ChunkPermit<'_>), RequestError> {
         let (bytes, bytes_max) = (append.record_bytes(), self.handle.request_bytes_max());
         if bytes > bytes_max {
             return Err(RequestError::TooLarge { bytes, bytes_max });
         }
-        let mut turn = self.handle.turn_for_pieces(bytes).await?;
+        let mut turn = self.handle.acquire_chunk_permit(bytes).await?;
         let begin = encode(&Command::Upload(Upload::Begin { bytes: bytes as u64 }));
         let Reply::Upload(UploadReply::Begun(upload)) = turn.propose::<Streams>(begin).await?.reply else {
             return Err(RequestError::Overloaded);
         };
-        turn.abort_by::<Streams>(encode(&Command::Upload(Upload::abort(upload))));
+        turn.abort_on_drop::<Streams>(encode(&Command::Upload(Upload::abort(upload))));
         let commands = append.take_pieces(PIECE_BYTES).into_iter();
         let commands = commands.map(|pieces| encode(&Command::Upload(Upload::Pieces { upload, pieces })));
         turn.propose_all::<Streams>(commands, &Reply::Upload(UploadReply::Taken)).await?;
-        turn.pass_on();
+        turn.release();
         Ok((Upload::Append { upload, append }, turn))
     }
 

@@ -11,7 +11,7 @@ use quorate_eventstore_wire::eventstore::Empty;
 use quorate_eventstore_wire::eventstore::users::{
     ChangePasswordReq, CreateReq, DetailsResp, LoginReq, ResetPasswordReq, UpdateReq, details_resp,
 };
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::accounts::{self, User, UsersChange, UsersState, users_state};
 use quorate_models::keys::{self, Keys};
 use quorate_models::streams::Expected;
@@ -89,7 +89,7 @@ fn leaves_an_administrator(tables: &Tables, state: &UsersState, login: &str) -> 
 }
 
 /// Has the log take a change of the accounts. False: they are others by now.
-async fn tell(handle: &Handle, at: AuthRevision, change: UsersChange) -> Result<bool, Refused> {
+async fn tell(handle: &MemberHandle, at: AuthRevision, change: UsersChange) -> Result<bool, Refused> {
     let command = keys::encode(&keys::Command::ChangeUsers { at, change });
     match handle.propose::<Keys>(command).await?.reply {
         keys::Reply::UsersChanged { .. } => Ok(true),
@@ -396,7 +396,7 @@ impl FirstAccounts {
 
 /// Makes the accounts `admin` and `ops` where a cluster has no accounts in force yet, and has clients asked who they are. All nodes may
 /// do so at once. Returns once it is so, or the node has stopped.
-pub async fn found_accounts(handle: Handle, passwords: FirstAccounts) {
+pub async fn found_accounts(handle: MemberHandle, passwords: FirstAccounts) {
     const PAUSE: Duration = Duration::from_millis(200);
     let shared = EventStore::new(handle, Config::default()).shared;
     let call = Call { caller: Caller::default().into(), shared }.of_node();

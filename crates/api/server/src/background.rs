@@ -2,7 +2,7 @@
 
 use std::thread::JoinHandle;
 
-use quorate_member::with_callers_log;
+use quorate_member::with_current_subscriber;
 use tokio::sync::oneshot;
 
 /// Is ready once the thread is to end.
@@ -23,7 +23,7 @@ impl Background {
     ) -> std::io::Result<Self> {
         let (stop, stopping) = oneshot::channel();
         let thread = std::thread::Builder::new().name(name.to_owned());
-        Ok(Self { does, running: Some((stop, thread.spawn(with_callers_log(move || work(stopping)))?)) })
+        Ok(Self { does, running: Some((stop, thread.spawn(with_current_subscriber(move || work(stopping)))?)) })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use quorate_member::Place;
+use quorate_member::ListenAddress;
 
 use crate::plan::{ConfigError, Plan};
 use crate::tls::Places;
@@ -29,7 +29,7 @@ impl ConsoleAddress {
         };
         let host = if host.is_empty() { "127.0.0.1" } else { host };
         let place = Url::parse(&format!("http://{host}:{port}")).and_then(|url| url.place());
-        let Ok(Place::Tcp(addr)) = place else { return Err(ConfigError::ConsoleAddress(given.to_owned())) };
+        let Ok(ListenAddress::Tcp(addr)) = place else { return Err(ConfigError::ConsoleAddress(given.to_owned())) };
         let covers = |other: SocketAddr| {
             addr.ip().is_loopback() || other.ip().is_unspecified() || other.ip() == addr.ip()
         };

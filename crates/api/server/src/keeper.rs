@@ -7,7 +7,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_member::{Handle, Running, Stopped};
+use quorate_member::{MemberHandle, RunningMember, StopReason};
 use tokio::sync::watch;
 
 use crate::background::{Background, Stop};
@@ -31,9 +31,9 @@ pub(crate) struct Keeper {
 /// What the keeper's thread and the server share.
 struct Kept {
     /// None while it moves, and after it was taken away.
-    member: Mutex<Option<Running>>,
+    member: Mutex<Option<RunningMember>>,
     /// Of the current member, or of the last one.
-    handle: Mutex<Handle>,
+    handle: Mutex<MemberHandle>,
     ended: watch::Sender<Option<MemberStopped>>,
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct Serves {
 }
 
 impl Keeper {
-    pub fn start(member: Running, serves: Serves) -> std::io::Result<Self> {
+    pub fn start(member: RunningMember, serves: Serves) -> std::io::Result<Self> {
         let handle = Mutex::new(member.handle());
         let kept = Kept { member: Mutex::new(Some(member)), handle, ended: watch::Sender::new(None) };
         let kept = Arc::new(kept);
@@ -56,7 +56,7 @@ impl Keeper {
     }
 
     /// The member's handle: a new one after it moved.
-    pub fn handle(&self) -> Handle {
+    pub fn handle(&self) -> MemberHandle {
         lock(&self.kept.handle).clone()
     }
 
@@ -66,7 +66,7 @@ impl Keeper {
     }
 
     /// Ends the keeping: the member, if there is one, is the caller's to stop.
-    pub fn release(self) -> Option<Running> {
+    pub fn release(self) -> Option<RunningMember> {
         drop(self.thread);
         lock(&self.kept.member).take()
     }
@@ -78,13 +78,13 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
 
 async fn keep(kept: &Kept, serves: &Serves, mut stopping: Stop) {
     loop {
-        let Some(stopped) = lock(&kept.member).as_ref().map(Running::stopped) else { return };
+        let Some(stopped) = lock(&kept.member).as_ref().map(RunningMember::stopped) else { return };
         let why = tokio::select! {
             _ = &mut stopping => return,
             why = why(stopped) => why,
         };
         let (reason, removed) = match why {
-            Stopped::Absorbed => {
+            StopReason::Merged => {
                 let Some(moving) = lock(&kept.member).take() else { return };
                 let shown = moving.resume().map_err(StartError::from).and_then(|member| {
                     serves.shows.show(&member)?;
@@ -106,24 +106,24 @@ async fn keep(kept: &Kept, serves: &Serves, mut stopping: Stop) {
                     }
                 }
             }
-            Stopped::Failed { reason } => (reason, false),
-            Stopped::Removed => (REMOVED.to_owned(), true),
-            Stopped::Asked => ("it was asked to".to_owned(), false),
+            StopReason::Failed { reason } => (reason, false),
+            StopReason::Removed => (REMOVED.to_owned(), true),
+            StopReason::Requested => ("it was asked to".to_owned(), false),
         };
         kept.ended.send_replace(Some(MemberStopped { reason, removed }));
         return;
     }
 }
 
-async fn why(mut stopped: watch::Receiver<Option<Stopped>>) -> Stopped {
+async fn why(mut stopped: watch::Receiver<Option<StopReason>>) -> StopReason {
     match stopped.wait_for(Option::is_some).await {
-        Ok(why) => why.clone().unwrap_or(Stopped::Asked),
-        Err(_) => Stopped::Failed { reason: "its threads ended".to_owned() },
+        Ok(why) => why.clone().unwrap_or(StopReason::Requested),
+        Err(_) => StopReason::Failed { reason: "its threads ended".to_owned() },
     }
 }
 
 /// Makes the member known in its new cluster; gives up where it stopped meanwhile.
-async fn publish(handle: &Handle, serves: &Serves) {
+async fn publish(handle: &MemberHandle, serves: &Serves) {
     while handle.publish(&serves.name, &serves.advertise_client_urls).await.is_err() {
         if handle.status().failed.is_some() {
             return;

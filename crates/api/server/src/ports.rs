@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_member::{Handle, Place};
+use quorate_member::{MemberHandle, ListenAddress};
 use quorate_net::listener::{BodyBudget, Face, Faces, ListenConfig, ListenPort};
 use quorate_tls::{Acceptor, TlsError};
 
@@ -18,7 +18,7 @@ use crate::tls::{self, Places};
 /// An interval of zero asks for no signs of life at all.
 const KEEPALIVE_NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
-type MakeFace = dyn Fn(&Handle, &BodyBudget) -> Arc<dyn Face> + Send + Sync;
+type MakeFace = dyn Fn(&MemberHandle, &BodyBudget) -> Arc<dyn Face> + Send + Sync;
 
 /// Ports with a face of their own, besides those of etcd's clients: see `Config::face_port`.
 #[derive(Clone)]
@@ -37,7 +37,7 @@ impl FacePort {
     pub fn new<F: Face>(
         setting: &'static str,
         urls: impl IntoIterator<Item = impl Into<String>>,
-        face: impl Fn(&Handle, &BodyBudget) -> F + Send + Sync + 'static,
+        face: impl Fn(&MemberHandle, &BodyBudget) -> F + Send + Sync + 'static,
     ) -> Self {
         let urls = urls.into_iter().map(Into::into).collect();
         Self {
@@ -87,7 +87,7 @@ impl AdditionalPorts {
     }
 
     /// Makes all of the ports serve this member.
-    pub fn serve(&self, handle: &Handle) {
+    pub fn serve(&self, handle: &MemberHandle) {
         for (port, faces) in &self.groups {
             faces.replace(vec![(port.face)(handle, &self.bodies)]);
         }
@@ -104,9 +104,9 @@ pub struct Addrs {
 
 impl Addrs {
     /// `bound` lists the bound addresses in this order: client ports, HTTP ports, metrics ports, additional ports.
-    pub fn new(plan: &Plan, bound: &[Place]) -> Self {
+    pub fn new(plan: &Plan, bound: &[ListenAddress]) -> Self {
         let mut rest = bound.iter();
-        let mut next = |count: usize| rest.by_ref().take(count).filter_map(Place::addr).collect::<Vec<_>>();
+        let mut next = |count: usize| rest.by_ref().take(count).filter_map(ListenAddress::addr).collect::<Vec<_>>();
         let own = plan.config.face_ports.iter().zip(&plan.listen_faces);
         Self {
             clients: next(plan.listen_client.places.len() + plan.listen_http.len()),
@@ -119,7 +119,7 @@ impl Addrs {
 /// Returns a listener port for each address.
 #[must_use]
 pub fn ports(places: &Places, tls: Option<&Arc<Acceptor>>, faces: &Faces) -> Vec<ListenPort> {
-    let port = |(place, has_tls): &(Place, bool)| ListenPort {
+    let port = |(place, has_tls): &(ListenAddress, bool)| ListenPort {
         tls: tls.filter(|_| *has_tls).cloned(),
         ..ListenPort::plain(place.clone(), faces.clone())
     };

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quorate_admin::certificates::Expiries;
 use quorate_ids::{ClusterId, MemberId};
-use quorate_member::{Handle, LastRequests, Place, Running, with_callers_log};
+use quorate_member::{MemberHandle, ShutdownDrain, ListenAddress, RunningMember, with_current_subscriber};
 use quorate_net::listener::{self, Face, ListenConfig, ListenError, LocalPort, Serving};
 
 use crate::data_dir::DataDirError;
@@ -58,17 +58,17 @@ pub enum StartError {
 pub trait Shows: Send + Sync + 'static {
     /// From now on all ports show this member. Called before the ports are opened, and again when the member has moved to
     /// another cluster.
-    fn show(&self, member: &Running) -> Result<(), StartError>;
+    fn show(&self, member: &RunningMember) -> Result<(), StartError>;
 }
 
-impl<F: Fn(&Running) -> Result<(), StartError> + Send + Sync + 'static> Shows for F {
-    fn show(&self, member: &Running) -> Result<(), StartError> {
+impl<F: Fn(&RunningMember) -> Result<(), StartError> + Send + Sync + 'static> Shows for F {
+    fn show(&self, member: &RunningMember) -> Result<(), StartError> {
         self(member)
     }
 }
 
 /// Creates the APIs for clients in the same process.
-pub type MakeInProcessApis = fn(&Handle, &Plan) -> Vec<Arc<dyn Face>>;
+pub type MakeInProcessApis = fn(&MemberHandle, &Plan) -> Vec<Arc<dyn Face>>;
 /// Appends the port of the console to a listener, and wraps the handlers of the other ports.
 pub type AddConsole = fn(&Plan, &mut ListenConfig, Box<dyn Shows>) -> Box<dyn Shows>;
 
@@ -83,7 +83,7 @@ pub struct SharedApis {
 impl SharedApis {
     /// Returns the APIs for clients in the same process.
     #[must_use]
-    pub fn in_process_apis(self, handle: &Handle, plan: &Plan) -> Vec<Arc<dyn Face>> {
+    pub fn in_process_apis(self, handle: &MemberHandle, plan: &Plan) -> Vec<Arc<dyn Face>> {
         self.in_process.map_or_else(Vec::new, |make| make(handle, plan))
     }
 }
@@ -115,7 +115,7 @@ pub struct Server {
     advertise_client_urls: Vec<String>,
     addrs: Addrs,
     console_url: Option<String>,
-    peers: Vec<Place>,
+    peers: Vec<ListenAddress>,
     // The order matters where the server is dropped: first the ports, then the member.
     serving: Serving,
     keeper: Keeper,
@@ -133,7 +133,7 @@ impl Server {
         };
         let of_clients = listen.ports.iter().filter_map(|port| port.tls.clone()).collect();
         let expiries = Expiries::new(of_clients, member.peer_tls.acceptor.clone());
-        let shows = Box::new(move |member: &Running| {
+        let shows = Box::new(move |member: &RunningMember| {
             expiries.register(&member.handle());
             shows.show(member)
         });
@@ -151,7 +151,7 @@ impl Server {
             None => tls::urls(serving.places(), &plan.listen_client.places),
         };
         let name = plan.config.member.name.clone();
-        let (addrs, peers) = (Addrs::new(&plan, serving.places()), member.peer_places().to_vec());
+        let (addrs, peers) = (Addrs::new(&plan, serving.places()), member.peer_listen_addresses().to_vec());
         let serves =
             Serves { shows, name: name.clone(), advertise_client_urls: advertise_client_urls.clone() };
         let keeper = Keeper::start(member, serves).map_err(StartError::Thread)?;
@@ -189,7 +189,7 @@ impl Server {
 
     /// Returns whenever this member came to lead. After the server was stopped it never does.
     pub async fn came_to_lead(&self) {
-        let mut leads = self.keeper.handle().leads();
+        let mut leads = self.keeper.handle().watch_leadership();
         if leads.wait_for(|leads| !leads).await.is_err() || leads.wait_for(|leads| *leads).await.is_err() {
             std::future::pending().await
         }
@@ -222,14 +222,14 @@ impl Server {
 
     /// Where the other members are listened for; the real ports where 0 was asked for.
     #[must_use]
-    pub fn peer_places(&self) -> &[Place] {
+    pub fn peer_places(&self) -> &[ListenAddress] {
         &self.peers
     }
 
     /// Where they are listened for over TCP.
     #[must_use]
     pub fn peer_addrs(&self) -> Vec<SocketAddr> {
-        self.peers.iter().filter_map(Place::addr).collect()
+        self.peers.iter().filter_map(ListenAddress::addr).collect()
     }
 
     #[must_use]
@@ -257,7 +257,7 @@ impl Server {
     /// The member's parts as faces use them: for programs that bring a protocol of their own. See [`Server::local_port`]
     /// for reading and writing keys. After the member was joined to another cluster it is another one.
     #[must_use]
-    pub fn handle(&self) -> Handle {
+    pub fn handle(&self) -> MemberHandle {
         self.keeper.handle()
     }
 
@@ -269,8 +269,8 @@ impl Server {
         let stop = move || {
             let Self { serving, keeper, exporter, .. } = self;
             let member = keeper.release();
-            let mut last = member.as_ref().map(|member| member.handle().last_requests());
-            serving.stop_while(|| last.iter_mut().for_each(LastRequests::look));
+            let mut last = member.as_ref().map(|member| member.handle().shutdown_drain());
+            serving.stop_while(|| last.iter_mut().for_each(ShutdownDrain::poll));
             if let Some(member) = member {
                 member.stop();
             }
@@ -278,7 +278,7 @@ impl Server {
             let _ = done.send(());
         };
         // A thread of its own, because stopping waits for threads and the host's runtime must not be held up.
-        match std::thread::Builder::new().name("quorate-stop".to_owned()).spawn(with_callers_log(stop)) {
+        match std::thread::Builder::new().name("quorate-stop".to_owned()).spawn(with_current_subscriber(stop)) {
             Ok(_) => {
                 let _ = ended.await;
             }

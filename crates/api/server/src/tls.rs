@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_member::{PeerTls, Place};
+use quorate_member::{PeerTls, ListenAddress};
 use quorate_net::listener::ALPN;
 use quorate_tls::{Acceptor, Connector, Identity, Port, TlsError};
 
@@ -18,7 +18,7 @@ pub use quorate_tls::Settings;
 pub const MADE_FOLDER: &str = "fixtures";
 
 /// Where a member listens, and whether with TLS.
-pub type Places = Vec<(Place, bool)>;
+pub type Places = Vec<(ListenAddress, bool)>;
 
 /// Where a port listens.
 #[derive(Clone, Debug, Default)]
@@ -48,7 +48,7 @@ impl Listen {
     }
 
     /// The places with TLS, or those without.
-    pub fn places_with(&self, tls: bool) -> Vec<Place> {
+    pub fn places_with(&self, tls: bool) -> Vec<ListenAddress> {
         let those = self.places.iter().filter(|(_, has_tls)| *has_tls == tls);
         those.map(|(place, _)| place.clone()).collect()
     }
@@ -88,7 +88,7 @@ pub fn check_dialling(settings: &Settings, peers: &[&Url]) -> Result<(), ConfigE
     }
 }
 
-pub fn has_tls(places: &[(Place, bool)]) -> bool {
+pub fn has_tls(places: &[(ListenAddress, bool)]) -> bool {
     places.iter().any(|(_, has_tls)| *has_tls)
 }
 
@@ -181,12 +181,12 @@ fn identity(
 }
 
 /// The URLs of places that were bound; `listened` says which have TLS.
-pub fn urls(bound: &[Place], listened: &[(Place, bool)]) -> Vec<String> {
-    let url = |(place, (_, has_tls)): (&Place, &(Place, bool))| match (place, has_tls) {
-        (Place::Tcp(addr), true) => format!("https://{addr}"),
-        (Place::Tcp(addr), false) => format!("http://{addr}"),
-        (Place::Unix(path), true) => format!("unixs://{}", path.display()),
-        (Place::Unix(path), false) => format!("unix://{}", path.display()),
+pub fn urls(bound: &[ListenAddress], listened: &[(ListenAddress, bool)]) -> Vec<String> {
+    let url = |(place, (_, has_tls)): (&ListenAddress, &(ListenAddress, bool))| match (place, has_tls) {
+        (ListenAddress::Tcp(addr), true) => format!("https://{addr}"),
+        (ListenAddress::Tcp(addr), false) => format!("http://{addr}"),
+        (ListenAddress::Unix(path), true) => format!("unixs://{}", path.display()),
+        (ListenAddress::Unix(path), false) => format!("unix://{}", path.display()),
     };
     bound.iter().zip(listened).map(url).collect()
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use quorate_member::Place;
+use quorate_member::ListenAddress;
 
 /// A parsed address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -74,15 +74,15 @@ impl Url {
     }
 
     /// Where to listen. `localhost` is 127.0.0.1.
-    pub fn place(&self) -> Result<Place, UrlError> {
+    pub fn place(&self) -> Result<ListenAddress, UrlError> {
         match self {
-            Self::Unix { path, .. } => Ok(Place::Unix(path.into())),
+            Self::Unix { path, .. } => Ok(ListenAddress::Unix(path.into())),
             Self::Tcp { host, port, .. } if host == "localhost" => {
-                Ok(Place::Tcp(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), *port)))
+                Ok(ListenAddress::Tcp(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), *port)))
             }
             Self::Tcp { host, port, .. } => {
                 let ip: IpAddr = host.parse().map_err(|_| UrlError::NotAnIp)?;
-                Ok(Place::Tcp(SocketAddr::new(ip, *port)))
+                Ok(ListenAddress::Tcp(SocketAddr::new(ip, *port)))
             }
         }
     }
@@ -167,10 +167,10 @@ mod tests {
     #[test]
     fn only_addresses_of_this_machine_can_be_listened_on() {
         let place = |text: &str| Url::parse(text).expect(text).place();
-        let addr = |text: &str| Ok(Place::Tcp(text.parse().expect("an address")));
+        let addr = |text: &str| Ok(ListenAddress::Tcp(text.parse().expect("an address")));
         assert_eq!(place("http://localhost:80"), addr("127.0.0.1:80"));
         assert_eq!(place("http://[::]:80"), addr("[::]:80"));
-        assert_eq!(place("unix:///x"), Ok(Place::Unix("/x".into())));
+        assert_eq!(place("unix:///x"), Ok(ListenAddress::Unix("/x".into())));
         assert_eq!(place("http://db.example:80"), Err(UrlError::NotAnIp));
         assert_eq!(place("http://:80"), Err(UrlError::NotAnIp));
         assert_eq!(Url::parse("http://:80").expect("parses").check_advertised(), Err(UrlError::NoHost));

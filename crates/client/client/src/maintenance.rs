@@ -100,7 +100,7 @@ impl Client {
 
     async fn alarm(&self, action: AlarmAction, id: u64, kind: pb::AlarmType) -> Result<AlarmResponse, Error> {
         let request = pb::AlarmRequest { action: action.into(), member_id: id, alarm: kind.into() };
-        unary!(self, Plan::Read, MaintenanceClient, alarm, request)
+        unary!(self, Plan::Read, MaintenanceClient, timer, request)
     }
 
     /// Moves leadership to a member. The leader is looked for among the endpoints, then among the members' client URLs.

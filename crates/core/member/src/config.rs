@@ -1,4 +1,4 @@
-//! What a member is started with.
+//! The configuration of a member.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,15 +12,16 @@ use quorate_tls::{Acceptor, Connector};
 
 use crate::observer::Observer;
 use crate::shell::PeerHttp;
-use crate::socket::Place;
+use crate::socket::ListenAddress;
 
-/// Two segments of the log, both fronts, and what the rewriting of a segment of the store takes at most.
+/// The default disk reserve. It covers two WAL segments, both memtables, and the most space that rewriting a
+/// store segment can need.
 const RESERVE_BYTES_DEFAULT: u64 = (16 + 2 * 16 + 32) << 20;
 
-/// The token of a cluster whose founders were given none.
+/// The cluster token used when the initial members are configured without one.
 pub const CLUSTER_TOKEN_DEFAULT: &str = "etcd-cluster";
 
-/// Whether a member without data founds its cluster or joins one.
+/// Whether a member without data bootstraps a new cluster or joins an existing one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum InitialState {
     #[default]
@@ -28,115 +29,127 @@ pub enum InitialState {
     Existing,
 }
 
-/// How a member without data asks to join a running cluster; see [`quorate_replica::joining`].
+/// Settings with which a member without data asks to join a running cluster. See
+/// [`quorate_replica::joining`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinConfig {
-    /// Peer URLs of members of the cluster, asked in this order. Its own are passed over.
+    /// Peer URLs of cluster members, tried in this order. The member's own URLs are skipped.
     pub peers: Vec<String>,
-    /// To become a voter once it has caught up; else it stays a learner.
-    pub wants_vote: bool,
-    /// How long to go on asking while no peer answers. Zero: each is asked once.
-    pub patience: Duration,
-    /// A member with data that was removed from its cluster gives its data up and joins as a newcomer.
+    /// Whether the member is promoted to voter once it has caught up. Otherwise it stays a learner.
+    pub auto_promote: bool,
+    /// How long to keep retrying while no peer responds. With zero, each peer is tried once.
+    pub timeout: Duration,
+    /// Whether a member that has data but was removed from its cluster discards the data and joins as a new
+    /// member.
     pub rejoin_if_removed: bool,
 }
 
 impl JoinConfig {
-    /// Joins as a voter through these peers.
+    /// Returns settings for joining as a voter through the given peers.
     #[must_use]
     pub fn new(peers: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self {
             peers: peers.into_iter().map(Into::into).collect(),
-            wants_vote: true,
-            patience: Duration::from_secs(30),
+            auto_promote: true,
+            timeout: Duration::from_secs(30),
             rejoin_if_removed: false,
         }
     }
 }
 
-/// TLS between members. Nothing of it: plain text.
+/// TLS settings for connections between members. The default is plaintext.
 #[derive(Clone, Debug, Default)]
 pub struct PeerTls {
-    /// Listened on with TLS, besides [`Config::listen_peer`]; needs `acceptor`.
-    pub listen: Vec<Place>,
+    /// Addresses to listen on with TLS, in addition to [`Config::listen_peer`]. Requires `acceptor`.
+    pub listen: Vec<ListenAddress>,
     pub acceptor: Option<Arc<Acceptor>>,
-    /// Dials the peers whose URLs start with `https://`.
+    /// The connector for peers whose URLs start with `https://`.
     pub connector: Option<Arc<Connector>>,
 }
 
-/// The settings of one member. [`Config::new`] has the defaults.
+/// The settings of one member. [`Config::new`] supplies the defaults.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub name: String,
-    /// `None`: in memory only.
+    /// The data directory. With `None`, the member keeps its data in memory only.
     pub data_dir: Option<PathBuf>,
-    /// Without a `data_dir`: the memory that is its disk, if the caller keeps it, or lets it get full. It has a reserve, too.
-    pub memory: Option<MemoryDisk>,
-    /// Where the log goes, if not into `data_dir`.
+    /// The in-memory disk to use if there is no `data_dir`. Set it to keep the data across restarts or to
+    /// limit the capacity. The disk reserve applies to it as well.
+    pub memory_disk: Option<MemoryDisk>,
+    /// The WAL directory. With `None`, the WAL is stored in `data_dir`.
     pub wal_dir: Option<PathBuf>,
-    /// Port 0 takes any free port; see [`crate::Running::peer_addrs`].
-    pub listen_peer: Vec<Place>,
+    /// Addresses to listen on for plaintext peer connections. Port 0 selects a free port; see
+    /// [`crate::Running::peer_addrs`].
+    pub listen_peer: Vec<ListenAddress>,
     pub peer_tls: PeerTls,
-    /// Serves HTTP/1 on the peer ports; without it only members are served there.
+    /// The handler for HTTP/1 requests on the peer ports. Without it, those ports serve only the peer
+    /// protocol.
     pub peer_http: Option<PeerHttp>,
     pub advertise_peer_urls: Vec<String>,
     pub advertise_client_urls: Vec<String>,
-    /// Name and peer URL; a name may stand more than once. An empty one is that of a member with this URL alone, which tells
-    /// its name once it runs.
+    /// The name and peer URL of each initial member. A name may appear more than once. An empty name denotes
+    /// a member with only this URL, which publishes its name after it starts.
     pub initial_cluster: Vec<(String, String)>,
     pub initial_cluster_token: String,
     pub initial_state: InitialState,
-    /// Whom this member has a part in admitting, and whose word moves it.
-    pub admits: Admits,
-    /// Asks a running cluster to be admitted, where this member has no data; it founds nothing then.
+    /// The policy for which members this member helps to admit, and whose offers to join another cluster it
+    /// accepts.
+    pub join_policy: Admits,
+    /// Makes a member without data ask a running cluster for admission instead of bootstrapping one.
     pub join: Option<JoinConfig>,
     pub heartbeat_interval: Duration,
     pub election_timeout: Duration,
     pub pre_vote: bool,
-    /// With `pre_vote`: a member that starts and reaches a majority does not wait out its first election timeout.
-    pub hasten_start: bool,
+    /// Whether a starting member that can reach a majority campaigns before its first election timeout
+    /// expires. Requires `pre_vote`.
+    pub early_first_election: bool,
     pub strict_membership: bool,
     pub learners_max: usize,
-    /// Make every learner a voter once it has caught up.
+    /// Whether every learner is promoted to voter once it has caught up.
     pub promote_learners: bool,
-    /// A command is at most this long, and never longer than [`COMMAND_BYTES_MAX`](quorate_models::staged::COMMAND_BYTES_MAX).
+    /// The maximum size of a command. It is capped at
+    /// [`COMMAND_BYTES_MAX`](quorate_models::staged::COMMAND_BYTES_MAX).
     pub request_bytes_max: usize,
-    /// A checkpoint is cut after this many entries, or as many bytes as the store's front holds.
+    /// The number of entries after which a checkpoint starts. A checkpoint also starts when the memtable is
+    /// full.
     pub checkpoint_entries: u64,
-    /// Log kept for followers that lag, beyond what a checkpoint needs.
+    /// The amount of log retained for lagging followers, beyond what recovery from a checkpoint needs.
     pub log_retained_bytes: usize,
     pub wal_segment_bytes: u64,
     pub store: StoreConfig,
-    /// Held on the disk at most, to be given free when it is full, so that it can be emptied; twice `request_bytes_max` more where that
-    /// is more than an entry of the log has room for. 0: nothing is.
+    /// The maximum disk space held in reserve. The reserve is released when the disk fills up, so that data
+    /// can still be deleted. If `request_bytes_max` exceeds the size of a log entry, twice that value is
+    /// added. Zero disables the reserve.
     pub reserve_bytes: u64,
-    /// Bytes of recent changes kept in memory for watchers.
+    /// The number of bytes of recent changes kept in memory for watchers.
     pub feed_bytes_max: usize,
-    /// Background writing, in bytes a second.
+    /// The rate limit for background writes, in bytes per second.
     pub background_bytes_per_second: u64,
-    /// What takes longer to apply is logged; `None`: nothing is.
-    pub slow_apply: Option<Duration>,
-    /// Leave it to the system when it writes to disk: a crash of the machine loses acknowledged writes then.
+    /// The apply duration above which an entry is logged as slow. `None` disables this logging.
+    pub slow_apply_threshold: Option<Duration>,
+    /// Whether to skip fsync and leave write-back to the operating system. A crash of the host can then lose
+    /// acknowledged writes.
     pub unsafe_no_sync: bool,
-    /// On the operator's word: give up this member's log and store and start as a new incarnation.
-    pub give_up_data: bool,
-    /// On the operator's word, after a majority was lost for good: this member's data is a cluster of one from now on. All
-    /// other members are removed, at every start that has this set.
+    /// An operator override that discards this member's log and store and starts it as a new incarnation.
+    pub discard_data: bool,
+    /// An operator override for recovering from the permanent loss of a majority. It turns this member's data
+    /// into a single-member cluster. All other members are removed on every start while this is set.
     pub force_new_cluster: bool,
-    /// Is told what happens, as far as it listens.
+    /// An observer that receives the member's events. Events are dropped if it falls behind.
     pub observer: Option<Observer>,
 }
 
 impl Config {
-    /// A member called `name` with the house's defaults: memory only, any free peer port, founding a cluster alone.
+    /// Returns the default configuration for a member called `name`: data in memory, a free peer port, and a
+    /// new single-member cluster.
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
             data_dir: None,
-            memory: None,
+            memory_disk: None,
             wal_dir: None,
-            listen_peer: vec![Place::Tcp(SocketAddr::from(([127, 0, 0, 1], 0)))],
+            listen_peer: vec![ListenAddress::Tcp(SocketAddr::from(([127, 0, 0, 1], 0)))],
             peer_tls: PeerTls::default(),
             peer_http: None,
             advertise_peer_urls: Vec::new(),
@@ -144,12 +157,12 @@ impl Config {
             initial_cluster: Vec::new(),
             initial_cluster_token: CLUSTER_TOKEN_DEFAULT.to_owned(),
             initial_state: InitialState::New,
-            admits: Admits::Added,
+            join_policy: Admits::Added,
             join: None,
             heartbeat_interval: Duration::from_millis(100),
             election_timeout: Duration::from_millis(1000),
             pre_vote: true,
-            hasten_start: true,
+            early_first_election: true,
             strict_membership: true,
             learners_max: 1,
             promote_learners: false,
@@ -161,15 +174,16 @@ impl Config {
             reserve_bytes: RESERVE_BYTES_DEFAULT,
             feed_bytes_max: 16 * 1024 * 1024,
             background_bytes_per_second: 50_000_000,
-            slow_apply: Some(Duration::from_millis(100)),
+            slow_apply_threshold: Some(Duration::from_millis(100)),
             unsafe_no_sync: false,
-            give_up_data: false,
+            discard_data: false,
             force_new_cluster: false,
             observer: None,
         }
     }
 
-    /// How long a request may take before its outcome is called unknown: as etcd, 5 s and two election timeouts.
+    /// Returns how long a request may take before its outcome is reported as unknown. As in etcd, this is 5 s
+    /// plus two election timeouts.
     #[must_use]
     pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election_timeout

@@ -1,10 +1,12 @@
-//! What faces and embedding programs hold of a running member.
+//! The interface through which the client APIs and embedding programs use a running member.
 //!
-//! A [`Handle`] is cheap to clone and works from any thread and any async runtime. Invariants:
+//! A [`MemberHandle`] is cheap to clone and works from any thread and any async runtime.
 //!
-//! - Each accepted request is answered exactly once: with its outcome, or with an error that says whether the outcome
+//! Invariants:
+//!
+//! - Every accepted request gets exactly one response: its result, or an error that says whether the outcome
 //!   is known. A request is never proposed twice.
-//! - What [`Handle::read_index`] returned is visible in the tables of [`Handle::store`].
+//! - The index returned by [`MemberHandle::read_index`] is visible in the tables of [`MemberHandle::store`].
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -24,99 +26,101 @@ use quorate_store::{BodyError, Location, Store};
 use quorate_tls::Connector;
 use tokio::sync::{broadcast, oneshot, watch};
 
-use crate::large::Turns;
-use crate::last_requests::LastRequests;
+use crate::large_commands::LargeCommandLimits;
+use crate::shutdown_drain::ShutdownDrain;
 use crate::locks::locked;
 use crate::metrics::Metrics;
-use crate::shell::{Full, Inbox, LogQueue, Pool, is_lent};
-use crate::waiting::{Queue, SharedRead, Waiter, Waiting};
+use crate::shell::{InboxFull, Inbox, LogQueue, BlockingPool, runs_stages_inline};
+use crate::waiters::{WaiterSelector, SharedRead, RequestWaiter, PendingRequests};
 
-/// A read of a damaged record waits for so long until a peer's copy is here.
-pub const MENDING_PATIENCE: Duration = Duration::from_secs(5);
-/// What became of so many damaged records is kept for those who wait for one.
-pub(crate) const MENDED_KEPT: usize = 512;
+/// How long a read of a corrupt record waits for a peer's copy.
+pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of repair outcomes buffered for readers that are waiting for a repair.
+pub(crate) const REPAIR_OUTCOMES_BUFFERED: usize = 512;
 
-/// What is asked of a model's leader, and what it answers.
-type QuestionOf<M> = <<M as Model>::Leader as Leader<M>>::Question;
-type AnswerOf<M> = <<M as Model>::Leader as Leader<M>>::Answer;
+/// The query and result types of a model's leader state.
+type LeaderQueryOf<M> = <<M as Model>::Leader as Leader<M>>::Question;
+type LeaderQueryResultOf<M> = <<M as Model>::Leader as Leader<M>>::Answer;
 
-pub(crate) struct Shared {
+/// The state shared between the member's threads and all clones of its handle.
+pub(crate) struct SharedMemberState {
     pub identity: MemberIdentity,
     pub store: Store,
     pub feeds: Feeds,
     pub metrics: Arc<Metrics>,
     pub log: Arc<LogQueue>,
-    pub pool: Pool,
+    pub pool: BlockingPool,
     pub transfer: Arc<Inbox<TransferInput>>,
     pub sequence: AtomicU64,
-    pub waiting: Mutex<Waiting>,
+    pub pending: Mutex<PendingRequests>,
     pub status: RwLock<Status>,
     pub members: RwLock<Arc<Vec<Member>>>,
-    /// The same, with those that were removed.
+    /// The same list as `members`, including the record of removed members.
     pub member_list: RwLock<Arc<MemberList>>,
     pub visible: watch::Sender<Visible>,
-    pub leads: watch::Sender<bool>,
-    /// Whether everything that an earlier run may have shown is visible again.
+    pub is_leader: watch::Sender<bool>,
+    /// Whether everything that may have been visible before the last restart is visible again.
     pub replayed: watch::Sender<bool>,
-    /// Tells what became of damaged records.
-    pub mended: broadcast::Sender<(Location, Mended)>,
+    /// Broadcasts the outcome of each repair of a corrupt record.
+    pub repair_outcomes: broadcast::Sender<(Location, Mended)>,
     pub request_timeout: Duration,
     pub request_bytes_max: usize,
-    /// Commands that no entry of the log has room for.
-    pub large: Turns,
-    /// Pieces of them wait while the fronts of the store have less room than this.
-    pub front_room_of_pieces: u64,
+    /// The concurrency limits for commands that are too large for one log entry.
+    pub large_command_limits: LargeCommandLimits,
+    /// Chunks of large commands wait while the memtables have fewer free bytes than this.
+    pub chunk_memtable_free_bytes_min: u64,
     pub election_timeout: Duration,
-    pub admits: Admits,
-    /// Dials peers that have TLS.
+    pub join_policy: Admits,
+    /// The connector for peers that use TLS.
     pub connector: Option<Arc<Connector>>,
-    /// Admissions that this member has in hand for newcomers.
-    pub hosting: AtomicUsize,
-    /// What proves this member to the others.
-    pub passes: Arc<Mutex<quorate_replica::roster::Passes>>,
-    /// `None`: its data is in memory.
+    /// The number of admissions of joining members that this member is currently running.
+    pub active_admissions: AtomicUsize,
+    /// The tokens that authenticate this member to its peers.
+    pub peer_tokens: Arc<Mutex<quorate_replica::roster::Passes>>,
+    /// The disk that holds the data directory, or `None` if the data is in memory.
     pub data_disk: Option<Arc<dyn quorate_disk::Disk>>,
 }
 
-impl Shared {
-    /// Makes `members` the list that faces see.
-    pub fn list(&self, members: &MemberList) {
+impl SharedMemberState {
+    /// Publishes `members` as the member list that the client APIs see.
+    pub fn publish_members(&self, members: &MemberList) {
         *self.members.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(members.to_vec());
         *self.member_list.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(members.clone());
     }
 }
 
-/// A running member, as faces see it.
+/// A handle to a running member.
 #[derive(Clone)]
-pub struct Handle {
-    pub(crate) shared: Arc<Shared>,
+pub struct MemberHandle {
+    pub(crate) shared: Arc<SharedMemberState>,
 }
 
-impl Handle {
+impl MemberHandle {
     #[must_use]
     pub fn identity(&self) -> MemberIdentity {
         self.shared.identity
     }
 
-    /// The tables, for reads. Pin a revision (see [`Self::visible`]) and hold the lock briefly.
+    /// Returns the store, for reads. Callers should pin a revision (see [`Self::visible`]) and hold the lock
+    /// only briefly.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.shared.store
     }
 
-    /// The shared histories of recent changes, one a model.
+    /// Returns the change feeds, one for each model.
     #[must_use]
     pub fn feeds(&self) -> &Feeds {
         &self.shared.feeds
     }
 
-    /// The shared history of recent changes of the keys model, for watchers.
+    /// Returns the change feed of the keys model, for watchers.
     #[must_use]
     pub fn feed(&self) -> &Arc<keys::watch::Feed> {
         &self.shared.feeds.keys
     }
 
-    /// The shared history of recent changes of the tree model, for watchers.
+    /// Returns the change feed of the tree model, for watchers.
     #[must_use]
     pub fn tree_feed(&self) -> &Arc<tree::Feed> {
         &self.shared.feeds.tree
@@ -127,13 +131,13 @@ impl Handle {
         &self.shared.metrics
     }
 
-    /// Whether this member leads, and a way to wait for a change.
+    /// Returns a receiver that tracks whether this member is the leader.
     #[must_use]
-    pub fn leads(&self) -> watch::Receiver<bool> {
-        self.shared.leads.subscribe()
+    pub fn watch_leadership(&self) -> watch::Receiver<bool> {
+        self.shared.is_leader.subscribe()
     }
 
-    /// What is visible now, and a way to wait for more.
+    /// Returns a receiver that tracks the state visible to reads.
     #[must_use]
     pub fn visible(&self) -> watch::Receiver<Visible> {
         self.shared.visible.subscribe()
@@ -142,7 +146,8 @@ impl Handle {
     #[must_use]
     pub fn status(&self) -> Status {
         let mut status = self.shared.status.read().unwrap_or_else(PoisonError::into_inner).clone();
-        // The log loop hears of it at leisure; whoever was answered already may expect to find it here.
+        // The log loop learns the applied index with a delay, but a client that already has its response
+        // expects the status to include its write.
         status.applied = status.applied.max(self.shared.visible.borrow().index);
         status.committed = status.committed.max(status.applied);
         status
@@ -153,61 +158,64 @@ impl Handle {
         self.shared.members.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// True of this member, and of those that it has a connection to.
+    /// Returns whether `id` is this member or a peer that it is connected to.
     #[must_use]
     pub fn is_connected(&self, id: MemberId) -> bool {
-        let own = self.identity().member;
-        id == own || self.metrics().is_peer_connected(own, id)
+        let local_id = self.identity().member;
+        id == local_id || self.metrics().is_peer_connected(local_id, id)
     }
 
-    /// True for a member that once was in the list and is not any more, as far as this member knows.
+    /// Returns whether `id` is a former member, according to the local member list.
     #[must_use]
     pub fn was_removed(&self, id: MemberId) -> bool {
         self.shared.member_list.read().unwrap_or_else(PoisonError::into_inner).was_removed(id)
     }
 
-    /// Puts a command into the log and waits until this member has applied it. Any member takes it; a follower passes
-    /// it to the leader. `command` is in the encoding of the model `M`; one that no entry has room for goes in pieces.
+    /// Proposes a command and waits until this member has applied it.
+    ///
+    /// Any member accepts proposals; a follower forwards them to the leader. `command` must use the encoding
+    /// of the model `M`. A command that is too large for one log entry is sent in chunks.
     pub async fn propose<M: Listed>(&self, command: Bytes) -> Result<Applied<M::Reply>, RequestError> {
-        fits(command.len(), self.shared.request_bytes_max)?;
+        check_size(command.len(), self.shared.request_bytes_max)?;
         let applied = if command.len() > COMMAND_BYTES_MAX {
-            // On the heap, so that whoever has a small command does not carry room for this.
+            // Boxed so that the future for small commands stays small.
             Box::pin(self.propose_large(M::ID, command)).await?
         } else {
-            self.request(|seq| LogInput::Propose { seq, model: M::ID, command }).await?
+            self.submit_proposal(|seq| LogInput::Propose { seq, model: M::ID, command }).await?
         };
-        Ok(of_model::<M>(applied))
+        Ok(into_model_result::<M>(applied))
     }
 
-    /// The longest command that [`Handle::propose`] takes.
+    /// Returns the maximum size of a command that [`MemberHandle::propose`] accepts.
     #[must_use]
     pub fn request_bytes_max(&self) -> usize {
         self.shared.request_bytes_max
     }
 
-    /// For the time in which a stop waits for requests that are under way.
+    /// Returns a monitor for the requests that are still in flight during shutdown.
     #[must_use]
-    pub fn last_requests(&self) -> LastRequests {
-        LastRequests { handle: self.clone(), alone_since: None }
+    pub fn shutdown_drain(&self) -> ShutdownDrain {
+        ShutdownDrain { handle: self.clone(), leaderless_since: None }
     }
 
     /// Proposes a membership change and waits until this member has applied it.
     pub async fn change_membership(&self, request: MembershipRequest) -> Result<Vec<Member>, RequestError> {
-        fits(request.encode().len(), COMMAND_BYTES_MAX)?;
-        let applied = self.request(|seq| LogInput::ChangeMembership { seq, request }).await?;
+        check_size(request.encode().len(), COMMAND_BYTES_MAX)?;
+        let applied = self.submit_proposal(|seq| LogInput::ChangeMembership { seq, request }).await?;
         match applied.reply {
             Reply::Members(members) => Ok(members),
-            Reply::Model(_) => unreachable!("a membership entry answers with members"),
+            Reply::Model(_) => unreachable!("a membership entry returns a member list"),
         }
     }
 
-    /// Makes this member known under its name and client URLs, if the list says otherwise. Call it once it is ready.
+    /// Publishes this member's name and client URLs, unless the member list already has them. Call this once
+    /// the member is ready to serve.
     pub async fn publish(&self, name: &str, client_urls: &[String]) -> Result<(), RequestError> {
         let id = self.identity().member;
-        let is_known = |member: &Member| {
+        let is_up_to_date = |member: &Member| {
             member.id == id && member.name == name && member.client_urls == client_urls && !member.is_joining
         };
-        if self.members().iter().any(is_known) {
+        if self.members().iter().any(is_up_to_date) {
             return Ok(());
         }
         let request =
@@ -215,24 +223,24 @@ impl Handle {
         self.change_membership(request).await.map(|_| ())
     }
 
-    pub(crate) async fn request(&self, input: impl FnOnce(u64) -> LogInput) -> Result<Applied, RequestError> {
-        self.ask(|waiting| &mut waiting.proposals, input, self.shared.request_timeout).await
+    pub(crate) async fn submit_proposal(&self, input: impl FnOnce(u64) -> LogInput) -> Result<Applied, RequestError> {
+        self.send_and_wait(|pending| &mut pending.proposals, input, self.shared.request_timeout).await
     }
 
-    /// Sends an input under a new sequence number and waits for the answer to it.
-    pub(crate) async fn ask<T>(
+    /// Sends an input to the log loop under a new sequence number and waits for the response.
+    pub(crate) async fn send_and_wait<T>(
         &self,
-        queue: Queue<T>,
+        queue: WaiterSelector<T>,
         input: impl FnOnce(u64) -> LogInput,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<T, RequestError> {
         let seq = self.shared.sequence.fetch_add(1, Ordering::Relaxed);
-        let (waiter, outcome) = Waiter::here();
-        queue(&mut locked(&self.shared.waiting)).insert(seq, waiter);
-        let forget = Forget { shared: &self.shared, seq, queue };
-        self.shared.log.feed(input(seq)).map_err(|_| RequestError::Overloaded)?;
-        let outcome = tokio::time::timeout(patience, outcome).await;
-        drop(forget);
+        let (waiter, outcome) = RequestWaiter::on_current_thread();
+        queue(&mut locked(&self.shared.pending)).insert(seq, waiter);
+        let guard = WaiterGuard { shared: &self.shared, seq, queue };
+        self.shared.log.submit(input(seq)).map_err(|_| RequestError::Overloaded)?;
+        let outcome = tokio::time::timeout(timeout, outcome).await;
+        drop(guard);
         match outcome {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(RequestError::Stopped { reason: "the member stopped".to_owned() }),
@@ -240,14 +248,16 @@ impl Handle {
         }
     }
 
-    /// Waits until everything that was acknowledged anywhere before this call is visible here; returns that index.
-    /// One quorum round is in flight at a time; all calls that come meanwhile share the next.
+    /// Waits until every write acknowledged by any member before this call is visible locally, and returns
+    /// the read index.
+    ///
+    /// Only one quorum round is in flight at a time. All calls that arrive during a round share the next one.
     pub async fn read_index(&self) -> Result<LogIndex, RequestError> {
-        let outcome = if is_lent() {
+        let outcome = if runs_stages_inline() {
             SharedRead::join(self).outcome().await
         } else {
-            // On the heap, so that the calls of faces do not carry room for it.
-            Box::pin(self.read_alone()).await
+            // Boxed so that the futures of the API handlers stay small.
+            Box::pin(self.read_index_unshared()).await
         };
         match &outcome {
             Ok(_) => {}
@@ -257,60 +267,65 @@ impl Handle {
         outcome
     }
 
-    pub(crate) async fn read_alone(&self) -> Result<LogIndex, RequestError> {
-        self.ask(|waiting| &mut waiting.reads, |seq| LogInput::Read { seq }, self.shared.request_timeout)
+    pub(crate) async fn read_index_unshared(&self) -> Result<LogIndex, RequestError> {
+        self.send_and_wait(|pending| &mut pending.reads, |seq| LogInput::Read { seq }, self.shared.request_timeout)
             .await
     }
 
-    /// A member that has failed, because its data differ from the others' for one, shows nothing of them any more.
-    /// [`Self::read_index`] says so by itself; who reads without it asks here.
+    /// Returns an error if this member has failed, for example because its data diverged from its peers'. A
+    /// failed member must not serve reads. [`Self::read_index`] makes this check itself, so only reads that
+    /// bypass it need to call this.
     pub fn check_serving(&self) -> Result<(), RequestError> {
         self.status().failed.map_or(Ok(()), |reason| Err(RequestError::Stopped { reason }))
     }
 
-    /// To be waited for before something is read that no [`Self::read_index`] was asked for. A member that was started
-    /// again has less to show, for a moment, than it had before: until it has applied its log again as far as it may have
-    /// been, or has heard of no leader for ten election timeouts. Waits for a request's time at most.
+    /// Waits until the log has been replayed after a restart. Call this before any read that does not use
+    /// [`Self::read_index`].
+    ///
+    /// A restarted member briefly exposes an older state than it did before the restart. That period ends
+    /// when it has reapplied the log as far as it may have been applied before, or when it has had no leader
+    /// for ten election timeouts. This function waits for at most the request timeout.
     pub async fn replayed(&self) -> Result<(), RequestError> {
         if *self.shared.replayed.borrow() {
             return Ok(());
         }
-        let ended = Box::pin(tokio::time::timeout(self.shared.request_timeout, self.replay_ends())).await;
-        ended.map_err(|_| RequestError::Replaying)
+        let result = Box::pin(tokio::time::timeout(self.shared.request_timeout, self.wait_for_replay())).await;
+        result.map_err(|_| RequestError::Replaying)
     }
 
-    /// The same for who may wait for as long as it takes.
-    pub async fn replay_ends(&self) {
-        // The sender lives as long as this handle.
+    /// Waits like [`Self::replayed`], but without a timeout.
+    pub async fn wait_for_replay(&self) {
+        // The sender lives as long as this handle, so the wait cannot fail.
         let _ = self.shared.replayed.subscribe().wait_for(|replayed| *replayed).await;
     }
 
-    /// Asks the leader what only it knows of the model `M`. Any member takes it; asking twice does no harm, so a question
-    /// that got lost on its way is asked again until the request times out.
-    pub async fn ask_leader<M: Listed>(&self, question: QuestionOf<M>) -> Result<AnswerOf<M>, RequestError> {
-        const PATIENCE: Duration = Duration::from_secs(1);
+    /// Queries the state of the model `M` that only the leader holds. Any member accepts the query. Queries
+    /// are idempotent, so a lost one is retried until the request times out.
+    pub async fn query_leader<M: Listed>(&self, query: LeaderQueryOf<M>) -> Result<LeaderQueryResultOf<M>, RequestError> {
+        const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
         let deadline = tokio::time::Instant::now() + self.shared.request_timeout;
         loop {
-            let input = |seq| LogInput::Ask { seq, question: M::question(question) };
-            match self.ask(|waiting| &mut waiting.questions, input, PATIENCE).await {
+            let input = |seq| LogInput::Ask { seq, question: M::question(query) };
+            match self.send_and_wait(|pending| &mut pending.queries, input, ATTEMPT_TIMEOUT).await {
                 Err(RequestError::TimedOut) if tokio::time::Instant::now() < deadline => {}
                 outcome => {
                     return outcome
-                        .map(|answer| M::answer(answer).expect("a model answers its own questions"));
+                        .map(|result| M::answer(result).expect("a query result belongs to the queried model"));
                 }
             }
         }
     }
 
-    /// Hands leadership to `to`; returns once `to` leads. Any member takes it, a follower asks its leader; where the
-    /// leader changes meanwhile, the next one is asked.
+    /// Transfers leadership to `to` and returns once `to` is the leader. Any member accepts the request; a
+    /// follower forwards it to the leader. If the leader changes in the meantime, the request is sent to the
+    /// new leader.
     pub async fn transfer_leadership(&self, to: MemberId) -> Result<(), RequestError> {
-        let known = self.members().iter().any(|member| member.id == to && !member.is_learner);
-        if !known {
+        let is_voter = self.members().iter().any(|member| member.id == to && !member.is_learner);
+        if !is_voter {
             return Err(RequestError::Refused { reason: MembershipRefusal::BadTransferee });
         }
         let deadline = tokio::time::Instant::now() + self.shared.request_timeout;
-        let mut ask_at = tokio::time::Instant::now();
+        let mut next_request_at = tokio::time::Instant::now();
         loop {
             let Status { leader, failed, .. } = self.status();
             let now = tokio::time::Instant::now();
@@ -318,11 +333,12 @@ impl Handle {
                 Some(reason) => return Err(RequestError::Stopped { reason }),
                 None if leader == Some(to) => return Ok(()),
                 None if now > deadline => return Err(RequestError::TimedOut),
-                // A leader gives a transfer up after an election timeout; asking again then is harmless.
-                None if leader.is_some() && now >= ask_at => {
-                    let wanted = LogInput::TransferLeadership { to };
-                    self.shared.log.inbox.push(wanted).map_err(|Full| RequestError::Overloaded)?;
-                    ask_at = now + 2 * self.shared.election_timeout;
+                // A leader abandons a transfer after one election timeout, so repeating the request later is
+                // harmless.
+                None if leader.is_some() && now >= next_request_at => {
+                    let input = LogInput::TransferLeadership { to };
+                    self.shared.log.inbox.push(input).map_err(|InboxFull| RequestError::Overloaded)?;
+                    next_request_at = now + 2 * self.shared.election_timeout;
                 }
                 None => {}
             }
@@ -330,88 +346,94 @@ impl Handle {
         }
     }
 
-    /// What stands in this member's log from `from` on: at most `entries_max` entries, of about a megabyte.
+    /// Returns the entries of this member's log starting at `from`, limited to `entries_max` entries and
+    /// about one megabyte.
     pub async fn log_view(&self, from: LogIndex, entries_max: usize) -> Result<LogView, RequestError> {
         let input = |seq| LogInput::ReadLog { seq, from, entries_max };
-        self.ask(|waiting| &mut waiting.logs, input, self.shared.request_timeout).await
+        self.send_and_wait(|pending| &mut pending.logs, input, self.shared.request_timeout).await
     }
 
-    /// What this member has counted of its appends since its start.
+    /// Returns the append statistics that this member has collected since it started.
     pub async fn statistics(&self) -> Result<Statistics, RequestError> {
         let input = |seq| LogInput::Statistics { seq };
-        self.ask(|waiting| &mut waiting.statistics, input, self.shared.request_timeout).await
+        self.send_and_wait(|pending| &mut pending.statistics, input, self.shared.request_timeout).await
     }
 
-    /// Asks for a checkpoint of what is applied now, and waits until one is durable; returns the index it is at.
+    /// Requests a checkpoint that covers everything applied so far and waits until it is durable. Returns the
+    /// index of the checkpoint.
     pub async fn checkpoint(&self) -> Result<LogIndex, RequestError> {
-        let wanted = self.shared.visible.borrow().index;
+        let target_index = self.shared.visible.borrow().index;
         let deadline = tokio::time::Instant::now() + self.shared.request_timeout;
-        while self.shared.store.durable_index() < wanted {
+        while self.shared.store.durable_index() < target_index {
             self.check_serving()?;
             if tokio::time::Instant::now() > deadline {
                 return Err(RequestError::TimedOut);
             }
-            // Asked again: a checkpoint that was under way already may hold less.
-            self.shared.log.inbox.push(LogInput::Checkpoint).map_err(|Full| RequestError::Overloaded)?;
+            // The request is repeated because a checkpoint that was already running may cover a lower index.
+            self.shared.log.inbox.push(LogInput::Checkpoint).map_err(|InboxFull| RequestError::Overloaded)?;
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         Ok(self.shared.store.durable_index())
     }
 
-    /// Runs `work` on a thread that may wait for the disk. `None`: the member is stopping.
+    /// Runs `work` on a thread that may block on disk I/O. Returns `None` if the member is stopping.
     pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Store) -> T + Send + 'static,
     ) -> Option<T> {
         let store = self.shared.store.clone();
-        let (answer, outcome) = oneshot::channel();
+        let (sender, outcome) = oneshot::channel();
         self.shared.pool.run(move || {
-            let _ = answer.send(work(&store));
+            let _ = sender.send(work(&store));
         });
         outcome.await.ok()
     }
 
-    /// Reads a body, from memory where it is there, else on a thread that may wait for the disk. A damaged one is asked
-    /// for at the other members; where that takes longer than [`MENDING_PATIENCE`], or none has it, it is an error.
-    pub async fn load(&self, at: Location) -> Result<Bytes, BodyError> {
-        match self.shared.store.try_load(at) {
+    /// Reads a body from memory if possible, and otherwise on a thread that may block on disk I/O.
+    ///
+    /// A corrupt body is requested from the other members. The read fails if no member has it or if the
+    /// repair takes longer than [`REPAIR_TIMEOUT`].
+    pub async fn load(&self, location: Location) -> Result<Bytes, BodyError> {
+        match self.shared.store.try_load(location) {
             Ok(Some(body)) => Ok(body),
-            // On the heap, so that the calls of faces do not carry room for it.
-            _ => Box::pin(self.load_or_mend(at)).await,
+            // Boxed so that the futures of the API handlers stay small.
+            _ => Box::pin(self.load_or_repair(location)).await,
         }
     }
 
-    async fn load_or_mend(&self, at: Location) -> Result<Bytes, BodyError> {
-        let deadline = tokio::time::Instant::now() + MENDING_PATIENCE;
-        let loaded = self.load_once(at).await;
-        if matches!(loaded, Err(BodyError::Corrupt { .. })) && self.mended(at, deadline).await {
-            return self.load_once(at).await;
+    async fn load_or_repair(&self, location: Location) -> Result<Bytes, BodyError> {
+        let deadline = tokio::time::Instant::now() + REPAIR_TIMEOUT;
+        let loaded = self.load_once(location).await;
+        if matches!(loaded, Err(BodyError::Corrupt { .. })) && self.request_repair(location, deadline).await {
+            return self.load_once(location).await;
         }
         loaded
     }
 
-    async fn load_once(&self, at: Location) -> Result<Bytes, BodyError> {
-        let loaded = self.blocking(move |store| store.load(at)).await;
-        loaded.unwrap_or(Err(BodyError::Gone { segment: at.segment }))
+    async fn load_once(&self, location: Location) -> Result<Bytes, BodyError> {
+        let loaded = self.blocking(move |store| store.load(location)).await;
+        loaded.unwrap_or(Err(BodyError::Gone { segment: location.segment }))
     }
 
-    /// Has the record at `at` mended; true once it was.
-    async fn mended(&self, at: Location, deadline: tokio::time::Instant) -> bool {
-        const BUSY_PAUSE: Duration = Duration::from_millis(200);
-        let mut ended = self.shared.mended.subscribe();
-        self.shared.transfer.report(TransferInput::Mend(at));
+    /// Requests the repair of the record at `location` and waits for it. Returns true if the record should be
+    /// read again.
+    async fn request_repair(&self, location: Location, deadline: tokio::time::Instant) -> bool {
+        const BUSY_RETRY_DELAY: Duration = Duration::from_millis(200);
+        let mut outcomes = self.shared.repair_outcomes.subscribe();
+        self.shared.transfer.force_push(TransferInput::Mend(location));
         loop {
-            match tokio::time::timeout_at(deadline, ended.recv()).await {
-                Ok(Ok((place, outcome))) if place == at => match outcome {
+            match tokio::time::timeout_at(deadline, outcomes.recv()).await {
+                Ok(Ok((repaired_location, outcome))) if repaired_location == location => match outcome {
                     Mended::Done => return true,
                     Mended::Lost => return false,
                     Mended::Busy => {
-                        tokio::time::sleep(BUSY_PAUSE).await;
-                        self.shared.transfer.report(TransferInput::Mend(at));
+                        tokio::time::sleep(BUSY_RETRY_DELAY).await;
+                        self.shared.transfer.force_push(TransferInput::Mend(location));
                     }
                 },
                 Ok(Ok(_)) => {}
-                // Too many at once to tell: a look at the record does.
+                // The outcome may have been among the missed messages. Reading the record again shows whether
+                // it was repaired.
                 Ok(Err(broadcast::error::RecvError::Lagged(_))) => return true,
                 Ok(Err(broadcast::error::RecvError::Closed)) | Err(_) => return false,
             }
@@ -419,24 +441,24 @@ impl Handle {
     }
 }
 
-fn fits(bytes: usize, bytes_max: usize) -> Result<(), RequestError> {
+fn check_size(bytes: usize, bytes_max: usize) -> Result<(), RequestError> {
     if bytes > bytes_max { Err(RequestError::TooLarge { bytes, bytes_max }) } else { Ok(()) }
 }
 
-pub(crate) fn of_model<M: Listed>(applied: Applied) -> Applied<M::Reply> {
-    let own = |reply| if let Reply::Model(reply) = reply { M::reply(reply) } else { None };
-    applied.of(own).expect("a model answers its own commands")
+pub(crate) fn into_model_result<M: Listed>(applied: Applied) -> Applied<M::Reply> {
+    let extract = |reply| if let Reply::Model(reply) = reply { M::reply(reply) } else { None };
+    applied.of(extract).expect("a command result belongs to the model of the command")
 }
 
-/// Forgets a request whose caller went away or gave up, so that nothing piles up.
-struct Forget<'a, T> {
-    shared: &'a Shared,
+/// Removes a request's waiter when the caller cancels or times out, so that waiters do not accumulate.
+struct WaiterGuard<'a, T> {
+    shared: &'a SharedMemberState,
     seq: u64,
-    queue: Queue<T>,
+    queue: WaiterSelector<T>,
 }
 
-impl<T> Drop for Forget<'_, T> {
+impl<T> Drop for WaiterGuard<'_, T> {
     fn drop(&mut self) {
-        (self.queue)(&mut locked(&self.shared.waiting)).remove(&self.seq);
+        (self.queue)(&mut locked(&self.shared.pending)).remove(&self.seq);
     }
 }

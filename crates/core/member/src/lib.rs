@@ -1,33 +1,35 @@
-//! One cluster member as a process runs it: threads around the stages of [`quorate_replica`], sockets to the peers, and what
-//! faces and embedding programs may use of it, the [`Handle`].
+//! Runs one cluster member in a process.
+//!
+//! This crate provides the threads that drive the stages of [`quorate_replica`], the connections to the
+//! peers, and the [`MemberHandle`] through which the client APIs and embedding programs use the member.
 
 pub mod config;
 mod handle;
-mod hosting;
-mod large;
-mod last_requests;
+mod admission;
+mod large_commands;
+mod shutdown_drain;
 mod locks;
 pub mod metrics;
 mod observer;
 pub mod process;
-mod seldom;
+mod log_rate_limiter;
 mod shell;
 mod socket;
-mod vitals;
-mod waiting;
+mod peer_status;
+mod waiters;
 
 pub use config::{CLUSTER_TOKEN_DEFAULT, Config, InitialState, JoinConfig, PeerTls};
-pub use handle::Handle;
-pub use large::PiecesTurn;
-pub use last_requests::LastRequests;
+pub use handle::MemberHandle;
+pub use large_commands::ChunkPermit;
+pub use shutdown_drain::ShutdownDrain;
 pub use metrics::Metrics;
-pub use observer::{Events, Observer, observer};
+pub use observer::{EventReceiver, Observer, observer};
 pub use quorate_disk::{MemoryDisk, create_private_dir};
 pub use quorate_ids::UnsupportedFormat;
 pub use quorate_store::{BACKUP_MAGIC, Backup, BackupError};
-pub use seldom::Seldom;
+pub use log_rate_limiter::LogRateLimiter;
 pub use shell::{
-    FoundError, Founders, HttpConnection, LOCK_FILE, PeerHttp, Running, StartError, Stopped,
-    check_data_format, found_from, found_with, has_data, lend_thread, start, with_callers_log,
+    BootstrapError, InitialMembers, HttpConnection, LOCK_FILE, PeerHttp, RunningMember, StartError, StopReason,
+    check_data_format, bootstrap_from_backup, bootstrap_from_commands, has_data, enable_inline_stages, start, with_current_subscriber,
 };
-pub use socket::{Caller, Place, Socket, SocketFile, listen_on_unix};
+pub use socket::{RemoteAddress, ListenAddress, Socket, SocketFile, listen_on_unix};

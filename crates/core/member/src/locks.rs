@@ -1,4 +1,5 @@
-//! A panic fails its member and nothing else: what it held locked is still of use to those that tell of it, and stop.
+//! Mutex locking that ignores poisoning. A panic fails only its own member, and the data behind a poisoned
+//! lock is still needed to report the failure and shut down.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,6 +1,7 @@
-//! Telling what happens in a member to who follows it.
+//! Delivers a member's events to an observer.
 //!
-//! Invariant: an observer never holds the member up: what finds no room is counted, and the count is told in its place.
+//! Invariant: an observer never blocks the member. Events that do not fit in the queue are counted, and the
+//! count is delivered instead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,43 +9,44 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use quorate_replica::Event;
 
-/// The member's end: given to it with [`crate::Config::observer`].
+/// The sending end of an event queue. Pass it to the member in [`crate::Config::observer`].
 #[derive(Clone, Debug)]
 pub struct Observer {
     sender: SyncSender<Event>,
     lost: Arc<AtomicU64>,
 }
 
-/// The other end.
+/// The receiving end of an event queue.
 #[derive(Debug)]
-pub struct Events {
+pub struct EventReceiver {
     receiver: Receiver<Event>,
     lost: Arc<AtomicU64>,
 }
 
-/// An observer and its events, of which at most `waiting_max` wait.
+/// Creates an event queue that holds at most `capacity` events, and returns both ends.
 #[must_use]
-pub fn observer(waiting_max: usize) -> (Observer, Events) {
-    let (sender, receiver) = sync_channel(waiting_max);
+pub fn observer(capacity: usize) -> (Observer, EventReceiver) {
+    let (sender, receiver) = sync_channel(capacity);
     let lost = Arc::new(AtomicU64::new(0));
-    (Observer { sender, lost: lost.clone() }, Events { receiver, lost })
+    (Observer { sender, lost: lost.clone() }, EventReceiver { receiver, lost })
 }
 
 impl Observer {
-    /// Hands an event over, for whoever follows.
-    pub fn tell(&self, event: Event) {
+    /// Queues an event, or counts it as lost if the queue is full.
+    pub fn notify(&self, event: Event) {
         if self.sender.try_send(event).is_err() {
             self.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
-impl Events {
-    /// Waits for the next event. `None`: every member that this observer was given to is gone.
+impl EventReceiver {
+    /// Waits for the next event. Returns `None` once all members that use this observer have been dropped.
     pub fn wait(&self) -> Option<Event> {
         match self.lost.swap(0, Ordering::Relaxed) {
             0 => self.receiver.recv().ok(),
-            // They are told before what still waits: the queue was full of older ones, and order among all is lost.
+            // Lost events are reported ahead of the older events that are still queued, so the overall order
+            // is not preserved.
             count => Some(Event::Lost { count }),
         }
     }
@@ -57,10 +59,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_finds_no_room_is_counted_and_the_member_is_not_held_up() {
+    fn events_beyond_capacity_are_counted_without_blocking() {
         let (observer, events) = observer(2);
         for needed in 1..=5 {
-            observer.tell(Event::Consensus(Observation::VotesNeeded { needed }));
+            observer.notify(Event::Consensus(Observation::VotesNeeded { needed }));
         }
         assert_eq!(events.wait(), Some(Event::Lost { count: 3 }));
         assert_eq!(events.wait(), Some(Event::Consensus(Observation::VotesNeeded { needed: 1 })));

@@ -1,6 +1,7 @@
-//! Where ports are, and connections to them: TCP, or a Unix socket on the same machine.
+//! Listen addresses and connections, over TCP or Unix sockets.
 //!
-//! Invariant: the file of a Unix socket is removed by who made it, and taken from nobody who still listens there.
+//! Invariant: the process that created a Unix socket file removes it, and the file is never replaced while
+//! another process is listening on it.
 
 use std::fmt;
 use std::io;
@@ -13,17 +14,17 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Where a port is.
+/// An address to listen on.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
-    /// Port 0 takes a free one.
+pub enum ListenAddress {
+    /// A TCP address. Port 0 selects a free port.
     Tcp(SocketAddr),
     /// The path of a Unix socket.
     Unix(PathBuf),
 }
 
-impl Place {
-    /// The address, where the port is one of TCP.
+impl ListenAddress {
+    /// Returns the socket address if this is a TCP address.
     #[must_use]
     pub const fn addr(&self) -> Option<SocketAddr> {
         match self {
@@ -33,19 +34,19 @@ impl Place {
     }
 }
 
-impl From<SocketAddr> for Place {
+impl From<SocketAddr> for ListenAddress {
     fn from(addr: SocketAddr) -> Self {
         Self::Tcp(addr)
     }
 }
 
-impl fmt::Debug for Place {
+impl fmt::Debug for ListenAddress {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, out)
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ListenAddress {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tcp(addr) => addr.fmt(out),
@@ -54,52 +55,52 @@ impl fmt::Display for Place {
     }
 }
 
-/// Who is at the other end of a connection, for the log and for what one address may take.
+/// The remote end of a connection, used for logging and for per-address limits.
 #[derive(Clone, Copy, Debug)]
-pub enum Caller {
-    At(SocketAddr),
-    /// Behind a Unix socket.
-    OnMachine,
+pub enum RemoteAddress {
+    Tcp(SocketAddr),
+    /// A client connected through a Unix socket.
+    Unix,
     InProcess,
 }
 
-impl Caller {
-    /// Whoever is on this machine counts as one address.
+impl RemoteAddress {
+    /// Returns the remote IP address. All local clients share the loopback address.
     #[must_use]
     pub fn ip(self) -> IpAddr {
         match self {
-            Self::At(addr) => addr.ip(),
-            Self::OnMachine | Self::InProcess => Ipv4Addr::LOCALHOST.into(),
+            Self::Tcp(addr) => addr.ip(),
+            Self::Unix | Self::InProcess => Ipv4Addr::LOCALHOST.into(),
         }
     }
 }
 
-impl fmt::Display for Caller {
+impl fmt::Display for RemoteAddress {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::At(addr) => addr.fmt(out),
-            Self::OnMachine => out.write_str("a Unix socket"),
+            Self::Tcp(addr) => addr.fmt(out),
+            Self::Unix => out.write_str("a Unix socket"),
             Self::InProcess => out.write_str("this process"),
         }
     }
 }
 
-/// The file of a Unix socket, for as long as it is listened on.
+/// A guard that removes the file of a Unix socket when the listener is done with it.
 #[derive(Debug)]
 pub struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_file(&self.0) {
-            tracing::warn!(path = %self.0.display(), %error, "the file of a Unix socket could not be removed");
+            tracing::warn!(path = %self.0.display(), %error, "cannot remove the Unix socket file");
         }
     }
 }
 
-/// Listens on a Unix socket, which does not block. A file that nobody listens on any more is replaced: a process that was
-/// killed leaves one.
+/// Binds a non-blocking Unix socket listener. A stale socket file, such as one left behind by a killed
+/// process, is replaced.
 pub fn listen_on_unix(path: &Path) -> io::Result<(UnixListener, SocketFile)> {
-    if std::fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket()) {
+    if std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket()) {
         if UnixStream::connect(path).is_ok() {
             return Err(io::ErrorKind::AddrInUse.into());
         }

@@ -27,7 +27,7 @@ async fn a_server_that_is_joined_goes_on_behind_its_ports_and_its_clients_with_i
     over_the_network.get("k").await.expect("get");
     let (was, ports) = (joined.member_id(), joined.client_addrs().to_vec());
     let url = format!("http://{}", joined.peer_addrs()[0]);
-    let admitted = host.handle().absorb("n2", &url, true).await.expect("it is admitted");
+    let admitted = host.handle().merge("n2", &url, true).await.expect("it is admitted");
     let moved = async {
         while joined.cluster_id() != host.cluster_id() {
             tokio::time::sleep(Duration::from_millis(10)).await;

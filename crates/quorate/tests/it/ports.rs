@@ -113,7 +113,7 @@ async fn all_ports_show_the_member_that_moved() {
     let (host, joined) = (started(host).await, started(joined).await);
     assert_ne!(which(&joined), which(&host));
     let url = format!("http://{}", joined.peer_addrs()[0]);
-    host.handle().absorb("n2", &url, true).await.expect("it is admitted");
+    host.handle().merge("n2", &url, true).await.expect("it is admitted");
     let moved = async {
         while which(&joined) != which(&host) {
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_replica::roster::votes;
 use quorate_replica::{Member, MembershipRequest, RequestError};
 
@@ -52,7 +52,7 @@ impl Seen {
 }
 
 /// Goes on until it is dropped.
-pub async fn keep(handle: Handle, founded: ClusterSettings) {
+pub async fn keep(handle: MemberHandle, founded: ClusterSettings) {
     let registry = Registry { handle: handle.clone() };
     let mut settled: Option<(Arc<Vec<Member>>, Instant)> = None;
     let mut seen = Seen::default();

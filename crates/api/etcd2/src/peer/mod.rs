@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use http::{Method, Request, Response, StatusCode};
 use quorate_ids::{ClusterId, MemberId};
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_net::listener::{
     Answering, Body, BodyBudget, Face, JSON, RequestBody, Stopping, TEXT, ThreadFace, not_found, reply,
 };
@@ -56,7 +56,7 @@ pub struct Config {
 pub struct Peer(Arc<Shared>);
 
 struct Shared {
-    handle: Handle,
+    handle: MemberHandle,
     registry: Registry,
     config: Config,
     bodies: BodyBudget,
@@ -64,7 +64,7 @@ struct Shared {
 
 impl Peer {
     #[must_use]
-    pub fn new(handle: Handle, config: Config) -> Self {
+    pub fn new(handle: MemberHandle, config: Config) -> Self {
         let registry = Registry { handle: handle.clone() };
         Self(Arc::new(Shared { handle, registry, config, bodies: BodyBudget::new(BODIES_BYTES_MAX) }))
     }

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate_ids::TreeIndex;
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::tree::{self, Command, Conditions, Get, Path, Reply, Tree, TreeError, Write};
 use quorate_replica::{Member, RequestError};
 
@@ -41,7 +41,7 @@ pub struct Entry {
 /// Keeps `/_etcd` in the tree equal to the member list.
 #[derive(Clone)]
 pub struct Registry {
-    pub handle: Handle,
+    pub handle: MemberHandle,
 }
 
 impl Registry {

@@ -214,7 +214,7 @@ impl Config {
         config.member.election_timeout = self.election_timeout;
         config.member.checkpoint_entries = self.checkpoint_entries;
         config.member.learners_max = STANDBYS_MAX;
-        config.member.admits = if self.closed { Admits::Added } else { Admits::Anyone };
+        config.member.join_policy = if self.closed { Admits::Added } else { Admits::Anyone };
         config.member.initial_cluster_token = random_token();
         config
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_http::Ask;
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_replica::{Member, MembershipRequest};
 use quorate_server::background::Background;
 use quorate_server::marker::{ETCD2_PROTOCOL, Marker};
@@ -34,7 +34,7 @@ pub(crate) struct Machine {
 /// Starts the thread that does it. What comes with it turns true once the tree lists this machine, and everybody knows where it is.
 pub(crate) fn start(
     machine: Arc<Machine>,
-    handle: Handle,
+    handle: MemberHandle,
 ) -> std::io::Result<(Background, watch::Receiver<bool>)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (tell, known) = watch::channel(false);
@@ -54,7 +54,7 @@ pub(crate) fn start(
 /// A machine while its member runs.
 struct Working {
     machine: Arc<Machine>,
-    handle: Handle,
+    handle: MemberHandle,
 }
 
 impl Working {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_member::{Handle, HttpConnection, PeerHttp, Running};
+use quorate_member::{MemberHandle, HttpConnection, PeerHttp, RunningMember};
 use quorate_net::listener::{Faces, Handed};
 use quorate_server::background::Background;
 use quorate_server::server::{SharedApis, Shows, StartError};
@@ -55,18 +55,18 @@ impl MachinePorts {
         PeerHttp(Arc::new(move |connection: HttpConnection| {
             let handed = Arc::clone(&handed);
             Box::pin(async move {
-                handed.serve(connection.stream, connection.first.to_vec(), connection.from).await;
+                handed.serve(connection.stream, connection.buffered.to_vec(), connection.from).await;
             })
         }))
     }
 
-    fn peer_face(&self, handle: Handle) -> peer::Peer {
+    fn peer_face(&self, handle: MemberHandle) -> peer::Peer {
         let Plan { config, client_url, .. } = &self.machine.plan;
         let (name, client_url, founded) = (config.name.clone(), client_url.clone(), config.cluster.raised());
         peer::Peer::new(handle, peer::Config { name, client_url, founded, closed: config.closed })
     }
 
-    fn client_face(&self, handle: Handle) -> Etcd2 {
+    fn client_face(&self, handle: MemberHandle) -> Etcd2 {
         let Plan { config, server, .. } = &self.machine.plan;
         let config = etcd2::Config {
             forward: config.forward,
@@ -82,7 +82,7 @@ impl MachinePorts {
 }
 
 impl Shows for MachinePorts {
-    fn show(&self, member: &Running) -> Result<(), StartError> {
+    fn show(&self, member: &RunningMember) -> Result<(), StartError> {
         let handle = member.handle();
         self.peers.replace(vec![Arc::new(self.peer_face(handle.clone()))]);
         let started = machines::start(Arc::clone(&self.machine), handle.clone());

@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::path::Path;
 
-use quorate_member::{JoinConfig, Place};
+use quorate_member::{JoinConfig, ListenAddress};
 use quorate_net::listener::ListenError;
 use quorate_server::data_dir::{DataDirError, refuse};
 use quorate_server::marker::{self, ETCD2_PROTOCOL, Marker, MarkerError};
@@ -50,7 +50,7 @@ pub enum StartError {
 impl From<server::StartError> for StartError {
     fn from(error: server::StartError) -> Self {
         match error {
-            server::StartError::Member(quorate_member::StartError::NoPeers { last }) => {
+            server::StartError::Member(quorate_member::StartError::NoPeers { last_error }) => {
                 Self::CannotConnect { last }
             }
             error => Self::Server(Box::new(error)),
@@ -78,8 +78,8 @@ pub fn start(config: &Config, shared: SharedApis) -> Result<Server, StartError> 
         let attempts = u32::try_from(config.join_attempts).unwrap_or(u32::MAX);
         member.join = Some(JoinConfig {
             // Whether there is room for its vote is the leader's business.
-            wants_vote: false,
-            patience: config.join_interval.saturating_mul(attempts),
+            auto_promote: false,
+            timeout: config.join_interval.saturating_mul(attempts),
             rejoin_if_removed: true,
             ..JoinConfig::new(peers.iter().cloned())
         });
@@ -131,9 +131,9 @@ pub fn wipe(folder: &Path) -> Result<(), StartError> {
 
 /// A port that is taken has to be known before the cluster knows this machine.
 fn check_free(plan: &Plan) -> Result<(), StartError> {
-    let console = plan.server.console.as_ref().map(|console| Place::Tcp(console.addr));
+    let console = plan.server.console.as_ref().map(|console| ListenAddress::Tcp(console.addr));
     for place in plan.server.listen_client.places.iter().map(|(place, _)| place).chain(&console) {
-        if let Place::Tcp(addr) = place {
+        if let ListenAddress::Tcp(addr) = place {
             let taken = |error| server::StartError::from(ListenError::Bind { place: place.clone(), error });
             TcpListener::bind(addr).map_err(taken)?;
         }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_api_etcd2::{Config, Dialect, Etcd2};
-use quorate_member::{Running, start};
+use quorate_member::{RunningMember, start};
 use quorate_net::listener::{BodyBudget, Faces, ListenConfig, Serving, serve};
 use quorate_raw_http::{Answered, PATIENCE, ask, read, request, until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -12,12 +12,12 @@ use tokio::net::TcpStream;
 
 /// A member and its port.
 pub(crate) struct Machine {
-    running: Option<Running>,
+    running: Option<RunningMember>,
     serving: Option<Serving>,
     pub(crate) addr: SocketAddr,
 }
 
-fn serving(running: &Running, face: Config, port: u16) -> Serving {
+fn serving(running: &RunningMember, face: Config, port: u16) -> Serving {
     let faces = Faces::of(Etcd2::new(running.handle(), face));
     let mut listen = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], port))], &faces);
     listen.stop_timeout = Duration::from_millis(100);
@@ -48,7 +48,7 @@ impl Machine {
         Self::alone(Config::new(dialect, "machine1")).await
     }
 
-    pub(crate) fn running(&self) -> &Running {
+    pub(crate) fn running(&self) -> &RunningMember {
         self.running.as_ref().expect("it runs")
     }
 

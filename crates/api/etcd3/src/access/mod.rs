@@ -15,7 +15,7 @@ use std::time::Duration;
 use ::http::header::AUTHORIZATION;
 use ::http::request::Parts;
 use bytes::Bytes;
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::accounts::users_state;
 use quorate_models::keys::{self, Command, Keys, RangeEnd, Txn, lease_keys};
 use quorate_models::{AuthRevision, Authority};
@@ -112,7 +112,7 @@ impl Access {
     }
 
     /// The rights of a user, and what tokens are signed with. `None`: nobody is asked; `Some(Err)`: there is no such user.
-    pub fn rights(&self, handle: &Handle, name: &str) -> Option<Result<(Who, Bytes), AuthRevision>> {
+    pub fn rights(&self, handle: &MemberHandle, name: &str) -> Option<Result<(Who, Bytes), AuthRevision>> {
         let at = handle.feed().asks_at();
         if at == AuthRevision(0) {
             return None;
@@ -152,7 +152,7 @@ impl Access {
     }
 
     /// Who this token was given to. `None`: nobody is asked.
-    fn holder(&self, handle: &Handle, token: &str) -> Result<Option<Who>, Status> {
+    fn holder(&self, handle: &MemberHandle, token: &str) -> Result<Option<Who>, Status> {
         if let Some(jwt) = self.jwt() {
             let holder = jwt.holder(token).ok_or(INVALID_AUTH_TOKEN)?;
             return match self.rights(handle, &holder.user) {
@@ -179,7 +179,7 @@ impl Access {
     }
 
     /// Who made a call, by what its headers say. `None`: nobody is asked.
-    fn caller(&self, handle: &Handle, head: &Parts) -> Result<Option<Who>, Status> {
+    fn caller(&self, handle: &MemberHandle, head: &Parts) -> Result<Option<Who>, Status> {
         if handle.feed().asks_at() == AuthRevision(0) {
             return Ok(None);
         }
@@ -197,7 +197,7 @@ impl Access {
     }
 
     /// Whether a user may read a range now. Who is not asked may.
-    pub fn may_still_read(&self, handle: &Handle, user: &str, key: &[u8], end: &RangeEnd) -> bool {
+    pub fn may_still_read(&self, handle: &MemberHandle, user: &str, key: &[u8], end: &RangeEnd) -> bool {
         match self.rights(handle, user) {
             None => true,
             Some(found) => found.is_ok_and(|(who, _)| who.rights.may_read(key, end)),
@@ -206,7 +206,7 @@ impl Access {
 }
 
 impl Need<'_> {
-    fn is_met(&self, handle: &Handle, who: &Who) -> bool {
+    fn is_met(&self, handle: &MemberHandle, who: &Who) -> bool {
         let rights = &who.rights;
         match self {
             Self::AnyUser => true,
@@ -232,7 +232,7 @@ impl Need<'_> {
 }
 
 /// Whether a user may write all keys of a lease: they go with it.
-fn may_end(handle: &Handle, rights: &Rights, id: i64) -> bool {
+fn may_end(handle: &MemberHandle, rights: &Rights, id: i64) -> bool {
     let mut last: Option<Bytes> = None;
     loop {
         let keys = lease_keys(&handle.store().read(), id, last.as_deref(), SLICE);

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use quorate_ids::{ClusterId, MemberId};
-use quorate_member::{Backup, Founders, found_from, found_with, create_private_dir};
+use quorate_member::{Backup, InitialMembers, bootstrap_from_backup, bootstrap_from_commands, create_private_dir};
 use quorate_models::ModelId;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::Member;
@@ -119,7 +119,7 @@ impl Place {
         Ok(members)
     }
 
-    fn founders(&self, ids: Ids) -> Result<Founders, MigrateError> {
+    fn founders(&self, ids: Ids) -> Result<InitialMembers, MigrateError> {
         let mut members = self.members()?;
         let all = members.iter().map(|member| member.id);
         let cluster = match ids {
@@ -134,7 +134,7 @@ impl Place {
         };
         let me = members.iter().find(|member| member.name == self.name);
         let me = me.expect("the founders were checked to have this one").id;
-        Ok(Founders { cluster, me, members })
+        Ok(InitialMembers { cluster, me, members })
     }
 }
 
@@ -156,7 +156,7 @@ pub(super) fn found(
 pub fn restore_backup(backup: Backup, place: &Place) -> Result<(), MigrateError> {
     place.check()?;
     let founders = place.founders(Ids::WithData { digest: Sha256::digest(backup.manifest()).into() })?;
-    make(place, |folder| Ok(found_from(&config(folder, None, place), founders, backup)?))
+    make(place, |folder| Ok(bootstrap_from_backup(&config(folder, None, place), founders, backup)?))
 }
 
 /// Has a folder filled, and gives it its place.
@@ -223,7 +223,7 @@ pub(super) fn fill(
     ids: Ids,
     commands: &mut Commands<'_>,
 ) -> Result<(), MigrateError> {
-    found_with(&config(folder, wal_dir, place), place.founders(ids)?, commands)
+    bootstrap_from_commands(&config(folder, wal_dir, place), place.founders(ids)?, commands)
 }
 
 fn config(folder: &Path, wal_dir: Option<&Path>, place: &Place) -> quorate_member::Config {

@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use quorate_member::FoundError;
+use quorate_member::BootstrapError;
 use quorate_server::cluster::ClusterError;
 use quorate_server::data_dir::ListDirError;
 use quorate_server::marker::{ETCD2_PROTOCOL, Marker, MarkerError};
@@ -104,7 +104,7 @@ pub enum MigrateError {
     )]
     NotInCluster { name: String, own: String, cluster: String },
     #[error("the new member does not take it: {0}")]
-    Found(#[from] FoundError),
+    Found(#[from] BootstrapError),
 }
 
 impl From<ListDirError> for MigrateError {

@@ -60,7 +60,7 @@ pub(crate) fn take_over(plan: &Plan) -> Result<(), TakeoverError> {
         Holds::Nothing => Ok(()),
         Holds::Own => look_beside(data_dir),
         // What it has is not wanted.
-        _ if member.give_up_data => Ok(()),
+        _ if member.discard_data => Ok(()),
         Holds::Etcd3 => take(plan, data_dir, wal_dir),
         Holds::Etcd2 => Err(other_kind(data_dir, "an etcd 2", "server").into()),
         Holds::Etcd04 => Err(other_kind(data_dir, "an etcd 0.4", "server").into()),

@@ -234,7 +234,7 @@ impl Config {
     /// Whom this member has a part in admitting besides those that were added to the member list, and whether another
     /// cluster's word moves it: nobody, and none, if not set.
     pub fn admits(mut self, admits: Admits) -> Self {
-        self.base.member.admits = admits;
+        self.base.member.join_policy = admits;
         self
     }
 
@@ -314,7 +314,7 @@ impl Config {
 
     /// What takes longer to apply is logged; `None`: nothing is. 100 ms, if not set.
     pub fn slow_apply(mut self, limit: Option<Duration>) -> Self {
-        self.base.member.slow_apply = limit;
+        self.base.member.slow_apply_threshold = limit;
         self
     }
 
@@ -327,7 +327,7 @@ impl Config {
 
     /// The operator's word that damaged data may be given up; the member returns as a new incarnation.
     pub fn give_up_data(mut self, yes: bool) -> Self {
-        self.base.member.give_up_data = yes;
+        self.base.member.discard_data = yes;
         self
     }
 

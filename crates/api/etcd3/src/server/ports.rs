@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_admin::backup::{self, Backups};
-use quorate_member::{Handle, Running};
+use quorate_member::{MemberHandle, RunningMember};
 use quorate_net::listener::{Face, Faces, ListenConfig, Only};
 use quorate_net::traces::Traces;
 use quorate_server::plan;
@@ -19,9 +19,9 @@ use crate::{self as etcd3, Etcd3};
 const METRICS_RESERVE: usize = 64;
 
 /// Creates the etcd v2 API for a member. The last argument is the size of the watch history, if it is configured.
-pub type MakeV2Api = fn(&Handle, &plan::Plan, Option<u64>) -> Arc<dyn Face>;
+pub type MakeV2Api = fn(&MemberHandle, &plan::Plan, Option<u64>) -> Arc<dyn Face>;
 /// Creates the balsa API for a member. The last argument is the key prefix.
-pub type MakeBalsaApi = fn(&Handle, &plan::Plan, &str) -> Arc<dyn Face>;
+pub type MakeBalsaApi = fn(&MemberHandle, &plan::Plan, &str) -> Arc<dyn Face>;
 
 /// Other APIs that can share the client ports. They live in other crates, so the caller supplies those that are compiled in.
 #[derive(Clone, Copy, Default)]
@@ -51,7 +51,7 @@ pub(super) fn etcd_ports(
     config.ports.iter_mut().for_each(|port| port.web = Some(plan.config.clients.web.clone()));
     let additional = AdditionalPorts::add(&plan.server, tls, &mut config)?;
     let plan = plan.clone();
-    let shows = move |member: &Running| {
+    let shows = move |member: &RunningMember| {
         let handle = &member.handle();
         let (faces, observed) = etcd_faces(handle, &plan, traces.as_ref(), others);
         clients.replace(faces);
@@ -68,7 +68,7 @@ const ANSWERS_OF_LARGEST: usize = 6;
 
 /// What etcd's clients see, and what of it those do who look after the member.
 fn etcd_faces(
-    handle: &Handle,
+    handle: &MemberHandle,
     plan: &Plan,
     traces: Option<&Traces>,
     others: ClientPortApis,
@@ -98,7 +98,7 @@ fn etcd_faces(
     let observation: Arc<dyn Face> = Arc::new(etcd3.observation());
     // What further ports guard by keys of their own, as Colonies' does, is not given to strangers on this one.
     let is_exposed =
-        |(place, _): &(quorate_member::Place, _)| place.addr().is_some_and(|addr| !addr.ip().is_loopback());
+        |(place, _): &(quorate_member::ListenAddress, _)| place.addr().is_some_and(|addr| !addr.ip().is_loopback());
     let asks =
         !plan.server.listen_faces.is_empty() && plan.server.listen_client.places.iter().any(is_exposed);
     let of_backups = backup::Config { asks, takes_certificates: client_cert_auth };
@@ -117,7 +117,7 @@ fn etcd_faces(
 
 /// Returns the etcd v3 API with default options and the backup endpoint, for a server whose main protocol is another one.
 #[must_use]
-pub fn default_apis(handle: &Handle, server: &plan::Plan) -> Vec<Arc<dyn Face>> {
+pub fn default_apis(handle: &MemberHandle, server: &plan::Plan) -> Vec<Arc<dyn Face>> {
     let plan =
         Plan { config: with_default_options(server.config.clone()), server: server.clone(), jwt: None };
     etcd_faces(handle, &plan, None, ClientPortApis::default()).0

@@ -7,7 +7,7 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use bytes::Bytes;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::keys::watch::{RevisionEvents, WatchId};
 
 use super::encode::{self, EventBytes};
@@ -38,7 +38,7 @@ impl Batch {
     /// Adds all of `wanted` or nothing: a watcher, a place in `revision`, and whether it wants what was there before.
     pub async fn add(
         &mut self,
-        handle: &Handle,
+        handle: &MemberHandle,
         revision: &RevisionEvents,
         wanted: Vec<(WatchId, usize, bool)>,
     ) -> Result<(), Status> {

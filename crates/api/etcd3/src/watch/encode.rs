@@ -7,7 +7,7 @@ use prost::Message;
 use prost::encoding::encoded_len_varint;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
-use quorate_member::Handle;
+use quorate_member::MemberHandle;
 use quorate_models::keys::watch::RevisionEvents;
 use quorate_models::keys::{Event, EventKind, KeyValue, Value, load_previous};
 use quorate_net::grpc;
@@ -44,7 +44,7 @@ impl EventBytes {
 }
 
 /// The events of one revision, as bytes. Made once for all watchers where all values are in memory.
-pub async fn events(handle: &Handle, revision: &RevisionEvents) -> Result<Vec<Bytes>, Status> {
+pub async fn events(handle: &MemberHandle, revision: &RevisionEvents) -> Result<Vec<Bytes>, Status> {
     let here = |event: &Event| !matches!(event.kv.value, Value::At(_));
     if revision.events().iter().all(here) {
         let encode = |events: &[Event]| {
@@ -71,7 +71,7 @@ fn encode_event(event: &Event, value: &[u8]) -> Bytes {
 }
 
 /// What was there before an event: nothing where there was nothing, or where compaction has taken it since.
-pub async fn previous(handle: &Handle, event: &Event) -> Result<Bytes, Status> {
+pub async fn previous(handle: &MemberHandle, event: &Event) -> Result<Bytes, Status> {
     let Some(known) = &event.previous else { return Ok(Bytes::new()) };
     let was_seen = known.meta.mod_revision != event.kv.meta.mod_revision;
     let at_hand = if was_seen { answers::value(handle, known.value.clone()).await.ok() } else { None };

@@ -73,7 +73,7 @@ impl Serving {
         let mut looks_without_leader = 0;
         let thread = Arc::clone(&self.thread);
         let stopping = thread.stopping.begun();
-        let replayed = thread.handle().replay_ends();
+        let replayed = thread.handle().wait_for_replay();
         tokio::pin!(stopping, replayed);
         // Where a watch begins, and how far it is, must not lie before what this member has shown already.
         let mut replays = true;

@@ -238,14 +238,14 @@ async fn an_alarm_about_space_stops_puts_alone() {
     let mut maintenance = MaintenanceClient::new(cluster.channel().await);
     client.put(put("k", "v")).await.expect("a put");
     let activate = pb::AlarmRequest { action: 1, member_id: 1, alarm: 1 };
-    maintenance.alarm(activate).await.expect("an alarm");
+    maintenance.timer(activate).await.expect("an alarm");
     let refused = client.put(put("k", "v")).await.expect_err("no space");
     assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded");
     assert_eq!(refused.code(), Code::ResourceExhausted);
     client.range(all()).await.expect("reads go on");
     let delete = pb::DeleteRangeRequest { key: "k".into(), ..Default::default() };
     client.delete_range(delete).await.expect("deletes go on");
-    maintenance.alarm(pb::AlarmRequest { action: 2, member_id: 0, alarm: 0 }).await.expect("cleared");
+    maintenance.timer(pb::AlarmRequest { action: 2, member_id: 0, alarm: 0 }).await.expect("cleared");
     client.put(put("k", "v")).await.expect("a put");
     let status = maintenance.status(pb::StatusRequest {}).await.expect("a status").into_inner();
     assert_eq!((status.version.as_str(), status.errors.len()), ("3.7.1", 0));

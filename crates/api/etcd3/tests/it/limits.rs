@@ -40,7 +40,7 @@ async fn puts_beyond_the_quota_are_refused_until_space_is_freed() {
     let mut maintenance = MaintenanceClient::new(cluster.channel().await);
     let get = pb::AlarmRequest::default();
     let raised = async {
-        while maintenance.alarm(get).await.expect("alarms").into_inner().alarms.is_empty() {
+        while maintenance.timer(get).await.expect("alarms").into_inner().alarms.is_empty() {
             tokio::task::yield_now().await;
         }
     };
@@ -57,7 +57,7 @@ async fn puts_beyond_the_quota_are_refused_until_space_is_freed() {
     };
     tokio::time::timeout(PATIENCE, taken).await.expect("puts are taken again by themselves");
     let mut maintenance = MaintenanceClient::new(cluster.channel().await);
-    let alarms = maintenance.alarm(pb::AlarmRequest::default()).await.expect("alarms").into_inner().alarms;
+    let alarms = maintenance.timer(pb::AlarmRequest::default()).await.expect("alarms").into_inner().alarms;
     assert_eq!(alarms, [], "the alarm cleared itself");
 }
 

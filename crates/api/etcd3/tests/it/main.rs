@@ -20,13 +20,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api_etcd3::{Config, Etcd3};
-use quorate_member::{Running, start};
+use quorate_member::{RunningMember, start};
 use quorate_net::listener::{Faces, ListenConfig, Serving, serve};
 use tonic::transport::{Channel, Endpoint};
 
 /// A cluster of one member and its port.
 struct Cluster {
-    running: Option<Running>,
+    running: Option<RunningMember>,
     serving: Option<Serving>,
     addr: SocketAddr,
 }

@@ -62,7 +62,7 @@ impl Shared {
     /// Goes on until the node stops.
     pub(crate) async fn measure_rates(self: Arc<Self>, stopping: Stopping) {
         let sampling = async {
-            self.handle.replay_ends().await;
+            self.handle.wait_for_replay().await;
             while self.handle.status().failed.is_none() {
                 let settled = settled(&self.handle.store().read());
                 self.rates.note(settled, Instant::now());

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_admin::backup::{self, Backups};
-use quorate_member::{InitialState, JoinConfig, Running};
+use quorate_member::{InitialState, JoinConfig, RunningMember};
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_net::listener::{ByOwnNames, Face, Faces, ListenPort, Spoken};
 use quorate_replica::joining::Admits;
@@ -256,7 +256,7 @@ impl Settings {
         config.member.force_new_cluster = self.force_new_cluster;
         config.member.request_bytes_max =
             self.append_bytes_max.saturating_add(BESIDE_EVENTS_BYTES).min(COMMAND_BYTES_MAX);
-        config.member.admits = if self.certificates.is_some() { Admits::Proven } else { Admits::Anyone };
+        config.member.join_policy = if self.certificates.is_some() { Admits::Proven } else { Admits::Anyone };
         let advertised = self.external.host.iter().chain(&self.internal.host);
         config.clients.web.hosts = advertised.chain(&self.hosts).cloned().collect();
         // Ports that the system chooses are told once they are known.
@@ -357,7 +357,7 @@ async fn enter(
         }
     }
     let join = JoinConfig::new(members.iter().filter(|url| **url != own).cloned());
-    let join = JoinConfig { wants_vote: !settings.read_only, patience: JOIN_PATIENCE, ..join };
+    let join = JoinConfig { auto_promote: !settings.read_only, timeout: JOIN_PATIENCE, ..join };
     config.member.join = Some(join);
     settings.compose(config, shared).await
 }
@@ -415,7 +415,7 @@ struct NodePorts {
 }
 
 impl Shows for NodePorts {
-    fn show(&self, member: &Running) -> Result<(), server::StartError> {
+    fn show(&self, member: &RunningMember) -> Result<(), server::StartError> {
         let handle = member.handle();
         self.local.replace(self.shared.in_process_apis(&handle, &self.plan));
         let backups =

@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_member::Caller;
+use quorate_member::RemoteAddress;
 use quorate_tls::{Acceptor, TlsStream};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream};
 use tokio::sync::watch;
@@ -40,7 +40,7 @@ pub(super) struct Served {
 
 impl Served {
     /// Serves a connection until either side ends it, or a stop.
-    pub(super) async fn run<S>(self, mut stream: S, peer: Caller)
+    pub(super) async fn run<S>(self, mut stream: S, peer: RemoteAddress)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -70,7 +70,7 @@ impl Served {
     }
 
     /// Serves a connection of a port that has a protocol of its own.
-    async fn converse<S>(self, stream: S, peer: Caller, spoken: &Spoken)
+    async fn converse<S>(self, stream: S, peer: RemoteAddress, spoken: &Spoken)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -85,7 +85,7 @@ impl Served {
     }
 
     /// The stream within TLS. `None`: its client was refused, or there is a stop.
-    async fn shake<S>(&self, tls: &Acceptor, stream: S, peer: Caller) -> Option<TlsStream<S>>
+    async fn shake<S>(&self, tls: &Acceptor, stream: S, peer: RemoteAddress) -> Option<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -95,7 +95,7 @@ impl Served {
             _ = stopping.wait_for(|stopping| *stopping) => return None,
         };
         if let Err(error) = &shaken
-            && let Some(untold) = self.config.seldom.line(&error.to_string())
+            && let Some(untold) = self.config.seldom.permit(&error.to_string())
         {
             tracing::warn!(%peer, %error, untold, "refused a client's connection");
         }
@@ -103,20 +103,20 @@ impl Served {
     }
 
     /// Says that a connection was closed for what its client did; not each time, where many do it.
-    fn closed(&self, peer: Caller, why: &'static str) {
-        if let Some(untold) = self.config.seldom.line(why) {
+    fn closed(&self, peer: RemoteAddress, why: &'static str) {
+        if let Some(untold) = self.config.seldom.permit(why) {
             tracing::info!(%peer, untold, "closed a connection that {why}");
         }
     }
 
     /// Serves a connection from within the process, which has neither TLS nor a socket.
     pub(super) async fn run_local(self, mut stream: DuplexStream) {
-        let Some((speaks, bytes)) = self.first(&mut stream, Caller::InProcess).await else { return };
-        self.serve(speaks, Rewound::new(bytes, stream), Caller::InProcess, None).await;
+        let Some((speaks, bytes)) = self.first(&mut stream, RemoteAddress::InProcess).await else { return };
+        self.serve(speaks, Rewound::new(bytes, stream), RemoteAddress::InProcess, None).await;
     }
 
     /// What the stream speaks, and the bytes that said so. `None`: it did not say in time, or there is a stop.
-    async fn first<S: AsyncRead + Unpin>(&self, stream: &mut S, peer: Caller) -> Option<(Speaks, Vec<u8>)> {
+    async fn first<S: AsyncRead + Unpin>(&self, stream: &mut S, peer: RemoteAddress) -> Option<(Speaks, Vec<u8>)> {
         let mut stopping = self.stopping.clone();
         let first = tokio::select! {
             first = tokio::time::timeout(self.config.handshake_timeout, first_bytes::read(stream)) => first,
@@ -136,7 +136,7 @@ impl Served {
     }
 
     /// Serves a stream of which it is known what it speaks. `names`: those in the client's certificate.
-    pub(super) async fn serve<S>(self, speaks: Speaks, stream: S, peer: Caller, names: Option<ClientNames>)
+    pub(super) async fn serve<S>(self, speaks: Speaks, stream: S, peer: RemoteAddress, names: Option<ClientNames>)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {

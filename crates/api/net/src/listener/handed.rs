@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use quorate_member::Caller;
+use quorate_member::RemoteAddress;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
@@ -30,7 +30,7 @@ impl Handed {
     }
 
     /// Serves one connection to its end; `first` was read of it already. Where there are no faces yet, it is closed.
-    pub async fn serve<S>(&self, stream: S, first: Vec<u8>, peer: Caller)
+    pub async fn serve<S>(&self, stream: S, first: Vec<u8>, peer: RemoteAddress)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {

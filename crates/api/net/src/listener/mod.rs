@@ -37,7 +37,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Request, Response};
-use quorate_member::{Place, Seldom};
+use quorate_member::{ListenAddress, LogRateLimiter};
 
 pub use body::{Body, BodyBroken, Outgoing, outgoing};
 pub use budget::{Budget, NoRoom, Taken};
@@ -138,14 +138,14 @@ pub struct ListenConfig {
     /// Where traces of requests go; `None`: nothing is traced.
     pub traces: Option<crate::traces::Traces>,
     /// What whoever connects could have written to the log.
-    pub(crate) seldom: Arc<Seldom>,
+    pub(crate) seldom: Arc<LogRateLimiter>,
 }
 
 impl ListenConfig {
     /// The defaults, for ports that are all alike.
     #[must_use]
     pub fn new(addrs: Vec<SocketAddr>, faces: &Faces) -> Self {
-        let port = |addr| ListenPort::plain(Place::Tcp(addr), faces.clone());
+        let port = |addr| ListenPort::plain(ListenAddress::Tcp(addr), faces.clone());
         Self::of(addrs.into_iter().map(port).collect())
     }
 
@@ -175,7 +175,7 @@ impl ListenConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     #[error("can't listen on {place}: {error}; another program may use this port")]
-    Bind { place: Place, error: io::Error },
+    Bind { place: ListenAddress, error: io::Error },
     #[error("no address to listen on was given")]
     NoAddress,
     #[error("can't start a net thread: {0}")]

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 
-use quorate_member::{Place, SocketFile, listen_on_unix};
+use quorate_member::{ListenAddress, SocketFile, listen_on_unix};
 use quorate_tls::Acceptor;
 
 use super::protocol::Spoken;
@@ -25,7 +25,7 @@ pub enum Only {
 /// One port.
 #[derive(Clone, Debug)]
 pub struct ListenPort {
-    pub place: Place,
+    pub place: ListenAddress,
     pub tls: Option<Arc<Acceptor>>,
     pub faces: Faces,
     /// What it takes; the rest is not found. `None`: everything.
@@ -42,7 +42,7 @@ pub struct ListenPort {
 impl ListenPort {
     /// A port without TLS that takes everything.
     #[must_use]
-    pub fn plain(place: Place, faces: Faces) -> Self {
+    pub fn plain(place: ListenAddress, faces: Faces) -> Self {
         Self { place, tls: None, faces, only: None, web: None, spoken: None, reserve: 0 }
     }
 }
@@ -62,12 +62,12 @@ impl Bound {
     /// Binds a port; its place says what was taken.
     pub fn new(mut port: ListenPort, config: &ListenConfig) -> Result<Self, ListenError> {
         let listener = match &port.place {
-            Place::Tcp(addr) => tcp(*addr, config).map(Listener::Tcp),
-            Place::Unix(path) => listen_on_unix(path).map(|(listener, file)| Listener::Unix(listener, file)),
+            ListenAddress::Tcp(addr) => tcp(*addr, config).map(Listener::Tcp),
+            ListenAddress::Unix(path) => listen_on_unix(path).map(|(listener, file)| Listener::Unix(listener, file)),
         };
         let bound = listener.and_then(|listener| {
             if let Listener::Tcp(listener) = &listener {
-                port.place = Place::Tcp(listener.local_addr()?);
+                port.place = ListenAddress::Tcp(listener.local_addr()?);
             }
             Ok(listener)
         });

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate_member::{Caller, Place, Seldom, lend_thread, with_callers_log};
+use quorate_member::{RemoteAddress, ListenAddress, LogRateLimiter, enable_inline_stages, with_current_subscriber};
 use tokio::io::DuplexStream;
 use tokio::sync::{mpsc, watch};
 
@@ -32,7 +32,7 @@ const LOCAL_BUFFER_BYTES: usize = 256 * 1024;
 
 /// A connection on its way to a net thread.
 enum Accepted {
-    Socket(Socket, Caller, Arc<ListenPort>),
+    Socket(Socket, RemoteAddress, Arc<ListenPort>),
     Local(DuplexStream),
 }
 
@@ -44,7 +44,7 @@ enum Socket {
 
 /// Listening ports. Dropped, it stops.
 pub struct Serving {
-    places: Vec<Place>,
+    places: Vec<ListenAddress>,
     addrs: Vec<SocketAddr>,
     stop: watch::Sender<bool>,
     stop_timeout: Duration,
@@ -74,10 +74,10 @@ impl LocalPort {
 
 impl Serving {
     pub(super) fn start(config: ListenConfig, ports: Vec<Bound>) -> io::Result<Self> {
-        let places: Vec<Place> = ports.iter().map(|bound| bound.port.place.clone()).collect();
+        let places: Vec<ListenAddress> = ports.iter().map(|bound| bound.port.place.clone()).collect();
         let (stop, stopping) = watch::channel(false);
         let mut serving = Self {
-            addrs: places.iter().filter_map(Place::addr).collect(),
+            addrs: places.iter().filter_map(ListenAddress::addr).collect(),
             places,
             stop,
             stop_timeout: config.stop_timeout,
@@ -98,7 +98,7 @@ impl Serving {
             let net = NetThread { config: Arc::clone(&config), stopping: stopping.clone() };
             let runtime = runtime()?;
             let thread = std::thread::Builder::new().name(format!("quorate-net-{number}"));
-            serving.threads.push(thread.spawn(with_callers_log(move || net.run(&runtime, accepted)))?);
+            serving.threads.push(thread.spawn(with_current_subscriber(move || net.run(&runtime, accepted)))?);
             hand_over.push(sender);
         }
         let acceptor = Arc::new(Acceptor {
@@ -111,14 +111,14 @@ impl Serving {
         serving.local = LocalPort(Arc::downgrade(&acceptor));
         let runtime = runtime()?;
         let thread = std::thread::Builder::new().name("quorate-accept".to_owned());
-        let run = with_callers_log(move || acceptor.run(&runtime, ports, stopping));
+        let run = with_current_subscriber(move || acceptor.run(&runtime, ports, stopping));
         serving.threads.push(thread.spawn(run)?);
         Ok(serving)
     }
 
     /// Where each of [`ListenConfig::ports`] is, in their order.
     #[must_use]
-    pub fn places(&self) -> &[Place] {
+    pub fn places(&self) -> &[ListenAddress] {
         &self.places
     }
 
@@ -186,7 +186,7 @@ impl Drop for Counted {
 
 impl NetThread {
     fn run(self, runtime: &tokio::runtime::Runtime, mut accepted: mpsc::Receiver<(Accepted, Counted)>) {
-        lend_thread();
+        enable_inline_stages();
         runtime.block_on(async {
             let mut shown = Shown::new(Stopping::new(self.stopping.clone()));
             // What faces do beside all requests begins before the first one.
@@ -255,7 +255,7 @@ impl NetThread {
     }
 }
 
-fn cannot_serve(peer: Caller, error: &io::Error) {
+fn cannot_serve(peer: RemoteAddress, error: &io::Error) {
     tracing::warn!(%peer, %error, "can't serve a connection");
 }
 
@@ -264,7 +264,7 @@ struct Acceptor {
     connections: Arc<AtomicUsize>,
     hand_over: Box<[mpsc::Sender<(Accepted, Counted)>]>,
     next: AtomicUsize,
-    seldom: Arc<Seldom>,
+    seldom: Arc<LogRateLimiter>,
 }
 
 impl Acceptor {
@@ -290,7 +290,7 @@ impl Acceptor {
                 Ok(listener) => loop {
                     let accepted = listener.accept().await.and_then(|(stream, peer)| {
                         let _ = stream.set_nodelay(true);
-                        Ok((Socket::Tcp(stream.into_std()?), Caller::At(peer)))
+                        Ok((Socket::Tcp(stream.into_std()?), RemoteAddress::Tcp(peer)))
                     });
                     self.take(accepted, &port).await;
                 },
@@ -300,14 +300,14 @@ impl Acceptor {
             Listener::Unix(listener, _file) => match tokio::net::UnixListener::from_std(listener) {
                 Ok(listener) => loop {
                     let accepted = listener.accept().await.and_then(|(stream, _)| stream.into_std());
-                    self.take(accepted.map(|stream| (Socket::Unix(stream), Caller::OnMachine)), &port).await;
+                    self.take(accepted.map(|stream| (Socket::Unix(stream), RemoteAddress::Unix)), &port).await;
                 },
                 Err(error) => tracing::error!(%error, "can't accept connections on a Unix socket"),
             },
         }
     }
 
-    async fn take(&self, accepted: io::Result<(Socket, Caller)>, port: &Arc<ListenPort>) {
+    async fn take(&self, accepted: io::Result<(Socket, RemoteAddress)>, port: &Arc<ListenPort>) {
         match accepted {
             Ok((socket, peer)) => self.hand_over(socket, peer, port).await,
             Err(error) => {
@@ -318,7 +318,7 @@ impl Acceptor {
     }
 
     fn note_failure(&self, error: &io::Error) {
-        let Some(untold) = self.seldom.line("accept") else { return };
+        let Some(untold) = self.seldom.permit("accept") else { return };
         if open_files::none_left(error) {
             tracing::warn!(
                 untold,
@@ -342,11 +342,11 @@ impl Acceptor {
 
     /// Gives a connection to the net thread whose turn it is, or to another one that has room in its queue; waits where
     /// none has. A connection too many is closed.
-    async fn hand_over(&self, socket: Socket, peer: Caller, port: &Arc<ListenPort>) {
+    async fn hand_over(&self, socket: Socket, peer: RemoteAddress, port: &Arc<ListenPort>) {
         let counted = match self.count(port.reserve) {
             Ok(counted) => counted,
             Err(why) => {
-                if let Some(untold) = self.seldom.line("no place") {
+                if let Some(untold) = self.seldom.permit("no place") {
                     tracing::warn!(%peer, untold, "closed a connection: {why}");
                 }
                 return;

@@ -10,7 +10,7 @@ use http::header::{
     HOST, ORIGIN,
 };
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
-use quorate_member::Seldom;
+use quorate_member::LogRateLimiter;
 
 use super::{Body, TEXT, reply};
 
@@ -41,11 +41,11 @@ impl WebRules {
         &self,
         request: &Request<B>,
         has_tls: bool,
-        seldom: &Seldom,
+        seldom: &LogRateLimiter,
     ) -> Option<Response<Body>> {
         if !has_tls && !allows(&self.hosts, host(request)) {
             let host = host(request);
-            if let Some(untold) = seldom.line("host-whitelist") {
+            if let Some(untold) = seldom.permit("host-whitelist") {
                 tracing::warn!(
                     host,
                     untold,
@@ -119,23 +119,23 @@ mod tests {
     fn a_port_without_tls_is_called_by_its_names_alone() {
         let rules = WebRules { hosts: texts(&["localhost", "::1"]), ..WebRules::default() };
         for known in ["localhost", "localhost:2379", "[::1]:2379", "::1"] {
-            assert!(rules.answer(&asked("GET", known), false, &Seldom::default()).is_none(), "{known}");
+            assert!(rules.answer(&asked("GET", known), false, &LogRateLimiter::default()).is_none(), "{known}");
         }
         let refusal =
-            rules.answer(&asked("OPTIONS", "evil.example:2379"), false, &Seldom::default()).expect("refused");
+            rules.answer(&asked("OPTIONS", "evil.example:2379"), false, &LogRateLimiter::default()).expect("refused");
         assert_eq!(refusal.status(), 421);
         assert!(misdirected("evil.example").contains("--host-whitelist \"evil.example\"\n"));
         assert!(
-            rules.answer(&asked("GET", "evil.example"), true, &Seldom::default()).is_none(),
+            rules.answer(&asked("GET", "evil.example"), true, &LogRateLimiter::default()).is_none(),
             "its certificate says who it is"
         );
-        assert!(WebRules::default().answer(&asked("GET", "any"), false, &Seldom::default()).is_none());
+        assert!(WebRules::default().answer(&asked("GET", "any"), false, &LogRateLimiter::default()).is_none());
     }
 
     #[test]
     fn options_are_answered_whatever_is_asked_for() {
         let answer =
-            WebRules::default().answer(&asked("OPTIONS", "h"), false, &Seldom::default()).expect("an answer");
+            WebRules::default().answer(&asked("OPTIONS", "h"), false, &LogRateLimiter::default()).expect("an answer");
         assert_eq!(answer.status(), 200);
     }
 

@@ -1,4 +1,5 @@
-//! What a member counts, under the names that etcd's dashboards know. One registry a member; no globals.
+//! The metrics of a member, named as etcd's dashboards expect. Each member has its own registry, and there
+//! are no globals.
 
 mod applied;
 pub(crate) mod peers;
@@ -9,7 +10,7 @@ use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntGauge, Registry, TextEncoder, exponential_buckets,
 };
 
-/// The member's registry of metrics.
+/// A member's metrics and their registry.
 pub struct Metrics {
     pub registry: Registry,
     pub has_leader: IntGauge,
@@ -27,141 +28,145 @@ pub struct Metrics {
     pub applies_slow: IntCounter,
     store_sync_seconds: Histogram,
     pub checkpoint_seconds: Histogram,
-    pub records_mended: IntCounter,
+    pub records_repaired: IntCounter,
     pub records_lost: IntCounter,
-    pub files_condemned: IntCounter,
+    pub corrupt_files: IntCounter,
     backup_sent_at: IntGauge,
     pub(crate) snapshot_saved_seconds: Histogram,
-    pub(crate) snapshots_sent: peers::Snapshots,
-    pub(crate) snapshots_received: peers::Snapshots,
+    pub(crate) snapshots_sent: peers::SnapshotMetrics,
+    pub(crate) snapshots_received: peers::SnapshotMetrics,
     wal_fsync_seconds: Histogram,
     wal_write_seconds: Histogram,
     wal_written_bytes: IntGauge,
-    applied: applied::Applied,
-    peers: peers::Peers,
+    applied: applied::ApplyMetrics,
+    peers: peers::PeerMetrics,
 }
 
-/// Buckets that double, as all of etcd's do.
-fn doubling(first: f64, count: usize) -> Vec<f64> {
-    exponential_buckets(first, 2.0, count).expect("the first is positive, and there are some")
+/// Returns buckets that double in size, as all of etcd's do.
+fn doubling_buckets(first: f64, count: usize) -> Vec<f64> {
+    exponential_buckets(first, 2.0, count).expect("the first bucket and the count are positive")
 }
 
 impl Metrics {
-    /// A registry with all metrics in it, at zero.
+    /// Creates a registry with all metrics at zero.
     pub(crate) fn new() -> Self {
         let registry = Registry::new();
         let gauge = |name: &str, help: &str| register(&registry, IntGauge::new(name, help));
         let counter = |name: &str, help: &str| register(&registry, IntCounter::new(name, help));
-        // The buckets of etcd's disk histograms: from 1 ms on.
-        let seconds = |name: &str, help: &str| histogram(&registry, name, help, doubling(0.001, 14));
+        // The same buckets as etcd's disk histograms, starting at 1 ms.
+        let seconds = |name: &str, help: &str| histogram(&registry, name, help, doubling_buckets(0.001, 14));
         Self {
-            has_leader: gauge("etcd_server_has_leader", "Whether a leader is known: 1 or 0."),
-            is_leader: gauge("etcd_server_is_leader", "Whether this member leads: 1 or 0."),
-            is_learner: gauge("etcd_server_is_learner", "Whether this member is a learner: 1 or 0."),
+            has_leader: gauge("etcd_server_has_leader", "Whether this member knows a leader (1) or not (0)."),
+            is_leader: gauge("etcd_server_is_leader", "Whether this member is the leader (1) or not (0)."),
+            is_learner: gauge("etcd_server_is_learner", "Whether this member is a learner (1) or not (0)."),
             leader_changes_seen: counter(
                 "etcd_server_leader_changes_seen_total",
-                "Changes of leader that this member saw.",
+                "The number of leader changes that this member has seen.",
             ),
             proposals_committed: gauge("etcd_server_proposals_committed_total", "The commit index."),
             proposals_applied: gauge("etcd_server_proposals_applied_total", "The applied index."),
             proposals_pending: gauge(
                 "etcd_server_proposals_pending",
-                "Requests whose outcome is not known yet.",
+                "The number of proposals whose outcome is not known yet.",
             ),
             proposals_failed: counter(
                 "etcd_server_proposals_failed_total",
-                "Requests that were refused or given up.",
+                "The number of proposals that were rejected or abandoned.",
             ),
             heartbeats_late: counter(
                 "etcd_server_heartbeat_send_failures_total",
-                "Heartbeats that this member sent too late while it led: it had no time for them.",
+                "The number of heartbeats that this member sent late as leader because it was overloaded.",
             ),
             reads_timed_out: counter(
                 "etcd_server_slow_read_indexes_total",
-                "Linearizable reads for which no majority confirmed the leader in time.",
+                "The number of linearizable reads for which a majority did not confirm the leader in time.",
             ),
             reads_failed: counter(
                 "etcd_server_read_indexes_failed_total",
-                "Linearizable reads that were refused before a majority was asked.",
+                "The number of linearizable reads that were rejected before a majority was contacted.",
             ),
             snapshots_installing: gauge(
                 "etcd_server_snapshot_apply_in_progress_total",
-                "Whether a snapshot takes the place of the data at this moment: 1 or 0.",
+                "Whether a snapshot is being installed (1) or not (0).",
             ),
             applies_slow: counter(
                 "etcd_server_slow_apply_total",
-                "Commands, or some together, that took longer to apply than --warning-apply-duration.",
+                "The number of commands or batches of commands that took longer to apply than \
+                 --warning-apply-duration.",
             ),
             store_sync_seconds: seconds(
                 "etcd_disk_backend_commit_duration_seconds",
-                "One sync of the store's files.",
+                "The duration of a sync of the store's files.",
             ),
             checkpoint_seconds: histogram(
                 &registry,
                 "quorate_store_checkpoint_duration_seconds",
-                "One checkpoint of the store, which takes its time unless it is urgent.",
-                doubling(0.01, 14),
+                "The duration of a store checkpoint. Checkpoints are rate-limited unless they are urgent.",
+                doubling_buckets(0.01, 14),
             ),
-            records_mended: counter(
-                "quorate_store_records_mended_total",
-                "Damaged records that a peer's copy replaced.",
+            records_repaired: counter(
+                "quorate_store_records_repaired_total",
+                "The number of corrupt records that were replaced with a peer's copy.",
             ),
-            records_lost: counter("quorate_store_records_lost_total", "Damaged records that no peer had."),
-            files_condemned: counter(
-                "quorate_store_files_condemned_total",
-                "Damaged files of the store that were found when a snapshot was to be sent, and written anew.",
+            records_lost: counter("quorate_store_records_lost_total", "The number of corrupt records of which no peer had a copy."),
+            corrupt_files: counter(
+                "quorate_store_corrupt_files_total",
+                "The number of corrupt store files that were detected while preparing to send a snapshot \
+                 and were rewritten.",
             ),
             backup_sent_at: gauge(
                 "quorate_backup_last_timestamp_seconds",
-                "When this member last sent a backup, or a snapshot to a client; 0: not since its start.",
+                "The Unix time at which this member last sent a backup or snapshot to a client, or 0 if \
+                 it has not since startup.",
             ),
             snapshot_saved_seconds: histogram(
                 &registry,
                 "etcd_snap_db_save_total_duration_seconds",
-                "From asking for a snapshot until it lies on the disk.",
-                doubling(0.1, 10),
+                "The time from requesting a snapshot until it is stored on disk.",
+                doubling_buckets(0.1, 10),
             ),
             wal_fsync_seconds: seconds(
                 "etcd_disk_wal_fsync_duration_seconds",
-                "One write and sync of the log.",
+                "The duration of a write and sync of the log.",
             ),
             wal_write_seconds: seconds(
                 "etcd_disk_wal_write_duration_seconds",
-                "The same: the log is written and synced in one call.",
+                "The duration of a log write. It equals the fsync duration, because one call both writes \
+                 and syncs.",
             ),
-            wal_written_bytes: gauge("etcd_disk_wal_write_bytes_total", "Bytes of records in the log."),
-            applied: applied::Applied::new(&registry),
-            peers: peers::Peers::new(&registry),
-            snapshots_sent: peers::Snapshots::new(&registry, "send", "To"),
-            snapshots_received: peers::Snapshots::new(&registry, "receive", "From"),
+            wal_written_bytes: gauge("etcd_disk_wal_write_bytes_total", "The total size in bytes of the records written to the log."),
+            applied: applied::ApplyMetrics::new(&registry),
+            peers: peers::PeerMetrics::new(&registry),
+            snapshots_sent: peers::SnapshotMetrics::new(&registry, "send", "To"),
+            snapshots_received: peers::SnapshotMetrics::new(&registry, "receive", "From"),
             registry,
         }
     }
 
-    /// The last byte of a backup, of either kind, is on its way to a client.
+    /// Records that the last byte of a backup or snapshot was sent to a client.
     pub fn backup_sent(&self) {
         let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
         self.backup_sent_at.set(now.as_secs().cast_signed());
     }
 
-    pub(crate) fn store_synced(&self, took: Duration) {
-        self.store_sync_seconds.observe(took.as_secs_f64());
+    pub(crate) fn store_synced(&self, duration: Duration) {
+        self.store_sync_seconds.observe(duration.as_secs_f64());
     }
 
-    /// A batch of the log is durable; since the start its records took so many bytes.
-    pub(crate) fn log_written(&self, took: Duration, bytes: u64) {
-        self.wal_fsync_seconds.observe(took.as_secs_f64());
-        self.wal_write_seconds.observe(took.as_secs_f64());
+    /// Records that a log batch is durable. `bytes` is the total size of the records written since startup.
+    pub(crate) fn log_written(&self, duration: Duration, bytes: u64) {
+        self.wal_fsync_seconds.observe(duration.as_secs_f64());
+        self.wal_write_seconds.observe(duration.as_secs_f64());
         self.wal_written_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 
-    /// How often the log was synced, and for how long in all.
+    /// Returns the number of log syncs and their total duration.
     pub(crate) fn log_syncs(&self) -> (u64, Duration) {
         let seconds = &self.wal_fsync_seconds;
         (seconds.get_sample_count(), Duration::from_secs_f64(seconds.get_sample_sum()))
     }
 
-    /// Everything in the registry, in Prometheus' text format.
+    /// Returns all metrics in the Prometheus text format.
     #[must_use]
     pub fn text(&self) -> String {
         let text = TextEncoder::new().encode_to_string(&self.registry.gather());
@@ -187,7 +192,7 @@ fn register<M: prometheus::core::Collector + Clone + 'static>(
     registry: &Registry,
     metric: prometheus::Result<M>,
 ) -> M {
-    let metric = metric.expect("names and labels are constants that Prometheus accepts");
-    registry.register(Box::new(metric.clone())).expect("each name is registered once");
+    let metric = metric.expect("metric names and labels are valid constants");
+    registry.register(Box::new(metric.clone())).expect("each metric is registered only once");
     metric
 }

@@ -1,56 +1,56 @@
-//! What is counted of the way to other members and back.
+//! Metrics of the traffic to and from other members.
 
 use std::time::Duration;
 
 use prometheus::{Counter, CounterVec, HistogramVec, IntCounter, IntCounterVec, IntGaugeVec, Opts, Registry};
 use quorate_ids::MemberId;
 
-use super::{Metrics, doubling, histograms, register};
+use super::{Metrics, doubling_buckets, histograms, register};
 
-/// A snapshot's way in one direction, by the peer at its other end.
-pub(crate) struct Snapshots {
+/// The metrics of snapshot transfers in one direction, labelled by peer.
+pub(crate) struct SnapshotMetrics {
     successes: IntCounterVec,
     failures: IntCounterVec,
-    under_way: IntGaugeVec,
+    in_flight: IntGaugeVec,
     seconds: HistogramVec,
 }
 
-impl Snapshots {
+impl SnapshotMetrics {
     pub fn new(registry: &Registry, verb: &str, label: &str) -> Self {
         const BUCKETS: (f64, usize) = (0.1, 10);
-        let opts = |what: &str, help: &str| {
-            Opts::new(format!("etcd_network_snapshot_{verb}_{what}"), format!("Snapshots to {verb}: {help}."))
+        let opts = |suffix: &str, help: &str| {
+            Opts::new(format!("etcd_network_snapshot_{verb}_{suffix}"), format!("Snapshot {verb} operations that {help}."))
         };
-        let counter = |what, help| register(registry, IntCounterVec::new(opts(what, help), &[label]));
-        let under_way = IntGaugeVec::new(opts("inflights_total", "under way"), &[label]);
+        let counter = |suffix, help| register(registry, IntCounterVec::new(opts(suffix, help), &[label]));
+        let in_flight = IntGaugeVec::new(opts("inflights_total", "are in progress"), &[label]);
         let name = format!("etcd_network_snapshot_{verb}_total_duration_seconds");
-        let help = format!("How long it took to {verb} a snapshot.");
+        let help = format!("The time taken to {verb} a snapshot.");
         Self {
-            successes: counter("success", "done"),
-            failures: counter("failures", "given up"),
-            under_way: register(registry, under_way),
-            seconds: histograms(registry, &name, &help, doubling(BUCKETS.0, BUCKETS.1), &[label]),
+            successes: counter("success", "succeeded"),
+            failures: counter("failures", "failed"),
+            in_flight: register(registry, in_flight),
+            seconds: histograms(registry, &name, &help, doubling_buckets(BUCKETS.0, BUCKETS.1), &[label]),
         }
     }
 
-    pub fn begun(&self, peer: MemberId) {
-        self.under_way.with_label_values(&[&peer.to_string()]).inc();
+    pub fn started(&self, peer: MemberId) {
+        self.in_flight.with_label_values(&[&peer.to_string()]).inc();
     }
 
-    pub fn ended(&self, peer: MemberId, took: Duration, well: bool) {
+    pub fn ended(&self, peer: MemberId, duration: Duration, succeeded: bool) {
         let peer = peer.to_string();
-        self.under_way.with_label_values(&[&peer]).dec();
-        if well {
+        self.in_flight.with_label_values(&[&peer]).dec();
+        if succeeded {
             self.successes.with_label_values(&[&peer]).inc();
-            self.seconds.with_label_values(&[&peer]).observe(took.as_secs_f64());
+            self.seconds.with_label_values(&[&peer]).observe(duration.as_secs_f64());
         } else {
             self.failures.with_label_values(&[&peer]).inc();
         }
     }
 }
 
-/// Metrics of the connections to the other members.
-pub(super) struct Peers {
+/// The metrics of the connections to other members.
+pub(super) struct PeerMetrics {
     sent_bytes: CounterVec,
     received_bytes: CounterVec,
     sent_failures: CounterVec,
@@ -63,7 +63,7 @@ pub(super) struct Peers {
     received_frames: IntCounter,
 }
 
-impl Peers {
+impl PeerMetrics {
     pub(super) fn new(registry: &Registry) -> Self {
         let bytes = |name: &str, help: &str, label: &str| {
             register(registry, CounterVec::new(Opts::new(name, help), &[label]))
@@ -75,56 +75,56 @@ impl Peers {
             register(registry, IntGaugeVec::new(Opts::new(name, help), &["Local", "Remote"]))
         };
         Self {
-            sent_bytes: bytes("etcd_network_peer_sent_bytes_total", "Bytes sent to a peer.", "To"),
+            sent_bytes: bytes("etcd_network_peer_sent_bytes_total", "The number of bytes sent to a peer.", "To"),
             received_bytes: bytes(
                 "etcd_network_peer_received_bytes_total",
-                "Bytes received from a peer.",
+                "The number of bytes received from a peer.",
                 "From",
             ),
             sent_failures: bytes(
                 "etcd_network_peer_sent_failures_total",
-                "Frames to a peer that were dropped.",
+                "The number of frames to a peer that were dropped.",
                 "To",
             ),
             received_failures: counter(
                 "etcd_network_peer_received_failures_total",
-                "Connections from a peer that broke, or brought what makes no sense.",
+                "The number of connections from a peer that failed or delivered invalid data.",
                 &["From"],
             ),
             round_trip_seconds: histograms(
                 registry,
                 "etcd_network_peer_round_trip_time_seconds",
-                "How long a peer takes to answer a handshake on an open connection.",
-                doubling(0.0001, 16),
+                "The round-trip time of a handshake on an open connection to a peer.",
+                doubling_buckets(0.0001, 16),
                 &["To"],
             ),
-            known: gauge("etcd_network_known_peers", "Peers that are members: 1, or 0 once they are not."),
-            active: gauge("etcd_network_active_peers", "Peers that this member is connected to."),
+            known: gauge("etcd_network_known_peers", "Whether a peer is a member (1) or has been removed (0)."),
+            active: gauge("etcd_network_active_peers", "Whether this member is connected to a peer (1) or not (0)."),
             disconnected: counter(
                 "etcd_network_disconnected_peers_total",
-                "Connections to a peer that were lost.",
+                "The number of lost connections to a peer.",
                 &["Local", "Remote"],
             ),
             sent_frames: counter(
                 "quorate_peer_sent_frames_total",
-                "Frames handed to a peer's connection.",
+                "The number of frames passed to a peer's connection.",
                 &["To"],
             ),
             received_frames: register(
                 registry,
-                IntCounter::new("quorate_peer_received_frames_total", "Frames from all peers."),
+                IntCounter::new("quorate_peer_received_frames_total", "The number of frames received from all peers."),
             ),
         }
     }
 }
 
-/// Counts frames between this member and one peer, in one direction.
-pub(crate) struct Frames {
+/// The frame counters for one peer in one direction.
+pub(crate) struct FrameCounters {
     count: IntCounter,
     bytes: Counter,
 }
 
-impl Frames {
+impl FrameCounters {
     pub fn count(&self, bytes: usize) {
         self.count.inc();
         self.bytes.inc_by(bytes as f64);
@@ -132,17 +132,17 @@ impl Frames {
 }
 
 impl Metrics {
-    pub(crate) fn frames_to(&self, peer: MemberId) -> Frames {
+    pub(crate) fn frames_to(&self, peer: MemberId) -> FrameCounters {
         let (peers, to) = (&self.peers, [peer.to_string()]);
-        Frames {
+        FrameCounters {
             count: peers.sent_frames.with_label_values(&to),
             bytes: peers.sent_bytes.with_label_values(&to),
         }
     }
 
-    pub(crate) fn frames_from(&self, peer: MemberId) -> Frames {
+    pub(crate) fn frames_from(&self, peer: MemberId) -> FrameCounters {
         let bytes = self.peers.received_bytes.with_label_values(&[&peer.to_string()]);
-        Frames { count: self.peers.received_frames.clone(), bytes }
+        FrameCounters { count: self.peers.received_frames.clone(), bytes }
     }
 
     pub(crate) fn peer_send_failed(&self, to: MemberId) {
@@ -153,12 +153,12 @@ impl Metrics {
         self.peers.received_failures.with_label_values(&[&from.to_string()]).inc();
     }
 
-    pub(crate) fn peer_answered(&self, to: MemberId, after: Duration) {
-        self.peers.round_trip_seconds.with_label_values(&[&to.to_string()]).observe(after.as_secs_f64());
+    pub(crate) fn observe_round_trip(&self, to: MemberId, round_trip: Duration) {
+        self.peers.round_trip_seconds.with_label_values(&[&to.to_string()]).observe(round_trip.as_secs_f64());
     }
 
-    /// A peer became a member, or is none any more.
-    pub(crate) fn peer_is_known(&self, local: MemberId, peer: MemberId, known: bool) {
+    /// Records that a peer became a member or was removed.
+    pub(crate) fn set_peer_known(&self, local: MemberId, peer: MemberId, known: bool) {
         self.peers.known.with_label_values(&[&local.to_string(), &peer.to_string()]).set(i64::from(known));
     }
 

@@ -1,9 +1,10 @@
-//! The thread that writes checkpoints and does the store's background work, and how it keeps out of the way.
+//! The thread that writes checkpoints and does the store's background work without disturbing the other
+//! threads.
 //!
-//! Invariants: it runs behind all other threads and at a steady rate, unless the fronts run out of room (see
-//! `pressure`); then it hurries. Going back to the process's own priority needs a right that few processes have, so what
-//! is urgent is handed to a thread that never gave its priority up; the other one waits for it meanwhile, so there is
-//! one writer at any time.
+//! Invariants: it runs at a lower priority than all other threads and at a limited rate, unless the memtables
+//! are running out of space (see `pressure`), which makes the work urgent. Restoring a thread's priority
+//! needs a privilege that few processes have, so urgent work goes to a second thread that never lowered its
+//! priority. The first thread waits for it, so there is only one writer at a time.
 
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -12,161 +13,165 @@ use std::time::{Duration, Instant};
 use quorate_replica::pipeline::{CheckpointInput, CheckpointStage, Input, LogInput, Output};
 use quorate_store::Pace;
 
-use super::pressure::Pressure;
-use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, Links, SPACE_RETRY_PAUSE};
+use super::pressure::MemtablePressure;
+use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, ThreadContext, SPACE_RETRY_PAUSE};
 
-/// Between looks at background work while nothing is written.
-const IDLE_PAUSE: Duration = Duration::from_secs(2);
+/// The interval between checks for background work while there are no writes.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Slows background writing down to a steady rate.
-pub struct SteadyPace {
-    links: Arc<Links>,
-    /// What tells whether to hurry; `None`: it never does.
-    pressure: Option<Pressure>,
+/// A pacer that limits background writes to a steady rate.
+pub struct RateLimitedPacer {
+    links: Arc<ThreadContext>,
+    /// Decides when to lift the limit. With `None`, the limit always applies.
+    pressure: Option<MemtablePressure>,
 }
 
-/// Where O_DIRECT is refused, writing back dirty pages disturbs the log more: a fifth of the rate.
+/// The divisor for the rate when `O_DIRECT` is unavailable, because writing back dirty pages disturbs the log
+/// more.
 const BUFFERED_SLOWDOWN: u64 = 5;
 
-impl SteadyPace {
-    pub fn new(links: &Arc<Links>, pressure: Option<Pressure>) -> Self {
+impl RateLimitedPacer {
+    pub fn new(links: &Arc<ThreadContext>, pressure: Option<MemtablePressure>) -> Self {
         Self { links: links.clone(), pressure }
     }
 
-    fn hurries(&mut self) -> bool {
+    fn is_urgent(&mut self) -> bool {
         let Some(pressure) = &mut self.pressure else { return false };
-        pressure.hurries(self.links.shared.store.front_room(), self.links.clock.now().monotonic)
+        pressure.is_urgent(self.links.shared.store.front_room(), self.links.clock.now().monotonic)
     }
 }
 
-impl Pace for SteadyPace {
+impl Pace for RateLimitedPacer {
     fn wrote(&mut self, bytes: usize, direct: bool) {
         let rate = self.links.background_bytes_per_second / if direct { 1 } else { BUFFERED_SLOWDOWN };
-        if rate > 0 && !self.hurries() {
+        if rate > 0 && !self.is_urgent() {
             std::thread::sleep(Duration::from_secs_f64(bytes as f64 / rate as f64));
         }
     }
 }
 
-/// Lets every other thread of this process go first: relative to them, whatever priority the process was given.
-pub fn step_back() {
+/// Lowers the calling thread's priority relative to the other threads of the process, whatever priority the
+/// process has.
+pub fn lower_thread_priority() {
     const NICER_BY: libc::c_int = 10;
     const NICENESS_MAX: libc::c_int = 19;
-    // SAFETY: on Linux `who` 0 means the calling thread; neither call touches memory of ours.
-    let failed = unsafe {
-        let own = libc::getpriority(libc::PRIO_PROCESS, 0);
-        libc::setpriority(libc::PRIO_PROCESS, 0, (own + NICER_BY).min(NICENESS_MAX))
+    // SAFETY: on Linux, a `who` of 0 means the calling thread. Neither call accesses our memory.
+    let status = unsafe {
+        let niceness = libc::getpriority(libc::PRIO_PROCESS, 0);
+        libc::setpriority(libc::PRIO_PROCESS, 0, (niceness + NICER_BY).min(NICENESS_MAX))
     };
-    if failed != 0 {
-        tracing::debug!("background threads run at normal priority");
+    if status != 0 {
+        tracing::debug!("cannot lower the priority of background threads; they run at normal priority");
     }
 }
 
-/// A front to write (none: the one that found no space), with the stage that does it.
-type Errand = (CheckpointStage, Option<CheckpointInput>);
-/// The stage comes back, with what it put out.
-type Outcome = (CheckpointStage, Vec<Output>);
+/// The stage and the memtable that it should write. `None` retries the one that failed for lack of space.
+type CheckpointJob = (CheckpointStage, Option<CheckpointInput>);
+/// The stage, returned together with its outputs.
+type CheckpointJobResult = (CheckpointStage, Vec<Output>);
 
-/// A thread that writes what is urgent at the process's own priority.
+/// A thread that writes urgent checkpoints at the process's normal priority.
 struct UrgentWriter {
-    errands: Option<mpsc::SyncSender<Errand>>,
-    outcomes: mpsc::Receiver<Outcome>,
+    jobs: Option<mpsc::SyncSender<CheckpointJob>>,
+    results: mpsc::Receiver<CheckpointJobResult>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl UrgentWriter {
-    fn start(links: &Arc<Links>) -> std::io::Result<Self> {
-        let (errands, to_do) = mpsc::sync_channel::<Errand>(0);
-        let (done, outcomes) = mpsc::sync_channel(1);
+    fn start(links: &Arc<ThreadContext>) -> std::io::Result<Self> {
+        let (jobs, job_receiver) = mpsc::sync_channel::<CheckpointJob>(0);
+        let (done, results) = mpsc::sync_channel(1);
         let thread = super::threads::spawn("quorate-urgent", links, move |links| {
-            let mut pace = SteadyPace::new(links, Some(links.pressure));
-            while let Ok((mut stage, front)) = to_do.recv() {
-                let outcome = write(&mut stage, front, &mut pace);
-                if done.send((stage, outcome)).is_err() {
+            let mut pacer = RateLimitedPacer::new(links, Some(links.pressure));
+            while let Ok((mut stage, memtable)) = job_receiver.recv() {
+                let outputs = write(&mut stage, memtable, &mut pacer);
+                if done.send((stage, outputs)).is_err() {
                     return;
                 }
             }
         })?;
-        Ok(Self { errands: Some(errands), outcomes, thread: Some(thread) })
+        Ok(Self { jobs: Some(jobs), results, thread: Some(thread) })
     }
 
-    /// `None`: its thread hit a defect, and the member has failed.
-    fn write(&self, stage: CheckpointStage, front: Option<CheckpointInput>) -> Option<Outcome> {
-        self.errands.as_ref()?.send((stage, front)).ok()?;
-        self.outcomes.recv().ok()
+    /// Writes a checkpoint on the urgent thread. Returns `None` if that thread panicked, which fails the
+    /// member.
+    fn write(&self, stage: CheckpointStage, memtable: Option<CheckpointInput>) -> Option<CheckpointJobResult> {
+        self.jobs.as_ref()?.send((stage, memtable)).ok()?;
+        self.results.recv().ok()
     }
 }
 
 impl Drop for UrgentWriter {
     fn drop(&mut self) {
-        self.errands = None;
+        self.jobs = None;
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
     }
 }
 
-/// Writes a front, or tries again the one that found no space.
-fn write(stage: &mut CheckpointStage, front: Option<CheckpointInput>, pace: &mut SteadyPace) -> Vec<Output> {
+/// Writes a memtable, or retries the one that failed for lack of space.
+fn write(stage: &mut CheckpointStage, memtable: Option<CheckpointInput>, pacer: &mut RateLimitedPacer) -> Vec<Output> {
     let mut outputs = Vec::new();
-    match front {
-        Some(front) => stage.step(front, pace, &mut outputs),
-        None => stage.retry(pace, &mut outputs),
+    match memtable {
+        Some(memtable) => stage.step(memtable, pacer, &mut outputs),
+        None => stage.retry(pacer, &mut outputs),
     }
     outputs
 }
 
-/// Writes checkpoints until the apply stage is gone.
-pub fn run_checkpoints(links: &Arc<Links>, mut stage: CheckpointStage) {
+/// Writes checkpoints until the apply stage ends.
+pub fn run_checkpoints(links: &Arc<ThreadContext>, mut stage: CheckpointStage) {
     let urgent = match UrgentWriter::start(links) {
         Ok(urgent) => urgent,
-        Err(error) => return links.fail(format!("starting a thread for urgent checkpoints failed: {error}")),
+        Err(error) => return links.fail(format!("cannot start the thread for urgent checkpoints: {error}")),
     };
-    step_back();
-    let mut pace = SteadyPace::new(links, Some(links.pressure));
-    let (mut fronts, mut more) = (Vec::new(), false);
+    lower_thread_priority();
+    let mut pacer = RateLimitedPacer::new(links, Some(links.pressure));
+    let (mut memtables, mut has_more_work) = (Vec::new(), false);
     let mut applied = None;
     loop {
         let index = links.shared.visible.borrow().index;
         let is_idle = applied.replace(index) == Some(index);
-        let patience = if stage.is_stuck() {
+        let timeout = if stage.is_stuck() {
             SPACE_RETRY_PAUSE
-        } else if more {
+        } else if has_more_work {
             BACKGROUND_STEP_PAUSE
         } else if is_idle && stage.has_space() {
-            IDLE_PAUSE
+            IDLE_POLL_INTERVAL
         } else {
             BACKGROUND_PAUSE
         };
-        if !links.checkpoint.take(&mut fronts, patience) {
+        if !links.checkpoint.take(&mut memtables, timeout) {
             return;
         }
-        // There is one at most: the next is cut when this one is durable.
-        let front = fronts.pop();
+        // There is at most one, because the next memtable is frozen only after this one is durable.
+        let memtable = memtables.pop();
         let was_stuck = stage.is_stuck();
-        let writes = front.is_some() || was_stuck;
+        let writes = memtable.is_some() || was_stuck;
         if writes {
             let started = Instant::now();
-            let outputs = if pace.hurries() {
-                let Some((back, outputs)) = urgent.write(stage, front) else { return };
-                stage = back;
+            let outputs = if pacer.is_urgent() {
+                let Some((returned, outputs)) = urgent.write(stage, memtable) else { return };
+                stage = returned;
                 outputs
             } else {
-                write(&mut stage, front, &mut pace)
+                write(&mut stage, memtable, &mut pacer)
             };
-            tell(links, &outputs, started, was_stuck);
-            links.carry(outputs);
+            report_outputs(links, &outputs, started, was_stuck);
+            links.route_outputs(outputs);
         }
-        // Where checkpoints follow each other without a pause, nothing would come back of what they leave behind.
-        if !writes || !stage.is_stuck() && (!pace.hurries() || stage.is_behind()) {
+        // Do background work between back-to-back checkpoints too, or the space that they make obsolete would
+        // never be reclaimed.
+        if !writes || !stage.is_stuck() && (!pacer.is_urgent() || stage.is_behind()) {
             let mut outputs = Vec::new();
-            more = stage.background(&mut pace, &mut outputs);
-            links.carry(outputs);
+            has_more_work = stage.background(&mut pacer, &mut outputs);
+            links.route_outputs(outputs);
         }
     }
 }
 
-fn tell(links: &Links, outputs: &[Output], started: Instant, was_stuck: bool) {
+fn report_outputs(links: &ThreadContext, outputs: &[Output], started: Instant, was_stuck: bool) {
     for output in outputs {
         match output {
             Output::Hand(Input::Log(LogInput::Checkpointed { .. })) => {
@@ -174,7 +179,7 @@ fn tell(links: &Links, outputs: &[Output], started: Instant, was_stuck: bool) {
             }
             Output::Hand(Input::Log(LogInput::StoreNoSpace(true))) if !was_stuck => {
                 tracing::warn!(
-                    "the disk has no space for a checkpoint; writes go on while memory for them lasts"
+                    "not enough disk space for a checkpoint; writes continue until the memtables are full"
                 );
             }
             _ => {}

@@ -1,4 +1,5 @@
-//! Detects a data directory of another format version before anything in it is created, repaired or truncated.
+//! Detects a data directory of another format version before anything in it is created, repaired or
+//! truncated.
 
 use std::path::Path;
 
@@ -9,8 +10,8 @@ use quorate_wal::Wal;
 
 /// Checks the format versions of a member's WAL and store. It only reads, and needs no lock.
 ///
-/// `wal_dir` is the directory of the WAL, if it has its own. Missing, unreadable and corrupt files pass this check: opening the
-/// data reports or repairs them.
+/// `wal_dir` is the directory of the WAL, if it has its own. Missing, unreadable and corrupt files pass this
+/// check: opening the data reports or repairs them.
 ///
 /// # Errors
 /// Returns the first intact file whose format version this binary does not read.

@@ -1,52 +1,54 @@
-//! A bounded queue into a stage's thread. Handing over costs one lock; the thread takes everything at once.
+//! The bounded input queue of a stage's thread. A push costs one lock, and the thread takes all items at
+//! once.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::alarm::Alarm;
+use super::wake_timer::WakeTimer;
 use crate::locks::locked;
 
-/// The queue is full.
+/// The error for a push to a full queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Full;
+pub struct InboxFull;
 
-/// The queue of one stage.
+/// The input queue of one stage.
 pub struct Inbox<T> {
-    queue: Mutex<Queue<T>>,
+    queue: Mutex<InboxState<T>>,
     arrived: Condvar,
-    /// In place of `arrived`, where whoever takes a turn says when the next is due.
-    alarm: Option<Alarm>,
-    bound: usize,
+    /// Used instead of `arrived` for stages where the thread that runs an iteration sets the deadline of the
+    /// next.
+    timer: Option<WakeTimer>,
+    capacity: usize,
 }
 
-struct Queue<T> {
+struct InboxState<T> {
     items: VecDeque<T>,
-    /// Something arrived since the last take that somebody has to take soon.
-    pressing: bool,
-    /// The stage's thread is to end its wait, or not to begin the next.
+    /// True if an item that must be processed soon has arrived since the last take.
+    has_urgent: bool,
+    /// True if the stage's thread should end its current wait or skip the next one.
     woken: bool,
-    /// It waits: only then is a wake-up worth a system call.
+    /// True while the thread waits. Only then is a wake-up worth a system call.
     asleep: bool,
-    /// Nothing will come any more.
+    /// True if no more items will arrive.
     closed: bool,
 }
 
-impl<T> Queue<T> {
-    fn falls_asleep(&mut self) -> bool {
-        self.asleep = !self.pressing && !self.woken && !self.closed;
+impl<T> InboxState<T> {
+    fn should_sleep(&mut self) -> bool {
+        self.asleep = !self.has_urgent && !self.woken && !self.closed;
         self.asleep
     }
 
-    fn wakes_up(&mut self) {
+    fn mark_awake(&mut self) {
         (self.woken, self.asleep) = (false, false);
     }
 }
 
-/// Closes a queue when it goes, however the thread that fills it ends.
-pub struct Closes<'a, T>(&'a Inbox<T>);
+/// A guard that closes the queue when dropped, however the producing thread ends.
+pub struct CloseGuard<'a, T>(&'a Inbox<T>);
 
-impl<T> Drop for Closes<'_, T> {
+impl<T> Drop for CloseGuard<'_, T> {
     fn drop(&mut self) {
         locked(&self.0.queue).closed = true;
         self.0.arrived.notify_one();
@@ -55,115 +57,119 @@ impl<T> Drop for Closes<'_, T> {
 
 impl<T> Inbox<T> {
     #[must_use]
-    pub fn new(bound: usize) -> Self {
+    pub fn new(capacity: usize) -> Self {
         let queue =
-            Queue { items: VecDeque::new(), pressing: false, woken: false, asleep: false, closed: false };
-        Self { queue: Mutex::new(queue), arrived: Condvar::new(), alarm: None, bound }
+            InboxState { items: VecDeque::new(), has_urgent: false, woken: false, asleep: false, closed: false };
+        Self { queue: Mutex::new(queue), arrived: Condvar::new(), timer: None, capacity }
     }
 
-    /// Its thread waits by [`Self::wait_for_alarm`].
-    pub fn with_alarm(bound: usize) -> std::io::Result<Self> {
-        Ok(Self { alarm: Some(Alarm::new()?), ..Self::new(bound) })
+    /// Creates a queue whose thread waits with [`Self::wait_for_timer`].
+    pub fn with_timer(capacity: usize) -> std::io::Result<Self> {
+        Ok(Self { timer: Some(WakeTimer::new()?), ..Self::new(capacity) })
     }
 
-    pub fn alarm(&self) -> &Alarm {
-        self.alarm.as_ref().expect("it was made with one")
+    pub fn timer(&self) -> &WakeTimer {
+        self.timer.as_ref().expect("the inbox was created with a timer")
     }
 
-    /// For the stage's own thread: waits until the alarm is due, something presses, or it is woken.
-    pub fn wait_for_alarm(&self) {
-        if locked(&self.queue).falls_asleep() {
-            self.alarm().wait();
+    /// Waits until the timer expires, an urgent item arrives, or the thread is woken. Called by the stage's
+    /// own thread.
+    pub fn wait_for_timer(&self) {
+        if locked(&self.queue).should_sleep() {
+            self.timer().wait();
         }
-        locked(&self.queue).wakes_up();
+        locked(&self.queue).mark_awake();
     }
 
-    /// Puts `item` in, unless the queue is full.
-    pub fn push(&self, item: T) -> Result<(), Full> {
-        self.offer_quietly(item).map_err(|_| Full)?;
-        self.wake_if_pressing();
+    /// Pushes `item` unless the queue is full.
+    pub fn push(&self, item: T) -> Result<(), InboxFull> {
+        self.push_without_wake(item).map_err(|_| InboxFull)?;
+        self.wake_if_urgent();
         Ok(())
     }
 
-    /// Puts `item` in, or gives it back where the queue is full. It wakes nobody: the caller runs the stage, or wakes its thread.
-    pub fn offer_quietly(&self, item: T) -> Result<(), T> {
+    /// Pushes `item`, or returns it if the queue is full. This wakes no thread, so the caller must run the
+    /// stage or wake its thread.
+    pub fn push_without_wake(&self, item: T) -> Result<(), T> {
         let mut queue = locked(&self.queue);
-        if queue.items.len() >= self.bound {
+        if queue.items.len() >= self.capacity {
             return Err(item);
         }
         queue.items.push_back(item);
-        queue.pressing = true;
+        queue.has_urgent = true;
         Ok(())
     }
 
-    /// Puts `item` in whatever the length: for reports whose number is bounded by what they report on.
-    pub fn report(&self, item: T) {
-        self.report_quietly(item);
-        self.wake_if_pressing();
+    /// Pushes `item` even if the queue is full. Use it for reports whose number is limited by the work that
+    /// they report on.
+    pub fn force_push(&self, item: T) {
+        self.force_push_without_wake(item);
+        self.wake_if_urgent();
     }
 
-    /// As [`Self::report`], but the caller runs the stage, or wakes its thread.
-    pub fn report_quietly(&self, item: T) {
+    /// Like [`Self::force_push`], but the caller must run the stage or wake its thread.
+    pub fn force_push_without_wake(&self, item: T) {
         let mut queue = locked(&self.queue);
         queue.items.push_back(item);
-        queue.pressing = true;
+        queue.has_urgent = true;
     }
 
-    /// As [`Self::report`], for what can wait until the thread wakes up for something else, or by itself: a wake-up
-    /// costs more than most of what is reported.
-    pub fn report_at_leisure(&self, item: T) {
+    /// Like [`Self::force_push`], for items that can wait until the thread wakes for another reason. A
+    /// wake-up costs more than processing most reports.
+    pub fn force_push_deferred(&self, item: T) {
         locked(&self.queue).items.push_back(item);
     }
 
-    /// Whether something waits that was not reported at leisure.
-    pub fn presses(&self) -> bool {
-        locked(&self.queue).pressing
+    /// Returns true if an urgent item is queued, that is, one not pushed with [`Self::force_push_deferred`].
+    pub fn has_urgent(&self) -> bool {
+        locked(&self.queue).has_urgent
     }
 
-    /// Ends the wait of the thread, whether or not something came.
+    /// Wakes the thread, whether or not items are queued.
     pub fn wake(&self) {
         let mut queue = locked(&self.queue);
         queue.woken = true;
         self.notify(queue);
     }
 
-    pub fn wake_if_pressing(&self) {
+    pub fn wake_if_urgent(&self) {
         let queue = locked(&self.queue);
-        if queue.pressing {
+        if queue.has_urgent {
             self.notify(queue);
         }
     }
 
-    fn notify(&self, mut queue: MutexGuard<'_, Queue<T>>) {
+    fn notify(&self, mut queue: MutexGuard<'_, InboxState<T>>) {
         let was_asleep = std::mem::take(&mut queue.asleep);
         drop(queue);
-        match &self.alarm {
+        match &self.timer {
             _ if !was_asleep => {}
-            Some(alarm) => alarm.ring(),
+            Some(timer) => timer.wake(),
             None => self.arrived.notify_one(),
         }
     }
 
-    /// For the stage's own thread: waits at most `patience` until something presses, or it is woken.
-    pub fn wait(&self, patience: Duration) {
-        if patience.is_zero() {
+    /// Waits for at most `timeout` until an urgent item arrives or the thread is woken. Called by the stage's
+    /// own thread.
+    pub fn wait(&self, timeout: Duration) {
+        if timeout.is_zero() {
             return;
         }
-        let waited = self.arrived.wait_timeout_while(locked(&self.queue), patience, Queue::falls_asleep);
-        waited.unwrap_or_else(PoisonError::into_inner).0.wakes_up();
+        let waited = self.arrived.wait_timeout_while(locked(&self.queue), timeout, InboxState::should_sleep);
+        waited.unwrap_or_else(PoisonError::into_inner).0.mark_awake();
     }
 
-    /// To be held by the one thread that fills this queue.
-    pub fn closes(&self) -> Closes<'_, T> {
-        Closes(self)
+    /// Returns a guard to be held by the single thread that fills this queue.
+    pub fn close_guard(&self) -> CloseGuard<'_, T> {
+        CloseGuard(self)
     }
 
-    /// Moves everything into `into`; waits at most `patience` for something pressing. False once the queue is closed and
-    /// nothing is left in it.
-    pub fn take(&self, into: &mut Vec<T>, patience: Duration) -> bool {
-        self.wait(patience);
+    /// Moves all items into `into`, after waiting at most `timeout` for an urgent one. Returns false once the
+    /// queue is closed and empty.
+    pub fn take(&self, into: &mut Vec<T>, timeout: Duration) -> bool {
+        self.wait(timeout);
         let mut queue = locked(&self.queue);
-        queue.pressing = false;
+        queue.has_urgent = false;
         let open = !queue.closed || !queue.items.is_empty();
         into.extend(queue.items.drain(..));
         open
@@ -178,36 +184,36 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(600);
 
-    fn taken(inbox: &Inbox<u32>, patience: Duration) -> Vec<u32> {
+    fn take_all(inbox: &Inbox<u32>, timeout: Duration) -> Vec<u32> {
         let mut items = Vec::new();
-        inbox.take(&mut items, patience);
+        inbox.take(&mut items, timeout);
         items
     }
 
     #[test]
-    fn what_is_reported_at_leisure_wakes_nobody_and_comes_in_its_order() {
+    fn deferred_items_do_not_wake_the_thread_and_keep_their_order() {
         let inbox = Arc::new(Inbox::new(8));
         let (started, waits) = std::sync::mpsc::channel();
-        let taker = std::thread::spawn({
+        let consumer = std::thread::spawn({
             let inbox = inbox.clone();
             move || {
-                started.send(()).expect("somebody waits for that");
-                taken(&inbox, LONG)
+                started.send(()).expect("the test is waiting for the thread to start");
+                take_all(&inbox, LONG)
             }
         });
-        waits.recv().expect("the thread runs");
-        inbox.report_at_leisure(1);
-        inbox.report_at_leisure(2);
-        inbox.report(3);
-        assert_eq!(taker.join().expect("no panic"), [1, 2, 3]);
-        inbox.report_at_leisure(4);
-        assert_eq!(taken(&inbox, Duration::from_millis(1)), [4], "the patience is over");
+        waits.recv().expect("the thread has started");
+        inbox.force_push_deferred(1);
+        inbox.force_push_deferred(2);
+        inbox.force_push(3);
+        assert_eq!(consumer.join().expect("the thread does not panic"), [1, 2, 3]);
+        inbox.force_push_deferred(4);
+        assert_eq!(take_all(&inbox, Duration::from_millis(1)), [4], "the wait times out");
     }
 
     #[test]
-    fn a_closed_queue_is_emptied_first_and_wakes_who_waits_for_more() {
+    fn closing_wakes_the_consumer_after_it_drains_the_queue() {
         let inbox = Arc::new(Inbox::new(8));
-        let taker = std::thread::spawn({
+        let consumer = std::thread::spawn({
             let inbox = inbox.clone();
             move || {
                 let mut items = Vec::new();
@@ -215,29 +221,29 @@ mod tests {
                 items
             }
         });
-        let closes = inbox.closes();
-        inbox.report(1);
-        drop(closes);
-        assert_eq!(taker.join().expect("no panic"), [1]);
+        let close_guard = inbox.close_guard();
+        inbox.force_push(1);
+        drop(close_guard);
+        assert_eq!(consumer.join().expect("the thread does not panic"), [1]);
     }
 
     #[test]
-    fn who_waits_for_what_never_comes_can_be_woken() {
+    fn wake_ends_a_wait_on_an_empty_queue() {
         let inbox = Arc::new(Inbox::new(8));
-        let taker = std::thread::spawn({
+        let consumer = std::thread::spawn({
             let inbox = inbox.clone();
-            move || taken(&inbox, LONG)
+            move || take_all(&inbox, LONG)
         });
         inbox.wake();
-        assert_eq!(taker.join().expect("no panic"), []);
+        assert_eq!(consumer.join().expect("the thread does not panic"), []);
     }
 
     #[test]
-    fn a_queue_that_is_full_takes_reports_alone() {
+    fn full_queue_accepts_only_forced_pushes() {
         let inbox = Inbox::new(2);
-        assert_eq!((inbox.push(1), inbox.offer_quietly(2)), (Ok(()), Ok(())));
-        assert_eq!((inbox.push(3), inbox.offer_quietly(4)), (Err(Full), Err(4)));
-        inbox.report(5);
-        assert_eq!(taken(&inbox, LONG), [1, 2, 5]);
+        assert_eq!((inbox.push(1), inbox.push_without_wake(2)), (Ok(()), Ok(())));
+        assert_eq!((inbox.push(3), inbox.push_without_wake(4)), (Err(InboxFull), Err(4)));
+        inbox.force_push(5);
+        assert_eq!(take_all(&inbox, LONG), [1, 2, 5]);
     }
 }

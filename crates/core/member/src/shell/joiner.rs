@@ -1,4 +1,5 @@
-//! What a member asks a running cluster before it starts: who it is (it was added before), to be admitted, or how things stand.
+//! The requests that a member sends to a running cluster before it starts: to learn its identity if it was
+//! added beforehand, to be admitted, or to learn the current membership.
 
 use std::collections::BTreeSet;
 use std::panic::resume_unwind;
@@ -12,79 +13,79 @@ use quorate_replica::joining::{
 use quorate_replica::membership::MemberList;
 use tokio::task::JoinSet;
 
-use super::log::with_callers_log;
+use super::logging::with_current_subscriber;
 use super::start::StartError;
 use super::transport;
 use crate::config::{Config, JoinConfig};
 
-/// How long a joiner goes on asking the peers who the members are.
-const JOIN_PATIENCE: Duration = Duration::from_secs(30);
-const JOIN_PAUSE: Duration = Duration::from_millis(500);
-/// How long the members may take to hear that this one was added.
-const ADDED_PATIENCE: Duration = Duration::from_secs(2);
-/// How long a start waits for what a peer knows of a member that has data.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
+/// The time for which a joining member keeps asking its peers for the member list.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+const JOIN_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The time allowed for the members to learn that this one was added.
+const ADD_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time that a member with existing data waits at startup for a peer's response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs `asking` on a thread with a runtime of its own: the caller may be inside one.
-fn on_own_thread<T: Send>(asking: impl Future<Output = T> + Send) -> Result<T, StartError> {
+/// Runs `asking` on a new thread with its own runtime, because the caller may already be inside a runtime.
+fn block_on_new_thread<T: Send>(future: impl Future<Output = T> + Send) -> Result<T, StartError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(StartError::io("joining"))?;
-    let ask = with_callers_log(|| {
-        let asked = runtime.block_on(asking);
-        // A name that does not resolve may hold a thread of the runtime up.
+    let run = with_current_subscriber(|| {
+        let output = runtime.block_on(future);
+        // Do not wait for the runtime's threads, which a pending DNS lookup may block.
         runtime.shutdown_background();
-        asked
+        output
     });
-    Ok(std::thread::scope(|scope| scope.spawn(ask).join().unwrap_or_else(|panic| resume_unwind(panic))))
+    Ok(std::thread::scope(|scope| scope.spawn(run).join().unwrap_or_else(|panic| resume_unwind(panic))))
 }
 
-/// Asks the listed peers, one after the other, to admit this member.
-pub fn ask_to_join(
+/// Asks the listed peers in turn to admit this member.
+pub fn request_join(
     config: &Config,
     join: &JoinConfig,
     incarnation: Incarnation,
 ) -> Result<Offer, StartError> {
-    let newcomer = Newcomer {
+    let joining_member = Newcomer {
         name: config.name.clone(),
         incarnation,
         peer_urls: config.advertise_peer_urls.clone(),
         client_urls: config.advertise_client_urls.clone(),
-        wants_vote: join.wants_vote,
+        wants_vote: join.auto_promote,
     };
-    on_own_thread(ask_each(config, join, newcomer))?
+    block_on_new_thread(try_peers(config, join, joining_member))?
 }
 
-async fn ask_each(config: &Config, join: &JoinConfig, newcomer: Newcomer) -> Result<Offer, StartError> {
-    let begun = Instant::now();
-    let since = |duration: Duration| Monotonic(super::nanos(duration));
-    let (mut asking, mut wants) = Asking::begin(newcomer, &join.peers, since(join.patience));
+async fn try_peers(config: &Config, join: &JoinConfig, joining_member: Newcomer) -> Result<Offer, StartError> {
+    let started = Instant::now();
+    let monotonic = |duration: Duration| Monotonic(super::nanos(duration));
+    let (mut attempt, mut action) = Asking::begin(joining_member, &join.peers, monotonic(join.timeout));
     loop {
-        wants = match wants {
+        action = match action {
             AskingWants::Ask { url, question } => {
-                let answer = transport::ask(&url, config.peer_tls.connector.as_deref(), &question).await;
-                asking.answered(answer.map_err(|error| error.to_string()), since(begun.elapsed()))
+                let response = transport::send_request(&url, config.peer_tls.connector.as_deref(), &request).await;
+                attempt.answered(response.map_err(|error| error.to_string()), monotonic(started.elapsed()))
             }
             AskingWants::Pause { nanos } => {
                 tokio::time::sleep(Duration::from_nanos(nanos)).await;
-                asking.paused()
+                attempt.paused()
             }
             AskingWants::Done(outcome) => {
-                return outcome.map_err(|not_admitted| match not_admitted {
-                    NotAdmitted::Refused { url, refusal } => StartError::JoinRefused { url, refusal },
-                    NotAdmitted::NoPeers { last } => StartError::NoPeers { last },
+                return outcome.map_err(|failure| match failure {
+                    NotAdmitted::Refused { url, refusal } => StartError::JoinRejected { url, rejection },
+                    NotAdmitted::NoPeers { last } => StartError::NoPeers { last_error },
                 });
             }
         };
     }
 }
 
-/// Whether a peer says, soon, that member `me` was removed from its cluster.
-pub fn peers_say_removed(config: &Config, join: &JoinConfig, me: MemberIdentity) -> Result<bool, StartError> {
-    let own = &config.advertise_peer_urls;
-    on_own_thread(async {
-        for url in join.peers.iter().filter(|url| !own.contains(url)) {
-            let asking = transport::ask_members(url, config.peer_tls.connector.as_deref());
-            if let Ok(Some((cluster, members))) = tokio::time::timeout(ANSWER_PATIENCE, asking).await
+/// Returns true if a peer promptly reports that member `me` was removed from its cluster.
+pub fn peers_report_removal(config: &Config, join: &JoinConfig, me: MemberIdentity) -> Result<bool, StartError> {
+    let own_urls = &config.advertise_peer_urls;
+    block_on_new_thread(async {
+        for url in join.peers.iter().filter(|url| !own_urls.contains(url)) {
+            let pending = transport::fetch_members(url, config.peer_tls.connector.as_deref());
+            if let Ok(Some((cluster, members))) = tokio::time::timeout(RESPONSE_TIMEOUT, pending).await
                 && cluster == me.cluster
             {
                 return members.was_removed(me.member);
@@ -94,45 +95,46 @@ pub fn peers_say_removed(config: &Config, join: &JoinConfig, me: MemberIdentity)
     })
 }
 
-/// What those say of their members who answer soon, at the addresses of `members` and of the initial cluster.
-pub fn ask_all_known(config: &Config, members: &MemberList) -> Result<Vec<Told>, StartError> {
+/// Requests the member list from all addresses in `members` and in the initial cluster, and returns the
+/// responses that arrive in time.
+pub fn fetch_member_lists(config: &Config, members: &MemberList) -> Result<Vec<Told>, StartError> {
     let listed = members.iter().flat_map(|member| &member.peer_urls);
     let urls: BTreeSet<_> = listed.chain(config.initial_cluster.iter().map(|(_, url)| url)).collect();
-    let ask = |url: &String| {
+    let fetch = |url: &String| {
         let (url, tls) = (url.clone(), config.peer_tls.connector.clone());
-        tokio::time::timeout(ANSWER_PATIENCE, async move {
-            transport::ask(&url, tls.as_deref(), &Question::Members).await
+        tokio::time::timeout(RESPONSE_TIMEOUT, async move {
+            transport::send_request(&url, tls.as_deref(), &Question::Members).await
         })
     };
     let others = urls.into_iter().filter(|url| !config.advertise_peer_urls.contains(url));
-    let replies = on_own_thread(async { others.map(ask).collect::<JoinSet<_>>().join_all().await })?;
-    let told = |reply| if let Ok(Ok(Reply::Members(told))) = reply { Some(told) } else { None };
-    Ok(replies.into_iter().filter_map(told).collect())
+    let replies = block_on_new_thread(async { others.map(fetch).collect::<JoinSet<_>>().join_all().await })?;
+    let report = |reply| if let Ok(Ok(Reply::Members(report))) = reply { Some(report) } else { None };
+    Ok(replies.into_iter().filter_map(report).collect())
 }
 
-/// Asks the running cluster which member this is.
-pub fn ask_who_we_are(config: &Config, incarnation: Incarnation) -> Result<Offer, StartError> {
-    on_own_thread(ask_until_told(config, incarnation))?
+/// Asks the running cluster for this member's identity.
+pub fn discover_identity(config: &Config, incarnation: Incarnation) -> Result<Offer, StartError> {
+    block_on_new_thread(poll_for_identity(config, incarnation))?
 }
 
-async fn ask_until_told(config: &Config, incarnation: Incarnation) -> Result<Offer, StartError> {
-    let own = &config.advertise_peer_urls;
-    let named = config.initial_cluster.iter().map(|(_, url)| url);
-    let mut peers: Vec<String> = named.filter(|url| !own.contains(url)).cloned().collect();
-    let deadline = Instant::now() + JOIN_PATIENCE;
-    let added_until = Instant::now() + ADDED_PATIENCE;
-    let mut last = "the initial cluster names no other member".to_owned();
+async fn poll_for_identity(config: &Config, incarnation: Incarnation) -> Result<Offer, StartError> {
+    let own_urls = &config.advertise_peer_urls;
+    let configured = config.initial_cluster.iter().map(|(_, url)| url);
+    let mut peers: Vec<String> = configured.filter(|url| !own_urls.contains(url)).cloned().collect();
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let added_until = Instant::now() + ADD_PROPAGATION_TIMEOUT;
+    let mut last_error = "the initial cluster lists no other member".to_owned();
     while Instant::now() < deadline {
-        let mut answers = Vec::new();
+        let mut reports = Vec::new();
         for url in &peers {
-            let asking = transport::ask(url, config.peer_tls.connector.as_deref(), &Question::Members);
-            match asking.await {
-                Ok(Reply::Members(told)) => answers.push(told),
-                Ok(_) => last = format!("{url}: it answered something else"),
-                Err(error) => last = format!("{url}: {error}"),
+            let pending = transport::send_request(url, config.peer_tls.connector.as_deref(), &Question::Members);
+            match pending.await {
+                Ok(Reply::Members(report)) => reports.push(report),
+                Ok(_) => last_error = format!("{url}: unexpected response"),
+                Err(error) => last_error = format!("{url}: {error}"),
             }
-            if let Some(Told { cluster, members, .. }) = believed(&answers, own) {
-                let me = members.iter().find(|member| member.peer_urls.iter().any(|url| own.contains(url)));
+            if let Some(Told { cluster, members, .. }) = believed(&reports, own_urls) {
+                let me = members.iter().find(|member| member.peer_urls.iter().any(|url| own_urls.contains(url)));
                 match me {
                     Some(me) if me.incarnation != Incarnation::ZERO => {
                         return Err(StartError::Wiped { member: me.id });
@@ -142,25 +144,25 @@ async fn ask_until_told(config: &Config, incarnation: Incarnation) -> Result<Off
                         return Ok(Offer { cluster, member, incarnation, members });
                     }
                     None if Instant::now() >= added_until => {
-                        return Err(StartError::NotAdded { urls: own.join(",") });
+                        return Err(StartError::NotAdded { urls: own_urls.join(",") });
                     }
-                    // What was decided a moment ago, not every member knows yet.
-                    None => last = format!("{url}: it does not know this member"),
+                    // The member may have been added so recently that this peer does not know yet.
+                    None => last_error = format!("{url}: the peer does not know this member"),
                 }
-            } else if !answers.is_empty() {
-                last = format!("{url}: too few of the members that it names answer");
+            } else if !reports.is_empty() {
+                last_error = format!("{url}: too few of the members that the peer lists have responded");
             }
         }
-        // The settings need not name all members: those that are named know the others.
-        for url in answers.iter().flat_map(|told| told.members.iter()).flat_map(|member| &member.peer_urls) {
-            if !own.contains(url) && !peers.contains(url) {
+        // The configuration need not list all members, because the listed ones know the others.
+        for url in reports.iter().flat_map(|report| report.members.iter()).flat_map(|member| &member.peer_urls) {
+            if !own_urls.contains(url) && !peers.contains(url) {
                 peers.push(url.clone());
             }
         }
         if peers.is_empty() {
             break;
         }
-        tokio::time::sleep(JOIN_PAUSE).await;
+        tokio::time::sleep(JOIN_RETRY_DELAY).await;
     }
-    Err(StartError::NoPeers { last })
+    Err(StartError::NoPeers { last_error })
 }

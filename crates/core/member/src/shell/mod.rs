@@ -1,22 +1,30 @@
-//! The thin shell of threads around the stages: it moves inputs and outputs, and knows the time.
+//! The thin layer of threads around the stages. It moves their inputs and outputs and provides the time.
 //!
-//! Threads of a member: `quorate-log` (the log loop), `quorate-wal` (the log writer), `quorate-apply`,
-//! `quorate-store` (checkpoints), `quorate-urgent` (checkpoints, while the other one would be too slow), `quorate-xfer`
-//! (snapshots to and from peers), `quorate-peers` (TCP), and a few `quorate-read` for cold bodies. A panic in one of them
-//! fails this member and nothing else.
-//! The log loop and the apply stage also run on the thread that feeds them (`in_place`).
-//! They log to where the thread that started the member does.
+//! A member has these threads:
+//!
+//! - `quorate-log`: the log loop.
+//! - `quorate-wal`: the log writer.
+//! - `quorate-apply`: the apply stage.
+//! - `quorate-store`: checkpoints.
+//! - `quorate-urgent`: checkpoints for which `quorate-store` would be too slow.
+//! - `quorate-xfer`: snapshots to and from peers.
+//! - `quorate-peers`: TCP connections to peers.
+//! - `quorate-read` (several): reads of bodies that are not cached.
+//!
+//! A panic in one of them fails this member and nothing else. The log loop and the apply stage can also run
+//! inline on the thread that feeds them (`inline`). All threads log to the same subscriber as the thread that
+//! started the member.
 
-mod alarm;
-mod applying;
+mod wake_timer;
+mod apply_loop;
 mod background;
-mod carrying;
+mod routing;
 mod data_format;
-mod folder_lock;
-mod in_place;
+mod dir_lock;
+mod inline;
 mod inbox;
 mod joiner;
-mod log;
+mod logging;
 mod peer_http;
 mod pool;
 mod pressure;
@@ -24,7 +32,7 @@ mod reachability;
 mod running;
 mod seeding;
 mod slow_apply;
-mod snapshot_watch;
+mod snapshot_metrics;
 mod start;
 mod threads;
 mod timed_disk;
@@ -32,15 +40,15 @@ mod transport;
 mod urls;
 
 pub use data_format::check_data_format;
-pub use folder_lock::LOCK_FILE;
-pub use in_place::lend_thread;
-pub(crate) use in_place::{LogQueue, is_lent};
-pub(crate) use inbox::{Full, Inbox};
-pub use log::with_callers_log;
+pub use dir_lock::LOCK_FILE;
+pub use inline::enable_inline_stages;
+pub(crate) use inline::{LogQueue, runs_stages_inline};
+pub(crate) use inbox::{InboxFull, Inbox};
+pub use logging::with_current_subscriber;
 pub use peer_http::{HttpConnection, PeerHttp};
-pub(crate) use pool::Pool;
-pub use running::{Running, Stopped};
-pub use seeding::{FoundError, Founders, found_from, found_with};
+pub(crate) use pool::BlockingPool;
+pub use running::{RunningMember, StopReason};
+pub use seeding::{BootstrapError, InitialMembers, bootstrap_from_backup, bootstrap_from_commands};
 pub use start::{StartError, has_data, start};
 pub(crate) use threads::{Clock, nanos};
-pub(crate) use transport::ask;
+pub(crate) use transport::send_request;

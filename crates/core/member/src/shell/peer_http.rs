@@ -1,7 +1,7 @@
-//! HTTP on the peer port. Some protocols expect it there, beside what members say to each other.
+//! HTTP on the peer port, where some protocols expect it alongside the peer protocol.
 //!
-//! Invariant: the first four bytes decide. They are capital letters (and a space) where a client speaks HTTP/1; in a
-//! frame they are its length, and such a length is beyond what a frame may have.
+//! Invariant: the first four bytes determine the protocol. In an HTTP/1 request they are capital letters or a
+//! space. In a frame they are the length, and any such value exceeds the maximum frame size.
 
 use std::fmt;
 use std::future::Future;
@@ -13,28 +13,28 @@ use quorate_tls::Stream;
 use tokio::io::AsyncReadExt as _;
 
 use super::transport::LinkError;
-use crate::socket::{Caller, Socket};
+use crate::socket::{RemoteAddress, Socket};
 
-const DECIDING_BYTES: usize = 4;
-/// Tells a client without TLS what it should do.
-pub const NEEDS_TLS: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n\
+const SNIFF_BYTES: usize = 4;
+/// The response that tells a plaintext client to use TLS.
+pub const TLS_REQUIRED_RESPONSE: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n\
                              Connection: close\r\nContent-Length: 32\r\n\r\n\
                              this port has TLS: use https://\n";
 
-/// A connection to the peer port that speaks HTTP/1.
+/// An HTTP/1 connection to the peer port.
 pub struct HttpConnection {
     pub stream: Stream<Socket>,
-    /// What was read of it already.
-    pub first: Bytes,
-    pub from: Caller,
+    /// The bytes that were already read from the stream.
+    pub buffered: Bytes,
+    pub from: RemoteAddress,
 }
 
-/// A connection that is being served, to its end.
-type Serving = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// A future that serves a connection until it ends.
+type ServeFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// What serves such connections. It runs on the peer thread, so it must not block.
+/// The handler for HTTP connections. It runs on the peer thread, so it must not block.
 #[derive(Clone)]
-pub struct PeerHttp(pub Arc<dyn Fn(HttpConnection) -> Serving + Send + Sync>);
+pub struct PeerHttp(pub Arc<dyn Fn(HttpConnection) -> ServeFuture + Send + Sync>);
 
 impl fmt::Debug for PeerHttp {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -42,22 +42,22 @@ impl fmt::Debug for PeerHttp {
     }
 }
 
-/// Whether these bytes begin a request of HTTP/1 and no frame.
-pub fn begins(bytes: &[u8]) -> bool {
-    let deciding = bytes.get(..DECIDING_BYTES);
-    deciding.is_some_and(|bytes| {
+/// Returns true if the bytes are the start of an HTTP/1 request rather than of a frame.
+pub fn starts_http_request(bytes: &[u8]) -> bool {
+    let prefix = bytes.get(..SNIFF_BYTES);
+    prefix.is_some_and(|bytes| {
         bytes[0].is_ascii_uppercase() && bytes.iter().all(|byte| byte.is_ascii_uppercase() || *byte == b' ')
     })
 }
 
-/// Reads until it is certain whether the connection speaks HTTP/1. What was read stays in `buffer`.
-pub async fn is_spoken(stream: &mut Stream<Socket>, buffer: &mut BytesMut) -> Result<bool, LinkError> {
-    while buffer.len() < DECIDING_BYTES {
+/// Reads enough bytes to determine whether the connection uses HTTP/1. The bytes stay in `buffer`.
+pub async fn detect_http(stream: &mut Stream<Socket>, buffer: &mut BytesMut) -> Result<bool, LinkError> {
+    while buffer.len() < SNIFF_BYTES {
         if stream.read_buf(buffer).await? == 0 {
             return Err(LinkError::Closed);
         }
     }
-    Ok(begins(buffer))
+    Ok(starts_http_request(buffer))
 }
 
 #[cfg(test)]
@@ -66,17 +66,17 @@ mod tests {
     use quorate_replica::frame::FRAME_BYTES_MAX;
 
     #[test]
-    fn requests_are_told_apart_from_frames() {
+    fn http_requests_are_distinguished_from_frames() {
         for request in
             ["GET /version HTTP/1.1", "PUT /", "POST /join", "DELETE /remove/a", "HEAD /", "OPTIONS *"]
         {
-            assert!(begins(request.as_bytes()), "{request}");
+            assert!(starts_http_request(request.as_bytes()), "{request}");
         }
-        assert!(!begins(b"GE"), "too early to tell");
-        assert!(!begins(b" GET"));
-        let longest = u32::try_from(FRAME_BYTES_MAX).expect("a frame's length fits");
-        assert!(!begins(&longest.to_le_bytes()));
-        // The shortest length that looks like HTTP is beyond any frame.
+        assert!(!starts_http_request(b"GE"), "too few bytes to decide");
+        assert!(!starts_http_request(b" GET"));
+        let longest = u32::try_from(FRAME_BYTES_MAX).expect("the maximum frame size fits in u32");
+        assert!(!starts_http_request(&longest.to_le_bytes()));
+        // The smallest length that looks like HTTP exceeds the maximum frame size.
         assert!(u32::from_le_bytes(*b"A   ") > longest);
     }
 }

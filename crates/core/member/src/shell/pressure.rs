@@ -1,39 +1,42 @@
-//! When background writing has to hurry.
+//! Decides when background writes become urgent.
 //!
-//! Checkpoints are written by a thread that lets all others go first, at a steady rate. On a machine that is busy
-//! enough, that thread gets next to no processor: the front behind the one that it writes fills, and writes are refused
-//! though the disk could take them. So it is watched how much room the fronts have left. Below halfway between the
-//! room of one whole front (what there is when a checkpoint begins) and the room at which writes are refused, the
-//! writer hurries: it runs at the process's own priority and takes no breaks. It goes on hurrying for
-//! [`CALM_NANOS`] after the last time that room was short, so that a machine that stays busy does not have to fall
-//! behind once for each checkpoint.
+//! Checkpoints are written by a low-priority thread at a limited rate. On a sufficiently busy machine that
+//! thread gets almost no CPU time. The active memtable then fills up while the frozen one is being written,
+//! and writes are rejected although the disk could keep up.
+//!
+//! To prevent this, the free space in the memtables is monitored. The threshold lies halfway between one full
+//! memtable (the free space when a checkpoint begins) and the free space at which writes are rejected. Below
+//! it, checkpoints are written at the process's normal priority and without pauses. They stay urgent for
+//! [`COOLDOWN_NANOS`] after space was last low, so that a machine that stays busy does not fall behind again
+//! at every checkpoint.
 
 use quorate_ids::Monotonic;
 
-/// For so long the writer hurries on after room was short.
-pub const CALM_NANOS: u64 = 10_000_000_000;
+/// The time for which checkpoints stay urgent after space was last low.
+pub const COOLDOWN_NANOS: u64 = 10_000_000_000;
 
-/// Tells when checkpoints have fallen too far behind for the background rate.
+/// A detector for checkpoints that have fallen too far behind for the background rate.
 #[derive(Clone, Copy, Debug)]
-pub struct Pressure {
-    hurry_below_bytes: u64,
-    short_at: Option<Monotonic>,
+pub struct MemtablePressure {
+    urgent_below_bytes: u64,
+    last_low_at: Option<Monotonic>,
 }
 
-impl Pressure {
-    /// For fronts of this size that refuse writes below `room_bytes_min`.
+impl MemtablePressure {
+    /// Creates a detector for memtables of the given size that reject writes when their free space is below
+    /// `free_bytes_min`.
     #[must_use]
-    pub fn new(front_bytes_max: u64, room_bytes_min: u64) -> Self {
-        let hurry_below_bytes = room_bytes_min + front_bytes_max.saturating_sub(room_bytes_min) / 2;
-        Self { hurry_below_bytes, short_at: None }
+    pub fn new(memtable_bytes_max: u64, free_bytes_min: u64) -> Self {
+        let urgent_below_bytes = free_bytes_min + memtable_bytes_max.saturating_sub(free_bytes_min) / 2;
+        Self { urgent_below_bytes, last_low_at: None }
     }
 
-    /// Says whether to hurry, with so much room left in the fronts.
-    pub fn hurries(&mut self, room_bytes: u64, now: Monotonic) -> bool {
-        if room_bytes < self.hurry_below_bytes {
-            self.short_at = Some(now);
+    /// Returns true if checkpoints are urgent, given the current free space in the memtables.
+    pub fn is_urgent(&mut self, free_bytes: u64, now: Monotonic) -> bool {
+        if free_bytes < self.urgent_below_bytes {
+            self.last_low_at = Some(now);
         }
-        self.short_at.is_some_and(|at| now.since(at) < CALM_NANOS)
+        self.last_low_at.is_some_and(|at| now.since(at) < COOLDOWN_NANOS)
     }
 }
 
@@ -44,27 +47,27 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn it_hurries_before_writes_are_refused_and_calms_down_a_while_after() {
-        let mut pressure = Pressure::new(16 * MIB, 8 * MIB);
-        assert!(!pressure.hurries(32 * MIB, Monotonic(0)), "both fronts are empty");
-        assert!(!pressure.hurries(16 * MIB, Monotonic(1)), "a checkpoint has just begun");
-        assert!(!pressure.hurries(12 * MIB, Monotonic(2)));
-        assert!(pressure.hurries(12 * MIB - 1, Monotonic(3)), "half of the way to where writes are refused");
+    fn urgent_before_writes_are_rejected_until_the_cooldown_ends() {
+        let mut pressure = MemtablePressure::new(16 * MIB, 8 * MIB);
+        assert!(!pressure.is_urgent(32 * MIB, Monotonic(0)), "both memtables are empty");
+        assert!(!pressure.is_urgent(16 * MIB, Monotonic(1)), "a checkpoint has just started");
+        assert!(!pressure.is_urgent(12 * MIB, Monotonic(2)));
+        assert!(pressure.is_urgent(12 * MIB - 1, Monotonic(3)), "halfway to the point where writes are rejected");
         assert!(
-            pressure.hurries(32 * MIB, Monotonic(4)),
-            "the checkpoint is durable, but the next may need it too"
+            pressure.is_urgent(32 * MIB, Monotonic(4)),
+            "the checkpoint is durable, but the next one may be urgent too"
         );
-        assert!(pressure.hurries(32 * MIB, Monotonic(2 + CALM_NANOS)));
-        assert!(!pressure.hurries(32 * MIB, Monotonic(3 + CALM_NANOS)));
+        assert!(pressure.is_urgent(32 * MIB, Monotonic(2 + COOLDOWN_NANOS)));
+        assert!(!pressure.is_urgent(32 * MIB, Monotonic(3 + COOLDOWN_NANOS)));
     }
 
     #[test]
-    fn room_that_stays_short_keeps_it_hurrying() {
-        let mut pressure = Pressure::new(16 * MIB, 8 * MIB);
+    fn stays_urgent_while_free_space_is_low() {
+        let mut pressure = MemtablePressure::new(16 * MIB, 8 * MIB);
         for seconds in 0..60 {
-            assert!(pressure.hurries(0, Monotonic(seconds * 1_000_000_000)));
+            assert!(pressure.is_urgent(0, Monotonic(seconds * 1_000_000_000)));
         }
-        assert!(pressure.hurries(32 * MIB, Monotonic(60_000_000_000)));
-        assert!(!pressure.hurries(32 * MIB, Monotonic(59_000_000_000 + CALM_NANOS)));
+        assert!(pressure.is_urgent(32 * MIB, Monotonic(60_000_000_000)));
+        assert!(!pressure.is_urgent(32 * MIB, Monotonic(59_000_000_000 + COOLDOWN_NANOS)));
     }
 }

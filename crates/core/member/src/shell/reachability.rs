@@ -1,7 +1,7 @@
-//! What the log says about a peer's connections: one line when the peer is reached, lost or not to be had, not one for
-//! each lane and each try.
+//! Logs the state of a peer's connections. It writes one line when the peer is connected, lost or
+//! unreachable, rather than one per connection and attempt.
 //!
-//! Invariant: two lines in a row about one peer never say the same.
+//! Invariant: two consecutive lines about a peer are never the same.
 
 use std::sync::Mutex;
 
@@ -9,65 +9,66 @@ use quorate_replica::membership::Member;
 
 use crate::locks::locked;
 
-/// What was said last.
+/// The state that was last logged.
 #[derive(Debug, PartialEq, Eq)]
-enum Said {
-    Nothing,
+enum LoggedState {
+    Unknown,
     Connected,
     Lost,
-    /// Not to be had, for this reason.
+    /// The peer is unreachable for this reason.
     Failed(String),
 }
 
-/// The news of one peer, told by all its lanes.
+/// The logged connection state of one peer, shared by all its connections.
 #[derive(Debug)]
 pub struct Reachability {
     peer: Member,
-    said: Mutex<Said>,
+    logged: Mutex<LoggedState>,
 }
 
 impl Reachability {
     pub fn new(peer: Member) -> Self {
-        Self { peer, said: Mutex::new(Said::Nothing) }
+        Self { peer, logged: Mutex::new(LoggedState::Unknown) }
     }
 
     pub fn connected(&self) {
-        if self.changes_to(Said::Connected) {
+        if self.transition_to(LoggedState::Connected) {
             tracing::info!(peer = %self.peer.id, name = self.peer.name, "connected to a peer");
         }
     }
 
     pub fn lost(&self) {
-        if self.changes_to(Said::Lost) {
+        if self.transition_to(LoggedState::Lost) {
             tracing::info!(peer = %self.peer.id, name = self.peer.name, "lost the connection to a peer");
         }
     }
 
-    /// Nothing went wrong with it since it was last spoken to.
-    pub fn was_there(&self) -> bool {
-        matches!(*locked(&self.said), Said::Connected | Said::Lost)
+    /// Returns true if no failure has been logged since the peer was last connected.
+    pub fn was_connected(&self) -> bool {
+        matches!(*locked(&self.logged), LoggedState::Connected | LoggedState::Lost)
     }
 
-    /// A try failed. A peer that is just not there (`absent`) is news only if it never was.
+    /// Records a failed connection attempt. A peer that is merely down (`absent`) is logged only if it was
+    /// not connected before.
     pub fn failed(&self, error: &str, absent: bool) {
-        if absent && self.was_there() {
+        if absent && self.was_connected() {
             return;
         }
-        if !self.changes_to(Said::Failed(error.to_owned())) {
+        if !self.transition_to(LoggedState::Failed(error.to_owned())) {
             return;
         }
         let Member { id, name, peer_urls, .. } = &self.peer;
         if absent {
-            tracing::info!(peer = %id, name, urls = peer_urls.join(","), error, "no connection to a peer yet");
+            tracing::info!(peer = %id, name, urls = peer_urls.join(","), error, "cannot connect to a peer yet");
         } else {
-            tracing::warn!(peer = %id, name, urls = peer_urls.join(","), error, "no connection to a peer");
+            tracing::warn!(peer = %id, name, urls = peer_urls.join(","), error, "cannot connect to a peer");
         }
     }
 
-    fn changes_to(&self, said: Said) -> bool {
-        let mut last = locked(&self.said);
-        let changes = *last != said;
-        *last = said;
-        changes
+    fn transition_to(&self, state: LoggedState) -> bool {
+        let mut last = locked(&self.logged);
+        let changed = *last != state;
+        *last = state;
+        changed
     }
 }

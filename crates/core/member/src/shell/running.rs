@@ -1,4 +1,4 @@
-//! A member that runs: its threads, and how they end.
+//! A running member: its threads and their shutdown.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -9,92 +9,95 @@ use std::time::{Duration, Instant};
 use quorate_replica::pipeline::LogInput;
 use tokio::sync::watch;
 
-use super::start::{Base, StartError};
-use super::threads::Links;
-use crate::handle::Handle;
-use crate::socket::Place;
+use super::start::{StartResources, StartError};
+use super::threads::ThreadContext;
+use crate::handle::MemberHandle;
+use crate::socket::ListenAddress;
 
-/// Why a member is no longer running.
+/// The reason why a member stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stopped {
-    /// It was asked to.
-    Asked,
-    /// It was removed from the cluster.
+pub enum StopReason {
+    /// A stop was requested.
+    Requested,
+    /// The member was removed from the cluster.
     Removed,
-    /// It gave up the cluster that it founded alone, to join another: [`Running::resume`] goes on there.
-    Absorbed,
-    /// It can't go on; the reason says why.
+    /// The member left the cluster that it bootstrapped alone, to merge into another.
+    /// [`RunningMember::resume`] continues in the new cluster.
+    Merged,
+    /// The member cannot continue, for the given reason.
     Failed { reason: String },
 }
 
-/// A running member. Dropping it stops it without handing leadership on.
-pub struct Running {
-    pub(super) handle: Handle,
-    pub(super) links: Option<Arc<Links>>,
+/// A running member. Dropping it stops the member without transferring leadership.
+pub struct RunningMember {
+    pub(super) handle: MemberHandle,
+    pub(super) links: Option<Arc<ThreadContext>>,
     pub(super) threads: Vec<JoinHandle<()>>,
-    pub(super) peer_places: Vec<Place>,
-    pub(super) stopped: watch::Receiver<Option<Stopped>>,
-    pub(super) stop_patience: Duration,
-    /// What it takes to start again behind the same ports.
-    pub(super) again: Option<Base>,
+    pub(super) peer_listen_addresses: Vec<ListenAddress>,
+    pub(super) stopped: watch::Receiver<Option<StopReason>>,
+    pub(super) stop_timeout: Duration,
+    /// The resources needed to restart on the same ports.
+    pub(super) restart: Option<StartResources>,
 }
 
-impl Running {
+impl RunningMember {
     #[must_use]
-    pub fn handle(&self) -> Handle {
+    pub fn handle(&self) -> MemberHandle {
         self.handle.clone()
     }
 
-    /// Where the member listens for peers; the real ports where 0 was asked for.
+    /// Returns the addresses on which the member listens for peers, with the actual ports if port 0 was
+    /// requested.
     #[must_use]
-    pub fn peer_places(&self) -> &[Place] {
-        &self.peer_places
+    pub fn peer_listen_addresses(&self) -> &[ListenAddress] {
+        &self.peer_listen_addresses
     }
 
-    /// Where it listens for peers over TCP.
+    /// Returns the TCP addresses on which the member listens for peers.
     #[must_use]
     pub fn peer_addrs(&self) -> Vec<SocketAddr> {
-        self.peer_places.iter().filter_map(Place::addr).collect()
+        self.peer_listen_addresses.iter().filter_map(ListenAddress::addr).collect()
     }
 
-    /// Changes to `Some` when the member stops by itself, with the reason.
+    /// Returns a receiver that changes to `Some(reason)` when the member stops by itself.
     #[must_use]
-    pub fn stopped(&self) -> watch::Receiver<Option<Stopped>> {
+    pub fn stopped(&self) -> watch::Receiver<Option<StopReason>> {
         self.stopped.clone()
     }
 
-    /// Goes on in the cluster that this member moved to ([`Stopped::Absorbed`]), behind the same peer ports and on the
-    /// same disk. Its [`Handle`] is a new one; requests to the old one end with an error. Blocks for the disk.
+    /// Restarts the member in the cluster that it merged into ([`StopReason::Merged`]), on the same peer
+    /// ports and disk. The member gets a new [`MemberHandle`], and requests to the old one fail. Blocks on
+    /// disk I/O.
     pub fn resume(mut self) -> Result<Self, StartError> {
-        self.end();
-        let base = self.again.take().expect("a member that runs can start again");
+        self.shut_down();
+        let base = self.restart.take().expect("a running member holds its restart resources");
         drop(self);
-        super::start::start_on(base)
+        super::start::start_with(base)
     }
 
-    /// Stops the member: hands leadership on if it leads and someone can take it, ends its threads, closes its files.
-    /// Takes a bounded time, with or without a majority.
+    /// Stops the member. It transfers leadership if it is the leader and another member can take over, ends
+    /// its threads and closes its files. This takes a bounded time, with or without a majority.
     pub fn stop(mut self) {
         if let Some(links) = &self.links {
-            links.shared.log.inbox.report(LogInput::Stop);
-            let deadline = Instant::now() + self.stop_patience;
+            links.shared.log.inbox.force_push(LogInput::Stop);
+            let deadline = Instant::now() + self.stop_timeout;
             let may_end = || links.may_stop.load(Ordering::Acquire) || self.stopped.borrow().is_some();
             while !may_end() && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(5));
             }
         }
-        self.end();
+        self.shut_down();
     }
 
-    fn end(&mut self) {
+    fn shut_down(&mut self) {
         let Some(links) = self.links.take() else { return };
         links.stopping.store(true, Ordering::Release);
-        links.shared.log.link(None);
+        links.shared.log.set_links(None);
         links.shared.log.inbox.wake();
         links.apply.wake();
         links.shared.transfer.wake();
         for thread in self.threads.drain(..) {
-            // A panic was reported where it happened.
+            // A panic has already been reported by the thread itself.
             let _ = thread.join();
         }
         let mut status = links.shared.status.write().unwrap_or_else(PoisonError::into_inner);
@@ -102,8 +105,8 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningMember {
     fn drop(&mut self) {
-        self.end();
+        self.shut_down();
     }
 }

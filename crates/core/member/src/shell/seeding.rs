@@ -1,4 +1,4 @@
-//! Making the data folder of a founder that begins with data; see `opening/seeding.rs`.
+//! Creates the data directory of an initial member that starts with existing data. See `opening/seeding.rs`.
 
 use bytes::Bytes;
 use quorate_ids::{ClusterId, Incarnation, MemberId};
@@ -11,67 +11,69 @@ use quorate_store::Backup;
 use super::start::{Disks, StartError, disks, holds_data, open_config, random_u64};
 use crate::config::Config;
 
-/// Who founds a cluster, as each of the founders has to be told alike.
+/// The initial members of a cluster. Every initial member must be given the same cluster ID and member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founders {
+pub struct InitialMembers {
     pub cluster: ClusterId,
-    /// The one whose folder is made.
+    /// The member whose data directory is being created.
     pub me: MemberId,
     pub members: Vec<Member>,
 }
 
-impl Founders {
-    pub(super) fn founding(self) -> Founding {
+impl InitialMembers {
+    pub(super) fn bootstrap_spec(self) -> Founding {
         let Self { cluster, me, mut members } = self;
         let incarnation = Incarnation(random_u64());
-        if let [alone] = &mut members[..] {
-            // Several founders do not know each other's, and all must begin with the same list.
-            alone.incarnation = incarnation;
+        if let [only] = &mut members[..] {
+            // Only a single initial member records its incarnation. Several do not know each other's, and all
+            // must start with the same list.
+            only.incarnation = incarnation;
         }
         let identity = MemberIdentity { cluster, member: me, incarnation };
         Founding::Found { identity, members: MemberList::founded_by(members) }
     }
 }
 
-/// Why a folder was not made. What is in it then is of no use.
+/// An error in creating the data directory. Anything that was written to it is unusable.
 #[derive(Debug, thiserror::Error)]
-pub enum FoundError {
+pub enum BootstrapError {
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(transparent)]
     Seed(#[from] SeedError),
-    #[error("the folder holds the data of a member already")]
-    Taken,
+    #[error("the data directory already contains a member's data")]
+    NotEmpty,
 }
 
-/// Makes the data folder of `config` that of a founder that begins with what `commands` make. Of `config` only counts where
-/// and how data is kept. Blocks until it is durable; nothing is listened on.
-pub fn found_with<E: From<FoundError>>(
+/// Initializes the data directory in `config` for an initial member whose starting state is the result of
+/// `commands`. Only the storage settings of `config` are used. Blocks until the data is durable, and opens no
+/// ports.
+pub fn bootstrap_from_commands<E: From<BootstrapError>>(
     config: &Config,
-    founders: Founders,
+    initial_members: InitialMembers,
     commands: &mut dyn Iterator<Item = Result<(ModelId, Bytes), E>>,
 ) -> Result<(), E> {
     let disks = empty_disks(config)?;
-    let founding = founders.founding();
-    let mut refused = None;
-    // What ends the commands is told as it is.
-    let mut commands = commands.map_while(|command| command.map_err(|error| refused = Some(error)).ok());
-    let seeded = seed(&disks.wal, &disks.data, &open_config(config), &founding, &mut commands);
-    match refused {
+    let bootstrap_spec = initial_members.bootstrap_spec();
+    let mut command_error = None;
+    // An error from the command iterator is returned unchanged.
+    let mut commands = commands.map_while(|command| command.map_err(|error| command_error = Some(error)).ok());
+    let seeded = seed(&disks.wal, &disks.data, &open_config(config), &bootstrap_spec, &mut commands);
+    match command_error {
         Some(error) => Err(error),
-        None => seeded.map_err(|error| FoundError::from(error).into()),
+        None => seeded.map_err(|error| BootstrapError::from(error).into()),
     }
 }
 
-/// As [`found_with`], for a founder that begins with all that a backup has.
-pub fn found_from(config: &Config, founders: Founders, backup: Backup) -> Result<(), FoundError> {
+/// Like [`bootstrap_from_commands`], but the starting state is the contents of a backup.
+pub fn bootstrap_from_backup(config: &Config, initial_members: InitialMembers, backup: Backup) -> Result<(), BootstrapError> {
     let disks = empty_disks(config)?;
-    Ok(seed_from(&disks.wal, &disks.data, &open_config(config), &founders.founding(), backup)?)
+    Ok(seed_from(&disks.wal, &disks.data, &open_config(config), &initial_members.bootstrap_spec(), backup)?)
 }
 
-fn empty_disks(config: &Config) -> Result<Disks, FoundError> {
+fn empty_disks(config: &Config) -> Result<Disks, BootstrapError> {
     let disks = disks(config)?;
-    if holds_data(config, &disks)? { Err(FoundError::Taken) } else { Ok(disks) }
+    if holds_data(config, &disks)? { Err(BootstrapError::NotEmpty) } else { Ok(disks) }
 }
 
 #[cfg(test)]
@@ -83,13 +85,14 @@ mod tests {
     use quorate_replica::opening::open;
     use quorate_replica::pipeline::Now;
 
-    /// As many puts as take several checkpoints, or a command that the model refuses.
-    fn commands(count: u32, refused: bool) -> impl Iterator<Item = Result<(ModelId, Bytes), FoundError>> {
+    /// Returns `count` puts, large enough to need several checkpoints. With `refused`, the model rejects
+    /// them.
+    fn commands(count: u32, rejected: bool) -> impl Iterator<Item = Result<(ModelId, Bytes), BootstrapError>> {
         let put = move |number: u32| {
             keys::Op::Put(keys::Put {
                 key: number.to_be_bytes().to_vec().into(),
                 value: vec![7; 10_000].into(),
-                lease: i64::from(refused),
+                lease: i64::from(rejected),
                 prev_kv: false,
                 ignore_value: false,
                 ignore_lease: false,
@@ -101,36 +104,36 @@ mod tests {
         })
     }
 
-    fn founders(me: u64) -> Founders {
+    fn initial_members(me: u64) -> InitialMembers {
         let member = |id| Member { id: MemberId(id), name: format!("m{id}"), ..Member::default() };
-        Founders { cluster: ClusterId(9), me: MemberId(me), members: [1, 2, 3].map(member).into() }
+        InitialMembers { cluster: ClusterId(9), me: MemberId(me), members: [1, 2, 3].map(member).into() }
     }
 
     fn config() -> Config {
         let mut config = Config::new("m");
-        config.memory = Some(MemoryDisk::new());
+        config.memory_disk = Some(MemoryDisk::new());
         config.reserve_bytes = 0;
         config.store.front_bytes_max = 1 << 20;
         config
     }
 
     #[test]
-    fn founders_that_are_given_the_same_begin_at_the_same_place_with_the_same() {
-        let begun = [1, 2, 3].map(|me| {
+    fn initial_members_with_the_same_input_start_in_the_same_state() {
+        let states = [1, 2, 3].map(|me| {
             let config = config();
-            found_with(&config, founders(me), &mut commands(300, false)).expect("founded");
-            let disks = disks(&config).expect("in memory");
+            bootstrap_from_commands(&config, initial_members(me), &mut commands(300, false)).expect("the bootstrap succeeds");
+            let disks = disks(&config).expect("in-memory disks open");
             let (feeds, now) = (Feeds::new(1 << 20), Now::default());
             let stages =
-                open(&disks.wal, &disks.data, open_config(&config), None, feeds, now).expect("it opens");
+                open(&disks.wal, &disks.data, open_config(&config), None, feeds, now).expect("the member opens");
             assert_eq!(stages.identity.member, MemberId(me));
             let hashes: Vec<u128> = table_hashes(&stages.store.read(), |_| true).collect();
             let apply = &stages.apply;
             (apply.applied_index(), apply.revision(), apply.chain(), apply.members().clone(), hashes)
         });
-        assert_eq!((begun[0].0.0, begun[0].1.0), (301, 301));
-        assert!(begun.iter().all(|other| *other == begun[0]));
-        let again = found_with(&config(), founders(1), &mut commands(1, true));
-        assert!(matches!(again, Err(FoundError::Seed(SeedError::Refused { .. }))), "{again:?}");
+        assert_eq!((states[0].0.0, states[0].1.0), (301, 301));
+        assert!(states.iter().all(|other| *other == states[0]));
+        let result = bootstrap_from_commands(&config(), initial_members(1), &mut commands(1, true));
+        assert!(matches!(result, Err(BootstrapError::Seed(SeedError::Refused { .. }))), "{result:?}");
     }
 }

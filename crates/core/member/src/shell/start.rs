@@ -1,4 +1,4 @@
-//! Starting and stopping a member.
+//! Starts a member: binds its peer listeners, opens or bootstraps its data, and spawns its threads.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -23,41 +23,42 @@ use quorate_wal::Wal;
 use tokio::sync::watch;
 
 use super::data_format::check_data_format;
-use super::folder_lock::lock_folder;
-use super::in_place::{LogQueue, Seat};
+use super::dir_lock::lock_dir;
+use super::inline::{LogQueue, StageSlot};
 use super::inbox::Inbox;
-use super::pool::Pool;
-use super::pressure::Pressure;
-use super::running::Running;
-use super::seeding::Founders;
-use super::threads::{self, Clock, Links};
+use super::pool::BlockingPool;
+use super::pressure::MemtablePressure;
+use super::running::RunningMember;
+use super::seeding::InitialMembers;
+use super::threads::{self, Clock, ThreadContext};
 use super::timed_disk::TimedDisk;
 use super::transport::{self, Transport};
-use super::{applying, background, joiner, nanos};
+use super::{apply_loop, background, joiner, nanos};
 use crate::config::{Config, InitialState, JoinConfig};
-use crate::handle::{Handle, Shared};
-use crate::large::Turns;
+use crate::handle::{MemberHandle, SharedMemberState};
+use crate::large_commands::LargeCommandLimits;
 use crate::metrics::Metrics;
 
-/// Threads that read cold bodies.
+/// The number of threads that read uncached values from disk.
 const READ_THREADS: usize = 2;
 /// See [`LogLoopConfig::linger_nanos`].
 const LINGER: Duration = Duration::from_millis(2);
 
-/// Why a member did not start. Nothing of it is left running.
+/// The reason why a member failed to start. No part of the member is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("{what}: {source}")]
-    Io { what: String, source: std::io::Error },
+    #[error("{context}: {source}")]
+    Io { context: String, source: std::io::Error },
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error(transparent)]
     UnsupportedFormat(#[from] UnsupportedFormat),
-    #[error("the initial cluster does not name this member: no entry {name}={urls}")]
+    #[error("the initial cluster does not include this member; add the entry {name}={urls} to it")]
     NotInCluster { name: String, urls: String },
     #[error(
-        "the data folder belongs to member {found_member} ({found_name}) of cluster {found_cluster} with the peer URL {found_urls}, \
-         not to {name} with {urls}: point each member at its own folder. If it was restored for this member, restore it again with \
+        "the data directory belongs to member {found_member} ({found_name}) of cluster {found_cluster} \
+         with the peer URL {found_urls}, not to {name} with {urls}; give each member its own data \
+         directory. If it was restored for this member, restore it again with \
          --initial-advertise-peer-urls {urls}"
     )]
     OtherMember {
@@ -68,143 +69,147 @@ pub enum StartError {
         found_cluster: ClusterId,
         name: String,
     },
-    #[error("no peer of the initial cluster told who the members are: {last}")]
-    NoPeers { last: String },
-    #[error("the cluster has no member with the peer URLs {urls}: add it first (member add), then start it")]
+    #[error("cannot get the member list from any peer in the initial cluster: {last_error}")]
+    NoPeers { last_error: String },
+    #[error("the cluster has no member with the peer URLs {urls}; add it first (member add), then start it")]
     NotAdded { urls: String },
     #[error(
-        "member {member} was started with another data folder before, which is gone: remove it from the cluster and add it \
-         again, then start it with this empty folder"
+        "member {member} was previously started with a different data directory, which is missing; \
+         remove it from the cluster and add it again, then start it with this empty directory"
     )]
     Wiped { member: MemberId },
-    /// The cluster at `url` does not admit this member.
-    #[error("the cluster at {url} does not admit this member: {refusal}")]
-    JoinRefused { url: String, refusal: JoinRefusal },
-    #[error("this data folder is in use by another process")]
+    /// The cluster at `url` rejected this member's join request.
+    #[error("the cluster at {url} does not admit this member: {rejection}")]
+    JoinRejected { url: String, rejection: JoinRefusal },
+    #[error("this data directory is in use by another process")]
     InUse,
-    #[error("force-new-cluster makes a cluster of a member's data, and this data folder has none")]
+    #[error("force-new-cluster requires existing member data, but this data directory has none")]
     NothingToForce,
     #[error(
-        "force-new-cluster would remove a majority that runs, with all that only it has: start this member without the flag. If \
-         this member's data is to replace theirs, stop them first"
+        "force-new-cluster would remove a majority that is still running, and lose any data that only \
+         those members have; start this member without the flag. To replace their data with this \
+         member's, stop them first"
     )]
     MajorityRuns,
 }
 
 impl StartError {
-    pub(super) fn io(what: &str) -> impl FnOnce(std::io::Error) -> Self {
-        move |source| Self::Io { what: what.to_owned(), source }
+    pub(super) fn io(context: &str) -> impl FnOnce(std::io::Error) -> Self {
+        move |source| Self::Io { context: context.to_owned(), source }
     }
 }
 
-/// What a member needs for a start, and again for each that follows behind the same ports.
-pub struct Base {
+/// The resources that a member needs to start. They are kept so that it can restart on the same ports.
+pub struct StartResources {
     config: Config,
-    listeners: Vec<transport::Bound>,
+    listeners: Vec<transport::PeerListener>,
     disks: Disks,
 }
 
-/// Starts a member: binds its peer listeners, opens its data, starts its threads. Returns before a leader is known.
-/// It may block for the disk, and for peers where it has to join a cluster.
-pub fn start(mut config: Config) -> Result<Running, StartError> {
+/// Starts a member: binds its peer listeners, opens its data and spawns its threads. Returns before a leader
+/// is known. It may block on the disk and, if the member has to join a cluster, on its peers.
+pub fn start(mut config: Config) -> Result<RunningMember, StartError> {
     let listeners = transport::bind(&config.listen_peer, &config.peer_tls)
-        .map_err(StartError::io("the peer port is not available"))?;
+        .map_err(StartError::io("cannot bind the peer port"))?;
     if config.advertise_peer_urls.is_empty() {
-        config.advertise_peer_urls = listeners.iter().map(transport::Bound::url).collect();
+        config.advertise_peer_urls = listeners.iter().map(transport::PeerListener::url).collect();
     }
     if config.initial_cluster.is_empty() {
-        let own = config.advertise_peer_urls.iter().map(|url| (config.name.clone(), url.clone()));
-        config.initial_cluster = own.collect();
+        let own_entries = config.advertise_peer_urls.iter().map(|url| (config.name.clone(), url.clone()));
+        config.initial_cluster = own_entries.collect();
     }
     let disks = disks(&config)?;
     if config.force_new_cluster {
         check_majority_is_lost(&config, &disks)?;
     }
-    if config.give_up_data {
-        tracing::warn!("giving up this member's log and store, as asked: it returns as a new incarnation");
-        give_up_data(&config, &disks)?;
+    if config.discard_data {
+        tracing::warn!("discarding this member's log and store as requested; it will start as a new incarnation");
+        discard_data(&config, &disks)?;
     }
     if let Some(join) = &config.join {
         join_by_request(&config, join, &disks)?;
     }
-    start_on(Base { config, listeners, disks })
+    start_with(StartResources { config, listeners, disks })
 }
 
 /// Opens the data and starts the threads.
-pub fn start_on(base: Base) -> Result<Running, StartError> {
-    let Base { config, disks, .. } = &base;
+pub fn start_with(resources: StartResources) -> Result<RunningMember, StartError> {
+    let StartResources { config, disks, .. } = &resources;
     let clock = Clock::start();
     let feeds = Feeds::new(config.feed_bytes_max);
     let open_config = open_config(config);
     let existed = holds_data(config, disks)?;
-    let founding = founding(config, disks)?;
+    let bootstrap = bootstrap_config(config, disks)?;
     let metrics = Arc::new(Metrics::new());
-    let is_one_disk = Arc::ptr_eq(&disks.wal, &disks.data);
+    let shares_disk = Arc::ptr_eq(&disks.wal, &disks.data);
     let disk: Arc<dyn Disk> =
         Arc::new(TimedDisk::new(disks.data.clone(), open_config.wal.folder.clone(), metrics.clone()));
-    // One disk has to stay one: as two it would have two reserves in one file.
-    let wal_disk = if is_one_disk { &disk } else { &disks.wal };
-    let stages = open(wal_disk, &disk, open_config, founding.as_ref(), feeds.clone(), clock.now())?;
+    // If the log and the store share a disk, pass the same object for both. Two objects would keep two
+    // reserves in the same file.
+    let wal_disk = if shares_disk { &disk } else { &disks.wal };
+    let stages = open(wal_disk, &disk, open_config, bootstrap.as_ref(), feeds.clone(), clock.now())?;
     check_owner(config, &stages)?;
-    tell_initial(config, existed, &stages);
-    tell_tail(&stages);
-    let book = PeerBook::open(disk.clone()).map_err(StartError::io("the peer book"))?;
-    run(base, stages, book, feeds, clock, metrics)
+    report_initial_configuration(config, existed, &stages);
+    log_tail_recovery(&stages);
+    let registry = PeerBook::open(disk.clone()).map_err(StartError::io("cannot open the peer registry"))?;
+    run(resources, stages, registry, feeds, clock, metrics)
 }
 
-/// Whether a member started with these settings finds data of its own, or of the cluster that it is about to join. Else
-/// its start will be its first.
+/// Returns whether a member with this configuration has existing data or a pending join. If not, its next
+/// start is its first.
 pub fn has_data(config: &Config) -> Result<bool, StartError> {
     holds_data(config, &disks(config)?)
 }
 
-/// Whether the folder has a member's data, or is about to begin some.
+/// Returns whether the data directory contains a log or a pending join.
 pub(super) fn holds_data(config: &Config, disks: &Disks) -> Result<bool, StartError> {
     let log = Wal::exists(disks.wal.as_ref(), &open_config(config).wal)
-        .map_err(StartError::io("the log's folder"))?;
+        .map_err(StartError::io("cannot read the log directory"))?;
     Ok(log || pending_move(disks.data.as_ref()).map_err(OpenError::Joining)?.is_some())
 }
 
-/// A member without data asks to be admitted, and notes what it was told before anything else. One that was removed
-/// while it was away comes back as a newcomer, where that is wished for.
+/// Requests admission for a member without data, and persists the offer before doing anything else. If
+/// `rejoin_if_removed` is set, a member that was removed while it was down discards its data and joins as a
+/// new member.
 fn join_by_request(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<(), StartError> {
     if holds_data(config, disks)? {
         if !join.rejoin_if_removed || !was_removed(config, join, disks)? {
             return Ok(());
         }
-        tracing::warn!("this member was removed from its cluster; it joins again as a newcomer");
-        give_up_data(config, disks)?;
+        tracing::warn!("this member was removed from its cluster; rejoining as a new member");
+        discard_data(config, disks)?;
     }
-    let offer = joiner::ask_to_join(config, join, Incarnation(random_u64()))?;
-    move_to(disks.data.as_ref(), &offer).map_err(StartError::io("noting the cluster to join"))
+    let offer = joiner::request_join(config, join, Incarnation(random_u64()))?;
+    move_to(disks.data.as_ref(), &offer).map_err(StartError::io("cannot record the cluster to join"))
 }
 
-/// Whose the data is, and the members of its last checkpoint.
-fn look_into(config: &Config, disks: &Disks) -> Result<(MemberIdentity, MemberList), StartError> {
+/// Returns the identity stored in the data directory and the member list of its last checkpoint.
+fn read_identity_and_members(config: &Config, disks: &Disks) -> Result<(MemberIdentity, MemberList), StartError> {
     let (feeds, now) = (Feeds::new(config.feed_bytes_max), Clock::start().now());
-    let as_it_is = OpenConfig { force_new_cluster: false, ..open_config(config) };
-    let stages = open(&disks.wal, &disks.data, as_it_is, None, feeds, now)?;
-    tell_tail(&stages);
+    let without_force = OpenConfig { force_new_cluster: false, ..open_config(config) };
+    let stages = open(&disks.wal, &disks.data, without_force, None, feeds, now)?;
+    log_tail_recovery(&stages);
     Ok((stages.identity, stages.members))
 }
 
 fn was_removed(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<bool, StartError> {
-    let (me, members) = look_into(config, disks)?;
-    Ok(members.was_removed(me.member) || joiner::peers_say_removed(config, join, me)?)
+    let (me, members) = read_identity_and_members(config, disks)?;
+    Ok(members.was_removed(me.member) || joiner::peers_report_removal(config, join, me)?)
 }
 
-/// A guard against a flag given to the wrong member, or left on. A majority that can't be reached is not told from a lost one.
+/// Guards against a force-new-cluster flag that was given to the wrong member or left in place. It cannot
+/// distinguish an unreachable majority from a lost one.
 fn check_majority_is_lost(config: &Config, disks: &Disks) -> Result<(), StartError> {
     if !holds_data(config, disks)? {
         return Err(StartError::NothingToForce);
     }
-    let (me, members) = look_into(config, disks)?;
-    let answers = joiner::ask_all_known(config, &members)?;
-    let runs = is_expected_by_a_majority(&answers, me, &config.advertise_peer_urls);
-    if runs { Err(StartError::MajorityRuns) } else { Ok(()) }
+    let (me, members) = read_identity_and_members(config, disks)?;
+    let responses = joiner::fetch_member_lists(config, &members)?;
+    let is_majority_running = is_expected_by_a_majority(&responses, me, &config.advertise_peer_urls);
+    if is_majority_running { Err(StartError::MajorityRuns) } else { Ok(()) }
 }
 
-/// Where the log lies and where all else does, which may be one disk, and the lock on the data folder.
+/// The disks for the log and for all other data, which may be the same, and the lock on the data directory.
 pub(super) struct Disks {
     pub wal: Arc<dyn Disk>,
     pub data: Arc<dyn Disk>,
@@ -213,31 +218,31 @@ pub(super) struct Disks {
 
 pub(super) fn disks(config: &Config) -> Result<Disks, StartError> {
     let Some(data_dir) = &config.data_dir else {
-        let disk: Arc<dyn Disk> = Arc::new(config.memory.clone().unwrap_or_default());
+        let disk: Arc<dyn Disk> = Arc::new(config.memory_disk.clone().unwrap_or_default());
         return Ok(Disks { wal: disk.clone(), data: disk, _lock: None });
     };
     check_data_format(data_dir, config.wal_dir.as_deref())?;
-    let real = |path: &PathBuf| -> Result<Arc<dyn Disk>, StartError> {
+    let open_disk = |path: &PathBuf| -> Result<Arc<dyn Disk>, StartError> {
         let disk = RealDisk::new(path)
             .map(|disk| if config.unsafe_no_sync { disk.without_sync() } else { disk })
-            .map_err(|source| StartError::Io { what: format!("the folder {}", path.display()), source })?;
+            .map_err(|source| StartError::Io { context: format!("cannot open the directory {}", path.display()), source })?;
         Ok(Arc::new(disk))
     };
     if config.unsafe_no_sync {
         tracing::warn!(
-            "nothing is synced to disk: a crash of the machine loses acknowledged writes, and may cost all data"
+            "fsync is disabled; a host crash will lose acknowledged writes and may lose all data"
         );
     }
-    let disk = real(data_dir)?;
-    let lock = lock_folder(data_dir)?;
-    let wal_disk = config.wal_dir.as_ref().map_or_else(|| Ok(disk.clone()), real)?;
+    let disk = open_disk(data_dir)?;
+    let lock = lock_dir(data_dir)?;
+    let wal_disk = config.wal_dir.as_ref().map_or_else(|| Ok(disk.clone()), open_disk)?;
     Ok(Disks { wal: wal_disk, data: disk, _lock: Some(lock) })
 }
 
 pub(super) fn open_config(config: &Config) -> OpenConfig {
     let tick = config.heartbeat_interval;
     let election_ticks = (config.election_timeout.as_nanos() / tick.as_nanos().max(1)).max(2);
-    // Opening puts in who this member is.
+    // `open` fills in the member ID.
     let mut consensus = quorate_consensus::Config::new(MemberId::ZERO, random_u64());
     consensus.election_timeout_ticks = usize::try_from(election_ticks).unwrap_or(usize::MAX);
     consensus.heartbeat_ticks = 1;
@@ -265,10 +270,10 @@ pub(super) fn open_config(config: &Config) -> OpenConfig {
             apply_lag_entries_max: 5000,
             apply_lag_bytes_max: 64 * 1024 * 1024,
             log_retained_bytes: config.log_retained_bytes,
-            admits: config.admits,
+            admits: config.join_policy,
             learners_max: config.learners_max,
             promote_learners: config.promote_learners,
-            hasten_start: config.pre_vote && config.hasten_start,
+            hasten_start: config.pre_vote && config.early_first_election,
             strict_membership: config.strict_membership,
             checks_founding: true,
             kinds: quorate_replica::kinds::Kinds::default(),
@@ -277,7 +282,7 @@ pub(super) fn open_config(config: &Config) -> OpenConfig {
             front_bytes: config.store.front_bytes_max / 2,
             entries: config.checkpoint_entries,
             log_bytes: 2 * config.store.front_bytes_max,
-            front_room_min: front_room_min(config),
+            front_room_min: memtable_free_bytes_min(config),
         },
         reserve_bytes: reserve_bytes(config),
         force_new_cluster: config.force_new_cluster,
@@ -286,42 +291,43 @@ pub(super) fn open_config(config: &Config) -> OpenConfig {
 
 pub(super) fn random_u64() -> u64 {
     use std::hash::{BuildHasher, Hasher};
-    // The standard library's hasher keys come from the operating system's generator.
-    let one = std::collections::hash_map::RandomState::new().build_hasher().finish();
-    let two = std::collections::hash_map::RandomState::new().build_hasher().finish();
-    (one ^ two.rotate_left(32)).max(1)
+    // The standard library seeds its hasher keys from the operating system's random number generator.
+    let first = std::collections::hash_map::RandomState::new().build_hasher().finish();
+    let second = std::collections::hash_map::RandomState::new().build_hasher().finish();
+    (first ^ second.rotate_left(32)).max(1)
 }
 
-/// Memory that nobody limits does not get full. The value of a large command must still find its way from a front to the disk,
-/// and from one segment to another, where the disk is full.
+/// Returns the size of the disk reserve. Unlimited in-memory storage never fills up and needs none. If large
+/// commands are allowed, the reserve must also be able to hold one value that is flushed from a memtable and
+/// one that is moved between segments while the disk is full.
 fn reserve_bytes(config: &Config) -> u64 {
-    let gets_full = config.data_dir.is_some() || config.memory.is_some();
+    let can_fill_up = config.data_dir.is_some() || config.memory_disk.is_some();
     let is_large = config.request_bytes_max > envelope::COMMAND_BYTES_MAX;
     match config.reserve_bytes {
-        bytes if !gets_full || bytes == 0 => 0,
+        bytes if !can_fill_up || bytes == 0 => 0,
         bytes if is_large => bytes + 2 * config.request_bytes_max.min(COMMAND_BYTES_MAX) as u64,
         bytes => bytes,
     }
 }
 
-/// With less room than this in the fronts writes are refused.
-fn front_room_min(config: &Config) -> u64 {
+/// Returns the free memtable capacity below which writes are rejected.
+fn memtable_free_bytes_min(config: &Config) -> u64 {
     config.store.front_bytes_max / 2
 }
 
-/// Pieces of large commands leave small ones a part of the room that there is before writes are refused. They take enough
-/// of it for the writer of checkpoints to hurry.
-fn front_room_of_pieces(config: &Config) -> u64 {
-    front_room_min(config) + config.store.front_bytes_max / 8
+/// Returns the free memtable capacity that chunks of large commands must leave. Small commands can then still
+/// be written, but the memtables are full enough for the checkpoint writer to speed up.
+fn memtable_free_bytes_for_chunks(config: &Config) -> u64 {
+    memtable_free_bytes_min(config) + config.store.front_bytes_max / 8
 }
 
-/// Removes the log and every generation of the store; the peer book stays.
-fn give_up_data(config: &Config, disks: &Disks) -> Result<(), StartError> {
+/// Removes the log and every generation of the store. The peer registry is kept.
+fn discard_data(config: &Config, disks: &Disks) -> Result<(), StartError> {
     Wal::remove(disks.wal.clone(), open_config(config).wal).map_err(OpenError::from)?;
     complete_move(disks.data.as_ref()).map_err(OpenError::Joining)?;
     amnesia::forget(disks.data.as_ref()).map_err(OpenError::AmnesiaFile)?;
     let Some(data_dir) = &config.data_dir else { return Ok(()) };
-    let failed = |source| StartError::Io { what: format!("giving up {}", data_dir.display()), source };
+    let failed = |source| StartError::Io { context: format!("cannot discard the data in {}", data_dir.display()), source };
     for entry in std::fs::read_dir(data_dir).map_err(failed)? {
         let entry = entry.map_err(failed)?;
         let is_store = entry.file_name().to_str().is_some_and(|name| name.starts_with("store-"));
@@ -332,42 +338,45 @@ fn give_up_data(config: &Config, disks: &Disks) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Says what is known of a log whose end was not whole.
-fn tell_tail(stages: &Stages) {
+/// Logs a warning if recovery found an incomplete or corrupt log tail.
+fn log_tail_recovery(stages: &Stages) {
     if let Some(at) = &stages.mended_tail {
         tracing::warn!(
             %at,
-            "the last records of the log were damaged or half written; they stand there twice, and are whole again"
+            "the last log records were corrupt or partially written and have been repaired from their \
+             tail copy"
         );
     }
     if let Some(at) = &stages.cut_tail {
         tracing::warn!(
             %at,
-            "the last write of the log is not whole and was cut off. If the member was killed or lost its power while it \
-             wrote, nobody had an answer to that write. If the disk damaged it since, answers of the member's last moments \
-             may have told of writes that are gone: compare with what clients know, and look after the disk"
+            "the last log write was incomplete and has been truncated. If the member was killed or lost \
+             power during that write, no client received a response for it. If the disk corrupted it \
+             later, writes acknowledged just before the member stopped may be lost; compare with the \
+             clients' records and check the disk"
         );
     }
 }
 
-/// Tells an observer what the folder held, or is about to: nobody where it is new.
-fn tell_initial(config: &Config, existed: bool, stages: &Stages) {
+/// Reports the initial configuration to the observer. The member list is empty if the data directory is new.
+fn report_initial_configuration(config: &Config, existed: bool, stages: &Stages) {
     let Some(observer) = &config.observer else { return };
     let (index, servers) = match existed {
         true => (stages.store.durable_index(), stages.members.iter().map(Peer::of).collect()),
         false => (LogIndex::ZERO, Vec::new()),
     };
-    observer.tell(Event::InitialConfiguration { index, servers });
+    observer.notify(Event::InitialConfiguration { index, servers });
 }
 
-/// What an empty folder becomes; `None` where there is data, or where there is nothing to go by.
-fn founding(config: &Config, disks: &Disks) -> Result<Option<Founding>, StartError> {
+/// Returns how an empty data directory is bootstrapped. Returns `None` if the member joins an existing
+/// cluster, or if it has data and is not in the configured initial cluster.
+fn bootstrap_config(config: &Config, disks: &Disks) -> Result<Option<Founding>, StartError> {
     let exists = holds_data(config, disks)?;
     if config.initial_state == InitialState::Existing {
         if !exists {
-            // Noted before anything is begun: a crash on the way leaves a folder that goes on from there.
-            let offer = joiner::ask_who_we_are(config, Incarnation(random_u64()))?;
-            move_to(disks.data.as_ref(), &offer).map_err(StartError::io("noting the cluster to join"))?;
+            // Persist the offer before creating anything, so that the join resumes after a crash.
+            let offer = joiner::discover_identity(config, Incarnation(random_u64()))?;
+            move_to(disks.data.as_ref(), &offer).map_err(StartError::io("cannot record the cluster to join"))?;
         }
         return Ok(None);
     }
@@ -392,18 +401,18 @@ fn founding(config: &Config, disks: &Disks) -> Result<Option<Founding>, StartErr
         return if exists { Ok(None) } else { Err(StartError::NotInCluster { name, urls }) };
     };
     let cluster = cluster_id(members.iter().map(|member| member.id));
-    Ok(Some(Founders { cluster, me, members }.founding()))
+    Ok(Some(InitialMembers { cluster, me, members }.bootstrap_spec()))
 }
 
-/// Refuses a folder that another member of the cluster, or a member of another cluster, left behind.
+/// Rejects a data directory that belongs to another member, of this or of another cluster.
 fn check_owner(config: &Config, stages: &Stages) -> Result<(), StartError> {
     let Some(owner) = stages.members.get(stages.identity.member) else { return Ok(()) };
-    let taken = stages.members.iter().any(|member| member.id != owner.id && member.name == config.name);
+    let is_name_taken = stages.members.iter().any(|member| member.id != owner.id && member.name == config.name);
     let shares_url = owner.peer_urls.iter().any(|url| config.advertise_peer_urls.contains(url));
-    // A member whose addresses moved keeps its name, and so do the members around it.
-    let known = |name: &String| stages.members.iter().any(|member| member.name == *name);
-    let moved = owner.name == config.name && config.initial_cluster.iter().all(|(name, _)| known(name));
-    if !taken && (shares_url || moved) {
+    // If only the member's addresses changed, it keeps its name, and so do the other members.
+    let is_known_name = |name: &String| stages.members.iter().any(|member| member.name == *name);
+    let has_new_addresses = owner.name == config.name && config.initial_cluster.iter().all(|(name, _)| is_known_name(name));
+    if !is_name_taken && (shares_url || has_new_addresses) {
         return Ok(());
     }
     Err(StartError::OtherMember {
@@ -417,85 +426,85 @@ fn check_owner(config: &Config, stages: &Stages) -> Result<(), StartError> {
 }
 
 fn run(
-    mut base: Base,
+    mut resources: StartResources,
     stages: Stages,
-    book: PeerBook,
+    registry: PeerBook,
     feeds: Feeds,
     clock: Clock,
     metrics: Arc<Metrics>,
-) -> Result<Running, StartError> {
-    let config = &base.config;
-    let listeners: std::io::Result<Vec<_>> = base.listeners.iter().map(transport::Bound::again).collect();
-    let listeners = listeners.map_err(StartError::io("the peer port"))?;
-    let peer_places = listeners.iter().map(|bound| bound.place.clone()).collect();
-    let log = Arc::new(LogQueue::new().map_err(StartError::io("making the log loop's timer"))?);
-    let met = book.all();
-    let transport = Transport::start(config, &stages, book, listeners, log.clone(), metrics.clone())
-        .map_err(StartError::io("starting the peer thread"))?;
-    for (member, incarnation) in met {
-        log.inbox.report(LogInput::Met { member, incarnation });
+) -> Result<RunningMember, StartError> {
+    let config = &resources.config;
+    let listeners: std::io::Result<Vec<_>> = resources.listeners.iter().map(transport::PeerListener::try_clone).collect();
+    let listeners = listeners.map_err(StartError::io("cannot duplicate the peer listener"))?;
+    let peer_addresses = listeners.iter().map(|listener| listener.address.clone()).collect();
+    let log = Arc::new(LogQueue::new().map_err(StartError::io("cannot create the log loop's timer"))?);
+    let known_peers = registry.all();
+    let transport = Transport::start(config, &stages, registry, listeners, log.clone(), metrics.clone())
+        .map_err(StartError::io("cannot start the peer thread"))?;
+    for (member, incarnation) in known_peers {
+        log.inbox.force_push(LogInput::Met { member, incarnation });
     }
     transport.set_members(&stages.members);
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(SharedMemberState {
         identity: stages.identity,
         store: stages.store.clone(),
         feeds,
         metrics,
         log,
-        pool: Pool::start("quorate-read", READ_THREADS)
-            .map_err(StartError::io("starting the read threads"))?,
+        pool: BlockingPool::start("quorate-read", READ_THREADS)
+            .map_err(StartError::io("cannot start the read threads"))?,
         transfer: Arc::new(Inbox::new(INBOX_MAX)),
         sequence: AtomicU64::new(1),
-        waiting: Mutex::default(),
+        pending: Mutex::default(),
         status: RwLock::new(Status::default()),
         members: RwLock::new(Arc::new(stages.members.to_vec())),
         member_list: RwLock::new(Arc::new(stages.members.clone())),
         visible: watch::Sender::new(stages.apply.visible()),
-        leads: watch::Sender::new(false),
+        is_leader: watch::Sender::new(false),
         replayed: watch::Sender::new(false),
-        mended: tokio::sync::broadcast::Sender::new(crate::handle::MENDED_KEPT),
+        repair_outcomes: tokio::sync::broadcast::Sender::new(crate::handle::REPAIR_OUTCOMES_BUFFERED),
         request_timeout: config.request_timeout(),
         request_bytes_max: config.request_bytes_max.min(COMMAND_BYTES_MAX),
-        large: Turns::default(),
-        front_room_of_pieces: front_room_of_pieces(config),
+        large_command_limits: LargeCommandLimits::default(),
+        chunk_memtable_free_bytes_min: memtable_free_bytes_for_chunks(config),
         election_timeout: config.election_timeout,
-        admits: config.admits,
+        join_policy: config.join_policy,
         connector: config.peer_tls.connector.clone(),
-        hosting: AtomicUsize::new(0),
-        passes: transport.passes(),
-        data_disk: config.data_dir.is_some().then(|| base.disks.data.clone()),
+        active_admissions: AtomicUsize::new(0),
+        peer_tokens: transport.passes(),
+        data_disk: config.data_dir.is_some().then(|| resources.disks.data.clone()),
     });
-    transport.serve_newcomers(Handle { shared: shared.clone() });
+    transport.serve_join_requests(MemberHandle { shared: shared.clone() });
     let (stopped_sender, stopped) = watch::channel(None);
-    let links = Arc::new(Links {
+    let links = Arc::new(ThreadContext {
         shared: shared.clone(),
         clock,
         writer: Inbox::new(usize::MAX),
         apply: Inbox::new(usize::MAX),
         checkpoint: Inbox::new(usize::MAX),
-        logging: Seat::default(),
-        applying: Seat::default(),
+        log_runner: StageSlot::default(),
+        apply_runner: StageSlot::default(),
         transport,
         stopping: AtomicBool::new(false),
         may_stop: AtomicBool::new(false),
         stopped: stopped_sender,
         background_bytes_per_second: config.background_bytes_per_second,
-        slow_apply: config.slow_apply,
-        pressure: Pressure::new(config.store.front_bytes_max, front_room_min(config)),
-        disk: base.disks.data.clone(),
+        slow_apply: config.slow_apply_threshold,
+        pressure: MemtablePressure::new(config.store.front_bytes_max, memtable_free_bytes_min(config)),
+        disk: resources.disks.data.clone(),
         observer: config.observer.clone(),
     });
     let Stages { log_loop, log_writer, apply, checkpoint, transfer, .. } = stages;
-    let mut running = Running {
-        handle: Handle { shared },
+    let mut running = RunningMember {
+        handle: MemberHandle { shared },
         links: Some(links.clone()),
         threads: Vec::new(),
-        peer_places,
+        peer_listen_addresses: peer_addresses,
         stopped,
-        stop_patience: 2 * config.election_timeout + Duration::from_millis(500),
-        again: None,
+        stop_timeout: 2 * config.election_timeout + Duration::from_millis(500),
+        restart: None,
     };
-    let failed = || StartError::io("starting a member thread");
+    let failed = || StartError::io("cannot start a member thread");
     running.threads.extend([
         threads::spawn("quorate-wal", &links, move |l| threads::run_writer(l, log_writer))
             .map_err(failed())?,
@@ -503,13 +512,14 @@ fn run(
             .map_err(failed())?,
         threads::spawn("quorate-xfer", &links, move |l| threads::run_transfers(l, transfer))
             .map_err(failed())?,
-        threads::spawn("quorate-apply", &links, move |l| applying::run_apply(l, apply)).map_err(failed())?,
+        threads::spawn("quorate-apply", &links, move |l| apply_loop::run_apply(l, apply)).map_err(failed())?,
         threads::spawn("quorate-log", &links, move |l| threads::run_log(l, log_loop)).map_err(failed())?,
     ]);
-    links.shared.log.link(Some(links.clone()));
-    // Asked for once: where this member goes on in another cluster, others are members of that.
-    base.config.force_new_cluster = false;
-    running.again = Some(base);
+    links.shared.log.set_links(Some(links.clone()));
+    // Apply force-new-cluster only once. If this member later restarts in another cluster, it must not remove
+    // that cluster's members.
+    resources.config.force_new_cluster = false;
+    running.restart = Some(resources);
     Ok(running)
 }
 

@@ -1,4 +1,4 @@
-//! A defect in one member, and the process that it runs in.
+//! Tests that a panic in one member does not affect other members in the same process.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -9,30 +9,30 @@ use quorate_models::keys;
 use quorate_replica::RequestError;
 
 use super::*;
-use crate::shell::Stopped;
-use crate::socket::Place;
+use crate::shell::StopReason;
+use crate::socket::ListenAddress;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A disk under which a stage panics at its next write, once it is told to.
-struct Defective {
+/// A disk that panics on the next write once `panics` is set.
+struct PanickingDisk {
     disk: MemoryDisk,
     panics: Arc<AtomicBool>,
 }
 
-struct DefectiveFile {
+struct PanickingFile {
     file: Arc<dyn File>,
     panics: Arc<AtomicBool>,
 }
 
-impl Disk for Defective {
+impl Disk for PanickingDisk {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let file = self.disk.open(path, mode)?;
-        Ok(Arc::new(DefectiveFile { file, panics: self.panics.clone() }))
+        Ok(Arc::new(PanickingFile { file, panics: self.panics.clone() }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<FileInfo>> {
-        self.disk.list(folder)
+    fn list(&self, dir: &str) -> io::Result<Vec<FileInfo>> {
+        self.disk.list(dir)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -43,8 +43,8 @@ impl Disk for Defective {
         self.disk.remove(path)
     }
 
-    fn sync_dir(&self, folder: &str) -> io::Result<()> {
-        self.disk.sync_dir(folder)
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
+        self.disk.sync_dir(dir)
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
@@ -52,7 +52,7 @@ impl Disk for Defective {
     }
 }
 
-impl File for DefectiveFile {
+impl File for PanickingFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
         self.file.read_at(buf, offset)
     }
@@ -62,7 +62,7 @@ impl File for DefectiveFile {
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        assert!(!self.panics.load(Ordering::Acquire), "a planted defect");
+        assert!(!self.panics.load(Ordering::Acquire), "injected panic");
         self.file.write_at(data, offset)
     }
 
@@ -87,50 +87,50 @@ impl File for DefectiveFile {
     }
 }
 
-/// A cluster of one member, with its log and its store on these disks.
-fn member(wal_disk: Arc<dyn Disk>, disk: Arc<dyn Disk>) -> Running {
+/// Starts a single-member cluster with its log and its store on the given disks.
+fn member(wal_disk: Arc<dyn Disk>, disk: Arc<dyn Disk>) -> RunningMember {
     let mut config = Config::new("alone");
     config.heartbeat_interval = Duration::from_millis(10);
     config.election_timeout = Duration::from_millis(100);
     let listeners =
-        transport::bind(&[Place::Tcp(([127, 0, 0, 1], 0).into())], &config.peer_tls).expect("a free port");
-    config.advertise_peer_urls = listeners.iter().map(transport::Bound::url).collect();
+        transport::bind(&[ListenAddress::Tcp(([127, 0, 0, 1], 0).into())], &config.peer_tls).expect("a free port is available");
+    config.advertise_peer_urls = listeners.iter().map(transport::PeerListener::url).collect();
     config.initial_cluster = vec![(config.name.clone(), config.advertise_peer_urls[0].clone())];
-    start_on(Base { config, listeners, disks: Disks { wal: wal_disk, data: disk, _lock: None } })
-        .expect("it starts")
+    start_with(StartResources { config, listeners, disks: Disks { wal: wal_disk, data: disk, _lock: None } })
+        .expect("the member starts")
 }
 
-async fn write(handle: &Handle) -> Result<(), RequestError> {
+async fn write(handle: &MemberHandle) -> Result<(), RequestError> {
     let (key, value) = (Bytes::from_static(b"key"), Bytes::from_static(b"value"));
     let put = keys::Put { key, value, lease: 0, prev_kv: false, ignore_value: false, ignore_lease: false };
     handle.propose::<quorate_models::keys::Keys>(keys::encode(&keys::Command::Put(put))).await.map(drop)
 }
 
 #[tokio::test]
-async fn a_defect_of_one_stage_fails_its_member_alone() {
-    let sound = || -> Arc<dyn Disk> { Arc::new(MemoryDisk::new()) };
-    let bystander = member(sound(), sound());
-    bystander.handle().read_index().await.expect("it leads");
+async fn panic_in_one_stage_fails_only_its_own_member() {
+    let healthy = || -> Arc<dyn Disk> { Arc::new(MemoryDisk::new()) };
+    let bystander = member(healthy(), healthy());
+    bystander.handle().read_index().await.expect("the member becomes the leader");
     for thread in ["quorate-wal", "quorate-store"] {
         let panics = Arc::new(AtomicBool::new(false));
-        let defective = Arc::new(Defective { disk: MemoryDisk::new(), panics: panics.clone() });
+        let panicking = Arc::new(PanickingDisk { disk: MemoryDisk::new(), panics: panics.clone() });
         let is_log = thread == "quorate-wal";
-        let running = if is_log { member(defective, sound()) } else { member(sound(), defective) };
+        let running = if is_log { member(panicking, healthy()) } else { member(healthy(), panicking) };
         let handle = running.handle();
-        handle.read_index().await.expect("it leads");
-        write(&handle).await.expect("it serves");
+        handle.read_index().await.expect("the member becomes the leader");
+        write(&handle).await.expect("the write succeeds");
         panics.store(true, Ordering::Release);
-        let unanswered = if is_log { write(&handle).await } else { handle.checkpoint().await.map(drop) };
-        assert!(unanswered.is_err(), "{thread}: it was done all the same");
+        let result = if is_log { write(&handle).await } else { handle.checkpoint().await.map(drop) };
+        assert!(result.is_err(), "{thread}: the request succeeded despite the panic");
         let mut stopped = running.stopped();
-        let why = tokio::time::timeout(PATIENCE, stopped.wait_for(Option::is_some)).await.expect("in time");
-        let why = why.expect("it says why").clone();
-        let told = format!("the thread {thread} hit a defect");
-        assert!(matches!(&why, Some(Stopped::Failed { reason }) if reason.contains(&told)), "{why:?}");
-        let refused = write(&handle).await.expect_err("it does not serve any more");
-        assert!(matches!(refused, RequestError::Stopped { .. }), "{thread}: {refused}");
+        let stop_reason = tokio::time::timeout(TIMEOUT, stopped.wait_for(Option::is_some)).await.expect("the member stops before the timeout");
+        let stop_reason = stop_reason.expect("the member reports why it stopped").clone();
+        let expected = format!("the thread {thread} panicked");
+        assert!(matches!(&stop_reason, Some(StopReason::Failed { reason }) if reason.contains(&expected)), "{stop_reason:?}");
+        let error = write(&handle).await.expect_err("a failed member rejects writes");
+        assert!(matches!(error, RequestError::Stopped { .. }), "{thread}: {error}");
         running.stop();
-        write(&bystander.handle()).await.expect("the other member goes on");
+        write(&bystander.handle()).await.expect("the other member keeps serving");
     }
     bystander.stop();
 }

@@ -1,4 +1,4 @@
-//! The threads, one a stage.
+//! The member's threads, one per pipeline stage.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,56 +12,56 @@ use quorate_replica::pipeline::{
     ApplyInput, CheckpointInput, LogBatch, LogInput, LogLoop, LogWriter, Now, TransferStage,
 };
 
-use super::applying::Applying;
-use super::background::{SteadyPace, step_back};
-use super::in_place::Seat;
+use super::apply_loop::ApplyLoop;
+use super::background::{RateLimitedPacer, lower_thread_priority};
+use super::inline::StageSlot;
 use super::inbox::Inbox;
-use super::log::with_callers_log;
-use super::pressure::Pressure;
-use super::snapshot_watch::SnapshotWatch;
+use super::logging::with_current_subscriber;
+use super::pressure::MemtablePressure;
+use super::snapshot_metrics::SnapshotTracker;
 use super::transport::Transport;
-use crate::handle::Shared;
+use crate::handle::SharedMemberState;
 
-/// How long a stage waits between tries while the disk is full.
+/// The interval between a stage's retries while the disk is full.
 pub const SPACE_RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// An idle log is marked after this long,
-const MARK_AFTER: Duration = Duration::from_millis(500);
-/// or after this, where nothing else makes up for the loss of its last batch.
-const MARK_EXPOSED_AFTER: Duration = Duration::from_millis(20);
-/// Between looks at background work when there was none.
+/// The idle time after which the log writer appends a marker to the log.
+const IDLE_MARK_DELAY: Duration = Duration::from_millis(500);
+/// The shorter idle time that applies if nothing else protects the last batch against loss.
+const EXPOSED_MARK_DELAY: Duration = Duration::from_millis(20);
+/// The interval between checks for background work when there was none.
 pub const BACKGROUND_PAUSE: Duration = Duration::from_millis(500);
-/// Between pieces of background work, so that it never takes a core for itself.
+/// The pause between steps of background work, which keeps it from occupying a whole core.
 pub const BACKGROUND_STEP_PAUSE: Duration = Duration::from_millis(1);
-/// Between the turns of a stage that has nothing due.
-pub const REST: Duration = Duration::from_secs(5);
-/// The transfer stage looks after its timeouts this often.
+/// The interval between iterations of a stage that has nothing scheduled.
+pub const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval at which the transfer stage checks its timeouts.
 const TRANSFER_TICK: Duration = Duration::from_millis(100);
 
-/// What the threads of one member share.
-pub struct Links {
-    pub shared: Arc<Shared>,
+/// The state that the threads of one member share.
+pub struct ThreadContext {
+    pub shared: Arc<SharedMemberState>,
     pub clock: Clock,
-    /// The queues of the stages; those of the log loop and of transfers are in `shared`.
+    /// The input queues of the stages. The queues of the log loop and of the transfer stage are in `shared`.
     pub writer: Inbox<LogBatch>,
     pub apply: Inbox<ApplyInput>,
     pub checkpoint: Inbox<CheckpointInput>,
-    /// The stages that any thread of the member may run.
-    pub logging: Seat<Logging>,
-    pub applying: Seat<Applying>,
+    /// The stages that any of the member's threads can run inline.
+    pub log_runner: StageSlot<LogLoopRunner>,
+    pub apply_runner: StageSlot<ApplyLoop>,
     pub transport: Transport,
     pub stopping: AtomicBool,
     pub may_stop: AtomicBool,
-    pub stopped: tokio::sync::watch::Sender<Option<super::Stopped>>,
+    pub stopped: tokio::sync::watch::Sender<Option<super::StopReason>>,
     pub background_bytes_per_second: u64,
-    /// What takes longer to apply is logged.
+    /// The threshold above which a slow apply is logged.
     pub slow_apply: Option<Duration>,
-    /// When the writer of checkpoints has to hurry.
-    pub pressure: Pressure,
+    /// Tells the checkpoint writer when it must speed up.
+    pub pressure: MemtablePressure,
     pub disk: Arc<dyn Disk>,
     pub observer: Option<crate::observer::Observer>,
 }
 
-/// A monotonic clock that starts at 1 s, and the wall clock.
+/// A monotonic clock that starts at 1 s, together with the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     zero: Instant,
@@ -80,7 +80,7 @@ impl Clock {
         Now { monotonic: Monotonic(nanos(elapsed)), wall: WallTime(nanos(wall)) }
     }
 
-    /// How long until `at`.
+    /// Returns the time remaining until `at`.
     pub fn until(&self, at: Monotonic) -> Duration {
         Duration::from_nanos(at.since(self.now().monotonic))
     }
@@ -90,104 +90,106 @@ pub fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-impl Links {
+impl ThreadContext {
     pub fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire)
     }
 
     pub fn fail(&self, reason: String) {
-        self.shared.log.inbox.report(LogInput::Failed { reason });
+        self.shared.log.inbox.force_push(LogInput::Failed { reason });
     }
 
-    /// Does `work`; a panic in it fails this member and nothing else.
-    pub fn guarded(&self, what: &str, work: impl FnOnce()) {
+    /// Runs `work`. A panic in it fails this member but does not affect the rest of the process.
+    pub fn catch_panic(&self, description: &str, work: impl FnOnce()) {
         if catch_unwind(AssertUnwindSafe(work)).is_err() {
-            let reason = format!("{what} hit a defect; see the panic message above");
+            let reason = format!("{description} panicked, which is a bug; see the panic message above");
             self.fail(reason.clone());
             self.shared.status.write().unwrap_or_else(PoisonError::into_inner).failed = Some(reason.clone());
-            self.shared.give_up_waiting(&reason);
-            let _ = self.stopped.send(Some(super::Stopped::Failed { reason }));
+            self.shared.fail_pending_requests(&reason);
+            let _ = self.stopped.send(Some(super::StopReason::Failed { reason }));
         }
     }
 
-    /// Runs the log loop if it is idle. The caller then applies in place, or wakes the apply stage's thread.
-    pub fn log_in_place(&self) {
-        self.logging.run_in_place(&self.shared.log.inbox, |logging| {
-            logging.turn(self);
+    /// Runs the log loop inline if it is idle. The caller must then either apply inline or wake the apply
+    /// thread.
+    pub fn run_log_loop_inline(&self) {
+        self.log_runner.run_inline(&self.shared.log.inbox, |log_runner| {
+            log_runner.run_once(self);
             true
         });
     }
 }
 
-/// Starts a thread whose panic fails this member and nothing else.
+/// Spawns a thread. A panic in it fails this member but does not affect the rest of the process.
 pub fn spawn(
     name: &str,
-    links: &Arc<Links>,
-    body: impl FnOnce(&Arc<Links>) + Send + 'static,
+    context: &Arc<ThreadContext>,
+    body: impl FnOnce(&Arc<ThreadContext>) + Send + 'static,
 ) -> std::io::Result<JoinHandle<()>> {
-    let links = links.clone();
+    let context = context.clone();
     let thread = format!("the thread {name}");
-    let run = with_callers_log(move || links.guarded(&thread, || body(&links)));
+    let run = with_current_subscriber(move || context.catch_panic(&thread, || body(&context)));
     std::thread::Builder::new().name(name.to_owned()).spawn(run)
 }
 
-// ---- the log loop ----
+// ---- Log loop ----
 
-/// The log loop, and room for the inputs of a turn.
-pub struct Logging {
+/// The log loop, with a reusable buffer for the inputs of one iteration.
+pub struct LogLoopRunner {
     stage: LogLoop,
     inputs: Vec<LogInput>,
-    /// What the alarm is set to.
+    /// The time for which the timer is set.
     due: Monotonic,
 }
 
-impl Logging {
-    /// What it hands to the apply stage is the caller's to apply, or to wake that stage's thread for.
-    fn turn(&mut self, links: &Links) {
-        links.shared.log.inbox.take(&mut self.inputs, Duration::ZERO);
-        let now = links.clock.now();
+impl LogLoopRunner {
+    /// Runs one iteration. The caller must apply the entries that it passes to the apply stage, or wake the
+    /// apply thread.
+    fn run_once(&mut self, context: &ThreadContext) {
+        context.shared.log.inbox.take(&mut self.inputs, Duration::ZERO);
+        let now = context.clock.now();
         self.inputs.drain(..).for_each(|input| self.stage.step(input, now));
         if self.stage.missed_heartbeat(now) {
-            links.shared.metrics.heartbeats_late.inc();
+            context.shared.metrics.heartbeats_late.inc();
         }
-        links.carry(self.stage.turn(now));
+        context.route_outputs(self.stage.turn(now));
         let due = self.stage.next_turn();
         if std::mem::replace(&mut self.due, due) != due {
-            links.shared.log.inbox.alarm().set(links.clock.until(due));
+            context.shared.log.inbox.timer().set(context.clock.until(due));
         }
     }
 }
 
-/// Takes the turns of the log loop that nobody takes in place, until the member stops.
-pub fn run_log(links: &Arc<Links>, stage: LogLoop) {
-    let _closes = links.writer.closes();
-    let seated = links.logging.fill(Logging { stage, inputs: Vec::new(), due: Monotonic::ZERO });
-    while !links.is_stopping() && seated.turn(|logging| logging.turn(links)).is_some() {
-        // Never in place: this is the thread that sees to heartbeats.
-        links.apply.wake_if_pressing();
-        links.shared.log.inbox.wait_for_alarm();
+/// Runs the log loop's iterations that no other thread runs inline, until the member stops.
+pub fn run_log(context: &Arc<ThreadContext>, stage: LogLoop) {
+    let _closes = context.writer.close_guard();
+    let slot = context.log_runner.fill(LogLoopRunner { stage, inputs: Vec::new(), due: Monotonic::ZERO });
+    while !context.is_stopping() && slot.run(|runner| runner.run_once(context)).is_some() {
+        // Never apply inline here, because this thread is responsible for heartbeats.
+        context.apply.wake_if_urgent();
+        context.shared.log.inbox.wait_for_timer();
     }
-    drop(seated);
-    links.shared.give_up_waiting("the member stopped");
+    drop(slot);
+    context.shared.fail_pending_requests("the member stopped");
 }
 
-// ---- the log writer ----
+// ---- Log writer ----
 
-/// Writes batches until the log loop is gone.
-pub fn run_writer(links: &Arc<Links>, mut writer: LogWriter) {
-    let began_at = writer.end_bytes();
+/// Writes batches until the log loop has stopped.
+pub fn run_writer(context: &Arc<ThreadContext>, mut writer: LogWriter) {
+    let start_bytes = writer.end_bytes();
     let mut batches = Vec::new();
     loop {
-        let patience = if writer.is_stuck() {
+        let timeout = if writer.is_stuck() {
             SPACE_RETRY_PAUSE
         } else if writer.is_exposed() {
-            MARK_EXPOSED_AFTER
+            EXPOSED_MARK_DELAY
         } else if writer.rests() {
-            REST
+            IDLE_INTERVAL
         } else {
-            MARK_AFTER
+            IDLE_MARK_DELAY
         };
-        let is_open = links.writer.take(&mut batches, patience);
+        let is_open = context.writer.take(&mut batches, timeout);
         let mut reports = Vec::new();
         if batches.is_empty() {
             if !is_open {
@@ -198,38 +200,38 @@ pub fn run_writer(links: &Arc<Links>, mut writer: LogWriter) {
         for batch in batches.drain(..) {
             let started = Instant::now();
             reports.push(writer.step(batch));
-            links.shared.metrics.log_written(started.elapsed(), writer.end_bytes() - began_at);
+            context.shared.metrics.log_written(started.elapsed(), writer.end_bytes() - start_bytes);
         }
         for report in reports.into_iter().chain(writer.space_news()) {
-            links.shared.log.inbox.report_quietly(report);
+            context.shared.log.inbox.force_push_without_wake(report);
         }
-        links.log_in_place();
-        // The disk does not wait for commands.
-        if links.writer.presses() {
-            links.apply.wake_if_pressing();
+        context.run_log_loop_inline();
+        // If more batches are waiting, do not delay them by applying commands inline.
+        if context.writer.has_urgent() {
+            context.apply.wake_if_urgent();
         } else {
-            links.apply_in_place();
+            context.apply_inline();
         }
     }
 }
 
-// ---- snapshots ----
+// ---- Snapshots ----
 
 /// Serves and fetches snapshots until the member stops.
-pub fn run_transfers(links: &Arc<Links>, mut stage: TransferStage) {
-    step_back();
-    let mut pace = SteadyPace::new(links, None);
+pub fn run_transfers(context: &Arc<ThreadContext>, mut stage: TransferStage) {
+    lower_thread_priority();
+    let mut pace = RateLimitedPacer::new(context, None);
     let mut inputs = Vec::new();
-    let mut watch = SnapshotWatch::default();
-    while !links.is_stopping() {
-        links.shared.transfer.take(&mut inputs, if stage.rests() { REST } else { TRANSFER_TICK });
-        let mut outputs = stage.tick(links.clock.now());
+    let mut watch = SnapshotTracker::default();
+    while !context.is_stopping() {
+        context.shared.transfer.take(&mut inputs, if stage.rests() { IDLE_INTERVAL } else { TRANSFER_TICK });
+        let mut outputs = stage.tick(context.clock.now());
         for input in inputs.drain(..) {
-            watch.saw_input(&input);
-            outputs.extend(stage.step(input, links.clock.now(), &mut pace));
+            watch.observe_input(&input);
+            outputs.extend(stage.step(input, context.clock.now(), &mut pace));
         }
-        outputs.iter().for_each(|output| watch.saw_output(output));
-        watch.turn_ended(&stage, &links.shared.metrics);
-        links.carry(outputs);
+        outputs.iter().for_each(|output| watch.observe_output(output));
+        watch.end_iteration(&stage, &context.shared.metrics);
+        context.route_outputs(outputs);
     }
 }

@@ -1,4 +1,5 @@
-//! The store's disk, with a clock beside it: how long each sync takes is what a slow disk shows by.
+//! A wrapper around the store's disk that measures the duration of each sync, which is the main indicator of
+//! a slow disk.
 
 use std::io;
 use std::sync::Arc;
@@ -11,42 +12,42 @@ use crate::metrics::Metrics;
 /// A disk that measures how long each sync takes.
 pub struct TimedDisk {
     disk: Arc<dyn Disk>,
-    /// The log may be on it, too, and has a metric of its own.
-    wal_folder: String,
+    /// The log's directory. Files in it are not measured, because the log has its own metric.
+    wal_dir: String,
     metrics: Arc<Metrics>,
 }
 
 impl TimedDisk {
-    pub fn new(disk: Arc<dyn Disk>, wal_folder: String, metrics: Arc<Metrics>) -> Self {
-        Self { disk, wal_folder, metrics }
+    pub fn new(disk: Arc<dyn Disk>, wal_dir: String, metrics: Arc<Metrics>) -> Self {
+        Self { disk, wal_dir, metrics }
     }
 }
 
 struct TimedFile {
     file: Arc<dyn File>,
-    /// A write is durable when it returns.
-    syncs: bool,
+    /// Whether each write is durable when it returns.
+    syncs_on_write: bool,
     metrics: Arc<Metrics>,
 }
 
 fn timed(metrics: &Metrics, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-    let since = Instant::now();
-    let outcome = work();
-    metrics.store_synced(since.elapsed());
-    outcome
+    let started = Instant::now();
+    let result = work();
+    metrics.store_synced(started.elapsed());
+    result
 }
 
 impl Disk for TimedDisk {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let file = self.disk.open(path, mode)?;
-        if path.starts_with(&self.wal_folder) {
+        if path.starts_with(&self.wal_dir) {
             return Ok(file);
         }
-        Ok(Arc::new(TimedFile { file, syncs: mode.sync, metrics: self.metrics.clone() }))
+        Ok(Arc::new(TimedFile { file, syncs_on_write: mode.sync, metrics: self.metrics.clone() }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<FileInfo>> {
-        self.disk.list(folder)
+    fn list(&self, dir: &str) -> io::Result<Vec<FileInfo>> {
+        self.disk.list(dir)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -57,8 +58,8 @@ impl Disk for TimedDisk {
         self.disk.remove(path)
     }
 
-    fn sync_dir(&self, folder: &str) -> io::Result<()> {
-        timed(&self.metrics, || self.disk.sync_dir(folder))
+    fn sync_dir(&self, dir: &str) -> io::Result<()> {
+        timed(&self.metrics, || self.disk.sync_dir(dir))
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
@@ -80,7 +81,7 @@ impl File for TimedFile {
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        if self.syncs {
+        if self.syncs_on_write {
             return timed(&self.metrics, || self.file.write_at(data, offset));
         }
         self.file.write_at(data, offset)

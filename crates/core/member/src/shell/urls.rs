@@ -1,30 +1,31 @@
-//! The parts of a URL that a peer connection needs.
+//! Parses the parts of a URL that a peer connection needs.
 
 use std::path::PathBuf;
 
-/// Where the peer at a URL is.
+/// The network address in a peer URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Address {
-    /// `host:port`
+pub enum PeerAddress {
+    /// A TCP address, as `host:port`.
     Tcp(String),
     Unix(PathBuf),
 }
 
-impl Address {
-    /// The address in `http://host:port[/]`, `https://host:port[/]`, `unix://path` or `unixs://path`; `None` for anything else.
+impl PeerAddress {
+    /// Parses `http://host:port[/]`, `https://host:port[/]`, `unix://path` or `unixs://path`. Returns `None`
+    /// for anything else.
     #[must_use]
-    pub fn of(url: &str) -> Option<Self> {
+    pub fn parse(url: &str) -> Option<Self> {
         if let Some(path) = url.strip_prefix("unix://").or_else(|| url.strip_prefix("unixs://")) {
             return (!path.is_empty()).then(|| Self::Unix(path.into()));
         }
         let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"))?;
         let authority = rest.strip_suffix('/').unwrap_or(rest);
         let (host, port) = authority.rsplit_once(':')?;
-        let plain = !host.is_empty() && !authority.contains('/') && port.parse::<u16>().is_ok();
-        plain.then(|| Self::Tcp(authority.to_owned()))
+        let is_valid = !host.is_empty() && !authority.contains('/') && port.parse::<u16>().is_ok();
+        is_valid.then(|| Self::Tcp(authority.to_owned()))
     }
 
-    /// What a certificate of the peer is for: the host, without the brackets of an IPv6 address.
+    /// Returns the host name that the peer's certificate must match, without the brackets of an IPv6 address.
     #[must_use]
     pub fn host(&self) -> &str {
         let Self::Tcp(address) = self else { return "localhost" };
@@ -33,7 +34,7 @@ impl Address {
     }
 }
 
-/// Whether the peer at this URL has TLS.
+/// Returns whether the URL's scheme uses TLS.
 #[must_use]
 pub fn is_tls(url: &str) -> bool {
     url.starts_with("https://") || url.starts_with("unixs://")
@@ -44,22 +45,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_with_a_port_is_taken_or_the_path_of_a_socket() {
-        let tcp = |text: &str| Some(Address::Tcp(text.to_owned()));
-        assert_eq!(Address::of("http://127.0.0.1:2380"), tcp("127.0.0.1:2380"));
-        assert_eq!(Address::of("http://[::1]:2380/"), tcp("[::1]:2380"));
-        assert_eq!(Address::of("unix:///run/a.sock"), Some(Address::Unix("/run/a.sock".into())));
-        assert_eq!(Address::of("unixs://localhost:2380"), Some(Address::Unix("localhost:2380".into())));
-        let wrong =
+    fn parses_host_with_port_or_socket_path() {
+        let tcp = |text: &str| Some(PeerAddress::Tcp(text.to_owned()));
+        assert_eq!(PeerAddress::parse("http://127.0.0.1:2380"), tcp("127.0.0.1:2380"));
+        assert_eq!(PeerAddress::parse("http://[::1]:2380/"), tcp("[::1]:2380"));
+        assert_eq!(PeerAddress::parse("unix:///run/a.sock"), Some(PeerAddress::Unix("/run/a.sock".into())));
+        assert_eq!(PeerAddress::parse("unixs://localhost:2380"), Some(PeerAddress::Unix("localhost:2380".into())));
+        let invalid =
             ["127.0.0.1:2380", "http://host", "http://:2380", "http://a:b", "http://a:1/path", "unix://", ""];
-        for wrong in wrong {
-            assert_eq!(Address::of(wrong), None, "{wrong}");
+        for invalid in invalid {
+            assert_eq!(PeerAddress::parse(invalid), None, "{invalid}");
         }
     }
 
     #[test]
-    fn the_host_is_what_a_certificate_names() {
-        let host = |url: &str| Address::of(url).expect("an address").host().to_owned();
+    fn host_is_the_name_checked_against_the_certificate() {
+        let host = |url: &str| PeerAddress::parse(url).expect("the URL is valid").host().to_owned();
         assert_eq!(host("https://127.0.0.1:2380"), "127.0.0.1");
         assert_eq!(host("https://[::1]:2380"), "::1");
         assert_eq!(host("https://db.example:2380"), "db.example");

@@ -1,169 +1,171 @@
-//! Newcomers that join by request, members that give up their founding, and the refusals of both.
+//! Tests of members that join by request, of single-member clusters that merge into another, and of the
+//! rejection of both.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate_interop::free_port;
-use quorate_member::{Config, Handle, JoinConfig, Place, Running, StartError, Stopped, start};
+use quorate_member::{Config, MemberHandle, JoinConfig, ListenAddress, RunningMember, StartError, StopReason, start};
 use quorate_replica::joining::{AbsorbRefusal, Admits, JoinError, JoinRefusal, Newcomer};
 use quorate_replica::{Member, MembershipRefusal, MembershipRequest, RequestError};
 
-use crate::membership::change;
-use crate::{PATIENCE, read, run, write_soon};
+use crate::membership::change_with_retry;
+use crate::{TIMEOUT, read, run, write_with_retry};
 
 pub fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
-/// A member that founds a cluster alone.
-pub fn founder(name: &str, port: u16, folder: Option<&Path>) -> Config {
+/// Returns the configuration of a member that bootstraps a single-member cluster.
+pub fn bootstrap_config(name: &str, port: u16, dir: Option<&Path>) -> Config {
     let mut config = Config::new(name);
-    config.listen_peer = vec![Place::Tcp(([127, 0, 0, 1], port).into())];
+    config.listen_peer = vec![ListenAddress::Tcp(([127, 0, 0, 1], port).into())];
     config.advertise_peer_urls = vec![url(port)];
     config.heartbeat_interval = Duration::from_millis(50);
     config.election_timeout = Duration::from_millis(500);
-    config.data_dir = folder.map(|folder| folder.join(name));
+    config.data_dir = dir.map(|dir| dir.join(name));
     config.wal_segment_bytes = 8 * 1024 * 1024;
-    config.admits = Admits::Anyone;
+    config.join_policy = Admits::Anyone;
     config
 }
 
-/// A member that asks the one at `peer` to admit it.
-pub fn newcomer(name: &str, port: u16, peer: u16, folder: Option<&Path>) -> Config {
-    let mut config = founder(name, port, folder);
+/// Returns the configuration of a member that requests admission from the member at port `peer`.
+pub fn join_config(name: &str, port: u16, peer: u16, dir: Option<&Path>) -> Config {
+    let mut config = bootstrap_config(name, port, dir);
     config.join = Some(JoinConfig::new([url(peer)]));
     config
 }
 
-/// Waits until the members are as they should be.
-pub async fn until(handle: &Handle, what: &str, are: impl Fn(&[Member]) -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+/// Waits until the member list satisfies `condition`.
+pub async fn wait_for_members(handle: &MemberHandle, description: &str, condition: impl Fn(&[Member]) -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let members = handle.members();
-        if are(&members) {
+        if condition(&members) {
             return;
         }
-        assert!(Instant::now() < deadline, "{what}: {members:?}");
+        assert!(Instant::now() < deadline, "timed out waiting for: {description}; members: {members:?}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// Waits until these and no others are members, and each of them votes.
-async fn all_vote(handle: &Handle, names: &[&str]) {
+/// Waits until exactly these members are in the cluster and all of them are voters.
+async fn wait_for_voters(handle: &MemberHandle, names: &[&str]) {
     let votes = |member: &Member| !member.is_learner && !member.wants_vote && !member.is_joining;
-    until(handle, &format!("{names:?} vote"), |members| {
+    wait_for_members(handle, &format!("{names:?} are voters"), |members| {
         let voting = |name: &&str| members.iter().any(|member| member.name == *name && votes(member));
         members.len() == names.len() && names.iter().all(voting)
     })
     .await;
 }
 
-async fn leads(handle: &Handle) {
-    write_soon(handle, "first", "v").await;
+async fn write_first_key(handle: &MemberHandle) {
+    write_with_retry(handle, "first", "v").await;
 }
 
-/// Waits until a member has given up its cluster, and goes on with it in the other.
-async fn moved(member: Running) -> Running {
+/// Waits until a member has abandoned its cluster, and resumes it in the cluster that it merged into.
+async fn resume_after_merge(member: RunningMember) -> RunningMember {
     let mut stopped = member.stopped();
-    let why = tokio::time::timeout(PATIENCE, stopped.wait_for(Option::is_some)).await.expect("it moves");
-    assert_eq!(*why.expect("it says why"), Some(Stopped::Absorbed));
-    member.resume().expect("it goes on")
+    let reason = tokio::time::timeout(TIMEOUT, stopped.wait_for(Option::is_some)).await.expect("the member stops in time");
+    assert_eq!(*reason.expect("the member reports why it stopped"), Some(StopReason::Merged));
+    member.resume().expect("the member resumes")
 }
 
 #[test]
-fn newcomers_that_ask_become_voters_and_hold_everything() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn joining_members_become_voters_and_receive_all_data() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let (a, b, c) = (free_port(), free_port(), free_port());
-    let first = start(founder("a", a, Some(folder.path()))).expect("started");
+    let first = start(bootstrap_config("a", a, Some(dir.path()))).expect("started");
     run(async {
-        leads(&first.handle()).await;
-        let second = start(newcomer("b", b, a, Some(folder.path()))).expect("admitted");
-        all_vote(&first.handle(), &["a", "b"]).await;
-        // A follower passes the question on to its leader.
-        let third = start(newcomer("c", c, b, Some(folder.path()))).expect("admitted");
-        all_vote(&first.handle(), &["a", "b", "c"]).await;
-        write_soon(&third.handle(), "k", "v").await;
+        write_first_key(&first.handle()).await;
+        let second = start(join_config("b", b, a, Some(dir.path()))).expect("admitted");
+        wait_for_voters(&first.handle(), &["a", "b"]).await;
+        // A follower forwards the join request to its leader.
+        let third = start(join_config("c", c, b, Some(dir.path()))).expect("admitted");
+        wait_for_voters(&first.handle(), &["a", "b", "c"]).await;
+        write_with_retry(&third.handle(), "k", "v").await;
         assert_eq!(read(&second.handle(), "first").await.as_deref(), Some("v"));
-        let (of_first, of_third) = (first.handle().identity(), third.handle().identity());
-        assert_eq!(of_first.cluster, of_third.cluster);
-        // With data it asks nobody: it is who it was, and the first may be gone.
+        let (first_identity, third_identity) = (first.handle().identity(), third.handle().identity());
+        assert_eq!(first_identity.cluster, third_identity.cluster);
+        // A member with data does not ask to join again. It keeps its identity, even if the first member is
+        // down.
         third.stop();
         first.stop();
-        let third = start(newcomer("c", c, a, Some(folder.path()))).expect("started again");
-        assert_eq!(third.handle().identity(), of_third);
-        write_soon(&third.handle(), "after", "v").await;
+        let third = start(join_config("c", c, a, Some(dir.path()))).expect("the member restarts");
+        assert_eq!(third.handle().identity(), third_identity);
+        write_with_retry(&third.handle(), "after", "v").await;
         assert_eq!(read(&second.handle(), "k").await.as_deref(), Some("v"));
     });
 }
 
 #[test]
-fn a_member_that_holds_only_its_founding_is_absorbed_behind_its_ports() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn empty_single_member_cluster_is_merged_and_keeps_its_ports() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let (a, b) = (free_port(), free_port());
-    let host = start(founder("n1", a, Some(folder.path()))).expect("started");
-    let node = start(founder("n2", b, Some(folder.path()))).expect("started");
+    let host = start(bootstrap_config("n1", a, Some(dir.path()))).expect("started");
+    let node = start(bootstrap_config("n2", b, Some(dir.path()))).expect("started");
     run(async {
-        leads(&host.handle()).await;
-        node.handle().read_index().await.expect("it leads its own");
+        write_first_key(&host.handle()).await;
+        node.handle().read_index().await.expect("the node leads its own cluster");
         node.handle().publish("n2", &["http://127.0.0.1:1".to_owned()]).await.expect("published");
         let incarnation = node.handle().identity().incarnation;
-        let admitted = host.handle().absorb("n2", &url(b), true).await.expect("absorbed");
+        let admitted = host.handle().merge("n2", &url(b), true).await.expect("the merge succeeds");
         assert_eq!(admitted.members.len(), 2);
-        let node = moved(node).await;
-        let now = node.handle().identity();
-        assert_eq!((now.cluster, now.member), (admitted.cluster, admitted.member));
-        assert_eq!(now.incarnation, incarnation);
-        all_vote(&host.handle(), &["n1", "n2"]).await;
-        write_soon(&node.handle(), "k", "v").await;
+        let node = resume_after_merge(node).await;
+        let new_identity = node.handle().identity();
+        assert_eq!((new_identity.cluster, new_identity.member), (admitted.cluster, admitted.member));
+        assert_eq!(new_identity.incarnation, incarnation);
+        wait_for_voters(&host.handle(), &["n1", "n2"]).await;
+        write_with_retry(&node.handle(), "k", "v").await;
         assert_eq!(read(&node.handle(), "first").await.as_deref(), Some("v"));
-        // Asking again changes nothing.
-        let again = host.handle().absorb("n2", &url(b), true).await.expect("the same member");
+        // Repeating the request changes nothing.
+        let again = host.handle().merge("n2", &url(b), true).await.expect("the merge is idempotent");
         assert_eq!(again.member, admitted.member);
-        // It stays what it is over a restart, with the settings of its founding.
+        // The member keeps its new identity across a restart with its original bootstrap configuration.
         node.stop();
-        let node = start(founder("n2", b, Some(folder.path()))).expect("started again");
-        assert_eq!(node.handle().identity(), now);
-        write_soon(&node.handle(), "after", "v").await;
+        let node = start(bootstrap_config("n2", b, Some(dir.path()))).expect("the member restarts");
+        assert_eq!(node.handle().identity(), new_identity);
+        write_with_retry(&node.handle(), "after", "v").await;
         assert_eq!(read(&host.handle(), "after").await.as_deref(), Some("v"));
     });
 }
 
 #[test]
-fn a_member_that_ever_held_anything_is_not_absorbed_and_loses_nothing() {
+fn member_with_data_or_past_peers_is_not_merged() {
     let (a, b, c) = (free_port(), free_port(), free_port());
-    let host = start(founder("n1", a, None)).expect("started");
-    let holds = start(founder("n2", b, None)).expect("started");
-    let third = start(newcomer("n3", c, b, None)).expect("admitted");
+    let host = start(bootstrap_config("n1", a, None)).expect("started");
+    let with_members = start(bootstrap_config("n2", b, None)).expect("started");
+    let third = start(join_config("n3", c, b, None)).expect("admitted");
     run(async {
-        leads(&host.handle()).await;
-        all_vote(&holds.handle(), &["n2", "n3"]).await;
-        let refused = host.handle().absorb("n2", &url(b), true).await;
-        assert_eq!(refused, Err(JoinRefusal::Newcomer(AbsorbRefusal::HadMembers).into()));
-        let alone = start(founder("n4", free_port(), None)).expect("started");
-        let at = url(alone.peer_addrs()[0].port());
-        leads(&alone.handle()).await;
-        let error = host.handle().absorb("n4", &at, true).await.expect_err("it holds a key");
+        write_first_key(&host.handle()).await;
+        wait_for_voters(&with_members.handle(), &["n2", "n3"]).await;
+        let result = host.handle().merge("n2", &url(b), true).await;
+        assert_eq!(result, Err(JoinRefusal::Newcomer(AbsorbRefusal::HadMembers).into()));
+        let alone = start(bootstrap_config("n4", free_port(), None)).expect("started");
+        let peer_url = url(alone.peer_addrs()[0].port());
+        write_first_key(&alone.handle()).await;
+        let error = host.handle().merge("n4", &peer_url, true).await.expect_err("the node has a key");
         assert_eq!(error, JoinRefusal::Newcomer(AbsorbRefusal::HoldsCommands).into());
-        assert!(error.to_string().contains("remove its data folder"), "{error}");
+        assert!(error.to_string().contains("remove its data directory"), "{error}");
         assert_eq!(read(&alone.handle(), "first").await.as_deref(), Some("v"));
-        assert_eq!(host.handle().members().len(), 1, "nobody was admitted");
+        assert_eq!(host.handle().members().len(), 1, "no member was admitted");
     });
-    drop((third, holds, host));
+    drop((third, with_members, host));
 }
 
 #[test]
-fn absorptions_that_make_no_sense_are_refused_by_their_reason() {
+fn invalid_merges_are_rejected_with_a_reason() {
     let (a, b) = (free_port(), free_port());
-    let host = start(founder("n1", a, None)).expect("started");
-    let node = start(founder("n2", b, None)).expect("started");
+    let host = start(bootstrap_config("n1", a, None)).expect("started");
+    let node = start(bootstrap_config("n2", b, None)).expect("started");
     run(async {
-        leads(&host.handle()).await;
+        write_first_key(&host.handle()).await;
         let handle = host.handle();
-        assert_eq!(handle.absorb("n1", &url(a), true).await, Err(JoinRefusal::Itself.into()));
+        assert_eq!(handle.merge("n1", &url(a), true).await, Err(JoinRefusal::Itself.into()));
         let wrong = JoinRefusal::WrongName { expected: "n9".to_owned(), found: "n2".to_owned() };
-        assert_eq!(handle.absorb("n9", &url(b), true).await, Err(wrong.into()));
-        let nobody = handle.absorb("n2", &url(free_port()), true).await.expect_err("nobody is there");
-        assert!(matches!(nobody, JoinError::Unreachable { .. }), "{nobody}");
+        assert_eq!(handle.merge("n9", &url(b), true).await, Err(wrong.into()));
+        let unreachable = handle.merge("n2", &url(free_port()), true).await.expect_err("nothing listens on that port");
+        assert!(matches!(unreachable, JoinError::Unreachable { .. }), "{unreachable}");
         let nameless = Newcomer {
             name: String::new(),
             incarnation: quorate_ids::Incarnation(1),
@@ -180,102 +182,102 @@ fn absorptions_that_make_no_sense_are_refused_by_their_reason() {
 }
 
 #[test]
-fn a_name_that_comes_back_empty_replaces_its_holder_once_that_is_silent() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn wiped_node_replaces_the_inactive_member_with_its_name() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let (a, b) = (free_port(), free_port());
-    let others = [start(founder("n1", a, None)), start(newcomer("n3", free_port(), a, None))];
+    let others = [start(bootstrap_config("n1", a, None)), start(join_config("n3", free_port(), a, None))];
     let [first, third] = others.map(|member| member.expect("started"));
     run(async {
         let handle = first.handle();
-        all_vote(&handle, &["n1", "n3"]).await;
-        let second = start(newcomer("n2", b, a, Some(folder.path()))).expect("admitted");
-        all_vote(&handle, &["n1", "n2", "n3"]).await;
+        wait_for_voters(&handle, &["n1", "n3"]).await;
+        let second = start(join_config("n2", b, a, Some(dir.path()))).expect("admitted");
+        wait_for_voters(&handle, &["n1", "n2", "n3"]).await;
         let old = second.handle().identity();
-        // Another one of that name is refused with the reason, whether the holder is there or not.
-        let twin_is_refused = || {
-            let twin = start(newcomer("n2", free_port(), a, None)).err();
+        // A second node with the same name is rejected, whether or not the existing member is running.
+        let assert_duplicate_is_rejected = || {
+            let duplicate = start(join_config("n2", free_port(), a, None)).err();
             let exists = JoinRefusal::Cluster(MembershipRefusal::NameExists);
             assert!(
-                matches!(&twin, Some(StartError::JoinRefused { refusal, .. }) if *refusal == exists),
-                "{twin:?}"
+                matches!(&duplicate, Some(StartError::JoinRejected { rejection, .. }) if *rejection == exists),
+                "{duplicate:?}"
             );
         };
-        twin_is_refused();
+        assert_duplicate_is_rejected();
         second.stop();
-        twin_is_refused();
-        std::fs::remove_dir_all(folder.path().join("n2")).expect("wiped");
-        let second = start(newcomer("n2", b, a, Some(folder.path()))).expect("admitted again");
+        assert_duplicate_is_rejected();
+        std::fs::remove_dir_all(dir.path().join("n2")).expect("wiped");
+        let second = start(join_config("n2", b, a, Some(dir.path()))).expect("the member is admitted again");
         let new = second.handle().identity();
         assert!(new.member != old.member && new.incarnation != old.incarnation);
-        all_vote(&handle, &["n1", "n2", "n3"]).await;
+        wait_for_voters(&handle, &["n1", "n2", "n3"]).await;
         assert!(handle.members().iter().all(|member| member.id != old.member));
-        write_soon(&second.handle(), "k", "v").await;
-        // A node that founded its cluster on an empty folder takes its place, too.
+        write_with_retry(&second.handle(), "k", "v").await;
+        // A node that bootstrapped its own cluster in an empty directory can also replace the member.
         second.stop();
-        let founded = start(founder("n2", b, None)).expect("started");
-        let admitted = handle.absorb("n2", &url(b), true).await.expect("absorbed");
+        let bootstrapped = start(bootstrap_config("n2", b, None)).expect("started");
+        let admitted = handle.merge("n2", &url(b), true).await.expect("the merge succeeds");
         assert_ne!(admitted.member, new.member);
-        let founded = moved(founded).await;
-        all_vote(&handle, &["n1", "n2", "n3"]).await;
-        assert_eq!(read(&founded.handle(), "k").await.as_deref(), Some("v"));
-        drop(founded);
+        let bootstrapped = resume_after_merge(bootstrapped).await;
+        wait_for_voters(&handle, &["n1", "n2", "n3"]).await;
+        assert_eq!(read(&bootstrapped.handle(), "k").await.as_deref(), Some("v"));
+        drop(bootstrapped);
     });
     drop((first, third));
 }
 
 #[test]
-fn a_member_that_was_removed_joins_again_under_a_new_id_where_it_may() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn removed_member_rejoins_with_a_new_id_if_configured() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let (a, b) = (free_port(), free_port());
-    let first = start(founder("n1", a, None)).expect("started");
+    let first = start(bootstrap_config("n1", a, None)).expect("started");
     run(async {
-        leads(&first.handle()).await;
-        let second = start(newcomer("n2", b, a, Some(folder.path()))).expect("admitted");
-        all_vote(&first.handle(), &["n1", "n2"]).await;
+        write_first_key(&first.handle()).await;
+        let second = start(join_config("n2", b, a, Some(dir.path()))).expect("admitted");
+        wait_for_voters(&first.handle(), &["n1", "n2"]).await;
         let before = second.handle().identity();
         first.handle().remove_named("n2").await.expect("removed");
         let mut stopped = second.stopped();
-        let why = tokio::time::timeout(PATIENCE, stopped.wait_for(Option::is_some)).await;
-        assert_eq!(*why.expect("it hears of it").expect("a reason"), Some(Stopped::Removed));
+        let reason = tokio::time::timeout(TIMEOUT, stopped.wait_for(Option::is_some)).await;
+        assert_eq!(*reason.expect("the member learns of its removal in time").expect("the member reports why it stopped"), Some(StopReason::Removed));
         second.stop();
-        let mut again = newcomer("n2", b, a, Some(folder.path()));
+        let mut again = join_config("n2", b, a, Some(dir.path()));
         again.join = Some(JoinConfig { rejoin_if_removed: true, ..JoinConfig::new([url(a)]) });
-        let second = start(again).expect("admitted again");
+        let second = start(again).expect("the member is admitted again");
         assert_ne!(second.handle().identity().member, before.member);
-        all_vote(&first.handle(), &["n1", "n2"]).await;
+        wait_for_voters(&first.handle(), &["n1", "n2"]).await;
         assert_eq!(read(&second.handle(), "first").await.as_deref(), Some("v"));
         second.stop();
     });
     first.stop();
 }
 
-/// What a host commits before it tells the newcomer.
-fn admission(id: u64, of: &Running, name: &str) -> MembershipRequest {
+/// Returns the membership change that the admitting member commits before it notifies the joining member.
+fn admission(id: u64, joiner: &RunningMember, name: &str) -> MembershipRequest {
     MembershipRequest::Join {
         id: quorate_ids::MemberId(id),
         name: name.to_owned(),
-        incarnation: of.handle().identity().incarnation,
-        peer_urls: vec![url(of.peer_addrs()[0].port())],
+        incarnation: joiner.handle().identity().incarnation,
+        peer_urls: vec![url(joiner.peer_addrs()[0].port())],
         client_urls: Vec::new(),
         wants_vote: true,
     }
 }
 
 #[test]
-fn an_admission_that_its_host_left_half_done_is_finished_or_undone_by_the_leader() {
-    let host = start(founder("n1", free_port(), None)).expect("started");
-    let willing = start(founder("n2", free_port(), None)).expect("started");
-    let unwilling = start(founder("n3", free_port(), None)).expect("started");
+fn leader_completes_or_rolls_back_an_interrupted_admission() {
+    let host = start(bootstrap_config("n1", free_port(), None)).expect("started");
+    let willing = start(bootstrap_config("n2", free_port(), None)).expect("started");
+    let unwilling = start(bootstrap_config("n3", free_port(), None)).expect("started");
     run(async {
         let handle = host.handle();
-        leads(&handle).await;
-        leads(&unwilling.handle()).await;
-        change(&handle, admission(70, &unwilling, "n3")).await;
-        until(&handle, "n3 refuses and is removed", |members| members.len() == 1).await;
+        write_first_key(&handle).await;
+        write_first_key(&unwilling.handle()).await;
+        change_with_retry(&handle, admission(70, &unwilling, "n3")).await;
+        wait_for_members(&handle, "n3 declines and is removed", |members| members.len() == 1).await;
         assert_eq!(read(&unwilling.handle(), "first").await.as_deref(), Some("v"));
-        change(&handle, admission(71, &willing, "n2")).await;
-        let willing = moved(willing).await;
-        all_vote(&handle, &["n1", "n2"]).await;
+        change_with_retry(&handle, admission(71, &willing, "n2")).await;
+        let willing = resume_after_merge(willing).await;
+        wait_for_voters(&handle, &["n1", "n2"]).await;
         assert_eq!(willing.handle().identity().member.0, 71);
         drop(willing);
     });
@@ -283,13 +285,13 @@ fn an_admission_that_its_host_left_half_done_is_finished_or_undone_by_the_leader
 }
 
 #[test]
-fn a_newcomer_whom_nobody_answers_founds_nothing() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut config = newcomer("n2", free_port(), free_port(), Some(folder.path()));
-    config.join.as_mut().expect("it joins").patience = Duration::ZERO;
+fn join_without_reachable_peers_does_not_bootstrap() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let mut config = join_config("n2", free_port(), free_port(), Some(dir.path()));
+    config.join.as_mut().expect("the configuration has join settings").timeout = Duration::ZERO;
     assert!(matches!(start(config).err(), Some(StartError::NoPeers { .. })));
-    // Nothing of it is left: it may found a cluster of its own.
-    let member = start(founder("n2", free_port(), Some(folder.path()))).expect("started");
-    run(async { leads(&member.handle()).await });
+    // The failed join leaves no state behind, so the member can bootstrap its own cluster.
+    let member = start(bootstrap_config("n2", free_port(), Some(dir.path()))).expect("started");
+    run(async { write_first_key(&member.handle()).await });
     member.stop();
 }

@@ -1,10 +1,10 @@
-//! Members in one process: founding, replication, forwarding, restarts.
+//! Integration tests with several members in one process: bootstrap, replication, forwarding and restarts.
 
 mod full_disk;
 mod joining;
 mod large;
 mod membership;
-mod strangers;
+mod non_members;
 mod tree;
 
 use std::path::Path;
@@ -12,22 +12,22 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_interop::free_port;
-use quorate_member::{Config, Handle, Place, Running, start};
+use quorate_member::{Config, MemberHandle, ListenAddress, RunningMember, start};
 use quorate_models::keys::{self, Command, Keys, LeaseAnswer, LeaseQuestion, Put, RangeQuery, Reply};
 use quorate_replica::RequestError;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-fn config(name: &str, ports: &[(&str, u16)], folder: Option<&Path>) -> Config {
+fn config(name: &str, ports: &[(&str, u16)], dir: Option<&Path>) -> Config {
     let mut config = Config::new(name);
-    let port = ports.iter().find(|(n, _)| *n == name).expect("a port").1;
-    config.listen_peer = vec![Place::Tcp(([127, 0, 0, 1], port).into())];
+    let port = ports.iter().find(|(n, _)| *n == name).expect("the member has a port").1;
+    config.listen_peer = vec![ListenAddress::Tcp(([127, 0, 0, 1], port).into())];
     config.advertise_peer_urls = vec![format!("http://127.0.0.1:{port}")];
     config.initial_cluster =
         ports.iter().map(|(name, port)| ((*name).to_owned(), format!("http://127.0.0.1:{port}"))).collect();
     config.heartbeat_interval = Duration::from_millis(50);
     config.election_timeout = Duration::from_millis(500);
-    config.data_dir = folder.map(|folder| folder.join(name));
+    config.data_dir = dir.map(|dir| dir.join(name));
     config.wal_segment_bytes = 8 * 1024 * 1024;
     config
 }
@@ -43,101 +43,101 @@ fn put(key: &str, value: &str) -> Bytes {
     }))
 }
 
-async fn write(handle: &Handle, key: &str, value: &str) -> Result<u64, RequestError> {
+async fn write(handle: &MemberHandle, key: &str, value: &str) -> Result<u64, RequestError> {
     match handle.propose::<Keys>(put(key, value)).await?.reply {
         Reply::Put(reply) => Ok(reply.revision.0),
-        other => panic!("a put answered {other:?}"),
+        other => panic!("a put returned {other:?}"),
     }
 }
 
-/// Writes, trying again for as long as no leader is there.
-async fn write_soon(handle: &Handle, key: &str, value: &str) -> u64 {
-    let deadline = Instant::now() + PATIENCE;
+/// Writes a key, retrying until the write succeeds, for example while there is no leader.
+async fn write_with_retry(handle: &MemberHandle, key: &str, value: &str) -> u64 {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match write(handle, key, value).await {
             Ok(revision) => return revision,
-            Err(error) => assert!(Instant::now() < deadline, "no write went through: {error}"),
+            Err(error) => assert!(Instant::now() < deadline, "no write succeeded: {error}"),
         }
     }
 }
 
-async fn read(handle: &Handle, key: &str) -> Option<String> {
-    let deadline = Instant::now() + PATIENCE;
+async fn read(handle: &MemberHandle, key: &str) -> Option<String> {
+    let deadline = Instant::now() + TIMEOUT;
     while let Err(error) = handle.read_index().await {
-        assert!(Instant::now() < deadline, "no read went through: {error}");
+        assert!(Instant::now() < deadline, "no read succeeded: {error}");
     }
     let query = RangeQuery::point(Bytes::copy_from_slice(key.as_bytes()));
-    let reply = keys::range(handle.store(), &query).expect("a readable revision");
+    let reply = keys::range(handle.store(), &query).expect("the revision can be read");
     let kv = reply.kvs.first()?;
-    let value = keys::load_value(handle.store(), &kv.value).expect("a readable value");
+    let value = keys::load_value(handle.store(), &kv.value).expect("the value can be read");
     Some(String::from_utf8(value.to_vec()).expect("text"))
 }
 
 fn run<T>(work: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(work)
+    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("the runtime can be built").block_on(work)
 }
 
-fn three(folder: Option<&Path>) -> (Vec<(&'static str, u16)>, Vec<Running>) {
+fn start_three(dir: Option<&Path>) -> (Vec<(&'static str, u16)>, Vec<RunningMember>) {
     let ports = vec![("a", free_port()), ("b", free_port()), ("c", free_port())];
     let members =
-        ports.iter().map(|(name, _)| start(config(name, &ports, folder)).expect("started")).collect();
+        ports.iter().map(|(name, _)| start(config(name, &ports, dir)).expect("started")).collect();
     (ports, members)
 }
 
 #[test]
-fn one_member_in_memory_takes_a_write_and_reads_it() {
+fn single_in_memory_member_writes_and_reads() {
     let ports = [("a", 0)];
-    let mut alone = config("a", &ports, None);
-    alone.advertise_peer_urls.clear();
-    alone.initial_cluster.clear();
-    let member = start(alone).expect("started");
+    let mut single = config("a", &ports, None);
+    single.advertise_peer_urls.clear();
+    single.initial_cluster.clear();
+    let member = start(single).expect("started");
     run(async {
-        assert_eq!(write_soon(&member.handle(), "k", "v").await, 2);
+        assert_eq!(write_with_retry(&member.handle(), "k", "v").await, 2);
         assert_eq!(read(&member.handle(), "k").await.as_deref(), Some("v"));
     });
     member.stop();
 }
 
 #[test]
-fn while_a_member_stops_requests_that_need_a_leader_are_not_waited_for_where_none_is() {
-    // The two others were never started.
+fn shutdown_fails_pending_requests_when_there_is_no_leader() {
+    // The other two members are never started.
     let ports = [("a", free_port()), ("b", free_port()), ("c", free_port())];
     let member = start(config("a", &ports, None)).expect("started");
     run(async {
         let handle = member.handle();
-        let mut last = handle.last_requests();
+        let mut last = handle.shutdown_drain();
         let requests = async {
             let (write, read) = tokio::join!(write(&handle, "k", "v"), handle.read_index());
-            for error in [write.expect_err("no majority"), read.expect_err("no majority")] {
+            for error in [write.expect_err("there is no quorum"), read.expect_err("there is no quorum")] {
                 assert!(matches!(error, RequestError::Stopped { .. }), "{error}");
             }
         };
-        let looks = async {
+        let polling = async {
             loop {
-                last.look();
+                last.poll();
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
         tokio::select! {
             () = requests => {}
-            () = looks => {}
+            () = polling => {}
         }
     });
     member.stop();
 }
 
 #[test]
-fn a_request_that_timed_out_counts_as_failed_though_nobody_waits_for_it_any_more() {
-    // The two others were never started.
+fn abandoned_request_that_times_out_counts_as_failed() {
+    // The other two members are never started.
     let ports = [("a", free_port()), ("b", free_port()), ("c", free_port())];
     let member = start(config("a", &ports, None)).expect("started");
     run(async {
         let handle = member.handle();
-        let gone = tokio::time::timeout(Duration::from_millis(50), write(&handle, "k", "v")).await;
-        assert!(gone.is_err(), "no majority: {gone:?}");
-        let deadline = Instant::now() + PATIENCE;
+        let result = tokio::time::timeout(Duration::from_millis(50), write(&handle, "k", "v")).await;
+        assert!(result.is_err(), "the write cannot complete without a quorum: {result:?}");
+        let deadline = Instant::now() + TIMEOUT;
         while handle.metrics().proposals_failed.get() == 0 {
-            assert!(Instant::now() < deadline, "the metric does not tell");
+            assert!(Instant::now() < deadline, "the failure was not counted in the metric");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
@@ -145,84 +145,84 @@ fn a_request_that_timed_out_counts_as_failed_though_nobody_waits_for_it_any_more
 }
 
 #[test]
-fn every_member_of_three_takes_writes_and_reads_what_another_acknowledged() {
-    let (_, members) = three(None);
+fn every_member_accepts_writes_and_reads_acknowledged_ones() {
+    let (_, members) = start_three(None);
     run(async {
         for round in 0..10 {
-            for (at, member) in members.iter().enumerate() {
-                let (key, value) = (format!("k{at}"), format!("v{round}"));
-                write_soon(&member.handle(), &key, &value).await;
+            for (index, member) in members.iter().enumerate() {
+                let (key, value) = (format!("k{index}"), format!("v{round}"));
+                write_with_retry(&member.handle(), &key, &value).await;
                 for reader in &members {
                     assert_eq!(read(&reader.handle(), &key).await.as_deref(), Some(value.as_str()));
                 }
             }
         }
     });
-    members.into_iter().for_each(Running::stop);
+    members.into_iter().for_each(RunningMember::stop);
 }
 
 #[test]
-fn a_restarted_member_has_what_it_had_from_the_log_alone() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn restarted_member_recovers_its_state_from_the_log() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let ports = [("a", free_port())];
-    let member = start(config("a", &ports, Some(folder.path()))).expect("started");
+    let member = start(config("a", &ports, Some(dir.path()))).expect("started");
     run(async {
         for i in 0..100 {
-            write_soon(&member.handle(), &format!("k{i}"), "v").await;
+            write_with_retry(&member.handle(), &format!("k{i}"), "v").await;
         }
     });
     drop(member);
-    let member = start(config("a", &ports, Some(folder.path()))).expect("started again");
+    let member = start(config("a", &ports, Some(dir.path()))).expect("the member restarts");
     run(async {
-        assert_eq!(write_soon(&member.handle(), "more", "v").await, 102);
+        assert_eq!(write_with_retry(&member.handle(), "more", "v").await, 102);
         assert_eq!(read(&member.handle(), "k99").await.as_deref(), Some("v"));
     });
     member.stop();
 }
 
 #[test]
-fn the_leader_stops_and_the_others_go_on_with_everything() {
-    let (_, mut members) = three(None);
+fn followers_keep_all_data_after_the_leader_stops() {
+    let (_, mut members) = start_three(None);
     run(async {
         for i in 0..50 {
-            write_soon(&members[i % 3].handle(), &format!("k{i}"), "v").await;
+            write_with_retry(&members[i % 3].handle(), &format!("k{i}"), "v").await;
         }
-        let leader = members.iter().position(|member| member.handle().status().is_leader).expect("a leader");
+        let leader = members.iter().position(|member| member.handle().status().is_leader).expect("a leader was elected");
         members.remove(leader).stop();
         for member in &members {
-            write_soon(&member.handle(), "after", "v").await;
+            write_with_retry(&member.handle(), "after", "v").await;
             for i in 0..50 {
                 assert_eq!(read(&member.handle(), &format!("k{i}")).await.as_deref(), Some("v"));
             }
         }
     });
-    members.into_iter().for_each(Running::stop);
+    members.into_iter().for_each(RunningMember::stop);
 }
 
 #[test]
-fn a_member_that_was_away_for_long_catches_up_by_snapshot() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn lagging_member_catches_up_by_snapshot() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let ports = [("a", free_port()), ("b", free_port()), ("c", free_port())];
-    let begin = |name: &str| {
-        let mut config = config(name, &ports, Some(folder.path()));
+    let start_member = |name: &str| {
+        let mut config = config(name, &ports, Some(dir.path()));
         config.checkpoint_entries = 200;
         config.log_retained_bytes = 0;
         start(config).expect("started")
     };
-    let (a, b, c) = (begin("a"), begin("b"), begin("c"));
+    let (a, b, c) = (start_member("a"), start_member("b"), start_member("c"));
     run(async {
-        write_soon(&a.handle(), "first", "v").await;
+        write_with_retry(&a.handle(), "first", "v").await;
         assert_eq!(read(&c.handle(), "first").await.as_deref(), Some("v"));
         c.stop();
         for i in 0..2000 {
-            write_soon(&a.handle(), &format!("k{i}"), "value").await;
+            write_with_retry(&a.handle(), &format!("k{i}"), "value").await;
         }
-        let c = begin("c");
+        let c = start_member("c");
         assert_eq!(read(&c.handle(), "k1999").await.as_deref(), Some("value"));
         assert_eq!(read(&c.handle(), "k0").await.as_deref(), Some("value"));
-        write_soon(&c.handle(), "last", "v").await;
+        write_with_retry(&c.handle(), "last", "v").await;
         c.stop();
-        let c = begin("c");
+        let c = start_member("c");
         assert_eq!(read(&c.handle(), "k1000").await.as_deref(), Some("value"));
         assert_eq!(read(&c.handle(), "last").await.as_deref(), Some("v"));
         c.stop();
@@ -232,8 +232,8 @@ fn a_member_that_was_away_for_long_catches_up_by_snapshot() {
 }
 
 #[test]
-fn a_lease_kept_alive_stays_and_one_that_is_not_ends_with_its_keys() {
-    let (_, members) = three(None);
+fn renewed_lease_survives_and_expired_lease_deletes_its_keys() {
+    let (_, members) = start_three(None);
     run(async {
         let grant = |id| keys::encode(&Command::LeaseGrant { id, ttl_seconds: 2 });
         let put = |key: &'static str, lease| {
@@ -246,35 +246,35 @@ fn a_lease_kept_alive_stays_and_one_that_is_not_ends_with_its_keys() {
                 ignore_lease: false,
             }))
         };
-        write_soon(&members[0].handle(), "first", "v").await;
-        for (at, lease) in [(0, 7), (1, 8)] {
-            let handle = members[at].handle();
+        write_with_retry(&members[0].handle(), "first", "v").await;
+        for (index, lease) in [(0, 7), (1, 8)] {
+            let handle = members[index].handle();
             handle.propose::<Keys>(grant(lease)).await.expect("granted");
         }
         let handle = members[2].handle();
         handle.propose::<Keys>(put("kept", 7)).await.expect("put");
         handle.propose::<Keys>(put("ends", 8)).await.expect("put");
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while read(&members[1].handle(), "ends").await.is_some() {
-            assert!(Instant::now() < deadline, "the lease never ended");
+            assert!(Instant::now() < deadline, "the lease never expired");
             for member in &members {
-                let answer = member
+                let response = member
                     .handle()
-                    .ask_leader::<Keys>(LeaseQuestion { lease: 7, renew: true })
+                    .query_leader::<Keys>(LeaseQuestion { lease: 7, renew: true })
                     .await
-                    .expect("a leader answers");
-                assert!(matches!(answer, LeaseAnswer::Alive { ttl_seconds: 2, .. }), "{answer:?}");
+                    .expect("the leader responds");
+                assert!(matches!(response, LeaseAnswer::Alive { ttl_seconds: 2, .. }), "{response:?}");
             }
         }
         assert_eq!(read(&members[1].handle(), "kept").await.as_deref(), Some("v"));
         assert_eq!(
-            members[0].handle().ask_leader::<Keys>(LeaseQuestion { lease: 8, renew: true }).await,
+            members[0].handle().query_leader::<Keys>(LeaseQuestion { lease: 8, renew: true }).await,
             Ok(LeaseAnswer::Missing)
         );
         assert_eq!(
-            members[1].handle().ask_leader::<Keys>(LeaseQuestion { lease: 8, renew: false }).await,
+            members[1].handle().query_leader::<Keys>(LeaseQuestion { lease: 8, renew: false }).await,
             Ok(LeaseAnswer::Missing)
         );
     });
-    members.into_iter().for_each(Running::stop);
+    members.into_iter().for_each(RunningMember::stop);
 }

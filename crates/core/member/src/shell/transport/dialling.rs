@@ -1,4 +1,4 @@
-//! The connections that this member opens to its peers, and only sends on.
+//! Outbound peer connections, on which this member only sends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,93 +11,95 @@ use quorate_replica::roster::{Pass, gate};
 use quorate_tls::Stream;
 use tokio::sync::watch;
 
-use super::State;
-use super::link::{LinkError, connect, explained, in_time, read_frame, write};
-use super::listening::{meet, refusing};
-use super::outgoing::Waiting;
+use super::TransportState;
+use super::link::{LinkError, connect, explain_tls_error, with_handshake_timeout, read_frame, write};
+use super::listening::{record_incarnation, report_rejection};
+use super::outgoing::FrameReceiver;
 use crate::locks::locked;
 use crate::shell::reachability::Reachability;
 use crate::socket::Socket;
 
-/// Between two looks at how long a peer takes to answer.
-const PROBE_PAUSE: Duration = Duration::from_secs(10);
+/// The interval between two measurements of a peer's round-trip time.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 const REDIAL_PAUSE_MIN: Duration = Duration::from_millis(50);
 pub(super) const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 pub(super) async fn keep_connected(
-    state: Arc<State>,
-    news: Arc<Reachability>,
+    state: Arc<TransportState>,
+    reachability: Arc<Reachability>,
     peer: Member,
-    lane: Lane,
-    mut frames: Waiting,
-    mut back: watch::Receiver<u64>,
+    priority: Lane,
+    mut frames: FrameReceiver,
+    mut inbound_watch: watch::Receiver<u64>,
 ) {
     let mut pause = REDIAL_PAUSE_MIN;
     while !frames.is_closed() {
-        match dial_once(&state, &peer, lane).await {
+        match dial_once(&state, &peer, priority).await {
             Ok((stream, _)) => {
-                news.connected();
-                if lane == Lane::Control {
+                reachability.connected();
+                if priority == Lane::Control {
                     state.metrics.peer_connected(state.identity.member, peer.id);
                 }
-                state.log.inbox.report(LogInput::Reachable { peer: peer.id });
+                state.log.inbox.force_push(LogInput::Reachable { peer: peer.id });
                 pause = REDIAL_PAUSE_MIN;
                 let ended = frames.pump(stream).await;
-                if lane == Lane::Control {
+                if priority == Lane::Control {
                     state.metrics.peer_lost(state.identity.member, peer.id);
                 }
                 if ended.is_none() {
                     return;
                 }
-                news.lost();
+                reachability.lost();
             }
             Err(error) => {
-                if lane == Lane::Control && matches!(error, LinkError::Refused(_)) {
-                    state.log.inbox.report(LogInput::ShutOut { by: peer.id });
+                if priority == Lane::Control && matches!(error, LinkError::RejectedByPeer(_)) {
+                    state.log.inbox.force_push(LogInput::ShutOut { by: peer.id });
                 }
-                let absent = matches!(error, LinkError::Io(_) | LinkError::Closed | LinkError::Timeout(_));
-                // A peer that stops hangs up in the middle of a handshake, too.
+                let is_unreachable = matches!(error, LinkError::Io(_) | LinkError::Closed | LinkError::Timeout(_));
+                // A peer that is shutting down may also close the connection during the TLS handshake.
                 let hung_up = matches!(error, LinkError::Tls(quorate_tls::HandshakeError::Closed));
-                news.failed(&error.to_string(), absent || (hung_up && news.was_there()));
+                reachability.failed(&error.to_string(), is_unreachable || (hung_up && reachability.was_connected()));
             }
         }
-        // What waited for the lost connection is stale: consensus sends again what still matters.
+        // Frames that were queued for the lost connection are stale. Raft retransmits whatever is still
+        // needed.
         frames.clear();
-        state.log.inbox.report(LogInput::Unreachable { to: peer.id });
+        state.log.inbox.force_push(LogInput::Unreachable { to: peer.id });
         tokio::select! {
             () = tokio::time::sleep(pause) => pause = (pause * 2).min(REDIAL_PAUSE_MAX),
-            // A peer that reaches us can be reached, most likely: one that comes back is not made to wait.
-            Ok(()) = back.changed() => pause = REDIAL_PAUSE_MIN,
+            // A peer that has connected to this member is probably reachable, so redial it without waiting.
+            Ok(()) = inbound_watch.changed() => pause = REDIAL_PAUSE_MIN,
         }
     }
 }
 
-/// Measures now and then how long the peer takes to answer, until it is no peer any more: then `peer_is_there` is closed.
-/// One that is frozen or cut off closes no connection: it counts as lost from when it does not answer until it does.
+/// Periodically measures a peer's round-trip time until the peer is removed, which closes `inbound_watch`. A
+/// frozen or partitioned peer does not close its connections, so it counts as disconnected from the first
+/// probe that times out until a probe succeeds.
 pub(super) async fn keep_probing(
-    state: Arc<State>,
-    news: Arc<Reachability>,
+    state: Arc<TransportState>,
+    reachability: Arc<Reachability>,
     peer: Member,
-    mut peer_is_there: watch::Receiver<u64>,
+    mut inbound_watch: watch::Receiver<u64>,
 ) {
-    let gone = async { while peer_is_there.changed().await.is_ok() {} };
+    let removed = async { while inbound_watch.changed().await.is_ok() {} };
     let probing = async {
         let (me, mut is_silent) = (state.identity.member, false);
         loop {
-            // A peer that is not there has no time to answer in; others say that it is missing.
+            // An unreachable peer has no round-trip time. The connection tasks report that it is down.
             let pause = match dial_once(&state, &peer, Lane::Control).await {
-                Ok((_, took)) => {
-                    state.metrics.peer_answered(peer.id, took);
+                Ok((_, round_trip)) => {
+                    state.metrics.observe_round_trip(peer.id, round_trip);
                     if std::mem::take(&mut is_silent) {
                         state.metrics.peer_connected(me, peer.id);
-                        news.connected();
+                        reachability.connected();
                     }
-                    PROBE_PAUSE
+                    PROBE_INTERVAL
                 }
                 Err(LinkError::Timeout(_)) if state.metrics.is_peer_connected(me, peer.id) => {
                     is_silent = true;
                     state.metrics.peer_lost(me, peer.id);
-                    news.lost();
+                    reachability.lost();
                     REDIAL_PAUSE_MAX
                 }
                 Err(_) => REDIAL_PAUSE_MAX,
@@ -106,45 +108,45 @@ pub(super) async fn keep_probing(
         }
     };
     tokio::select! {
-        () = gone => {}
+        () = removed => {}
         () = probing => {}
     }
 }
 
-/// Opens a connection; tells how long the peer took to answer the handshake on it.
+/// Opens a connection and returns it with the round-trip time of the handshake.
 async fn dial_once(
-    state: &State,
+    state: &TransportState,
     peer: &Member,
-    lane: Lane,
+    priority: Lane,
 ) -> Result<(Stream<Socket>, Duration), LinkError> {
     let tls = state.tls.as_deref();
     let mut stream = connect(&peer.peer_urls, tls).await?;
-    let hello = Hello::new(state.identity, lane, peer.id);
-    let took = in_time(async {
-        // In one piece: who reads the one looks for the other.
+    let hello = Hello::new(state.identity, priority, peer.id);
+    let round_trip = with_handshake_timeout(async {
+        // Send both frames in one write, because the receiver only waits briefly for the second.
         let pass = locked(&state.passes).shown_to(peer.id, || Pass(quorate_tls::random()));
-        let begin = [Frame::Hello(hello).encode(), Frame::Pass(pass).encode()].concat();
-        let asked = tokio::time::Instant::now();
-        write(&mut stream, &begin).await?;
+        let opening_frames = [Frame::Hello(hello).encode(), Frame::Pass(pass).encode()].concat();
+        let sent_at = tokio::time::Instant::now();
+        write(&mut stream, &opening_frames).await?;
         let mut buffer = BytesMut::new();
-        let answer = read_frame(&mut stream, &mut buffer).await?;
-        let took = asked.elapsed();
-        match Frame::decode(answer)? {
-            Frame::Hello(answer) => {
-                gate::judge_answer(state.identity, &locked(&state.members), &locked(&state.guests), &answer)
-                    .map_err(|shut| refusing(state, shut))?;
-                if answer.member != peer.id {
-                    let text = format!("{} answers at the address of member {}", answer.member, peer.id);
-                    return Err(LinkError::Refusing(text));
+        let response = read_frame(&mut stream, &mut buffer).await?;
+        let round_trip = sent_at.elapsed();
+        match Frame::decode(response)? {
+            Frame::Hello(response) => {
+                gate::judge_answer(state.identity, &locked(&state.members), &locked(&state.provisional_peers), &response)
+                    .map_err(|rejection| report_rejection(state, rejection))?;
+                if response.member != peer.id {
+                    let text = format!("member {} responded at the address of member {}", response.member, peer.id);
+                    return Err(LinkError::Rejected(text));
                 }
-                meet(state, &answer)?;
-                Ok(took)
+                record_incarnation(state, &response)?;
+                Ok(round_trip)
             }
-            Frame::Refused { reason } => Err(LinkError::Refused(reason)),
-            _ => Err(LinkError::Refusing("the peer answered a handshake with something else".to_owned())),
+            Frame::Refused { reason } => Err(LinkError::RejectedByPeer(reason)),
+            _ => Err(LinkError::Rejected("the peer sent an unexpected frame in response to the handshake".to_owned())),
         }
     })
     .await
-    .map_err(|error| explained(tls, error))?;
-    Ok((stream, took))
+    .map_err(|error| explain_tls_error(tls, error))?;
+    Ok((stream, round_trip))
 }

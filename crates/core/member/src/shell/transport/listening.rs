@@ -1,4 +1,4 @@
-//! The peer port: who may connect, and what arrives on connections that peers opened.
+//! The peer port: validates inbound connections and receives the frames that peers send on them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,43 +13,44 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
 
 use super::dialling::REDIAL_PAUSE_MAX;
-use super::link::{HANDSHAKE_TIMEOUT, LinkError, in_time, read_first, read_frame, write};
-use super::{State, questions};
+use super::link::{HANDSHAKE_TIMEOUT, LinkError, with_handshake_timeout, read_first_frame, read_frame, write};
+use super::{TransportState, requests};
 use crate::config::PeerTls;
 use crate::locks::locked;
 use crate::shell::peer_http::{self, HttpConnection};
-use crate::socket::{Caller, Place, Socket, SocketFile, listen_on_unix};
+use crate::socket::{RemoteAddress, ListenAddress, Socket, SocketFile, listen_on_unix};
 
-/// Connections that members may have open to us at a time.
-const PROVEN_MAX: usize = 1024;
-/// How long a full log loop is waited for before a frame is taken from the wire again.
-const FULL_PAUSE: Duration = Duration::from_millis(1);
+/// The maximum number of concurrent inbound connections from authenticated members.
+const AUTHENTICATED_CONNECTIONS_MAX: usize = 1024;
+/// The pause before retrying a frame while the log loop's queue is full. Nothing is read from the connection
+/// in the meantime.
+const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(1);
 
-pub(super) async fn accept(state: Arc<State>, bound: Bound) {
-    let Bound { listener, tls, .. } = bound;
-    let accepting = match Accepting::new(listener) {
-        Ok(accepting) => accepting,
+pub(super) async fn accept(state: Arc<TransportState>, peer_listener: PeerListener) {
+    let PeerListener { listener, tls, .. } = peer_listener;
+    let async_listener = match AsyncListener::new(listener) {
+        Ok(async_listener) => async_listener,
         Err(error) => {
-            state.log.inbox.report(LogInput::Failed { reason: format!("the peer listener failed: {error}") });
+            state.log.inbox.force_push(LogInput::Failed { reason: format!("the peer listener failed: {error}") });
             return;
         }
     };
-    let proven = Arc::new(Semaphore::new(PROVEN_MAX));
+    let slots = Arc::new(Semaphore::new(AUTHENTICATED_CONNECTIONS_MAX));
     loop {
-        match accepting.next().await {
+        match async_listener.next().await {
             Ok((stream, from)) => {
-                let (state, tls, proven) = (state.clone(), tls.clone(), proven.clone());
+                let (state, tls, slots) = (state.clone(), tls.clone(), slots.clone());
                 tokio::spawn(async move {
-                    let ended = incoming(&state, stream, from, tls.as_deref(), &proven).await;
-                    if let Err(error) = ended {
-                        tell_end(&state, from, &error);
+                    let result = serve_connection(&state, stream, from, tls.as_deref(), &slots).await;
+                    if let Err(error) = result {
+                        log_connection_error(&state, from, &error);
                     }
                 });
             }
             Err(error) => {
-                // Out of file descriptors, mostly: peers dial again.
-                if let Some(untold) = state.seldom.line("accept") {
-                    tracing::warn!(%error, untold, "a peer connection was not accepted");
+                // This usually means that the process is out of file descriptors. Peers will redial.
+                if let Some(suppressed) = state.log_limiter.permit("accept") {
+                    tracing::warn!(%error, suppressed, "cannot accept a peer connection");
                 }
                 tokio::time::sleep(REDIAL_PAUSE_MAX).await;
             }
@@ -57,18 +58,20 @@ pub(super) async fn accept(state: Arc<State>, bound: Bound) {
     }
 }
 
-fn tell_end(state: &State, from: Caller, error: &LinkError) {
-    // Who speaks plain text is found out before the handshake.
+fn log_connection_error(state: &TransportState, from: RemoteAddress, error: &LinkError) {
+    // A plaintext caller is detected before the TLS handshake, so a close during that handshake is an
+    // ordinary disconnect.
     if matches!(error, LinkError::Closed | LinkError::Tls(quorate_tls::HandshakeError::Closed)) {
         tracing::debug!(%from, "a peer closed its connection");
-    } else if let Some(untold) = state.seldom.line(&error.cause()) {
-        tracing::warn!(%from, %error, untold, "a peer connection ended");
+    } else if let Some(suppressed) = state.log_limiter.permit(&error.rate_limit_key()) {
+        tracing::warn!(%from, %error, suppressed, "a peer connection failed");
     }
 }
 
-/// What a peer that connected speaks has to be what this port has; where it is not, both are told. Unix sockets, which can't be
-/// looked into, end without a word then.
-async fn accepted(stream: Socket, tls: Option<&Acceptor>) -> Result<Stream<Socket>, LinkError> {
+/// Performs the TLS handshake if the port requires it. If the caller's use of TLS does not match the port's,
+/// both sides are told why. Unix sockets cannot be peeked, so a mismatch there closes the connection without
+/// an explanation.
+async fn negotiate_tls(stream: Socket, tls: Option<&Acceptor>) -> Result<Stream<Socket>, LinkError> {
     let Socket::Tcp(tcp) = &stream else {
         return match tls {
             Some(tls) => Ok(tls.accept(stream, HANDSHAKE_TIMEOUT).await?.into()),
@@ -77,65 +80,66 @@ async fn accepted(stream: Socket, tls: Option<&Acceptor>) -> Result<Stream<Socke
     };
     tcp.set_nodelay(true)?;
     let mut first = [0; 1];
-    let seen = in_time(async { Ok(tcp.peek(&mut first).await?) }).await?;
-    if seen == 0 {
+    let peeked = with_handshake_timeout(async { Ok(tcp.peek(&mut first).await?) }).await?;
+    if peeked == 0 {
         return Err(LinkError::Closed);
     }
-    let refuse = |reason: &str| Err(LinkError::Refusing(reason.to_owned()));
+    let reject = |reason: &str| Err(LinkError::Rejected(reason.to_owned()));
     match tls {
-        None if first[0] == quorate_tls::FIRST_BYTE => refuse(
-            "it speaks TLS, and this member's peer port is plain text: use https:// with peer-cert-file here, or \
-             http:// there",
+        None if first[0] == quorate_tls::FIRST_BYTE => reject(
+            "it uses TLS, but this member's peer port is plain text; use https:// with peer-cert-file on \
+             this member, or http:// on the peer",
         ),
         None => Ok(Stream::Plain(stream)),
         Some(tls) if first[0] == quorate_tls::FIRST_BYTE => {
             Ok(tls.accept(stream, HANDSHAKE_TIMEOUT).await?.into())
         }
         Some(_) => {
-            let reason = "this member's peer port has TLS: its peer URL starts with https://".to_owned();
+            let reason = "this member's peer port has TLS; use a peer URL that starts with https://".to_owned();
             let mut plain = Stream::Plain(stream);
-            let _ = in_time(async {
-                // Read, so that closing does not reset the connection before the answer has arrived.
+            let _ = with_handshake_timeout(async {
+                // Read the request first, so that closing does not reset the connection before the response
+                // has arrived.
                 let mut buffer = BytesMut::new();
-                if peer_http::is_spoken(&mut plain, &mut buffer).await? {
-                    return write(&mut plain, peer_http::NEEDS_TLS.as_bytes()).await;
+                if peer_http::detect_http(&mut plain, &mut buffer).await? {
+                    return write(&mut plain, peer_http::TLS_REQUIRED_RESPONSE.as_bytes()).await;
                 }
-                read_first(&mut plain, &mut buffer).await?;
+                read_first_frame(&mut plain, &mut buffer).await?;
                 write(&mut plain, &Frame::Refused { reason }.encode()).await
             })
             .await;
-            refuse("it speaks plain text, and this member's peer port has TLS (https://)")
+            reject("it uses plain text, but this member's peer port has TLS (https://)")
         }
     }
 }
 
-/// A member that showed who it is.
-struct Proven {
+/// An inbound connection from a member that has been authenticated.
+struct AuthenticatedConnection {
     stream: Stream<Socket>,
-    /// What was read beyond its hello.
+    /// The bytes that were read beyond the hello.
     buffer: BytesMut,
     hello: Hello,
 }
 
-async fn incoming(
-    state: &State,
+async fn serve_connection(
+    state: &TransportState,
     stream: Socket,
-    from: Caller,
+    from: RemoteAddress,
     tls: Option<&Acceptor>,
     slots: &Semaphore,
 ) -> Result<(), LinkError> {
-    let mut place = state.unproven.enter(from.ip());
-    let proven = tokio::select! {
-        proven = prove(state, stream, from, tls) => proven?,
-        () = place.lost() => return Err(LinkError::Displaced),
+    let mut pending_slot = state.unauthenticated.acquire(from.ip());
+    let authenticated = tokio::select! {
+        authenticated = authenticate(state, stream, from, tls) => authenticated?,
+        () = pending_slot.evicted() => return Err(LinkError::Displaced),
     };
-    let Some(Proven { mut stream, mut buffer, hello }) = proven else { return Ok(()) };
-    drop(place);
+    let Some(AuthenticatedConnection { mut stream, mut buffer, hello }) = authenticated else { return Ok(()) };
+    drop(pending_slot);
     let Ok(_slot) = slots.try_acquire() else {
-        return Err(LinkError::Refusing("members have too many connections open".to_owned()));
+        return Err(LinkError::Rejected("too many peer connections are open".to_owned()));
     };
     let from = hello.member;
-    state.is_back(from);
+    state.on_peer_connected(from);
     let received = state.metrics.frames_from(from);
     loop {
         let frame = read_frame(&mut stream, &mut buffer).await.inspect_err(|error| {
@@ -144,153 +148,157 @@ async fn incoming(
             }
         })?;
         received.count(frame.len());
-        is_shut(state, &hello)?;
+        check_still_admitted(state, &hello)?;
         let mut input = LogInput::Frame { from, frame };
-        while let Err(back) = state.log.feed(input) {
-            input = back;
-            tokio::time::sleep(FULL_PAUSE).await;
+        while let Err(rejected_input) = state.log.submit(input) {
+            input = rejected_input;
+            tokio::time::sleep(QUEUE_FULL_PAUSE).await;
         }
     }
 }
 
-/// From the first byte on until it is certain which member it is. `None`: it had a question, which was answered.
-async fn prove(
-    state: &State,
+/// Handles a connection from its first byte until the member is authenticated. Returns `None` if the
+/// connection carried a one-off request, which has been served.
+async fn authenticate(
+    state: &TransportState,
     stream: Socket,
-    from: Caller,
+    from: RemoteAddress,
     tls: Option<&Acceptor>,
-) -> Result<Option<Proven>, LinkError> {
-    let mut stream = accepted(stream, tls).await?;
+) -> Result<Option<AuthenticatedConnection>, LinkError> {
+    let mut stream = negotiate_tls(stream, tls).await?;
     let mut buffer = BytesMut::new();
-    if let (Some(tls), Caller::At(addr)) = (tls, from)
+    if let (Some(tls), RemoteAddress::Tcp(addr)) = (tls, from)
         && let Err(error) = tls.check_address(&stream, addr.ip()).await
     {
-        return Err(refuse_address(stream, &error).await);
+        return Err(reject_address(stream, &error).await);
     }
     if let Some(http) = &state.http
-        && in_time(peer_http::is_spoken(&mut stream, &mut buffer)).await?
+        && with_handshake_timeout(peer_http::detect_http(&mut stream, &mut buffer)).await?
     {
-        (http.0)(HttpConnection { stream, first: buffer.freeze(), from }).await;
+        (http.0)(HttpConnection { stream, buffered: buffer.freeze(), from }).await;
         return Ok(None);
     }
-    let hello = match Frame::decode(in_time(read_first(&mut stream, &mut buffer)).await?)? {
+    let hello = match Frame::decode(with_handshake_timeout(read_first_frame(&mut stream, &mut buffer)).await?)? {
         Frame::Hello(hello) => hello,
-        Frame::JoinQuestion(question) => {
-            return questions::answer(state, stream, &question).await.map(|()| None);
+        Frame::JoinQuestion(request) => {
+            return requests::serve_request(state, stream, &request).await.map(|()| None);
         }
-        _ => return Err(LinkError::Refusing("a connection that starts without a handshake".to_owned())),
+        _ => return Err(LinkError::Rejected("the connection did not start with a handshake".to_owned())),
     };
     if hello.cluster.0 == 0 && hello.version == PROTOCOL_VERSION {
-        return questions::tell_members(state, stream).await.map(|()| None);
+        return requests::send_member_list(state, stream).await.map(|()| None);
     }
     if let Err(error) = admit(state, &hello, &mut stream, &mut buffer).await {
         let reason = match &error {
-            LinkError::Refusing(reason) => reason.clone(),
-            LinkError::Shut(shut) => shut.to_string(),
+            LinkError::Rejected(reason) => reason.clone(),
+            LinkError::Handshake(rejection) => rejection.to_string(),
             other => other.to_string(),
         };
-        let _ = in_time(write(&mut stream, &Frame::Refused { reason }.encode())).await;
+        let _ = with_handshake_timeout(write(&mut stream, &Frame::Refused { reason }.encode())).await;
         return Err(error);
     }
-    let answer = Hello::new(state.identity, hello.lane, hello.member);
-    in_time(write(&mut stream, &Frame::Hello(answer).encode())).await?;
-    Ok(Some(Proven { stream, buffer, hello }))
+    let response = Hello::new(state.identity, hello.lane, hello.member);
+    with_handshake_timeout(write(&mut stream, &Frame::Hello(response).encode())).await?;
+    Ok(Some(AuthenticatedConnection { stream, buffer, hello }))
 }
 
-/// Whether it is the member that it says it is: it, or who is at its address, knows the pass that was shown.
-async fn is_itself(
-    state: &State,
+/// Verifies that the caller is the member that it claims to be. Either its token is already known, or the
+/// process at that member's address confirms the token.
+async fn verify_identity(
+    state: &TransportState,
     member: MemberId,
     stream: &mut Stream<Socket>,
     buffer: &mut BytesMut,
 ) -> Result<(), LinkError> {
-    let Frame::Pass(pass) = Frame::decode(in_time(read_first(stream, buffer)).await?)? else {
-        return Err(LinkError::Refusing(
+    let Frame::Pass(pass) = Frame::decode(with_handshake_timeout(read_first_frame(stream, buffer)).await?)? else {
+        return Err(LinkError::Rejected(
             "the handshake is incomplete: a pass must follow the hello".to_owned(),
         ));
     };
     if locked(&state.passes).is_known(member, pass) {
         return Ok(());
     }
-    questions::is_it_you(state, member, pass).await?;
+    requests::confirm_token(state, member, pass).await?;
     locked(&state.passes).learn(member, pass);
     Ok(())
 }
 
 async fn admit(
-    state: &State,
+    state: &TransportState,
     hello: &Hello,
     stream: &mut Stream<Socket>,
     buffer: &mut BytesMut,
 ) -> Result<(), LinkError> {
     let (member, incarnation) = (hello.member, hello.incarnation);
-    let judged = gate::judge(state.identity, &locked(&state.members), &locked(&state.guests), hello);
-    match judged {
+    let validation = gate::judge(state.identity, &locked(&state.members), &locked(&state.provisional_peers), hello);
+    match validation {
         Ok(()) => {
-            is_itself(state, member, stream, buffer).await?;
-            meet(state, hello)
+            verify_identity(state, member, stream, buffer).await?;
+            record_incarnation(state, hello)
         }
-        Err(shut @ Shut::Wiped { .. }) => {
-            // Only its own word counts for that it lost its disk.
-            let is_told = is_itself(state, member, stream, buffer).await.is_ok();
-            Err(if is_told { refusing(state, shut) } else { shut.into() })
+        Err(rejection @ Shut::Wiped { .. }) => {
+            // Only report a wiped member if its identity has been verified.
+            let is_verified = verify_identity(state, member, stream, buffer).await.is_ok();
+            Err(if is_verified { report_rejection(state, rejection) } else { rejection.into() })
         }
-        Err(shut) => {
-            if matches!(shut, Shut::Unknown { .. }) {
-                state.log.inbox.report(LogInput::Knocked { member, incarnation });
+        Err(rejection) => {
+            if matches!(rejection, Shut::Unknown { .. }) {
+                state.log.inbox.force_push(LogInput::Knocked { member, incarnation });
             }
-            Err(shut.into())
+            Err(rejection.into())
         }
     }
 }
 
-/// Tells a peer whose certificate is for other hosts.
-async fn refuse_address(mut stream: Stream<Socket>, error: &AddressError) -> LinkError {
+/// Rejects a peer whose certificate is not valid for its address, and tells it why.
+async fn reject_address(mut stream: Stream<Socket>, error: &AddressError) -> LinkError {
     let reason = format!(
-        "{error}: give it a certificate for where it comes from, or start this member with \
+        "{error}; give it a certificate for its source address, or start this member with \
          --peer-skip-client-san-verification"
     );
-    let told = Frame::Refused { reason: reason.clone() }.encode();
-    // Where it can't be told any more, it sees that the connection ends.
-    let _ = in_time(async {
-        read_first(&mut stream, &mut BytesMut::new()).await?;
-        write(&mut stream, &told).await
+    let frame = Frame::Refused { reason: reason.clone() }.encode();
+    // If the rejection cannot be sent, the peer only sees the connection close.
+    let _ = with_handshake_timeout(async {
+        read_first_frame(&mut stream, &mut BytesMut::new()).await?;
+        write(&mut stream, &frame).await
     })
     .await;
-    LinkError::Refusing(reason)
+    LinkError::Rejected(reason)
 }
 
-/// The refusal, of which the log loop hears where the peer lost its disk.
-pub(super) fn refusing(state: &State, shut: Shut) -> LinkError {
-    if let Shut::Wiped { member } = shut {
-        state.log.inbox.report(LogInput::CameBackEmpty { member });
+/// Converts a handshake rejection into an error. If the peer has lost its disk, it also notifies the log
+/// loop.
+pub(super) fn report_rejection(state: &TransportState, rejection: Shut) -> LinkError {
+    if let Shut::Wiped { member } = rejection {
+        state.log.inbox.force_push(LogInput::CameBackEmpty { member });
     }
-    shut.into()
+    rejection.into()
 }
 
-/// The last word on an incarnation: the peer book notes a first meeting durably, then the log loop hears of it.
-pub(super) fn meet(state: &State, hello: &Hello) -> Result<(), LinkError> {
+/// Performs the final check of a peer's incarnation. The peer registry persists a first contact, and then the
+/// log loop is notified.
+pub(super) fn record_incarnation(state: &TransportState, hello: &Hello) -> Result<(), LinkError> {
     let (member, incarnation) = (hello.member, hello.incarnation);
-    if !state.book.admit(member, incarnation)? {
-        return Err(refusing(state, Shut::Wiped { member }));
+    if !state.registry.admit(member, incarnation)? {
+        return Err(report_rejection(state, Shut::Wiped { member }));
     }
-    state.log.inbox.report(LogInput::Met { member, incarnation });
+    state.log.inbox.force_push(LogInput::Met { member, incarnation });
     Ok(())
 }
 
-/// Why a peer that was let in has nothing more to say, if so: it was removed meanwhile, or found out as another.
-fn is_shut(state: &State, hello: &Hello) -> Result<(), Shut> {
+/// Fails if an admitted peer has since been removed or has turned out to be a different incarnation.
+fn check_still_admitted(state: &TransportState, hello: &Hello) -> Result<(), Shut> {
     let members = locked(&state.members);
     if members.was_removed(hello.member) {
         return Err(Shut::Removed { member: hello.member });
     }
-    gate::is_first(&members, &locked(&state.guests), hello.member, hello.incarnation)
+    gate::is_first(&members, &locked(&state.provisional_peers), hello.member, hello.incarnation)
 }
 
-/// A bound peer port.
-pub struct Bound {
+/// A bound peer listener.
+pub struct PeerListener {
     listener: Listener,
-    pub place: Place,
+    pub address: ListenAddress,
     tls: Option<Arc<Acceptor>>,
 }
 
@@ -299,54 +307,54 @@ enum Listener {
     Unix(std::os::unix::net::UnixListener, Arc<SocketFile>),
 }
 
-impl Bound {
-    fn new(place: &Place, tls: Option<Arc<Acceptor>>) -> std::io::Result<Self> {
-        let (listener, place) = match place {
-            Place::Tcp(addr) => {
+impl PeerListener {
+    fn new(address: &ListenAddress, tls: Option<Arc<Acceptor>>) -> std::io::Result<Self> {
+        let (listener, address) = match address {
+            ListenAddress::Tcp(addr) => {
                 let listener = std::net::TcpListener::bind(addr)?;
                 listener.set_nonblocking(true)?;
                 let addr = listener.local_addr()?;
-                (Listener::Tcp(listener), Place::Tcp(addr))
+                (Listener::Tcp(listener), ListenAddress::Tcp(addr))
             }
-            Place::Unix(path) => {
+            ListenAddress::Unix(path) => {
                 let (listener, file) = listen_on_unix(path)?;
-                (Listener::Unix(listener, Arc::new(file)), place.clone())
+                (Listener::Unix(listener, Arc::new(file)), address.clone())
             }
         };
-        Ok(Self { listener, place, tls })
+        Ok(Self { listener, address, tls })
     }
 
-    /// The same port once more: it stays open for as long as either lives.
-    pub fn again(&self) -> std::io::Result<Self> {
+    /// Duplicates the listener. The port stays open as long as either copy exists.
+    pub fn try_clone(&self) -> std::io::Result<Self> {
         let listener = match &self.listener {
             Listener::Tcp(listener) => Listener::Tcp(listener.try_clone()?),
             Listener::Unix(listener, file) => Listener::Unix(listener.try_clone()?, file.clone()),
         };
-        Ok(Self { listener, place: self.place.clone(), tls: self.tls.clone() })
+        Ok(Self { listener, address: self.address.clone(), tls: self.tls.clone() })
     }
 
-    /// The URL of the port.
+    /// Returns the URL of the listener.
     pub fn url(&self) -> String {
-        let scheme = match (&self.place, self.tls.is_some()) {
-            (Place::Tcp(_), false) => "http",
-            (Place::Tcp(_), true) => "https",
-            (Place::Unix(_), false) => "unix",
-            (Place::Unix(_), true) => "unixs",
+        let scheme = match (&self.address, self.tls.is_some()) {
+            (ListenAddress::Tcp(_), false) => "http",
+            (ListenAddress::Tcp(_), true) => "https",
+            (ListenAddress::Unix(_), false) => "unix",
+            (ListenAddress::Unix(_), true) => "unixs",
         };
-        format!("{scheme}://{}", self.place)
+        format!("{scheme}://{}", self.address)
     }
 }
 
-/// A port whose connections are taken.
-enum Accepting {
+/// A peer listener that is registered with the Tokio runtime.
+enum AsyncListener {
     Tcp(TcpListener),
     Unix(
         UnixListener,
-        #[expect(dead_code, reason = "the file goes when nobody listens any more")] Arc<SocketFile>,
+        #[expect(dead_code, reason = "held so that the socket file is removed when the last listener is dropped")] Arc<SocketFile>,
     ),
 }
 
-impl Accepting {
+impl AsyncListener {
     fn new(listener: Listener) -> std::io::Result<Self> {
         Ok(match listener {
             Listener::Tcp(listener) => Self::Tcp(TcpListener::from_std(listener)?),
@@ -354,36 +362,36 @@ impl Accepting {
         })
     }
 
-    async fn next(&self) -> std::io::Result<(Socket, Caller)> {
+    async fn next(&self) -> std::io::Result<(Socket, RemoteAddress)> {
         match self {
             Self::Tcp(listener) => {
                 let (stream, from) = listener.accept().await?;
-                Ok((Socket::Tcp(stream), Caller::At(from)))
+                Ok((Socket::Tcp(stream), RemoteAddress::Tcp(from)))
             }
             Self::Unix(listener, _) => {
                 let (stream, _) = listener.accept().await?;
-                Ok((Socket::Unix(stream), Caller::OnMachine))
+                Ok((Socket::Unix(stream), RemoteAddress::Unix))
             }
         }
     }
 }
 
-/// Binds the peer ports, those with TLS last; port 0 takes any free one.
-pub fn bind(plain: &[Place], tls: &PeerTls) -> std::io::Result<Vec<Bound>> {
-    let open = |place: &Place, tls: Option<Arc<Acceptor>>| {
-        Bound::new(place, tls).map_err(|error| {
-            std::io::Error::new(error.kind(), format!("listening for peers on {place}: {error}"))
+/// Binds the peer listeners, with the TLS listeners last. Port 0 selects any free port.
+pub fn bind(plain: &[ListenAddress], tls: &PeerTls) -> std::io::Result<Vec<PeerListener>> {
+    let open = |address: &ListenAddress, tls: Option<Arc<Acceptor>>| {
+        PeerListener::new(address, tls).map_err(|error| {
+            std::io::Error::new(error.kind(), format!("cannot listen for peers on {address}: {error}"))
         })
     };
-    let mut bound = plain.iter().map(|place| open(place, None)).collect::<std::io::Result<Vec<_>>>()?;
-    for place in &tls.listen {
+    let mut listeners = plain.iter().map(|address| open(address, None)).collect::<std::io::Result<Vec<_>>>()?;
+    for address in &tls.listen {
         let Some(acceptor) = &tls.acceptor else {
-            let text = format!("listening for peers with TLS on {place} needs a certificate");
+            let text = format!("listening for peers with TLS on {address} requires a certificate");
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidInput, text));
         };
-        bound.push(open(place, Some(acceptor.clone()))?);
+        listeners.push(open(address, Some(acceptor.clone()))?);
     }
-    Ok(bound)
+    Ok(listeners)
 }
 
 #[cfg(test)]
@@ -392,7 +400,7 @@ mod tests {
     use quorate_replica::frame::Lane;
 
     #[test]
-    fn a_handshake_of_ours_does_not_look_like_tls() {
+    fn hello_frame_does_not_look_like_tls() {
         let hello = Hello {
             version: PROTOCOL_VERSION,
             cluster: quorate_ids::ClusterId(u64::MAX),

@@ -1,21 +1,25 @@
-//! Frames between members over TCP, with TLS where a peer URL starts with `https://`.
+//! The peer transport, which carries frames between members over TCP, with TLS if the peer URL starts with
+//! `https://`.
 //!
-//! Each member dials each peer once per lane and only sends on the connections that it dialled. Invariants:
+//! Each member opens one connection per priority to each peer, and sends only on the connections that it
+//! opened. Invariants:
 //!
-//! - Nothing of a connection is read before its handshake went through ([`quorate_replica::roster::gate`]): same protocol, same
-//!   cluster, a known member in its first incarnation, meant for us; and that member says, asked at its address, that the
-//!   connection is its own ([`quorate_replica::roster::Passes`]). A refusal says why, in both logs. Only questions about joining are
-//!   answered to others, and such a connection carries nothing else.
-//! - What they cost who have not shown yet who they are is bounded ([`unproven`]).
-//! - Queues are bounded; a frame that finds its queue full is dropped and the peer reported unreachable. Consensus
-//!   sends again.
+//! - No frame is read from a connection before its handshake has been validated
+//!   ([`quorate_replica::peering::gate`]). The peer must use the same protocol, belong to the same cluster,
+//!   be a known member in its first incarnation, and address this member. When contacted at its own address,
+//!   it must also confirm that the connection is its own ([`quorate_replica::peering::PeerTokens`]). Both
+//!   members log the reason for a rejection. Other callers can only send join requests, and such a connection
+//!   carries nothing else.
+//! - The resources that unauthenticated connections can use are bounded ([`unauthenticated`]).
+//! - Queues are bounded. If a frame's queue is full, the frame is dropped and the peer is reported as
+//!   unreachable. Raft retransmits as needed.
 
 mod dialling;
 mod link;
 mod listening;
 mod outgoing;
-mod questions;
-mod unproven;
+mod requests;
+mod unauthenticated;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::AtomicU64;
@@ -36,106 +40,107 @@ use tokio::runtime;
 use tokio::sync::{oneshot, watch};
 
 use self::dialling::{keep_connected, keep_probing};
-use self::outgoing::{Outgoing, outgoing};
-use self::unproven::Unproven;
-use super::in_place::{LogQueue, lend_thread};
-use super::log::with_callers_log;
+use self::outgoing::{FrameSender, outgoing};
+use self::unauthenticated::UnauthenticatedSlots;
+use super::inline::{LogQueue, enable_inline_stages};
+use super::logging::with_current_subscriber;
 use super::peer_http::PeerHttp;
 use super::reachability::Reachability;
 use crate::config::Config;
-use crate::handle::Handle;
+use crate::handle::MemberHandle;
 use crate::locks::locked;
 use crate::metrics::Metrics;
-use crate::metrics::peers::Frames;
-use crate::seldom::Seldom;
+use crate::metrics::peers::FrameCounters;
+use crate::log_rate_limiter::LogRateLimiter;
 
 pub use link::LinkError;
-pub use listening::{Bound, bind};
-pub use questions::{ask, ask_members};
+pub use listening::{PeerListener, bind};
+pub use requests::{send_request, fetch_members};
 
-struct Queue {
+/// The outgoing queues to one peer.
+struct PeerQueues {
     urls: Vec<String>,
-    lanes: BTreeMap<Lane, Outgoing>,
-    sent: Frames,
-    /// Counts how often the peer connected to us.
-    back: watch::Sender<u64>,
+    by_priority: BTreeMap<Lane, FrameSender>,
+    sent: FrameCounters,
+    /// The number of times that the peer has connected to this member.
+    inbound_connections: watch::Sender<u64>,
 }
 
-struct State {
+struct TransportState {
     identity: MemberIdentity,
-    book: PeerBook,
-    /// For the peers that have TLS.
+    registry: PeerBook,
+    /// The connector for peers that use TLS.
     tls: Option<Arc<Connector>>,
-    /// Serves connections that speak HTTP/1; without it they are refused.
+    /// The handler for HTTP/1 connections. Without it, they are rejected.
     http: Option<PeerHttp>,
     log: Arc<LogQueue>,
     metrics: Arc<Metrics>,
     members: Mutex<MemberList>,
     passes: Arc<Mutex<Passes>>,
-    unproven: Unproven,
-    /// What whoever connects could have written to the log.
-    seldom: Seldom,
-    /// Members that may speak although the list does not name them yet.
-    guests: Mutex<BTreeMap<MemberId, Member>>,
-    queues: Mutex<BTreeMap<MemberId, Queue>>,
-    /// Once the member has one: for newcomers that ask to be admitted.
-    handle: OnceLock<Handle>,
-    /// Questions that the log loop has not answered yet.
-    asks: Mutex<HashMap<u64, oneshot::Sender<Reply>>>,
-    next_ask: AtomicU64,
+    unauthenticated: UnauthenticatedSlots,
+    /// Rate-limits the log lines that any caller can trigger.
+    log_limiter: LogRateLimiter,
+    /// The provisional peers, which may connect although they are not in the member list yet.
+    provisional_peers: Mutex<BTreeMap<MemberId, Member>>,
+    queues: Mutex<BTreeMap<MemberId, PeerQueues>>,
+    /// The member's handle, once it exists. It is used to serve join requests.
+    handle: OnceLock<MemberHandle>,
+    /// The join requests that the log loop has not answered yet.
+    pending_requests: Mutex<HashMap<u64, oneshot::Sender<Reply>>>,
+    next_request_id: AtomicU64,
 }
 
-impl State {
-    /// A peer connected to us: whoever waits to dial it again need not wait longer.
-    fn is_back(&self, peer: MemberId) {
+impl TransportState {
+    /// Records that a peer has connected, which ends the backoff of the tasks that are waiting to redial it.
+    fn on_peer_connected(&self, peer: MemberId) {
         if let Some(queue) = locked(&self.queues).get(&peer) {
-            queue.back.send_modify(|times| *times += 1);
+            queue.inbound_connections.send_modify(|count| *count += 1);
         }
     }
 }
 
-/// The peers of one member. Dropping it ends its thread and all connections.
+/// The peer transport of one member. Dropping it stops its thread and closes all connections.
 pub struct Transport {
-    state: Arc<State>,
+    state: Arc<TransportState>,
     runtime: runtime::Handle,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
 impl Transport {
-    /// Starts the peer thread on listeners that are bound already. Peers may wait there already, so it has to know them: the
-    /// members that were opened, and the peer book.
+    /// Starts the peer thread on listeners that are already bound. Peers may already be waiting to be
+    /// accepted, so the transport starts with the recovered member list and the peer registry.
     pub fn start(
         config: &Config,
         stages: &Stages,
-        book: PeerBook,
-        listeners: Vec<Bound>,
+        registry: PeerBook,
+        listeners: Vec<PeerListener>,
         log: Arc<LogQueue>,
         metrics: Arc<Metrics>,
     ) -> std::io::Result<Self> {
-        let state = Arc::new(State {
+        let state = Arc::new(TransportState {
             identity: stages.identity,
-            book,
+            registry,
             tls: config.peer_tls.connector.clone(),
             http: config.peer_http.clone(),
             log,
             metrics,
             members: Mutex::new(stages.members.clone()),
             passes: Arc::default(),
-            unproven: Unproven::default(),
-            seldom: Seldom::default(),
-            guests: Mutex::new(BTreeMap::new()),
+            unauthenticated: UnauthenticatedSlots::default(),
+            log_limiter: LogRateLimiter::default(),
+            provisional_peers: Mutex::new(BTreeMap::new()),
             queues: Mutex::new(BTreeMap::new()),
             handle: OnceLock::new(),
-            asks: Mutex::new(HashMap::new()),
-            next_ask: AtomicU64::new(1),
+            pending_requests: Mutex::new(HashMap::new()),
+            next_request_id: AtomicU64::new(1),
         });
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel();
         let serving = state.clone();
-        let run = with_callers_log(move || {
-            lend_thread();
+        let run = with_current_subscriber(move || {
+            enable_inline_stages();
             runtime.block_on(async move {
                 for listener in listeners {
                     tokio::spawn(listening::accept(serving.clone(), listener));
@@ -152,41 +157,43 @@ impl Transport {
         self.state.passes.clone()
     }
 
-    /// Lets newcomers ask this member to admit them.
-    pub fn serve_newcomers(&self, handle: Handle) {
-        // There is one handle, set once.
+    /// Starts serving join requests through `handle`.
+    pub fn serve_join_requests(&self, handle: MemberHandle) {
+        // The handle is only ever set once.
         let _ = self.state.handle.set(handle);
     }
 
-    /// Passes the log loop's answer on to whom it is for.
-    pub fn answer(&self, ask: u64, reply: Reply) {
-        let waiting = locked(&self.state.asks).remove(&ask);
-        if let Some(answer) = waiting {
-            let _ = answer.send(reply);
+    /// Forwards the log loop's response to the connection that is waiting for it.
+    pub fn respond(&self, request_id: u64, reply: Reply) {
+        let waiting = locked(&self.state.pending_requests).remove(&request_id);
+        if let Some(respond) = waiting {
+            let _ = respond.send(reply);
         }
     }
 
-    /// Tells a newcomer that it is a member, at the first of `urls` where it answers; reports a refusal.
+    /// Sends a membership offer to a joining member, at the first of `urls` that responds. A rejection is
+    /// reported to the log loop.
     pub fn invite(&self, urls: Vec<String>, offer: Offer) {
         let state = self.state.clone();
         self.runtime.spawn(async move {
             let member = offer.member;
-            let question = Question::Absorb(offer);
+            let request = Question::Absorb(offer);
             for url in urls {
-                match ask(&url, state.tls.as_deref(), &question).await {
-                    Ok(Reply::Refused(refusal)) => {
-                        if let Some(untold) = state.seldom.line(&format!("invite {member}")) {
+                match send_request(&url, state.tls.as_deref(), &request).await {
+                    Ok(Reply::Refused(rejection)) => {
+                        if let Some(suppressed) = state.log_limiter.permit(&format!("invite {member}")) {
                             tracing::warn!(
-                                %member, url, %refusal, untold,
-                                "a peer does not take its place in this cluster. If the cluster was restored or founded anew, \
-                                 this member is left of the old one: start it without its data"
+                                %member, url, %rejection, suppressed,
+                                "a peer rejected its membership in this cluster. If the cluster was \
+                                 restored or bootstrapped again, that peer still belongs to the old \
+                                 cluster; restart it with an empty data directory"
                             );
                         }
-                        state.log.inbox.report(LogInput::InvitationRefused { member });
+                        state.log.inbox.force_push(LogInput::InvitationRefused { member });
                     }
                     Ok(_) => {}
                     Err(error) => {
-                        tracing::debug!(%member, url, %error, "a newcomer does not answer");
+                        tracing::debug!(%member, url, %error, "cannot reach a joining member");
                         continue;
                     }
                 }
@@ -195,84 +202,85 @@ impl Transport {
         });
     }
 
-    /// Tells the transport who the members are now: new ones are dialled, others dropped.
+    /// Updates the member list. The transport connects to new members and disconnects from removed ones.
     pub fn set_members(&self, list: &MemberList) {
         let me = self.state.identity.member;
         let before = std::mem::replace(&mut *locked(&self.state.members), list.clone());
         for peer in before.iter().filter(|peer| list.get(peer.id).is_none()) {
-            self.state.metrics.peer_is_known(me, peer.id, false);
+            self.state.metrics.set_peer_known(me, peer.id, false);
         }
         for peer in list.iter().filter(|peer| peer.id != me) {
-            self.state.metrics.peer_is_known(me, peer.id, true);
+            self.state.metrics.set_peer_known(me, peer.id, true);
         }
         locked(&self.state.passes).listed(list);
         self.dial_all();
     }
 
-    /// Tells the transport who may speak before the list names them.
-    pub fn set_guests(&self, guests: Vec<Member>) {
-        *locked(&self.state.guests) = guests.into_iter().map(|guest| (guest.id, guest)).collect();
+    /// Updates the provisional peers, which may connect before they are in the member list.
+    pub fn set_provisional_peers(&self, provisional_peers: Vec<Member>) {
+        *locked(&self.state.provisional_peers) = provisional_peers.into_iter().map(|peer| (peer.id, peer)).collect();
         self.dial_all();
     }
 
     fn dial_all(&self) {
-        let mut wanted = locked(&self.state.guests).clone();
-        wanted.extend(locked(&self.state.members).iter().map(|member| (member.id, member.clone())));
-        wanted.remove(&self.state.identity.member);
+        let mut peers = locked(&self.state.provisional_peers).clone();
+        peers.extend(locked(&self.state.members).iter().map(|member| (member.id, member.clone())));
+        peers.remove(&self.state.identity.member);
         let mut queues = locked(&self.state.queues);
-        queues.retain(|id, queue| wanted.get(id).is_some_and(|member| member.peer_urls == queue.urls));
-        for member in wanted.values() {
+        queues.retain(|id, queue| peers.get(id).is_some_and(|member| member.peer_urls == queue.urls));
+        for member in peers.values() {
             queues.entry(member.id).or_insert_with(|| self.dial(member));
         }
     }
 
-    /// Notes in the peer book what a committed list says of members that were not met yet.
-    pub fn learn(&self, list: Arc<MemberList>) {
+    /// Records in the peer registry what a committed member list says about members that have not connected
+    /// yet.
+    pub fn record_members(&self, list: Arc<MemberList>) {
         let state = self.state.clone();
         self.runtime.spawn(async move {
-            if let Err(error) = state.book.learn(&list) {
-                tracing::warn!(%error, "the peer book could not be written");
+            if let Err(error) = state.registry.learn(&list) {
+                tracing::warn!(%error, "cannot write the peer registry");
             }
         });
     }
 
-    /// Asks each of `members` who the members are, as far as it durably knows.
-    pub fn ask_members(&self, members: Vec<Member>) {
+    /// Requests from each of `members` the member list that it has persisted.
+    pub fn request_member_lists(&self, members: Vec<Member>) {
         for member in members {
             let state = self.state.clone();
-            self.runtime.spawn(async move { questions::ask_of_members(&state, member).await });
+            self.runtime.spawn(async move { requests::request_member_list(&state, member).await });
         }
     }
 
-    fn dial(&self, member: &Member) -> Queue {
-        let news = Arc::new(Reachability::new(member.clone()));
-        let (back, seen_back) = watch::channel(0);
-        self.runtime.spawn(keep_probing(self.state.clone(), news.clone(), member.clone(), seen_back.clone()));
-        let lanes = Lane::ALL.into_iter().map(|lane| {
+    fn dial(&self, member: &Member) -> PeerQueues {
+        let reachability = Arc::new(Reachability::new(member.clone()));
+        let (inbound_connections, inbound_watch) = watch::channel(0);
+        self.runtime.spawn(keep_probing(self.state.clone(), reachability.clone(), member.clone(), inbound_watch.clone()));
+        let by_priority = Lane::ALL.into_iter().map(|priority| {
             let (outgoing, frames) = outgoing();
-            let (state, news, back) = (self.state.clone(), news.clone(), seen_back.clone());
-            self.runtime.spawn(keep_connected(state, news, member.clone(), lane, frames, back));
-            (lane, outgoing)
+            let (state, reachability, inbound_connections) = (self.state.clone(), reachability.clone(), inbound_watch.clone());
+            self.runtime.spawn(keep_connected(state, reachability, member.clone(), priority, frames, inbound_connections));
+            (priority, outgoing)
         });
-        Queue {
+        PeerQueues {
             urls: member.peer_urls.clone(),
-            lanes: lanes.collect(),
+            by_priority: by_priority.collect(),
             sent: self.state.metrics.frames_to(member.id),
-            back,
+            inbound_connections,
         }
     }
 
-    /// Sends or queues a frame; drops it where there is no room or no such peer.
-    pub fn send(&self, to: MemberId, lane: Lane, frame: Bytes) {
+    /// Sends or queues a frame. The frame is dropped if the queue is full or the peer is unknown.
+    pub fn send(&self, to: MemberId, priority: Lane, frame: Bytes) {
         let queues = locked(&self.state.queues);
         let Some(queue) = queues.get(&to) else { return };
         let bytes = frame.len();
-        if queue.lanes[&lane].send(frame) {
+        if queue.by_priority[&priority].send(frame) {
             queue.sent.count(bytes);
         } else {
             drop(queues);
             self.state.metrics.peer_send_failed(to);
-            self.state.log.inbox.report(LogInput::Unreachable { to });
+            self.state.log.inbox.force_push(LogInput::Unreachable { to });
         }
     }
 }

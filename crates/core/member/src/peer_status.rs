@@ -1,0 +1,54 @@
+//! Status reports of this member and its peers, for operators. They need neither a leader nor a majority.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_models::keys;
+use quorate_replica::joining::{Question, Reply, Vitals};
+use quorate_replica::membership::Member;
+use quorate_replica::roster::Pass;
+
+use crate::handle::MemberHandle;
+use crate::locks::locked;
+use crate::process;
+use crate::shell::send_request;
+
+/// The timeout for querying the disk. `PEER_TIMEOUT` is the timeout for each address of a peer.
+const DISK_TIMEOUT: Duration = Duration::from_millis(500);
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl MemberHandle {
+    /// Returns the status report of this member.
+    pub async fn status_report(&self) -> Vitals {
+        let disk = self.shared.data_disk.as_ref().map(Arc::clone);
+        let free = tokio::time::timeout(DISK_TIMEOUT, self.blocking(move |_| disk?.free_bytes().ok())).await;
+        let (status, (syncs, sync_time)) = (self.status(), self.metrics().log_syncs());
+        let full = || status.no_space.then(|| "the disk is full".to_owned());
+        Vitals {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            trouble: status.failed.clone().or_else(full).unwrap_or_default(),
+            committed: status.committed.0,
+            applied: status.applied.0,
+            free_bytes: free.ok().flatten().flatten().unwrap_or(u64::MAX),
+            resident_bytes: process::memory().resident_bytes,
+            data_bytes: keys::data_bytes(&self.store().read()),
+            syncs,
+            sync_micros: sync_time.as_micros() as u64,
+        }
+    }
+
+    /// Requests the status report of another member. Returns `None` if it does not respond or its version
+    /// does not support the request.
+    pub async fn peer_status_report(&self, peer: &Member) -> Option<Vitals> {
+        let generate = || Pass(quorate_tls::random());
+        let pass = locked(&self.shared.peer_tokens).shown_to(peer.id, generate);
+        let request = Question::HowAreYou { by: self.identity().member, pass };
+        for url in &peer.peer_urls {
+            let response = send_request(url, self.shared.connector.as_deref(), &request);
+            if let Ok(Ok(Reply::Vitals(report))) = tokio::time::timeout(PEER_TIMEOUT, response).await {
+                return Some(report);
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,120 @@
+//! Runs and measures the iterations of the apply stage, on its own thread and inline.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_replica::pipeline::{ApplyInput, ApplyStage, Now, Output};
+
+use super::slow_apply::SlowApplyDetector;
+use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, ThreadContext, IDLE_INTERVAL};
+
+/// The time after which an inline iteration starts no new work, because its thread also has sockets to serve.
+const INLINE_TIME_MAX: Duration = Duration::from_micros(500);
+/// The interval between checks whether the store has free space again.
+const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The apply stage and the state kept between its iterations.
+pub struct ApplyLoop {
+    stage: ApplyStage,
+    inputs: Vec<ApplyInput>,
+    slow: SlowApplyDetector,
+    /// The time spent since a command last finished, so that a long command is charged for all its
+    /// iterations.
+    spent: Duration,
+    compaction: Duration,
+    /// The time at which the stage's own thread next runs, unless it is woken earlier.
+    wakes_at: Instant,
+}
+
+/// Runs the apply thread until the member stops. It applies whatever is not applied inline, and does
+/// scheduled work.
+pub fn run_apply(links: &Arc<ThreadContext>, stage: ApplyStage) {
+    let _close_guard = links.checkpoint.close_guard();
+    let slot = links.apply_runner.fill(ApplyLoop {
+        stage,
+        inputs: Vec::new(),
+        slow: SlowApplyDetector::new(links.slow_apply),
+        spent: Duration::ZERO,
+        compaction: Duration::ZERO,
+        wakes_at: Instant::now(),
+    });
+    while let Some(timeout) = slot.run(|apply_loop| apply_loop.run_once(links))
+        && !links.is_stopping()
+    {
+        links.apply.wait(timeout);
+    }
+}
+
+impl ThreadContext {
+    /// Applies the entries from the log loop on the calling thread, as long as the work is brief.
+    pub fn apply_inline(&self) {
+        self.apply_runner.run_inline(&self.apply, |apply_loop| apply_loop.run_once_inline(self));
+    }
+}
+
+impl ApplyLoop {
+    /// Runs one iteration on the stage's own thread and returns how long the thread may sleep.
+    fn run_once(&mut self, links: &ThreadContext) -> Duration {
+        self.take_inputs(links);
+        self.work(links, ApplyStage::work);
+        if !self.stage.has_work() && self.stage.has_background_work() {
+            let started = Instant::now();
+            let removed = self.stage.background();
+            self.compaction += started.elapsed();
+            let total = (!self.stage.has_background_work()).then(|| std::mem::take(&mut self.compaction));
+            links.shared.metrics.compacted(removed, started.elapsed(), total);
+        }
+        let timeout = self.sleep_duration(links);
+        self.wakes_at = Instant::now() + timeout;
+        timeout
+    }
+
+    /// Runs one iteration inline. Returns false if the stage's own thread is needed before it would wake by
+    /// itself.
+    fn run_once_inline(&mut self, links: &ThreadContext) -> bool {
+        let started = Instant::now();
+        self.take_inputs(links);
+        while self.stage.has_brief_work() && started.elapsed() < INLINE_TIME_MAX {
+            self.work(links, ApplyStage::work_briefly);
+        }
+        let needed_at = Instant::now() + self.sleep_duration(links);
+        !self.stage.has_work() && self.wakes_at <= needed_at + BACKGROUND_STEP_PAUSE
+    }
+
+    fn take_inputs(&mut self, links: &ThreadContext) {
+        links.apply.take(&mut self.inputs, Duration::ZERO);
+        self.inputs.drain(..).for_each(|input| self.stage.step(input));
+    }
+
+    fn sleep_duration(&self, links: &ThreadContext) -> Duration {
+        if self.stage.has_work() {
+            Duration::ZERO
+        } else if self.stage.has_background_work() {
+            BACKGROUND_STEP_PAUSE
+        } else if self.stage.lacks_room() {
+            FREE_SPACE_POLL_INTERVAL
+        } else {
+            let until = |at| links.clock.until(at).clamp(BACKGROUND_STEP_PAUSE, BACKGROUND_PAUSE);
+            self.stage.next_work().map_or(IDLE_INTERVAL, until)
+        }
+    }
+
+    fn work(&mut self, links: &ThreadContext, work: fn(&mut ApplyStage, Now) -> Vec<Output>) {
+        let Self { stage, slow, spent, .. } = self;
+        let (started, before) = (Instant::now(), stage.applied_index());
+        let was_idle = !stage.has_work();
+        let outputs = work(stage, links.clock.now());
+        let ended = Instant::now();
+        if slow.record_iteration((started, ended), (before, stage.applied_index()), stage.is_applying()).is_some() {
+            links.shared.metrics.applies_slow.inc();
+        }
+        if !was_idle {
+            *spent += ended - started;
+        }
+        links.shared.metrics.applied(stage.tally(), *spent);
+        if was_idle || !stage.tally().commands.is_empty() {
+            *spent = Duration::ZERO;
+        }
+        links.route_outputs(outputs);
+    }
+}

@@ -1,0 +1,195 @@
+//! Routes the outputs of the stages: inputs go to the queues of other stages, and effects are executed.
+
+use std::sync::atomic::Ordering;
+
+use quorate_ids::LogIndex;
+use quorate_models::Answer;
+use quorate_replica::joining::Offer;
+use quorate_replica::opening::{move_to, reply_to_offer};
+use quorate_replica::pipeline::{ApplyInput, Effect, Input, LogInput, Mended, Output, TransferInput};
+use quorate_replica::{Applied, RequestError, Status};
+use quorate_store::Location;
+
+use super::StopReason;
+use super::threads::ThreadContext;
+use crate::locks::locked;
+use crate::waiters::RequestResult;
+
+/// The results collected from one iteration.
+#[derive(Default)]
+struct CompletedRequests {
+    requests: Vec<(u64, RequestResult<Applied>)>,
+    reads: Vec<(u64, RequestResult<LogIndex>)>,
+    queries: Vec<(u64, RequestResult<Answer>)>,
+}
+
+impl ThreadContext {
+    /// Routes the outputs of one iteration of a stage.
+    pub fn route_outputs(&self, outputs: Vec<Output>) {
+        let mut completed = CompletedRequests::default();
+        for output in outputs {
+            match output {
+                Output::Hand(input) => self.route_input(input),
+                Output::Out(effect) => self.execute_effect(effect, &mut completed),
+            }
+        }
+        self.shared.complete_requests(|pending| &mut pending.proposals, completed.requests);
+        self.shared.complete_requests(|pending| &mut pending.reads, completed.reads);
+        self.shared.complete_requests(|pending| &mut pending.queries, completed.queries);
+    }
+
+    /// Queues an input for its stage.
+    pub fn route_input(&self, input: Input) {
+        match input {
+            Input::Log(input) => self.route_to_log(input),
+            Input::Writer(batch) => self.writer.force_push(batch),
+            // These come from the log loop, and the thread that ran it also runs or wakes the apply stage.
+            Input::Apply(
+                input @ (ApplyInput::Entries(_) | ApplyInput::Reads { .. } | ApplyInput::Questions { .. }),
+            ) => self.apply.force_push_without_wake(input),
+            Input::Apply(input) => {
+                if matches!(input, ApplyInput::Install { .. }) {
+                    self.shared.metrics.snapshots_installing.set(1);
+                }
+                // Always wake the thread, because an inline iteration may consume the input and leave the
+                // resulting work to it.
+                self.apply.force_push_without_wake(input);
+                self.apply.wake();
+            }
+            Input::Checkpoint(input) => self.checkpoint.force_push(input),
+            Input::Transfer(input @ TransferInput::Frame { .. }) => {
+                // A dropped frame is requested or sent again.
+                if self.shared.transfer.push(input).is_err() {
+                    tracing::debug!("dropped a frame because the transfer stage is busy");
+                }
+            }
+            Input::Transfer(input) => self.shared.transfer.force_push(input),
+        }
+    }
+
+    fn route_to_log(&self, input: LogInput) {
+        match &input {
+            // During replay, a caller may be waiting for the last replayed entry. After that, the log loop
+            // need not be woken for the applied index, because every input that depends on it is queued
+            // later.
+            LogInput::Applied { .. } if *self.shared.replayed.borrow() => {
+                return self.shared.log.inbox.force_push_deferred(input);
+            }
+            LogInput::Installed { members, .. } => {
+                self.shared.metrics.snapshots_installing.set(0);
+                // Publish the members before answering the reads that waited for the snapshot, because those
+                // may query the members next.
+                self.shared.publish_members(members);
+            }
+            _ => {}
+        }
+        self.shared.log.inbox.force_push(input);
+    }
+
+    fn execute_effect(&self, effect: Effect, completed: &mut CompletedRequests) {
+        let shared = &self.shared;
+        match effect {
+            Effect::Send { to, lane, frame } => self.transport.send(to, priority, frame),
+            Effect::Answer { seq, outcome } => {
+                // Count the failure even if the caller has already timed out.
+                if matches!(&outcome, Err(error) if !matches!(error, RequestError::Refused { .. })) {
+                    shared.metrics.proposals_failed.inc();
+                }
+                completed.requests.push((seq, outcome));
+            }
+            Effect::AnswerRead { seq, outcome } => completed.reads.push((seq, outcome)),
+            Effect::AnswerQuestion { seq, outcome } => completed.queries.push((seq, outcome)),
+            Effect::AnswerLog { seq, view } => shared.complete_requests(|pending| &mut pending.logs, vec![(seq, Ok(view))]),
+            Effect::AnswerStatistics { seq, statistics } => {
+                shared.complete_requests(|pending| &mut pending.statistics, vec![(seq, Ok(statistics))]);
+            }
+            Effect::Visible(visible) => {
+                shared.visible.send_replace(visible);
+            }
+            Effect::Status(status) => self.publish_status(status),
+            Effect::Members(list) => {
+                shared.publish_members(&list);
+                self.transport.set_members(&list);
+            }
+            Effect::MembersKept(list) => self.transport.record_members(list),
+            Effect::AskMembers(members) => self.transport.request_member_lists(members),
+            Effect::Guests(provisional_peers) => self.transport.set_provisional_peers(provisional_peers),
+            Effect::JoinReply { ask, reply } => self.transport.respond(request_id, reply),
+            Effect::Invite { urls, offer } => self.transport.invite(urls, offer),
+            Effect::Event(event) => {
+                if let Some(observer) = &self.observer {
+                    observer.notify(event);
+                }
+            }
+            Effect::Mended { at: location, outcome } => self.report_repair(location, outcome),
+            Effect::Condemned { file } => {
+                tracing::warn!(file, "a store file is corrupt; rewriting its contents");
+                shared.metrics.corrupt_files.inc();
+            }
+            Effect::MayStop => self.may_stop.store(true, Ordering::Release),
+            Effect::Removed => {
+                let _ = self.stopped.send(Some(StopReason::Removed));
+            }
+            Effect::Amnesia(detector) => {
+                if let Err(error) = detector.note(self.disk.as_ref()) {
+                    tracing::error!(%error, "cannot persist that this member must no longer vote; do not restart it");
+                }
+            }
+            Effect::GiveUp { ask, offer } => self.accept_merge_offer(request_id, &offer),
+        }
+    }
+
+    fn publish_status(&self, status: Status) {
+        let (shared, metrics) = (&self.shared, &self.shared.metrics);
+        let pending = locked(&shared.pending).proposals.len();
+        metrics.proposals_pending.set(i64::try_from(pending).unwrap_or(i64::MAX));
+        metrics.has_leader.set(i64::from(status.leader.is_some()));
+        metrics.is_leader.set(i64::from(status.is_leader));
+        metrics.is_learner.set(i64::from(status.is_learner));
+        metrics.proposals_committed.set(i64::try_from(status.committed.0).unwrap_or(i64::MAX));
+        metrics.proposals_applied.set(i64::try_from(status.applied.0).unwrap_or(i64::MAX));
+        shared.replayed.send_if_modified(|done| !std::mem::replace(done, status.replayed) && *done);
+        let mut current = shared.status.write().unwrap_or_else(std::sync::PoisonError::into_inner);
+        if status.leader.is_some() && current.leader != status.leader {
+            metrics.leader_changes_seen.inc();
+        }
+        if let Some(reason) = status.failed.clone().filter(|_| current.failed.is_none()) {
+            let _ = self.stopped.send(Some(StopReason::Failed { reason }));
+        }
+        *current = status;
+        shared.is_leader.send_if_modified(|is_leader| std::mem::replace(is_leader, current.is_leader) != current.is_leader);
+    }
+
+    fn report_repair(&self, location: Location, outcome: Mended) {
+        let (segment, offset) = (format!("{:08x}", location.segment), location.offset);
+        match outcome {
+            Mended::Done => {
+                tracing::info!(segment, offset, "repaired a corrupt record");
+                self.shared.metrics.records_repaired.inc();
+            }
+            Mended::Lost => {
+                tracing::error!(segment, offset, "a corrupt record is lost because no other member has a copy");
+                self.shared.metrics.records_lost.inc();
+            }
+            Mended::Busy => {}
+        }
+        // There is no receiver unless a caller is waiting for the repair.
+        let _ = self.shared.repair_outcomes.send((location, outcome));
+    }
+
+    /// Moves this member to the other cluster. The move takes effect when it is durable, and only then is the
+    /// offer answered.
+    fn accept_merge_offer(&self, request_id: u64, offer: &Offer) {
+        let persisted = move_to(self.disk.as_ref(), offer);
+        self.transport.respond(request_id, reply_to_offer(&persisted));
+        match persisted {
+            Ok(()) => {
+                let _ = self.stopped.send(Some(StopReason::Merged));
+            }
+            // The move may be durable despite the error. Only a restart can determine that.
+            Err(error) => {
+                self.fail(format!("cannot persist the move to cluster {}: {error}", offer.cluster))
+            }
+        }
+    }
+}
