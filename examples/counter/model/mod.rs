@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use quorate_store::{TableId, Tables};
 
-use crate::{Cursor, Kind, Level, Model, ModelId, Stamps, Step, Table};
+use crate::{Cursor, Kind, Level, Model, ModelId, EntryTimestamps, Step, Table};
 
 const COUNTERS: TableId = TableId(0x70);
 const NEXT: u8 = 1;
@@ -67,7 +67,7 @@ impl Model for Counter {
         true
     }
 
-    fn apply(&mut self, tables: &mut Tables, Next(name): &Next, _: &Stamps, _: &mut Cursor) -> Step<u64> {
+    fn apply(&mut self, tables: &mut Tables, Next(name): &Next, _: &EntryTimestamps, _: &mut Cursor) -> Step<u64> {
         let number = last(tables, name) + 1;
         tables.put(COUNTERS, name, &number.to_be_bytes(), None);
         Step::Done(number)

@@ -11,7 +11,7 @@ use ::http::header::{CONTENT_LENGTH, ORIGIN};
 use ::http::request::Parts;
 use ::http::{Method, Request, Response, StatusCode};
 use quorate_member::MemberHandle;
-use quorate_models::{accounts, asks_users};
+use quorate_models::{accounts, is_auth_enabled};
 use quorate_net::listener::{
     Answering, Body, ClientNames, Face, Outgoing, RequestBody, Stopping, TEXT, ThreadFace, not_allowed,
     outgoing, reply,
@@ -129,9 +129,9 @@ impl Shared {
     }
 
     async fn allows(&self, head: &Parts) -> bool {
-        let asked = self.handle.feed().accounts();
+        let asked = self.handle.feed().auth_check();
         if !asked.enabled {
-            return !self.config.asks && !asks_users(&self.handle.store().read());
+            return !self.config.asks && !is_auth_enabled(&self.handle.store().read());
         }
         let root = |name: &str| {
             let user = accounts::user(&self.handle.store().read(), name);

@@ -35,9 +35,9 @@ pub fn overview(handle: &MemberHandle) -> Registry {
 }
 
 /// Lists all colonies.
-pub fn all_colonies(tables: &Tables) -> Vec<jobs::Found<jobs::Colony>> {
+pub fn all_colonies(tables: &Tables) -> Vec<jobs::StoredObject<jobs::Colony>> {
     let mut colonies = Vec::new();
-    jobs::list::<jobs::Colony>(tables, jobs::Number(0), b"", |colony| {
+    jobs::list::<jobs::Colony>(tables, jobs::ObjectNumber(0), b"", |colony| {
         colonies.push(colony);
         ControlFlow::Continue(())
     });
@@ -71,7 +71,7 @@ impl Gauges {
         let mut processes = STATES.map(|state| (state, 0));
         let (mut workflows, mut executors) = (processes, 0);
         for colony in all_colonies(tables) {
-            executors += jobs::number_of_objects(tables, jobs::What::Executor, colony.number);
+            executors += jobs::count_objects(tables, jobs::ObjectKind::Executor, colony.number);
             let counts = jobs::counts(tables, colony.number);
             for state in 0..STATES.len() {
                 processes[state].1 += counts.processes[state];

@@ -8,8 +8,8 @@ use http::StatusCode;
 use quorate_api_etcd3::{answers, lease};
 use quorate_ids::Revision;
 use quorate_models::keys::{
-    self, Command, DeleteRange, Keys, KeysError, Progress, Put, RANGE_SLICE_KEYS, RangeEnd, RangeQuery,
-    RangeResume, Reply, range_slice, resolve_revision,
+    self, Command, DeleteRange, Keys, KeysError, ScanProgress, Put, RANGE_SLICE_KEYS, RangeEnd, RangeQuery,
+    RangeResume, KeysResult, range_slice, resolve_revision,
 };
 use quorate_replica::Applied;
 use serde_json::json;
@@ -40,7 +40,7 @@ enum Level {
     Within(Duration),
 }
 
-pub(super) fn unexpected(reply: &Reply) -> Answer {
+pub(super) fn unexpected(reply: &KeysResult) -> Answer {
     Answer::error(
         StatusCode::INTERNAL_SERVER_ERROR,
         format!("the model answered a command with {reply:?}, which makes no sense"),
@@ -69,7 +69,7 @@ impl Shared {
     }
 
     /// Has a command carried out; a refusal of the model is an error.
-    pub(super) async fn propose(&self, command: &Command) -> Result<Applied<Reply>, Answer> {
+    pub(super) async fn propose(&self, command: &Command) -> Result<Applied<KeysResult>, Answer> {
         let command = keys::encode(command);
         let bytes_max = self.config.request_bytes_max;
         if command.len() > bytes_max {
@@ -80,7 +80,7 @@ impl Shared {
         }
         let applied = self.handle.propose::<Keys>(command).await?;
         match applied.reply {
-            Reply::Refused { error, .. } => Err(error.into()),
+            KeysResult::Rejected { error, .. } => Err(error.into()),
             _ => Ok(applied),
         }
     }
@@ -132,7 +132,7 @@ impl Shared {
         };
         let put = Put::new(self.key(key), Bytes::copy_from_slice(value), lease.map_or(0, |(id, _)| id));
         let done = self.propose(&Command::Put(put)).await?;
-        let Reply::Put(_) = done.reply else { return Err(unexpected(&done.reply)) };
+        let KeysResult::Put(_) = done.reply else { return Err(unexpected(&done.reply)) };
         let mut answer = json!({ "key": shown(key), "index": done.index.0, "term": done.term.0 });
         if let Some((_, seconds)) = lease {
             answer["ttl"] = seconds.into();
@@ -148,9 +148,9 @@ impl Shared {
             let grant =
                 keys::encode(&Command::LeaseGrant { id: lease::next_id(&self.lease_ids), ttl_seconds });
             match self.handle.propose::<Keys>(grant).await?.reply {
-                Reply::LeaseGrant { id, ttl_seconds, .. } => return Ok((id, ttl_seconds)),
-                Reply::Refused { error: KeysError::LeaseExists { .. }, .. } => {}
-                Reply::Refused { error, .. } => return Err(error.into()),
+                KeysResult::LeaseGrant { id, ttl_seconds, .. } => return Ok((id, ttl_seconds)),
+                KeysResult::Rejected { error: KeysError::LeaseExists { .. }, .. } => {}
+                KeysResult::Rejected { error, .. } => return Err(error.into()),
                 other => return Err(unexpected(&other)),
             }
         }
@@ -213,7 +213,7 @@ impl Shared {
             let at = resolve_revision(&tables, Revision::ZERO)?;
             range_slice(&tables, &query, at, &mut resume, RANGE_SLICE_KEYS)?;
         }
-        let Some(found) = resume.take_found().pop() else {
+        let Some(found) = resume.take_results().pop() else {
             let reason = format!("there is no key {:?}", shown(key));
             return Err(Answer::error(StatusCode::NOT_FOUND, reason));
         };
@@ -226,7 +226,7 @@ impl Shared {
         let limit = parameters.number("limit", 1, KEYS_MAX)?.unwrap_or(KEYS_DEFAULT);
         let prefix = self.key(parameters.get("prefix").unwrap_or_default());
         self.read_at(Self::level(parameters)?).await?;
-        let mut query = RangeQuery::new(prefix.clone(), RangeEnd::of_prefix(&prefix));
+        let mut query = RangeQuery::new(prefix.clone(), RangeEnd::for_prefix(&prefix));
         query.keys_only = true;
         if let Some(after) = parameters.get("after") {
             let next: Bytes = [&self.key(after)[..], b"\0"].concat().into();
@@ -237,10 +237,10 @@ impl Shared {
         let _pin = self.handle.store().pin();
         let at = resolve_revision(&self.handle.store().read(), Revision::ZERO)?;
         let mut resume = RangeResume::default();
-        let mut progress = Progress::More;
-        while progress == Progress::More && !more {
+        let mut progress = ScanProgress::More;
+        while progress == ScanProgress::More && !more {
             progress = range_slice(&self.handle.store().read(), &query, at, &mut resume, RANGE_SLICE_KEYS)?;
-            for kv in resume.take_found().into_iter().filter(|kv| !self.is_hidden(&kv.key)) {
+            for kv in resume.take_results().into_iter().filter(|kv| !self.is_hidden(&kv.key)) {
                 if found.len() as u64 == limit || bytes > KEYS_BYTES_MAX {
                     more = true;
                     break;
@@ -259,7 +259,7 @@ impl Shared {
         self.forward(parameters)?;
         let delete = DeleteRange { key: self.key(key), end: RangeEnd::Single, prev_kv: false };
         let done = self.propose(&Command::DeleteRange(delete)).await?;
-        let Reply::DeleteRange(reply) = &done.reply else { return Err(unexpected(&done.reply)) };
+        let KeysResult::DeleteRange(reply) = &done.reply else { return Err(unexpected(&done.reply)) };
         Ok(Answer::ok(&json!({
             "key": shown(key),
             "removed": reply.deleted,

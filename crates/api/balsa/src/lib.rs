@@ -227,7 +227,7 @@ impl Shared {
 
     /// This dialect has no users: where etcd v3's clients are asked who they are, the same keys are not open here.
     fn refuse_where_users_are_asked(&self) -> Result<(), Answer> {
-        if self.handle.feed().asks_at() == quorate_models::AuthRevision(0) {
+        if self.handle.feed().enforced_auth_revision() == quorate_models::AuthRevision(0) {
             return Ok(());
         }
         let reason = "this cluster asks its clients who they are: take a client of etcd v3, with a user";
@@ -237,7 +237,7 @@ impl Shared {
     /// Who changes the cluster gets all that it has: not where clients of any API are asked who they are.
     async fn refuse_strangers(&self) -> Result<(), Answer> {
         self.handle.read_index().await?;
-        if !quorate_models::asks_users(&self.handle.store().read()) {
+        if !quorate_models::is_auth_enabled(&self.handle.store().read()) {
             return Ok(());
         }
         let reason =

@@ -49,7 +49,7 @@ impl Shared {
 
     fn command(&self, command: &Command) -> String {
         match command {
-            Command::Authorised { authority, command } => {
+            Command::Authorized { authority, command } => {
                 let user = authority.user.as_deref().unwrap_or("the member");
                 format!("{} for {user:?}", self.command(command))
             }

@@ -261,7 +261,7 @@ impl Shared {
         let (revision, keys) = {
             let tables = self.handle.store().read();
             let prefix = self.config.prefix.as_bytes();
-            let end = match keys::RangeEnd::of_prefix(prefix) {
+            let end = match keys::RangeEnd::for_prefix(prefix) {
                 keys::RangeEnd::Before(end) => Some(end),
                 _ => None,
             };

@@ -20,8 +20,8 @@ use bytes::Bytes;
 use quorate_api_etcd3::answers;
 use quorate_ids::{LogIndex, Revision};
 use quorate_models::keys::{
-    self, Command, KeyValue, Keys, KeysError, LeaseAnswer, LeaseQuestion, Move, Op, Progress, Put, RangeEnd,
-    RangeQuery, RangeResume, Reply, Txn, range_slice, resolve_revision,
+    self, Command, KeyValue, Keys, KeysError, LeaseStatus, LeaseQuery, MovePrefix, Op, ScanProgress, Put, RangeEnd,
+    RangeQuery, RangeResume, KeysResult, Txn, range_slice, resolve_revision,
 };
 use quorate_net::listener::{Outgoing, outgoing};
 use quorate_replica::RequestError;
@@ -91,7 +91,7 @@ impl Shared {
         let store = self.handle.store();
         let _pin = store.pin();
         let prefix = self.key(b"");
-        let query = RangeQuery::new(prefix.clone(), RangeEnd::of_prefix(&prefix));
+        let query = RangeQuery::new(prefix.clone(), RangeEnd::for_prefix(&prefix));
         let at = resolve_revision(&store.read(), Revision::ZERO).map_err(|error| error.to_string())?;
         let header = json!({
             "format": FORMAT,
@@ -106,10 +106,10 @@ impl Shared {
         loop {
             let progress = range_slice(&store.read(), &query, at, &mut resume, SLICE_KEYS);
             let progress = progress.map_err(|error| error.to_string())?;
-            for kv in resume.take_found() {
+            for kv in resume.take_results() {
                 self.send_key(&mut sending, kv).await?;
             }
-            if progress == Progress::Done {
+            if progress == ScanProgress::Done {
                 break;
             }
             tokio::task::yield_now().await;
@@ -194,37 +194,37 @@ impl Shared {
             rest = next;
         }
         // All or none: with the count, not even a lease that ended in between makes a part of it visible.
-        let moving = Move { from, to, replace, count: Some(pairs.len() as u64) };
+        let moving = MovePrefix { from, to, replace, count: Some(pairs.len() as u64) };
         self.move_in_place(lease, moving).await
     }
 
-    async fn renew(&self, lease: i64) -> Result<LeaseAnswer, RequestError> {
-        self.handle.query_leader::<Keys>(LeaseQuestion { lease, renew: true }).await
+    async fn renew(&self, lease: i64) -> Result<LeaseStatus, RequestError> {
+        self.handle.query_leader::<Keys>(LeaseQuery { lease, renew: true }).await
     }
 
     /// Moves what was put aside, and goes on asking where it is not known what became of that: a second move finds nothing
     /// left of what a first one moved, so it tells.
-    async fn move_in_place(&self, lease: i64, moving: Move) -> Result<InPlace, Answer> {
+    async fn move_in_place(&self, lease: i64, moving: MovePrefix) -> Result<InPlace, Answer> {
         let command = keys::encode(&Command::Move(moving));
         let mut since: Option<Instant> = None;
         loop {
             let error = match self.handle.propose::<Keys>(command.clone()).await {
                 Ok(applied) => match applied.reply {
-                    Reply::Move { replaced, .. } => {
+                    KeysResult::Move { replaced, .. } => {
                         return Ok(InPlace { index: applied.index, replaced: Some(replaced) });
                     }
-                    Reply::Refused { error: KeysError::MoveIncomplete { found: 0, .. }, .. }
+                    KeysResult::Rejected { error: KeysError::MoveIncomplete { actual: 0, .. }, .. }
                         if since.is_some() =>
                     {
                         // What stands under a lease that lives goes by a move alone.
                         return match self.renew(lease).await {
-                            Ok(LeaseAnswer::Alive { .. }) => {
+                            Ok(LeaseStatus::Alive { .. }) => {
                                 Ok(InPlace { index: applied.index, replaced: None })
                             }
                             _ => Err(unknown_restore("it took too long")),
                         };
                     }
-                    Reply::Refused { error, .. } => return Err(error.into()),
+                    KeysResult::Rejected { error, .. } => return Err(error.into()),
                     other => return Err(unexpected(&other)),
                 },
                 Err(error) => error,

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use quorate_admin::overview::all_colonies;
 use quorate_colonies_wire::objects::{self, Backend, Node, ServerInfo, Statistics};
-use quorate_models::jobs::{self, Action, ExecutorState, Number, Refusal, What};
+use quorate_models::jobs::{self, JobsAction, ExecutorState, ObjectNumber, JobsRejection, ObjectKind};
 use quorate_store::Tables;
 use serde_json::json;
 
@@ -39,13 +39,13 @@ impl Shared {
 
     pub(super) async fn for_server_owner(&self, call: &Call) -> Result<(), Refused> {
         self.fresh().await?;
-        Ok(jobs::server_owner(&self.handle.store().read(), call.by)?)
+        Ok(jobs::check_server_owner(&self.handle.store().read(), call.by)?)
     }
 
     /// Who is in the cluster, and who leads. Servers that are gone stay in the list.
     pub(super) async fn cluster(&self, call: &Call) -> Answer {
         // It is asked for where no majority is left, too.
-        jobs::server_owner(&self.handle.store().read(), call.by)?;
+        jobs::check_server_owner(&self.handle.store().read(), call.by)?;
         let (members, status) = (self.handle.members(), self.handle.status());
         let nodes: Vec<Node> = members.iter().map(|member| self.node(member)).collect();
         let leader = members.iter().position(|member| Some(member.id) == status.leader);
@@ -82,7 +82,7 @@ impl Shared {
             return Err(Refused::bad_request("Failed to change colony Id, colony Id is empty"));
         }
         let to = identity(id, "Failed to change server Id, new server Id is not 64 characters")?;
-        self.act(call.by, Action::ChangeServer { to }).await?;
+        self.act(call.by, JobsAction::ChangeServer { to }).await?;
         Ok(Reply::json(&json!({ "serverid": id, "msgtype": call.kind })))
     }
 
@@ -96,10 +96,10 @@ impl Shared {
             return Err(Refused::bad_request("Failed to add colony, it has no name"));
         }
         let name = super::message::name("name", &colony.name)?;
-        let added = self.make(call.by, Action::AddColony { name, id }).await;
+        let added = self.make(call.by, JobsAction::AddColony { name, id }).await;
         added.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::Exists(_) => {
+                JobsRejection::Exists(_) => {
                     Some(Refused::bad_request(format!("A Colony with name <{}> already exists", colony.name)))
                 }
                 _ => None,
@@ -110,10 +110,10 @@ impl Shared {
 
     pub(super) async fn remove_colony(&self, call: &Call) -> Answer {
         let name = call.message.name("colonyname")?;
-        let removed = self.act(call.by, Action::RemoveColony { name: name.clone() }).await;
+        let removed = self.act(call.by, JobsAction::RemoveColony { name: name.clone() }).await;
         removed.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::Missing(_) => {
+                JobsRejection::NotFound(_) => {
                     Some(Refused::bad_request(format!("Colony with name <{name}> not found")))
                 }
                 _ => None,
@@ -125,14 +125,14 @@ impl Shared {
     pub(super) async fn colonies(&self, call: &Call) -> Answer {
         self.for_server_owner(call).await?;
         let colonies = all_colonies(&self.handle.store().read());
-        Ok(Reply::json(&colonies.iter().map(|colony| show_colony(&colony.is)).collect::<Vec<_>>()))
+        Ok(Reply::json(&colonies.iter().map(|colony| show_colony(&colony.value)).collect::<Vec<_>>()))
     }
 
     pub(super) async fn colony(&self, call: &Call) -> Answer {
         let name = call.message.name("colonyname")?;
         self.fresh().await?;
         let (colony, _) = jobs::member(&self.handle.store().read(), &name, call.by, true)?;
-        Ok(Reply::json(&show_colony(&colony.is)))
+        Ok(Reply::json(&show_colony(&colony.value)))
     }
 
     pub(super) async fn change_colony(&self, call: &Call) -> Answer {
@@ -141,13 +141,13 @@ impl Shared {
             return Err(Refused::bad_request("Failed to change colony Id, colony Id is empty"));
         }
         let to = identity(id, "Failed to change colony Id, new colony Id is not 64 characters")?;
-        self.make(call.by, Action::ChangeColony { name: name.clone(), to }).await?;
+        self.make(call.by, JobsAction::ChangeColony { name: name.clone(), to }).await?;
         Ok(Reply::json(&json!({ "colonyname": name.as_str(), "colonyid": id, "msgtype": call.kind })))
     }
 
     pub(super) async fn pause(&self, call: &Call, paused: bool) -> Answer {
         let colony = call.message.name("colonyname")?;
-        self.make(call.by, Action::Pause { colony, paused }).await?;
+        self.make(call.by, JobsAction::Pause { colony, paused }).await?;
         Ok(Reply::done())
     }
 
@@ -156,7 +156,7 @@ impl Shared {
         self.fresh().await?;
         let (colony, _) = jobs::member(&self.handle.store().read(), &name, call.by, false)?;
         let kind = "pausestatusreplymsg";
-        let json = json!({ "colonyname": name.as_str(), "ispaused": colony.is.paused, "msgtype": kind });
+        let json = json!({ "colonyname": name.as_str(), "ispaused": colony.value.paused, "msgtype": kind });
         Ok(Reply::json(&json).of_kind(kind.to_owned()))
     }
 
@@ -183,17 +183,17 @@ impl Shared {
 }
 
 /// Adds what a colony has.
-pub(super) fn count(tables: &Tables, colony: Number, all: &mut Statistics) {
-    all.executors += jobs::number_of_objects(tables, What::Executor, colony);
+pub(super) fn count(tables: &Tables, colony: ObjectNumber, all: &mut Statistics) {
+    all.executors += jobs::count_objects(tables, ObjectKind::Executor, colony);
     jobs::list::<jobs::Executor>(tables, colony, b"", |executor| {
-        match executor.is.state {
+        match executor.value.state {
             ExecutorState::Approved => all.activeexecutors += 1,
             ExecutorState::Unregistered => all.unregisteredexecutors += 1,
             ExecutorState::Pending | ExecutorState::Rejected => {}
         }
         ControlFlow::Continue(())
     });
-    let jobs::Counts { processes, graphs } = jobs::counts(tables, colony);
+    let jobs::ColonyCounts { processes, graphs } = jobs::counts(tables, colony);
     let [waiting, running, successful, failed, cancelled] = processes;
     all.waitingprocesses += waiting;
     all.runningprocesses += running;

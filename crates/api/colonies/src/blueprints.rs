@@ -5,7 +5,7 @@ use quorate_colonies_wire::objects::{
 };
 use quorate_colonies_wire::{folded, time};
 use quorate_models::jobs::{
-    self, Action, Change, Definition, Found, Job, Name, NewBlueprint, NewCron, Number, Refusal, reconciling,
+    self, JobsAction, BlueprintChange, BlueprintDefinition, StoredObject, JobSpec, Name, NewBlueprint, NewCron, ObjectNumber, JobsRejection, reconcile_cron_name,
 };
 use quorate_store::Location;
 use serde::de::DeserializeOwned;
@@ -57,7 +57,7 @@ impl Shared {
     async fn show_definition(
         &self,
         colony: &Name,
-        found: &Found<Definition>,
+        found: &StoredObject<BlueprintDefinition>,
     ) -> Result<BlueprintDefinition, Refused> {
         let mut shown: BlueprintDefinition = self.kept_object(found.body, &[]).await?;
         shown.blueprintdefinitionid = self.id(found.number);
@@ -71,15 +71,15 @@ impl Shared {
                 Refused::bad_request("Failed to add blueprint definition, blueprint definition is nil")
             })?;
         let colony = name("colonyname", &definition.metadata.colonyname)?;
-        let row = Definition {
+        let row = BlueprintDefinition {
             name: name("name", &definition.metadata.name)?,
             kind: name("kind", &definition.spec.names.kind)?,
-            ..Definition::default()
+            ..BlueprintDefinition::default()
         };
-        let action = Action::AddDefinition { colony, definition: row, document: kept(&definition) };
+        let action = JobsAction::AddDefinition { colony, definition: row, document: kept(&definition) };
         let number = self.make(call.by, action).await.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::Exists(_) => Some(Refused::new(
+                JobsRejection::Exists(_) => Some(Refused::new(
                     409,
                     format!("BlueprintDefinition '{}' already exists", definition.metadata.name),
                 )),
@@ -92,7 +92,7 @@ impl Shared {
     pub(super) async fn definition(&self, call: &Call) -> Answer {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("name")?);
         self.fresh().await?;
-        let found = self.found::<Definition>(self.member_or_owner(call.by, &colony)?, &name);
+        let found = self.found::<BlueprintDefinition>(self.member_or_owner(call.by, &colony)?, &name);
         let found = found.ok_or_else(|| Refused::not_found("Blueprint definition not found"))?;
         Ok(Reply::json(&self.show_definition(&colony, &found).await?))
     }
@@ -101,7 +101,7 @@ impl Shared {
         let colony = call.message.name("colonyname")?;
         self.fresh().await?;
         let mut shown = Vec::new();
-        for definition in self.all::<Definition>(self.member_or_owner(call.by, &colony)?, b"") {
+        for definition in self.all::<BlueprintDefinition>(self.member_or_owner(call.by, &colony)?, b"") {
             shown.push(self.show_definition(&colony, &definition).await?);
         }
         Ok(Reply::json(&shown))
@@ -110,15 +110,15 @@ impl Shared {
     pub(super) async fn remove_definition(&self, call: &Call) -> Answer {
         let (colony, name) = (call.message.name("namespace")?, call.message.name("name")?);
         let removed =
-            self.act(call.by, Action::RemoveDefinition { colony: colony.clone(), name: name.clone() }).await;
+            self.act(call.by, JobsAction::RemoveDefinition { colony: colony.clone(), name: name.clone() }).await;
         let kind =
-            || Some(self.found::<Definition>(self.member_or_owner(call.by, &colony).ok()?, &name)?.is.kind);
+            || Some(self.found::<BlueprintDefinition>(self.member_or_owner(call.by, &colony).ok()?, &name)?.value.kind);
         removed.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::Missing(_) => Some(Refused::not_found(format!(
+                JobsRejection::NotFound(_) => Some(Refused::not_found(format!(
                     "BlueprintDefinition '{name}' not found in namespace '{colony}'"
                 ))),
-                Refusal::InUse(count) => Some(Refused::new(
+                JobsRejection::InUse(count) => Some(Refused::new(
                     409,
                     format!("cannot remove BlueprintDefinition '{name}': {count} blueprint(s) of kind '{}' still exist", kind().unwrap_or_default()),
                 )),
@@ -131,7 +131,7 @@ impl Shared {
     /// The definition of a kind of blueprints.
     async fn definition_of(
         &self,
-        number: Number,
+        number: ObjectNumber,
         colony: &Name,
         kind: &str,
     ) -> Result<BlueprintDefinition, Refused> {
@@ -139,7 +139,7 @@ impl Shared {
             return Err(Refused::bad_request("blueprint kind is required"));
         }
         let found =
-            self.all::<Definition>(number, b"").into_iter().find(|found| found.is.kind.as_str() == kind);
+            self.all::<BlueprintDefinition>(number, b"").into_iter().find(|found| found.value.kind.as_str() == kind);
         let found = found.ok_or_else(|| {
             Refused::bad_request(format!(
                 "BlueprintDefinition for kind '{kind}' not found in namespace '{colony}'"
@@ -153,10 +153,10 @@ impl Shared {
     async fn show_blueprint(
         &self,
         colony: &Name,
-        found: &Found<jobs::Blueprint>,
+        found: &StoredObject<jobs::Blueprint>,
     ) -> Result<objects::Blueprint, Refused> {
         let mut shown: objects::Blueprint = self.kept_object(found.body, &["spec"]).await?;
-        let blueprint = &found.is;
+        let blueprint = &found.value;
         shown.blueprintid = self.id(found.number);
         shown.kind = blueprint.kind.to_string();
         shown.metadata.name = blueprint.name.to_string();
@@ -167,7 +167,7 @@ impl Shared {
         Ok(shown)
     }
 
-    async fn shown_blueprint(&self, colony: &Name, number: Number) -> Answer {
+    async fn shown_blueprint(&self, colony: &Name, number: ObjectNumber) -> Answer {
         let found = jobs::get(&self.handle.store().read(), number);
         let found = found.ok_or_else(|| Refused::not_found("Blueprint not found"))?;
         Ok(Reply::json(&self.show_blueprint(colony, &found).await?))
@@ -178,7 +178,7 @@ impl Shared {
         &self,
         call: &Call,
         verb: &str,
-    ) -> Result<(Name, Number, objects::Blueprint, Handler), Refused> {
+    ) -> Result<(Name, ObjectNumber, objects::Blueprint, Handler), Refused> {
         let blueprint: objects::Blueprint = call
             .message
             .object("blueprint")?
@@ -200,7 +200,7 @@ impl Shared {
         colony: &Name,
         blueprint: &objects::Blueprint,
         handler: &Handler,
-    ) -> Result<Option<Job>, Refused> {
+    ) -> Result<Option<JobSpec>, Refused> {
         if handler.executor_type.is_empty() || handler.function_name.is_empty() {
             return Ok(None);
         }
@@ -226,14 +226,14 @@ impl Shared {
         let text = serde_json::to_string(&workflow).expect("a specification can be written");
         let every = objects::Cron { interval: RECONCILED_EVERY_SECS, ..objects::Cron::default() };
         let (schedule, next) = self.schedule(&every)?;
-        let cron = reconciling(&name("kind", &blueprint.kind)?, &name("locationname", location)?);
+        let cron = reconcile_cron_name(&name("kind", &blueprint.kind)?, &name("locationname", location)?);
         Ok(Some(NewCron {
             colony: colony.clone(),
             name: cron.map_err(|error| Refused::bad_request(error.to_string()))?,
             schedule,
-            next,
+            next_run_ns: next,
             waits_for_previous: true,
-            starts: specs::recurring(&text, colony)?,
+            workflow: specs::recurring(&text, colony)?,
         }))
     }
 
@@ -260,9 +260,9 @@ impl Shared {
             cron: self.reconciler(&colony, &blueprint, &handler)?,
             job: self.looking_after(&colony, &blueprint, &handler)?,
         };
-        let number = self.make(call.by, Action::AddBlueprint(new)).await.map_err(|failure| {
+        let number = self.make(call.by, JobsAction::AddBlueprint(new)).await.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::Exists(_) => Some(Refused::new(
+                JobsRejection::Exists(_) => Some(Refused::new(
                     409,
                     format!(
                         "blueprint with name '{}' already exists in colony '{colony}'",
@@ -289,7 +289,7 @@ impl Shared {
             blueprint.status = old.status;
         }
         let is_new = old.spec != blueprint.spec || call.message.flag("forcegeneration");
-        let generation = before.is.generation + u64::from(is_new);
+        let generation = before.value.generation + u64::from(is_new);
         let new = NewBlueprint {
             colony: colony.clone(),
             blueprint: Self::row(&blueprint, generation)?,
@@ -298,7 +298,7 @@ impl Shared {
             cron: None,
             job: self.looking_after(&colony, &blueprint, &handler)?,
         };
-        let number = self.make(call.by, Action::UpdateBlueprint(new)).await?;
+        let number = self.make(call.by, JobsAction::UpdateBlueprint(new)).await?;
         self.shown_blueprint(&colony, number).await
     }
 
@@ -321,7 +321,7 @@ impl Shared {
         };
         let mut shown = Vec::new();
         for blueprint in self.all::<jobs::Blueprint>(number, b"") {
-            if is_wanted(&blueprint.is) {
+            if is_wanted(&blueprint.value) {
                 shown.push(self.show_blueprint(&colony, &blueprint).await?);
             }
         }
@@ -336,7 +336,7 @@ impl Shared {
         let found = self.found::<jobs::Blueprint>(number, &name).ok_or_else(missing)?;
         let mut blueprint = self.show_blueprint(&colony, &found).await?;
         blueprint.status = call.message.object::<Map<String, Value>>("status")?.unwrap_or_default();
-        self.act(call.by, Action::DescribeBlueprint { colony, name, document: kept(&blueprint) }).await?;
+        self.act(call.by, JobsAction::DescribeBlueprint { colony, name, document: kept(&blueprint) }).await?;
         Ok(Reply::done())
     }
 
@@ -347,14 +347,14 @@ impl Shared {
         let missing = || Refused::not_found("Blueprint not found");
         let found = self.found::<jobs::Blueprint>(number, &name).ok_or_else(missing)?;
         // Where its definition is gone, nobody is left to clean up.
-        let job = match self.definition_of(number, &colony, found.is.kind.as_str()).await {
+        let job = match self.definition_of(number, &colony, found.value.kind.as_str()).await {
             Ok(definition) if !definition.spec.handler.executor_type.is_empty() => {
                 let kwargs =
-                    serde_json::json!({ "kind": found.is.kind.as_str(), "blueprintName": name.as_str() });
+                    serde_json::json!({ "kind": found.value.kind.as_str(), "blueprintName": name.as_str() });
                 let executor_type = &definition.spec.handler.executor_type;
                 Some(specs::job(caring(
                     &colony,
-                    found.is.location.as_str(),
+                    found.value.location.as_str(),
                     executor_type,
                     "cleanup",
                     kwargs,
@@ -362,9 +362,9 @@ impl Shared {
             }
             _ => None,
         };
-        let removed = self.act(call.by, Action::RemoveBlueprint { colony, name, job }).await;
+        let removed = self.act(call.by, JobsAction::RemoveBlueprint { colony, name, job }).await;
         removed
-            .map_err(|failure| failure.say(|refusal| matches!(refusal, Refusal::Missing(_)).then(missing)))?;
+            .map_err(|failure| failure.say(|refusal| matches!(refusal, JobsRejection::NotFound(_)).then(missing)))?;
         Ok(Reply::done())
     }
 
@@ -373,20 +373,20 @@ impl Shared {
         self.fresh().await?;
         let id = call.message.text("blueprintid");
         let found = self.object_by_id::<jobs::Blueprint>(id).ok_or_else(missing)?;
-        let colony = self.name_of(found.is.colony);
+        let colony = self.name_of(found.value.colony);
         self.member_or_owner(call.by, &colony)?;
         let limit = usize::try_from(call.message.number("limit")?).unwrap_or(0);
         let limit = if limit == 0 { HISTORY_MAX } else { limit.min(HISTORY_MAX) };
         let mut shown = Vec::new();
-        for change in self.all::<Change>(found.is.colony, &found.number.key()).iter().rev().take(limit) {
+        for change in self.all::<BlueprintChange>(found.value.colony, &found.number.key()).iter().rev().take(limit) {
             let document: BlueprintHistory = self.kept_object(change.body, &["spec"]).await?;
             shown.push(BlueprintHistory {
                 historyid: self.id(change.number),
                 blueprintid: id.to_owned(),
                 namespace: colony.to_string(),
-                generation: i64::try_from(change.is.generation).unwrap_or(i64::MAX),
-                timestamp: time(change.is.at),
-                changedby: change.is.by.to_string(),
+                generation: i64::try_from(change.value.generation).unwrap_or(i64::MAX),
+                timestamp: time(change.value.time_ns),
+                changedby: change.value.author.to_string(),
                 ..document
             });
         }
@@ -414,22 +414,22 @@ impl Shared {
         if force {
             let new = NewBlueprint {
                 colony: colony.clone(),
-                blueprint: Self::row(&blueprint, found.is.generation + 1)?,
+                blueprint: Self::row(&blueprint, found.value.generation + 1)?,
                 document: kept(&blueprint),
                 change: kept(&changed(&blueprint, "update")),
                 cron: None,
                 job: None,
             };
-            self.make(call.by, Action::UpdateBlueprint(new)).await?;
+            self.make(call.by, JobsAction::UpdateBlueprint(new)).await?;
         }
         let mut kwargs = serde_json::json!({ "kind": blueprint.kind, "blueprintName": name.as_str() });
         if force {
             kwargs["force"] = true.into();
         }
-        let location = found.is.location.as_str();
+        let location = found.value.location.as_str();
         let job =
             specs::job(caring(&colony, location, &handler.executor_type, &handler.function_name, kwargs))?;
-        let process = self.make(call.by, Action::Submit { colony, job }).await?;
+        let process = self.make(call.by, JobsAction::Submit { colony, job }).await?;
         self.shown_process(process, missing()).await
     }
 }

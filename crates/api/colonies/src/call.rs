@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_models::jobs::{self, Action, Command, Id, Identity, Jobs, Member, Name, Number, Salt};
+use quorate_models::jobs::{self, JobsAction, Command, ObjectId, Identity, Jobs, ColonyMember, Name, ObjectNumber, Salt};
 use quorate_store::Location;
 
 use super::Shared;
@@ -138,17 +138,17 @@ impl Shared {
     }
 
     /// Has an action carried out in the log.
-    pub(super) async fn act(&self, by: Identity, action: Action) -> Result<jobs::Reply, Failure> {
+    pub(super) async fn act(&self, by: Identity, action: JobsAction) -> Result<jobs::JobsResult, Failure> {
         if matches!(
             action,
-            Action::RemoveProcesses(_) | Action::RemoveGraphs(_) | Action::RemoveColony { .. }
+            JobsAction::RemoveProcesses(_) | JobsAction::RemoveGraphs(_) | JobsAction::RemoveColony { .. }
         ) {
             Box::pin(self.let_history_follow()).await;
         }
-        let command = jobs::encode(&Command { by, action });
+        let command = jobs::encode(&Command { sender: signer, action });
         match self.handle.propose::<Jobs>(command).await {
             Ok(applied) => match applied.reply {
-                jobs::Reply::Refused(refusal) => Err(Failure::Refused(refusal)),
+                jobs::JobsResult::Rejected(refusal) => Err(Failure::Refused(refusal)),
                 reply => Ok(reply),
             },
             Err(error) => Err(Failure::Other(error.into())),
@@ -156,9 +156,9 @@ impl Shared {
     }
 
     /// The same for actions that make something.
-    pub(super) async fn make(&self, by: Identity, action: Action) -> Result<Number, Failure> {
+    pub(super) async fn make(&self, by: Identity, action: JobsAction) -> Result<ObjectNumber, Failure> {
         match self.act(by, action).await? {
-            jobs::Reply::Made(number) => Ok(number),
+            jobs::JobsResult::Stored(number) => Ok(number),
             other => unreachable!("an action that makes something answered {other:?}"),
         }
     }
@@ -188,21 +188,21 @@ impl Shared {
         jobs::meta(&self.handle.store().read()).unwrap_or_default().salt
     }
 
-    pub(super) fn id(&self, number: Number) -> String {
+    pub(super) fn id(&self, number: ObjectNumber) -> String {
         let salt = self.salt();
         jobs::id_of(&self.handle.store().read(), salt, number).to_string()
     }
 
     /// The number that an id stands for; 0, which nothing has, for what is no id of this cluster.
-    pub(super) fn numbered(&self, id: &str) -> Number {
-        let Ok(id) = id.parse::<Id>() else { return Number(0) };
+    pub(super) fn numbered(&self, id: &str) -> ObjectNumber {
+        let Ok(id) = id.parse::<ObjectId>() else { return ObjectNumber(0) };
         id.number(self.salt())
-            .or_else(|| jobs::imported_as(&self.handle.store().read(), id))
+            .or_else(|| jobs::number_by_alias(&self.handle.store().read(), id))
             .unwrap_or_default()
     }
 
     /// Returns the object with the given ID, if it exists.
-    pub(super) fn object_by_id<O: jobs::Object>(&self, id: &str) -> Option<jobs::Found<O>> {
+    pub(super) fn object_by_id<O: jobs::NamedObject>(&self, id: &str) -> Option<jobs::StoredObject<O>> {
         // Resolving the ID locks the tables, so it must finish before they are locked for the lookup.
         let number = self.numbered(id);
         jobs::get(&self.handle.store().read(), number)
@@ -214,17 +214,17 @@ impl Shared {
         by: Identity,
         colony: &Name,
         approved: bool,
-    ) -> Result<(Number, Member), Refused> {
+    ) -> Result<(ObjectNumber, ColonyMember), Refused> {
         let (colony, member) = jobs::member(&self.handle.store().read(), colony, by, approved)?;
         Ok((colony.number, member))
     }
 
     /// The colony in which the caller is a member, or which is the caller's own.
-    pub(super) fn member_or_owner(&self, by: Identity, colony: &Name) -> Result<Number, Refused> {
+    pub(super) fn member_or_owner(&self, by: Identity, colony: &Name) -> Result<ObjectNumber, Refused> {
         let tables = self.handle.store().read();
         match jobs::member(&tables, colony, by, true) {
             Ok((colony, _)) => Ok(colony.number),
-            Err(_) => Ok(jobs::colony_owner(&tables, colony, by)?.number),
+            Err(_) => Ok(jobs::check_colony_owner(&tables, colony, by)?.number),
         }
     }
 }

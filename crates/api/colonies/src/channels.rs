@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use quorate_colonies_wire::objects::MsgEntry;
 use quorate_colonies_wire::time;
 use quorate_models::jobs::{
-    Action, CHANNEL_PAYLOAD_BYTES_MAX, Identity, Member, Name, Number, Process, Refusal, Submitted, entries,
+    JobsAction, CHANNEL_PAYLOAD_BYTES_MAX, Identity, ColonyMember, Name, ObjectNumber, Process, JobsRejection, ProcessBody, entries,
     process_and_body,
 };
 use serde_json::Value;
@@ -47,7 +47,7 @@ impl Shared {
             return Err(Refused::bad_request("message payload exceeds maximum size"));
         }
         let kind = call.message.name("payloadtype")?;
-        let action = Action::Say {
+        let action = JobsAction::AppendToChannel {
             process: self.numbered(call.message.text("processid")),
             channel: call.message.name("name")?,
             sequence: call.message.number("sequence")?,
@@ -57,9 +57,9 @@ impl Shared {
         };
         self.act(call.by, action).await.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::NoProcess => Some(no_process()),
-                Refusal::NoChannel => Some(no_channel()),
-                Refusal::NotYours => Some(Refused::new(403, "Not authorized to write to channel")),
+                JobsRejection::NoProcess => Some(no_process()),
+                JobsRejection::NoChannel => Some(no_channel()),
+                JobsRejection::NotOwner => Some(Refused::new(403, "Not authorized to write to channel")),
                 _ => None,
             })
         })?;
@@ -75,11 +75,11 @@ impl Shared {
     }
 
     /// The channel that a call names, where the caller is one of the two who use it.
-    pub(super) async fn readable_channel(&self, call: &Call) -> Result<(Number, Name), Refused> {
+    pub(super) async fn readable_channel(&self, call: &Call) -> Result<(ObjectNumber, Name), Refused> {
         let (number, process) = self.members_process(call, no_process()).await?;
         let channel = call.message.name("name")?;
         let body = process_and_body(&self.handle.store().read(), number).ok_or_else(no_process)?.1;
-        let submitted = Submitted::read(&self.load(body).await?);
+        let submitted = ProcessBody::decode(&self.load(body).await?);
         if !submitted.channels.contains(&channel) {
             return Err(no_channel());
         }
@@ -91,12 +91,12 @@ impl Shared {
 
     fn is_run_by(&self, process: &Process, who: Identity) -> bool {
         let member = self.member(who, &self.name_of(process.colony), true);
-        matches!(member, Ok((_, Member::Executor(executor))) if process.executor == Some(executor.number))
+        matches!(member, Ok((_, ColonyMember::Executor(executor))) if process.executor == Some(executor.number))
     }
 
     pub(super) async fn show_entries(
         &self,
-        process: Number,
+        process: ObjectNumber,
         channel: &Name,
         after: u64,
         limit: usize,
@@ -108,7 +108,7 @@ impl Shared {
             shown.push(MsgEntry {
                 sequence: entry.sequence,
                 inreplyto: entry.in_reply_to,
-                timestamp: time(entry.at),
+                timestamp: time(entry.time_ns),
                 senderid: entry.sender.to_string(),
                 payload: STANDARD.encode(self.load(payload).await?),
                 kind: entry.kind.to_string(),

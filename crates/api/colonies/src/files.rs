@@ -1,7 +1,7 @@
 //! Calls about files and their snapshots. What is in a file lies elsewhere: here is where.
 
 use quorate_colonies_wire::{objects, time};
-use quorate_models::jobs::{self, Action, Found, Kept, Name, Refusal, files, labels};
+use quorate_models::jobs::{self, JobsAction, StoredObject, JsonDocument, Name, JobsRejection, files, labels};
 
 use super::Shared;
 use super::call::{Answer, Call};
@@ -10,15 +10,15 @@ use super::message::name;
 use super::refused::Refused;
 
 impl Shared {
-    async fn show_file(&self, colony: &Name, file: &Found<jobs::File>) -> Result<objects::File, Refused> {
+    async fn show_file(&self, colony: &Name, file: &StoredObject<jobs::File>) -> Result<objects::File, Refused> {
         let document: objects::File = self.document(file.body).await?;
         Ok(objects::File {
             fileid: self.id(file.number),
             colonyname: colony.to_string(),
-            label: file.is.label.to_string(),
-            name: file.is.name.to_string(),
+            label: file.value.label.to_string(),
+            name: file.value.name.to_string(),
             sequencenr: file.number.0,
-            added: time(file.is.added),
+            added: time(file.value.added),
             ..document
         })
     }
@@ -34,9 +34,9 @@ impl Shared {
             name: name("name", &file.name)?,
             ..jobs::File::default()
         };
-        let document = Kept(serde_json::to_string(&file).expect("an object can be written"));
+        let document = JsonDocument(serde_json::to_string(&file).expect("an object can be written"));
         let number =
-            self.make(call.by, Action::AddFile { colony: colony.clone(), file: row, document }).await?;
+            self.make(call.by, JobsAction::AddFile { colony: colony.clone(), file: row, document }).await?;
         let found = jobs::get(&self.handle.store().read(), number);
         let found = found.ok_or_else(|| Refused::new(500, "Failed to add file, it is gone already"))?;
         Ok(Reply::json(&self.show_file(&colony, &found).await?))
@@ -52,7 +52,7 @@ impl Shared {
         let found = if !id.is_empty() {
             let file = self.object_by_id::<jobs::File>(id);
             vec![
-                file.filter(|file| file.is.colony == number)
+                file.filter(|file| file.value.colony == number)
                     .ok_or_else(|| Refused::bad_request("Failed to get file"))?,
             ]
         } else if !label.is_empty() && !name.is_empty() {
@@ -112,8 +112,8 @@ impl Shared {
         let (colony, id) = (call.message.name("colonyname")?, call.message.text("fileid"));
         let (label, name) = (call.message.name("label")?, call.message.name("name")?);
         let action = match () {
-            () if !id.is_empty() => Action::RemoveFile { file: self.numbered(id) },
-            () if !label.is_empty() && !name.is_empty() => Action::RemoveFiles { colony, label, name },
+            () if !id.is_empty() => JobsAction::RemoveFile { file: self.numbered(id) },
+            () if !label.is_empty() && !name.is_empty() => JobsAction::RemoveFiles { colony, label, name },
             () => return Err(Refused::bad_request("malformatted remove file msg")),
         };
         self.act(call.by, action).await?;
@@ -125,7 +125,7 @@ impl Shared {
     async fn show_snapshot(
         &self,
         colony: &Name,
-        found: &Found<jobs::Snapshot>,
+        found: &StoredObject<jobs::Snapshot>,
     ) -> Result<objects::Snapshot, Refused> {
         let files = match found.body {
             Some(body) => jobs::Snapshot::files(&self.load(body).await?),
@@ -134,23 +134,23 @@ impl Shared {
         Ok(objects::Snapshot {
             snapshotid: self.id(found.number),
             colonyname: colony.to_string(),
-            label: found.is.label.to_string(),
-            name: found.is.name.to_string(),
+            label: found.value.label.to_string(),
+            name: found.value.name.to_string(),
             fileids: files.into_iter().map(|file| self.id(file)).collect(),
-            added: time(found.is.added),
+            added: time(found.value.added),
         })
     }
 
     pub(super) async fn create_snapshot(&self, call: &Call) -> Answer {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("name")?);
-        let action = Action::AddSnapshot {
+        let action = JobsAction::AddSnapshot {
             colony: colony.clone(),
             label: call.message.name("label")?,
             name: name.clone(),
         };
         let number = self.make(call.by, action).await.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::Exists(_) => Some(Refused::bad_request(format!(
+                JobsRejection::Exists(_) => Some(Refused::bad_request(format!(
                     "Snapshot with name <{name}> in Colony <{colony}> already exists"
                 ))),
                 _ => None,
@@ -163,7 +163,7 @@ impl Shared {
     }
 
     /// The snapshot that a call names by its id or its name.
-    fn named_snapshot(&self, call: &Call, verb: &str) -> Result<Found<jobs::Snapshot>, Refused> {
+    fn named_snapshot(&self, call: &Call, verb: &str) -> Result<StoredObject<jobs::Snapshot>, Refused> {
         let (colony, _) = self.member(call.by, &call.message.name("colonyname")?, true)?;
         let (id, name) = (call.message.text("snapshotid"), call.message.name("name")?);
         let found = match () {
@@ -171,7 +171,7 @@ impl Shared {
             () if !name.is_empty() => self.found(colony, &name),
             () => return Err(Refused::new(500, format!("Failed to {verb} snapshot, malformatted msg"))),
         };
-        let found = found.filter(|snapshot: &Found<jobs::Snapshot>| snapshot.is.colony == colony);
+        let found = found.filter(|snapshot: &StoredObject<jobs::Snapshot>| snapshot.value.colony == colony);
         found.ok_or_else(|| {
             Refused::not_found(format!("Failed to {verb} snapshot, there is no such snapshot"))
         })
@@ -197,12 +197,12 @@ impl Shared {
     pub(super) async fn remove_snapshot(&self, call: &Call) -> Answer {
         self.fresh().await?;
         let snapshot = self.named_snapshot(call, "remove")?.number;
-        self.act(call.by, Action::RemoveSnapshot { snapshot }).await?;
+        self.act(call.by, JobsAction::RemoveSnapshot { snapshot }).await?;
         Ok(Reply::done())
     }
 
     pub(super) async fn remove_snapshots(&self, call: &Call) -> Answer {
-        self.act(call.by, Action::RemoveSnapshots { colony: call.message.name("colonyname")? }).await?;
+        self.act(call.by, JobsAction::RemoveSnapshots { colony: call.message.name("colonyname")? }).await?;
         Ok(Reply::done())
     }
 }

@@ -1,7 +1,7 @@
 //! What a server says to its cluster at the start: whose it is, and what holds for all.
 
 use quorate_member::MemberHandle;
-use quorate_models::jobs::{self, Action, Command, Identity, Jobs, Refusal, Reply, Salt};
+use quorate_models::jobs::{self, JobsAction, Command, Identity, Jobs, JobsRejection, JobsResult, Salt};
 use quorate_replica::RequestError;
 
 /// Whose a cluster is, and what its servers are started with.
@@ -68,9 +68,9 @@ pub async fn found(handle: &MemberHandle, terms: &Terms) -> Result<(), FoundingE
     };
     if let Some(by) = by {
         let salt = Salt(quorate_tls::random().to_be_bytes());
-        act(handle, by, Action::Found { salt }).await?;
+        act(handle, by, JobsAction::Bootstrap { salt }).await?;
     }
-    let settings = jobs::Settings {
+    let settings = jobs::JobsSettings {
         stale_after_secs: terms.stale_after_secs,
         may_reregister: terms.may_reregister,
         retention_secs: terms.retention_secs,
@@ -80,7 +80,7 @@ pub async fn found(handle: &MemberHandle, terms: &Terms) -> Result<(), FoundingE
     handle.read_index().await?;
     let known = jobs::meta(&handle.store().read()).ok_or(FoundingError::NoOwner)?.settings;
     if known != settings {
-        act(handle, Identity::default(), Action::Configure(settings)).await?;
+        act(handle, Identity::default(), JobsAction::Configure(settings)).await?;
     }
     set_policy(handle, terms).await?;
     set_space(handle, terms.history_bytes_max).await
@@ -90,7 +90,7 @@ async fn set_space(handle: &MemberHandle, bytes_max: u64) -> Result<(), Founding
     if jobs::space_max(&handle.store().read()) == bytes_max {
         return Ok(());
     }
-    act(handle, Identity::default(), Action::SetSpace { bytes_max }).await
+    act(handle, Identity::default(), JobsAction::SetSpace { bytes_max }).await
 }
 
 async fn set_policy(handle: &MemberHandle, terms: &Terms) -> Result<(), FoundingError> {
@@ -102,17 +102,17 @@ async fn set_policy(handle: &MemberHandle, terms: &Terms) -> Result<(), Founding
         );
     }
     let backlog_max = terms.backlog_max.unwrap_or(known.backlog_max);
-    let policy = jobs::Policy { backlog_max, lease_secs: terms.lease_secs, logs_max: terms.logs_max };
+    let policy = jobs::JobsPolicy { backlog_max, lease_secs: terms.lease_secs, logs_max: terms.logs_max };
     if policy == known {
         return Ok(());
     }
-    act(handle, Identity::default(), Action::SetPolicy(policy)).await
+    act(handle, Identity::default(), JobsAction::SetPolicy(policy)).await
 }
 
-async fn act(handle: &MemberHandle, by: Identity, action: Action) -> Result<(), FoundingError> {
-    match handle.propose::<Jobs>(jobs::encode(&Command { by, action })).await?.reply {
-        Reply::Refused(Refusal::AnotherOwner) => Err(FoundingError::AnotherOwner),
-        Reply::Refused(_) => Err(FoundingError::NoOwner),
+async fn act(handle: &MemberHandle, by: Identity, action: JobsAction) -> Result<(), FoundingError> {
+    match handle.propose::<Jobs>(jobs::encode(&Command { sender, action })).await?.reply {
+        JobsResult::Rejected(JobsRejection::AnotherOwner) => Err(FoundingError::AnotherOwner),
+        JobsResult::Rejected(_) => Err(FoundingError::NoOwner),
         _ => Ok(()),
     }
 }

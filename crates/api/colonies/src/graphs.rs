@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use quorate_colonies_wire::objects::{FunctionSpec, WorkflowSpec, state};
-use quorate_models::jobs::{self, Action, Child, ListOf, Number, Refusal, Which};
+use quorate_models::jobs::{self, JobsAction, NewChild, ListFilter, ObjectNumber, JobsRejection, Selection};
 
 use super::call::{Answer, Call};
 use super::envelope::Reply;
@@ -22,11 +22,11 @@ impl Shared {
         if jobs.is_empty() {
             return Err(Refused::bad_request("Failed to submit workflow, it has no functions"));
         }
-        let graph = self.make(call.by, Action::SubmitGraph { colony: colony.clone(), jobs }).await?;
+        let graph = self.make(call.by, JobsAction::SubmitGraph { colony: colony.clone(), jobs }).await?;
         self.shown_graph(colony.as_str(), graph).await
     }
 
-    async fn shown_graph(&self, colony: &str, graph: Number) -> Answer {
+    async fn shown_graph(&self, colony: &str, graph: ObjectNumber) -> Answer {
         let shown = self.show_graph(colony, graph).await?;
         shown.map(|graph| Reply::json(&graph)).ok_or_else(missing)
     }
@@ -37,23 +37,23 @@ impl Shared {
         })?;
         let parent = call.message.text("parentprocessid").to_owned();
         let before = call.message.text("childprocessid");
-        let child = Child {
+        let child = NewChild {
             graph: self.numbered(call.message.text("processgraphid")),
             parent: self.numbered(&parent),
             before: (!before.is_empty()).then(|| self.numbered(before)),
             insert: call.message.flag("insert"),
             job: specs::job(spec)?,
         };
-        let number = self.make(call.by, Action::AddChild(child)).await.map_err(|failure| {
+        let number = self.make(call.by, JobsAction::AddChild(child)).await.map_err(|failure| {
             failure.say(|refusal| {
                 let why = match refusal {
-                    Refusal::NotAssigned | Refusal::NotRunning => {
+                    JobsRejection::NotAssigned | JobsRejection::NotRunning => {
                         format!("Process with Id {parent} is not running")
                     }
-                    Refusal::NotYours => {
+                    JobsRejection::NotOwner => {
                         format!("Process with Id {parent} is not assigned to executor with Id {}", call.by)
                     }
-                    Refusal::NoGraph => format!("Process with Id {parent} does not belong to a processgraph"),
+                    JobsRejection::NoGraph => format!("Process with Id {parent} does not belong to a processgraph"),
                     _ => return None,
                 };
                 Some(Refused::bad_request(why))
@@ -66,7 +66,7 @@ impl Shared {
     pub(super) async fn graph(&self, call: &Call) -> Answer {
         self.fresh().await?;
         let number = self.numbered(call.message.text("processgraphid"));
-        let graph = jobs::graph_of(&self.handle.store().read(), number).ok_or_else(missing)?;
+        let graph = jobs::get_graph(&self.handle.store().read(), number).ok_or_else(missing)?;
         let colony = self.name_of(graph.colony);
         self.member(call.by, &colony, true)?;
         self.shown_graph(colony.as_str(), number).await
@@ -81,7 +81,7 @@ impl Shared {
         let state = state.ok_or_else(|| Refused::bad_request("invalid msg.State"))?;
         let mut numbers = Vec::new();
         if count > 0 {
-            jobs::graphs_of(&self.handle.store().read(), &ListOf::all(colony, state), |number| {
+            jobs::visit_graphs(&self.handle.store().read(), &ListFilter::all(colony, state), |number| {
                 numbers.push(number);
                 if numbers.len() == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
@@ -95,17 +95,17 @@ impl Shared {
 
     pub(super) async fn cancel_graph(&self, call: &Call) -> Answer {
         let graph = self.numbered(call.message.text("processgraphid"));
-        let cancelled = self.act(call.by, Action::CancelGraph { graph }).await;
+        let cancelled = self.act(call.by, JobsAction::CancelGraph { graph }).await;
         cancelled.map_err(|failure| failure.say(|refusal| no_graph(refusal, "cancel")))?;
         Ok(Reply::done())
     }
 
     pub(super) async fn remove_graph(&self, call: &Call) -> Answer {
         let graph = self.numbered(call.message.text("processgraphid"));
-        let removed = self.act(call.by, Action::RemoveGraphs(Which::One(graph))).await;
+        let removed = self.act(call.by, JobsAction::RemoveGraphs(Selection::One(graph))).await;
         removed.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::Running => Some(Refused::bad_request(
+                JobsRejection::Running => Some(Refused::bad_request(
                     "Failed to remove processgraph, cannot remove a running processgraph",
                 )),
                 other => no_graph(other, "remove"),
@@ -129,7 +129,7 @@ impl Shared {
                     })?)
                 }
             };
-        self.act(call.by, Action::RemoveGraphs(Which::All { colony, state })).await?;
+        self.act(call.by, JobsAction::RemoveGraphs(Selection::All { colony, state })).await?;
         Ok(Reply::done())
     }
 }
@@ -138,7 +138,7 @@ fn missing() -> Refused {
     Refused::new(500, "Failed to get processgraph, graph is nil")
 }
 
-fn no_graph(refusal: &Refusal, verb: &str) -> Option<Refused> {
-    matches!(refusal, Refusal::NoGraph)
+fn no_graph(refusal: &JobsRejection, verb: &str) -> Option<Refused> {
+    matches!(refusal, JobsRejection::NoGraph)
         .then(|| Refused::new(500, format!("Failed to {verb} processgraph, graph is nil")))
 }

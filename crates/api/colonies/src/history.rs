@@ -10,7 +10,7 @@ use quorate_admin::overview::all_colonies;
 use quorate_colonies_wire::objects;
 use quorate_member::MemberHandle;
 use quorate_models::jobs::tables::JOBS_BACKLOG;
-use quorate_models::jobs::{self, Action, Ended, Id, Identity, Number, Unwritten};
+use quorate_models::jobs::{self, JobsAction, HistoryItem, ObjectId, Identity, ObjectNumber, BacklogEntry};
 
 use super::admin::{count, show_colony};
 use super::refused::Refused;
@@ -44,8 +44,8 @@ pub struct Mark {
 }
 
 impl Mark {
-    fn covers(self, entry: &Unwritten) -> bool {
-        (entry.at, entry.position) <= (self.at, self.position)
+    fn covers(self, entry: &BacklogEntry) -> bool {
+        (entry.time_ns, entry.position) <= (self.at, self.position)
     }
 }
 
@@ -97,7 +97,7 @@ impl History {
     /// What tells this cluster's positions from those of any other.
     #[must_use]
     pub fn cluster(&self) -> String {
-        Id::new(self.shared.salt(), Number(0)).to_string()
+        ObjectId::new(self.shared.salt(), ObjectNumber(0)).to_string()
     }
 
     /// Whether this member leads a cluster that has a history.
@@ -111,7 +111,7 @@ impl History {
     pub fn measure(&self) -> u64 {
         let tables = self.shared.handle.store().read();
         let (waiting, oldest) = (tables.len(JOBS_BACKLOG), jobs::backlog(&tables, 0, 1).pop());
-        let nanos = oldest.map_or(0, |oldest| super::recurring::now().saturating_sub(oldest.at));
+        let nanos = oldest.map_or(0, |oldest| super::recurring::now().saturating_sub(oldest.time_ns));
         self.waited.set((nanos / 1_000_000_000).cast_signed());
         self.waiting.set(i64::try_from(waiting).unwrap_or(i64::MAX));
         waiting
@@ -130,7 +130,7 @@ impl History {
             page.through = entry.position;
             if !mark.covers(&entry) {
                 bytes += self.add(&mut page, entry).await?;
-                page.mark = Mark { position: entry.position, at: entry.at };
+                page.mark = Mark { position: entry.position, at: entry.time_ns };
             }
             if bytes > PAGE_BYTES {
                 break;
@@ -140,10 +140,10 @@ impl History {
     }
 
     /// Returns about how many bytes the entry has.
-    async fn add(&self, page: &mut Page, entry: Unwritten) -> Result<usize, Refused> {
+    async fn add(&self, page: &mut Page, entry: BacklogEntry) -> Result<usize, Refused> {
         let (shared, store) = (&self.shared, self.shared.handle.store());
-        match entry.what {
-            Ended::Process(number) => {
+        match entry.item {
+            HistoryItem::Process(number) => {
                 let Some(json) = shared.show_process(number).await? else { return Ok(0) };
                 let process = serde_json::from_str(json.get());
                 page.processes.push(
@@ -152,14 +152,14 @@ impl History {
                 );
                 Ok(json.get().len())
             }
-            Ended::Graph(number) => {
-                let Some(graph) = jobs::graph_of(&store.read(), number) else { return Ok(0) };
+            HistoryItem::Graph(number) => {
+                let Some(graph) = jobs::get_graph(&store.read(), number) else { return Ok(0) };
                 page.graphs.extend(shared.show_graph(shared.name_of(graph.colony).as_str(), number).await?);
                 Ok(0)
             }
-            Ended::Log { colony, place } => {
+            HistoryItem::Log { colony, log_index } => {
                 let _pin = store.pin();
-                let Some(log) = jobs::log(&store.read(), colony, entry.at, place) else { return Ok(0) };
+                let Some(log) = jobs::log(&store.read(), colony, entry.time_ns, place) else { return Ok(0) };
                 let shown = shared.show_log(&log, shared.load_text(log.message).await?);
                 page.logs.push(objects::Log { colonyname: shared.name_of(colony).to_string(), ..shown });
                 Ok(log.message.len as usize)
@@ -169,7 +169,7 @@ impl History {
 
     /// The history has everything up to this position for good.
     pub async fn written(&self, through: u64) -> Result<(), HistoryError> {
-        self.shared.act(Identity::default(), Action::Written { through }).await.map_err(Refused::from)?;
+        self.shared.act(Identity::default(), JobsAction::MarkWritten { through }).await.map_err(Refused::from)?;
         Ok(())
     }
 
@@ -183,9 +183,9 @@ impl History {
             let (mut statistics, mut executors) = (objects::Statistics::default(), Vec::new());
             count(&store.read(), colony.number, &mut statistics);
             for executor in shared.all::<jobs::Executor>(colony.number, b"") {
-                executors.push(shared.show_executor(&colony.is.name, &executor).await?);
+                executors.push(shared.show_executor(&colony.value.name, &executor).await?);
             }
-            all.push(Census { colony: show_colony(&colony.is), statistics, executors });
+            all.push(Census { colony: show_colony(&colony.value), statistics, executors });
         }
         Ok(all)
     }
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn a_position_that_is_given_out_again_later_is_not_taken_for_written() {
-        let entry = |position, at| Unwritten { position, at, what: Ended::Process(Number(1)) };
+        let entry = |position, at| BacklogEntry { position, time_ns, item: HistoryItem::Process(ObjectNumber(1)) };
         let mark = Mark { position: 12, at: 100 };
         assert!(mark.covers(&entry(5, 90)) && mark.covers(&entry(12, 100)));
         assert!(!mark.covers(&entry(13, 100)) && !mark.covers(&entry(6, 101)));

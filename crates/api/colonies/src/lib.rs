@@ -45,7 +45,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Request, Response};
 use quorate_member::MemberHandle;
-use quorate_models::jobs::{self, Refusal};
+use quorate_models::jobs::{self, JobsRejection};
 use quorate_net::listener::websocket::{self, Sockets};
 use quorate_net::listener::{
     Answering, Api, Body, BodyBudget, Budget, Face, RequestBody, Share, SpanName, Stopping, ThreadFace, whole,
@@ -223,9 +223,9 @@ impl Shared {
         if self.is_founded.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let is_founded = jobs::meta(&self.handle.store().read()).is_some_and(|meta| meta.is_founded());
+        let is_founded = jobs::meta(&self.handle.store().read()).is_some_and(|meta| meta.is_bootstrapped());
         self.is_founded.store(is_founded, Ordering::Relaxed);
-        if is_founded { Ok(()) } else { Err(Failure::Refused(Refusal::NoOwner).into()) }
+        if is_founded { Ok(()) } else { Err(Failure::Refused(JobsRejection::NoOwner).into()) }
     }
 
     async fn admit(&self, body: &[u8], share: &Share) -> Result<call::Call, Refused> {

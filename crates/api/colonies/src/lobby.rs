@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use quorate_models::jobs::{self, Event, Executor, Happened, Name, Needs, Number, Process};
+use quorate_models::jobs::{self, JobsEvent, Executor, JobsEventKind, Name, Resources, ObjectNumber, Process};
 use quorate_replica::Visible;
 use tokio::sync::{Notify, broadcast, watch};
 
@@ -18,17 +18,17 @@ use super::Shared;
 const EVENTS_WAITING_MAX: usize = 1024;
 
 /// Executors that can take the same processes.
-type Bench = (Number, Name);
+type Bench = (ObjectNumber, Name);
 
 /// An executor that waits.
 struct Waiter {
     name: Name,
     /// In small letters.
     location: Name,
-    offer: Needs,
+    offer: Resources,
     notify: Arc<Notify>,
     /// It is not woken for another until it has looked.
-    woken_for: Option<Number>,
+    woken_for: Option<ObjectNumber>,
 }
 
 #[derive(Default)]
@@ -36,7 +36,7 @@ struct State {
     /// In the order in which they came.
     benches: HashMap<Bench, BTreeMap<u64, Waiter>>,
     tickets: u64,
-    subscribers: Option<broadcast::Sender<Arc<Event>>>,
+    subscribers: Option<broadcast::Sender<Arc<JobsEvent>>>,
     /// The next event to hand out.
     next: u64,
 }
@@ -61,7 +61,7 @@ pub(super) struct Place<'a> {
     ticket: u64,
     notify: Arc<Notify>,
     /// What it was woken for last, and may be asking for.
-    looks_for: Option<Number>,
+    looks_for: Option<ObjectNumber>,
 }
 
 impl Place<'_> {
@@ -103,9 +103,9 @@ impl Lobby {
     }
 
     /// Waits for work that an executor can take with what it has left.
-    pub fn sit<'a>(&self, shared: &'a Shared, executor: &Executor, offer: Needs) -> Place<'a> {
+    pub fn sit<'a>(&self, shared: &'a Shared, executor: &Executor, offer: Resources) -> Place<'a> {
         let (bench, notify) = ((executor.colony, executor.kind.clone()), Arc::<Notify>::default());
-        let (name, location) = (executor.name.clone(), executor.location.folded());
+        let (name, location) = (executor.name.clone(), executor.location.to_lowercase());
         let waiter = Waiter { name, location, offer, notify: Arc::clone(&notify), woken_for: None };
         let mut state = self.enter(shared);
         state.tickets += 1;
@@ -115,7 +115,7 @@ impl Lobby {
     }
 
     /// All that happens from now on.
-    pub fn subscribe(&self, shared: &Shared) -> broadcast::Receiver<Arc<Event>> {
+    pub fn subscribe(&self, shared: &Shared) -> broadcast::Receiver<Arc<JobsEvent>> {
         // What happened before is not for this one.
         self.hand_out(shared);
         let mut state = self.enter(shared);
@@ -154,19 +154,19 @@ fn wake_all(bench: &BTreeMap<u64, Waiter>) {
 
 impl State {
     /// Wakes who has waited longest of those that can take a process, if it is still to be had.
-    fn wake_one(&mut self, shared: &Shared, bench: &Bench, number: Number) {
+    fn wake_one(&mut self, shared: &Shared, bench: &Bench, number: ObjectNumber) {
         let Some(bench) = self.benches.get_mut(bench) else { return };
         let (process, names) = {
             let tables = shared.handle.store().read();
-            (jobs::process_of(&tables, number), jobs::targets(&tables, number))
+            (jobs::get_process(&tables, number), jobs::targets(&tables, number))
         };
         let Some(placement) = process.filter(Process::is_ready).and_then(|process| process.placement) else {
             return;
         };
-        let location = placement.location.folded();
+        let location = placement.location.to_lowercase();
         let fits = |waiter: &&mut Waiter| {
             waiter.woken_for.is_none()
-                && placement.needs.fit(waiter.offer)
+                && placement.needs.fit_within(waiter.offer)
                 && (location.is_empty() || location == waiter.location)
                 && (names.is_empty() || names.contains(&waiter.name))
         };
@@ -176,16 +176,16 @@ impl State {
         }
     }
 
-    fn wake(&mut self, shared: &Shared, event: &Event) {
-        match &event.happened {
-            Happened::Moved { process, executor_type, is_ready: true, .. } => {
+    fn wake(&mut self, shared: &Shared, event: &JobsEvent) {
+        match &event.kind {
+            JobsEventKind::ProcessChanged { process, executor_type, is_ready: true, .. } => {
                 self.wake_one(shared, &(event.colony, executor_type.clone()), *process);
             }
-            Happened::Resumed => {
+            JobsEventKind::Resumed => {
                 let benches = self.benches.iter().filter(|((colony, _), _)| *colony == event.colony);
                 benches.for_each(|(_, bench)| wake_all(bench));
             }
-            Happened::Moved { .. } | Happened::Said { .. } => {}
+            JobsEventKind::ProcessChanged { .. } | JobsEventKind::ChannelAppended { .. } => {}
         }
     }
 }

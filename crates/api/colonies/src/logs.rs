@@ -1,7 +1,7 @@
 //! Calls about logs.
 
 use quorate_colonies_wire::objects;
-use quorate_models::jobs::{self, Action, Executor, LogQuery, LogsOf, Refusal, logs};
+use quorate_models::jobs::{self, JobsAction, Executor, LogQuery, LogSource, JobsRejection, logs};
 
 use super::Shared;
 use super::call::{Answer, Call};
@@ -18,15 +18,15 @@ const NANOS_PER_DAY: u64 = 86_400_000_000_000;
 impl Shared {
     pub(super) async fn add_log(&self, call: &Call) -> Answer {
         let process = self.numbered(call.message.text("processid"));
-        let action = Action::AddLog { process, message: call.message.text("message").to_owned() };
+        let action = JobsAction::AddLog { process, message: call.message.text("message").to_owned() };
         self.act(call.by, action).await.map_err(|failure| {
             failure.say(|refusal| {
                 let why = match refusal {
-                    Refusal::NoProcess => "Failed to add log, process is nil",
-                    Refusal::NotRunning | Refusal::NotAssigned => {
+                    JobsRejection::NoProcess => "Failed to add log, process is nil",
+                    JobsRejection::NotRunning | JobsRejection::NotAssigned => {
                         "Failed to set output, process is not running"
                     }
-                    Refusal::NotYours => {
+                    JobsRejection::NotOwner => {
                         "Failed to add log, not allowed to add log, only the assigned Executor may att logs"
                     }
                     _ => return None,
@@ -40,12 +40,12 @@ impl Shared {
     pub(super) async fn add_executor_log(&self, call: &Call) -> Answer {
         let (colony, executor) = (call.message.name("colonyname")?, call.message.name("executorname")?);
         let message = call.message.text("message").to_owned();
-        self.act(call.by, Action::AddExecutorLog { colony, executor, message }).await.map_err(|failure| {
+        self.act(call.by, JobsAction::AddExecutorLog { colony, executor, message }).await.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::NotAnExecutor | Refusal::Missing(_) => {
+                JobsRejection::NotAnExecutor | JobsRejection::NotFound(_) => {
                     Some(Refused::new(403, "Failed to add executor log, executor not found"))
                 }
-                Refusal::NotYours => {
+                JobsRejection::NotOwner => {
                     Some(Refused::new(403, "Failed to add executor log, executor name mismatch"))
                 }
                 _ => None,
@@ -58,21 +58,21 @@ impl Shared {
         let executor = call.message.name("executorname")?;
         let of = if executor.is_empty() {
             let missing = Refused::new(500, "Failed to get logs, process does not exist");
-            LogsOf::Process(self.members_process(call, missing).await?.0)
+            LogSource::Process(self.members_process(call, missing).await?.0)
         } else {
             self.fresh().await?;
             let (colony, _) = self.member(call.by, &call.message.name("colonyname")?, true)?;
             let executor = self.found::<Executor>(colony, &executor);
             let executor =
                 executor.ok_or_else(|| Refused::new(500, "Failed to get logs, executor does not exist"))?;
-            LogsOf::Colony { colony, executor: Some(executor.number) }
+            LogSource::Colony { colony, executor: Some(executor.number) }
         };
         let count = call.message.number("count")?;
         if count > LOGS_MAX {
             return Err(Refused::new(403, format!("Count exceeds max log count ({LOGS_MAX})")));
         }
         let query = LogQuery {
-            of,
+            source,
             since: u64::try_from(call.message.number("since")?).unwrap_or(0),
             max: usize::try_from(count).unwrap_or(0),
             latest: call.message.flag("latest"),
@@ -87,16 +87,16 @@ impl Shared {
         Ok(Reply::json(&shown))
     }
 
-    pub(super) fn show_log(&self, log: &jobs::Log, message: String) -> objects::Log {
+    pub(super) fn show_log(&self, log: &jobs::LogMessage, message: String) -> objects::Log {
         let executor = jobs::get::<Executor>(&self.handle.store().read(), log.executor);
         let (name, colony) =
-            executor.map(|executor| (executor.is.name, executor.is.colony)).unwrap_or_default();
+            executor.map(|executor| (executor.value.name, executor.value.colony)).unwrap_or_default();
         objects::Log {
             processid: log.process.map(|process| self.id(process)).unwrap_or_default(),
             colonyname: self.name_of(colony).to_string(),
             executorname: name.to_string(),
             message,
-            timestamp: log.at,
+            timestamp: log.time_ns,
         }
     }
 
@@ -114,7 +114,7 @@ impl Shared {
         }
         let days = u64::try_from(days).unwrap_or(0);
         let query = LogQuery {
-            of: LogsOf::Colony { colony, executor: None },
+            source: LogSource::Colony { colony, executor: None },
             since: super::recurring::now().saturating_sub(days * NANOS_PER_DAY),
             max: SEARCHED_MAX,
             latest: true,

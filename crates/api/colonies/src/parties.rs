@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use quorate_colonies_wire::objects::{self, Allocations, Capabilities};
 use quorate_colonies_wire::time;
-use quorate_models::jobs::{self, Action, Found, Kept, Name, Number, Object, Refusal, Spread, find};
+use quorate_models::jobs::{self, JobsAction, StoredObject, JsonDocument, Name, ObjectNumber, NamedObject, JobsRejection, DurationStats, find};
 use quorate_store::Location;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -15,8 +15,8 @@ use super::envelope::Reply;
 use super::message::{identity, name};
 use super::refused::Refused;
 
-pub(super) fn kept(document: &impl serde::Serialize) -> Kept {
-    Kept(serde_json::to_string(document).expect("an object can be written"))
+pub(super) fn kept(document: &impl serde::Serialize) -> JsonDocument {
+    JsonDocument(serde_json::to_string(document).expect("an object can be written"))
 }
 
 /// Seconds of nanoseconds.
@@ -38,7 +38,7 @@ impl Shared {
     }
 
     /// All things of a kind in a colony.
-    pub(super) fn all<O: Object>(&self, colony: Number, prefix: &[u8]) -> Vec<Found<O>> {
+    pub(super) fn all<O: NamedObject>(&self, colony: ObjectNumber, prefix: &[u8]) -> Vec<StoredObject<O>> {
         let mut all = Vec::new();
         jobs::list::<O>(&self.handle.store().read(), colony, prefix, |found| {
             all.push(found);
@@ -47,7 +47,7 @@ impl Shared {
         all
     }
 
-    pub(super) fn found<O: Object>(&self, colony: Number, name: &Name) -> Option<Found<O>> {
+    pub(super) fn found<O: NamedObject>(&self, colony: ObjectNumber, name: &Name) -> Option<StoredObject<O>> {
         find(&self.handle.store().read(), colony, &name.key())
     }
 
@@ -56,10 +56,10 @@ impl Shared {
     pub(super) async fn show_executor(
         &self,
         colony: &Name,
-        found: &Found<jobs::Executor>,
+        found: &StoredObject<jobs::Executor>,
     ) -> Result<objects::Executor, Refused> {
         let document: objects::Executor = self.document(found.body).await?;
-        let executor = &found.is;
+        let executor = &found.value;
         Ok(objects::Executor {
             executorid: executor.id.to_string(),
             executortype: executor.kind.to_string(),
@@ -67,7 +67,7 @@ impl Shared {
             colonyname: colony.to_string(),
             state: executor.state as i64,
             commissiontime: time(executor.commissioned),
-            lastheardfromtime: time(executor.heard),
+            lastheardfromtime: time(executor.last_seen),
             locationname: executor.location.to_string(),
             ..document
         })
@@ -85,10 +85,10 @@ impl Shared {
         let row = executor_row(&executor)?;
         let document = kept(&executor);
         let added =
-            self.make(call.by, Action::AddExecutor { colony: colony.clone(), executor: row, document }).await;
+            self.make(call.by, JobsAction::AddExecutor { colony: colony.clone(), executor: row, document }).await;
         let number = added.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::Exists(_) => Some(Refused::bad_request(format!(
+                JobsRejection::Exists(_) => Some(Refused::bad_request(format!(
                     "Executor with name <{}> in Colony <{colony}> already exists",
                     executor.executorname
                 ))),
@@ -98,7 +98,7 @@ impl Shared {
         self.shown_executor(&colony, number).await
     }
 
-    async fn shown_executor(&self, colony: &Name, number: Number) -> Answer {
+    async fn shown_executor(&self, colony: &Name, number: ObjectNumber) -> Answer {
         let found = jobs::get(&self.handle.store().read(), number);
         let found = found.ok_or_else(|| Refused::new(500, "Failed to add executor, addedExecutor is nil"))?;
         Ok(Reply::json(&self.show_executor(colony, &found).await?))
@@ -107,14 +107,14 @@ impl Shared {
     pub(super) async fn judge_executor(&self, call: &Call, approved: bool) -> Answer {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("executorname")?);
         let verb = if approved { "approve" } else { "reject" };
-        let judged = self.act(call.by, Action::JudgeExecutor { colony, name, approved }).await;
+        let judged = self.act(call.by, JobsAction::SetExecutorApproval { colony, name, approved }).await;
         judged.map_err(|failure| failure.say(|refusal| no_executor(refusal, verb)))?;
         Ok(Reply::done())
     }
 
     pub(super) async fn remove_executor(&self, call: &Call) -> Answer {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("executorname")?);
-        let removed = self.act(call.by, Action::RemoveExecutor { colony, name }).await;
+        let removed = self.act(call.by, JobsAction::RemoveExecutor { colony, name }).await;
         removed.map_err(|failure| failure.say(|refusal| no_executor(refusal, "remove")))?;
         Ok(Reply::done())
     }
@@ -144,7 +144,7 @@ impl Shared {
         self.fresh().await?;
         let (number, _) = self.member(call.by, &colony, true)?;
         let mut all = self.all::<jobs::Executor>(number, b"").into_iter();
-        let found = all.find(|executor| executor.is.id.to_string() == id);
+        let found = all.find(|executor| executor.value.id.to_string() == id);
         let found =
             found.ok_or_else(|| Refused::not_found("Failed to get executor by ID, executor is nil"))?;
         Ok(Reply::json(&self.show_executor(&colony, &found).await?))
@@ -166,13 +166,13 @@ impl Shared {
             document.capabilities = call.message.object::<Capabilities>("capabilities")?.unwrap_or_default();
         }
         let described =
-            self.act(call.by, Action::DescribeExecutor { colony, name, document: kept(&document) }).await;
+            self.act(call.by, JobsAction::DescribeExecutor { colony, name, document: kept(&document) }).await;
         described.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::NotYours if reports => {
+                JobsRejection::NotOwner if reports => {
                     Some(Refused::bad_request("Only an executor can report allocations to itself"))
                 }
-                Refusal::NotYours => {
+                JobsRejection::NotOwner => {
                     Some(Refused::bad_request("Only an executor can update its own capabilities"))
                 }
                 _ => None,
@@ -190,22 +190,22 @@ impl Shared {
         }
         self.fresh().await?;
         let (_, member) = self.member(call.by, &colony, false)?;
-        if matches!(member, jobs::Member::User(_)) != (what == "user") {
+        if matches!(member, jobs::ColonyMember::User(_)) != (what == "user") {
             return Err(Refused::bad_request(format!("Failed to change {what} Id, {what} not found")));
         }
         let to = identity(id, &format!("Failed to change {what} Id, new {what} Id is not 64 characters"))?;
-        self.act(call.by, Action::ChangeMember { colony: colony.clone(), to }).await?;
+        self.act(call.by, JobsAction::ChangeMember { colony: colony.clone(), to }).await?;
         Ok(Reply::json(&json!({ "colonyname": colony.as_str(), field: id, "msgtype": call.kind })))
     }
 
     // ---- users ----
 
-    async fn show_user(&self, colony: &Name, user: &Found<jobs::User>) -> Result<objects::User, Refused> {
+    async fn show_user(&self, colony: &Name, user: &StoredObject<jobs::User>) -> Result<objects::User, Refused> {
         let document: objects::User = self.document(user.body).await?;
         Ok(objects::User {
             colonyname: colony.to_string(),
-            userid: user.is.id.to_string(),
-            name: user.is.name.to_string(),
+            userid: user.value.id.to_string(),
+            name: user.value.name.to_string(),
             ..document
         })
     }
@@ -221,11 +221,11 @@ impl Shared {
             return Err(Refused::bad_request("Failed to add user, it has no name"));
         }
         let row = jobs::User { name: name("name", &user.name)?, id, ..jobs::User::default() };
-        let added = self.make(call.by, Action::AddUser { colony, user: row, document: kept(&user) }).await;
+        let added = self.make(call.by, JobsAction::AddUser { colony, user: row, document: kept(&user) }).await;
         if let Err(failure) = added {
             let taken = self.user_named(&user);
             return Err(failure.say(|refusal| match refusal {
-                Refusal::Exists(_) => Some(Refused::bad_request(format!(
+                JobsRejection::Exists(_) => Some(Refused::bad_request(format!(
                     "A user with {taken} already exists in Colony with name <{}>",
                     user.colonyname
                 ))),
@@ -240,7 +240,7 @@ impl Shared {
         let colony = || {
             find::<jobs::Colony>(
                 &self.handle.store().read(),
-                Number(0),
+                ObjectNumber(0),
                 &name("", &user.colonyname).ok()?.key(),
             )
         };
@@ -251,10 +251,10 @@ impl Shared {
 
     pub(super) async fn remove_user(&self, call: &Call) -> Answer {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("name")?);
-        let removed = self.act(call.by, Action::RemoveUser { colony, name: name.clone() }).await;
+        let removed = self.act(call.by, JobsAction::RemoveUser { colony, name: name.clone() }).await;
         removed.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::Missing(_) => {
+                JobsRejection::NotFound(_) => {
                     Some(Refused::bad_request(format!("User with name <{name}> not found")))
                 }
                 _ => None,
@@ -287,7 +287,7 @@ impl Shared {
         let (colony, id) = (call.message.name("colonyname")?, call.message.text("userid"));
         self.fresh().await?;
         let (number, _) = self.member(call.by, &colony, false)?;
-        let user = self.all::<jobs::User>(number, b"").into_iter().find(|user| user.is.id.to_string() == id);
+        let user = self.all::<jobs::User>(number, b"").into_iter().find(|user| user.value.id.to_string() == id);
         let user = user.ok_or_else(|| Refused::not_found("Failed to get user by ID, user is nil"))?;
         Ok(Reply::json(&self.show_user(&colony, &user).await?))
     }
@@ -297,13 +297,13 @@ impl Shared {
     async fn show_location(
         &self,
         colony: &Name,
-        found: &Found<jobs::Location>,
+        found: &StoredObject<jobs::Location>,
     ) -> Result<objects::Location, Refused> {
         let mut document: objects::Location = self.document(found.body).await?;
         if document == objects::Location::default() {
             "Auto-created from blueprint".clone_into(&mut document.description);
         }
-        let (locationid, name) = (self.id(found.number), found.is.name.to_string());
+        let (locationid, name) = (self.id(found.number), found.value.name.to_string());
         Ok(objects::Location { locationid, name, colonyname: colony.to_string(), ..document })
     }
 
@@ -314,10 +314,10 @@ impl Shared {
             .ok_or_else(|| Refused::bad_request("Failed to add location, location is nil"))?;
         let colony = name("colonyname", &location.colonyname)?;
         let row = jobs::Location { name: name("name", &location.name)?, ..jobs::Location::default() };
-        let action = Action::AddLocation { colony: colony.clone(), location: row, document: kept(&location) };
+        let action = JobsAction::AddLocation { colony: colony.clone(), location: row, document: kept(&location) };
         let number = self.make(call.by, action).await.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::Exists(_) => Some(Refused::bad_request(format!(
+                JobsRejection::Exists(_) => Some(Refused::bad_request(format!(
                     "A location with name <{}> already exists in Colony with name <{colony}>",
                     location.name
                 ))),
@@ -329,10 +329,10 @@ impl Shared {
 
     pub(super) async fn remove_location(&self, call: &Call) -> Answer {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("name")?);
-        let removed = self.act(call.by, Action::RemoveLocation { colony, name: name.clone() }).await;
+        let removed = self.act(call.by, JobsAction::RemoveLocation { colony, name: name.clone() }).await;
         removed.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::Missing(_) => {
+                JobsRejection::NotFound(_) => {
                     Some(Refused::bad_request(format!("Location with name <{name}> not found")))
                 }
                 _ => None,
@@ -366,14 +366,14 @@ impl Shared {
     async fn show_function(
         &self,
         colony: &Name,
-        found: &Found<jobs::Function>,
+        found: &StoredObject<jobs::Function>,
     ) -> Result<objects::Function, Refused> {
         let document: objects::Function = self.document(found.body).await?;
-        let function = &found.is;
+        let function = &found.value;
         let executor = self.found::<jobs::Executor>(function.colony, &function.executor);
         let (kind, location) =
-            executor.map(|executor| (executor.is.kind, executor.is.location)).unwrap_or_default();
-        let mean = |spread: &Spread| seconds(spread.sum) / (function.calls.max(1) as f64);
+            executor.map(|executor| (executor.value.kind, executor.value.location)).unwrap_or_default();
+        let mean = |spread: &DurationStats| seconds(spread.sum) / (function.calls.max(1) as f64);
         Ok(objects::Function {
             functionid: self.id(found.number),
             executorname: function.executor.to_string(),
@@ -381,12 +381,12 @@ impl Shared {
             colonyname: colony.to_string(),
             funcname: function.name.to_string(),
             counter: function.calls,
-            minwaittime: seconds(function.waited.least),
-            maxwaittime: seconds(function.waited.greatest),
-            minexectime: seconds(function.ran.least),
-            maxexectime: seconds(function.ran.greatest),
-            avgwaittime: mean(&function.waited),
-            avgexectime: mean(&function.ran),
+            minwaittime: seconds(function.wait_time.min),
+            maxwaittime: seconds(function.wait_time.max),
+            minexectime: seconds(function.run_time.min),
+            maxexectime: seconds(function.run_time.max),
+            avgwaittime: mean(&function.wait_time),
+            avgexectime: mean(&function.run_time),
             locationname: location.to_string(),
             ..document
         })
@@ -406,14 +406,14 @@ impl Shared {
             name: name("funcname", &function.funcname)?,
             ..jobs::Function::default()
         };
-        let action = Action::AddFunction { colony: colony.clone(), function: row, document: kept(&function) };
+        let action = JobsAction::AddFunction { colony: colony.clone(), function: row, document: kept(&function) };
         let number = self.make(call.by, action).await.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::Missing(_) => Some(Refused::bad_request(format!(
+                JobsRejection::NotFound(_) => Some(Refused::bad_request(format!(
                     "Failed to add function, Executor with name <{}> does not exist",
                     function.executorname
                 ))),
-                Refusal::NotYours => {
+                JobsRejection::NotOwner => {
                     Some(Refused::new(403, "Not allowed to add a function to another executor"))
                 }
                 _ => None,
@@ -429,13 +429,13 @@ impl Shared {
         if id.is_empty() {
             return Err(Refused::bad_request("Failed to remove function, msg.FunctionID is empty"));
         }
-        let removed = self.act(call.by, Action::RemoveFunction { function: self.numbered(id) }).await;
+        let removed = self.act(call.by, JobsAction::RemoveFunction { function: self.numbered(id) }).await;
         removed.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::Missing(_) => {
+                JobsRejection::NotFound(_) => {
                     Some(Refused::not_found("Failed to remove function, function does not exist"))
                 }
-                Refusal::NotYours => {
+                JobsRejection::NotOwner => {
                     Some(Refused::new(403, "Not allowed to remove a function from another executor"))
                 }
                 _ => None,
@@ -457,8 +457,8 @@ impl Shared {
     }
 }
 
-fn no_executor(refusal: &Refusal, verb: &str) -> Option<Refused> {
-    matches!(refusal, Refusal::Missing(_))
+fn no_executor(refusal: &JobsRejection, verb: &str) -> Option<Refused> {
+    matches!(refusal, JobsRejection::NotFound(_))
         .then(|| Refused::new(500, format!("Failed to {verb} executor, executor is nil")))
 }
 

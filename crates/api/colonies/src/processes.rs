@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate_colonies_wire::objects::{Attribute, FunctionSpec, state};
 use quorate_colonies_wire::{cpu_millis, memory_bytes};
 use quorate_models::jobs::{
-    self, Action, Attempt, Executor, Found, Identity, ListOf, Member, Name, Needs, Number, Outcome, Process,
-    Refusal, Reply as Done, State, Tags, Which,
+    self, JobsAction, AssignAttempt, Executor, StoredObject, Identity, ListFilter, ColonyMember, Name, Resources, ObjectNumber, ProcessOutcome, Process,
+    JobsRejection, JobsResult as Done, ProcessState, ProcessTags, Selection,
 };
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -36,12 +36,12 @@ pub(super) fn count(call: &Call) -> Result<usize, Refused> {
     Ok(usize::try_from(count).unwrap_or(0))
 }
 
-pub(super) fn state_of(number: i64) -> Option<State> {
-    State::ALL.into_iter().find(|state| *state as i64 == number)
+pub(super) fn state_of(number: i64) -> Option<ProcessState> {
+    ProcessState::ALL.into_iter().find(|state| *state as i64 == number)
 }
 
 impl Shared {
-    pub(super) async fn shown_process(&self, number: Number, missing: Refused) -> Answer {
+    pub(super) async fn shown_process(&self, number: ObjectNumber, missing: Refused) -> Answer {
         self.show_process(number).await?.map(|process| Reply::json(&process)).ok_or(missing)
     }
 
@@ -50,17 +50,17 @@ impl Shared {
         &self,
         call: &Call,
         missing: Refused,
-    ) -> Result<(Number, Process), Refused> {
+    ) -> Result<(ObjectNumber, Process), Refused> {
         self.fresh().await?;
         let number = self.numbered(call.message.text("processid"));
-        let process = jobs::process_of(&self.handle.store().read(), number).ok_or(missing)?;
+        let process = jobs::get_process(&self.handle.store().read(), number).ok_or(missing)?;
         self.member(call.by, &self.name_of(process.colony), true)?;
         Ok((number, process))
     }
 
-    pub(super) fn name_of(&self, colony: Number) -> Name {
+    pub(super) fn name_of(&self, colony: ObjectNumber) -> Name {
         let colony = jobs::get::<jobs::Colony>(&self.handle.store().read(), colony);
-        colony.map(|colony| colony.is.name).unwrap_or_default()
+        colony.map(|colony| colony.value.name).unwrap_or_default()
     }
 
     pub(super) async fn submit(&self, call: &Call) -> Answer {
@@ -70,7 +70,7 @@ impl Shared {
             .ok_or_else(|| Refused::bad_request("Failed to submit process spec, msg.FunctionSpec is nil"))?;
         let colony = super::message::name("colonyname", &spec.conditions.colonyname)?;
         let job = specs::job(spec)?;
-        let number = self.make(call.by, Action::Submit { colony, job }).await?;
+        let number = self.make(call.by, JobsAction::Submit { colony, job }).await?;
         self.shown_process(number, Refused::new(500, "Failed to submit process spec, addedProcess is nil"))
             .await
     }
@@ -82,7 +82,7 @@ impl Shared {
             return Err(Refused::bad_request("Invalid timeout value, timeout cannot be zero"));
         }
         let wrong = |error: quorate_colonies_wire::QuantityError| Refused::bad_request(error.to_string());
-        let offer = Needs {
+        let offer = Resources {
             cpu_millis: cpu_millis(call.message.text("availablecpu")).map_err(wrong)?,
             memory_bytes: memory_bytes(call.message.text("availablemem")).map_err(wrong)?,
             storage_bytes: 0,
@@ -91,7 +91,7 @@ impl Shared {
         let deadline = Instant::now() + patience;
         let executor = self.executor_of(call.by, &colony).await?;
         // From here on nothing is missed.
-        let mut place = self.lobby.sit(self, &executor.is, offer);
+        let mut place = self.lobby.sit(self, &executor.value, offer);
         loop {
             let is_last = Instant::now() >= deadline;
             if is_last {
@@ -138,19 +138,19 @@ impl Shared {
             let tables = self.handle.store().read();
             let every = jobs::policy(&tables).renewal_nanos();
             let is_due =
-                |executor: &Found<Executor>| super::recurring::now().abs_diff(executor.is.heard) >= every;
+                |executor: &StoredObject<Executor>| super::recurring::now().abs_diff(executor.value.last_seen) >= every;
             every > 0 && jobs::busy_executors(&tables, call.by).iter().any(is_due)
         };
         if is_due {
             // What keeps it from the log, the call itself meets and tells.
-            drop(self.act(call.by, Action::Renew).await);
+            drop(self.act(call.by, JobsAction::RenewLease).await);
         }
     }
 
     /// The executor that somebody is. Where this server is behind, it may not know yet.
-    async fn executor_of(&self, by: Identity, colony: &Name) -> Result<Found<Executor>, Refused> {
+    async fn executor_of(&self, by: Identity, colony: &Name) -> Result<StoredObject<Executor>, Refused> {
         let known = || match self.member(by, colony, true) {
-            Ok((_, Member::Executor(executor))) => Ok(executor),
+            Ok((_, ColonyMember::Executor(executor))) => Ok(executor),
             Ok(_) => Err(Refused::new(500, "Failed to assign process, executor not found")),
             Err(refused) => Err(refused),
         };
@@ -168,25 +168,25 @@ impl Shared {
         self: &Arc<Self>,
         by: Identity,
         colony: &Name,
-        offer: Needs,
+        offer: Resources,
         heard_every_nanos: u64,
     ) -> Result<Option<Done>, Refused> {
         {
             let tables = self.handle.store().read();
             let (found, member) = jobs::member(&tables, colony, by, true)?;
-            let Member::Executor(executor) = member else { return Ok(None) };
+            let ColonyMember::Executor(executor) = member else { return Ok(None) };
             let now = super::recurring::now();
-            let is_known = now.abs_diff(executor.is.heard) < heard_every_nanos;
-            if is_known && found.is.paused {
+            let is_known = now.abs_diff(executor.value.last_seen) < heard_every_nanos;
+            if is_known && found.value.paused {
                 return Ok(Some(Done::Paused));
             }
-            if is_known && !jobs::has_work(&tables, &executor.is, offer) {
+            if is_known && !jobs::has_work(&tables, &executor.value, offer) {
                 return Ok(None);
             }
         }
-        let mut attempt = Attempt::default();
+        let mut attempt = AssignAttempt::default();
         getrandom::fill(&mut attempt.0).map_err(|error| Refused::new(500, error.to_string()))?;
-        let action = Action::Assign { colony: colony.clone(), attempt, offer };
+        let action = JobsAction::Assign { colony: colony.clone(), attempt, offer };
         let (answer, outcome) = oneshot::channel();
         let shared = Arc::clone(self);
         // On its own: where the client goes away meanwhile, its process has to go back.
@@ -194,7 +194,7 @@ impl Shared {
             let outcome = shared.insist(by, action).await;
             if let Err(Ok(Done::Assigned(process))) = answer.send(outcome) {
                 // At worst it runs out of time there.
-                let _ = shared.insist(by, Action::GiveBack { process, attempt }).await;
+                let _ = shared.insist(by, JobsAction::Unassign { process, attempt }).await;
             }
         });
         let outcome = outcome.await.map_err(|_| Refused::new(503, "the server is stopping"))?;
@@ -202,7 +202,7 @@ impl Shared {
     }
 
     /// For actions that do no more when they are carried out twice: a change of leader is sat out.
-    pub(super) async fn insist(&self, by: Identity, action: Action) -> Result<Done, Failure> {
+    pub(super) async fn insist(&self, by: Identity, action: JobsAction) -> Result<Done, Failure> {
         let deadline = Instant::now() + INSIST_FOR;
         loop {
             match self.act(by, action.clone()).await {
@@ -220,11 +220,11 @@ impl Shared {
         let process = self.numbered(call.message.text("processid"));
         let succeeds = call.kind == "closesuccessfulmsg";
         let outcome = if succeeds {
-            Outcome::Success { out: list(call, "out")? }
+            ProcessOutcome::Success { output: list(call, "out")? }
         } else {
-            Outcome::Failure { errors: texts(call, "errors")? }
+            ProcessOutcome::Failure { errors: texts(call, "errors")? }
         };
-        let close = Action::Close { process, outcome };
+        let close = JobsAction::Close { process, outcome };
         // A failure that is said again is refused.
         let closed =
             if succeeds { self.insist(call.by, close).await } else { self.act(call.by, close).await };
@@ -234,15 +234,15 @@ impl Shared {
 
     pub(super) async fn set_output(&self, call: &Call) -> Answer {
         let process = self.numbered(call.message.text("processid"));
-        let action = Action::SetOutput { process, out: list(call, "out")? };
+        let action = JobsAction::SetOutput { process, output: list(call, "out")? };
         self.act(call.by, action).await.map_err(|failure| {
             failure.say(|refusal| {
                 let why = match refusal {
-                    Refusal::NoProcess => "Failed to set output, process is nil",
-                    Refusal::NotRunning | Refusal::NotAssigned => {
+                    JobsRejection::NoProcess => "Failed to set output, process is nil",
+                    JobsRejection::NotRunning | JobsRejection::NotAssigned => {
                         "Failed to set output, process is not running"
                     }
-                    Refusal::NotYours => {
+                    JobsRejection::NotOwner => {
                         "Failed to close process as successful, not allowed to close process as successful"
                     }
                     _ => return None,
@@ -255,15 +255,15 @@ impl Shared {
 
     pub(super) async fn cancel(&self, call: &Call) -> Answer {
         let process = self.numbered(call.message.text("processid"));
-        let cancelled = self.act(call.by, Action::Cancel { process }).await;
+        let cancelled = self.act(call.by, JobsAction::Cancel { process }).await;
         cancelled.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::NoProcess => Some(Refused::new(500, "Failed to cancel process, process is nil")),
-                Refusal::Closed(State::Cancelled) => {
+                JobsRejection::NoProcess => Some(Refused::new(500, "Failed to cancel process, process is nil")),
+                JobsRejection::Closed(ProcessState::Cancelled) => {
                     Some(Refused::new(500, "Tried to cancel already cancelled process"))
                 }
-                Refusal::Closed(state) => Some(Refused::new(500, format!("Tried to cancel {state} process"))),
-                Refusal::InGraph => Some(Refused::bad_request(
+                JobsRejection::Closed(state) => Some(Refused::new(500, format!("Tried to cancel {state} process"))),
+                JobsRejection::InGraph => Some(Refused::bad_request(
                     "Failed to cancel process, it is part of a workflow: cancel the entire workflow instead",
                 )),
                 _ => None,
@@ -296,9 +296,9 @@ impl Shared {
             return Err(Refused::bad_request(format!("User <{initiator}> does not exist")));
         }
         let (executor_type, label) = (call.message.text("executortype"), call.message.text("label"));
-        let all = ListOf::all(colony, state);
+        let all = ListFilter::all(colony, state);
         let tagged =
-            |tag: fn(&Tags) -> u32, wanted| ListOf { tagged: Some(tag), tag: Tags::of(wanted), ..all };
+            |tag: fn(&ProcessTags) -> u32, wanted| ListFilter { tag_of: Some(tag), tag: ProcessTags::hash(wanted), ..all };
         let which = if !executor_type.is_empty() {
             tagged(|tags| tags.executor_type, executor_type)
         } else if !initiator.is_empty() {
@@ -310,7 +310,7 @@ impl Shared {
         };
         let mut numbers = Vec::new();
         if count > 0 {
-            jobs::processes_of(&self.handle.store().read(), &which, |number| {
+            jobs::visit_processes(&self.handle.store().read(), &which, |number| {
                 numbers.push(number);
                 if numbers.len() == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
@@ -318,10 +318,10 @@ impl Shared {
         Ok(Reply::json(&self.show_processes(&numbers).await?))
     }
 
-    async fn processes_of_graph(&self, colony: Number, graph: Number, count: usize) -> Answer {
+    async fn processes_of_graph(&self, colony: ObjectNumber, graph: ObjectNumber, count: usize) -> Answer {
         let numbers = {
             let tables = self.handle.store().read();
-            let is_there = jobs::graph_of(&tables, graph).is_some_and(|graph| graph.colony == colony);
+            let is_there = jobs::get_graph(&tables, graph).is_some_and(|graph| graph.colony == colony);
             if is_there { jobs::members_of_graph(&tables, graph) } else { Vec::new() }
         };
         Ok(Reply::json(&self.show_processes(&numbers[..numbers.len().min(count)]).await?))
@@ -343,13 +343,13 @@ impl Shared {
             let tables = self.handle.store().read();
             let is_of = |process: &Process| {
                 let of = process.executor.and_then(|number| jobs::get::<Executor>(&tables, number));
-                executor.is_empty() || of.is_some_and(|of| of.is.id.to_string() == executor)
+                executor.is_empty() || of.is_some_and(|of| of.value.id.to_string() == executor)
             };
             // Who waits is listed by priority, and not by time.
-            let listed_since = if state == State::Waiting { 0 } else { since };
-            let which = ListOf { since: listed_since, ..ListOf::all(colony, state) };
-            jobs::processes_of(&tables, &which, |number| {
-                let process = jobs::process_of(&tables, number);
+            let listed_since = if state == ProcessState::Waiting { 0 } else { since };
+            let which = ListFilter { since: listed_since, ..ListFilter::all(colony, state) };
+            jobs::visit_processes(&tables, &which, |number| {
+                let process = jobs::get_process(&tables, number);
                 if process
                     .is_some_and(|process| process.submitted.max(process.ended) >= since && is_of(&process))
                 {
@@ -367,14 +367,14 @@ impl Shared {
 
     pub(super) async fn remove_process(&self, call: &Call) -> Answer {
         let process = self.numbered(call.message.text("processid"));
-        let removed = self.act(call.by, Action::RemoveProcesses(Which::One(process))).await;
+        let removed = self.act(call.by, JobsAction::RemoveProcesses(Selection::One(process))).await;
         removed.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::NoProcess => Some(Refused::new(500, "Failed to remove process, process is nil")),
-                Refusal::InGraph => Some(Refused::bad_request(
+                JobsRejection::NoProcess => Some(Refused::new(500, "Failed to remove process, process is nil")),
+                JobsRejection::InGraph => Some(Refused::bad_request(
                     "Failed to remove, cannot remove a process part of a workflow, delete the entire workflow instead",
                 )),
-                Refusal::Running => {
+                JobsRejection::Running => {
                     Some(Refused::bad_request("Failed to remove process, cannot remove a running process"))
                 }
                 _ => None,
@@ -393,7 +393,7 @@ impl Shared {
                 Some(state.ok_or_else(|| Refused::bad_request("invalid state when deleting all processes"))?)
             }
         };
-        self.act(call.by, Action::RemoveProcesses(Which::All { colony, state })).await?;
+        self.act(call.by, JobsAction::RemoveProcesses(Selection::All { colony, state })).await?;
         Ok(Reply::done())
     }
 
@@ -409,14 +409,14 @@ impl Shared {
         let kind = u8::try_from(attribute.attributetype).map_err(|_| {
             Refused::bad_request("Failed to add attribute, there is no such type of attributes")
         })?;
-        let action = Action::AddAttribute { process, kind, key, value: attribute.value.clone() };
+        let action = JobsAction::AddAttribute { process, kind, key, value: attribute.value.clone() };
         self.act(call.by, action).await.map_err(|failure| {
             failure.say(|refusal| match refusal {
-                Refusal::NoProcess => Some(Refused::not_found("Failed to add attribute, process not found")),
-                Refusal::NotRunning | Refusal::NotAssigned => {
+                JobsRejection::NoProcess => Some(Refused::not_found("Failed to add attribute, process not found")),
+                JobsRejection::NotRunning | JobsRejection::NotAssigned => {
                     Some(Refused::new(403, "Failed to add attribute, process is not running"))
                 }
-                Refusal::NotYours => Some(Refused::new(
+                JobsRejection::NotOwner => Some(Refused::new(
                     403,
                     "Failed to add attribute, only the executor that runs the process is allowed to set attributes",
                 )),
@@ -433,10 +433,10 @@ impl Shared {
         let missing = || Refused::not_found("Failed to get attribute, attribute not found");
         self.fresh().await?;
         let id = call.message.text("attributeid");
-        let (parsed, salt) = (id.parse::<jobs::Id>().map_err(|_| missing())?, self.salt());
+        let (parsed, salt) = (id.parse::<jobs::ObjectId>().map_err(|_| missing())?, self.salt());
         let number =
-            jobs::process_with(&self.handle.store().read(), parsed).unwrap_or_else(|| parsed.claimed(salt));
-        let process = jobs::process_of(&self.handle.store().read(), number).ok_or_else(missing)?;
+            jobs::process_of_attribute(&self.handle.store().read(), parsed).unwrap_or_else(|| parsed.unverified_number(salt));
+        let process = jobs::get_process(&self.handle.store().read(), number).ok_or_else(missing)?;
         self.member(call.by, &self.name_of(process.colony), true)?;
         let all = self.attributes_of(number).await?;
         all.iter().find(|attribute| attribute.attributeid == id).map(Reply::json).ok_or_else(missing)
@@ -462,15 +462,15 @@ fn texts(call: &Call, field: &str) -> Result<String, Refused> {
     })
 }
 
-fn not_closed(refusal: &Refusal, succeeds: bool) -> Option<Refused> {
+fn not_closed(refusal: &JobsRejection, succeeds: bool) -> Option<Refused> {
     let how = if succeeds { "successful" } else { "failed" };
     let why = match refusal {
-        Refusal::NoProcess => format!("Failed to close process as {how}, process is nil"),
-        Refusal::NotAssigned => format!("Failed to close process as {how}, process is not assigned"),
-        Refusal::NotYours => {
+        JobsRejection::NoProcess => format!("Failed to close process as {how}, process is nil"),
+        JobsRejection::NotAssigned => format!("Failed to close process as {how}, process is not assigned"),
+        JobsRejection::NotOwner => {
             format!("Failed to close process as {how}, not allowed to close process as {how}")
         }
-        Refusal::Closed(state) => format!("Tried to set {state} process as {how}"),
+        JobsRejection::Closed(state) => format!("Tried to set {state} process as {how}"),
         _ => return None,
     };
     Some(Refused::new(500, why))

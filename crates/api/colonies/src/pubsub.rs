@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_models::jobs::{self, Event, Happened, Name, Number, State};
+use quorate_models::jobs::{self, JobsEvent, JobsEventKind, Name, ObjectNumber, ProcessState};
 use quorate_net::listener::websocket::{ClientGone, FromClient, ToClient};
 use serde::Serialize;
 use tokio::sync::{broadcast, mpsc};
@@ -110,7 +110,7 @@ async fn subscribe(shared: Arc<Shared>, call: Call, to: ToClient) -> Result<(), 
 /// What happens, until a subscription's time is over.
 struct Following<'a> {
     shared: &'a Shared,
-    events: broadcast::Receiver<Arc<Event>>,
+    events: broadcast::Receiver<Arc<JobsEvent>>,
     deadline: Instant,
 }
 
@@ -122,7 +122,7 @@ impl<'a> Following<'a> {
     }
 
     /// `None`: something may have been missed, so the tables have to be looked at.
-    async fn next(&mut self) -> Result<Option<Arc<Event>>, End> {
+    async fn next(&mut self) -> Result<Option<Arc<JobsEvent>>, End> {
         match tokio::time::timeout_at(self.deadline, self.events.recv()).await {
             Ok(Ok(event)) => Ok(Some(event)),
             Ok(Err(_)) => {
@@ -136,12 +136,12 @@ impl<'a> Following<'a> {
 
 impl Shared {
     /// A subscriber may have lost its place in the colony since it subscribed.
-    fn may_still_see(&self, call: &Call, process: Number) -> Result<(), Refused> {
-        let process = jobs::process_of(&self.handle.store().read(), process);
+    fn may_still_see(&self, call: &Call, process: ObjectNumber) -> Result<(), Refused> {
+        let process = jobs::get_process(&self.handle.store().read(), process);
         process.map_or(Ok(()), |process| self.member(call.by, &self.name_of(process.colony), true).map(drop))
     }
 
-    async fn send_process(&self, call: &Call, process: Number, to: &ToClient) -> Result<(), End> {
+    async fn send_process(&self, call: &Call, process: ObjectNumber, to: &ToClient) -> Result<(), End> {
         self.may_still_see(call, process)?;
         let Some(process) = counting(self.show_process(process)).await? else { return Ok(()) };
         self.send(process, OF_PROCESS, to).await
@@ -162,7 +162,7 @@ impl Shared {
         let wanted = wanted_state(call)?;
         let (number, _) = self.members_process(call, missing()).await?;
         let is_there = || {
-            let process = jobs::process_of(&self.handle.store().read(), number);
+            let process = jobs::get_process(&self.handle.store().read(), number);
             process.map(|process| process.state == wanted).ok_or_else(missing)
         };
         let mut told = is_there()?;
@@ -172,7 +172,7 @@ impl Shared {
         loop {
             let is_there = match following.next().await?.as_deref() {
                 None => is_there()?,
-                Some(Event { happened: Happened::Moved { process, state, .. }, .. })
+                Some(JobsEvent { kind: JobsEventKind::ProcessChanged { process, state, .. }, .. })
                     if *process == number =>
                 {
                     *state == wanted
@@ -195,7 +195,7 @@ impl Shared {
         let (colony, _) = self.member(call.by, &name, true)?;
         loop {
             let Some(event) = following.next().await? else { continue };
-            if let Happened::Moved { process, executor_type: of, state, .. } = &event.happened
+            if let JobsEventKind::ProcessChanged { process, executor_type: of, state, .. } = &event.kind
                 && event.colony == colony
                 && *of == executor_type
                 && *state == wanted
@@ -213,7 +213,7 @@ impl Shared {
         loop {
             after += self.send_entries(call, process, &channel, after, to).await?;
             let is_said =
-                |event: &Event| matches!(event.happened, Happened::Said { process: of } if of == process);
+                |event: &JobsEvent| matches!(event.kind, JobsEventKind::ChannelAppended { process: of } if of == process);
             loop {
                 match following.next().await {
                     Ok(Some(event)) if !is_said(&event) => {}
@@ -231,7 +231,7 @@ impl Shared {
     async fn send_entries(
         &self,
         call: &Call,
-        process: Number,
+        process: ObjectNumber,
         channel: &Name,
         after: u64,
         to: &ToClient,
@@ -249,6 +249,6 @@ impl Shared {
     }
 }
 
-fn wanted_state(call: &Call) -> Result<State, Refused> {
+fn wanted_state(call: &Call) -> Result<ProcessState, Refused> {
     state_of(call.message.number("state")?).ok_or_else(|| Refused::bad_request("there is no such state"))
 }

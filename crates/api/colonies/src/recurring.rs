@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quorate_colonies_wire::{objects, time};
 use quorate_ids::WallTime;
 use quorate_models::jobs::{
-    self, Action, Found, Name, NewCron, NewGenerator, Number, Object, Recurring, Refusal, Schedule,
+    self, JobsAction, StoredObject, Name, NewCron, NewGenerator, ObjectNumber, NamedObject, WorkflowTemplate, JobsRejection, Schedule,
 };
 
 use super::call::{Answer, Call};
@@ -49,7 +49,7 @@ impl Shared {
             },
         };
         let next =
-            schedule.after(WallTime(now())).map_err(|error| Refused::bad_request(error.to_string()))?;
+            schedule.next_after(WallTime(now())).map_err(|error| Refused::bad_request(error.to_string()))?;
         Ok((schedule, next.0))
     }
 
@@ -72,28 +72,28 @@ impl Shared {
             colony: colony.clone(),
             name: name("name", &cron.name)?,
             schedule,
-            next,
+            next_run_ns: next,
             waits_for_previous: cron.waitforprevprocessgraph,
-            starts,
+            workflow,
         };
-        let number = self.make(call.by, Action::AddCron(new)).await?;
+        let number = self.make(call.by, JobsAction::AddCron(new)).await?;
         self.shown_cron(&colony, number).await
     }
 
-    async fn show_cron(&self, colony: &Name, found: &Found<jobs::Cron>) -> Result<objects::Cron, Refused> {
-        let cron = &found.is;
+    async fn show_cron(&self, colony: &Name, found: &StoredObject<jobs::Cron>) -> Result<objects::Cron, Refused> {
+        let cron = &found.value;
         let interval = i64::from(cron.schedule.interval_secs);
         Ok(objects::Cron {
             cronid: self.id(found.number),
-            initiatorid: cron.by.to_string(),
-            initiatorname: cron.by_name.to_string(),
+            initiatorid: cron.creator.to_string(),
+            initiatorname: cron.creator_name.to_string(),
             colonyname: colony.to_string(),
             name: cron.name.to_string(),
             cronexpression: cron.schedule.expression.to_string(),
             interval: if interval == 0 { -1 } else { interval },
             random: cron.schedule.random,
-            nextrun: time(cron.next),
-            lastrun: time(cron.last),
+            nextrun: time(cron.next_run),
+            lastrun: time(cron.last_run),
             workflowspec: self.started_by(found).await?,
             prevprocessgraphid: cron.previous.map(|graph| self.id(graph)).unwrap_or_default(),
             waitforprevprocessgraph: cron.waits_for_previous,
@@ -101,30 +101,30 @@ impl Shared {
         })
     }
 
-    async fn started_by<O>(&self, found: &Found<O>) -> Result<String, Refused> {
+    async fn started_by<O>(&self, found: &StoredObject<O>) -> Result<String, Refused> {
         match found.body {
-            Some(body) => Ok(Recurring::read(&self.load(body).await?).text),
+            Some(body) => Ok(WorkflowTemplate::decode(&self.load(body).await?).spec),
             None => Ok(String::new()),
         }
     }
 
-    async fn shown_cron(&self, colony: &Name, number: Number) -> Answer {
+    async fn shown_cron(&self, colony: &Name, number: ObjectNumber) -> Answer {
         let cron = jobs::get(&self.handle.store().read(), number);
         let cron = cron.ok_or_else(|| Refused::new(500, "Failed to get cron, cron is nil"))?;
         Ok(Reply::json(&self.show_cron(colony, &cron).await?))
     }
 
     /// A thing that a call names by its id, for a member of its colony.
-    async fn members_own<O: Object>(
+    async fn members_own<O: NamedObject>(
         &self,
         call: &Call,
         id: &str,
         missing: &str,
-    ) -> Result<(Name, Found<O>), Refused> {
+    ) -> Result<(Name, StoredObject<O>), Refused> {
         self.fresh().await?;
         let found = self.object_by_id::<O>(call.message.text(id));
         let found = found.ok_or_else(|| Refused::new(500, missing))?;
-        let colony = self.name_of(found.is.colony());
+        let colony = self.name_of(found.value.colony());
         self.member(call.by, &colony, true)?;
         Ok((colony, found))
     }
@@ -149,10 +149,10 @@ impl Shared {
     pub(super) async fn run_cron(&self, call: &Call) -> Answer {
         let missing = "Failed to run cron, cron is nil";
         let (colony, cron) = self.members_own::<jobs::Cron>(call, "cronid", missing).await?;
-        let awaited = cron.is.previous.filter(|_| cron.is.waits_for_previous);
-        let awaited = awaited.and_then(|graph| jobs::graph_of(&self.handle.store().read(), graph));
-        if awaited.is_none_or(|graph| graph.is_over()) {
-            let run = self.act(call.by, Action::RunCron { cron: cron.number }).await;
+        let awaited = cron.value.previous.filter(|_| cron.value.waits_for_previous);
+        let awaited = awaited.and_then(|graph| jobs::get_graph(&self.handle.store().read(), graph));
+        if awaited.is_none_or(|graph| graph.is_finished()) {
+            let run = self.act(call.by, JobsAction::RunCron { cron: cron.number }).await;
             run.map_err(|failure| failure.say(|refusal| gone(refusal, missing)))?;
         }
         self.shown_cron(&colony, cron.number).await
@@ -160,7 +160,7 @@ impl Shared {
 
     pub(super) async fn remove_cron(&self, call: &Call) -> Answer {
         let cron = self.numbered(call.message.text("cronid"));
-        let removed = self.act(call.by, Action::RemoveCron { cron }).await;
+        let removed = self.act(call.by, JobsAction::RemoveCron { cron }).await;
         removed
             .map_err(|failure| failure.say(|refusal| gone(refusal, "Failed to remove cron, cron is nil")))?;
         Ok(Reply::done())
@@ -176,7 +176,7 @@ impl Shared {
         self.may_plan(call, &name("colonyname", &generator.colonyname)?).await?;
         let new = new_generator(&generator)?;
         let colony = new.colony.clone();
-        let number = self.make(call.by, Action::AddGenerator(new)).await?;
+        let number = self.make(call.by, JobsAction::AddGenerator(new)).await?;
         let found = jobs::get(&self.handle.store().read(), number);
         let found =
             found.ok_or_else(|| Refused::new(500, "Failed to add generator, addedGenerator is nil"))?;
@@ -186,13 +186,13 @@ impl Shared {
     async fn show_generator(
         &self,
         colony: &Name,
-        found: &Found<jobs::Generator>,
+        found: &StoredObject<jobs::Generator>,
     ) -> Result<objects::Generator, Refused> {
-        let generator = &found.is;
+        let generator = &found.value;
         Ok(objects::Generator {
             generatorid: self.id(found.number),
-            initiatorid: generator.by.to_string(),
-            initiatorname: generator.by_name.to_string(),
+            initiatorid: generator.creator.to_string(),
+            initiatorname: generator.creator_name.to_string(),
             colonyname: colony.to_string(),
             name: generator.name.to_string(),
             workflowspec: self.started_by(found).await?,
@@ -237,10 +237,10 @@ impl Shared {
         let missing = "Failed to increment generator, generator is nil";
         let (_, found) = self.members_own::<jobs::Generator>(call, "generatorid", missing).await?;
         let roots = match found.body {
-            Some(body) => Recurring::read(&self.look_at(body).await?).roots(),
+            Some(body) => WorkflowTemplate::decode(&self.look_at(body).await?).root_count(),
             None => 1,
         };
-        let collects = found.is.trigger.max(1);
+        let collects = found.value.trigger.max(1);
         let bytes_max = ARGUMENTS_BYTES_MAX / collects as usize / roots;
         if bytes > bytes_max {
             return Err(Refused::bad_request(format!(
@@ -255,11 +255,11 @@ impl Shared {
         let generator = self.numbered(call.message.text("generatorid"));
         let argument = serde_json::to_string(call.message.text("arg")).expect("a text can be written");
         let known = jobs::get::<jobs::Generator>(&self.handle.store().read(), generator);
-        let collects = known.map_or(TRIGGER_MAX as usize, |found| found.is.trigger.max(1) as usize);
+        let collects = known.map_or(TRIGGER_MAX as usize, |found| found.value.trigger.max(1) as usize);
         if argument.len() > ARGUMENTS_BYTES_MAX / collects / jobs::GRAPH_PROCESSES_MAX {
             self.check_argument(call, argument.len()).await?;
         }
-        let packed = self.act(call.by, Action::Pack { generator, argument }).await;
+        let packed = self.act(call.by, JobsAction::Pack { generator, argument }).await;
         packed.map_err(|failure| {
             failure.say(|refusal| gone(refusal, "Failed to increment generator, generator is nil"))
         })?;
@@ -268,7 +268,7 @@ impl Shared {
 
     pub(super) async fn remove_generator(&self, call: &Call) -> Answer {
         let generator = self.numbered(call.message.text("generatorid"));
-        let removed = self.act(call.by, Action::RemoveGenerator { generator }).await;
+        let removed = self.act(call.by, JobsAction::RemoveGenerator { generator }).await;
         removed.map_err(|failure| {
             failure.say(|refusal| gone(refusal, "Failed to remove generator, generator is nil"))
         })?;
@@ -276,8 +276,8 @@ impl Shared {
     }
 }
 
-fn gone(refusal: &Refusal, why: &str) -> Option<Refused> {
-    matches!(refusal, Refusal::Missing(_)).then(|| Refused::new(500, why))
+fn gone(refusal: &JobsRejection, why: &str) -> Option<Refused> {
+    matches!(refusal, JobsRejection::NotFound(_)).then(|| Refused::new(500, why))
 }
 
 pub(super) fn new_generator(generator: &objects::Generator) -> Result<NewGenerator, Refused> {
@@ -292,6 +292,6 @@ pub(super) fn new_generator(generator: &objects::Generator) -> Result<NewGenerat
         name: name("name", &generator.name)?,
         trigger: generator.trigger as u32,
         timeout_secs: u32::try_from(generator.timeout.max(0)).unwrap_or(u32::MAX),
-        starts: specs::recurring(&generator.workflowspec, &colony)?,
+        workflow: specs::recurring(&generator.workflowspec, &colony)?,
     })
 }

@@ -1,6 +1,6 @@
 //! Why a call was refused, in the words and by the numbers that clients know.
 
-use quorate_models::jobs::{Denied, Refusal};
+use quorate_models::jobs::{AccessDenied, JobsRejection};
 use quorate_net::HttpStatus as _;
 use quorate_replica::RequestError;
 
@@ -25,8 +25,8 @@ impl Refused {
     }
 }
 
-impl From<Denied> for Refused {
-    fn from(denied: Denied) -> Self {
+impl From<AccessDenied> for Refused {
+    fn from(denied: AccessDenied) -> Self {
         Self::new(403, denied.to_string())
     }
 }
@@ -39,17 +39,17 @@ impl From<RequestError> for Refused {
 
 /// What became of a command that changed nothing.
 pub(super) enum Failure {
-    Refused(Refusal),
+    Refused(JobsRejection),
     /// Said by the member, or on the way.
     Other(Refused),
 }
 
 impl Failure {
     /// As clients are told; `say` has the words of the call, where it has some of its own.
-    pub fn say(self, say: impl FnOnce(&Refusal) -> Option<Refused>) -> Refused {
+    pub fn say(self, say: impl FnOnce(&JobsRejection) -> Option<Refused>) -> Refused {
         match self {
             Self::Other(refused) => refused,
-            Self::Refused(Refusal::Denied(denied)) => denied.into(),
+            Self::Refused(JobsRejection::Denied(denied)) => denied.into(),
             Self::Refused(refusal) => say(&refusal).unwrap_or_else(|| usual(&refusal)),
         }
     }
@@ -61,13 +61,13 @@ impl From<Failure> for Refused {
     }
 }
 
-fn usual(refusal: &Refusal) -> Refused {
+fn usual(refusal: &JobsRejection) -> Refused {
     let status = match refusal {
-        Refusal::NoOwner => 503,
-        Refusal::NotYours | Refusal::NotAnExecutor | Refusal::AnotherOwner => 403,
-        Refusal::Missing(_) | Refusal::NoProcess | Refusal::NoGraph | Refusal::NoChannel => 404,
-        Refusal::InUse(_) => 409,
-        Refusal::Full(_) => 429,
+        JobsRejection::NoOwner => 503,
+        JobsRejection::NotOwner | JobsRejection::NotAnExecutor | JobsRejection::AnotherOwner => 403,
+        JobsRejection::NotFound(_) | JobsRejection::NoProcess | JobsRejection::NoGraph | JobsRejection::NoChannel => 404,
+        JobsRejection::InUse(_) => 409,
+        JobsRejection::ColonyFull(_) => 429,
         _ => 400,
     };
     Refused::new(status, refusal.to_string())

@@ -5,7 +5,7 @@
 //! Colonies pass over. A change that has them is taken once in the whole cluster; a setting says which calls must have them.
 
 use quorate_colonies_wire::hash;
-use quorate_models::jobs::{self, Action, Attempt, Identity, Nonce, Refusal};
+use quorate_models::jobs::{self, JobsAction, AssignAttempt, Identity, Nonce, JobsRejection};
 
 use super::Shared;
 use super::call::Call;
@@ -76,21 +76,21 @@ impl Shared {
         if call.only_reads() || !self.keeps_nonce(call.by).await? {
             return Ok(());
         }
-        let mut attempt = Attempt::default();
+        let mut attempt = AssignAttempt::default();
         getrandom::fill(&mut attempt.0).map_err(|error| Refused::new(500, error.to_string()))?;
         let digest = hash(&[&call.by.0, nonce.as_bytes()].concat());
         let digest = *digest.first_chunk().expect("half of it");
         // Twice as long: the clocks of servers differ, too.
         let nonce = Nonce { issued, digest, attempt, forget_before: now.saturating_sub(2 * WINDOW_SECS) };
-        let replayed = |refusal: &Refusal| {
-            (*refusal == Refusal::Replayed).then(|| Refused::new(403, refusal.to_string()))
+        let replayed = |refusal: &JobsRejection| {
+            (*refusal == JobsRejection::Replayed).then(|| Refused::new(403, refusal.to_string()))
         };
-        self.insist(call.by, Action::UseNonce(nonce)).await.map(drop).map_err(|failure| failure.say(replayed))
+        self.insist(call.by, JobsAction::UseNonce(nonce)).await.map(drop).map_err(|failure| failure.say(replayed))
     }
 
     /// Nonces are stored only for known identities; the request itself rejects all others.
     async fn keeps_nonce(&self, of: Identity) -> Result<bool, Refused> {
-        let keeps = || jobs::is_known(&self.handle.store().read(), of);
+        let keeps = || jobs::is_known_identity(&self.handle.store().read(), of);
         if !keeps() {
             self.fresh().await?;
         }

@@ -9,7 +9,7 @@ use quorate_colonies_wire::objects::{
 };
 use quorate_colonies_wire::time;
 use quorate_models::jobs::{
-    self, Executor, Graph, GraphBody, Id, Identity, Number, Outcome, Process, Salt, State, Submitted,
+    self, Executor, ProcessGraph, GraphBody, ObjectId, Identity, ObjectNumber, ProcessOutcome, Process, Salt, ProcessState, ProcessBody,
 };
 use quorate_store::{Location, Tables};
 use serde::{Deserialize, Serialize};
@@ -55,21 +55,21 @@ struct Gathered {
     outcome: Option<Location>,
     executor: Option<Identity>,
     attributes: Vec<(u8, String, Location)>,
-    parents: Vec<Number>,
-    children: Vec<Number>,
+    parents: Vec<ObjectNumber>,
+    children: Vec<ObjectNumber>,
     /// What the parents came to, in their order.
     handed_on: Vec<Location>,
 }
 
 impl Gathered {
-    fn new(tables: &Tables, number: Number) -> Option<Self> {
+    fn new(tables: &Tables, number: ObjectNumber) -> Option<Self> {
         let (process, body) = jobs::process_and_body(tables, number)?;
         let (parents, children) = match process.graph {
             Some(_) => jobs::parents_and_children(tables, number),
             None => (Vec::new(), Vec::new()),
         };
         let handed_on = match process.state {
-            State::Waiting => Vec::new(),
+            ProcessState::Waiting => Vec::new(),
             _ => parents.iter().filter_map(|parent| jobs::outcome(tables, *parent)).collect(),
         };
         Some(Self {
@@ -77,7 +77,7 @@ impl Gathered {
             outcome: jobs::outcome(tables, number),
             executor: process
                 .executor
-                .and_then(|executor| Some(jobs::get::<Executor>(tables, executor)?.is.id)),
+                .and_then(|executor| Some(jobs::get::<Executor>(tables, executor)?.value.id)),
             attributes: jobs::attributes(tables, number),
             parents,
             children,
@@ -101,32 +101,32 @@ fn raw(text: &str) -> &RawValue {
 
 impl Shared {
     /// The JSON of a process; `None`: there is no such process.
-    pub(super) async fn show_process(&self, number: Number) -> Result<Option<Box<RawValue>>, Refused> {
+    pub(super) async fn show_process(&self, number: ObjectNumber) -> Result<Option<Box<RawValue>>, Refused> {
         let _pin = self.handle.store().pin();
         let (gathered, salt) = {
             let tables = self.handle.store().read();
             (Gathered::new(&tables, number), jobs::meta(&tables).unwrap_or_default().salt)
         };
         let Some(gathered) = gathered else { return Ok(None) };
-        let submitted = Submitted::read(&self.load(gathered.body).await?);
+        let submitted = ProcessBody::decode(&self.load(gathered.body).await?);
         let mut inputs = vec![submitted.input.clone()];
         for at in &gathered.handed_on {
-            if let Outcome::Success { out } = Outcome::read(&self.load(*at).await?) {
+            if let ProcessOutcome::Success { output: out } = ProcessOutcome::decode(&self.load(*at).await?) {
                 inputs.push(out);
             }
         }
-        let input = jobs::joined(inputs.iter().map(String::as_str));
+        let input = jobs::concat_json_arrays(inputs.iter().map(String::as_str));
         let (mut out, mut errors) = (String::new(), String::new());
         if let Some(at) = gathered.outcome {
-            match Outcome::read(&self.load(at).await?) {
-                Outcome::Success { out: text } => out = text,
-                Outcome::Failure { errors: text } => errors = text,
+            match ProcessOutcome::decode(&self.load(at).await?) {
+                ProcessOutcome::Success { output: text } => out = text,
+                ProcessOutcome::Failure { errors: text } => errors = text,
             }
         }
         let attributes = self.show_attributes(salt, number, &gathered, &submitted).await?;
         let spec = spec_of(&submitted);
         let process = &gathered.process;
-        let ids = |numbers: &[Number]| numbers.iter().map(|number| self.id(*number)).collect();
+        let ids = |numbers: &[ObjectNumber]| numbers.iter().map(|number| self.id(*number)).collect();
         let shown = Shown {
             processid: self.id(number),
             initiatorid: submitted.initiator.to_string(),
@@ -159,9 +159,9 @@ impl Shared {
     async fn show_attributes(
         &self,
         salt: Salt,
-        number: Number,
+        number: ObjectNumber,
         gathered: &Gathered,
-        submitted: &Submitted,
+        submitted: &ProcessBody,
     ) -> Result<Vec<Attribute>, Refused> {
         let variables = env_of(&submitted.spec);
         if variables.is_empty() && gathered.attributes.is_empty() {
@@ -173,8 +173,8 @@ impl Shared {
         // Variables are in no table: their ids have to lead to the process by themselves.
         let id = |kind: i64, key: &str| {
             let id = jobs::attribute_id(&process, key, kind);
-            let is_known = jobs::process_with(&self.handle.store().read(), id).is_some();
-            if is_known { id } else { Id::tagged(salt, number, format!("{kind}{key}").as_bytes()) }
+            let is_known = jobs::process_of_attribute(&self.handle.store().read(), id).is_some();
+            if is_known { id } else { ObjectId::tagged(salt, number, format!("{kind}{key}").as_bytes()) }
         };
         let attribute = |kind: i64, key: &str, value: String| Attribute {
             attributeid: id(kind, key).to_string(),
@@ -197,15 +197,15 @@ impl Shared {
     }
 
     /// All attributes of a process.
-    pub(super) async fn attributes_of(&self, number: Number) -> Result<Vec<Attribute>, Refused> {
+    pub(super) async fn attributes_of(&self, number: ObjectNumber) -> Result<Vec<Attribute>, Refused> {
         let _pin = self.handle.store().pin();
         let gathered = Gathered::new(&self.handle.store().read(), number);
         let Some(gathered) = gathered else { return Ok(Vec::new()) };
-        let submitted = Submitted::read(&self.load(gathered.body).await?);
+        let submitted = ProcessBody::decode(&self.load(gathered.body).await?);
         self.show_attributes(self.salt(), number, &gathered, &submitted).await
     }
 
-    pub(super) async fn show_processes(&self, numbers: &[Number]) -> Result<Vec<Box<RawValue>>, Refused> {
+    pub(super) async fn show_processes(&self, numbers: &[ObjectNumber]) -> Result<Vec<Box<RawValue>>, Refused> {
         let mut shown = Vec::with_capacity(numbers.len());
         for number in numbers {
             // One may be gone by now.
@@ -218,7 +218,7 @@ impl Shared {
     pub(super) async fn show_graph(
         &self,
         colony: &str,
-        number: Number,
+        number: ObjectNumber,
     ) -> Result<Option<ProcessGraph>, Refused> {
         let _pin = self.handle.store().pin();
         let (graph, body, members) = {
@@ -227,10 +227,10 @@ impl Shared {
             (graph, body, Node::all(&tables, number))
         };
         self.count_made(members.iter().map(|member| 1 + member.children.len()).sum()).await?;
-        let by = GraphBody::read(&self.load(body).await?);
+        let by = GraphBody::decode(&self.load(body).await?);
         let mut nodes = HashMap::new();
         for mut member in members.clone() {
-            let submitted = Submitted::read(&self.look_at(member.body).await?);
+            let submitted = ProcessBody::decode(&self.look_at(member.body).await?);
             member.label = named(&submitted.spec);
             nodes.insert(member.number, member);
         }
@@ -239,7 +239,7 @@ impl Shared {
 }
 
 /// The specification, with the arguments that a generator had for it.
-fn spec_of(submitted: &Submitted) -> Cow<'_, str> {
+fn spec_of(submitted: &ProcessBody) -> Cow<'_, str> {
     if submitted.arguments.is_empty() {
         return Cow::Borrowed(&submitted.spec);
     }
@@ -271,17 +271,17 @@ fn named(spec: &str) -> String {
 /// A process as it stands in the picture of its workflow.
 #[derive(Clone)]
 struct Node {
-    number: Number,
-    state: State,
+    number: ObjectNumber,
+    state: ProcessState,
     body: Location,
-    parents: Vec<Number>,
-    children: Vec<Number>,
+    parents: Vec<ObjectNumber>,
+    children: Vec<ObjectNumber>,
     label: String,
 }
 
 impl Node {
-    fn all(tables: &Tables, graph: Number) -> Vec<Self> {
-        let node = |number: Number| {
+    fn all(tables: &Tables, graph: ObjectNumber) -> Vec<Self> {
+        let node = |number: ObjectNumber| {
             let (process, body) = jobs::process_and_body(tables, number)?;
             let (parents, children) = jobs::parents_and_children(tables, number);
             Some(Self { number, state: process.state, body, parents, children, label: String::new() })
@@ -294,13 +294,13 @@ const BOX_WIDTH: i64 = 150;
 const BOX_GAP: i64 = 50;
 const ROW_HEIGHT: i64 = 80;
 
-fn colour(state: State) -> &'static str {
+fn colour(state: ProcessState) -> &'static str {
     match state {
-        State::Waiting => "#eee8d8",
-        State::Running => "#4689cd",
-        State::Successful => "#92d050",
-        State::Failed => "#cb4239",
-        State::Cancelled => "#f5a623",
+        ProcessState::Waiting => "#eee8d8",
+        ProcessState::Running => "#4689cd",
+        ProcessState::Successful => "#92d050",
+        ProcessState::Failed => "#cb4239",
+        ProcessState::Cancelled => "#f5a623",
     }
 }
 
@@ -308,19 +308,19 @@ fn colour(state: State) -> &'static str {
 fn drawn(
     shared: &Shared,
     colony: &str,
-    number: Number,
-    graph: &Graph,
+    number: ObjectNumber,
+    graph: &ProcessGraph,
     by: &GraphBody,
     members: &[Node],
-    nodes: &HashMap<Number, Node>,
+    nodes: &HashMap<ObjectNumber, Node>,
 ) -> ProcessGraph {
-    let ids: HashMap<Number, String> = nodes.keys().map(|number| (*number, shared.id(*number))).collect();
-    let id = |number: &Number| ids.get(number).cloned().unwrap_or_else(|| shared.id(*number));
-    let roots: Vec<Number> =
+    let ids: HashMap<ObjectNumber, String> = nodes.keys().map(|number| (*number, shared.id(*number))).collect();
+    let id = |number: &ObjectNumber| ids.get(number).cloned().unwrap_or_else(|| shared.id(*number));
+    let roots: Vec<ObjectNumber> =
         members.iter().filter(|node| node.parents.is_empty()).map(|node| node.number).collect();
     let mut rows: Vec<Vec<&Node>> = Vec::new();
     let mut seen = HashMap::new();
-    let mut open: Vec<(Number, usize)> = roots.iter().rev().map(|root| (*root, 0)).collect();
+    let mut open: Vec<(ObjectNumber, usize)> = roots.iter().rev().map(|root| (*root, 0)).collect();
     while let Some((number, depth)) = open.pop() {
         let Some(node) = nodes.get(&number).filter(|_| seen.insert(number, depth).is_none()) else {
             continue;
@@ -354,9 +354,9 @@ fn drawn(
             });
         }
     }
-    let edge = |node: &Node, child: &Number| {
+    let edge = |node: &Node, child: &ObjectNumber| {
         let (source, target) = (id(&node.number), id(child));
-        GraphEdge { id: format!("{source}-{target}"), source, target, animated: node.state == State::Running }
+        GraphEdge { id: format!("{source}-{target}"), source, target, animated: node.state == ProcessState::Running }
     };
     ProcessGraph {
         processgraphid: id(&number),

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use quorate_colonies_wire::objects::{FunctionSpec, WorkflowSpec};
 use quorate_colonies_wire::{cpu_millis, cpu_text, memory_bytes, memory_text};
-use quorate_models::jobs::{GRAPH_PROCESSES_MAX, Job, Limits, Name, Needs, Placement, Recurring};
+use quorate_models::jobs::{GRAPH_PROCESSES_MAX, JobSpec, ProcessLimits, Name, Resources, Placement, WorkflowTemplate};
 
 use super::message::name;
 use super::refused::Refused;
@@ -32,7 +32,7 @@ fn seconds(secs: &mut i64) -> i32 {
 }
 
 /// A specification for the model. What is shown of it later is written as servers write it.
-pub(super) fn job(mut spec: FunctionSpec) -> Result<Job, Refused> {
+pub(super) fn job(mut spec: FunctionSpec) -> Result<JobSpec, Refused> {
     if !(-PRIORITY_MAX..=PRIORITY_MAX).contains(&spec.priority) {
         return Err(Refused::bad_request(format!(
             "Failed to submit function spec, priority outside range [-{PRIORITY_MAX}, {PRIORITY_MAX}]"
@@ -41,7 +41,7 @@ pub(super) fn job(mut spec: FunctionSpec) -> Result<Job, Refused> {
     check_count("function", spec.env.len(), "variables", VARIABLES_MAX)?;
     let wrong = |error: quorate_colonies_wire::QuantityError| Refused::bad_request(error.to_string());
     let conditions = &mut spec.conditions;
-    let needs = Needs {
+    let needs = Resources {
         cpu_millis: cpu_millis(&conditions.cpu).map_err(wrong)?,
         memory_bytes: memory_bytes(&conditions.mem).map_err(wrong)?,
         storage_bytes: memory_bytes(&conditions.storage).map_err(wrong)?,
@@ -63,12 +63,12 @@ pub(super) fn job(mut spec: FunctionSpec) -> Result<Job, Refused> {
         function: name("funcname", &spec.funcname)?,
         needs,
     };
-    let limits = Limits {
+    let limits = ProcessLimits {
         wait_secs: seconds(&mut spec.maxwaittime),
         run_secs: seconds(&mut spec.maxexectime),
         retries: i32::try_from(spec.maxretries).unwrap_or(if spec.maxretries < 0 { -1 } else { i32::MAX }),
     };
-    Ok(Job {
+    Ok(JobSpec {
         placement,
         executors,
         priority: spec.priority as i32,
@@ -81,7 +81,7 @@ pub(super) fn job(mut spec: FunctionSpec) -> Result<Job, Refused> {
 }
 
 /// The processes of a workflow, each with the places of those that it depends on.
-pub(super) fn jobs(workflow: WorkflowSpec) -> Result<Vec<Job>, Refused> {
+pub(super) fn jobs(workflow: WorkflowSpec) -> Result<Vec<JobSpec>, Refused> {
     let WorkflowSpec { colonyname, functionspecs } = workflow;
     check_count("workflow", functionspecs.len(), "functions", GRAPH_PROCESSES_MAX)?;
     let mut places = HashMap::new();
@@ -100,7 +100,7 @@ pub(super) fn jobs(workflow: WorkflowSpec) -> Result<Vec<Job>, Refused> {
         let parents: Option<Vec<u32>> =
             spec.conditions.dependencies.iter().map(|parent| places.get(parent).copied()).collect();
         let parents = each_once(parents.ok_or_else(|| Refused::bad_request(unknown))?);
-        jobs.push(Job { parents, ..job(spec)? });
+        jobs.push(JobSpec { parents, ..job(spec)? });
     }
     check_count(
         "workflow",
@@ -129,7 +129,7 @@ pub(super) fn each_once(mut parents: Vec<u32>) -> Vec<u32> {
     parents
 }
 
-fn has_cycle(jobs: &[Job]) -> bool {
+fn has_cycle(jobs: &[JobSpec]) -> bool {
     let mut missing: Vec<usize> = jobs.iter().map(|job| job.parents.len()).collect();
     let mut children = vec![Vec::new(); jobs.len()];
     for (place, job) in jobs.iter().enumerate() {
@@ -150,7 +150,7 @@ fn has_cycle(jobs: &[Job]) -> bool {
 }
 
 /// What a cron or a generator starts, from the text that its client sent.
-pub(super) fn recurring(text: &str, colony: &Name) -> Result<Recurring, Refused> {
+pub(super) fn recurring(text: &str, colony: &Name) -> Result<WorkflowTemplate, Refused> {
     let unreadable = |error: serde_json::Error| {
         Refused::bad_request(format!("the workflow specification can't be read: {error}"))
     };
@@ -161,7 +161,7 @@ pub(super) fn recurring(text: &str, colony: &Name) -> Result<Recurring, Refused>
     if workflow.functionspecs.is_empty() {
         return Err(Refused::bad_request("the workflow specification has no functions"));
     }
-    Ok(Recurring { text: text.to_owned(), jobs: jobs(workflow)? })
+    Ok(WorkflowTemplate { spec: text.to_owned(), jobs: jobs(workflow)? })
 }
 
 #[cfg(test)]

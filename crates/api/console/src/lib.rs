@@ -148,7 +148,7 @@ impl Thread {
         let Shared { handle, faces, .. } = &*self.shared;
         let about = json!({
             "apis": faces.iter().map(|(api, _)| name(*api)).collect::<Vec<_>>(),
-            "asks": handle.feed().accounts().enabled,
+            "asks": handle.feed().auth_check().enabled,
             "hasLeader": handle.status().leader.is_some(),
             "now": jiff::Timestamp::now().as_millisecond(),
         });

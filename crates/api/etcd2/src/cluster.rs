@@ -89,11 +89,11 @@ impl Thread {
     /// The machine that stands at a key, or those that stand in it.
     async fn registered(&self, key: &[u8]) -> Vec<Machine> {
         let Ok(path) = keys::path_of(key) else { return Vec::new() };
-        let get = tree::Get { path, recursive: false, bytes_max: MACHINES_BYTES_MAX };
+        let get = tree::GetQuery { path, recursive: false, bytes_max: MACHINES_BYTES_MAX };
         // Small, and read from memory but for its values.
         let Ok(reply) = tree::get(self.handle().store(), &get) else { return Vec::new() };
         let mut machines = Vec::new();
-        for node in std::iter::once(&reply.node).chain(&reply.below) {
+        for node in std::iter::once(&reply.node).chain(&reply.descendants) {
             let name = String::from_utf8_lossy(node.path.name()).into_owned();
             if let Ok(Some(value)) = self.value(&node.value).await {
                 machines.extend(Machine::registered(&name, &value));

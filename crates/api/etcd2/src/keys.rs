@@ -46,7 +46,7 @@ impl From<tree::TreeError> for Error {
             | E::HistoryWindow { .. }
             | E::ListingTooLarge { .. }
             | E::TooManyAuthRecords { .. } => Self::new(INVALID_FIELD, text),
-            E::Overtaken | E::Unreadable { .. } | E::Import(_) | E::Importing => {
+            E::ChangedTooFast | E::Unreadable { .. } | E::Import(_) | E::Importing => {
                 Self::new(RAFT_INTERNAL, text)
             }
         }
@@ -69,7 +69,7 @@ pub(super) fn path_of(key: &[u8]) -> Result<tree::Path, Error> {
 
 /// The command for a change of this dialect.
 pub(super) fn command(dialect: Dialect, path: tree::Path, change: Change) -> tree::Command {
-    let write = |path, new: New| tree::Write {
+    let write = |path, new: New| tree::NodeWrite {
         path,
         value: if new.dir { Bytes::new() } else { new.value.into() },
         dir: new.dir,
@@ -96,11 +96,11 @@ pub(super) fn command(dialect: Dialect, path: tree::Path, change: Change) -> tre
 }
 
 /// An event whose values are in memory, as it is shown.
-pub(super) fn shown(dialect: Dialect, event: &tree::Event) -> json::Event {
+pub(super) fn shown(dialect: Dialect, event: &tree::TreeEvent) -> json::Event {
     let at = |node: &tree::Node| {
         let value = match &node.value {
-            tree::Value::Here(value) => Some(value.clone()),
-            tree::Value::At(_) | tree::Value::Absent => None,
+            tree::Value::Inline(value) => Some(value.clone()),
+            tree::Value::Stored(_) | tree::Value::Absent => None,
         };
         shown_node(node, value, event.wall_time.0)
     };
@@ -108,8 +108,8 @@ pub(super) fn shown(dialect: Dialect, event: &tree::Event) -> json::Event {
     if dialect == Dialect::V04 && node.dir {
         match event.action {
             // 0.4 shows these two as if they were files.
-            tree::Action::Update => (node.dir, node.value) = (false, Some(Bytes::new())),
-            tree::Action::Expire => node.dir = false,
+            tree::TreeAction::Update => (node.dir, node.value) = (false, Some(Bytes::new())),
+            tree::TreeAction::Expire => node.dir = false,
             _ => {}
         }
     }
@@ -211,11 +211,11 @@ impl Thread {
     pub(super) async fn read(&self, path: tree::Path, recursive: bool) -> Result<Read, Error> {
         self.check_serving()?;
         let index = || self.index();
-        let small = tree::Get { path, recursive, bytes_max: SMALL_READ_BYTES_MAX };
+        let small = tree::GetQuery { path, recursive, bytes_max: SMALL_READ_BYTES_MAX };
         let mut share = None;
         let reply = match tree::get(self.handle().store(), &small) {
             Err(tree::TreeError::ListingTooLarge { .. }) => {
-                let large = tree::Get { bytes_max: LISTING_BYTES_MAX, ..small };
+                let large = tree::GetQuery { bytes_max: LISTING_BYTES_MAX, ..small };
                 // Closed never: the face outlives its calls.
                 share = self.shared.large_reads.clone().acquire_owned().await.ok();
                 let read = self.handle().blocking(move |store| tree::get(store, &large)).await;
@@ -229,8 +229,8 @@ impl Thread {
         })?;
         let now = unix_nanos(std::time::SystemTime::now());
         let depth = reply.node.path.depth();
-        let mut nodes = Vec::with_capacity(1 + reply.below.len());
-        for node in std::iter::once(&reply.node).chain(&reply.below) {
+        let mut nodes = Vec::with_capacity(1 + reply.descendants.len());
+        for node in std::iter::once(&reply.node).chain(&reply.descendants) {
             let value = self.value(&node.value).await?;
             nodes.push((node.path.depth() - depth, shown_node(node, value, now)));
         }
@@ -243,8 +243,8 @@ impl Thread {
     pub(super) async fn value(&self, value: &tree::Value) -> Result<Option<Bytes>, Error> {
         match value {
             tree::Value::Absent => Ok(None),
-            tree::Value::Here(value) => Ok(Some(value.clone())),
-            tree::Value::At(at) => match self.handle().load(*at).await {
+            tree::Value::Inline(value) => Ok(Some(value.clone())),
+            tree::Value::Stored(at) => match self.handle().load(*at).await {
                 Ok(value) => Ok(Some(value)),
                 Err(error) => Err(Error::new(RAFT_INTERNAL, format!("a value can't be read: {error}"))),
             },
@@ -286,7 +286,7 @@ impl Thread {
     }
 
     /// Carries a command out: answered once it is committed and applied here.
-    pub(super) async fn propose(&self, command: &tree::Command) -> Result<Applied<tree::Reply>, Error> {
+    pub(super) async fn propose(&self, command: &tree::Command) -> Result<Applied<tree::TreeResult>, Error> {
         // Before the first change, not beside it: the task that does so at the start may be slower.
         if let Some(begin) = self.shared.beginning() {
             let begun = self.handle().propose::<Tree>(tree::encode(&begin)).await;
@@ -297,26 +297,26 @@ impl Thread {
     }
 
     /// The same for a command that changes a node: the event, with its values.
-    pub(super) async fn change(&self, command: &tree::Command) -> Result<Applied<tree::Event>, Error> {
+    pub(super) async fn change(&self, command: &tree::Command) -> Result<Applied<tree::TreeEvent>, Error> {
         let applied = self.propose(command).await?;
         self.changed(applied).await
     }
 
-    async fn changed(&self, applied: Applied<tree::Reply>) -> Result<Applied<tree::Event>, Error> {
+    async fn changed(&self, applied: Applied<tree::TreeResult>) -> Result<Applied<tree::TreeEvent>, Error> {
         let Applied { index, term, reply, pin } = applied;
         match reply {
-            tree::Reply::Changed(event) => {
+            tree::TreeResult::Changed(event) => {
                 let reply = self.loaded(&event).await?;
                 Ok(Applied { index, term, reply, pin })
             }
-            tree::Reply::Refused { index, error } => Err(Error::from(error).at(index.0)),
+            tree::TreeResult::Rejected { index, error } => Err(Error::from(error).at(index.0)),
             other => Err(Error::new(RAFT_INTERNAL, "the answer is not one of a change").at(other.index().0)),
         }
     }
 
     /// An event with its values in memory.
-    pub(super) async fn loaded(&self, event: &tree::Event) -> Result<tree::Event, Error> {
-        let on_disk = |node: &tree::Node| matches!(node.value, tree::Value::At(_));
+    pub(super) async fn loaded(&self, event: &tree::TreeEvent) -> Result<tree::TreeEvent, Error> {
+        let on_disk = |node: &tree::Node| matches!(node.value, tree::Value::Stored(_));
         if !on_disk(&event.node) && !event.previous.as_ref().is_some_and(on_disk) {
             return Ok(event.clone());
         }
@@ -329,7 +329,7 @@ impl Thread {
         if let Err(tree::TreeError::Unreadable { .. }) = loaded {
             // Reading a damaged value by itself waits for its mending.
             for node in [Some(&event.node), event.previous.as_ref()].into_iter().flatten() {
-                if let tree::Value::At(at) = node.value {
+                if let tree::Value::Stored(at) = node.value {
                     let _ = self.handle().load(at).await;
                 }
             }
@@ -344,16 +344,16 @@ impl Thread {
         head: &request::Parts,
         need: &Need,
         command: tree::Command,
-    ) -> Result<Applied<tree::Event>, Error> {
+    ) -> Result<Applied<tree::TreeEvent>, Error> {
         let mut command = Box::new(command);
         for _ in 0..auth::TRIES_MAX {
             let authority = self.authorise(head, need).await?;
-            let carried = tree::Command::Authorised { authority, command };
+            let carried = tree::Command::Authorized { authority, command };
             let applied = self.propose(&carried).await?;
-            if !matches!(applied.reply, tree::Reply::Outdated { .. }) {
+            if !matches!(applied.reply, tree::TreeResult::StaleAuth { .. }) {
                 return self.changed(applied).await;
             }
-            let tree::Command::Authorised { command: again, .. } = carried else {
+            let tree::Command::Authorized { command: again, .. } = carried else {
                 unreachable!("it was made two lines above")
             };
             command = again;
@@ -450,8 +450,8 @@ mod tests {
             expiration: Some(WallTime(60 * SECOND)),
         };
         let before = tree::Node { modified: TreeIndex(4), expiration: None, ..dir.clone() };
-        let event = tree::Event {
-            action: tree::Action::Update,
+        let event = tree::TreeEvent {
+            action: tree::TreeAction::Update,
             index: TreeIndex(7),
             node: dir,
             previous: Some(before),

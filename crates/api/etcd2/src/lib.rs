@@ -172,7 +172,7 @@ impl Shared {
             let command = tree::encode(&tree::Command::SetHistoryWindow { events });
             match self.handle.propose::<Tree>(command).await {
                 Ok(applied) => {
-                    if let tree::Reply::Refused { error, .. } = applied.reply {
+                    if let tree::TreeResult::Rejected { error, .. } = applied.reply {
                         tracing::error!(events, %error, "history keeps as many events as before");
                         return;
                     }

@@ -185,7 +185,7 @@ impl Thread {
         }
         let value = if value.is_empty() { Bytes::from_static(NO_VALUE) } else { value };
         let write =
-            |path| tree::Write { ttl_seconds: Some(ttl_seconds), ..tree::Write::file(path, value.clone()) };
+            |path| tree::NodeWrite { ttl_seconds: Some(ttl_seconds), ..tree::NodeWrite::file(path, value.clone()) };
         let index = match &known {
             Some(claim) => claim.index,
             None => {
@@ -278,7 +278,7 @@ impl Thread {
         let claim = self.claim(path, &index, value, "Renew").await?;
         let value = if value.is_empty() { claim.value } else { Bytes::copy_from_slice(value) };
         let own = claim_path(path, claim.index)?;
-        let write = tree::Write { ttl_seconds: Some(ttl_seconds), ..tree::Write::file(own, value) };
+        let write = tree::NodeWrite { ttl_seconds: Some(ttl_seconds), ..tree::NodeWrite::file(own, value) };
         self.change(&tree::Command::Update(write)).await?;
         Ok(Response::new(Body::empty()))
     }

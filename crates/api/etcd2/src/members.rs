@@ -49,7 +49,7 @@ impl Thread {
         if changes && let Err(error) = self.authorise_anew(head, &Need::Root).await {
             return said(error.status(), &error.cause);
         }
-        if changes && self.handle().feed().asks_at() != quorate_models::AuthRevision(0) {
+        if changes && self.handle().feed().enforced_auth_revision() != quorate_models::AuthRevision(0) {
             let why =
                 "this cluster asks clients of the v3 API who they are: its root changes the members there";
             return said(StatusCode::FORBIDDEN, why);

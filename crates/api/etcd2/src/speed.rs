@@ -15,7 +15,7 @@ const WRITERS: usize = 250;
 
 impl Thread {
     pub(super) async fn speed_test(self: &Arc<Self>) -> Answer {
-        let set = tree::Command::Set(tree::Write::file(keys::path_of(b"/foo")?, Bytes::from_static(b"bar")));
+        let set = tree::Command::Set(tree::NodeWrite::file(keys::path_of(b"/foo")?, Bytes::from_static(b"bar")));
         // Dropped with its client, it stops.
         let mut writers = JoinSet::new();
         for _ in 0..WRITERS {

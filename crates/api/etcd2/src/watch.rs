@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::{Response, request};
 use quorate_ids::TreeIndex;
 use quorate_member::MemberHandle;
-use quorate_models::tree::{self, FeedEvent, Found, WatchId, WatchSet};
+use quorate_models::tree::{self, FeedEvent, HistorySearch, WatchId, WatchSet};
 use quorate_net::listener::{Body, Outgoing, outgoing};
 use quorate_replica::Visible;
 use tokio::sync::Notify;
@@ -188,12 +188,12 @@ impl Drop for Waiting {
 
 /// An event for a watcher.
 enum Happened {
-    Past(Box<tree::Event>),
+    Past(Box<tree::TreeEvent>),
     Now(Arc<FeedEvent>),
 }
 
 impl Happened {
-    fn event(&self) -> &tree::Event {
+    fn event(&self) -> &tree::TreeEvent {
         match self {
             Self::Past(event) => event,
             Self::Now(event) => &event.event,
@@ -224,15 +224,15 @@ impl Following {
                     .map_err(|error| Error::from(error).at(current.0))?
             };
             match found {
-                Found::Event(event) => {
+                HistorySearch::Event(event) => {
                     self.next = event.index.next();
                     return Ok(Some(Happened::Past(event)));
                 }
-                Found::More(next) => {
+                HistorySearch::More(next) => {
                     self.next = next;
                     tokio::task::yield_now().await;
                 }
-                Found::None(next) => {
+                HistorySearch::NoMatch(next) => {
                     self.next = next;
                     self.behind = false;
                 }
@@ -320,7 +320,7 @@ impl Thread {
         self: &Arc<Self>,
         watch: tree::Watch,
         asked: u64,
-    ) -> Result<tree::Event, Error> {
+    ) -> Result<tree::TreeEvent, Error> {
         self.check_serving()?;
         let (index, mut following) = self.follow(watch, asked, false);
         match following.next().await? {

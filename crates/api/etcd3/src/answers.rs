@@ -10,7 +10,7 @@ use quorate_etcd3_wire::{etcdserverpb as pb, mvccpb};
 use quorate_ids::Revision;
 use quorate_member::MemberHandle;
 use quorate_models::keys::{
-    DeleteReply, KeyMeta, KeyValue, KeysError, OpReply, PutReply, RangeReply, TxnReply, Value, unreadable,
+    DeleteResult, KeyMeta, KeyValue, KeysError, OpResult, PutResult, RangeResult, TxnResult, Value, unreadable_error,
     value_in,
 };
 use quorate_store::Pin;
@@ -26,9 +26,9 @@ pub fn signed(revision: Revision) -> i64 {
 /// Reads a value, wherever it lies.
 pub async fn value(handle: &MemberHandle, value: Value) -> Result<Bytes, KeysError> {
     match value {
-        Value::Here(bytes) => Ok(bytes),
+        Value::Inline(bytes) => Ok(bytes),
         Value::Absent => Ok(Bytes::new()),
-        Value::At(at) => value_in(&handle.load(at).await.map_err(unreadable)?),
+        Value::Stored(at) => value_in(&handle.load(at).await.map_err(unreadable_error)?),
     }
 }
 
@@ -55,7 +55,7 @@ async fn key_values(handle: &MemberHandle, kvs: Vec<KeyValue>) -> Result<Vec<mvc
 pub async fn put(
     handle: &MemberHandle,
     header: Option<pb::ResponseHeader>,
-    reply: PutReply,
+    reply: PutResult,
 ) -> Result<pb::PutResponse, Status> {
     let prev_kv = match reply.previous {
         Some(kv) => Some(key_value(handle, kv).await?),
@@ -67,7 +67,7 @@ pub async fn put(
 pub async fn delete_range(
     handle: &MemberHandle,
     header: Option<pb::ResponseHeader>,
-    reply: DeleteReply,
+    reply: DeleteResult,
 ) -> Result<pb::DeleteRangeResponse, Status> {
     let prev_kvs = key_values(handle, reply.previous).await?;
     Ok(pb::DeleteRangeResponse {
@@ -80,7 +80,7 @@ pub async fn delete_range(
 pub async fn range(
     handle: &MemberHandle,
     header: Option<pb::ResponseHeader>,
-    reply: RangeReply,
+    reply: RangeResult,
 ) -> Result<pb::RangeResponse, Status> {
     let kvs = key_values(handle, reply.kvs).await?;
     Ok(pb::RangeResponse {
@@ -95,22 +95,22 @@ pub async fn range(
 pub async fn txn(
     handle: &MemberHandle,
     header: Option<pb::ResponseHeader>,
-    reply: TxnReply,
+    reply: TxnResult,
 ) -> Result<pb::TxnResponse, Status> {
     use pb::response_op::Response;
     let mut responses = Vec::with_capacity(reply.responses.len());
     for op in reply.responses {
         let header = |revision| Some(pb::ResponseHeader { revision: signed(revision), ..Default::default() });
         let response = match op {
-            OpReply::Range(reply) => {
+            OpResult::Range(reply) => {
                 Response::ResponseRange(range(handle, header(reply.revision), reply).await?)
             }
-            OpReply::Put(reply) => Response::ResponsePut(put(handle, header(reply.revision), reply).await?),
-            OpReply::DeleteRange(reply) => {
+            OpResult::Put(reply) => Response::ResponsePut(put(handle, header(reply.revision), reply).await?),
+            OpResult::DeleteRange(reply) => {
                 Response::ResponseDeleteRange(delete_range(handle, header(reply.revision), reply).await?)
             }
             // That of a nested transaction is there and tells nothing.
-            OpReply::Txn(reply) => {
+            OpResult::Txn(reply) => {
                 let header = Some(pb::ResponseHeader::default());
                 Response::ResponseTxn(Box::pin(txn(handle, header, reply)).await?)
             }
@@ -128,35 +128,35 @@ fn kv_bytes(kv: &KeyValue) -> usize {
 
 /// Bytes that the values in a put's answer take.
 #[must_use]
-pub fn put_bytes(reply: &PutReply) -> usize {
+pub fn put_bytes(reply: &PutResult) -> usize {
     reply.previous.as_ref().map_or(0, kv_bytes)
 }
 
 /// Bytes that the values in a delete's answer take.
 #[must_use]
-pub fn delete_bytes(reply: &DeleteReply) -> usize {
+pub fn delete_bytes(reply: &DeleteResult) -> usize {
     reply.previous.iter().map(kv_bytes).sum()
 }
 
 /// Bytes that the values in a transaction's answer take.
 #[must_use]
-pub fn txn_bytes(reply: &TxnReply) -> usize {
-    let of_op = |op: &OpReply| match op {
-        OpReply::Range(reply) => reply.kvs.iter().map(kv_bytes).sum(),
-        OpReply::Put(reply) => put_bytes(reply),
-        OpReply::DeleteRange(reply) => delete_bytes(reply),
-        OpReply::Txn(reply) => txn_bytes(reply),
+pub fn txn_bytes(reply: &TxnResult) -> usize {
+    let of_op = |op: &OpResult| match op {
+        OpResult::Range(reply) => reply.kvs.iter().map(kv_bytes).sum(),
+        OpResult::Put(reply) => put_bytes(reply),
+        OpResult::DeleteRange(reply) => delete_bytes(reply),
+        OpResult::Txn(reply) => txn_bytes(reply),
     };
     reply.responses.iter().map(of_op).sum()
 }
 
 /// Ranges that a transaction read.
 #[must_use]
-pub fn ranges_in(reply: &TxnReply) -> u64 {
-    let of_op = |op: &OpReply| match op {
-        OpReply::Range(_) => 1,
-        OpReply::Txn(reply) => ranges_in(reply),
-        OpReply::Put(_) | OpReply::DeleteRange(_) => 0,
+pub fn ranges_in(reply: &TxnResult) -> u64 {
+    let of_op = |op: &OpResult| match op {
+        OpResult::Range(_) => 1,
+        OpResult::Txn(reply) => ranges_in(reply),
+        OpResult::Put(_) | OpResult::DeleteRange(_) => 0,
     };
     reply.responses.iter().map(of_op).sum()
 }
@@ -201,10 +201,10 @@ pub fn put_len(out: &mut impl BufMut, tag: u32, len: usize) {
 #[must_use]
 pub fn value_len(kv: &KeyValue) -> Option<usize> {
     match &kv.value {
-        Value::Here(value) => Some(value.len()),
+        Value::Inline(value) => Some(value.len()),
         Value::Absent => Some(0),
         // In a body it stands behind the key and its length.
-        Value::At(at) => {
+        Value::Stored(at) => {
             (at.len as usize).checked_sub(encoded_len_varint(kv.key.len() as u64) + kv.key.len())
         }
     }
@@ -257,13 +257,13 @@ pub struct RangeAnswer {
 
 impl RangeAnswer {
     /// `pin` is older than the read.
-    pub fn new(header: pb::ResponseHeader, reply: RangeReply, pin: Pin) -> Result<Self, Status> {
-        let RangeReply { kvs, more, count, .. } = reply;
+    pub fn new(header: pb::ResponseHeader, reply: RangeResult, pin: Pin) -> Result<Self, Status> {
+        let RangeResult { kvs, more, count, .. } = reply;
         let header_len = header.encoded_len();
         let mut len = TAG_BYTES + encoded_len_varint(header_len as u64) + header_len;
         len += number_len(more.into()) + number_len(count);
         for kv in &kvs {
-            let value_len = value_len(kv).ok_or_else(|| unreadable("a record is shorter than its key"))?;
+            let value_len = value_len(kv).ok_or_else(|| unreadable_error("a record is shorter than its key"))?;
             let kv_len = key_value_len(kv, value_len);
             len += TAG_BYTES + encoded_len_varint(kv_len as u64) + kv_len;
         }

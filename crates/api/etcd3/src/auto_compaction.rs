@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_ids::Revision;
-use quorate_models::keys::{self, Command, KeysError, Reply};
+use quorate_models::keys::{self, Command, KeysError, KeysResult};
 
 use super::Shared;
 
@@ -109,7 +109,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             continue;
         }
         match shared.propose_own(&Command::Compact { revision }).await {
-            Ok(Reply::Compact { .. } | Reply::Refused { error: KeysError::Compacted { .. }, .. }) => {
+            Ok(KeysResult::Compact { .. } | KeysResult::Rejected { error: KeysError::Compacted { .. }, .. }) => {
                 tracing::info!(%revision, "compacted, as the auto-compaction flags say");
                 schedule.done(start.elapsed(), revision);
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ::http::{HeaderMap, Request, Response};
 use bytes::Bytes;
 use quorate_member::MemberHandle;
-use quorate_models::asks_users;
+use quorate_models::is_auth_enabled;
 use quorate_net::grpc::{self, Messages};
 use quorate_net::listener::{Body, Outgoing, RequestBody, Taken, outgoing};
 
@@ -237,7 +237,7 @@ impl Call<'_> {
                 self.handle().read_index().await?;
                 let who = self.authorise(&Need::Root).await?;
                 // Where only the v2 API has users, its root is the one.
-                let of_v2 = who.is_none() && asks_users(&self.handle().store().read());
+                let of_v2 = who.is_none() && is_auth_enabled(&self.handle().store().read());
                 return if of_v2 { Err(MEMBERS_OF_V2) } else { Ok(()) };
             }
         };

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_etcd3_wire::v3electionpb as pb;
 use quorate_ids::Revision;
-use quorate_models::keys::{KeyValue, Op, Put, TxnReply};
+use quorate_models::keys::{KeyValue, Op, Put, TxnResult};
 use quorate_net::grpc;
 
 use super::access::Call;
@@ -56,7 +56,7 @@ impl Call<'_> {
         if reply.succeeded { Ok(reply.revision) } else { Err(ELECTION_NOT_LEADER) }
     }
 
-    async fn if_leader(&self, key: &Bytes, created: Revision, op: Op) -> Result<TxnReply, Status> {
+    async fn if_leader(&self, key: &Bytes, created: Revision, op: Op) -> Result<TxnResult, Status> {
         if key.is_empty() {
             return Err(EMPTY_KEY);
         }

@@ -183,7 +183,7 @@ impl From<KeysError> for Status {
             | KeysError::MoveIncomplete { .. }
             | KeysError::MoveOntoKeys { .. }
             | KeysError::Importing
-            | KeysError::ImportLate { .. }
+            | KeysError::ImportIntoUsedStore { .. }
             | KeysError::ImportOrder { .. }
             | KeysError::TooManyUsers { .. }
             | KeysError::UnknownAlarm { .. } => {

@@ -5,9 +5,9 @@ use std::time::Instant;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
 use quorate_models::keys::{
-    self, Command, KeysError, Progress, RANGE_SLICE_KEYS, RangeQuery, RangeReply, RangeResume, ReadStep,
-    ReadTxn, Reply, SortOrder, SortTarget, Txn, TxnReply, Value, current_revision, finish_range, range_slice,
-    resolve_revision, unreadable,
+    self, Command, KeysError, ScanProgress, RANGE_SLICE_KEYS, RangeQuery, RangeResult, RangeResume, ReadStep,
+    ReadTxn, KeysResult, SortOrder, SortTarget, Txn, TxnResult, Value, current_revision, finish_range, range_slice,
+    resolve_revision, unreadable_error,
 };
 use quorate_net::grpc;
 
@@ -30,7 +30,7 @@ const READ_TXN_TRIES_MAX: usize = 5;
 const FORGOTTEN_LOOK_EVERY: std::time::Duration = std::time::Duration::from_millis(5);
 
 /// A reply of another kind than the command's: this program's fault, told rather than hidden.
-pub(super) fn unexpected(reply: &Reply) -> Status {
+pub(super) fn unexpected(reply: &KeysResult) -> Status {
     Status::with(Code::Internal, format!("etcdserver: the model answered a command with {reply:?}"))
 }
 
@@ -60,7 +60,7 @@ impl Call<'_> {
     }
 
     /// Reads a range in slices; others run between them.
-    pub(super) async fn read(&self, query: &RangeQuery) -> Result<RangeReply, Status> {
+    pub(super) async fn read(&self, query: &RangeQuery) -> Result<RangeResult, Status> {
         self.authorise(&Need::Read(&query.key, &query.end)).await?;
         let since = Instant::now();
         let found = keys::newest_version(&self.handle().store().read(), query);
@@ -72,7 +72,7 @@ impl Call<'_> {
         reply
     }
 
-    async fn read_in_slices(&self, query: &RangeQuery) -> Result<RangeReply, Status> {
+    async fn read_in_slices(&self, query: &RangeQuery) -> Result<RangeResult, Status> {
         let store = self.handle().store();
         let mut resume = RangeResume::default();
         let (current, at, mut progress) = {
@@ -82,28 +82,28 @@ impl Call<'_> {
             (current_revision(&tables), at, progress)
         };
         let mut pauses = Pauses::begin();
-        while progress == Progress::More {
+        while progress == ScanProgress::More {
             pauses.take().await;
             progress = range_slice(&store.read(), query, at, &mut resume, RANGE_SLICE_KEYS)?;
         }
         if query.sorts_by_value() {
             for kv in &mut resume.kvs {
                 let value = std::mem::replace(&mut kv.value, Value::Absent);
-                kv.value = Value::Here(answers::value(self.handle(), value).await?);
+                kv.value = Value::Inline(answers::value(self.handle(), value).await?);
             }
         }
-        let not_read = |_| unreadable("a value to sort by was not read").into();
-        finish_range(query, resume, current, &mut |value| value.at_hand().map_err(not_read))
+        let not_read = |_| unreadable_error("a value to sort by was not read").into();
+        finish_range(query, resume, current, &mut |value| value.inline_or_location().map_err(not_read))
     }
 
     pub(super) async fn put(&self, request: pb::PutRequest) -> Result<Answer, Status> {
         let put = requests::put(request)?;
         self.check_space()?;
         match self.propose(&Command::Put(put)).await? {
-            Reply::Put(keys::PutReply { revision, previous: None }) => {
+            KeysResult::Put(keys::PutResult { revision, previous: None }) => {
                 Ok(Answer::message(&pb::PutResponse { header: Some(self.header(revision)), prev_kv: None }))
             }
-            Reply::Put(reply) => {
+            KeysResult::Put(reply) => {
                 let header = self.header(reply.revision);
                 let taken = self.shared.answer_bytes.take(answers::put_bytes(&reply)).map_err(made_but)?;
                 Ok(Answer::held(&Box::pin(answers::put(self.handle(), Some(header), reply)).await?, taken))
@@ -116,7 +116,7 @@ impl Call<'_> {
         let delete = requests::delete_range(request)?;
         self.shared.alarms.check(self.handle())?;
         match self.propose(&Command::DeleteRange(delete)).await? {
-            Reply::DeleteRange(reply) => {
+            KeysResult::DeleteRange(reply) => {
                 let header = self.header(reply.revision);
                 let taken =
                     self.shared.answer_bytes.take(2 * answers::delete_bytes(&reply)).map_err(made_but)?;
@@ -131,7 +131,7 @@ impl Call<'_> {
         let serializable = requests::reads_serializably(&request);
         let txn = requests::txn(request, self.shared.config.txn_ops_max)?;
         let measured = &self.shared.metrics.requests;
-        if txn.reads_only() {
+        if txn.is_read_only() {
             let answer = self.read_only_txn(&txn, serializable).await;
             measured.read_txn_ended(since, answer.is_ok());
             return answer;
@@ -152,7 +152,7 @@ impl Call<'_> {
     }
 
     async fn write_txn(&self, txn: Txn) -> Result<Answer, Status> {
-        if txn.puts() {
+        if txn.has_put() {
             self.check_space()?;
         } else {
             self.shared.alarms.check(self.handle())?;
@@ -163,16 +163,16 @@ impl Call<'_> {
         Ok(Answer::held(&answers::txn(self.handle(), Some(header), reply).await?, taken))
     }
 
-    pub(super) async fn propose_txn(&self, txn: Txn) -> Result<TxnReply, Status> {
+    pub(super) async fn propose_txn(&self, txn: Txn) -> Result<TxnResult, Status> {
         match self.propose(&Command::Txn(txn)).await? {
-            Reply::Txn(reply) => Ok(reply),
+            KeysResult::Txn(reply) => Ok(reply),
             other => Err(unexpected(&other)),
         }
     }
 
     /// A transaction that changes nothing, beside the log, in slices; others run between them. Whatever is written or
     /// compacted meanwhile, it is answered: a revision that was compacted under it is exchanged for a newer one.
-    async fn read_txn(&self, txn: &Txn) -> Result<TxnReply, Status> {
+    async fn read_txn(&self, txn: &Txn) -> Result<TxnResult, Status> {
         self.authorise(&Need::ReadTxn(txn)).await?;
         for _ in 0..READ_TXN_TRIES_MAX {
             match self.try_read_txn(txn).await? {
@@ -184,7 +184,7 @@ impl Call<'_> {
     }
 
     /// `None`: its revision was compacted meanwhile.
-    async fn try_read_txn(&self, txn: &Txn) -> Result<Option<TxnReply>, Status> {
+    async fn try_read_txn(&self, txn: &Txn) -> Result<Option<TxnResult>, Status> {
         let store = self.handle().store();
         let mut reading = ReadTxn::start(&store.read(), txn);
         loop {
@@ -192,12 +192,12 @@ impl Call<'_> {
             match step {
                 Ok(ReadStep::Done(reply)) => return Ok(Some(reply)),
                 Ok(ReadStep::More) => {}
-                Ok(ReadStep::Need(bodies)) => {
+                Ok(ReadStep::NeedBodies(bodies)) => {
                     for at in bodies {
-                        reading.loaded(at, self.handle().load(at).await.map_err(unreadable)?);
+                        reading.loaded(at, self.handle().load(at).await.map_err(unreadable_error)?);
                     }
                 }
-                Err(KeysError::Compacted { asked, .. }) if asked == reading.revision() => return Ok(None),
+                Err(KeysError::Compacted { requested, .. }) if asked == reading.revision() => return Ok(None),
                 Err(error) => return Err(error.into()),
             }
             tokio::task::yield_now().await;
@@ -219,7 +219,7 @@ impl Call<'_> {
             }
         }
         match self.propose(&Command::Compact { revision: asked }).await? {
-            Reply::Compact { revision } => {
+            KeysResult::Compact { revision } => {
                 if request.physical {
                     self.forgotten(asked).await?;
                 }
@@ -232,7 +232,7 @@ impl Call<'_> {
 
     /// Waits until this member has forgotten what the compaction of a revision allows to.
     async fn forgotten(&self, revision: Revision) -> Result<(), Status> {
-        while keys::forgotten_revision(&self.handle().store().read()) < revision {
+        while keys::physically_compacted_revision(&self.handle().store().read()) < revision {
             if let Some(reason) = self.handle().status().failed {
                 return Err(Status::with(Code::Unavailable, format!("etcdserver: server stopped: {reason}")));
             }
@@ -265,7 +265,7 @@ fn check_streamable(query: &RangeQuery) -> Result<(), Status> {
     if !as_it_comes {
         return Err(Status::new(Code::Unimplemented, "RangeStream does not support custom sort orders"));
     }
-    if query.filtered() {
+    if query.has_revision_filter() {
         return Err(Status::new(Code::Unimplemented, "RangeStream does not support revision filters"));
     }
     Ok(())
@@ -300,7 +300,7 @@ impl Stream<'_> {
             if let Some(kv) = reply.kvs.last() {
                 query.key = [&kv.key[..], b"\0"].concat().into();
             }
-            self.send_part(RangeReply { count, revision, ..reply }, last, &mut keys).await?;
+            self.send_part(RangeResult { count, revision, ..reply }, last, &mut keys).await?;
             if last {
                 return Ok(());
             }
@@ -308,13 +308,13 @@ impl Stream<'_> {
     }
 
     /// Sends what was found at once, because its order is another than that of the keys.
-    async fn send_found(&self, reply: RangeReply) -> Result<(), Status> {
-        let RangeReply { revision, kvs, more, count } = reply;
+    async fn send_found(&self, reply: RangeResult) -> Result<(), Status> {
+        let RangeResult { revision, kvs, more, count } = reply;
         let (mut kvs, mut keys) = (kvs.into_iter(), STREAM_KEYS_FIRST);
         loop {
             let some = kvs.by_ref().take(usize::try_from(keys).unwrap_or(usize::MAX)).collect();
             let last = kvs.len() == 0;
-            self.send_part(RangeReply { revision, kvs: some, more, count }, last, &mut keys).await?;
+            self.send_part(RangeResult { revision, kvs: some, more, count }, last, &mut keys).await?;
             if last {
                 return Ok(());
             }
@@ -322,7 +322,7 @@ impl Stream<'_> {
     }
 
     /// Sends a message, and says how many `keys` the next one has. The last has header, count and more.
-    async fn send_part(&self, reply: RangeReply, last: bool, keys: &mut u64) -> Result<(), Status> {
+    async fn send_part(&self, reply: RangeResult, last: bool, keys: &mut u64) -> Result<(), Status> {
         let header = last.then(|| self.call.header(reply.revision));
         let mut response = answers::range(self.call.handle(), header, reply).await?;
         if !last {

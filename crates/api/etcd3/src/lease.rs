@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::MemberId;
 use quorate_models::keys::tables::LEASES;
-use quorate_models::keys::{Command, Keys, LeaseAnswer, LeaseQuestion, RangeEnd, Reply, lease_keys, leases};
+use quorate_models::keys::{Command, Keys, LeaseStatus, LeaseQuery, RangeEnd, KeysResult, lease_keys, leases};
 use quorate_net::grpc::{self, Messages};
 use quorate_net::listener::{RequestBody, Taken};
 
@@ -65,7 +65,7 @@ impl Call<'_> {
         let id = if request.id == 0 { next_id(&self.shared.lease_ids) } else { request.id };
         let ttl_seconds = request.ttl.max(ttl_seconds_min(self.shared.config.election_timeout));
         match self.propose(&Command::LeaseGrant { id, ttl_seconds }).await? {
-            Reply::LeaseGrant { revision, id, ttl_seconds } => {
+            KeysResult::LeaseGrant { revision, id, ttl_seconds } => {
                 let header = Some(self.header(revision));
                 let error = String::new();
                 Ok(Answer::message(&pb::LeaseGrantResponse { header, id, ttl: ttl_seconds, error }))
@@ -77,15 +77,15 @@ impl Call<'_> {
     pub(super) async fn lease_revoke(&self, request: &pb::LeaseRevokeRequest) -> Result<Answer, Status> {
         self.shared.alarms.check(self.handle())?;
         match self.propose(&Command::LeaseRevoke { id: request.id }).await? {
-            Reply::LeaseRevoke { revision } => {
+            KeysResult::LeaseRevoke { revision } => {
                 Ok(Answer::message(&pb::LeaseRevokeResponse { header: Some(self.header(revision)) }))
             }
             other => Err(unexpected(&other)),
         }
     }
 
-    async fn ask_of_lease(&self, lease: i64, renew: bool) -> Result<LeaseAnswer, Status> {
-        Ok(self.handle().query_leader::<Keys>(LeaseQuestion { lease, renew }).await?)
+    async fn ask_of_lease(&self, lease: i64, renew: bool) -> Result<LeaseStatus, Status> {
+        Ok(self.handle().query_leader::<Keys>(LeaseQuery { lease, renew }).await?)
     }
 
     /// What the leader says; a lease that does not exist has a time to live of -1.
@@ -96,7 +96,7 @@ impl Call<'_> {
         const NANOS_PER_SECOND: u64 = 1_000_000_000;
         let said = self.ask_of_lease(request.id, false).await?;
         let mut response = pb::LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() };
-        if let LeaseAnswer::Alive { ttl_seconds, remaining_nanos } = said {
+        if let LeaseStatus::Alive { ttl_seconds, remaining_nanos } = said {
             // Keys that were attached through another member are here, too, after this.
             self.handle().read_index().await?;
             response.ttl = i64::try_from(remaining_nanos / NANOS_PER_SECOND).unwrap_or(i64::MAX);
@@ -139,8 +139,8 @@ impl Call<'_> {
         self.authorise(&Need::RenewLease(id)).await?;
         let header = Some(self.header_now());
         let ttl = match self.ask_of_lease(id, true).await? {
-            LeaseAnswer::Alive { ttl_seconds, .. } => ttl_seconds,
-            LeaseAnswer::Missing => 0,
+            LeaseStatus::Alive { ttl_seconds, .. } => ttl_seconds,
+            LeaseStatus::NotFound => 0,
         };
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
     }

@@ -1,7 +1,7 @@
 //! Service Lock: who holds a lock is first in the queue of its name.
 
 use quorate_etcd3_wire::v3lockpb as pb;
-use quorate_models::keys::{Command, DeleteRange, RangeEnd, Reply};
+use quorate_models::keys::{Command, DeleteRange, RangeEnd, KeysResult};
 
 use super::access::Call;
 use super::call::Answer;
@@ -28,7 +28,7 @@ impl Call<'_> {
         }
         let delete = DeleteRange { key: request.key, end: RangeEnd::Single, prev_kv: false };
         match self.propose(&Command::DeleteRange(delete)).await? {
-            Reply::DeleteRange(reply) => {
+            KeysResult::DeleteRange(reply) => {
                 Ok(Answer::message(&pb::UnlockResponse { header: Some(self.header(reply.revision)) }))
             }
             other => Err(unexpected(&other)),

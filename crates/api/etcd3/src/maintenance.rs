@@ -7,7 +7,7 @@ use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_etcd3_wire::etcdserverpb::alarm_request::AlarmAction;
 use quorate_etcd3_wire::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_ids::{MemberId, Revision};
-use quorate_models::keys::{self, Command, KeysHash, Reply};
+use quorate_models::keys::{self, Command, KeysHash, KeysResult};
 use quorate_replica::MembershipRefusal;
 
 use super::access::{Call, Need};
@@ -172,7 +172,7 @@ impl Call<'_> {
             let reply = self.propose(&command).await;
             self.shared.alarms.forget();
             match reply? {
-                Reply::Alarm { .. } => {}
+                KeysResult::Alarm { .. } => {}
                 other => return Err(unexpected(&other)),
             }
         }

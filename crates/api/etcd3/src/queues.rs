@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_ids::Revision;
 use quorate_models::keys::{
-    Command, Compare, CompareOp, CompareTarget, DeleteRange, KeyMeta, KeyValue, Op, OpReply, Put, RangeEnd,
-    RangeQuery, Reply, SortOrder, SortTarget, Txn,
+    Command, Compare, CompareOp, CompareTarget, DeleteRange, KeyMeta, KeyValue, Op, OpResult, Put, RangeEnd,
+    RangeQuery, KeysResult, SortOrder, SortTarget, Txn,
 };
 use quorate_replica::RequestError;
 
@@ -51,7 +51,7 @@ impl Name {
     }
 
     fn all(&self) -> RangeQuery {
-        RangeQuery::new(self.prefix.clone(), RangeEnd::of_prefix(&self.prefix))
+        RangeQuery::new(self.prefix.clone(), RangeEnd::for_prefix(&self.prefix))
     }
 
     /// The first in the queue.
@@ -127,7 +127,7 @@ impl Call<'_> {
         }
         let id = super::lease::next_id(&self.shared.lease_ids);
         match self.propose(&Command::LeaseGrant { id, ttl_seconds: SESSION_TTL_SECONDS }).await? {
-            Reply::LeaseGrant { id, .. } => Ok(id),
+            KeysResult::LeaseGrant { id, .. } => Ok(id),
             other => Err(unexpected(&other)),
         }
     }
@@ -140,7 +140,7 @@ impl Call<'_> {
         let txn = Txn { failure: vec![get], ..if_created(&key, Revision::ZERO, put) };
         let reply = self.propose_txn(txn).await?;
         let held = match reply.responses.first() {
-            Some(OpReply::Range(range)) => range.kvs.first().cloned(),
+            Some(OpResult::Range(range)) => range.kvs.first().cloned(),
             _ => None,
         };
         let created = held.as_ref().map_or(reply.revision, |kv| kv.meta.create_revision);

@@ -22,7 +22,7 @@ use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
 use quorate_models::accounts;
 use quorate_models::keys::{
-    CopiedChange, Copy, CopyScan, KeyMeta, KeyValue, KeysError, Progress, RANGE_SLICE_KEYS, Value,
+    CopiedChange, KeysCopy, CopyScan, KeyMeta, KeyValue, KeysError, ScanProgress, RANGE_SLICE_KEYS, Value,
     value_of_body,
 };
 use quorate_net::grpc;
@@ -119,7 +119,7 @@ fn access_rows(tables: &Tables) -> Named {
 }
 
 /// Lists the changes of the newest revision, in slices.
-fn copy(store: &Store) -> Result<(Copy, Named), KeysError> {
+fn copy(store: &Store) -> Result<(KeysCopy, Named), KeysError> {
     let mut scans = 0;
     'scans: loop {
         scans += 1;
@@ -131,8 +131,8 @@ fn copy(store: &Store) -> Result<(Copy, Named), KeysError> {
             // Apart from the match, which would hold the tables while the thread lets others go first.
             let step = scan.step(&store.read(), RANGE_SLICE_KEYS);
             match step {
-                Ok(Progress::More) => std::thread::yield_now(),
-                Ok(Progress::Done) => return Ok((scan.finish(), access)),
+                Ok(ScanProgress::More) => std::thread::yield_now(),
+                Ok(ScanProgress::Done) => return Ok((scan.finish(), access)),
                 Err(KeysError::Compacted { .. }) if scans < SCANS_MAX => continue 'scans,
                 Err(error) => return Err(error),
             }
@@ -141,7 +141,7 @@ fn copy(store: &Store) -> Result<(Copy, Named), KeysError> {
 }
 
 /// The changes as etcd's bucket of keys has them.
-struct Changes(Arc<Copy>);
+struct Changes(Arc<KeysCopy>);
 
 fn revision_key(change: &CopiedChange) -> RevisionKey {
     RevisionKey { main: change.revision.0, sub: u64::from(change.sub), is_delete: change.body.is_none() }
@@ -152,7 +152,7 @@ fn meta(change: &CopiedChange) -> KeyMeta {
     match change.body {
         None => KeyMeta::default(),
         Some(_) => KeyMeta {
-            create_revision: change.create,
+            create_revision: change.create_revision,
             mod_revision: change.revision,
             version: change.version,
             lease: change.lease,
@@ -179,7 +179,7 @@ impl Entries for Changes {
     }
 }
 
-fn buckets(copy: &Arc<Copy>, mut rows: Named, at: Visible) -> Vec<Bucket> {
+fn buckets(copy: &Arc<KeysCopy>, mut rows: Named, at: Visible) -> Vec<Bucket> {
     let leases = copy.leases.iter().map(|lease| {
         let value = Lease { id: lease.id, ttl: lease.ttl_seconds };
         (lease.id.to_be_bytes().to_vec(), value.encode_to_vec())
@@ -207,7 +207,7 @@ fn buckets(copy: &Arc<Copy>, mut rows: Named, at: Visible) -> Vec<Bucket> {
 /// Appends a version as a message.
 async fn put_version(
     thread: &Thread,
-    copy: &Copy,
+    copy: &KeysCopy,
     change: &CopiedChange,
     out: &mut BytesMut,
 ) -> Result<(), Status> {

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_models::accounts::{self, Access, Permission, Role, User, UsersChange, UsersState, users_state};
-use quorate_models::keys::{Command, Reply};
+use quorate_models::keys::{Command, KeysResult};
 use quorate_models::{AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX};
 use quorate_net::passwords::{Busy, PASSWORD_BYTES_MAX};
 use quorate_store::Tables;
@@ -113,13 +113,13 @@ impl Call<'_> {
                 (state.revision, wish(&tables, &state)?)
             };
             let Some(change) = change else { return Ok(()) };
-            match self.shared.propose_as(None, &Command::ChangeUsers { at, change }).await? {
-                Reply::UsersChanged { current, .. } => {
+            match self.shared.propose_as(None, &Command::ChangeUsers { auth_revision: at, change }).await? {
+                KeysResult::UsersChanged { current, .. } => {
                     tracing::info!(revision = current.0, "users or roles changed");
                     return Ok(());
                 }
-                Reply::Outdated { .. } => {}
-                Reply::Refused { error, .. } => return Err(error.into()),
+                KeysResult::StaleAuth { .. } => {}
+                KeysResult::Rejected { error, .. } => return Err(error.into()),
                 other => return Err(super::kv::unexpected(&other)),
             }
         }
@@ -167,8 +167,8 @@ impl Call<'_> {
     async fn draw_secret(&self, mut who: Who) -> Result<(Who, Bytes), Status> {
         for _ in 0..TRIES_MAX {
             let change = UsersChange::Enable { secret: user_records::secret()? };
-            let command = Command::ChangeUsers { at: who.revision, change };
-            if let Reply::Refused { error, .. } = self.shared.propose_as(None, &command).await? {
+            let command = Command::ChangeUsers { auth_revision: who.revision, change };
+            if let KeysResult::Rejected { error, .. } = self.shared.propose_as(None, &command).await? {
                 return Err(error.into());
             }
             // Another member may have drawn it meanwhile.

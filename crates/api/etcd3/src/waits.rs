@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
 use quorate_member::MemberHandle;
-use quorate_models::keys::watch::Feed;
+use quorate_models::keys::watch::KeysFeed;
 use quorate_replica::Visible;
 use tokio::sync::Notify;
 
@@ -81,7 +81,7 @@ impl Waits {
         }
     }
 
-    async fn run(self: Arc<Self>, feed: Arc<Feed>, mut visible: tokio::sync::watch::Receiver<Visible>) {
+    async fn run(self: Arc<Self>, feed: Arc<KeysFeed>, mut visible: tokio::sync::watch::Receiver<Visible>) {
         let mut next = feed.next_revision();
         loop {
             let was_idle = self.lock().is_empty();

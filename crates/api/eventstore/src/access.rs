@@ -12,9 +12,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use ::http::header::AUTHORIZATION;
 use ::http::request::Parts;
-use quorate_models::accounts::{self, Asked};
-use quorate_models::streams::{Command, Reply, stream};
-use quorate_models::{AuthRevision, Authority};
+use quorate_models::accounts::{self, AuthCheck};
+use quorate_models::streams::{Command, StreamsResult, stream};
+use quorate_models::{AuthRevision, Authorization};
 use quorate_net::json;
 use quorate_net::listener::ClientNames;
 use quorate_net::passwords::basic;
@@ -235,7 +235,7 @@ impl Shared {
     pub(super) async fn caller(&self, claim: &Claim) -> Result<Caller, Refused> {
         for _ in 0..TRIES {
             let feed = self.handle.feed();
-            let Asked { revision, enabled } = feed.accounts();
+            let AuthCheck { revision, enabled } = feed.auth_check();
             if !enabled {
                 if self.config.asks {
                     return Err(NOT_READY.into());
@@ -247,7 +247,7 @@ impl Shared {
                 Err(refusal) => refusal,
             };
             // Others may know of a user that this node has not heard of yet.
-            if self.handle.read_index().await.is_err() || feed.accounts().revision == revision {
+            if self.handle.read_index().await.is_err() || feed.auth_check().revision == revision {
                 return Err(refusal);
             }
         }
@@ -280,7 +280,7 @@ impl Shared {
 
     /// The same client by the accounts of now.
     pub(super) fn renewed(&self, caller: &Caller) -> Result<Caller, Refused> {
-        let Asked { revision, enabled: is_asked } = self.handle.feed().accounts();
+        let AuthCheck { revision, enabled: is_asked } = self.handle.feed().auth_check();
         match (&caller.name, caller.judged) {
             (_, Judged::Node) => Ok(Caller::node(revision)),
             (Some(name), _) if is_asked => {
@@ -367,7 +367,7 @@ impl Call {
     /// Whether the caller may do all this.
     pub(super) async fn allow(&self, needs: &[Need]) -> Result<(), Refused> {
         // This node may have heard of newer accounts since it was told who calls, as it caught up for a read.
-        let is_outdated = self.handle.feed().accounts().revision != self.caller.revision;
+        let is_outdated = self.handle.feed().auth_check().revision != self.caller.revision;
         let renewed = is_outdated.then(|| self.renewed(&self.caller)).transpose()?;
         if self.judge(renewed.as_ref().unwrap_or(&self.caller), needs).await? {
             return Ok(());
@@ -394,20 +394,20 @@ impl Call {
 
     /// The same for a call that goes on for long, as it goes on: rights may have changed since it began.
     pub(super) async fn still(mut self, needs: &[Need]) -> Result<Self, Refused> {
-        if self.handle.feed().accounts().revision != self.caller.revision {
+        if self.handle.feed().auth_check().revision != self.caller.revision {
             self.caller = Arc::new(self.renewed(&self.caller)?);
         }
         if self.judge(&self.caller, needs).await? { Ok(self) } else { Err(Refused::access_denied()) }
     }
 
     /// Has the log take a command that needs these rights.
-    pub(super) async fn propose(&self, needs: &[Need], command: &Command) -> Result<Reply, Refused> {
+    pub(super) async fn propose(&self, needs: &[Need], command: &Command) -> Result<StreamsResult, Refused> {
         self.allow(needs).await?;
         let mut caller = Arc::clone(&self.caller);
         for _ in 0..TRIES {
-            let authority = Authority { revision: caller.revision, user: caller.name.clone() };
+            let authority = Authorization { revision: caller.revision, user: caller.name.clone() };
             match self.send(&authority, command).await? {
-                Reply::Outdated { .. } => {}
+                StreamsResult::StaleAuth { .. } => {}
                 reply => return Ok(reply),
             }
             caller = Arc::new(self.renewed(&caller)?);

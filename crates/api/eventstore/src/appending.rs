@@ -7,7 +7,7 @@ use quorate_eventstore_wire::eventstore::streams::append_req::options::ExpectedS
 use quorate_eventstore_wire::eventstore::streams::{AppendReq, AppendResp, append_req, append_resp};
 use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier};
 use quorate_models::streams::{
-    Append, Check, Command, Event, Expected, LimitsUpdate, Place, Refusal, StreamRow, Write, stream,
+    AppendCommand, StreamCheck, Command, NewEvent, ExpectedState, LimitsUpdate, AppendPart, AppendRejection, StreamRow, StreamWrite, stream,
 };
 use quorate_net::grpc::{self, Status};
 use quorate_net::listener::Share;
@@ -35,7 +35,7 @@ pub(super) enum Appended {
 /// The extra work that an append needs in order to recreate a soft-deleted stream.
 struct StreamRecreation {
     /// The metadata write that makes the stream readable again, starting after `last_revision`.
-    metadata: Write,
+    metadata: StreamWrite,
     /// The revision at which the stream was deleted. The append expects it, so that a concurrent write is detected.
     last_revision: Option<u64>,
 }
@@ -60,22 +60,22 @@ pub(super) fn check_name(name: &str) -> Result<(), Refused> {
 }
 
 /// The numbers that errors have for what is not a revision.
-pub(super) fn number_of(expected: Expected) -> i64 {
+pub(super) fn number_of(expected: ExpectedState) -> i64 {
     match expected {
-        Expected::Any | Expected::Known => -2,
-        Expected::NoStream => -1,
-        Expected::StreamExists => -4,
-        Expected::Revision(revision) => revision.cast_signed(),
+        ExpectedState::Any | ExpectedState::EverExisted => -2,
+        ExpectedState::NoStream => -1,
+        ExpectedState::StreamExists => -4,
+        ExpectedState::Revision(revision) => revision.cast_signed(),
     }
 }
 
 /// What a stream is taken to be, by that number; `None`: it says nothing that an append can expect.
-pub(super) fn expected_of(number: i64) -> Option<Expected> {
+pub(super) fn expected_of(number: i64) -> Option<ExpectedState> {
     Some(match number {
-        -1 => Expected::NoStream,
-        -2 => Expected::Any,
-        -4 => Expected::StreamExists,
-        number => Expected::Revision(u64::try_from(number).ok()?),
+        -1 => ExpectedState::NoStream,
+        -2 => ExpectedState::Any,
+        -4 => ExpectedState::StreamExists,
+        number => ExpectedState::Revision(u64::try_from(number).ok()?),
     })
 }
 
@@ -86,7 +86,7 @@ pub(super) fn number_of_revision(revision: Option<u64>) -> i64 {
 /// The events of one append, on their way in.
 #[derive(Default)]
 pub(super) struct Batch {
-    events: Vec<Event>,
+    events: Vec<NewEvent>,
     last: Content,
     bytes: usize,
     /// The memory that all clients share for what has not come whole.
@@ -124,17 +124,17 @@ impl Batch {
     }
 
     /// What its stream gets.
-    pub fn write(self, stream: &str, expected: Expected) -> Result<Write, Refused> {
+    pub fn write(self, stream: &str, expected: ExpectedState) -> Result<StreamWrite, Refused> {
         if is_made(stream) {
             return Err(Refused::reserved(stream));
         }
         let governs = governed(stream).filter(|_| !self.events.is_empty());
-        Ok(Write {
+        Ok(StreamWrite {
             stream: Bytes::copy_from_slice(stream.as_bytes()),
             expected,
             events: self.events,
-            lists_when_new: lists_when_new(stream),
-            governs: governs.map(|governed| LimitsUpdate {
+            virtual_streams_if_new: lists_when_new(stream),
+            metadata_for: governs.map(|governed| LimitsUpdate {
                 stream: Bytes::copy_from_slice(governed.as_bytes()),
                 limits: limits(&self.last),
             }),
@@ -144,16 +144,16 @@ impl Batch {
 
 impl Call {
     /// New metadata bring a deleted stream back, but not the events that it had.
-    pub(super) fn keep_deleted_events_away(&self, write: &mut Write) {
-        if let Some(LimitsUpdate { stream: governed, limits }) = &mut write.governs
+    pub(super) fn keep_deleted_events_away(&self, write: &mut StreamWrite) {
+        if let Some(LimitsUpdate { stream: governed, limits }) = &mut write.metadata_for
             && let Some(row) = stream(&self.handle.store().read(), governed).filter(StreamRow::is_deleted)
         {
-            limits.before = limits.before.max(row.count);
+            limits.truncate_before = limits.truncate_before.max(row.count);
         }
     }
 
     /// Returns the rights that the caller needs for an append.
-    fn required_rights(&self, writes: &[Write], checks: &[Check]) -> Vec<Need> {
+    fn required_rights(&self, writes: &[StreamWrite], checks: &[StreamCheck]) -> Vec<Need> {
         let needs = |right, streams: &mut dyn Iterator<Item = &Bytes>| -> Vec<Need> {
             streams.map(|name| Need::Stream(right, String::from_utf8_lossy(name).into_owned())).collect()
         };
@@ -173,11 +173,11 @@ impl Call {
     /// Appends to streams, and brings back those that were deleted. Places in the answer count these writes alone.
     pub(super) async fn append_all(
         &self,
-        mut writes: Vec<Write>,
-        checks: Vec<Check>,
+        mut writes: Vec<StreamWrite>,
+        checks: Vec<StreamCheck>,
     ) -> Result<CommittedWrite, WriteError> {
         let needed = self.required_rights(&writes, &checks);
-        if writes.iter().any(|write| write.governs.is_some()) {
+        if writes.iter().any(|write| write.metadata_for.is_some()) {
             self.fresh().await?;
             writes.iter_mut().for_each(|write| self.keep_deleted_events_away(write));
         }
@@ -186,13 +186,13 @@ impl Call {
         for _ in 0..TRIES {
             let before = back.values().map(|recreation| recreation.metadata.clone());
             let own = writes.iter().enumerate().map(|(at, write)| match back.get(&at) {
-                Some(StreamRecreation { last_revision, .. }) => Write {
-                    expected: last_revision.map_or(Expected::NoStream, Expected::Revision),
+                Some(StreamRecreation { last_revision, .. }) => StreamWrite {
+                    expected: last_revision.map_or(ExpectedState::NoStream, ExpectedState::Revision),
                     ..write.clone()
                 },
                 None => write.clone(),
             });
-            let append = Append { writes: before.chain(own).collect(), checks: checks.clone() };
+            let append = AppendCommand { writes: before.chain(own).collect(), checks: checks.clone() };
             let (place, refusal) = match self.write(&needed, &Command::Append(append)).await {
                 Ok(mut committed) => {
                     committed.revisions.drain(..back.len());
@@ -202,17 +202,17 @@ impl Call {
                 Err(error) => return Err(error),
             };
             let at = match place {
-                Place::Check(_) => return Err(WriteError::Conflict { place, refusal }),
-                Place::Write(at) => at.checked_sub(back.len()),
+                AppendPart::Check(_) => return Err(WriteError::Conflict { place, refusal }),
+                AppendPart::Write(at) => at.checked_sub(back.len()),
             };
             match (at, refusal) {
-                (Some(at), Refusal::Buried(last)) => {
+                (Some(at), AppendRejection::NeedsUndelete(last)) => {
                     let name = String::from_utf8_lossy(&writes[at].stream).into_owned();
                     let write = self.cut_off(&name, last.map_or(0, |last| last + 1)).await?;
                     back.insert(at, StreamRecreation { metadata: write, last_revision: last });
                 }
                 (Some(at), refusal) if !back.contains_key(&at) => {
-                    return Err(WriteError::Conflict { place: Place::Write(at), refusal });
+                    return Err(WriteError::Conflict { place: AppendPart::Write(at), refusal });
                 }
                 // Others were quicker with one of the deleted streams: looked at anew, as if nothing was known.
                 _ => back.clear(),
@@ -224,7 +224,7 @@ impl Call {
     pub(super) async fn append_to(
         &self,
         stream: &str,
-        expected: Expected,
+        expected: ExpectedState,
         mut batch: Batch,
     ) -> Result<Appended, Refused> {
         // Its memory is in use until it is in the log.
@@ -234,7 +234,7 @@ impl Call {
             Ok(CommittedWrite { position, revisions }) => {
                 Ok(Appended::Done { revision: revisions[0], position })
             }
-            Err(WriteError::Conflict { refusal: Refusal::Unexpected(actual), .. }) => {
+            Err(WriteError::Conflict { refusal: AppendRejection::WrongExpectedState(actual), .. }) => {
                 Ok(Appended::Unexpected(actual))
             }
             Err(WriteError::Conflict { .. }) => Err(Refused::deleted(stream)),
@@ -249,10 +249,10 @@ impl Call {
             match (grpc::decode::<AppendReq>(message)?.content, &target) {
                 (Some(append_req::Content::Options(options)), None) => {
                     let expected = match options.expected_stream_revision {
-                        Some(ExpectedStreamRevision::Revision(revision)) => Expected::Revision(revision),
-                        Some(ExpectedStreamRevision::NoStream(_)) => Expected::NoStream,
-                        Some(ExpectedStreamRevision::Any(_)) => Expected::Any,
-                        Some(ExpectedStreamRevision::StreamExists(_)) => Expected::StreamExists,
+                        Some(ExpectedStreamRevision::Revision(revision)) => ExpectedState::Revision(revision),
+                        Some(ExpectedStreamRevision::NoStream(_)) => ExpectedState::NoStream,
+                        Some(ExpectedStreamRevision::Any(_)) => ExpectedState::Any,
+                        Some(ExpectedStreamRevision::StreamExists(_)) => ExpectedState::StreamExists,
                         None => {
                             return Err(Refused::invalid(
                                 "the request does not say what it expects of the stream",
@@ -298,7 +298,7 @@ fn success(revision: Option<u64>, position: u64) -> append_resp::Success {
 }
 
 /// A conflict, as clients of any version read it.
-fn conflict(expected: Expected, actual: Option<u64>) -> append_resp::WrongExpectedVersion {
+fn conflict(expected: ExpectedState, actual: Option<u64>) -> append_resp::WrongExpectedVersion {
     use append_resp::wrong_expected_version::{
         CurrentRevisionOption, CurrentRevisionOption2060, ExpectedRevisionOption, ExpectedRevisionOption2060,
     };
@@ -309,20 +309,20 @@ fn conflict(expected: Expected, actual: Option<u64>) -> append_resp::WrongExpect
             None => CurrentRevisionOption2060::NoStream2060(empty),
         }),
         expected_revision_option_20_6_0: match expected {
-            Expected::Revision(revision) => Some(ExpectedRevisionOption2060::ExpectedRevision2060(revision)),
-            Expected::StreamExists => Some(ExpectedRevisionOption2060::StreamExists2060(empty)),
-            Expected::Any | Expected::Known => Some(ExpectedRevisionOption2060::Any2060(empty)),
-            Expected::NoStream => None,
+            ExpectedState::Revision(revision) => Some(ExpectedRevisionOption2060::ExpectedRevision2060(revision)),
+            ExpectedState::StreamExists => Some(ExpectedRevisionOption2060::StreamExists2060(empty)),
+            ExpectedState::Any | ExpectedState::EverExisted => Some(ExpectedRevisionOption2060::Any2060(empty)),
+            ExpectedState::NoStream => None,
         },
         current_revision_option: Some(match actual {
             Some(revision) => CurrentRevisionOption::CurrentRevision(revision),
             None => CurrentRevisionOption::CurrentNoStream(empty),
         }),
         expected_revision_option: Some(match expected {
-            Expected::Revision(revision) => ExpectedRevisionOption::ExpectedRevision(revision),
-            Expected::StreamExists => ExpectedRevisionOption::ExpectedStreamExists(empty),
-            Expected::Any | Expected::Known => ExpectedRevisionOption::ExpectedAny(empty),
-            Expected::NoStream => ExpectedRevisionOption::ExpectedNoStream(empty),
+            ExpectedState::Revision(revision) => ExpectedRevisionOption::ExpectedRevision(revision),
+            ExpectedState::StreamExists => ExpectedRevisionOption::ExpectedStreamExists(empty),
+            ExpectedState::Any | ExpectedState::EverExisted => ExpectedRevisionOption::ExpectedAny(empty),
+            ExpectedState::NoStream => ExpectedRevisionOption::ExpectedNoStream(empty),
         }),
     }
 }

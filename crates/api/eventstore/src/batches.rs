@@ -10,7 +10,7 @@ use quorate_eventstore_wire::eventstore::{
     AllStreamPosition, Any, Empty, Status as Told, StreamIdentifier, Uuid, WrongExpectedVersion,
     wrong_expected_version as wrong,
 };
-use quorate_models::streams::Expected;
+use quorate_models::streams::ExpectedState;
 use quorate_net::grpc::{self, Code};
 use quorate_net::listener::{Body, Outgoing, outgoing};
 use tokio::sync::mpsc;
@@ -33,7 +33,7 @@ const QUEUED_BYTES_MAX: usize = 1 << 20;
 struct Open {
     stream: String,
     identifier: Option<StreamIdentifier>,
-    expected: Expected,
+    expected: ExpectedState,
     batch: Batch,
     /// What was wrong with a part of it; told once it is whole.
     refused: Option<Refused>,
@@ -175,10 +175,10 @@ impl Call {
             result: Some(result),
             stream_identifier: identifier,
             expected_stream_position: Some(match expected {
-                Expected::Revision(revision) => Position::StreamPosition(revision),
-                Expected::NoStream => Position::NoStream(Empty {}),
-                Expected::StreamExists => Position::StreamExists(Empty {}),
-                Expected::Any | Expected::Known => Position::Any(Empty {}),
+                ExpectedState::Revision(revision) => Position::StreamPosition(revision),
+                ExpectedState::NoStream => Position::NoStream(Empty {}),
+                ExpectedState::StreamExists => Position::StreamExists(Empty {}),
+                ExpectedState::Any | ExpectedState::EverExisted => Position::Any(Empty {}),
             }),
         })
     }
@@ -186,10 +186,10 @@ impl Call {
 
 fn begin(options: batch_append_req::Options) -> Result<Open, Refused> {
     let expected = match options.expected_stream_position {
-        Some(options::ExpectedStreamPosition::StreamPosition(revision)) => Expected::Revision(revision),
-        Some(options::ExpectedStreamPosition::NoStream(_)) => Expected::NoStream,
-        Some(options::ExpectedStreamPosition::Any(_)) => Expected::Any,
-        Some(options::ExpectedStreamPosition::StreamExists(_)) => Expected::StreamExists,
+        Some(options::ExpectedStreamPosition::StreamPosition(revision)) => ExpectedState::Revision(revision),
+        Some(options::ExpectedStreamPosition::NoStream(_)) => ExpectedState::NoStream,
+        Some(options::ExpectedStreamPosition::Any(_)) => ExpectedState::Any,
+        Some(options::ExpectedStreamPosition::StreamExists(_)) => ExpectedState::StreamExists,
         None => return Err(Refused::invalid("an append does not say what it expects of the stream")),
     };
     let stream = name_of(options.stream_identifier.clone())?;
@@ -222,19 +222,19 @@ fn details(name: &str, message: &impl prost::Message) -> Option<Any> {
     Some(Any { type_url, value: message.encode_to_vec().into() })
 }
 
-fn conflict(expected: Expected, actual: Option<u64>) -> Told {
+fn conflict(expected: ExpectedState, actual: Option<u64>) -> Told {
     let version = WrongExpectedVersion {
         current_stream_revision_option: Some(match actual {
             Some(revision) => wrong::CurrentStreamRevisionOption::CurrentStreamRevision(revision),
             None => wrong::CurrentStreamRevisionOption::CurrentNoStream(Empty {}),
         }),
         expected_stream_position_option: Some(match expected {
-            Expected::Revision(revision) => {
+            ExpectedState::Revision(revision) => {
                 wrong::ExpectedStreamPositionOption::ExpectedStreamPosition(revision)
             }
-            Expected::NoStream => wrong::ExpectedStreamPositionOption::ExpectedNoStream(Empty {}),
-            Expected::StreamExists => wrong::ExpectedStreamPositionOption::ExpectedStreamExists(Empty {}),
-            Expected::Any | Expected::Known => wrong::ExpectedStreamPositionOption::ExpectedAny(Empty {}),
+            ExpectedState::NoStream => wrong::ExpectedStreamPositionOption::ExpectedNoStream(Empty {}),
+            ExpectedState::StreamExists => wrong::ExpectedStreamPositionOption::ExpectedStreamExists(Empty {}),
+            ExpectedState::Any | ExpectedState::EverExisted => wrong::ExpectedStreamPositionOption::ExpectedAny(Empty {}),
         }),
     };
     Told {

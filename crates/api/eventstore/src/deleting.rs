@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_eventstore_wire::eventstore::streams::delete_req::options::ExpectedStreamRevision;
 use quorate_eventstore_wire::eventstore::streams::{DeleteReq, DeleteResp, delete_resp};
-use quorate_models::streams::{Append, Check, Command, DELETED, Event, Expected, Place, Refusal};
+use quorate_models::streams::{AppendCommand, StreamCheck, Command, DELETED, NewEvent, ExpectedState, AppendPart, AppendRejection};
 use quorate_net::grpc;
 
 use super::access::{Need, Right};
@@ -18,10 +18,10 @@ const TRIES: usize = 8;
 /// The type of the event at the end of a stream that is gone for good.
 pub(super) const ENDED: &str = "$streamDeleted";
 
-fn refused(what: &str, stream: &str, expected: Expected, refusal: Refusal) -> Refused {
+fn refused(what: &str, stream: &str, expected: ExpectedState, refusal: AppendRejection) -> Refused {
     match refusal {
-        Refusal::Tombstoned | Refusal::Deleted | Refusal::Buried(_) => Refused::deleted(stream),
-        Refusal::Unexpected(actual) => {
+        AppendRejection::Tombstoned | AppendRejection::Deleted | AppendRejection::NeedsUndelete(_) => Refused::deleted(stream),
+        AppendRejection::WrongExpectedState(actual) => {
             Refused::unexpected(what, stream, number_of(expected), number_of_revision(actual))
         }
     }
@@ -32,14 +32,14 @@ fn check_own(stream: &str) -> Result<(), Refused> {
 }
 
 /// The stream and what is expected of it. A request to tombstone has the fields of one to delete.
-async fn wanted(messages: &mut Incoming) -> Result<(String, Expected), Refused> {
+async fn wanted(messages: &mut Incoming) -> Result<(String, ExpectedState), Refused> {
     let request: DeleteReq = only(messages).await?;
     let options = request.options.ok_or_else(|| Refused::invalid("the request has no options"))?;
     let expected = match options.expected_stream_revision {
-        Some(ExpectedStreamRevision::Revision(revision)) => Expected::Revision(revision),
-        Some(ExpectedStreamRevision::NoStream(_)) => Expected::NoStream,
-        Some(ExpectedStreamRevision::StreamExists(_)) => Expected::StreamExists,
-        Some(ExpectedStreamRevision::Any(_)) | None => Expected::Any,
+        Some(ExpectedStreamRevision::Revision(revision)) => ExpectedState::Revision(revision),
+        Some(ExpectedStreamRevision::NoStream(_)) => ExpectedState::NoStream,
+        Some(ExpectedStreamRevision::StreamExists(_)) => ExpectedState::StreamExists,
+        Some(ExpectedStreamRevision::Any(_)) | None => ExpectedState::Any,
     };
     Ok((name_of(options.stream_identifier)?, expected))
 }
@@ -62,22 +62,22 @@ impl Call {
     }
 
     /// Deletes a stream, which can be written to again. The position of the event that says so.
-    pub(super) async fn remove(&self, stream: &str, expected: Expected) -> Result<u64, Refused> {
+    pub(super) async fn remove(&self, stream: &str, expected: ExpectedState) -> Result<u64, Refused> {
         check_own(stream)?;
         let needs = [Need::Stream(Right::Delete, stream.to_owned())];
         for _ in 0..TRIES {
             // Whatever is expected: what never was can't be deleted.
-            let checks = [Expected::Known, expected]
-                .map(|expected| Check { stream: Bytes::copy_from_slice(stream.as_bytes()), expected });
+            let checks = [ExpectedState::EverExisted, expected]
+                .map(|expected| StreamCheck { stream: Bytes::copy_from_slice(stream.as_bytes()), expected });
             let checks = checks.to_vec();
-            let append = Append { writes: vec![self.cut_off(stream, DELETED).await?], checks };
+            let append = AppendCommand { writes: vec![self.cut_off(stream, DELETED).await?], checks };
             match self.write(&needs, &Command::Append(append)).await {
                 Ok(committed) => return Ok(committed.position),
-                Err(WriteError::Conflict { place: Place::Check(_), refusal }) => {
+                Err(WriteError::Conflict { place: AppendPart::Check(_), refusal }) => {
                     return Err(refused("Delete", stream, expected, refusal));
                 }
                 // The stream's metadata changed concurrently.
-                Err(WriteError::Conflict { place: Place::Write(_), .. }) => {}
+                Err(WriteError::Conflict { place: AppendPart::Write(_), .. }) => {}
                 Err(WriteError::Request(error)) => return Err(error),
             }
         }
@@ -85,11 +85,11 @@ impl Call {
     }
 
     /// Ends a stream for good. The position of the event that says so.
-    pub(super) async fn end(&self, stream: &str, expected: Expected) -> Result<u64, Refused> {
+    pub(super) async fn end(&self, stream: &str, expected: ExpectedState) -> Result<u64, Refused> {
         check_own(stream)?;
         let ended = Content { kind: ENDED.into(), ..Content::default() };
         let id = quorate_tls::random().to_be_bytes();
-        let event = Event { id, lists: Vec::new(), record: ended.written() };
+        let event = NewEvent { id, virtual_streams: Vec::new(), record: ended.written() };
         let command =
             Command::Tombstone { stream: Bytes::copy_from_slice(stream.as_bytes()), expected, event };
         let needs = [Need::Stream(Right::Delete, stream.to_owned())];

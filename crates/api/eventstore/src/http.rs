@@ -137,7 +137,7 @@ impl Shared {
     fn info(&self) -> Value {
         let own = self.nodes().into_iter().find(|node| node.id == self.handle.identity().member);
         let state = state_name(own.map_or(VNodeState::Unknown, |own| own.state), false).to_ascii_lowercase();
-        let is_asked = self.config.asks || self.handle.feed().accounts().enabled;
+        let is_asked = self.config.asks || self.handle.feed().auth_check().enabled;
         json!({
             "dbVersion": VERSION,
             "esVersion": VERSION,

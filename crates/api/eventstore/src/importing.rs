@@ -6,7 +6,7 @@ use quorate_eventstore_wire::eventstore::Empty;
 use quorate_eventstore_wire::eventstore::quorate::{Bookmark, ImportReq, Progress};
 use quorate_eventstore_wire::eventstore::streams::read_resp::read_event::RecordedEvent;
 use quorate_models::streams::{
-    Command, Import, Imported, LimitsUpdate, Place, Refusal, TOMBSTONE, import_progress, stream,
+    Command, StreamsImport, ImportedEvent, LimitsUpdate, AppendPart, AppendRejection, TOMBSTONE, import_progress, stream,
 };
 use quorate_net::grpc::{self, Code, Status};
 
@@ -52,7 +52,7 @@ pub fn is_imported(stream: &str) -> bool {
     is_parked || !(is_made(stream) || is_list(about) || SERVERS_OWN.contains(&first))
 }
 
-fn imported(recorded: RecordedEvent, bytes_max: usize) -> Result<Imported, Refused> {
+fn imported(recorded: RecordedEvent, bytes_max: usize) -> Result<ImportedEvent, Refused> {
     let RecordedEvent { id, stream_identifier, stream_revision, metadata, custom_metadata, data, .. } =
         recorded;
     let name = name_of(stream_identifier)?;
@@ -65,12 +65,12 @@ fn imported(recorded: RecordedEvent, bytes_max: usize) -> Result<Imported, Refus
         Proposed { id, metadata, custom: custom_metadata, data }.event(&name, bytes_max)?;
     // The first generations counted in 32 bits.
     let ends = content.kind() == ENDED && stream_revision >= i32::MAX as u64;
-    Ok(Imported {
+    Ok(ImportedEvent {
         revision: if ends { TOMBSTONE } else { stream_revision },
         created: ticks.max(0).saturating_mul(NANOS_PER_TICK.cast_signed()).cast_unsigned(),
         event,
-        lists_when_new: lists_when_new(&name),
-        governs: governed(&name)
+        virtual_streams_if_new: lists_when_new(&name),
+        metadata_for: governed(&name)
             .map(|about| LimitsUpdate { stream: about.to_owned().into(), limits: limits(&content) }),
         stream: name.into(),
     })
@@ -98,18 +98,18 @@ impl Call {
         let places: Vec<(Bytes, u64)> =
             events.iter().map(|event| (event.stream.clone(), event.revision)).collect();
         let bookmark = bookmark.unwrap_or_default().encode_to_vec().into();
-        let import = Command::Import(Import { number, bookmark, is_last, events });
+        let import = Command::Import(StreamsImport { number, bookmark, is_last, events });
         let (at, why) = match self.write(&IMPORTS, &import).await {
             Ok(_) => return Ok(grpc::framed(&Empty {})),
             Err(WriteError::Request(refused)) => return Err(refused),
-            Err(WriteError::Conflict { place: Place::Check(_), .. }) => {
+            Err(WriteError::Conflict { place: AppendPart::Check(_), .. }) => {
                 return Err(Status::new(Code::Aborted, "the import has come further meanwhile").into());
             }
             Err(WriteError::Conflict {
-                place: Place::Write(at),
-                refusal: Refusal::Unexpected(Some(last)),
+                place: AppendPart::Write(at),
+                refusal: AppendRejection::WrongExpectedState(Some(last)),
             }) => (at, format!("is at revision {last}")),
-            Err(WriteError::Conflict { place: Place::Write(at), .. }) => (at, "is tombstoned".to_owned()),
+            Err(WriteError::Conflict { place: AppendPart::Write(at), .. }) => (at, "is tombstoned".to_owned()),
         };
         let (name, revision) = (String::from_utf8_lossy(&places[at].0), places[at].1);
         let message = format!(

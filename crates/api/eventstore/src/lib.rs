@@ -308,7 +308,7 @@ impl Shared {
 impl Call {
     /// The same request where the node itself does something for it.
     fn of_node(&self) -> Self {
-        let caller = Arc::new(Caller::node(self.handle.feed().accounts().revision));
+        let caller = Arc::new(Caller::node(self.handle.feed().auth_check().revision));
         Self { shared: Arc::clone(&self.shared), caller }
     }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_models::streams::{
-    DELETED, Event, Expected, Limits, LimitsUpdate, StreamRow, Write, of_stream, stream,
+    DELETED, NewEvent, ExpectedState, StreamLimits, LimitsUpdate, StreamRow, StreamWrite, read_stream, stream,
 };
 use quorate_net::json;
 use serde_json::value::to_raw_value;
@@ -21,11 +21,11 @@ pub(super) fn governed(name: &str) -> Option<&str> {
 }
 
 /// What an event says of the stream that it is about. What makes no sense limits nothing.
-pub(super) fn limits(content: &Content) -> Limits {
+pub(super) fn limits(content: &Content) -> StreamLimits {
     let said = json::fields(&content.data).unwrap_or_default();
     let number = |name: &str| said.get(name).and_then(|number| number.get().parse().ok()).unwrap_or(0);
-    Limits {
-        before: number(BEFORE).min(DELETED),
+    StreamLimits {
+        truncate_before: number(BEFORE).min(DELETED),
         max_count: number("$maxCount"),
         max_age_secs: number("$maxAge"),
     }
@@ -36,7 +36,7 @@ impl Shared {
     pub(super) async fn last_content(&self, row: &StreamRow) -> Result<Option<Content>, Refused> {
         let Some(last) = row.count.checked_sub(1) else { return Ok(None) };
         let _pin = self.handle.store().pin();
-        let found = self.ask(|tables| of_stream(tables, row, last, 1, false)).await?;
+        let found = self.ask(|tables| read_stream(tables, row, last, 1, false)).await?;
         match found.first() {
             Some(found) => Ok(Some(self.content(found).await?.1)),
             None => Ok(None),
@@ -45,7 +45,7 @@ impl Shared {
 
     /// The write that cuts a stream off below a revision, and leaves all else as it is. It fails where something else was said
     /// meanwhile.
-    pub(super) async fn cut_off(&self, name: &str, before: u64) -> Result<Write, Refused> {
+    pub(super) async fn cut_off(&self, name: &str, before: u64) -> Result<StreamWrite, Refused> {
         let meta_name = format!("$${name}");
         let known: Option<StreamRow> = stream(&self.handle.store().read(), meta_name.as_bytes());
         let last = known.as_ref().and_then(|known| known.count.checked_sub(1));
@@ -64,12 +64,12 @@ impl Shared {
         let data = Bytes::from(serde_json::to_vec(&said).expect("what was read can be written"));
         let content = Content { is_json: true, kind: TYPE.into(), custom: Bytes::new(), data };
         let id = quorate_tls::random().to_be_bytes();
-        Ok(Write {
+        Ok(StreamWrite {
             stream: meta_name.into(),
-            expected: last.map_or(Expected::NoStream, Expected::Revision),
-            events: vec![Event { id, lists: Vec::new(), record: content.written() }],
-            lists_when_new: Vec::new(),
-            governs: Some(LimitsUpdate {
+            expected: last.map_or(ExpectedState::NoStream, ExpectedState::Revision),
+            events: vec![NewEvent { id, virtual_streams: Vec::new(), record: content.written() }],
+            virtual_streams_if_new: Vec::new(),
+            metadata_for: Some(LimitsUpdate {
                 stream: Bytes::copy_from_slice(name.as_bytes()),
                 limits: limits(&content),
             }),
@@ -86,11 +86,11 @@ mod tests {
         let of = |data: &'static str| {
             limits(&Content { data: Bytes::from_static(data.as_bytes()), ..Content::default() })
         };
-        let expected = Limits { before: 5, max_count: 2, max_age_secs: 60 };
+        let expected = StreamLimits { truncate_before: 5, max_count: 2, max_age_secs: 60 };
         assert_eq!(of(r#"{"$tb": 5, "$maxCount": 2, "$maxAge": 60, "own": 1}"#), expected);
-        assert_eq!(of(r#"{"$tb": 9223372036854775807}"#).before, DELETED);
+        assert_eq!(of(r#"{"$tb": 9223372036854775807}"#).truncate_before, DELETED);
         for nothing in ["", "[]", r#"{"$maxCount": -1, "$tb": "x"}"#] {
-            assert_eq!(of(nothing), Limits::default(), "{nothing}");
+            assert_eq!(of(nothing), StreamLimits::default(), "{nothing}");
         }
         assert_eq!(
             (governed("$$a"), governed("$$$a"), governed("$a"), governed("$$")),

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use quorate_member::ChunkPermit;
-use quorate_models::Authority;
-use quorate_models::staged::PIECE_BYTES;
+use quorate_models::Authorization;
+use quorate_models::staged::CHUNK_BYTES;
 use quorate_models::streams::{
-    Append, Command, Reply, Streams, Upload, UploadReply, decode, encode, encode_for,
+    AppendCommand, Command, StreamsResult, Streams, UploadCommand, UploadResult, decode, encode, encode_for,
 };
 use quorate_net::grpc::{Code, Status};
 use quorate_replica::RequestError;
@@ -24,7 +24,7 @@ fn checked(encoded: Bytes) -> Result<Bytes, Refused> {
 
 impl Shared {
     /// Puts a command into the log, on somebody's behalf.
-    pub(super) async fn send(&self, authority: &Authority, command: &Command) -> Result<Reply, Refused> {
+    pub(super) async fn send(&self, authority: &Authorization, command: &Command) -> Result<StreamsResult, Refused> {
         let reply = match command {
             // On the heap, so that small commands do not carry room for it.
             Command::Append(append) if append.record_bytes() > RECORD_BYTES_INLINE_MAX => {
@@ -33,7 +33,7 @@ impl Shared {
             _ => self.send_encoded(checked(encode_for(authority, command))?).await?,
         };
         match reply {
-            Reply::Upload(_) => Err(RequestError::PieceLost.into()),
+            StreamsResult::Upload(_) => Err(RequestError::PieceLost.into()),
             reply => Ok(reply),
         }
     }
@@ -51,13 +51,13 @@ impl Shared {
         }
     }
 
-    async fn send_encoded(&self, command: Bytes) -> Result<Reply, Refused> {
+    async fn send_encoded(&self, command: Bytes) -> Result<StreamsResult, Refused> {
         let applied = self.handle.propose::<Streams>(command).await;
         Ok(applied.map_err(|error| self.proposal_error(error))?.reply)
     }
 
     /// Uploads the records of `append` in chunks, then proposes the command that appends them.
-    async fn send_large(&self, authority: &Authority, append: &Append) -> Result<Reply, Refused> {
+    async fn send_large(&self, authority: &Authorization, append: &AppendCommand) -> Result<StreamsResult, Refused> {
         // The records are shared, not copied.
         let (upload, turn) = self.upload(append.clone()).await.map_err(|error| self.proposal_error(error))?;
         let command = Command::Upload(upload);
@@ -66,29 +66,29 @@ impl Shared {
         let encoded = tokio::task::spawn_blocking(move || checked(encode_for(&authority, &command)));
         let encoded = encoded.await.map_err(|_| STOPPED)?;
         let reply = self.send_encoded(encoded?).await?;
-        if let Reply::Done { .. } | Reply::Refused { .. } = reply {
+        if let StreamsResult::Done { .. } | StreamsResult::Rejected { .. } = reply {
             turn.finish();
         }
         Ok(reply)
     }
 
     /// Returns the command that appends what was uploaded.
-    async fn upload(&self, mut append: Append) -> Result<(Upload, ChunkPermit<'_>), RequestError> {
+    async fn upload(&self, mut append: AppendCommand) -> Result<(UploadCommand, ChunkPermit<'_>), RequestError> {
         let (bytes, bytes_max) = (append.record_bytes(), self.handle.request_bytes_max());
         if bytes > bytes_max {
             return Err(RequestError::TooLarge { bytes, bytes_max });
         }
         let mut turn = self.handle.acquire_chunk_permit(bytes).await?;
-        let begin = encode(&Command::Upload(Upload::Begin { bytes: bytes as u64 }));
-        let Reply::Upload(UploadReply::Begun(upload)) = turn.propose::<Streams>(begin).await?.reply else {
+        let begin = encode(&Command::Upload(UploadCommand::Begin { bytes: bytes as u64 }));
+        let StreamsResult::Upload(UploadResult::Begun(upload)) = turn.propose::<Streams>(begin).await?.reply else {
             return Err(RequestError::Overloaded);
         };
-        turn.abort_on_drop::<Streams>(encode(&Command::Upload(Upload::abort(upload))));
-        let commands = append.take_pieces(PIECE_BYTES).into_iter();
-        let commands = commands.map(|pieces| encode(&Command::Upload(Upload::Pieces { upload, pieces })));
-        turn.propose_all::<Streams>(commands, &Reply::Upload(UploadReply::Taken)).await?;
+        turn.abort_on_drop::<Streams>(encode(&Command::Upload(UploadCommand::abort(upload))));
+        let commands = append.take_chunks(CHUNK_BYTES).into_iter();
+        let commands = commands.map(|pieces| encode(&Command::Upload(UploadCommand::Chunks { upload, chunks })));
+        turn.propose_all::<Streams>(commands, &StreamsResult::Upload(UploadResult::Stored)).await?;
         turn.release();
-        Ok((Upload::Append { upload, append }, turn))
+        Ok((UploadCommand::Append { upload, append }, turn))
     }
 
     /// Another node leads, as far as this one knows.

@@ -7,7 +7,7 @@ use quorate_eventstore_wire::eventstore::streams::read_req::options::{
     uuid_option,
 };
 use quorate_eventstore_wire::eventstore::streams::{ReadReq, ReadResp, read_req, read_resp};
-use quorate_models::streams::{Found, StreamRow, TOMBSTONE, all, of_stream, stream};
+use quorate_models::streams::{StoredEvent, StreamRow, TOMBSTONE, read_all, read_stream, stream};
 use quorate_net::grpc;
 use quorate_net::listener::{Body, Outgoing, Stopping, outgoing};
 
@@ -48,7 +48,7 @@ pub(super) enum Source {
 
 /// Events of all streams, and where those that follow begin.
 pub(super) struct PageOfAll {
-    pub events: Vec<Found>,
+    pub events: Vec<StoredEvent>,
     pub next: u64,
 }
 
@@ -209,7 +209,7 @@ impl Call {
             return Ok(());
         };
         let visible = row.visible();
-        let list = row.is_list.then_some(name);
+        let list = row.is_virtual.then_some(name);
         let (mut next, mut left, mut sent) = (first_of(reading, &visible), count, 0_u64);
         while let Some(at) = next.filter(|at| left > 0 && visible.contains(at)) {
             // Some of these revisions may have been given up since the stream was looked at.
@@ -218,7 +218,7 @@ impl Call {
             next = if reading.backwards { at.checked_sub(page) } else { Some(at + page) };
             next_turn(outgoing).await;
             let _pin = self.handle.store().pin();
-            let found = self.ask(|tables| of_stream(tables, &row, at, page, reading.backwards)).await?;
+            let found = self.ask(|tables| read_stream(tables, &row, at, page, reading.backwards)).await?;
             for found in &found {
                 if is_too_old(&row, found.row.created) {
                     continue;
@@ -254,7 +254,7 @@ impl Call {
     ) -> Result<PageOfAll, Refused> {
         let mut next = from;
         loop {
-            let page = self.ask(|tables| all(tables, next, max, backwards)).await?;
+            let page = self.ask(|tables| read_all(tables, next, max, backwards)).await?;
             match (page.events.last(), page.next) {
                 // All of it was given up.
                 (None, Some(further)) => next = further,

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use quorate_eventstore_wire::eventstore::{Uuid, uuid};
-use quorate_models::streams::{Event, EventId, NAME_BYTES_MAX};
+use quorate_models::streams::{NewEvent, EventId, NAME_BYTES_MAX};
 
 use super::reading::ALL;
 use super::refused::Refused;
@@ -119,7 +119,7 @@ impl Proposed {
     }
 
     /// The event for a stream, in all lists that it belongs to.
-    pub fn event(self, stream: &str, bytes_max: usize) -> Result<(Event, Content), Refused> {
+    pub fn event(self, stream: &str, bytes_max: usize) -> Result<(NewEvent, Content), Refused> {
         let Self { id, mut metadata, custom, data } = self;
         let id = event_id(id).ok_or_else(|| Refused::invalid("an event has no id that is a UUID"))?;
         let mut taken = |name: &str| metadata.remove(name).ok_or_else(|| Refused::lacks_metadata(name));
@@ -133,7 +133,7 @@ impl Proposed {
             return Err(Refused::event_too_large(&id_text(&id), bytes, bytes_max));
         }
         let record = content.written();
-        Ok((Event { id, lists: lists_of(stream, &content), record }, content))
+        Ok((NewEvent { id, virtual_streams: lists_of(stream, &content), record }, content))
     }
 }
 

@@ -20,7 +20,7 @@ use quorate_eventstore_wire::kurrentdb::{
     consistency_check,
 };
 use quorate_models::streams::{
-    Check, EVENTS_PER_APPEND_MAX, Expected, Place, Refusal, StreamRow, Write, stream, unmet,
+    StreamCheck, EVENTS_PER_APPEND_MAX, ExpectedState, AppendPart, AppendRejection, StreamRow, StreamWrite, stream, check_expected_state,
 };
 use quorate_net::grpc::{self, Code};
 use quorate_net::listener::Share;
@@ -133,7 +133,7 @@ fn tombstoned(stream: &str) -> Refused {
     detailed(Code::FailedPrecondition, message, "StreamTombstonedErrorDetails", &details)
 }
 
-fn conflict(stream: &str, expected: Expected, actual: i64) -> Refused {
+fn conflict(stream: &str, expected: ExpectedState, actual: i64) -> Refused {
     let expected = number_of(expected);
     let details = StreamRevisionConflictErrorDetails {
         stream: stream.to_owned(),
@@ -175,7 +175,7 @@ fn about_sizes(refused: Refused, stream: &str) -> Refused {
 /// Events on their way into several streams.
 #[derive(Default)]
 struct Session {
-    writes: Vec<Write>,
+    writes: Vec<StreamWrite>,
     bytes: usize,
     events: usize,
     /// The memory that all clients share for what has not come whole.
@@ -188,7 +188,7 @@ impl Session {
         &mut self,
         shared: &Shared,
         stream: &str,
-        expected: Expected,
+        expected: ExpectedState,
         records: Vec<AppendRecord>,
     ) -> Result<(), Refused> {
         check_name(stream)?;
@@ -279,7 +279,7 @@ impl Call {
         let mut session = Session::default();
         let names: Vec<String> = runs.iter().map(|(stream, _)| stream.clone()).collect();
         for (stream, records) in runs {
-            session.add(self, &stream, Expected::Any, records)?;
+            session.add(self, &stream, ExpectedState::Any, records)?;
         }
         let CommittedWrite { position, revisions } = self.append_checked(session.writes, &checks).await?;
         // The last one of each stream.
@@ -295,10 +295,10 @@ impl Call {
     }
 
     async fn append_session_of(&self, session: Session) -> Result<CommittedWrite, Refused> {
-        let wanted: Vec<(Bytes, Expected)> =
+        let wanted: Vec<(Bytes, ExpectedState)> =
             session.writes.iter().map(|write| (write.stream.clone(), write.expected)).collect();
         self.append_all(session.writes, Vec::new()).await.map_err(|error| match error {
-            WriteError::Conflict { place: Place::Write(at) | Place::Check(at), refusal } => {
+            WriteError::Conflict { place: AppendPart::Write(at) | AppendPart::Check(at), refusal } => {
                 let (stream, expected) = &wanted[at];
                 self.conflict_error(stream, *expected, refusal)
             }
@@ -307,10 +307,10 @@ impl Call {
     }
 
     /// Builds the error for a write whose stream was not in the expected state.
-    fn conflict_error(&self, stream: &[u8], expected: Expected, refusal: Refusal) -> Refused {
+    fn conflict_error(&self, stream: &[u8], expected: ExpectedState, refusal: AppendRejection) -> Refused {
         let name = String::from_utf8_lossy(stream);
         match refusal {
-            Refusal::Tombstoned => tombstoned(&name),
+            AppendRejection::Tombstoned => tombstoned(&name),
             _ => conflict(&name, expected, state_of(self.row(&name).as_ref())),
         }
     }
@@ -322,7 +322,7 @@ impl Call {
     /// Appends where all checks hold; else tells all that do not.
     async fn append_checked(
         &self,
-        mut writes: Vec<Write>,
+        mut writes: Vec<StreamWrite>,
         wanted: &[Wanted],
     ) -> Result<CommittedWrite, Refused> {
         let mut firsts = BTreeMap::new();
@@ -353,7 +353,7 @@ impl Call {
                 }
             }
             self.hold(wanted)?;
-            if let Some((Place::Write(at), refusal)) = refused {
+            if let Some((AppendPart::Write(at), refusal)) = refused {
                 return Err(self.conflict_error(&writes[at].stream, writes[at].expected, refusal));
             }
         }
@@ -361,11 +361,11 @@ impl Call {
     }
 
     /// What the log has to check; `None`: a stream is not deleted as it is taken to be.
-    fn checks_of(&self, wanted: &[&Wanted]) -> Option<Vec<Check>> {
+    fn checks_of(&self, wanted: &[&Wanted]) -> Option<Vec<StreamCheck>> {
         let mut checks = Vec::new();
         for Wanted { stream, state } in wanted {
             if let Some(expected) = expected_of(*state) {
-                checks.push(Check { stream: stream.clone().into(), expected });
+                checks.push(StreamCheck { stream: stream.clone().into(), expected });
                 continue;
             }
             // Tombstoned is for ever; deleted, until a tombstone or the next metadata.
@@ -375,8 +375,8 @@ impl Call {
                 return None;
             }
             if *state == DELETED {
-                checks.push(Check { stream: stream.clone().into(), expected: Expected::NoStream });
-                checks.push(Check { stream: metadata.into(), expected: Expected::Revision(last?) });
+                checks.push(StreamCheck { stream: stream.clone().into(), expected: ExpectedState::NoStream });
+                checks.push(StreamCheck { stream: metadata.into(), expected: ExpectedState::Revision(last?) });
             }
         }
         Some(checks)
@@ -389,7 +389,7 @@ impl Call {
             let row = self.row(stream);
             let actual_state = state_of(row.as_ref());
             let holds = expected_of(*state)
-                .map_or(actual_state == *state, |expected| unmet(row.as_ref(), expected).is_none());
+                .map_or(actual_state == *state, |expected| check_expected_state(row.as_ref(), expected).is_none());
             if !holds && bytes < VIOLATIONS_BYTES_MAX {
                 let violation = consistency_violation::StreamStateViolation {
                     stream: stream.clone(),

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use quorate_eventstore_wire::eventstore::StreamIdentifier;
 use quorate_eventstore_wire::eventstore::streams::read_resp::{ReadEvent, read_event};
-use quorate_models::streams::{EventId, Found, Record, StreamRow, of_stream, stream};
+use quorate_models::streams::{EventId, StoredEvent, EventBody, StreamRow, read_stream, stream};
 use quorate_net::grpc::{Code, Status};
 
 use super::reading::is_too_old;
@@ -26,7 +26,7 @@ pub(super) struct Form {
 impl Form {
     fn event(
         self,
-        found: &Found,
+        found: &StoredEvent,
         stream: Bytes,
         revision: u64,
         id: &EventId,
@@ -54,7 +54,7 @@ impl Form {
 pub(super) const ANSWER_BYTES_MAX: usize = 32 << 20;
 
 /// What clients call an event by that was read from `list`, or from its own stream. In a list it has another id, always the same.
-pub(super) fn id_in(found: &Found, list: Option<&str>) -> EventId {
+pub(super) fn id_in(found: &StoredEvent, list: Option<&str>) -> EventId {
     let mut id = found.row.id;
     let Some(list) = list else { return id };
     let place =
@@ -65,18 +65,18 @@ pub(super) fn id_in(found: &Found, list: Option<&str>) -> EventId {
 
 impl Shared {
     /// The name of an event's stream, and what the event says.
-    pub(super) async fn content(&self, found: &Found) -> Result<(Bytes, Content), Refused> {
+    pub(super) async fn content(&self, found: &StoredEvent) -> Result<(Bytes, Content), Refused> {
         let mut body = self.handle.load(found.body).await?;
-        if !found.pieces.is_empty() {
+        if !found.chunks.is_empty() {
             let mut whole = Vec::from(body);
-            whole.reserve_exact(found.pieces.iter().map(|piece| piece.len as usize).sum());
-            for &piece in &found.pieces {
+            whole.reserve_exact(found.chunks.iter().map(|piece| piece.len as usize).sum());
+            for &piece in &found.chunks {
                 whole.extend_from_slice(&self.handle.load(piece).await?);
                 tokio::task::consume_budget().await;
             }
             body = whole.into();
         }
-        let read = Record::read(&body).and_then(|Record { stream, record }| {
+        let read = EventBody::decode(&body).and_then(|EventBody { stream, record }| {
             // Nothing is left of it but the name of its stream, for lists.
             let content = if record.is_empty() { Content::default() } else { Content::read(record)? };
             Some((stream, content))
@@ -92,7 +92,7 @@ impl Shared {
 
 /// The event that a link points to.
 pub(super) struct LinkTarget {
-    pub found: Found,
+    pub found: StoredEvent,
     /// The name of the stream that the event was appended to.
     pub stream: Bytes,
     pub content: Content,
@@ -102,7 +102,7 @@ impl Call {
     /// An event that was read from `list`, or from its own stream.
     pub(super) async fn show(
         &self,
-        found: &Found,
+        found: &StoredEvent,
         list: Option<&str>,
         form: Form,
     ) -> Result<ReadEvent, Refused> {
@@ -112,7 +112,7 @@ impl Call {
 
     pub(super) async fn show_content(
         &self,
-        found: &Found,
+        found: &StoredEvent,
         own: Bytes,
         content: Content,
         list: Option<&str>,
@@ -147,7 +147,7 @@ impl Call {
     }
 
     /// Whether an event that was found in another way can be read in its own stream, too.
-    pub(super) async fn is_shown(&self, own: &[u8], found: &Found) -> Result<bool, Refused> {
+    pub(super) async fn is_shown(&self, own: &[u8], found: &StoredEvent) -> Result<bool, Refused> {
         let row: Option<StreamRow> = stream(&self.handle.store().read(), own);
         let is_there = row.is_some_and(|row| {
             let is_visible = !row.is_tombstoned && row.visible().contains(&found.row.revision());
@@ -165,14 +165,14 @@ impl Call {
         let Some(row) = row.filter(|row| !row.is_tombstoned && row.visible().contains(&revision)) else {
             return Ok(None);
         };
-        let found = self.ask(|tables| of_stream(tables, &row, revision, 1, false)).await?.pop();
+        let found = self.ask(|tables| read_stream(tables, &row, revision, 1, false)).await?.pop();
         let Some(found) = found.filter(|found| !is_too_old(&row, found.row.created)) else { return Ok(None) };
         if !self.may_read(name).await? {
             return Ok(None);
         }
         let (stream, content) = self.content(&found).await?;
         // An entry of a list is an event of another stream, which has rights and limits of its own.
-        if row.is_list && !self.is_shown(&stream, &found).await? {
+        if row.is_virtual && !self.is_shown(&stream, &found).await? {
             return Ok(None);
         }
         Ok(Some(LinkTarget { found, stream, content }))

@@ -2,7 +2,7 @@
 
 use quorate_eventstore_wire::eventstore::Timestamp;
 use quorate_eventstore_wire::eventstore::streams::read_resp;
-use quorate_models::streams::{StreamRow, last_position, of_stream, stream};
+use quorate_models::streams::{StreamRow, last_position, read_stream, stream};
 use quorate_net::listener::Outgoing;
 
 use super::Call;
@@ -93,13 +93,13 @@ impl Call {
                 outgoing.push(fell_behind(&Place::Revision(next.checked_sub(1))));
             }
             let pin = self.handle.store().pin();
-            let found = self.ask(|tables| of_stream(tables, &row, next, PAGE as u64, false)).await?;
+            let found = self.ask(|tables| read_stream(tables, &row, next, PAGE as u64, false)).await?;
             let is_at_end = next >= row.count;
             // Some of these revisions may have been given up.
             next = next.max(row.count.min(next.saturating_add(PAGE as u64)));
             for found in &found {
                 if !is_too_old(&row, found.row.created) {
-                    let event = call.show(found, row.is_list.then_some(name), reading.form).await?;
+                    let event = call.show(found, row.is_virtual.then_some(name), reading.form).await?;
                     outgoing.push(message(read_resp::Content::Event(event)));
                 }
                 if is_full(outgoing) {

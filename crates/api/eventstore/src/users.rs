@@ -14,7 +14,7 @@ use quorate_eventstore_wire::eventstore::users::{
 use quorate_member::MemberHandle;
 use quorate_models::accounts::{self, User, UsersChange, UsersState, users_state};
 use quorate_models::keys::{self, Keys};
-use quorate_models::streams::Expected;
+use quorate_models::streams::ExpectedState;
 use quorate_models::{AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AuthRevision};
 use quorate_net::grpc::{self, Code};
 use quorate_net::listener::{Body, RequestBody, TEXT, not_allowed, reply, whole};
@@ -90,10 +90,10 @@ fn leaves_an_administrator(tables: &Tables, state: &UsersState, login: &str) -> 
 
 /// Has the log take a change of the accounts. False: they are others by now.
 async fn tell(handle: &MemberHandle, at: AuthRevision, change: UsersChange) -> Result<bool, Refused> {
-    let command = keys::encode(&keys::Command::ChangeUsers { at, change });
+    let command = keys::encode(&keys::Command::ChangeUsers { auth_revision, change });
     match handle.propose::<Keys>(command).await?.reply {
-        keys::Reply::UsersChanged { .. } => Ok(true),
-        keys::Reply::Refused { error, .. } => Err(Refused::invalid(error.to_string())),
+        keys::KeysResult::UsersChanged { .. } => Ok(true),
+        keys::KeysResult::Rejected { error, .. } => Err(Refused::invalid(error.to_string())),
         _ => Ok(false),
     }
 }
@@ -167,7 +167,7 @@ impl Call {
         let proposed = Proposed::new(shown_id(&id, true), "$User", false, Bytes::new(), data);
         let mut batch = Batch::default();
         batch.add(self, USERS, proposed)?;
-        self.of_node().append_to(USERS, Expected::Any, batch).await.map(drop)
+        self.of_node().append_to(USERS, ExpectedState::Any, batch).await.map(drop)
     }
 
     async fn update_user(&self, wanted: Wanted, password: &str) -> Result<(), Refused> {
@@ -213,7 +213,7 @@ impl Call {
         self.require(self.caller.is_in(ADMINS) || is_own)?;
         if let Some(current) = current {
             let kept = find(&self.handle.store().read(), login)?.password.unwrap_or_default();
-            let at = self.handle.feed().accounts().revision;
+            let at = self.handle.feed().auth_check().revision;
             let is_right = self.passwords.check(at, login, current.as_bytes(), &kept).await;
             self.require(is_right.map_err(|_| TOO_BUSY)?)?;
         }

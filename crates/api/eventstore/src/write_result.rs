@@ -8,7 +8,7 @@
 //! 3. [`Call::write`] authorizes and proposes the command, and converts the state machine's reply to the types in this module.
 //! 4. The handler translates a [`WriteError::Conflict`] into the error that its protocol defines.
 
-use quorate_models::streams::{Command, Place, Refusal, Reply};
+use quorate_models::streams::{Command, AppendPart, AppendRejection, StreamsResult};
 
 use super::Call;
 use super::access::Need;
@@ -30,8 +30,8 @@ pub(super) enum WriteError {
     /// The state machine rejected the command and changed nothing, because a stream was not in the expected state.
     Conflict {
         /// The first write or check of the command that failed.
-        place: Place,
-        refusal: Refusal,
+        place: AppendPart,
+        refusal: AppendRejection,
     },
     /// The request was invalid or not authorized, or the cluster could not process it. After a timeout, the write may still have
     /// been committed.
@@ -52,9 +52,9 @@ impl Call {
         command: &Command,
     ) -> Result<CommittedWrite, WriteError> {
         match self.propose(needs, command).await? {
-            Reply::Done { position, revisions } => Ok(CommittedWrite { position, revisions }),
-            Reply::Refused { place, refusal } => Err(WriteError::Conflict { place, refusal }),
-            Reply::Group(_) | Reply::Upload(_) | Reply::Reclaimed { .. } | Reply::Outdated { .. } => {
+            StreamsResult::Done { position, revisions } => Ok(CommittedWrite { position, revisions }),
+            StreamsResult::Rejected { part, rejection } => Err(WriteError::Conflict { place, refusal }),
+            StreamsResult::Subscription(_) | StreamsResult::Upload(_) | StreamsResult::Reclaimed { .. } | StreamsResult::StaleAuth { .. } => {
                 unreachable!("a command about events has an answer about events")
             }
         }

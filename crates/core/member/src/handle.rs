@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_ids::{LogIndex, MemberId};
-use quorate_models::{Feeds, Leader, Listed, Model, keys, tree};
+use quorate_models::{ChangeFeeds, LeaderState, RegisteredModel, Model, keys, tree};
 use quorate_replica::envelope::COMMAND_BYTES_MAX;
 use quorate_replica::joining::Admits;
 use quorate_replica::membership::{Member, MemberList, MembershipRequest};
@@ -39,14 +39,14 @@ pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const REPAIR_OUTCOMES_BUFFERED: usize = 512;
 
 /// The query and result types of a model's leader state.
-type LeaderQueryOf<M> = <<M as Model>::Leader as Leader<M>>::Question;
-type LeaderQueryResultOf<M> = <<M as Model>::Leader as Leader<M>>::Answer;
+type LeaderQueryOf<M> = <<M as Model>::LeaderState as LeaderState<M>>::Query;
+type LeaderQueryResultOf<M> = <<M as Model>::LeaderState as LeaderState<M>>::QueryResult;
 
 /// The state shared between the member's threads and all clones of its handle.
 pub(crate) struct SharedMemberState {
     pub identity: MemberIdentity,
     pub store: Store,
-    pub feeds: Feeds,
+    pub feeds: ChangeFeeds,
     pub metrics: Arc<Metrics>,
     pub log: Arc<LogQueue>,
     pub pool: BlockingPool,
@@ -110,13 +110,13 @@ impl MemberHandle {
 
     /// Returns the change feeds, one for each model.
     #[must_use]
-    pub fn feeds(&self) -> &Feeds {
+    pub fn feeds(&self) -> &ChangeFeeds {
         &self.shared.feeds
     }
 
     /// Returns the change feed of the keys model, for watchers.
     #[must_use]
-    pub fn feed(&self) -> &Arc<keys::watch::Feed> {
+    pub fn feed(&self) -> &Arc<keys::watch::KeysFeed> {
         &self.shared.feeds.keys
     }
 
@@ -175,7 +175,7 @@ impl MemberHandle {
     ///
     /// Any member accepts proposals; a follower forwards them to the leader. `command` must use the encoding
     /// of the model `M`. A command that is too large for one log entry is sent in chunks.
-    pub async fn propose<M: Listed>(&self, command: Bytes) -> Result<Applied<M::Reply>, RequestError> {
+    pub async fn propose<M: RegisteredModel>(&self, command: Bytes) -> Result<Applied<M::CommandResult>, RequestError> {
         check_size(command.len(), self.shared.request_bytes_max)?;
         let applied = if command.len() > COMMAND_BYTES_MAX {
             // Boxed so that the future for small commands stays small.
@@ -301,16 +301,16 @@ impl MemberHandle {
 
     /// Queries the state of the model `M` that only the leader holds. Any member accepts the query. Queries
     /// are idempotent, so a lost one is retried until the request times out.
-    pub async fn query_leader<M: Listed>(&self, query: LeaderQueryOf<M>) -> Result<LeaderQueryResultOf<M>, RequestError> {
+    pub async fn query_leader<M: RegisteredModel>(&self, query: LeaderQueryOf<M>) -> Result<LeaderQueryResultOf<M>, RequestError> {
         const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
         let deadline = tokio::time::Instant::now() + self.shared.request_timeout;
         loop {
-            let input = |seq| LogInput::Ask { seq, question: M::question(query) };
+            let input = |seq| LogInput::Ask { seq, question: M::wrap_query(query) };
             match self.send_and_wait(|pending| &mut pending.queries, input, ATTEMPT_TIMEOUT).await {
                 Err(RequestError::TimedOut) if tokio::time::Instant::now() < deadline => {}
                 outcome => {
                     return outcome
-                        .map(|result| M::answer(result).expect("a query result belongs to the queried model"));
+                        .map(|result| M::unwrap_query_result(result).expect("a query result belongs to the queried model"));
                 }
             }
         }
@@ -445,8 +445,8 @@ fn check_size(bytes: usize, bytes_max: usize) -> Result<(), RequestError> {
     if bytes > bytes_max { Err(RequestError::TooLarge { bytes, bytes_max }) } else { Ok(()) }
 }
 
-pub(crate) fn into_model_result<M: Listed>(applied: Applied) -> Applied<M::Reply> {
-    let extract = |reply| if let Reply::Model(reply) = reply { M::reply(reply) } else { None };
+pub(crate) fn into_model_result<M: RegisteredModel>(applied: Applied) -> Applied<M::CommandResult> {
+    let extract = |reply| if let Reply::Model(reply) = reply { M::unwrap_result(reply) } else { None };
     applied.of(extract).expect("a command result belongs to the model of the command")
 }
 

@@ -16,8 +16,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_models::staged::{self, COMMAND_BYTES_MAX, Cut, Staged};
-use quorate_models::{Listed, ModelId, Reply as ModelReply};
+use quorate_models::staged::{self, COMMAND_BYTES_MAX, ChunkedCommand, Staged};
+use quorate_models::{RegisteredModel, ModelId, CommandResult as ModelReply};
 use quorate_replica::pipeline::LogInput;
 use quorate_replica::{Applied, Reply, RequestError};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -76,7 +76,7 @@ impl Drop for ChunkPermit<'_> {
 impl ChunkPermit<'_> {
     /// Registers `command` to be proposed if this permit is dropped before [`Self::finish`], for example
     /// because the client disconnected. The command should free the staged chunks for other requests.
-    pub fn abort_on_drop<M: Listed>(&mut self, command: Bytes) {
+    pub fn abort_on_drop<M: RegisteredModel>(&mut self, command: Bytes) {
         self.abort = Some((M::ID, command));
     }
 
@@ -93,7 +93,7 @@ impl ChunkPermit<'_> {
 
     /// Proposes an entry that changes only staged data. If this fails for any reason, the staged command has
     /// not taken effect.
-    pub async fn propose<M: Listed>(&self, command: Bytes) -> Result<Applied<M::Reply>, RequestError> {
+    pub async fn propose<M: RegisteredModel>(&self, command: Bytes) -> Result<Applied<M::CommandResult>, RequestError> {
         match self.handle.submit_proposal(|seq| LogInput::Propose { seq, model: M::ID, command }).await {
             Err(RequestError::TimedOut | RequestError::LeaderChanged) => Err(RequestError::PieceLost),
             outcome => outcome.map(into_model_result::<M>),
@@ -102,10 +102,10 @@ impl ChunkPermit<'_> {
 
     /// Proposes chunks of about [`staged::CHUNK_BYTES`] each like [`Self::propose`], several at a time. Any
     /// result other than `expected` counts as a lost chunk.
-    pub async fn propose_all<M: Listed<Reply: PartialEq>>(
+    pub async fn propose_all<M: RegisteredModel<CommandResult: PartialEq>>(
         &self,
         chunks: impl Iterator<Item = Bytes>,
-        expected: &M::Reply,
+        expected: &M::CommandResult,
     ) -> Result<(), RequestError> {
         let chunks = Mutex::new(chunks);
         let next = || locked(&chunks).next();
@@ -134,15 +134,15 @@ impl MemberHandle {
         let timeout = self.shared.request_timeout;
         let mut permit = self.acquire_chunk_permit(command.len()).await?;
         let seconds = command.len() as u64 / BYTES_PER_SECOND_MIN;
-        let chunked = Cut::new(model, command);
+        let chunked = ChunkedCommand::new(model, command);
         let begin_result = permit.propose::<Staged>(chunked.begin()).await?;
-        if begin_result.reply != staged::Reply::Begun {
+        if begin_result.reply != staged::StagedResult::Begun {
             return Err(RequestError::Overloaded);
         }
         let blob = begin_result.index;
         permit.abort_on_drop::<Staged>(chunked.abort(blob));
-        let chunks = (0..chunked.pieces()).map(|number| chunked.piece(blob, number));
-        permit.propose_all::<Staged>(chunks, &staged::Reply::Taken).await?;
+        let chunks = (0..chunked.chunk_count()).map(|number| chunked.chunk(blob, number));
+        permit.propose_all::<Staged>(chunks, &staged::StagedResult::Stored).await?;
         // Computing the checksum and freeing the buffer are both slow, so they run on a blocking thread. The
         // chunks are in the log by now, and freeing the buffer avoids holding a second copy while the command
         // is applied.
@@ -181,4 +181,4 @@ impl MemberHandle {
 }
 
 const _: () =
-    assert!(CHUNKS_IN_FLIGHT_MAX * staged::PIECE_BYTES <= 1 << 20, "the chunks in flight must fit in one append message");
+    assert!(CHUNKS_IN_FLIGHT_MAX * staged::CHUNK_BYTES <= 1 << 20, "the chunks in flight must fit in one append message");

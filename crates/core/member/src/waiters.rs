@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use quorate_ids::LogIndex;
-use quorate_models::Answer;
+use quorate_models::QueryResult;
 use quorate_replica::{Applied, LogView, RequestError, Statistics};
 use tokio::runtime;
 use tokio::sync::{Notify, oneshot};
@@ -29,7 +29,7 @@ pub(crate) type WaiterSelector<T> = fn(&mut PendingRequests) -> &mut Waiters<T>;
 pub(crate) struct PendingRequests {
     pub proposals: Waiters<Applied>,
     pub reads: Waiters<LogIndex>,
-    pub queries: Waiters<Answer>,
+    pub queries: Waiters<QueryResult>,
     pub logs: Waiters<LogView>,
     pub statistics: Waiters<Statistics>,
 }

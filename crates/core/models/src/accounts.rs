@@ -1,12 +1,19 @@
-//! Users and roles, and whether clients are asked who they are: one set for the clients of all models that ask.
+//! Users, roles and the authentication switch, shared by the clients of all models that authenticate.
 //!
-//! They lie in a table of the keys, and their changes are commands of the keys, which had them first. The records and the auth
-//! revision, which each change of them moves by one, are kept here; who carries a command to the log judges it by them. Once more
-//! it is judged in the log, by [`Asked::refuses`], before any model is called. Invariants: a command that names another revision
-//! than the current one changes nothing; while clients are asked, one on nobody's behalf changes nothing either, unless it is
-//! the leader's own. So a member that is behind lets nobody in.
+//! The records are stored in a table of the `keys` model and are changed by its commands. Every change
+//! increments the auth revision. The member that proposes a command authorizes it against these records. The
+//! apply stage then checks the auth revision with [`AuthCheck::rejects`] before it calls any model.
 //!
-//! The tree's clients are asked by records of their own, as the protocol has it (`tree::auth`).
+//! Invariants:
+//!
+//! - A command that was authorized at any auth revision but the current one changes nothing.
+//! - While authentication is enabled, an unauthenticated command changes nothing unless the leader itself
+//!   issued it.
+//!
+//! A lagging member therefore cannot grant access based on stale records.
+//!
+//! Clients of the `tree` model authenticate against separate records, as their protocol requires
+//! (`tree::auth`).
 
 use bytes::Bytes;
 use quorate_codec::{ByteReader, put_varints};
@@ -15,36 +22,37 @@ use quorate_store::Tables;
 use crate::AuthRevision;
 use crate::keys::tables::USERS;
 use crate::mutants::planted;
-use crate::records::{self, counted, record_key, remove_below, rows_below, text};
+use crate::auth_records::{self, count_after_insert, record_key, remove_with_prefix, rows_with_prefix, text};
 
-/// By which accounts a command was allowed.
+/// The auth revision at which a command was authorized, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Warrant {
-    /// By those of this revision.
-    At(AuthRevision),
-    /// None is named, as nobody was asked.
-    Missing,
-    /// It needs none: it is the leader's own, or its clients prove in another way who they are.
-    Needless,
+pub enum AuthorizedAt {
+    /// The command was authorized against the users and roles of this revision.
+    Revision(AuthRevision),
+    /// The command names no revision, because its client was not authenticated.
+    Unauthenticated,
+    /// The command needs no authorization: the leader issued it, or its clients authenticate in another way.
+    NotRequired,
 }
 
-/// A permission's key and its end have at most so many bytes each.
+/// The maximum length of a permission's key, and of its range end.
 pub const PERMISSION_KEY_BYTES_MAX: usize = 31 * 1024;
-/// A full name has so many bytes at most.
+/// The maximum length of a user's full name.
 pub const FULL_NAME_BYTES_MAX: usize = 1024;
-/// What members sign tokens with has so many bytes at most.
+/// The maximum length of the secret with which members sign tokens.
 pub const SECRET_BYTES_MAX: usize = 64;
 
-/// A user. `roles` are sorted.
+/// A user account. `roles` is sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
     pub name: String,
-    /// What is kept of the password: a hash that names its own algorithm. `None`: nobody gets in by a password.
+    /// The password hash, which identifies its own algorithm. `None` disables password authentication for
+    /// this user.
     pub password: Option<String>,
     pub roles: Vec<String>,
-    /// For people.
+    /// The display name.
     pub full_name: String,
-    /// Nobody gets in as this user, whatever he shows.
+    /// A disabled user cannot authenticate with any credentials.
     pub is_disabled: bool,
 }
 
@@ -55,8 +63,7 @@ impl User {
     }
 }
 
-/// What a permission allows.
-/// The numbers are part of the format.
+/// The access that a permission grants. The discriminants are part of the on-disk format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     Read = 0,
@@ -66,21 +73,22 @@ pub enum Access {
 
 impl Access {
     #[must_use]
-    pub fn reads(self) -> bool {
+    pub fn allows_read(self) -> bool {
         self != Self::Write
     }
 
     #[must_use]
-    pub fn writes(self) -> bool {
+    pub fn allows_write(self) -> bool {
         self != Self::Read
     }
 
-    pub(crate) fn of_code(code: u8) -> Option<Self> {
+    pub(crate) fn from_code(code: u8) -> Option<Self> {
         [Self::Read, Self::Write, Self::ReadWrite].into_iter().find(|access| *access as u8 == code)
     }
 }
 
-/// Access to a range of keys. `end` is as etcd's clients say it: empty is the key alone, a zero byte all from the key on.
+/// Access to a range of keys. `end` follows etcd's convention: empty means only `key`, and a single zero byte
+/// means all keys from `key` onward.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permission {
     pub access: Access,
@@ -89,37 +97,39 @@ pub struct Permission {
 }
 
 impl Permission {
-    /// False where no key can be in the range: its ends are one, or swapped, or it has no begin.
+    /// Returns whether the range can contain a key. It cannot if `key` is empty, or if an explicit `end` is
+    /// not greater than `key`.
     #[must_use]
     pub fn covers_keys(&self) -> bool {
         !self.key.is_empty() && (matches!(&self.end[..], b"" | b"\0") || self.key < self.end)
     }
 }
 
-/// A role. `permissions` are sorted by key, then end, and differ in these.
+/// A role. `permissions` is sorted by key and then by range end, and contains no range twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Role {
     pub name: String,
     pub permissions: Vec<Permission>,
 }
 
-/// A change of the records.
+/// A change to the users, the roles or the authentication switch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UsersChange {
-    /// Makes a user, or replaces the one of this name.
+    /// Creates a user, or replaces the user with the same name.
     PutUser(User),
     RemoveUser(String),
     PutRole(Role),
-    /// Takes it from all users, too.
+    /// Removes the role and revokes it from all users.
     RemoveRole(String),
-    /// From now on clients are asked who they are. Members sign with `secret` what clients show instead of passwords.
+    /// Enables authentication. Members use `secret` to sign the tokens that clients present in place of
+    /// passwords.
     Enable {
         secret: Bytes,
     },
     Disable,
 }
 
-/// The records as wholes.
+/// The overall authentication state: the revision, the switch, the record counts and the token secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsersState {
     pub revision: AuthRevision,
@@ -131,7 +141,7 @@ pub struct UsersState {
 
 impl Default for UsersState {
     fn default() -> Self {
-        // As etcd counts: an empty store is at its first revision.
+        // As in etcd, an empty store has auth revision 1.
         Self { revision: AuthRevision(1), enabled: false, users: 0, roles: 0, secret: Bytes::new() }
     }
 }
@@ -139,7 +149,7 @@ impl Default for UsersState {
 const STATE: &[u8] = b"s";
 const USER: u8 = b'u';
 const USER_ROLE: u8 = b'm';
-/// Only of users that have some.
+/// The key prefix of a row that exists only for users with details (see `has_details`).
 const USER_DETAILS: u8 = b'd';
 const ROLE: u8 = b'r';
 const PERMISSION: u8 = b'p';
@@ -147,36 +157,36 @@ const PERMISSION: u8 = b'p';
 const NO_PASSWORD: u8 = 0;
 const HAS_PASSWORD: u8 = 1;
 
-/// Whether clients are asked who they are, and at which revision that is so.
+/// Returns the current authentication state.
 #[must_use]
 pub fn users_state(tables: &Tables) -> UsersState {
     let Some(entry) = tables.get(USERS, STATE) else { return UsersState::default() };
     let mut reader = ByteReader::new(entry.row);
-    let mut next = || reader.varint().expect("a row of USERS parses");
+    let mut next = || reader.varint().expect("a USERS row is well formed");
     let (revision, enabled, users, roles) = (AuthRevision(next()), next() != 0, next(), next());
     UsersState { revision, enabled, users, roles, secret: Bytes::copy_from_slice(reader.rest()) }
 }
 
-/// The names of all users, sorted.
+/// Returns the names of all users, sorted.
 #[must_use]
 pub fn user_names(tables: &Tables) -> Vec<String> {
-    records::names(tables, USERS, USER)
+    auth_records::names(tables, USERS, USER)
 }
 
-/// The names of all roles, sorted.
+/// Returns the names of all roles, sorted.
 #[must_use]
 pub fn role_names(tables: &Tables) -> Vec<String> {
-    records::names(tables, USERS, ROLE)
+    auth_records::names(tables, USERS, ROLE)
 }
 
-/// The user of this name.
+/// Returns the user with this name.
 #[must_use]
 pub fn user(tables: &Tables, name: &str) -> Option<User> {
-    let entry = records::record(tables, USERS, USER, name)?;
-    let (kind, password) = entry.row.split_first().expect("a row of USERS has flags");
+    let entry = auth_records::record(tables, USERS, USER, name)?;
+    let (kind, password) = entry.row.split_first().expect("a USERS row starts with a flags byte");
     let password = (*kind == HAS_PASSWORD).then(|| text(password));
-    let roles = records::below(tables, USERS, &record_key(USER_ROLE, name));
-    let details = records::record(tables, USERS, USER_DETAILS, name);
+    let roles = auth_records::suffixes_with_prefix(tables, USERS, &record_key(USER_ROLE, name));
+    let details = auth_records::record(tables, USERS, USER_DETAILS, name);
     let (is_disabled, full_name) = match details.as_ref().and_then(|details| details.row.split_first()) {
         Some((flags, full_name)) => (*flags != 0, text(full_name)),
         None => (false, String::new()),
@@ -185,16 +195,16 @@ pub fn user(tables: &Tables, name: &str) -> Option<User> {
     Some(User { name: name.to_owned(), password, roles, full_name, is_disabled })
 }
 
-/// The role of this name.
+/// Returns the role with this name.
 #[must_use]
 pub fn role(tables: &Tables, name: &str) -> Option<Role> {
-    records::record(tables, USERS, ROLE, name)?;
-    let mut permissions: Vec<Permission> = rows_below(tables, USERS, &record_key(PERMISSION, name))
+    auth_records::record(tables, USERS, ROLE, name)?;
+    let mut permissions: Vec<Permission> = rows_with_prefix(tables, USERS, &record_key(PERMISSION, name))
         .into_iter()
         .map(|(rest, row)| {
-            let (len, range) = rest.split_first_chunk().expect("a permission's row has a length");
+            let (len, range) = rest.split_first_chunk().expect("a permission's row key starts with the key length");
             let (key, end) = range.split_at(u32::from_be_bytes(*len) as usize);
-            let access = row.first().and_then(|code| Access::of_code(*code)).expect("a row of USERS parses");
+            let access = row.first().and_then(|code| Access::from_code(*code)).expect("a USERS row is well formed");
             Permission { access, key: Bytes::copy_from_slice(key), end: Bytes::copy_from_slice(end) }
         })
         .collect();
@@ -203,22 +213,23 @@ pub fn role(tables: &Tables, name: &str) -> Option<Role> {
 }
 
 fn permission_key(role: &str, permission: &Permission) -> Vec<u8> {
-    let len = u32::try_from(permission.key.len()).expect("keys are bounded where commands are decoded");
+    let len = u32::try_from(permission.key.len()).expect("key lengths are checked when commands are decoded");
     [&record_key(PERMISSION, role), &len.to_be_bytes()[..], &permission.key, &permission.end].concat()
 }
 
-/// Carries a change out; the revision after it. `None`: there are as many records as may be, nothing was changed.
+/// Applies a change and returns the new state. Returns `None` and changes nothing if the change would exceed
+/// the record limit.
 pub(crate) fn change(tables: &mut Tables, change: &UsersChange) -> Option<UsersState> {
     let mut state = users_state(tables);
     match change {
         UsersChange::PutUser(user) => {
             let key = record_key(USER, &user.name);
-            state.users = counted(tables, USERS, &key, state.users)?;
+            state.users = count_after_insert(tables, USERS, &key, state.users)?;
             let mut row = vec![if user.password.is_some() { HAS_PASSWORD } else { NO_PASSWORD }];
             row.extend_from_slice(user.password.as_deref().unwrap_or_default().as_bytes());
             tables.put(USERS, &key, &row, None);
             let roles = record_key(USER_ROLE, &user.name);
-            remove_below(tables, USERS, &roles);
+            remove_with_prefix(tables, USERS, &roles);
             for role in &user.roles {
                 tables.put(USERS, &[&roles, role.as_bytes()].concat(), &[], None);
             }
@@ -231,22 +242,22 @@ pub(crate) fn change(tables: &mut Tables, change: &UsersChange) -> Option<UsersS
             }
         }
         UsersChange::RemoveUser(name) => {
-            remove_below(tables, USERS, &record_key(USER_ROLE, name));
+            remove_with_prefix(tables, USERS, &record_key(USER_ROLE, name));
             tables.remove(USERS, &record_key(USER_DETAILS, name));
             state.users -= u64::from(tables.remove(USERS, &record_key(USER, name)));
         }
         UsersChange::PutRole(role) => {
             let key = record_key(ROLE, &role.name);
-            state.roles = counted(tables, USERS, &key, state.roles)?;
+            state.roles = count_after_insert(tables, USERS, &key, state.roles)?;
             tables.put(USERS, &key, &[], None);
-            remove_below(tables, USERS, &record_key(PERMISSION, &role.name));
+            remove_with_prefix(tables, USERS, &record_key(PERMISSION, &role.name));
             for permission in &role.permissions {
                 let key = permission_key(&role.name, permission);
                 tables.put(USERS, &key, &[permission.access as u8], None);
             }
         }
         UsersChange::RemoveRole(name) => {
-            remove_below(tables, USERS, &record_key(PERMISSION, name));
+            remove_with_prefix(tables, USERS, &record_key(PERMISSION, name));
             state.roles -= u64::from(tables.remove(USERS, &record_key(ROLE, name)));
             for user in user_names(tables) {
                 tables.remove(USERS, &[&record_key(USER_ROLE, &user), name.as_bytes()].concat());
@@ -269,27 +280,28 @@ pub(crate) fn change(tables: &mut Tables, change: &UsersChange) -> Option<UsersS
     Some(state)
 }
 
-/// What each command is held against: the state without its secret.
+/// The part of the authentication state against which every command is checked.
 #[derive(Clone, Copy, Debug)]
-pub struct Asked {
+pub struct AuthCheck {
     pub revision: AuthRevision,
     pub enabled: bool,
 }
 
-impl Asked {
+impl AuthCheck {
     #[must_use]
-    pub fn of(state: &UsersState) -> Self {
+    pub fn from_state(state: &UsersState) -> Self {
         Self { revision: state.revision, enabled: state.enabled }
     }
 
-    /// Whether a command must change nothing: other accounts than the current ones allowed it, or none.
+    /// Returns whether a command must be rejected, because it was authorized at another auth revision or
+    /// lacks required authentication.
     #[must_use]
-    pub fn refuses(&self, warrant: Warrant) -> bool {
-        let is_refused = match warrant {
-            Warrant::At(revision) => revision != self.revision,
-            Warrant::Missing => self.enabled,
-            Warrant::Needless => false,
+    pub fn rejects(&self, authorized_at: AuthorizedAt) -> bool {
+        let is_rejected = match authorized_at {
+            AuthorizedAt::Revision(revision) => revision != self.revision,
+            AuthorizedAt::Unauthenticated => self.enabled,
+            AuthorizedAt::NotRequired => false,
         };
-        is_refused && !planted!(SkipUsersRevision)
+        is_rejected && !planted!(SkipUsersRevision)
     }
 }

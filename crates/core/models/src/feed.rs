@@ -1,7 +1,8 @@
-//! The recent events of a model, held once for all who follow it.
+//! An in-memory buffer of a model's recent events, shared by all of its watchers.
 //!
-//! Invariants: the events held are consecutive, up to the newest one pushed, and within the bounds. So a reader that lags costs
-//! nothing: it is told [`TooOld`], and looks at the tables instead.
+//! Invariant: the buffered events are consecutive, end with the most recently pushed one, and stay within the
+//! size limits. A lagging reader therefore holds no memory: it gets [`EventsEvicted`] and reads from the
+//! tables instead.
 
 use std::collections::VecDeque;
 use std::fmt::{Debug, Display};
@@ -11,14 +12,14 @@ use quorate_ids::{Revision, TreeIndex};
 
 use crate::mutants::planted;
 
-/// What the events of a feed are counted by.
-pub trait Place: Copy + Ord + Debug + Display {
-    fn of(number: u64) -> Self;
+/// The sequence number that orders the events of a feed.
+pub trait FeedPosition: Copy + Ord + Debug + Display {
+    fn from_number(number: u64) -> Self;
     fn number(self) -> u64;
 }
 
-impl Place for u64 {
-    fn of(number: u64) -> Self {
+impl FeedPosition for u64 {
+    fn from_number(number: u64) -> Self {
         number
     }
 
@@ -27,8 +28,8 @@ impl Place for u64 {
     }
 }
 
-impl Place for Revision {
-    fn of(number: u64) -> Self {
+impl FeedPosition for Revision {
+    fn from_number(number: u64) -> Self {
         Self(number)
     }
 
@@ -37,8 +38,8 @@ impl Place for Revision {
     }
 }
 
-impl Place for TreeIndex {
-    fn of(number: u64) -> Self {
+impl FeedPosition for TreeIndex {
+    fn from_number(number: u64) -> Self {
         Self(number)
     }
 
@@ -47,85 +48,85 @@ impl Place for TreeIndex {
     }
 }
 
-/// An event that a feed may hold.
-pub trait Held {
-    type At: Place;
+/// An event that can be stored in a feed.
+pub trait FeedEvent {
+    type Position: FeedPosition;
 
-    /// Its place, where it knows it itself.
-    fn at(&self) -> Option<Self::At> {
+    /// Returns the event's position, if the event contains it.
+    fn position(&self) -> Option<Self::Position> {
         None
     }
 
-    /// What it takes of memory, about.
-    fn bytes(&self) -> usize;
+    /// Returns the approximate size of the event in memory.
+    fn size_bytes(&self) -> usize;
 }
 
-/// A reader is behind what the feed holds.
+/// The error returned to a reader that requests events that have been evicted from the feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("what happened at {asked} is no longer in memory; the oldest there is of {oldest}")]
-pub struct TooOld<At: Place> {
-    pub asked: At,
+#[error("the event at position {requested} is no longer in memory; the oldest available position is {oldest}")]
+pub struct EventsEvicted<At: FeedPosition> {
+    pub requested: At,
     pub oldest: At,
 }
 
-/// The recent events, shared by the apply stage that pushes and all readers.
-pub struct Feed<E: Held> {
+/// A bounded buffer of recent events. The apply stage pushes to it, and all readers share it.
+pub struct ChangeFeed<E: FeedEvent> {
     events_max: usize,
     bytes_max: usize,
-    ring: RwLock<Ring<E>>,
+    ring: RwLock<EventRing<E>>,
 }
 
-struct Ring<E> {
+struct EventRing<E> {
     events: VecDeque<Arc<E>>,
     bytes: usize,
-    /// The place of the next event.
+    /// The position of the next event.
     next: u64,
 }
 
-impl<E: Held> Ring<E> {
+impl<E: FeedEvent> EventRing<E> {
     fn oldest(&self) -> u64 {
         self.next.saturating_sub(self.events.len() as u64)
     }
 }
 
-impl<E: Held> Feed<E> {
-    /// An empty feed whose first event will have the place `next`.
+impl<E: FeedEvent> ChangeFeed<E> {
+    /// Creates an empty feed whose first event will have the position `next`.
     #[must_use]
-    pub fn new(next: E::At, events_max: usize, bytes_max: usize) -> Self {
-        let ring = Ring { events: VecDeque::new(), bytes: 0, next: next.number() };
+    pub fn new(next: E::Position, events_max: usize, bytes_max: usize) -> Self {
+        let ring = EventRing { events: VecDeque::new(), bytes: 0, next: next.number() };
         Self { events_max, bytes_max, ring: RwLock::new(ring) }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Ring<E>> {
+    fn read(&self) -> RwLockReadGuard<'_, EventRing<E>> {
         self.ring.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Ring<E>> {
+    fn write(&self) -> RwLockWriteGuard<'_, EventRing<E>> {
         self.ring.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds the next events; the oldest go where the bounds ask for it.
+    /// Appends events, and evicts the oldest ones as needed to stay within the limits.
     pub fn push(&self, events: impl IntoIterator<Item = Arc<E>>) {
         let mut ring = self.write();
         for event in events {
-            let at = event.at().map_or(ring.next, Place::number);
-            assert_eq!(at, ring.next, "events are pushed one after the other");
+            let position = event.position().map_or(ring.next, FeedPosition::number);
+            assert_eq!(position, ring.next, "events must be pushed in sequence");
             ring.next += 1;
-            ring.bytes += event.bytes();
+            ring.bytes += event.size_bytes();
             ring.events.push_back(event);
         }
         while (ring.bytes > self.bytes_max || ring.events.len() > self.events_max)
             && !planted!(KeepAllEvents)
             && let Some(oldest) = ring.events.pop_front()
         {
-            ring.bytes -= oldest.bytes();
+            ring.bytes -= oldest.size_bytes();
         }
-        assert!(ring.bytes == 0 || !ring.events.is_empty(), "no events have no bytes");
+        assert!(ring.bytes == 0 || !ring.events.is_empty(), "an empty feed must account for zero bytes");
     }
 
-    /// Starts over where the next event will have the place `next`: the tables were replaced, or there is something in between
-    /// that is not held.
-    pub fn restart(&self, next: E::At) {
+    /// Clears the feed and continues at position `next`. Used when the tables were replaced or when some
+    /// events were not buffered.
+    pub fn restart(&self, next: E::Position) {
         let mut ring = self.write();
         ring.next = next.number();
         if !planted!(KeepWatchEvents) {
@@ -134,18 +135,19 @@ impl<E: Held> Feed<E> {
         }
     }
 
-    /// The place that the next event will have.
+    /// Returns the position that the next event will have.
     #[must_use]
-    pub fn next(&self) -> E::At {
-        Place::of(self.read().next)
+    pub fn next(&self) -> E::Position {
+        FeedPosition::from_number(self.read().next)
     }
 
-    /// Up to `events_max` events from the place `from` on, in order; empty if there is none yet.
-    pub fn since(&self, from: E::At, events_max: usize) -> Result<Vec<Arc<E>>, TooOld<E::At>> {
+    /// Returns up to `events_max` events in order, starting at position `from`. The result is empty if there
+    /// are none yet.
+    pub fn since(&self, from: E::Position, events_max: usize) -> Result<Vec<Arc<E>>, EventsEvicted<E::Position>> {
         let ring = self.read();
         let oldest = ring.oldest();
         if from.number() < oldest {
-            return Err(TooOld { asked: from, oldest: Place::of(oldest) });
+            return Err(EventsEvicted { requested: from, oldest: FeedPosition::from_number(oldest) });
         }
         let skipped = usize::try_from(from.number() - oldest).unwrap_or(usize::MAX);
         Ok(ring.events.iter().skip(skipped).take(events_max).cloned().collect())
@@ -158,22 +160,22 @@ mod tests {
 
     struct Event;
 
-    impl Held for Event {
-        type At = u64;
+    impl FeedEvent for Event {
+        type Position = u64;
 
-        fn bytes(&self) -> usize {
+        fn size_bytes(&self) -> usize {
             10
         }
     }
 
     #[test]
-    fn a_reader_that_lags_is_told() {
-        let feed = Feed::new(0, 100, 30);
+    fn lagging_reader_gets_eviction_error() {
+        let feed = ChangeFeed::new(0, 100, 30);
         let push = |count| feed.push((0..count).map(|_| Arc::new(Event)));
         push(2);
         assert_eq!(feed.since(0, 9).map(|events| events.len()), Ok(2));
         push(2);
-        let too_old = |asked, oldest| Some(TooOld { asked, oldest });
+        let too_old = |requested, oldest| Some(EventsEvicted { requested, oldest });
         assert_eq!(feed.since(0, 9).err(), too_old(0, 1));
         assert_eq!(feed.since(4, 9).map(|events| events.len()), Ok(0));
         feed.restart(5);

@@ -1,39 +1,41 @@
-//! What the log's commands mean, as pure code.
+//! The state machines that interpret the commands in the Raft log. This crate performs no I/O.
 //!
-//! A model is a deterministic state machine over the store's tables. Invariants:
+//! A *model* is a deterministic state machine over the store's tables. Invariants:
 //!
-//! - `apply` reads nothing but the command, its [`Stamps`] and the tables: no clock, no flag, no random number.
-//! - A model owns no durable state: all of it lives in tables; what it caches can be rebuilt from them.
-//! - A command changes nothing before it returned its last [`Step::Need`]; a refused command changes nothing at all.
-//! - A command that touches many records does so in slices ([`Step::More`]); what it must remember between them is in
-//!   the [`Cursor`], which a checkpoint stores. No reader sees a part of a command: readers pin a revision, and a
-//!   command's revision becomes visible when its last slice is done.
+//! - `apply` reads only the command, its [`EntryTimestamps`] and the tables. It never reads a clock, a
+//!   setting or a random number.
+//! - A model owns no durable state. All of it is stored in tables, and any cache can be rebuilt from them.
+//! - A command changes nothing before it has returned its last [`ApplyStep::NeedBodies`]. A rejected command
+//!   changes nothing at all.
+//! - A command that touches many records is applied in *slices* ([`ApplyStep::More`]). It keeps its progress
+//!   in the [`ApplyCursor`], which checkpoints persist. Readers never see a partially applied command: they
+//!   pin a revision, and a command's revision becomes visible only after its last slice.
 
 #![forbid(unsafe_code)]
 
 pub mod accounts;
-mod due_clock;
+mod expiry_clock;
 pub mod feed;
 pub mod jobs;
 pub mod keys;
-mod list;
+mod registry;
 mod model;
 pub mod mutants;
-mod parts;
-mod records;
+mod encoding;
+mod auth_records;
 mod scans;
 pub mod staged;
 pub mod streams;
 pub mod tree;
 
-pub use feed::TooOld;
-pub use list::{
-    Answer, Command, DecodeError, Feeds, KINDS, Leaders, Listed, Models, Question, Reply, TABLES, asks_users,
-    carried, table, table_hashes, tables_larger_than_memory,
+pub use feed::EventsEvicted;
+pub use registry::{
+    QueryResult, Command, DecodeError, ChangeFeeds, COMMAND_KINDS, LeaderStates, RegisteredModel, Models, Query, CommandResult, TABLES, is_auth_enabled,
+    inner_command_kind, table, table_hashes, tables_larger_than_memory,
 };
-pub use model::{Kind, Leader, Level, Model, ModelId, Nothing, Table};
-pub use records::{
-    AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AUTH_RECORDS_MAX, AuthRevision, Authority,
+pub use model::{CommandKind, LeaderState, FeatureVersion, Model, ModelId, NoQuery, TableSpec};
+pub use auth_records::{
+    AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AUTH_RECORDS_MAX, AuthRevision, Authorization,
 };
 
 use std::collections::BTreeMap;
@@ -42,52 +44,53 @@ use bytes::Bytes;
 use quorate_ids::{ClusterTime, LogIndex, Term, WallTime};
 use quorate_store::Location;
 
-/// Records that one slice of a command may touch.
+/// The maximum number of records that one slice of a command may touch.
 pub const SLICE_RECORDS_MAX: usize = 4096;
 
-/// What an entry carries besides its command.
+/// The index, term and timestamps of the log entry that carries a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stamps {
+pub struct EntryTimestamps {
     pub index: LogIndex,
     pub term: Term,
     pub cluster_time: ClusterTime,
     pub wall_time: WallTime,
 }
 
-/// What a command remembers between slices, and the cold bodies that were loaded for it.
+/// The progress of a command between slices, and the uncached bodies that were loaded for it.
 #[derive(Clone, Debug, Default)]
-pub struct Cursor {
-    /// The model's own, empty at the start of a command. Bounded by [`quorate_store::ROW_BYTES_MAX`].
+pub struct ApplyCursor {
+    /// Model-specific progress, empty at the start of a command. Limited to [`quorate_store::ROW_BYTES_MAX`].
     pub state: Vec<u8>,
-    /// Bodies that a [`Step::Need`] asked for. Only for this command, never stored.
+    /// The bodies requested by [`ApplyStep::NeedBodies`]. They are valid for this command only and are never
+    /// persisted.
     pub loaded: BTreeMap<Location, Bytes>,
 }
 
-impl Cursor {
-    /// No slice of the command has run yet.
+impl ApplyCursor {
+    /// Returns whether no slice of the command has run yet.
     pub(crate) fn is_at_start(&self) -> bool {
         self.state.is_empty()
     }
 }
 
-/// What one call of `apply` came to.
+/// The outcome of one call to `apply`.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Step<R> {
-    /// The command is done.
+pub enum ApplyStep<R> {
+    /// The command is complete.
     Done(R),
-    /// A slice is done; call again with the same cursor.
+    /// One slice is complete. Call `apply` again with the same cursor.
     More,
-    /// Nothing was changed. Load these bodies into [`Cursor::loaded`] and call again.
-    Need(Vec<Location>),
+    /// Nothing was changed. Load these bodies into [`ApplyCursor::loaded`] and call `apply` again.
+    NeedBodies(Vec<Location>),
 }
 
-impl<R> Step<R> {
-    /// The same step with another answer.
-    pub fn map<T>(self, answer: impl FnOnce(R) -> T) -> Step<T> {
+impl<R> ApplyStep<R> {
+    /// Converts the result of a completed command, and leaves the other variants unchanged.
+    pub fn map<T>(self, convert: impl FnOnce(R) -> T) -> ApplyStep<T> {
         match self {
-            Self::Done(reply) => Step::Done(answer(reply)),
-            Self::More => Step::More,
-            Self::Need(locations) => Step::Need(locations),
+            Self::Done(result) => ApplyStep::Done(convert(result)),
+            Self::More => ApplyStep::More,
+            Self::NeedBodies(locations) => ApplyStep::NeedBodies(locations),
         }
     }
 }

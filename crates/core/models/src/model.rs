@@ -1,4 +1,4 @@
-//! What every model is made of.
+//! The traits and descriptors that every model implements.
 
 use std::fmt::Debug;
 
@@ -6,66 +6,69 @@ use bytes::Bytes;
 use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_store::{Store, TableId, Tables};
 
-use crate::accounts::Warrant;
-use crate::{AuthRevision, Cursor, Stamps, Step};
+use crate::accounts::AuthorizedAt;
+use crate::{AuthRevision, ApplyCursor, EntryTimestamps, ApplyStep};
 
-/// Which model a command is for; a number in the log, never reused.
+/// Identifies the model to which a command belongs. The number is stored in the log and is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ModelId(pub u16);
 
 impl ModelId {
-    /// The member's own commands: members, cluster version.
+    /// The member's own commands: membership and the cluster version.
     pub const MEMBER: Self = Self(0);
 }
 
-/// How much of what may stand in a log a program knows.
+/// A version number that determines which command kinds a binary supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Level(pub u16);
+pub struct FeatureVersion(pub u16);
 
-impl Level {
+impl FeatureVersion {
     /// The first feature version, which every binary supports.
     pub const BASE: Self = Self(1);
 }
 
-/// Kinds of commands from one number to another, in one version, and since when programs know them.
+/// A range of command kinds in one encoding version, and the feature version that introduced them.
 #[derive(Clone, Copy, Debug)]
-pub struct Kind {
+pub struct CommandKind {
     pub model: ModelId,
     pub first: u8,
     pub last: u8,
     pub version: u8,
-    pub since: Level,
+    pub since: FeatureVersion,
 }
 
-/// A table of a model. Two models never share one.
+/// The description of a table that belongs to a model. Two models never share a table.
 #[derive(Clone, Copy, Debug)]
-pub struct Table {
+pub struct TableSpec {
     pub id: TableId,
     pub model: ModelId,
-    /// Whether members compare what it holds: it is equal on all of them at one applied index.
+    /// Whether members compare this table's hash. If so, its contents are identical on all members at the
+    /// same applied index.
     pub compared: bool,
-    /// `None`: every program knows it. Else the kind of command that fills it: who knows that one knows the table. Members
-    /// of older programs compare what they have without it, which is the same for as long as it is empty.
+    /// The command kind that populates this table, or `None` if all versions know the table. A binary that
+    /// supports that kind knows the table. Older members compare hashes without the table, which gives the
+    /// same result as long as it is empty.
     pub filled_by: Option<u8>,
-    /// Its rows are read by [`Tables::look`] and [`Tables::walk`], which may ask for a leaf first. It stays what it is once it has
-    /// rows.
+    /// Whether the table is paged. Its rows are then read with [`Tables::get_row`] and [`Tables::walk`],
+    /// which may require a leaf to be loaded first. This flag must not change once the table has rows.
     pub is_larger_than_memory: bool,
 }
 
-impl Table {
-    /// A table that was there from the beginning, and is equal on all members.
+impl TableSpec {
+    /// Describes a table that all versions know and that is identical on all members.
     #[must_use]
     pub const fn compared(id: TableId, model: ModelId) -> Self {
         Self { id, model, compared: true, filled_by: None, is_larger_than_memory: false }
     }
 
-    /// One in which each member keeps what is its own.
+    /// Describes a table whose contents are local to each member.
     #[must_use]
-    pub const fn own(id: TableId, model: ModelId) -> Self {
+    pub const fn local(id: TableId, model: ModelId) -> Self {
         Self { id, model, compared: false, filled_by: None, is_larger_than_memory: false }
     }
 
-    /// Marks the table as empty until a command of this kind is applied, so that it can be introduced together with that kind.
+    /// Marks the table as empty until a command of this kind is applied, so that it can be introduced
+    /// together with that kind.
     #[must_use]
     pub const fn filled_by(self, kind: u8) -> Self {
         Self { filled_by: Some(kind), ..self }
@@ -77,131 +80,144 @@ impl Table {
     }
 }
 
-/// A deterministic state machine over tables of its own. It owns no durable state; what it caches can be rebuilt from them.
+/// A deterministic state machine over its own tables. It owns no durable state, and its caches can be rebuilt
+/// from the tables.
 pub trait Model: Sized {
     const ID: ModelId;
-    /// In an order that is never changed: it is the order in which their hashes are added up. New ones may come anywhere.
-    const TABLES: &'static [Table];
-    const KINDS: &'static [Kind];
+    /// The model's tables. Their hashes are combined in this order, so it must never change. New tables may
+    /// be inserted anywhere.
+    const TABLES: &'static [TableSpec];
+    const COMMAND_KINDS: &'static [CommandKind];
     type Command: Clone + Debug + PartialEq;
-    type Reply: Clone + Debug + PartialEq;
+    type CommandResult: Clone + Debug + PartialEq;
     type DecodeError: std::error::Error + Copy + Eq + 'static;
-    /// The recent events, shared by the apply stage that pushes and all readers.
+    /// The buffer of recent events. The apply stage pushes to it, and all readers share it.
     type Feed;
-    type Leader: Leader<Self>;
+    type LeaderState: LeaderState<Self>;
 
-    /// The model over these tables, whatever they hold.
+    /// Opens the model on the current contents of `tables`.
     fn open(tables: &Tables) -> Self;
 
-    /// An empty feed of at most this many bytes.
-    fn feed(bytes_max: usize) -> Self::Feed;
+    /// Creates an empty feed limited to `bytes_max`.
+    fn new_feed(bytes_max: usize) -> Self::Feed;
 
-    /// The model was opened: the feed goes on from where the tables are.
-    fn restart(&self, feed: &Self::Feed);
+    /// Restarts the feed at the state of the tables. Called after the model is opened.
+    fn restart_feed(&self, feed: &Self::Feed);
 
     fn decode(command: &Bytes) -> Result<Self::Command, Self::DecodeError>;
 
-    /// Kind and version of the command that this one carries on somebody's behalf.
-    fn carried(_command: &Bytes) -> Option<(u8, u8)> {
+    /// Returns the kind and version of the inner command, if the command wraps one on behalf of a user.
+    fn inner_command_kind(_command: &Bytes) -> Option<(u8, u8)> {
         None
     }
 
-    /// True where a command may leave more on the disk than it frees: it is refused while the disk is full.
+    /// Returns whether a command may use more disk space than it frees. Such commands are rejected while the
+    /// disk is full.
     fn takes_space(command: &Self::Command) -> bool;
 
-    /// By which accounts a command was allowed.
-    fn warrant(_command: &Self::Command) -> Warrant {
-        Warrant::Needless
+    /// Returns the auth revision at which a command was authorized.
+    fn authorized_at(_command: &Self::Command) -> AuthorizedAt {
+        AuthorizedAt::NotRequired
     }
 
-    /// The answer to a command that changed nothing, because it was allowed by other accounts than the current ones.
-    fn outdated(&self, _current: AuthRevision) -> Self::Reply {
-        unreachable!("no command of this model needs a warrant")
+    /// Returns the result of a command that was rejected because it was not authorized at the current auth
+    /// revision.
+    fn stale_auth_result(&self, _current: AuthRevision) -> Self::CommandResult {
+        unreachable!("no command of this model requires authorization")
     }
 
-    /// Applies a command, or a slice of it. The caller has called [`Tables::begin`] once for the command.
+    /// Applies a command, or one slice of it. The caller must have called [`Tables::begin`] once for the
+    /// command.
     fn apply(
         &mut self,
         tables: &mut Tables,
         command: &Self::Command,
-        stamps: &Stamps,
-        cursor: &mut Cursor,
-    ) -> Step<Self::Reply>;
+        timestamps: &EntryTimestamps,
+        cursor: &mut ApplyCursor,
+    ) -> ApplyStep<Self::CommandResult>;
 
-    /// A command is done: what it changed reaches the feed. True where it left work for when nothing else is to be done.
-    fn publish(&mut self, reply: &Self::Reply, feed: &Self::Feed) -> bool;
+    /// Publishes the changes of a completed command to the feed. Returns whether the command left background
+    /// work.
+    fn publish(&mut self, result: &Self::CommandResult, feed: &Self::Feed) -> bool;
 
-    /// A slice of that work, of about `records_max` records. True while there is more.
-    fn background(&mut self, _tables: &mut Tables, _records_max: usize) -> bool {
+    /// Performs one slice of background work, covering about `records_max` records. Returns whether more
+    /// remains.
+    fn run_background_work(&mut self, _tables: &mut Tables, _records_max: usize) -> bool {
         false
     }
 
-    /// Whether clients are asked who they are.
-    fn asks_users(_tables: &Tables) -> bool {
+    /// Returns whether authentication is enabled for this model's clients.
+    fn is_auth_enabled(_tables: &Tables) -> bool {
         false
     }
 }
 
-/// What only a leader keeps of a model, in memory: what is due, who is alive, who waits. It begins anew with each term.
-pub trait Leader<M: Model>: Default {
-    /// What clients ask the leader. It is answered after a quorum confirmed that it leads.
-    type Question: Copy + Debug + Eq;
-    type Answer: Copy + Debug + Eq;
+/// The in-memory state that only the leader keeps for a model, such as deadlines, liveness and pending
+/// queries. It is reset in each term.
+pub trait LeaderState<M: Model>: Default {
+    /// A client's query to the leader. The result is sent after a quorum has confirmed the leadership.
+    type Query: Copy + Debug + Eq;
+    type QueryResult: Copy + Debug + Eq;
 
-    /// Everything up to an entry of the led term is applied; `time` is the greatest stamp so far.
-    fn applied(&mut self, store: &Store, time: ClusterTime, now: Monotonic);
+    /// Records that the log is applied up to an entry of the current term. `time` is the greatest entry
+    /// timestamp so far.
+    fn on_log_applied(&mut self, store: &Store, time: ClusterTime, now: Monotonic);
 
-    /// A command that was stamped with `time` was applied. Questions that waited for it are answered.
-    fn saw(
+    /// Records that a command was applied, in the given term and at the given cluster time. Appends the
+    /// results of the queries that were waiting for it.
+    fn on_command_applied(
         &mut self,
         command: &M::Command,
-        reply: &M::Reply,
-        led: (Term, ClusterTime),
+        result: &M::CommandResult,
+        applied_at: (Term, ClusterTime),
         now: Monotonic,
-        answers: &mut Vec<(RequestOrigin, Self::Answer)>,
+        results: &mut Vec<(RequestOrigin, Self::QueryResult)>,
     );
 
-    /// `None`: [`Self::saw`] answers it later.
-    fn ask(&mut self, asker: RequestOrigin, question: Self::Question, now: Monotonic) -> Option<Self::Answer>;
+    /// Runs a query. Returns `None` if [`Self::on_command_applied`] will produce the result later.
+    fn query(&mut self, origin: RequestOrigin, query: Self::Query, now: Monotonic) -> Option<Self::QueryResult>;
 
-    /// When something is due next.
+    /// Returns the earliest deadline.
     fn next_deadline(&self, model: &M) -> Option<Monotonic>;
 
-    /// A command that ends what ran out by `now`; ask until there is none. It names the term that it was decided in: in a later
-    /// one it changes nothing. `wall` is this member's wall clock.
-    fn due(&mut self, model: &M, term: Term, now: Monotonic, wall: WallTime) -> Option<Bytes>;
+    /// Returns a command that expires something whose deadline has passed by `now`. Call this repeatedly
+    /// until it returns `None`.
+    ///
+    /// The command includes the term in which it was created, and has no effect if it is committed in a later
+    /// term. `wall` is this member's wall clock time.
+    fn next_due_command(&mut self, model: &M, term: Term, now: Monotonic, wall: WallTime) -> Option<Bytes>;
 }
 
-/// For models of which a leader keeps nothing.
-impl<M: Model> Leader<M> for () {
-    type Question = Nothing;
-    type Answer = Nothing;
+/// The implementation for models that have no leader-only state.
+impl<M: Model> LeaderState<M> for () {
+    type Query = NoQuery;
+    type QueryResult = NoQuery;
 
-    fn applied(&mut self, _: &Store, _: ClusterTime, _: Monotonic) {}
+    fn on_log_applied(&mut self, _: &Store, _: ClusterTime, _: Monotonic) {}
 
-    fn saw(
+    fn on_command_applied(
         &mut self,
         _: &M::Command,
-        _: &M::Reply,
+        _: &M::CommandResult,
         _: (Term, ClusterTime),
         _: Monotonic,
-        _: &mut Vec<(RequestOrigin, Nothing)>,
+        _: &mut Vec<(RequestOrigin, NoQuery)>,
     ) {
     }
 
-    fn ask(&mut self, _: RequestOrigin, question: Nothing, _: Monotonic) -> Option<Nothing> {
-        match question {}
+    fn query(&mut self, _: RequestOrigin, query: NoQuery, _: Monotonic) -> Option<NoQuery> {
+        match query {}
     }
 
     fn next_deadline(&self, _: &M) -> Option<Monotonic> {
         None
     }
 
-    fn due(&mut self, _: &M, _: Term, _: Monotonic, _: WallTime) -> Option<Bytes> {
+    fn next_due_command(&mut self, _: &M, _: Term, _: Monotonic, _: WallTime) -> Option<Bytes> {
         None
     }
 }
 
-/// What nobody can ask.
+/// The uninhabited query and result type of models that support no queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Nothing {}
+pub enum NoQuery {}

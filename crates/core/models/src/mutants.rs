@@ -1,56 +1,57 @@
-//! Deliberate mistakes, to prove that the simulator's oracles catch them. A normal build has none: `planted!` is false.
+//! Planted bugs that prove the simulator's oracles can detect them. In a normal build `planted!` is always
+//! false.
 
-/// A deliberate mistake.
+/// A planted bug.
 #[cfg(feature = "mutants")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// A table that older programs do not know counts in the comparison of members while it is empty.
+    /// An empty table that older versions do not know is included in the hash comparison between members.
     CountEmptyTables,
-    /// Some events never reach the watchers.
+    /// Some events are never delivered to watchers.
     DropWatchEvent,
-    /// What watchers are given from memory after a snapshot is what was there before it.
+    /// After a snapshot is installed, watchers are still served the events buffered before it.
     KeepWatchEvents,
-    /// What is held for watchers has no bound.
+    /// The buffer of events for watchers is unbounded.
     KeepAllEvents,
-    /// A transaction that changes nothing makes a revision.
+    /// A transaction that changes nothing increments the revision.
     BumpEmptyRevision,
-    /// Compaction forgets what is visible at the compacted revision.
+    /// Compaction discards versions that are visible at the compacted revision.
     CompactTooFar,
-    /// Some events of the tree reach no live watcher.
+    /// Some tree events are not delivered to live watchers.
     DropTreeEvent,
-    /// A node of the tree ends up to a second before its time.
+    /// A tree node expires up to one second early.
     ExpireTreeEarly,
-    /// A compare-and-swap of the tree does not look at the value.
+    /// A compare-and-swap on the tree ignores the value.
     SwapWithoutCompare,
-    /// A command takes effect though users and roles have changed since it was allowed.
+    /// A command takes effect even though users or roles have changed since it was authorized.
     SkipAuthRevision,
-    /// The same for etcd v3's users and roles.
+    /// The same as `SkipAuthRevision`, for the users and roles of etcd v3.
     SkipUsersRevision,
-    /// Events that a client sends again are appended again.
+    /// Events that a client resends are appended a second time.
     AppendTwice,
-    /// Where space of events comes back, one more goes than nobody can read.
+    /// Reclaiming the space of unreadable events also removes one readable event.
     ReclaimTooMuch,
-    /// Events are appended though pieces of what they say never came.
+    /// Events are appended even though some chunks of their payload never arrived.
     AppendHalfUploaded,
-    /// Events are imported whatever was imported before.
+    /// Events are imported regardless of what was imported before.
     ImportOutOfTurn,
-    /// Some events that a consumer has settled are given again.
+    /// Some events that a consumer has settled are delivered again.
     GiveSettledAgain,
-    /// A process that was closed can be closed again.
+    /// A closed process can be closed again.
     CloseTwice,
     /// A cron starts its workflow twice.
     FireCronTwice,
-    /// A process that runs too long is left where it is.
+    /// A process that exceeds its execution time keeps running.
     RunForEver,
-    /// A try to get work that is proposed again takes another process.
+    /// A retried assignment request is assigned a second process.
     AssignTwice,
-    /// A process of a workflow does not wait for those that it depends on.
+    /// A process in a workflow does not wait for its parents.
     RunBeforeParents,
-    /// A process that failed never comes to the history.
+    /// A failed process is never written to the history.
     LeaveOutOfHistory,
-    /// A staged command takes effect whatever pieces of it are there.
-    OverlookLostPieces,
-    /// What is staged is forgotten when a member starts.
+    /// A staged command takes effect even if chunks are missing.
+    IgnoreMissingChunks,
+    /// Staged chunks are lost when a member restarts.
     ForgetStagedAtStart,
 }
 

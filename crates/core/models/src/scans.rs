@@ -1,42 +1,42 @@
-//! The first rows of a range of a table that is in memory.
+//! Reads the first rows of a key range in an in-memory table.
 
 use std::ops::ControlFlow;
 
 use quorate_store::{Entry, TableId, Tables};
 
-/// From a key up to another, which is left out; `None`: to the table's end.
-type Range<'a> = (&'a [u8], Option<&'a [u8]>);
+/// A half-open key range. An end of `None` means the end of the table.
+type KeyBounds<'a> = (&'a [u8], Option<&'a [u8]>);
 
-/// What `read` makes of the first row.
+/// Returns the first row of the range, converted by `read`.
 pub(crate) fn first<T>(
     tables: &Tables,
     table: TableId,
-    (from, to): Range<'_>,
+    (from, to): KeyBounds<'_>,
     read: impl Fn(&[u8], Entry<'_>) -> T,
 ) -> Option<T> {
-    let mut found = None;
+    let mut row = None;
     tables.scan(table, from, to, &mut |key, entry| {
-        found = Some(read(key, entry));
+        row = Some(read(key, entry));
         ControlFlow::Break(())
     });
-    found
+    row
 }
 
-/// What `read` makes of the first `rows_max` rows.
+/// Returns the first `rows_max` rows of the range, converted by `read`.
 pub(crate) fn take<T>(
     tables: &Tables,
     table: TableId,
-    (from, to): Range<'_>,
+    (from, to): KeyBounds<'_>,
     rows_max: usize,
     read: impl Fn(&[u8], Entry<'_>) -> T,
 ) -> Vec<T> {
-    let mut found = Vec::new();
+    let mut rows = Vec::new();
     tables.scan(table, from, to, &mut |key, entry| {
-        if found.len() == rows_max {
+        if rows.len() == rows_max {
             return ControlFlow::Break(());
         }
-        found.push(read(key, entry));
+        rows.push(read(key, entry));
         ControlFlow::Continue(())
     });
-    found
+    rows
 }

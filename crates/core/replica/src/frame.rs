@@ -11,9 +11,9 @@ mod tests;
 use bytes::Bytes;
 use quorate_ids::{ClusterId, MemberIdentity, Incarnation, LogIndex, MemberId, Term};
 use quorate_models::staged::COMMAND_BYTES_MAX;
-use quorate_models::{Answer, ModelId, Question};
+use quorate_models::{QueryResult, ModelId, Query};
 
-use crate::kinds::Level;
+use crate::kinds::FeatureVersion;
 use crate::request::MembershipRefusal;
 use crate::roster::Pass;
 
@@ -176,9 +176,9 @@ pub enum Frame {
     /// Table hashes at an applied index, to find divergence.
     Hashes { index: LogIndex, hash: u64 },
     /// Questions for the leader: run, sequence, and what is asked.
-    Questions { asked: Vec<(u64, u64, Question)> },
+    Questions { asked: Vec<(u64, u64, Query)> },
     /// Answers to a run's questions, by sequence.
-    Answers { start: u64, answers: Vec<(u64, Answer)> },
+    Answers { start: u64, answers: Vec<(u64, QueryResult)> },
     /// The answer to a joiner that has no cluster yet.
     Members { cluster: ClusterId, list: Bytes },
     /// A question about joining, in its own encoding. With its answer and the one above, the only frames that
@@ -189,7 +189,7 @@ pub enum Frame {
     /// Asks the leader of `term` to hand leadership to `to`.
     Transfer { term: Term, to: MemberId },
     /// How much of what may stand in the log the sender knows; see [`crate::kinds`].
-    Level(Level),
+    Level(FeatureVersion),
     /// Shown behind the hello of whoever dials. See [`crate::roster::Passes`].
     Pass(Pass),
     /// Tells the leader how much space the sender's disk has.

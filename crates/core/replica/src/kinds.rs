@@ -11,15 +11,15 @@
 //! were ever heard of could apply it. One that is added later, or comes back, with an older program stops, and says so.
 
 use bytes::Bytes;
-pub use quorate_models::Level;
-use quorate_models::{Kind, ModelId, Table, carried, staged, table, table_hashes};
+pub use quorate_models::FeatureVersion;
+use quorate_models::{CommandKind, ModelId, TableSpec, inner_command_kind, staged, table, table_hashes};
 use quorate_store::{TableId, Tables};
 
 use crate::roster::levels::TOO_OLD;
 
 /// The member's own. Version and code stand the other way round in a membership request.
-const MEMBERSHIP: &[Kind] =
-    &[Kind { model: ModelId::MEMBER, first: 1, last: 8, version: 1, since: Level::BASE }];
+const MEMBERSHIP: &[CommandKind] =
+    &[CommandKind { model: ModelId::MEMBER, first: 1, last: 8, version: 1, since: FeatureVersion::BASE }];
 
 /// A table that this program does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,22 +36,22 @@ pub fn filled_tables(tables: &Tables) -> Vec<TableId> {
 #[derive(Clone, Copy, Debug)]
 pub struct Kinds {
     /// Those of the models; [`quorate_models::KINDS`], unless a test says otherwise.
-    pub of_models: &'static [&'static [Kind]],
+    pub of_models: &'static [&'static [CommandKind]],
     /// The level of this program.
-    pub own: Level,
+    pub own: FeatureVersion,
 }
 
 impl Default for Kinds {
     fn default() -> Self {
-        let own = quorate_models::KINDS.iter().copied().flatten().map(|kind| kind.since).max();
-        Self { of_models: quorate_models::KINDS, own: own.unwrap_or(Level::BASE) }
+        let own = quorate_models::COMMAND_KINDS.iter().copied().flatten().map(|kind| kind.since).max();
+        Self { of_models: quorate_models::COMMAND_KINDS, own: own.unwrap_or(FeatureVersion::BASE) }
     }
 }
 
 impl Kinds {
     /// The level that a command needs; `None`: this program does not know it.
     #[must_use]
-    pub fn needs(&self, model: ModelId, command: &Bytes) -> Option<Level> {
+    pub fn needs(&self, model: ModelId, command: &Bytes) -> Option<FeatureVersion> {
         let (kind, version) = match *command.get(..2)? {
             [version, code] if model == ModelId::MEMBER => (code, version),
             [kind, version] => (kind, version),
@@ -64,21 +64,21 @@ impl Kinds {
             return Some(outer.max(self.needs(model, &head)?));
         }
         // A command on somebody's behalf carries another one.
-        match carried(model, command) {
+        match inner_command_kind(model, command) {
             Some((kind, version)) => Some(outer.max(self.since(model, kind, version)?)),
             None => Some(outer),
         }
     }
 
     /// The level of what the log must have held for these tables to hold something.
-    pub fn shown_by(&self, filled: &[TableId]) -> Result<Level, UnknownTable> {
+    pub fn shown_by(&self, filled: &[TableId]) -> Result<FeatureVersion, UnknownTable> {
         let level = |id: &TableId| table(*id).and_then(|table| self.of_table(table)).ok_or(UnknownTable(*id));
-        filled.iter().map(level).try_fold(Level::BASE, |most, level| Ok(most.max(level?)))
+        filled.iter().map(level).try_fold(FeatureVersion::BASE, |most, level| Ok(most.max(level?)))
     }
 
     /// Since which level programs know a table; `None`: this one does not.
-    fn of_table(&self, table: &Table) -> Option<Level> {
-        table.filled_by.map_or(Some(Level::BASE), |kind| self.since(table.model, kind, 1))
+    fn of_table(&self, table: &TableSpec) -> Option<FeatureVersion> {
+        table.filled_by.map_or(Some(FeatureVersion::BASE), |kind| self.since(table.model, kind, 1))
     }
 
     /// What this program compares with other members, as one number for each table; see [`table_hashes`].
@@ -86,8 +86,8 @@ impl Kinds {
         table_hashes(tables, |table| self.of_table(table).is_some())
     }
 
-    fn since(&self, model: ModelId, kind: u8, version: u8) -> Option<Level> {
-        let is_it = |row: &&Kind| {
+    fn since(&self, model: ModelId, kind: u8, version: u8) -> Option<FeatureVersion> {
+        let is_it = |row: &&CommandKind| {
             row.model == model && (row.first..=row.last).contains(&kind) && row.version == version
         };
         let mut kinds = self.of_models.iter().copied().flatten().chain(MEMBERSHIP);
@@ -107,11 +107,11 @@ mod tests {
     fn every_command_that_there_is_has_its_row() {
         let known = |model, command: Bytes| Kinds::default().needs(model, &command);
         let compact = keys::encode(&keys::Command::Compact { revision: Revision(1) });
-        assert_eq!(known(ModelId::KEYS, compact), Some(Level::BASE));
+        assert_eq!(known(ModelId::KEYS, compact), Some(FeatureVersion::BASE));
         let begin = tree::Command::Begin { index: quorate_ids::TreeIndex(1) };
-        assert_eq!(known(ModelId::TREE, tree::encode(&begin)), Some(Level::BASE));
+        assert_eq!(known(ModelId::TREE, tree::encode(&begin)), Some(FeatureVersion::BASE));
         let remove = MembershipRequest::Remove { id: MemberId(1) };
-        assert_eq!(known(ModelId::MEMBER, remove.encode()), Some(Level::BASE));
+        assert_eq!(known(ModelId::MEMBER, remove.encode()), Some(FeatureVersion::BASE));
         for (model, first, version) in [(ModelId::KEYS, 9, 1), (ModelId::TREE, 13, 1), (ModelId::TREE, 1, 2)]
         {
             assert_eq!(known(model, vec![first, version].into()), None, "{first} {version}");
@@ -125,32 +125,32 @@ mod tests {
 
     #[test]
     fn what_a_command_carries_counts_too() {
-        const fn row(kind: u8, since: Level) -> Kind {
-            Kind { model: ModelId::TREE, first: kind, last: kind, version: 1, since }
+        const fn row(kind: u8, since: FeatureVersion) -> CommandKind {
+            CommandKind { model: ModelId::TREE, first: kind, last: kind, version: 1, since }
         }
-        const CARRIED_IS_NEW: &[&[Kind]] = &[&[row(20, Level(1)), row(6, Level(2))]];
+        const CARRIED_IS_NEW: &[&[CommandKind]] = &[&[row(20, FeatureVersion(1)), row(6, FeatureVersion(2))]];
         let delete = tree::Command::Delete {
             path: tree::Path::clean(b"/a").expect("a path"),
             dir: false,
             recursive: false,
         };
-        let authority = tree::Authority { revision: tree::AuthRevision(300), user: Some("u".to_owned()) };
-        let carried = tree::encode(&tree::Command::Authorised { authority, command: Box::new(delete) });
+        let authority = tree::Authorization { revision: tree::AuthRevision(300), user: Some("u".to_owned()) };
+        let carried = tree::encode(&tree::Command::Authorized { authority, command: Box::new(delete) });
         let needs = |own| Kinds { of_models: CARRIED_IS_NEW, own }.needs(ModelId::TREE, &carried);
-        assert_eq!((needs(Level(2)), needs(Level(1))), (Some(Level(2)), None));
+        assert_eq!((needs(FeatureVersion(2)), needs(FeatureVersion(1))), (Some(FeatureVersion(2)), None));
     }
 
     #[test]
     fn what_is_staged_needs_those_that_know_the_command_as_well() {
-        const fn row(model: ModelId, kind: u8, since: Level) -> Kind {
-            Kind { model, first: kind, last: kind, version: 1, since }
+        const fn row(model: ModelId, kind: u8, since: FeatureVersion) -> CommandKind {
+            CommandKind { model, first: kind, last: kind, version: 1, since }
         }
-        const STAGING_IS_OLD: &[&[Kind]] =
-            &[&[row(ModelId::STAGED, 3, Level(1)), row(ModelId::KEYS, 4, Level(2))]];
+        const STAGING_IS_OLD: &[&[CommandKind]] =
+            &[&[row(ModelId::STAGED, 3, FeatureVersion(1)), row(ModelId::KEYS, 4, FeatureVersion(2))]];
         let compact = keys::encode(&keys::Command::Compact { revision: Revision(1) });
-        let commit = staged::Cut::new(ModelId::KEYS, compact).commit(quorate_ids::LogIndex(7));
+        let commit = staged::ChunkedCommand::new(ModelId::KEYS, compact).commit(quorate_ids::LogIndex(7));
         let needs = |own| Kinds { of_models: STAGING_IS_OLD, own }.needs(ModelId::STAGED, &commit);
-        assert_eq!((needs(Level(2)), needs(Level(1))), (Some(Level(2)), None));
-        assert_eq!(Kinds::default().needs(ModelId::STAGED, &commit), Some(Level::BASE));
+        assert_eq!((needs(FeatureVersion(2)), needs(FeatureVersion(1))), (Some(FeatureVersion(2)), None));
+        assert_eq!(Kinds::default().needs(ModelId::STAGED, &commit), Some(FeatureVersion::BASE));
     }
 }

@@ -10,7 +10,7 @@ use crate::membership::Member;
 /// What a request is answered with.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    Model(quorate_models::Reply),
+    Model(quorate_models::CommandResult),
     Members(Vec<Member>),
 }
 

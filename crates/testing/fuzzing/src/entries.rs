@@ -113,7 +113,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         ("txn", keys::Command::Txn(txn)),
         (
             "move",
-            keys::Command::Move(keys::Move {
+            keys::Command::Move(keys::MovePrefix {
                 from: Bytes::from_static(b"new/"),
                 to: Bytes::from_static(b"in/"),
                 replace: true,
@@ -135,7 +135,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
                         sub: 0,
                         key: "a".into(),
                         put: Some(keys::ImportedPut {
-                            create: Revision(2),
+                            create_revision: Revision(2),
                             version: 3,
                             lease: 7,
                             value: "x".into(),
@@ -149,7 +149,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
     ];
     let path = || tree::Path::clean(b"/a/b").expect("a path");
     let write =
-        || tree::Write { ttl_seconds: Some(5), ..tree::Write::file(path(), Bytes::from_static(b"v")) };
+        || tree::NodeWrite { ttl_seconds: Some(5), ..tree::NodeWrite::file(path(), Bytes::from_static(b"v")) };
     let conditions =
         || tree::Conditions { value: Some(Bytes::from_static(b"old")), index: Some(TreeIndex(4)) };
     let of_tree = [
@@ -170,58 +170,58 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
         of_keys.iter().map(|(name, c)| (format!("keys-{name}"), envelope(ModelId::KEYS, keys::encode(c))));
     let tree =
         of_tree.iter().map(|(name, c)| (format!("tree-{name}"), envelope(ModelId::TREE, tree::encode(c))));
-    let job = || jobs::Job { spec: "{}".to_owned(), parents: vec![0], ..jobs::Job::default() };
+    let job = || jobs::JobSpec { spec: "{}".to_owned(), parents: vec![0], ..jobs::JobSpec::default() };
     let of_jobs = [
-        ("found", jobs::Action::Found { salt: jobs::Salt([1; 16]) }),
-        ("submit", jobs::Action::Submit { colony: jobs::Name::default(), job: job() }),
-        ("workflow", jobs::Action::SubmitGraph { colony: jobs::Name::default(), jobs: vec![job(), job()] }),
-        ("remove", jobs::Action::RemoveProcesses(jobs::Which::One(jobs::Number(7)))),
+        ("found", jobs::JobsAction::Bootstrap { salt: jobs::Salt([1; 16]) }),
+        ("submit", jobs::JobsAction::Submit { colony: jobs::Name::default(), job: job() }),
+        ("workflow", jobs::JobsAction::SubmitGraph { colony: jobs::Name::default(), jobs: vec![job(), job()] }),
+        ("remove", jobs::JobsAction::RemoveProcesses(jobs::Selection::One(jobs::ObjectNumber(7)))),
     ];
     let of_jobs = of_jobs.into_iter().map(|(name, action)| {
-        let command = jobs::Command { by: jobs::Identity([2; 32]), action };
+        let command = jobs::Command { sender: jobs::Identity([2; 32]), action };
         (format!("jobs-{name}"), envelope(ModelId::JOBS, jobs::encode(&command)))
     });
-    let event = || streams::Event { id: [3; 16], lists: vec!["$ce-a".into()], record: "{}".into() };
-    let append = streams::Append {
-        writes: vec![streams::Write {
+    let event = || streams::NewEvent { id: [3; 16], virtual_streams: vec!["$ce-a".into()], record: "{}".into() };
+    let append = streams::AppendCommand {
+        writes: vec![streams::StreamWrite {
             stream: "$$a-1".into(),
-            expected: streams::Expected::Revision(300),
+            expected: streams::ExpectedState::Revision(300),
             events: vec![event(), event()],
-            lists_when_new: vec!["$streams".into()],
-            governs: Some(streams::LimitsUpdate {
+            virtual_streams_if_new: vec!["$streams".into()],
+            metadata_for: Some(streams::LimitsUpdate {
                 stream: "a-1".into(),
-                limits: streams::Limits { before: 7, ..streams::Limits::default() },
+                limits: streams::StreamLimits { truncate_before: 7, ..streams::StreamLimits::default() },
             }),
         }],
-        checks: vec![streams::Check { stream: "b".into(), expected: streams::Expected::NoStream }],
+        checks: vec![streams::StreamCheck { stream: "b".into(), expected: streams::ExpectedState::NoStream }],
     };
     let end = streams::Command::Tombstone {
         stream: "a-1".into(),
-        expected: streams::Expected::Any,
+        expected: streams::ExpectedState::Any,
         event: event(),
     };
-    let settled = streams::groups::Settled {
-        place: streams::groups::Place { lane: streams::groups::Lane::Parked, at: 9 },
-        outcome: streams::groups::Outcome::Park("bad".to_owned()),
+    let settled = streams::subscriptions::Settlement {
+        position: streams::subscriptions::DeliveryPosition { source: streams::subscriptions::DeliverySource::Parked, offset: 9 },
+        outcome: streams::subscriptions::DeliveryOutcome::Park("bad".to_owned()),
     };
-    let settle = streams::groups::GroupCommand::Settle { group: 1, consumer: 2, settled: vec![settled] };
+    let settle = streams::subscriptions::SubscriptionCommand::Settle { subscription: 1, consumer: 2, settled: vec![settled] };
     let (upload, mut uploaded) = (LogIndex(300), append.clone());
-    let pieces = uploaded.take_pieces(4).remove(0);
+    let pieces = uploaded.take_chunks(4).remove(0);
     let of_streams = [
-        ("pieces", streams::Command::Upload(streams::Upload::Pieces { upload, pieces })),
-        ("uploaded", streams::Command::Upload(streams::Upload::Append { upload, append: uploaded })),
+        ("pieces", streams::Command::Upload(streams::UploadCommand::Chunks { upload, chunks })),
+        ("uploaded", streams::Command::Upload(streams::UploadCommand::Append { upload, append: uploaded })),
         ("append", streams::Command::Append(append)),
         ("tombstone", end),
-        ("settle", streams::Command::Group(settle)),
+        ("settle", streams::Command::Subscription(settle)),
     ];
     let of_streams = of_streams.into_iter().map(|(name, command)| {
         (format!("streams-{name}"), envelope(ModelId::STREAMS, streams::encode(&command)))
     });
-    let cut = staged::Cut::new(ModelId::KEYS, Bytes::from_static(b"command"));
+    let cut = staged::ChunkedCommand::new(ModelId::KEYS, Bytes::from_static(b"command"));
     let blob = LogIndex(300);
     let of_staged = [
         ("begin", cut.begin()),
-        ("piece", cut.piece(blob, 0)),
+        ("piece", cut.chunk(blob, 0)),
         ("commit", cut.commit(blob)),
         ("expire", staged::encode(&staged::Command::Expire)),
     ];

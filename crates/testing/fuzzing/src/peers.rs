@@ -6,8 +6,8 @@ use quorate_consensus::{
     StepError,
 };
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
-use quorate_models::keys::{LeaseAnswer, LeaseQuestion};
-use quorate_models::{Answer, ModelId};
+use quorate_models::keys::{LeaseStatus, LeaseQuery};
+use quorate_models::{QueryResult, ModelId};
 use quorate_replica::frame::{
     FRAME_HEADER_BYTES, ForwardRefusal, Forwarded, ForwardedBody, Frame, Hello, Lane, SnapshotPoint,
 };
@@ -228,9 +228,9 @@ fn sample_joining() -> Vec<Frame> {
 }
 
 fn sample_frames() -> Vec<Frame> {
-    let about = |lease, renew| quorate_models::Question::Keys(LeaseQuestion { lease, renew });
-    let missing = Answer::Keys(LeaseAnswer::Missing);
-    let alive = Answer::Keys(LeaseAnswer::Alive { ttl_seconds: 60, remaining_nanos: 1_000 });
+    let about = |lease, renew| quorate_models::Query::Keys(LeaseQuery { lease, renew });
+    let missing = QueryResult::Keys(LeaseStatus::NotFound);
+    let alive = QueryResult::Keys(LeaseStatus::Alive { ttl_seconds: 60, remaining_nanos: 1_000 });
     let point = SnapshotPoint { index: LogIndex(9), term: Term(2) };
     let bytes = || Bytes::from_static(b"some bytes");
     let forwarded = |seq, body| Forwarded { start: 3, seq, body };

@@ -75,7 +75,7 @@ mod planted {
         ("assign-twice", Mutant::Models(Models::AssignTwice)),
         ("run-before-parents", Mutant::Models(Models::RunBeforeParents)),
         ("leave-out-of-history", Mutant::Models(Models::LeaveOutOfHistory)),
-        ("overlook-lost-pieces", Mutant::Models(Models::OverlookLostPieces)),
+        ("overlook-lost-pieces", Mutant::Models(Models::IgnoreMissingChunks)),
         ("forget-staged-at-start", Mutant::Models(Models::ForgetStagedAtStart)),
         ("forget-removed", Mutant::Member(Member::ForgetRemoved)),
         ("count-a-wiped-vote", Mutant::Member(Member::CountAWipedVote)),

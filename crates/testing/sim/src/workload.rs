@@ -12,7 +12,7 @@ mod users;
 use bytes::Bytes;
 use quorate_ids::Revision;
 use quorate_models::keys::{
-    Command, Compare, CompareOp, CompareTarget, DeleteRange, Move, Op, Put, RangeEnd, RangeQuery, Reply,
+    Command, Compare, CompareOp, CompareTarget, DeleteRange, MovePrefix, Op, Put, RangeEnd, RangeQuery, KeysResult,
     SortOrder, SortTarget, Txn,
 };
 
@@ -284,7 +284,7 @@ impl Wishes {
         };
         let (from, to) = (prefix(), prefix());
         let count = rng.one_in(5).then(|| rng.below(4));
-        Command::Move(Move { from, to, replace: rng.one_in(2), count })
+        Command::Move(MovePrefix { from, to, replace: rng.one_in(2), count })
     }
 
     pub fn begin_with_import(&mut self, rng: &mut Rng) {
@@ -297,7 +297,7 @@ impl Wishes {
     }
 
     /// A command was answered.
-    pub fn heard(&mut self, reply: &Reply) {
+    pub fn heard(&mut self, reply: &KeysResult) {
         self.import.take_if(|import| import.answered(reply));
     }
 

@@ -124,7 +124,7 @@ async fn guide(node: &Server, settings: &Settings) -> quorate::MemberStopped {
     // Nobody is served before there are accounts to ask him by.
     let (handle, asks) = (node.handle(), settings.accounts.is_some());
     let mut visible = handle.visible();
-    while asks && !handle.feed().accounts().enabled {
+    while asks && !handle.feed().auth_check().enabled {
         tokio::select! {
             Ok(()) = visible.changed() => {}
             stopped = node.stopped() => return stopped,

@@ -6,7 +6,7 @@
 
 use http::header::AUTHORIZATION;
 use http::request;
-use quorate_models::tree::{self, AuthRevision, Authority, Role, User};
+use quorate_models::tree::{self, AuthRevision, Authorization, Role, User};
 use quorate_net::listener::ClientNames;
 use quorate_net::passwords::{Busy, basic};
 
@@ -166,13 +166,13 @@ impl Thread {
     }
 
     /// Whether a client may do this: on whose behalf, and by which records.
-    pub async fn authorise(&self, head: &request::Parts, need: &Need) -> Result<Authority, Denied> {
+    pub async fn authorise(&self, head: &request::Parts, need: &Need) -> Result<Authorization, Denied> {
         let claim = Claim::of(head, self.shared.config.client_cert_auth);
         let mut refused_at = None;
         for _ in 0..TRIES_MAX {
             let (revision, verdict) = self.judge(&claim, need).await;
             match verdict {
-                Ok(user) => return Ok(Authority { revision, user }),
+                Ok(user) => return Ok(Authorization { revision, user }),
                 Err(Denied::Unauthorised) if refused_at != Some(revision) => {
                     // Others may know of a user that this member has not heard of yet.
                     if self.handle().read_index().await.is_err() {
@@ -190,7 +190,7 @@ impl Thread {
     }
 
     /// The same, by records that hold everything which was acknowledged anywhere before.
-    pub async fn authorise_anew(&self, head: &request::Parts, need: &Need) -> Result<Authority, Error> {
+    pub async fn authorise_anew(&self, head: &request::Parts, need: &Need) -> Result<Authorization, Error> {
         self.handle().read_index().await?;
         Ok(self.authorise(head, need).await?)
     }

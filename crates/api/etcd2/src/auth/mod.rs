@@ -102,9 +102,9 @@ impl Thread {
             // Judged by all that was acknowledged before, and refused unchanged by anything later.
             let authority = self.authorise_anew(head, &Need::Root).await?;
             let (change, status, text) = self.wished(&asked)?;
-            let command = tree::Command::ChangeAuth { at: authority.revision, change };
+            let command = tree::Command::ChangeAuth { auth_revision: authority.revision, change };
             match self.propose(&command).await?.reply {
-                tree::Reply::AuthChanged { revision, .. } => {
+                tree::TreeResult::AuthChanged { revision, .. } => {
                     tracing::info!(
                         revision = revision.0,
                         what = asked.what(),
@@ -112,7 +112,7 @@ impl Thread {
                     );
                     return Ok((status, text));
                 }
-                tree::Reply::Refused { error, .. } => {
+                tree::TreeResult::Rejected { error, .. } => {
                     return Err(Refused::new(StatusCode::FORBIDDEN, format!("auth: {error}")));
                 }
                 _ => {}

@@ -100,7 +100,7 @@ impl Shared {
         self.handle.read_index().await.map_err(internal)?;
         let why = if self.config.closed {
             "this machine was started with -closed: it changes the cluster for nobody"
-        } else if quorate_models::asks_users(&self.handle.store().read()) {
+        } else if quorate_models::is_auth_enabled(&self.handle.store().read()) {
             "this cluster asks its clients who they are, and nobody can say so on the peer port: its members are changed by \
              its root, on the client port"
         } else {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use quorate_ids::TreeIndex;
 use quorate_member::MemberHandle;
-use quorate_models::tree::{self, Command, Conditions, Get, Path, Reply, Tree, TreeError, Write};
+use quorate_models::tree::{self, Command, Conditions, GetQuery, Path, TreeResult, Tree, TreeError, NodeWrite};
 use quorate_replica::{Member, RequestError};
 
 use super::settings::ClusterSettings;
@@ -48,12 +48,12 @@ impl Registry {
     /// The files of a directory; none where there is no directory.
     pub async fn list(&self, directory: &'static [u8]) -> Result<Vec<Entry>, RegistryError> {
         self.read(move |store| {
-            let query = Get { path: path(directory)?, recursive: false, bytes_max: LISTING_BYTES_MAX };
+            let query = GetQuery { path: path(directory)?, recursive: false, bytes_max: LISTING_BYTES_MAX };
             let reply = match tree::get(store, &query) {
                 Err(TreeError::NotFound { .. }) => return Ok(Vec::new()),
                 reply => reply?,
             };
-            let files = reply.below.iter().filter(|node| !node.dir);
+            let files = reply.descendants.iter().filter(|node| !node.dir);
             files.map(|node| entry(store, node)).collect()
         })
         .await
@@ -62,7 +62,7 @@ impl Registry {
     /// One file.
     async fn file(&self, at: Path) -> Result<Option<Entry>, RegistryError> {
         self.read(move |store| {
-            let query = Get { path: at, recursive: false, bytes_max: LISTING_BYTES_MAX };
+            let query = GetQuery { path: at, recursive: false, bytes_max: LISTING_BYTES_MAX };
             match tree::get(store, &query) {
                 Err(TreeError::NotFound { .. } | TreeError::NotDirectory { .. }) => Ok(None),
                 reply => {
@@ -105,7 +105,7 @@ impl Registry {
     }
 
     async fn write(&self, at: Path, value: String, known: Option<&Entry>) -> Result<(), RegistryError> {
-        let write = Write::file(at, Bytes::from(value));
+        let write = NodeWrite::file(at, Bytes::from(value));
         let command = match known {
             None => Command::Create(write),
             Some(known) => Command::CompareAndSwap {
@@ -128,8 +128,8 @@ impl Registry {
     async fn propose(&self, command: &Command) -> Result<(), RegistryError> {
         let applied = self.handle.propose::<Tree>(tree::encode(command)).await?;
         match applied.reply {
-            Reply::Changed(_) => Ok(()),
-            Reply::Refused { error, .. } => Err(error.into()),
+            TreeResult::Changed(_) => Ok(()),
+            TreeResult::Rejected { error, .. } => Err(error.into()),
             _ => Err(RegistryError::Odd),
         }
     }

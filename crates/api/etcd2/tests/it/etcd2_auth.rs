@@ -291,7 +291,7 @@ async fn members_are_changed_by_the_root_of_the_api_that_has_users() {
     let handle = machine.running().handle();
     let at = users_state(&handle.store().read()).revision;
     let change = UsersChange::Enable { secret: "secret".into() };
-    let command = keys::encode(&keys::Command::ChangeUsers { at, change });
+    let command = keys::encode(&keys::Command::ChangeUsers { auth_revision: at, change });
     handle.propose::<quorate_models::keys::Keys>(command).await.expect("done");
     for (who, method, path, body) in [
         ("", "POST", "/v2/members", add),

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use quorate_member::MemberHandle;
 use quorate_models::accounts::users_state;
 use quorate_models::keys::{self, Command, Keys, RangeEnd, Txn, lease_keys};
-use quorate_models::{AuthRevision, Authority};
+use quorate_models::{AuthRevision, Authorization};
 use quorate_net::listener::ClientNames;
 use quorate_net::passwords::{COST_DEFAULT, Passwords};
 use quorate_replica::RequestError;
@@ -113,7 +113,7 @@ impl Access {
 
     /// The rights of a user, and what tokens are signed with. `None`: nobody is asked; `Some(Err)`: there is no such user.
     pub fn rights(&self, handle: &MemberHandle, name: &str) -> Option<Result<(Who, Bytes), AuthRevision>> {
-        let at = handle.feed().asks_at();
+        let at = handle.feed().enforced_auth_revision();
         if at == AuthRevision(0) {
             return None;
         }
@@ -163,7 +163,7 @@ impl Access {
                 Some(Err(_)) => Err(INVALID_AUTH_TOKEN),
             };
         }
-        let seen = self.tokens.user(token, handle.feed().asks_at());
+        let seen = self.tokens.user(token, handle.feed().enforced_auth_revision());
         let is_seen = seen.is_some();
         let Some(name) = seen.or_else(|| Tokens::claimed(token)) else { return Err(INVALID_AUTH_TOKEN) };
         match self.rights(handle, &name) {
@@ -180,7 +180,7 @@ impl Access {
 
     /// Who made a call, by what its headers say. `None`: nobody is asked.
     fn caller(&self, handle: &MemberHandle, head: &Parts) -> Result<Option<Who>, Status> {
-        if handle.feed().asks_at() == AuthRevision(0) {
+        if handle.feed().enforced_auth_revision() == AuthRevision(0) {
             return Ok(None);
         }
         if let Some(token) = head.headers.get("token").or_else(|| head.headers.get(AUTHORIZATION)) {
@@ -269,7 +269,7 @@ impl Call<'_> {
 
     /// Whether the caller may do this, and who it is. `None`: nobody is asked.
     pub async fn authorise(&self, need: &Need<'_>) -> Result<Option<Who>, Status> {
-        let asks_at = || self.handle().feed().asks_at();
+        let asks_at = || self.handle().feed().enforced_auth_revision();
         if asks_at() == AuthRevision(0) {
             return Ok(None);
         }
@@ -291,13 +291,13 @@ impl Call<'_> {
     }
 
     /// Has a command carried out on the caller's behalf, judged by what it does; a refusal of the model is an error.
-    pub async fn propose(&self, command: &Command) -> Result<keys::Reply, Status> {
+    pub async fn propose(&self, command: &Command) -> Result<keys::KeysResult, Status> {
         for _ in 0..TRIES_MAX {
             let who = self.authorise(&Need::Command(command)).await?;
-            let authority = who.map(|who| Authority { revision: who.revision, user: Some(who.name) });
+            let authority = who.map(|who| Authorization { revision: who.revision, user: Some(who.name) });
             match self.shared.propose_as(authority.as_ref(), command).await? {
-                keys::Reply::Outdated { .. } => {}
-                keys::Reply::Refused { error, .. } => return Err(error.into()),
+                keys::KeysResult::StaleAuth { .. } => {}
+                keys::KeysResult::Rejected { error, .. } => return Err(error.into()),
                 reply => return Ok(reply),
             }
         }
@@ -308,9 +308,9 @@ impl Call<'_> {
 impl Shared {
     pub(super) async fn propose_as(
         &self,
-        authority: Option<&Authority>,
+        authority: Option<&Authorization>,
         command: &Command,
-    ) -> Result<keys::Reply, Status> {
+    ) -> Result<keys::KeysResult, Status> {
         let command = keys::encode_for(authority, command);
         if command.len() > self.config.request_bytes_max {
             return Err(super::errors::REQUEST_TOO_LARGE);
@@ -319,13 +319,13 @@ impl Shared {
     }
 
     /// Has a command of the member itself carried out.
-    pub(super) async fn propose_own(&self, command: &Command) -> Result<keys::Reply, RequestError> {
+    pub(super) async fn propose_own(&self, command: &Command) -> Result<keys::KeysResult, RequestError> {
         for _ in 0..TRIES_MAX {
-            let revision = self.handle.feed().asks_at();
-            let authority = (revision != AuthRevision(0)).then_some(Authority { revision, user: None });
+            let revision = self.handle.feed().enforced_auth_revision();
+            let authority = (revision != AuthRevision(0)).then_some(Authorization { revision, user: None });
             let command = keys::encode_for(authority.as_ref(), command);
             match self.handle.propose::<Keys>(command).await?.reply {
-                keys::Reply::Outdated { .. } => {}
+                keys::KeysResult::StaleAuth { .. } => {}
                 reply => return Ok(reply),
             }
         }

@@ -29,8 +29,8 @@ impl Rights {
         let permissions = || roles.iter().flat_map(|role| &role.permissions);
         Some(Self {
             is_root: user.roles.iter().any(|role| role == ROOT),
-            read: permissions().filter(|permission| permission.access.reads()).collect(),
-            write: permissions().filter(|permission| permission.access.writes()).collect(),
+            read: permissions().filter(|permission| permission.access.allows_read()).collect(),
+            write: permissions().filter(|permission| permission.access.allows_write()).collect(),
             roles: user.roles,
             password: user.password,
         })
@@ -81,7 +81,7 @@ impl Rights {
             | Command::Alarm { .. }
             | Command::Import(_)
             | Command::EndImport { .. }
-            | Command::Authorised { .. }
+            | Command::Authorized { .. }
             | Command::ChangeUsers { .. } => self.is_root,
         }
     }

@@ -113,7 +113,7 @@ fn access(access: &Access) -> Result<Vec<Command>, MigrateError> {
     let mut commands = Vec::with_capacity(changes.len() + 1);
     let mut at = UsersState::default().revision;
     for ((what, name), change) in changes {
-        let command = Command::ChangeUsers { at, change };
+        let command = Command::ChangeUsers { auth_revision, change };
         // Some bounds are narrower than etcd's.
         decode(&encode(&command)).map_err(|error| refused(what, name, error.to_string()))?;
         commands.push(command);
@@ -122,7 +122,7 @@ fn access(access: &Access) -> Result<Vec<Command>, MigrateError> {
     if access.enabled {
         // Each founder begins alike, and a backup must not tell what tokens are signed with: so the cluster draws that
         // once it runs, when the first client shows its password.
-        commands.push(Command::ChangeUsers { at, change: UsersChange::Enable { secret: Bytes::new() } });
+        commands.push(Command::ChangeUsers { auth_revision, change: UsersChange::Enable { secret: Bytes::new() } });
     }
     Ok(commands)
 }
@@ -210,7 +210,7 @@ impl<'a> Imports<'a> {
 
 fn imported(change: Change) -> ImportedChange {
     let put = change.put.map(|put| ImportedPut {
-        create: Revision(put.create),
+        create_revision: Revision(put.create),
         version: put.version,
         lease: put.lease,
         value: put.value,

@@ -9,7 +9,7 @@ use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
 use quorate_member::MemberHandle;
 use quorate_models::keys::watch::RevisionEvents;
-use quorate_models::keys::{Event, EventKind, KeyValue, Value, load_previous};
+use quorate_models::keys::{KeyEvent, EventKind, KeyValue, Value, load_previous};
 use quorate_net::grpc;
 
 use crate::answers;
@@ -45,10 +45,10 @@ impl EventBytes {
 
 /// The events of one revision, as bytes. Made once for all watchers where all values are in memory.
 pub async fn events(handle: &MemberHandle, revision: &RevisionEvents) -> Result<Vec<Bytes>, Status> {
-    let here = |event: &Event| !matches!(event.kv.value, Value::At(_));
+    let here = |event: &KeyEvent| !matches!(event.kv.value, Value::Stored(_));
     if revision.events().iter().all(here) {
-        let encode = |events: &[Event]| {
-            let value = |event: &Event| event.kv.value.at_hand().unwrap_or_default();
+        let encode = |events: &[KeyEvent]| {
+            let value = |event: &KeyEvent| event.kv.value.inline_or_location().unwrap_or_default();
             events.iter().map(|event| encode_event(event, &value(event))).collect()
         };
         return Ok(revision.encoded(encode).to_vec());
@@ -61,7 +61,7 @@ pub async fn events(handle: &MemberHandle, revision: &RevisionEvents) -> Result<
     Ok(encoded)
 }
 
-fn encode_event(event: &Event, value: &[u8]) -> Bytes {
+fn encode_event(event: &KeyEvent, value: &[u8]) -> Bytes {
     let kv_len = answers::key_value_len(&event.kv, value.len());
     let mut out = BytesMut::with_capacity(kv_len + 16);
     answers::put_number(&mut out, tag::EVENT_TYPE, u64::from(event.kind == EventKind::Delete));
@@ -71,7 +71,7 @@ fn encode_event(event: &Event, value: &[u8]) -> Bytes {
 }
 
 /// What was there before an event: nothing where there was nothing, or where compaction has taken it since.
-pub async fn previous(handle: &MemberHandle, event: &Event) -> Result<Bytes, Status> {
+pub async fn previous(handle: &MemberHandle, event: &KeyEvent) -> Result<Bytes, Status> {
     let Some(known) = &event.previous else { return Ok(Bytes::new()) };
     let was_seen = known.meta.mod_revision != event.kv.meta.mod_revision;
     let at_hand = if was_seen { answers::value(handle, known.value.clone()).await.ok() } else { None };
@@ -82,7 +82,7 @@ pub async fn previous(handle: &MemberHandle, event: &Event) -> Result<Bytes, Sta
             let event = event.clone();
             let found = handle.blocking(move |store| load_previous(store, &event)).await;
             match found.transpose()?.flatten() {
-                Some(KeyValue { value: Value::Here(value), key, meta }) => {
+                Some(KeyValue { value: Value::Inline(value), key, meta }) => {
                     (KeyValue { key, meta, value: Value::Absent }, value)
                 }
                 _ => return Ok(Bytes::new()),
@@ -163,23 +163,23 @@ mod tests {
 
     use super::*;
 
-    fn event(key: &str, value: &str, revision: u64) -> Event {
+    fn event(key: &str, value: &str, revision: u64) -> KeyEvent {
         let meta = KeyMeta {
             create_revision: Revision(revision),
             mod_revision: Revision(revision),
             version: 1,
             lease: -7,
         };
-        let kv = KeyValue { key: key.to_owned().into(), meta, value: Value::Here(value.to_owned().into()) };
-        Event { kind: EventKind::Put, kv, previous: None }
+        let kv = KeyValue { key: key.to_owned().into(), meta, value: Value::Inline(value.to_owned().into()) };
+        KeyEvent { kind: EventKind::Put, kv, previous: None }
     }
 
     fn decode(framed: &Bytes) -> pb::WatchResponse {
         pb::WatchResponse::decode(&framed[grpc::PREFIX_BYTES..]).expect("a message")
     }
 
-    fn bytes_of(event: &Event) -> EventBytes {
-        let Value::Here(value) = &event.kv.value else { panic!("a value") };
+    fn bytes_of(event: &KeyEvent) -> EventBytes {
+        let Value::Inline(value) = &event.kv.value else { panic!("a value") };
         EventBytes { event: encode_event(event, value), previous: Bytes::new() }
     }
 

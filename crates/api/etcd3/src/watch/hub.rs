@@ -16,7 +16,7 @@ use bytes::Bytes;
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
 use quorate_models::AuthRevision;
-use quorate_models::keys::watch::{Matches, RevisionEvents, WatchId, WatchSet, Watcher};
+use quorate_models::keys::watch::{WatchMatches, RevisionEvents, WatchId, WatchSet, Watcher};
 use quorate_models::keys::{KeysError, RangeEnd, history_slice};
 use quorate_net::grpc;
 use quorate_net::listener::Outgoing;
@@ -251,7 +251,7 @@ impl Hub {
     /// Ends the watchers whose users may no longer read what they watch.
     fn judge(&self, state: &mut State) {
         let handle = &self.shared.handle;
-        let asks_at = handle.feed().asks_at();
+        let asks_at = handle.feed().enforced_auth_revision();
         if state.judged_at == asks_at {
             return;
         }
@@ -364,7 +364,7 @@ impl Hub {
         let _pin = store.pin();
         let (revisions, matches, reached) = {
             let mut state = self.lock();
-            let Some(from) = state.set.behind() else { return false };
+            let Some(from) = state.set.oldest_unsynced_position() else { return false };
             let to = Revision(state.set.next_revision().0 - 1);
             let mut next = from;
             match history_slice(&store.read(), &mut next, to, HISTORY_CHANGES) {
@@ -406,7 +406,7 @@ impl Hub {
     /// Sends the matched events. Whatever is read from the disk, is read without the lock.
     async fn send<'a>(
         &self,
-        matched: impl Iterator<Item = (&'a RevisionEvents, &'a Matches)>,
+        matched: impl Iterator<Item = (&'a RevisionEvents, &'a WatchMatches)>,
         reached: Revision,
     ) {
         let mut batch = Batch::default();
@@ -473,7 +473,7 @@ impl Hub {
     }
 
     /// Ends the streams of watchers whose events can't be read: their clients know what they have and can go on.
-    fn break_off(&self, matches: &Matches, status: &Status) {
+    fn break_off(&self, matches: &WatchMatches, status: &Status) {
         let state = self.lock();
         for (watch, _) in matches.by_watcher() {
             let stream = state.targets.get(&watch).and_then(|target| state.streams.get(&target.stream));

@@ -323,7 +323,7 @@ async fn where_only_the_v2_api_has_users_its_root_changes_the_members() {
     let mut members = ClusterClient::new(cluster.channel().await);
     let handle = cluster.running.as_ref().expect("it runs").handle();
     let at = auth_state(&handle.store().read()).revision;
-    let change = tree::Command::ChangeAuth { at, change: AuthChange::Enable { role: None } };
+    let change = tree::Command::ChangeAuth { auth_revision: at, change: AuthChange::Enable { role: None } };
     handle.propose::<quorate_models::tree::Tree>(tree::encode(&change)).await.expect("done");
     let add = pb::MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()], is_learner: true };
     let refused = members.member_add(add).await.expect_err("nobody knows who asks");

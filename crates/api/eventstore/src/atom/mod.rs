@@ -14,7 +14,7 @@ use ::http::{HeaderMap, Method, Request, Response, StatusCode};
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use quorate_eventstore_wire::eventstore::streams::read_resp::ReadEvent;
-use quorate_models::streams::{Expected, Found, groups, last_position, of_stream};
+use quorate_models::streams::{ExpectedState, StoredEvent, subscriptions, last_position, read_stream};
 use quorate_net::grpc::Status;
 use quorate_net::listener::{Body, BodyFault, RequestBody, TEXT, head_of, not_allowed, reply, whole};
 use serde_json::Value;
@@ -135,8 +135,8 @@ fn says_yes(headers: &HeaderMap, name: &str) -> bool {
     header(headers, name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
-fn expected(headers: &HeaderMap) -> Result<Expected, Refused> {
-    let Some(text) = header(headers, "expectedversion") else { return Ok(Expected::Any) };
+fn expected(headers: &HeaderMap) -> Result<ExpectedState, Refused> {
+    let Some(text) = header(headers, "expectedversion") else { return Ok(ExpectedState::Any) };
     let expected = text.trim().parse().ok().and_then(expected_of);
     expected.ok_or_else(|| Refused::invalid(format!("the expected version {text:?} is none")))
 }
@@ -293,7 +293,7 @@ impl Call {
             }
             Place::Stream if shape == Shape::Description => {
                 let all =
-                    groups::groups(&self.handle.store().read()).into_iter().map(|(_, group)| group.name);
+                    subscriptions::list_subscriptions(&self.handle.store().read()).into_iter().map(|(_, group)| group.name);
                 let own: Vec<String> =
                     all.filter(|group| group.source == stream).map(|group| group.name).collect();
                 Ok(feed::description(&stream, &own))
@@ -313,10 +313,10 @@ impl Call {
             return Err(Fault::Missing);
         }
         let _pin = self.handle.store().pin();
-        let found = self.ask(|tables| of_stream(tables, &row, at, 1, false)).await?;
+        let found = self.ask(|tables| read_stream(tables, &row, at, 1, false)).await?;
         let found = found.first().filter(|found| !is_too_old(&row, found.row.created));
         let found = found.ok_or(Fault::Missing)?;
-        Ok(self.show(found, row.is_list.then_some(stream), form).await?)
+        Ok(self.show(found, row.is_virtual.then_some(stream), form).await?)
     }
 
     async fn page_of(
@@ -383,7 +383,7 @@ impl Call {
         };
         let count = if backwards { count.min((at + 1).saturating_sub(visible.start)) } else { count };
         let _pin = self.handle.store().pin();
-        let mut found = self.ask(|tables| of_stream(tables, &row, at, count, backwards)).await?;
+        let mut found = self.ask(|tables| read_stream(tables, &row, at, count, backwards)).await?;
         if !backwards {
             found.reverse();
         }
@@ -393,7 +393,7 @@ impl Call {
             false => (at, at.saturating_add(count).min(last + 1).max(at)),
         };
         found.retain(|found| !is_too_old(&row, found.row.created));
-        let entries = self.shown(request, &found, row.is_list.then_some(stream)).await?;
+        let entries = self.shown(request, &found, row.is_virtual.then_some(stream)).await?;
         Ok(Feed {
             entries,
             last,
@@ -454,7 +454,7 @@ impl Call {
     async fn shown(
         &self,
         request: &Request<RequestBody>,
-        found: &[Found],
+        found: &[StoredEvent],
         list: Option<&str>,
     ) -> Result<Vec<ReadEvent>, Refused> {
         let mut shown = Vec::with_capacity(found.len());
@@ -544,9 +544,9 @@ mod tests {
             )]);
             expected(&headers).map_err(|refused| refused.status.code)
         };
-        assert_eq!(with("es-expectedversion", "-1"), Ok(Expected::NoStream));
-        assert_eq!(with("kurrent-expectedversion", "7"), Ok(Expected::Revision(7)));
+        assert_eq!(with("es-expectedversion", "-1"), Ok(ExpectedState::NoStream));
+        assert_eq!(with("kurrent-expectedversion", "7"), Ok(ExpectedState::Revision(7)));
         assert_eq!(with("es-expectedversion", "-9"), Err(Code::InvalidArgument));
-        assert_eq!(expected(&HeaderMap::new()).ok(), Some(Expected::Any));
+        assert_eq!(expected(&HeaderMap::new()).ok(), Some(ExpectedState::Any));
     }
 }

@@ -13,8 +13,8 @@ use percent_encoding::percent_decode_str;
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::read_resp;
 use quorate_eventstore_wire::eventstore::tcp;
 use quorate_models::streams::EventId;
-use quorate_models::streams::groups::{
-    self, Consumer, Group, GroupCommand, GroupName, GroupReply, Held, Outcome, ROOM_MAX, Settled,
+use quorate_models::streams::subscriptions::{
+    self, Consumer, PersistentSubscription, SubscriptionCommand, SubscriptionName, SubscriptionResult, InFlightEvent, DeliveryOutcome, IN_FLIGHT_MAX, Settlement,
 };
 use quorate_net::listener::{Body, RequestBody, Stopping, TEXT, not_allowed, reply, whole};
 use serde::Deserialize;
@@ -47,7 +47,7 @@ pub(crate) struct ByHttp(tokio::sync::Mutex<()>);
 
 pub(super) fn is_by_http(consumer: &Consumer) -> bool {
     // Others have a second line, which their clients chose.
-    consumer.about.ends_with(BY_HTTP) && !consumer.about.contains('\n')
+    consumer.description.ends_with(BY_HTTP) && !consumer.description.contains('\n')
 }
 
 /// What a group is made with, and what holds where the request does not say.
@@ -117,7 +117,7 @@ impl Settings {
         quorate_net::json::in_any_case(body).map_err(wrong)
     }
 
-    fn of(self, group: &GroupName) -> tcp::ChangeGroup {
+    fn of(self, group: &SubscriptionName) -> tcp::ChangeGroup {
         tcp::ChangeGroup {
             subscription_group_name: group.name.clone(),
             event_stream_id: group.source.clone(),
@@ -148,16 +148,16 @@ fn ids(text: &str) -> Result<Vec<EventId>, Refused> {
 }
 
 /// What becomes of events that a consumer could not use.
-fn outcome(action: Option<&str>) -> Result<Outcome, Refused> {
+fn outcome(action: Option<&str>) -> Result<DeliveryOutcome, Refused> {
     match action.unwrap_or_default().to_ascii_lowercase().as_str() {
-        "park" => Ok(Outcome::Park("not acknowledged, by HTTP".to_owned())),
-        "skip" => Ok(Outcome::Done),
-        "" | "retry" | "stop" | "unknown" => Ok(Outcome::Again),
+        "park" => Ok(DeliveryOutcome::Park("not acknowledged, by HTTP".to_owned())),
+        "skip" => Ok(DeliveryOutcome::Ack),
+        "" | "retry" | "stop" | "unknown" => Ok(DeliveryOutcome::Retry),
         _ => Err(Refused::invalid("the action is park, retry, skip or stop")),
     }
 }
 
-fn form(group: &Group) -> Form {
+fn form(group: &PersistentSubscription) -> Form {
     let settings = settings::options(group).settings.unwrap_or_default();
     Form { structured_ids: false, resolves: settings.resolve_links }
 }
@@ -171,7 +171,7 @@ impl Call {
     ) -> Result<Response<Body>, Refused> {
         let parts = below(request.uri().path());
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
-        let named = |source: &str, name: &str| GroupName { source: source.to_owned(), name: name.to_owned() };
+        let named = |source: &str, name: &str| SubscriptionName { source: source.to_owned(), name: name.to_owned() };
         let query = request.uri().query().unwrap_or_default().to_owned();
         let done = || Ok(reply(StatusCode::OK, TEXT, ""));
         match (request.method(), &parts[..]) {
@@ -217,7 +217,7 @@ impl Call {
                 let given = further.first().copied().or_else(|| of_query(&query, "ids"));
                 let ids = ids(given.ok_or_else(|| Refused::invalid("the request names no events"))?)?;
                 let outcome =
-                    if *what == "ack" { Outcome::Done } else { outcome(of_query(&query, "action"))? };
+                    if *what == "ack" { DeliveryOutcome::Ack } else { outcome(of_query(&query, "action"))? };
                 self.settle_by_http(&named(source, name), &ids, &outcome).await?;
                 Ok(reply(StatusCode::ACCEPTED, TEXT, ""))
             }
@@ -242,7 +242,7 @@ impl Call {
     async fn group_set(
         &self,
         request: Request<RequestBody>,
-        group: GroupName,
+        group: SubscriptionName,
     ) -> Result<Response<Body>, Refused> {
         self.allow(&MANAGES).await?;
         let (head, body) = request.into_parts();
@@ -266,37 +266,37 @@ impl Call {
     /// Up to `count` events that nobody else has.
     async fn take(
         &self,
-        name: &GroupName,
+        name: &SubscriptionName,
         count: usize,
         stopping: &Stopping,
     ) -> Result<Vec<read_resp::ReadEvent>, Refused> {
         self.allow(&[Need::Stream(Right::Read, name.source.clone())]).await?;
         let _turn = self.by_http.0.lock().await;
         self.fresh().await?;
-        let found = groups::find(&self.handle.store().read(), name);
+        let found = subscriptions::find(&self.handle.store().read(), name);
         let (number, group) = found.ok_or_else(|| missing(name))?;
         let consumer = self.consumer_by_http(name, number, stopping).await?;
         let mut dealer = Dealer::new(number, &group);
-        let row = || groups::consumer(&self.handle.store().read(), number, consumer);
+        let row = || subscriptions::consumer(&self.handle.store().read(), number, consumer);
         let mut events = Vec::new();
         while events.is_empty() {
             let before = row().ok_or_else(|| missing(name))?;
-            let room = u32::try_from(before.held.len() + count).unwrap_or(u32::MAX).min(before.room);
-            let consumers = vec![(consumer, Consumer { room, ..before.clone() })];
+            let room = u32::try_from(before.in_flight.len() + count).unwrap_or(u32::MAX).min(before.capacity);
+            let consumers = vec![(consumer, Consumer { capacity, ..before.clone() })];
             if !self.deal_to(&mut dealer, consumers).await? {
                 break;
             }
             // Others may have been quicker.
-            let held = row().map(|row| row.held).unwrap_or_default().into_iter();
+            let held = row().map(|row| row.in_flight).unwrap_or_default().into_iter();
             let mut gone = Vec::new();
-            for Held { place, tries, .. } in held.filter(|held| !before.held.contains(held)) {
+            for InFlightEvent { position, retries, .. } in held.filter(|held| !before.in_flight.contains(held)) {
                 match self.shown_to(form(&group), &group, place, tries).await? {
                     Some((_, event)) => events.push(event),
-                    None => gone.push(Settled { place, outcome: Outcome::Done }),
+                    None => gone.push(Settlement { position, outcome: DeliveryOutcome::Ack }),
                 }
             }
             if !gone.is_empty() {
-                self.tell_group(GroupCommand::Settle { group: number, consumer, settled: gone }).await?;
+                self.tell_group(SubscriptionCommand::Settle { subscription: number, consumer, settled: gone }).await?;
             }
         }
         Ok(events)
@@ -305,30 +305,30 @@ impl Call {
     /// This node's consumer for all who ask by HTTP.
     async fn consumer_by_http(
         &self,
-        name: &GroupName,
+        name: &SubscriptionName,
         group: u64,
         stopping: &Stopping,
     ) -> Result<u64, Refused> {
         let session = self.renewal.session();
-        let consumers = groups::consumers(&self.handle.store().read(), group);
+        let consumers = subscriptions::consumers(&self.handle.store().read(), group);
         if let Some((number, _)) = consumers.iter().find(|(_, row)| is_by_http(row) && row.session == session)
         {
             return Ok(*number);
         }
         let about = format!("@{}{BY_HTTP}", self.handle.identity().member);
-        let connect = GroupCommand::Connect { group: name.clone(), session, room: ROOM_MAX, about };
+        let connect = SubscriptionCommand::Connect { subscription: name.clone(), session, capacity: IN_FLIGHT_MAX, description };
         let reply = self.tell_group(connect).await?;
-        let GroupReply::Connected { group, consumer } = reply else { return Err(refused(reply, name)) };
+        let SubscriptionResult::Connected { subscription, consumer } = reply else { return Err(refused(reply, name)) };
         tokio::spawn(self.of_node().keep_by_http(group, consumer, stopping.clone()));
         Ok(consumer)
     }
 
     /// Says that the consumer's node lives, for as long as it holds something.
     async fn keep_by_http(self, group: u64, consumer: u64, stopping: Stopping) {
-        let leave = || self.tell_group(GroupCommand::Leave { consumers: vec![(group, consumer)] });
+        let leave = || self.tell_group(SubscriptionCommand::Leave { consumers: vec![(group, consumer)] });
         let held = || {
-            let row = groups::consumer(&self.handle.store().read(), group, consumer);
-            row.map(|row| row.held.len())
+            let row = subscriptions::consumer(&self.handle.store().read(), group, consumer);
+            row.map(|row| row.in_flight.len())
         };
         let mut idle = None;
         loop {
@@ -341,7 +341,7 @@ impl Call {
                 }
             }
             if self.renewal.is_due() {
-                let renew = GroupCommand::Renew { session: self.renewal.session() };
+                let renew = SubscriptionCommand::Renew { session: self.renewal.session() };
                 // Where that fails, the next one says it.
                 drop(self.tell_group(renew).await);
             }
@@ -362,30 +362,30 @@ impl Call {
     /// Says what became of events, whatever node gave them.
     async fn settle_by_http(
         &self,
-        name: &GroupName,
+        name: &SubscriptionName,
         ids: &[EventId],
-        outcome: &Outcome,
+        outcome: &DeliveryOutcome,
     ) -> Result<(), Refused> {
         self.allow(&[Need::Stream(Right::Read, name.source.clone())]).await?;
         self.fresh().await?;
         let (number, group, consumers) = {
             let tables = self.handle.store().read();
-            let (number, group) = groups::find(&tables, name).ok_or_else(|| missing(name))?;
-            (number, group, groups::consumers(&tables, number))
+            let (number, group) = subscriptions::find(&tables, name).ok_or_else(|| missing(name))?;
+            (number, group, subscriptions::consumers(&tables, number))
         };
         for (consumer, row) in consumers.into_iter().filter(|(_, row)| is_by_http(row)) {
             let mut settled = Vec::new();
-            for Held { place, .. } in row.held {
+            for InFlightEvent { position, .. } in row.in_flight {
                 let id = self.found(&group, place).await?.map(|found| id_in(&found, list_of(&group, place)));
                 if id.is_some_and(|id| ids.contains(&id)) {
-                    settled.push(Settled { place, outcome: outcome.clone() });
+                    settled.push(Settlement { position, outcome: outcome.clone() });
                 }
             }
             if !settled.is_empty() {
-                self.tell_group(GroupCommand::Settle { group: number, consumer, settled }).await?;
+                self.tell_group(SubscriptionCommand::Settle { subscription: number, consumer, settled }).await?;
             }
         }
-        if let Outcome::Park(_) = outcome {
+        if let DeliveryOutcome::Park(_) = outcome {
             // Nobody else may be there to put them where they can be looked at.
             self.deal_to(&mut Dealer::new(number, &group), Vec::new()).await?;
         }

@@ -12,8 +12,8 @@ use quorate_eventstore_wire::eventstore::persistent_subscriptions::read_resp::{s
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::{ReadReq, ReadResp, read_req};
 use quorate_eventstore_wire::eventstore::streams::read_req::options::uuid_option;
 use quorate_models::streams::EventId;
-use quorate_models::streams::groups::{
-    self, Group, GroupCommand, GroupName, GroupReply, Held, Lane, Outcome, Place, ROOM_MAX, Session, Settled,
+use quorate_models::streams::subscriptions::{
+    self, PersistentSubscription, SubscriptionCommand, SubscriptionName, SubscriptionResult, InFlightEvent, DeliverySource, DeliveryOutcome, DeliveryPosition, IN_FLIGHT_MAX, NodeSession, Settlement,
 };
 use quorate_net::grpc::{self, Code};
 use quorate_net::listener::{Body, Outgoing, Stopping, outgoing};
@@ -34,7 +34,7 @@ const REASON_CHARS_MAX: usize = 256;
 
 /// When this node said last that it lives, for all consumers that it serves.
 pub(crate) struct Renewal {
-    session: Session,
+    session: NodeSession,
     at: Mutex<Instant>,
 }
 
@@ -45,7 +45,7 @@ impl Default for Renewal {
 }
 
 impl Renewal {
-    pub(super) fn session(&self) -> Session {
+    pub(super) fn session(&self) -> NodeSession {
         self.session
     }
 
@@ -62,21 +62,21 @@ impl Renewal {
 
 /// One consumer, as its call knows it.
 struct Consumer {
-    name: GroupName,
+    name: SubscriptionName,
     group: u64,
     number: u64,
     form: Form,
     dealer: Dealer,
     /// What was sent: how often it had been given before.
-    sent: BTreeMap<Place, u32>,
+    sent: BTreeMap<DeliveryPosition, u32>,
     /// What clients call events by.
-    places: HashMap<EventId, Place>,
+    places: HashMap<EventId, DeliveryPosition>,
 }
 
 /// The list that an event of a group was read from; `None`: it was read from its own stream.
-pub(super) fn list_of(group: &Group, place: Place) -> Option<&str> {
+pub(super) fn list_of(group: &PersistentSubscription, place: DeliveryPosition) -> Option<&str> {
     let source = group.name.source.as_str();
-    (place.lane == Lane::Source && is_list(source)).then_some(source)
+    (place.source == DeliverySource::Subscribed && is_list(source)).then_some(source)
 }
 
 fn message(content: read_resp::Content) -> bytes::Bytes {
@@ -103,7 +103,7 @@ impl Call {
             };
             outgoing.finish(ended.map_or_else(|refused| refused.trailers(), |()| grpc::trailers_ok()));
             // Others get at once what it held. Where that fails, its time runs out.
-            let leave = GroupCommand::Leave { consumers: vec![(consumer.group, consumer.number)] };
+            let leave = SubscriptionCommand::Leave { consumers: vec![(consumer.group, consumer.number)] };
             drop(self.tell_group(leave).await);
         });
         grpc::response(body)
@@ -125,19 +125,19 @@ impl Call {
         let name = name(stream, options.group_name)?;
         let uuid = options.uuid_option.and_then(|option| option.content);
         let structured_ids = matches!(uuid, Some(uuid_option::Content::Structured(_)));
-        let room = u32::try_from(options.buffer_size).unwrap_or(0).clamp(1, ROOM_MAX);
-        let connect = GroupCommand::Connect {
-            group: name.clone(),
+        let room = u32::try_from(options.buffer_size).unwrap_or(0).clamp(1, IN_FLIGHT_MAX);
+        let connect = SubscriptionCommand::Connect {
+            subscription: name.clone(),
             session: self.renewal.session,
-            room,
-            about: told::about(self.caller.name.as_deref(), self.handle.identity().member, connection),
+            capacity,
+            description: told::about(self.caller.name.as_deref(), self.handle.identity().member, connection),
         };
         let needs = [Need::Stream(Right::Read, name.source.clone())];
         let reply = self.ask_group(&needs, connect).await?;
-        let GroupReply::Connected { group, consumer: number } = reply else {
+        let SubscriptionResult::Connected { subscription, consumer: number } = reply else {
             return Err(refused(reply, &name));
         };
-        let row = groups::group(&self.handle.store().read(), group).ok_or_else(|| missing(&name))?;
+        let row = subscriptions::get_subscription(&self.handle.store().read(), group).ok_or_else(|| missing(&name))?;
         let settings = super::settings::options(&row).settings.unwrap_or_default();
         let form = Form { structured_ids, resolves: settings.resolve_links };
         let dealer = Dealer::new(group, &row);
@@ -163,7 +163,7 @@ impl Call {
             call = call.still(&needs).await?;
             let has_more = call.deliver(consumer, outgoing).await?;
             if self.renewal.is_due() {
-                self.tell_group(GroupCommand::Renew { session: self.renewal.session }).await?;
+                self.tell_group(SubscriptionCommand::Renew { session: self.renewal.session }).await?;
             }
             if call.deal(&mut consumer.dealer, consumer.number).await? {
                 continue;
@@ -194,17 +194,17 @@ impl Call {
     async fn deliver(&self, consumer: &mut Consumer, outgoing: &Outgoing) -> Result<bool, Refused> {
         let (group, held) = {
             let tables = self.handle.store().read();
-            let group = groups::group(&tables, consumer.group).ok_or_else(|| missing(&consumer.name))?;
-            let row = groups::consumer(&tables, consumer.group, consumer.number);
+            let group = subscriptions::get_subscription(&tables, consumer.group).ok_or_else(|| missing(&consumer.name))?;
+            let row = subscriptions::consumer(&tables, consumer.group, consumer.number);
             let row = row.ok_or_else(|| {
                 let what = "was changed, or this node was not heard of";
                 Refused::group("persistent-subscription-dropped", Code::Canceled, what, &consumer.name)
             })?;
-            (group, row.held)
+            (group, row.in_flight)
         };
         let before = std::mem::take(&mut consumer.sent);
         let (mut gone, mut has_more) = (Vec::new(), false);
-        for Held { place, tries, .. } in held {
+        for InFlightEvent { position, retries, .. } in held {
             if before.get(&place) == Some(&tries) {
                 consumer.sent.insert(place, tries);
                 continue;
@@ -219,10 +219,10 @@ impl Call {
                     consumer.sent.insert(place, tries);
                     outgoing.push(message(read_resp::Content::Event(event)));
                 }
-                None => gone.push(Settled { place, outcome: Outcome::Done }),
+                None => gone.push(Settlement { position, outcome: DeliveryOutcome::Ack }),
             }
         }
-        if consumer.places.len() > 4 * ROOM_MAX as usize {
+        if consumer.places.len() > 4 * IN_FLIGHT_MAX as usize {
             let sent = &consumer.sent;
             consumer.places.retain(|_, place| sent.contains_key(place));
         }
@@ -233,14 +233,14 @@ impl Call {
     pub(super) async fn shown_to(
         &self,
         form: Form,
-        group: &Group,
-        place: Place,
+        group: &PersistentSubscription,
+        place: DeliveryPosition,
         tries: u32,
     ) -> Result<Option<(EventId, read_resp::ReadEvent)>, Refused> {
         let _pin = self.handle.store().pin();
         let Some(found) = self.found(group, place).await? else { return Ok(None) };
         let list = list_of(group, place);
-        let form = Form { resolves: form.resolves || place.lane == Lane::Parked, ..form };
+        let form = Form { resolves: form.resolves || place.source == DeliverySource::Parked, ..form };
         let mut shown = self.show(&found, list, form).await?;
         // What this consumer may not read is there all the same: it gets the link.
         if shown.event.is_none() && self.of_node().show(&found, list, form).await?.event.is_some() {
@@ -258,12 +258,12 @@ impl Call {
         Ok(Some((id_in(&found, list), event)))
     }
 
-    async fn settle(&self, consumer: &Consumer, settled: Vec<Settled>) -> Result<(), Refused> {
+    async fn settle(&self, consumer: &Consumer, settled: Vec<Settlement>) -> Result<(), Refused> {
         if settled.is_empty() {
             return Ok(());
         }
         let (group, consumer) = (consumer.group, consumer.number);
-        self.tell_group(GroupCommand::Settle { group, consumer, settled }).await.map(drop)
+        self.tell_group(SubscriptionCommand::Settle { subscription, consumer, settled }).await.map(drop)
     }
 
     async fn hear(
@@ -274,18 +274,18 @@ impl Call {
         let (mut settled, mut stops) = (Vec::new(), false);
         for message in said {
             let (ids, outcome) = match grpc::decode::<ReadReq>(message)?.content {
-                Some(read_req::Content::Ack(ack)) => (ack.ids, Outcome::Done),
+                Some(read_req::Content::Ack(ack)) => (ack.ids, DeliveryOutcome::Ack),
                 Some(read_req::Content::Nack(nack)) => {
                     let outcome = match nack.action() {
                         Action::Park => {
                             let reason = nack.reason.chars().take(REASON_CHARS_MAX).collect();
-                            Outcome::Park(reason)
+                            DeliveryOutcome::Park(reason)
                         }
-                        Action::Skip => Outcome::Done,
-                        Action::Unknown | Action::Retry => Outcome::Again,
+                        Action::Skip => DeliveryOutcome::Ack,
+                        Action::Unknown | Action::Retry => DeliveryOutcome::Retry,
                         Action::Stop => {
                             stops = true;
-                            Outcome::Again
+                            DeliveryOutcome::Retry
                         }
                     };
                     (nack.ids, outcome)
@@ -293,7 +293,7 @@ impl Call {
                 _ => return Err(Refused::invalid("the call has its options once")),
             };
             let places = ids.into_iter().filter_map(|id| consumer.places.remove(&event_id(Some(id))?));
-            settled.extend(places.map(|place| Settled { place, outcome: outcome.clone() }));
+            settled.extend(places.map(|place| Settlement { position, outcome: outcome.clone() }));
         }
         self.settle(consumer, settled).await?;
         if stops {

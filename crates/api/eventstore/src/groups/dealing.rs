@@ -3,10 +3,10 @@
 //! Invariant: what is chosen here is a proposal. The log takes it where nobody was quicker; so two that deal at once, or one that knows
 //! too little, do no harm.
 
-use quorate_models::streams::groups::{
-    self, Consumer, Deal, Given, Group, GroupCommand, GroupReply, Lane, Place, Waiting,
+use quorate_models::streams::subscriptions::{
+    self, Consumer, Dispatch, Delivery, PersistentSubscription, SubscriptionCommand, SubscriptionResult, DeliverySource, DeliveryPosition, WaitingEvent,
 };
-use quorate_models::streams::{Expected, Found, event, of_stream, stream};
+use quorate_models::streams::{ExpectedState, StoredEvent, event, read_stream, stream};
 use quorate_store::Tables;
 use sha2::{Digest as _, Sha256};
 
@@ -44,12 +44,12 @@ pub(super) struct Dealer {
 /// What a group's consumers have room for.
 struct Table {
     consumers: Vec<(u64, Consumer)>,
-    given: Vec<Given>,
+    given: Vec<Delivery>,
 }
 
 impl Table {
     fn has_room(&self) -> bool {
-        self.consumers.iter().any(|(_, consumer)| consumer.has_room())
+        self.consumers.iter().any(|(_, consumer)| consumer.has_capacity())
     }
 }
 
@@ -65,16 +65,16 @@ pub(super) fn hashed(parts: &[&[u8]]) -> [u8; 16] {
 }
 
 impl Dealer {
-    pub fn new(number: u64, group: &Group) -> Self {
+    pub fn new(number: u64, group: &PersistentSubscription) -> Self {
         let options = options(group);
         let strategy = strategy(&options.settings.clone().unwrap_or_default());
         Self { group: number, strategy, filter: filter(options), looked_at: 0, turn: 0 }
     }
 
     /// Gives an event to a consumer; false: nobody has room who may have it.
-    fn give(&mut self, table: &mut Table, place: Place, pin: &[u8]) -> bool {
+    fn give(&mut self, table: &mut Table, place: DeliveryPosition, pin: &[u8]) -> bool {
         let count = table.consumers.len();
-        let with_room = |at: &usize| table.consumers[*at].1.has_room();
+        let with_room = |at: &usize| table.consumers[*at].1.has_capacity();
         let chosen = match self.strategy {
             Strategy::DispatchToSingle => (0..count).find(with_room),
             Strategy::RoundRobin => {
@@ -92,8 +92,8 @@ impl Dealer {
         };
         let Some(at) = chosen else { return false };
         let (consumer, row) = &mut table.consumers[at];
-        row.held.push(groups::Held { place, tries: 0, until: 0 });
-        table.given.push(Given { place, consumer: *consumer });
+        row.in_flight.push(subscriptions::InFlightEvent { position, retries: 0, deadline: 0 });
+        table.given.push(Delivery { position, consumer: *consumer });
         true
     }
 
@@ -114,12 +114,12 @@ fn pin(strategy: Strategy, own: &[u8], content: &Content) -> Vec<u8> {
 
 /// Whose call deals for all: the consumer's that is there longest. Whoever asks by HTTP deals for himself alone.
 fn is_dealer(tables: &Tables, group: u64, consumer: u64) -> bool {
-    let Some(first) = groups::first_consumer(tables, group) else { return false };
+    let Some(first) = subscriptions::first_consumer(tables, group) else { return false };
     let asks = |consumer: &Consumer| is_by_http(consumer);
-    if first == consumer || !groups::consumer(tables, group, first).as_ref().is_some_and(asks) {
+    if first == consumer || !subscriptions::consumer(tables, group, first).as_ref().is_some_and(asks) {
         return first == consumer;
     }
-    let consumers = groups::consumers(tables, group);
+    let consumers = subscriptions::consumers(tables, group);
     consumers.iter().find(|(_, row)| !asks(row)).is_some_and(|(number, _)| *number == consumer)
 }
 
@@ -131,7 +131,7 @@ impl Call {
             if !is_dealer(&tables, dealer.group, consumer) {
                 return Ok(false);
             }
-            let mut consumers = groups::consumers(&tables, dealer.group);
+            let mut consumers = subscriptions::consumers(&tables, dealer.group);
             consumers.retain(|(_, row)| !is_by_http(row));
             consumers
         };
@@ -147,11 +147,11 @@ impl Call {
         let number = dealer.group;
         let (group, waiting) = {
             let tables = self.handle.store().read();
-            let Some(group) = groups::group(&tables, number) else { return Ok(false) };
-            (group, groups::waiting(&tables, number, PAGE))
+            let Some(group) = subscriptions::get_subscription(&tables, number) else { return Ok(false) };
+            (group, subscriptions::waiting(&tables, number, PAGE))
         };
         let (parking, again): (Vec<_>, Vec<_>) =
-            waiting.into_iter().partition(|(_, waiting): &(Place, Waiting)| waiting.parks.is_some());
+            waiting.into_iter().partition(|(_, waiting): &(DeliveryPosition, WaitingEvent)| waiting.park_reason.is_some());
         if !parking.is_empty() {
             self.park(number, &group, parking).await?;
             return Ok(true);
@@ -168,7 +168,7 @@ impl Call {
         }
         let mut next = group.next;
         while next[1] < group.replayed && table.has_room() {
-            let place = Place { lane: Lane::Parked, at: next[1] };
+            let place = DeliveryPosition { source: DeliverySource::Parked, offset: next[1] };
             let pinned =
                 if dealer.pins() { self.pin_of(dealer.strategy, &group, place).await? } else { Vec::new() };
             if !dealer.give(&mut table, place, &pinned) {
@@ -182,18 +182,18 @@ impl Call {
         if table.given.is_empty() && next[0] < group.next[0] + PASSED_OVER {
             return Ok(false);
         }
-        let deal = Deal { group: number, from: group.next, next, given: table.given };
-        let reply = self.tell_group(GroupCommand::Deal(deal)).await?;
-        Ok(reply != GroupReply::Missing)
+        let deal = Dispatch { subscription: number, from: group.next, next, deliveries: table.given };
+        let reply = self.tell_group(SubscriptionCommand::Dispatch(deal)).await?;
+        Ok(reply != SubscriptionResult::NotFound)
     }
 
     /// Gives events that nobody had yet; the first one that is left.
-    async fn deal_new(&self, dealer: &mut Dealer, group: &Group, table: &mut Table) -> Result<u64, Refused> {
+    async fn deal_new(&self, dealer: &mut Dealer, group: &PersistentSubscription, table: &mut Table) -> Result<u64, Refused> {
         let mut next = group.next[0].max(dealer.looked_at);
         for _ in 0..PAGES {
             let page = self.page_from(group, next).await?;
             for (at, found, is_kept) in &page.events {
-                let place = Place { lane: Lane::Source, at: *at };
+                let place = DeliveryPosition { source: DeliverySource::Subscribed, offset: *at };
                 let looks_into = group.name.source == ALL || dealer.pins();
                 let mut pinned = Vec::new();
                 let mut is_wanted = *is_kept;
@@ -218,7 +218,7 @@ impl Call {
         Ok(next)
     }
 
-    async fn page_from(&self, group: &Group, next: u64) -> Result<Page, Refused> {
+    async fn page_from(&self, group: &PersistentSubscription, next: u64) -> Result<Page, Refused> {
         if group.name.source == ALL {
             let page = self.page_of_all(next, PAGE, false).await?;
             let is_end = page.events.is_empty();
@@ -230,7 +230,7 @@ impl Call {
             return Ok(Page { events: Vec::new(), next, is_end: true });
         };
         let next = next.max(row.visible().start);
-        let found = self.ask(|tables| of_stream(tables, &row, next, PAGE as u64, false)).await?;
+        let found = self.ask(|tables| read_stream(tables, &row, next, PAGE as u64, false)).await?;
         let events = found.into_iter().map(|found| {
             let is_kept = !is_too_old(&row, found.row.created);
             (found.revision, found, is_kept)
@@ -240,37 +240,37 @@ impl Call {
     }
 
     /// An event of a group, if it can still be read.
-    pub(super) async fn found(&self, group: &Group, place: Place) -> Result<Option<Found>, Refused> {
-        let source = match place.lane {
-            Lane::Source if group.name.source == ALL => {
-                return self.ask(|tables: &Tables| event(tables, place.at)).await;
+    pub(super) async fn found(&self, group: &PersistentSubscription, place: DeliveryPosition) -> Result<Option<StoredEvent>, Refused> {
+        let source = match place.source {
+            DeliverySource::Subscribed if group.name.source == ALL => {
+                return self.ask(|tables: &Tables| event(tables, place.offset)).await;
             }
-            Lane::Source => group.name.source.clone(),
-            Lane::Parked => parked_stream(&group.name),
+            DeliverySource::Subscribed => group.name.source.clone(),
+            DeliverySource::Parked => parked_stream(&group.name),
         };
         let row = stream(&self.handle.store().read(), source.as_bytes());
-        let row = row.filter(|row| !row.is_tombstoned && row.visible().contains(&place.at));
+        let row = row.filter(|row| !row.is_tombstoned && row.visible().contains(&place.offset));
         let Some(row) = row else { return Ok(None) };
-        Ok(self.ask(|tables| of_stream(tables, &row, place.at, 1, false)).await?.pop())
+        Ok(self.ask(|tables| read_stream(tables, &row, place.offset, 1, false)).await?.pop())
     }
 
-    async fn pin_of(&self, strategy: Strategy, group: &Group, place: Place) -> Result<Vec<u8>, Refused> {
+    async fn pin_of(&self, strategy: Strategy, group: &PersistentSubscription, place: DeliveryPosition) -> Result<Vec<u8>, Refused> {
         let Some(found) = self.found(group, place).await? else { return Ok(Vec::new()) };
         let (own, content) = self.content(&found).await?;
         Ok(pin(strategy, &own, &content))
     }
 
     /// Puts events where the group's parked ones lie. Done twice, it is done once.
-    async fn park(&self, number: u64, group: &Group, parking: Vec<(Place, Waiting)>) -> Result<(), Refused> {
+    async fn park(&self, number: u64, group: &PersistentSubscription, parking: Vec<(DeliveryPosition, WaitingEvent)>) -> Result<(), Refused> {
         let parked = parked_stream(&group.name);
         let resolves = options(group).settings.is_some_and(|settings| settings.resolve_links);
         let mut places = Vec::with_capacity(parking.len());
-        for (place, Waiting { parks, since, .. }) in parking {
+        for (place, WaitingEvent { park_reason: parks, since, .. }) in parking {
             places.push(place);
             let Some(found) = self.found(group, place).await? else { continue };
             let (own, content) = self.content(&found).await?;
             // One link is followed when it is replayed: that has to lead to what the consumer saw.
-            let link = if place.lane == Lane::Parked || (resolves && content.kind() == LINK) {
+            let link = if place.source == DeliverySource::Parked || (resolves && content.kind() == LINK) {
                 content.data
             } else {
                 format!("{}@{}", found.row.revision(), String::from_utf8_lossy(&own)).into()
@@ -278,24 +278,24 @@ impl Call {
             let custom = serde_json::json!({
                 "added": jiff::Timestamp::now().to_string(),
                 "reason": parks.unwrap_or_default(),
-                "subscriptionEventNumber": place.at,
+                "subscriptionEventNumber": place.offset,
             });
             // The same for a second attempt at this parking, another for a later one of the same event.
-            let this = [number, place.at, since].map(u64::to_be_bytes);
-            let id = hashed(&[this.as_flattened(), &[place.lane as u8]]);
+            let this = [number, place.offset, since].map(u64::to_be_bytes);
+            let id = hashed(&[this.as_flattened(), &[place.source as u8]]);
             let proposed = Proposed::new(shown_id(&id, true), LINK, false, custom.to_string().into(), link);
             let mut batch = Batch::default();
             batch.add(self, &parked, proposed)?;
-            self.of_node().append_to(&parked, Expected::Any, batch).await?;
+            self.of_node().append_to(&parked, ExpectedState::Any, batch).await?;
             tracing::debug!(group = group.name.name, event = id_text(&found.row.id), "parked an event");
         }
-        self.tell_group(GroupCommand::Parked { group: number, places }).await.map(drop)
+        self.tell_group(SubscriptionCommand::Parked { subscription: number, positions }).await.map(drop)
     }
 }
 
 struct Page {
     /// Each with its place, and whether it is kept still.
-    events: Vec<(u64, Found, bool)>,
+    events: Vec<(u64, StoredEvent, bool)>,
     /// Where to go on.
     next: u64,
     /// There is nothing more yet.

@@ -17,8 +17,8 @@ use quorate_eventstore_wire::eventstore::persistent_subscriptions::{
     list_req, replay_parked_req,
 };
 use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier};
-use quorate_models::streams::groups::{self, GroupCommand, GroupName, GroupReply};
-use quorate_models::streams::{Append, Command, NAME_BYTES_MAX, Reply, stream};
+use quorate_models::streams::subscriptions::{self, SubscriptionCommand, SubscriptionName, SubscriptionResult};
+use quorate_models::streams::{AppendCommand, Command, NAME_BYTES_MAX, StreamsResult, stream};
 use quorate_net::grpc::{self, Code};
 
 use super::access::{Need, OPERATORS};
@@ -39,7 +39,7 @@ const MANAGES: [Need; 1] = [Need::Group(OPERATORS)];
 pub(super) const SERVICE: &str = "/event_store.client.persistent_subscriptions.PersistentSubscriptions/";
 
 /// Where a group's parked events lie.
-fn parked_stream(group: &GroupName) -> String {
+fn parked_stream(group: &SubscriptionName) -> String {
     let name = format!("$persistentsubscription-{}::{}-parked", group.source, group.name);
     // Its metadata need a name, too.
     if "$$".len() + name.len() <= NAME_BYTES_MAX {
@@ -49,12 +49,12 @@ fn parked_stream(group: &GroupName) -> String {
 }
 
 /// `stream`: `None` stands for all events.
-fn name(stream: Option<StreamIdentifier>, group: String) -> Result<GroupName, Refused> {
+fn name(stream: Option<StreamIdentifier>, group: String) -> Result<SubscriptionName, Refused> {
     let source = match stream {
         Some(stream) => name_of(Some(stream))?,
         None => ALL.to_owned(),
     };
-    Ok(GroupName { source, name: group })
+    Ok(SubscriptionName { source, name: group })
 }
 
 fn lacks_options() -> Refused {
@@ -62,17 +62,17 @@ fn lacks_options() -> Refused {
 }
 
 /// What a group's refusal is called.
-fn refused(reply: GroupReply, group: &GroupName) -> Refused {
+fn refused(reply: SubscriptionResult, group: &SubscriptionName) -> Refused {
     match reply {
-        GroupReply::Exists => {
+        SubscriptionResult::Exists => {
             Refused::group("persistent-subscription-exists", Code::AlreadyExists, "already exists", group)
         }
-        GroupReply::Full => Refused::subscribers(group),
+        SubscriptionResult::Full => Refused::subscribers(group),
         _ => missing(group),
     }
 }
 
-fn missing(group: &GroupName) -> Refused {
+fn missing(group: &SubscriptionName) -> Refused {
     Refused::group("persistent-subscription-does-not-exist", Code::NotFound, "does not exist", group)
 }
 
@@ -142,54 +142,54 @@ impl Call {
         }
     }
 
-    async fn ask_group(&self, needs: &[Need], command: GroupCommand) -> Result<GroupReply, Refused> {
-        match self.propose(needs, &Command::Group(command)).await? {
-            Reply::Group(reply) => Ok(reply),
+    async fn ask_group(&self, needs: &[Need], command: SubscriptionCommand) -> Result<SubscriptionResult, Refused> {
+        match self.propose(needs, &Command::Subscription(command)).await? {
+            StreamsResult::Subscription(reply) => Ok(reply),
             _ => unreachable!("a group's command has a group's answer"),
         }
     }
 
     /// What the node does for the consumers that it serves.
-    async fn tell_group(&self, command: GroupCommand) -> Result<GroupReply, Refused> {
+    async fn tell_group(&self, command: SubscriptionCommand) -> Result<SubscriptionResult, Refused> {
         self.of_node().ask_group(&[], command).await
     }
 
     /// A command that makes, changes or deletes a group.
-    async fn manage_group(&self, group: &GroupName, command: GroupCommand) -> Result<(), Refused> {
+    async fn manage_group(&self, group: &SubscriptionName, command: SubscriptionCommand) -> Result<(), Refused> {
         match self.ask_group(&MANAGES, command).await? {
-            GroupReply::Done => Ok(()),
+            SubscriptionResult::Done => Ok(()),
             reply => Err(refused(reply, group)),
         }
     }
 
     pub(super) async fn create_group(&self, options: GroupOptions) -> Result<(), Refused> {
         let Wanted { group, rules, begin } = Wanted::read(options)?;
-        self.manage_group(&group, GroupCommand::Create { group: group.clone(), rules, begin }).await
+        self.manage_group(&group, SubscriptionCommand::Create { subscription: group.clone(), settings, start }).await
     }
 
     pub(super) async fn update_group(&self, mut options: GroupOptions) -> Result<(), Refused> {
         let wanted = Wanted::read(options.clone())?;
         // Its filter can't be changed, and is not said again.
-        let before = groups::find(&self.handle.store().read(), &wanted.group);
+        let before = subscriptions::find(&self.handle.store().read(), &wanted.group);
         settings::keep_filter(&mut options, before.as_ref().map(|(_, group)| group));
         let Wanted { group, rules, begin } = Wanted::read(options)?;
-        self.manage_group(&group, GroupCommand::Update { group: group.clone(), rules, begin }).await
+        self.manage_group(&group, SubscriptionCommand::Update { subscription: group.clone(), settings, start }).await
     }
 
-    pub(super) async fn delete_group(&self, group: GroupName) -> Result<(), Refused> {
-        self.manage_group(&group, GroupCommand::Delete { group: group.clone() }).await
+    pub(super) async fn delete_group(&self, group: SubscriptionName) -> Result<(), Refused> {
+        self.manage_group(&group, SubscriptionCommand::Delete { subscription: group.clone() }).await
     }
 
     /// Gives events again that were parked; all of them, or those before a revision of where they lie.
-    async fn replay_parked(&self, group: GroupName, until: Option<u64>) -> Result<(), Refused> {
+    async fn replay_parked(&self, group: SubscriptionName, until: Option<u64>) -> Result<(), Refused> {
         self.fresh().await?;
         let parked = stream_count(self, &parked_stream(&group));
         let until = until.map_or(parked, |until| until.min(parked));
-        self.manage_group(&group, GroupCommand::Replay { group: group.clone(), until }).await
+        self.manage_group(&group, SubscriptionCommand::Replay { subscription: group.clone(), until }).await
     }
 
     /// Gives up events that were parked, as [`Self::replay_parked`] chooses them.
-    async fn truncate_parked(&self, group: GroupName, until: Option<u64>) -> Result<(), Refused> {
+    async fn truncate_parked(&self, group: SubscriptionName, until: Option<u64>) -> Result<(), Refused> {
         self.group_info(&group).await?;
         let name = parked_stream(&group);
         let parked = stream(&self.handle.store().read(), name.as_bytes()).unwrap_or_default().visible();
@@ -197,7 +197,7 @@ impl Call {
         if until <= parked.start {
             return Ok(());
         }
-        let append = Append { writes: vec![self.cut_off(&name, until).await?], checks: Vec::new() };
+        let append = AppendCommand { writes: vec![self.cut_off(&name, until).await?], checks: Vec::new() };
         match self.write(&MANAGES, &Command::Append(append)).await {
             Ok(_) => Ok(()),
             Err(WriteError::Conflict { .. }) => Err(super::refused::TOO_BUSY.into()),
@@ -205,11 +205,11 @@ impl Call {
         }
     }
 
-    async fn group_info(&self, wanted: &GroupName) -> Result<SubscriptionInfo, Refused> {
+    async fn group_info(&self, wanted: &SubscriptionName) -> Result<SubscriptionInfo, Refused> {
         self.fresh().await?;
         self.allow(&MANAGES).await?;
         let tables = self.handle.store().read();
-        let (number, group) = groups::find(&tables, wanted).ok_or_else(|| missing(wanted))?;
+        let (number, group) = subscriptions::find(&tables, wanted).ok_or_else(|| missing(wanted))?;
         Ok(told::info(&tables, &self.rates, number, &group))
     }
 
@@ -218,13 +218,13 @@ impl Call {
         self.fresh().await?;
         self.allow(&MANAGES).await?;
         let tables = self.handle.store().read();
-        let groups = groups::groups(&tables).into_iter();
+        let groups = subscriptions::list_subscriptions(&tables).into_iter();
         let groups = groups.filter(|(_, group)| source.is_none_or(|source| group.name.source == source));
         let found: Vec<_> =
             groups.map(|(number, group)| told::info(&tables, &self.rates, number, &group)).collect();
         match source {
             Some(source) if found.is_empty() => {
-                Err(missing(&GroupName { source: source.to_owned(), name: String::new() }))
+                Err(missing(&SubscriptionName { source: source.to_owned(), name: String::new() }))
             }
             _ => Ok(found),
         }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_models::streams::groups;
+use quorate_models::streams::subscriptions;
 use quorate_net::listener::Stopping;
 use quorate_store::Tables;
 
@@ -51,9 +51,9 @@ impl Rates {
 
 fn settled(tables: &Tables) -> HashMap<u64, u64> {
     let mut all = HashMap::new();
-    for (number, group) in groups::groups(tables) {
+    for (number, group) in subscriptions::list_subscriptions(tables) {
         all.insert(number, group.settled);
-        all.extend(groups::consumers(tables, number).iter().map(|(own, consumer)| (*own, consumer.settled)));
+        all.extend(subscriptions::consumers(tables, number).iter().map(|(own, consumer)| (*own, consumer.settled)));
     }
     all
 }

@@ -9,7 +9,7 @@ use quorate_eventstore_wire::eventstore::persistent_subscriptions::settings::{
 };
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::{GroupOptions, Settings};
 use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier, tcp};
-use quorate_models::streams::groups::{Begin, GROUP_BYTES_MAX, Group, GroupName, Rules};
+use quorate_models::streams::subscriptions::{SubscriptionStart, SUBSCRIPTION_BYTES_MAX, PersistentSubscription, SubscriptionName, SubscriptionSettings};
 use quorate_net::grpc::Code;
 
 use super::name;
@@ -57,13 +57,13 @@ impl Strategy {
 /// A request to make or change a group.
 #[derive(Debug)]
 pub(super) struct Wanted {
-    pub group: GroupName,
-    pub rules: Rules,
-    pub begin: Begin,
+    pub group: SubscriptionName,
+    pub rules: SubscriptionSettings,
+    pub begin: SubscriptionStart,
 }
 
-fn begin_at(number: u64) -> Begin {
-    if number == u64::MAX { Begin::End } else { Begin::At(number) }
+fn begin_at(number: u64) -> SubscriptionStart {
+    if number == u64::MAX { SubscriptionStart::End } else { SubscriptionStart::At(number) }
 }
 
 pub(super) fn timeout_ms(settings: &Settings) -> i64 {
@@ -90,8 +90,8 @@ impl Wanted {
             Some(StreamOption::Stream(stream)) => {
                 let begin = match stream.revision_option {
                     Some(stream_options::RevisionOption::Revision(revision)) => begin_at(revision),
-                    Some(stream_options::RevisionOption::End(_)) => Begin::End,
-                    Some(stream_options::RevisionOption::Start(_)) | None => Begin::At(0),
+                    Some(stream_options::RevisionOption::End(_)) => SubscriptionStart::End,
+                    Some(stream_options::RevisionOption::Start(_)) | None => SubscriptionStart::At(0),
                 };
                 (stream.stream_identifier.or(options.stream_identifier), begin)
             }
@@ -101,8 +101,8 @@ impl Wanted {
                 }
                 let begin = match all.all_option {
                     Some(all_options::AllOption::Position(at)) => begin_at(at.commit_position),
-                    Some(all_options::AllOption::End(_)) => Begin::End,
-                    Some(all_options::AllOption::Start(_)) | None => Begin::At(0),
+                    Some(all_options::AllOption::End(_)) => SubscriptionStart::End,
+                    Some(all_options::AllOption::Start(_)) | None => SubscriptionStart::At(0),
                 };
                 (None, begin)
             }
@@ -120,7 +120,7 @@ impl Wanted {
         if settings.read_batch_size >= settings.history_buffer_size {
             return Err(failed("the history buffer has to be larger than what is read at a time"));
         }
-        if group.source.len() + group.name.len() + document.len() > GROUP_BYTES_MAX {
+        if group.source.len() + group.name.len() + document.len() > SUBSCRIPTION_BYTES_MAX {
             return Err(Refused::invalid(format!(
                 "the group's name, its stream and its settings have more than {GROUP_BYTES_MAX} bytes together"
             )));
@@ -128,12 +128,12 @@ impl Wanted {
         if group.name.is_empty() {
             return Err(Refused::invalid("the group has no name"));
         }
-        let rules = Rules {
+        let rules = SubscriptionSettings {
             timeout_nanos: match u64::try_from(timeout_ms(&settings)).unwrap_or(0) {
                 0 => 0,
                 ms => ms.max(TIMEOUT_MIN_MS).saturating_mul(NANOS_PER_MS),
             },
-            tries_max: u32::try_from(settings.max_retry_count).unwrap_or(0),
+            retries_max: u32::try_from(settings.max_retry_count).unwrap_or(0),
             consumers_max: u32::try_from(settings.max_subscriber_count).unwrap_or(0),
             document,
         };
@@ -179,12 +179,12 @@ pub(crate) fn of_change(request: tcp::ChangeGroup) -> GroupOptions {
 }
 
 /// What a group was made with.
-pub(super) fn options(group: &Group) -> GroupOptions {
-    GroupOptions::decode(group.rules.document.as_slice()).unwrap_or_default()
+pub(super) fn options(group: &PersistentSubscription) -> GroupOptions {
+    GroupOptions::decode(group.settings.document.as_slice()).unwrap_or_default()
 }
 
 /// What was not said again stays.
-pub(super) fn keep_filter(options: &mut GroupOptions, before: Option<&Group>) {
+pub(super) fn keep_filter(options: &mut GroupOptions, before: Option<&PersistentSubscription>) {
     let before = before.and_then(|group| self::options(group).stream_option);
     if let (Some(StreamOption::All(all)), Some(StreamOption::All(before))) =
         (&mut options.stream_option, before)
@@ -211,20 +211,20 @@ pub(super) fn filter(options: GroupOptions) -> Filter {
 }
 
 impl Refused {
-    pub(super) fn group(exception: &'static str, code: Code, what: &str, group: &GroupName) -> Self {
-        let GroupName { source, name } = group;
+    pub(super) fn group(exception: &'static str, code: Code, what: &str, group: &SubscriptionName) -> Self {
+        let SubscriptionName { source, name } = group;
         let message = format!("Subscription group {name} on stream {source} {what}.");
         Self::told(exception, code, message).and("stream-name", source).and("group-name", name)
     }
 
-    fn group_failed(group: &GroupName, reason: &str) -> Self {
+    fn group_failed(group: &SubscriptionName, reason: &str) -> Self {
         let what = format!("failed: {reason}");
         Self::group("persistent-subscription-failed", Code::Internal, &what, group).and("reason", reason)
     }
 
     /// Clients look for how it begins.
-    pub(super) fn subscribers(group: &GroupName) -> Self {
-        let GroupName { source, name } = group;
+    pub(super) fn subscribers(group: &SubscriptionName) -> Self {
+        let SubscriptionName { source, name } = group;
         let message =
             format!("Maximum subscriptions reached for subscription group {name} on stream {source}");
         Self::told("maximum-subscribers-reached", Code::FailedPrecondition, message)
@@ -252,7 +252,7 @@ mod tests {
             stream_option: None,
         };
         let wanted = Wanted::read(options.clone()).expect("it is understood");
-        assert_eq!((wanted.group.source.as_str(), wanted.begin), ("a", Begin::End));
+        assert_eq!((wanted.group.source.as_str(), wanted.begin), ("a", SubscriptionStart::End));
         let bad = Settings { consumer_strategy: "Nobody".to_owned(), ..settings };
         let refused = Wanted::read(GroupOptions { settings: Some(bad), ..options }).expect_err("no strategy");
         assert_eq!(refused.status.code, Code::Internal);

@@ -5,7 +5,7 @@ use std::time::Instant;
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::SubscriptionInfo;
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::subscription_info::ConnectionInfo;
 use quorate_ids::MemberId;
-use quorate_models::streams::groups::{self, Begin, Consumer, Group, GroupName};
+use quorate_models::streams::subscriptions::{self, SubscriptionStart, Consumer, PersistentSubscription, SubscriptionName};
 use quorate_models::streams::{last_position, stream};
 use quorate_store::Tables;
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ fn clamped(number: impl TryInto<i32>) -> i32 {
 }
 
 /// A place in what the group reads, as text.
-fn place(group: &Group, at: i128) -> String {
+fn place(group: &PersistentSubscription, at: i128) -> String {
     if group.name.source == ALL { format!("C:{at}/P:{at}") } else { at.to_string() }
 }
 
@@ -28,7 +28,7 @@ pub(super) fn about(user: Option<&str>, node: MemberId, connection: &str) -> Str
 }
 
 /// Behind the last event of what a group reads.
-fn end(tables: &Tables, group: &Group) -> u64 {
+fn end(tables: &Tables, group: &PersistentSubscription) -> u64 {
     match group.name.source.as_str() {
         ALL => last_position(tables) + 1,
         source => stream(tables, source.as_bytes()).map_or(0, |row| row.count),
@@ -36,27 +36,27 @@ fn end(tables: &Tables, group: &Group) -> u64 {
 }
 
 /// Events that were parked, and neither given again nor up.
-fn parked(tables: &Tables, group: &Group) -> u64 {
+fn parked(tables: &Tables, group: &PersistentSubscription) -> u64 {
     let there = stream(tables, parked_stream(&group.name).as_bytes()).unwrap_or_default().visible();
     there.end.saturating_sub(there.start.max(group.next[1]))
 }
 
 /// Of each group: its consumers, the events that they hold, those that it has not come to, and those that are parked.
-pub(crate) fn figures(tables: &Tables) -> Vec<(GroupName, [u64; 4])> {
-    let of = |(number, group): (u64, Group)| {
-        let consumers = groups::consumers(tables, number);
-        let held = consumers.iter().map(|(_, consumer)| consumer.held.len() as u64).sum();
+pub(crate) fn figures(tables: &Tables) -> Vec<(SubscriptionName, [u64; 4])> {
+    let of = |(number, group): (u64, PersistentSubscription)| {
+        let consumers = subscriptions::consumers(tables, number);
+        let held = consumers.iter().map(|(_, consumer)| consumer.in_flight.len() as u64).sum();
         let behind = end(tables, &group).saturating_sub(group.next[0]);
         let figures = [consumers.len() as u64, held, behind, parked(tables, &group)];
         (group.name, figures)
     };
-    groups::groups(tables).into_iter().map(of).collect()
+    subscriptions::list_subscriptions(tables).into_iter().map(of).collect()
 }
 
 fn connection(rates: &Rates, number: u64, consumer: &Consumer) -> ConnectionInfo {
     let rate = rates.of(number, consumer.settled, Instant::now());
-    let held = consumer.held.len();
-    let (who, name) = consumer.about.rsplit_once('\n').unwrap_or((&consumer.about, ""));
+    let held = consumer.in_flight.len();
+    let (who, name) = consumer.description.rsplit_once('\n').unwrap_or((&consumer.description, ""));
     let (user, node) = who.rsplit_once('@').unwrap_or(("", who));
     ConnectionInfo {
         from: node.to_owned(),
@@ -64,19 +64,19 @@ fn connection(rates: &Rates, number: u64, consumer: &Consumer) -> ConnectionInfo
         total_items: i64::try_from(consumer.settled).unwrap_or(i64::MAX),
         average_items_per_second: rate.per_second,
         count_since_last_measurement: rate.events,
-        available_slots: clamped(consumer.room as usize - held.min(consumer.room as usize)),
+        available_slots: clamped(consumer.capacity as usize - held.min(consumer.capacity as usize)),
         in_flight_messages: clamped(held),
         connection_name: if name.is_empty() { node } else { name }.to_owned(),
         ..ConnectionInfo::default()
     }
 }
 
-pub(super) fn info(tables: &Tables, rates: &Rates, number: u64, group: &Group) -> SubscriptionInfo {
+pub(super) fn info(tables: &Tables, rates: &Rates, number: u64, group: &PersistentSubscription) -> SubscriptionInfo {
     let settings = options(group).settings.unwrap_or_default();
-    let consumers = groups::consumers(tables, number);
-    let in_flight: usize = consumers.iter().map(|(_, consumer)| consumer.held.len()).sum();
-    let waiting = groups::waiting(tables, number, usize::MAX);
-    let checkpoint = groups::checkpoint(tables, number, group);
+    let consumers = subscriptions::consumers(tables, number);
+    let in_flight: usize = consumers.iter().map(|(_, consumer)| consumer.in_flight.len()).sum();
+    let waiting = subscriptions::waiting(tables, number, usize::MAX);
+    let checkpoint = subscriptions::checkpoint(tables, number, group);
     let (known, parked) = (end(tables, group), parked(tables, group));
     let rate = rates.of(number, group.settled, Instant::now());
     SubscriptionInfo {
@@ -97,9 +97,9 @@ pub(super) fn info(tables: &Tables, rates: &Rates, number: u64, group: &Group) -
             place(group, i128::from(known) - 1)
         },
         resolve_link_tos: settings.resolve_links,
-        start_from: match group.begin {
-            Begin::At(at) => place(group, at.into()),
-            Begin::End => place(group, -1),
+        start_from: match group.start {
+            SubscriptionStart::At(at) => place(group, at.into()),
+            SubscriptionStart::End => place(group, -1),
         },
         message_timeout_milliseconds: clamped(timeout_ms(&settings)),
         extra_statistics: settings.extra_statistics,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_models::streams::{Append, DELETED, StreamRow, of_stream};
+use quorate_models::streams::{AppendCommand, DELETED, StreamRow, read_stream};
 
 use super::Halt;
 use super::kept::{self, PREFIX, Phase, limiting, unchanged};
@@ -21,7 +21,7 @@ impl Run {
         let list = self.node.row(&kept::written_list(&self.name));
         for from in (self.checkpoint.value.written_from..list.count).step_by(BATCH_EVENTS_MAX) {
             let _turn = self.turns.acquire().await;
-            let mut append = Append::default();
+            let mut append = AppendCommand::default();
             for (stream, before) in self.cuts(&list, from).await? {
                 if stream.starts_with(PREFIX) {
                     append.writes.push(limiting(&stream, before));
@@ -34,7 +34,7 @@ impl Run {
                 if before == row.count {
                     append.checks.push(unchanged(&stream, row.count));
                 }
-                let before = if before == row.count { DELETED } else { before.max(row.limits.before) };
+                let before = if before == row.count { DELETED } else { before.max(row.limits.truncate_before) };
                 append.writes.push(self.node.cut_off(&stream, before).await?);
             }
             if !append.writes.is_empty() {
@@ -49,7 +49,7 @@ impl Run {
     async fn cuts(&self, list: &StreamRow, from: u64) -> Result<BTreeMap<String, u64>, Halt> {
         let (node, mut cuts) = (&self.node, BTreeMap::new());
         let _pin = node.handle.store().pin();
-        for found in node.ask(|tables| of_stream(tables, list, from, BATCH_EVENTS_MAX as u64, false)).await? {
+        for found in node.ask(|tables| read_stream(tables, list, from, BATCH_EVENTS_MAX as u64, false)).await? {
             let stream = text(&node.content(&found).await?.0);
             let row = node.row(&stream);
             let first = cuts.get(&stream).copied().unwrap_or(0).max(row.visible().start);

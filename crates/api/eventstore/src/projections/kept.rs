@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_models::streams::{
-    Check, Event, Expected, Limits, LimitsUpdate, StreamRow, Write, of_stream, stream,
+    StreamCheck, NewEvent, ExpectedState, StreamLimits, LimitsUpdate, StreamRow, StreamWrite, read_stream, stream,
 };
 use quorate_net::grpc::{Code, Status};
 use serde::de::DeserializeOwned;
@@ -131,28 +131,28 @@ pub(super) struct Kept<T> {
 }
 
 /// That a stream still has so many events.
-pub(super) fn unchanged(stream: &str, count: u64) -> Check {
-    let expected = count.checked_sub(1).map_or(Expected::NoStream, Expected::Revision);
-    Check { stream: stream.to_owned().into(), expected }
+pub(super) fn unchanged(stream: &str, count: u64) -> StreamCheck {
+    let expected = count.checked_sub(1).map_or(ExpectedState::NoStream, ExpectedState::Revision);
+    StreamCheck { stream: stream.to_owned().into(), expected }
 }
 
 /// A write without events, by which one of these streams has its last event alone, and none below `before`.
-pub(super) fn limiting(stream: &str, before: u64) -> Write {
+pub(super) fn limiting(stream: &str, before: u64) -> StreamWrite {
     let stream = Bytes::from(stream.to_owned());
     let governs = Some(LimitsUpdate {
         stream: stream.clone(),
-        limits: Limits { before, max_count: 1, max_age_secs: 0 },
+        limits: StreamLimits { truncate_before: before, max_count: 1, max_age_secs: 0 },
     });
-    Write { stream, expected: Expected::Any, events: Vec::new(), lists_when_new: Vec::new(), governs }
+    StreamWrite { stream, expected: ExpectedState::Any, events: Vec::new(), virtual_streams_if_new: Vec::new(), metadata_for: governs }
 }
 
 /// A write that takes the place of what a stream with `count` events said.
-pub(super) fn replacing(stream: &str, count: u64, content: &Content) -> Write {
+pub(super) fn replacing(stream: &str, count: u64, content: &Content) -> StreamWrite {
     let (mut write, record) = (limiting(stream, count), content.written());
     // Each time that limits are said, the leader looks at all streams.
     let every = (OUTDATED_BYTES_MAX / (record.len() as u64).next_power_of_two()).max(1);
-    write.governs.take_if(|_| !count.is_multiple_of(every));
-    write.events.push(Event { id: quorate_tls::random().to_be_bytes(), lists: Vec::new(), record });
+    write.metadata_for.take_if(|_| !count.is_multiple_of(every));
+    write.events.push(NewEvent { id: quorate_tls::random().to_be_bytes(), virtual_streams: Vec::new(), record });
     write
 }
 
@@ -173,7 +173,7 @@ impl Shared {
         let looked = self.ask(|tables| {
             let row = stream(tables, name.as_bytes()).unwrap_or_default();
             let last = row.visible().next_back().unwrap_or(row.count);
-            Ok((row.count, of_stream(tables, &row, last, 1, false)?.pop()))
+            Ok((row.count, read_stream(tables, &row, last, 1, false)?.pop()))
         });
         Ok(match looked.await? {
             (count, Some(found)) => Kept { value: Some(self.content(&found).await?.1), count },

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_models::streams::{Append, Command, last_position};
+use quorate_models::streams::{AppendCommand, Command, last_position};
 use quorate_net::grpc::{Code, Status};
 
 use super::engine::Engine;
@@ -264,7 +264,7 @@ impl Call {
     }
 
     /// The append that puts a definition in the place of the one that it was made from.
-    pub(super) async fn defining(&self, name: &str, new: &Kept<Definition>) -> Result<Append, Refused> {
+    pub(super) async fn defining(&self, name: &str, new: &Kept<Definition>) -> Result<AppendCommand, Refused> {
         let mut catalog: Kept<Catalog> = self.kept(CATALOG).await?;
         match new.value.phase {
             Phase::Absent => catalog.value.remove(name),
@@ -276,7 +276,7 @@ impl Call {
             )));
         }
         let stream = kept::definition_stream(name);
-        Ok(Append {
+        Ok(AppendCommand {
             writes: vec![
                 replacing(&stream, new.count, &as_json("$ProjectionUpdated", &new.value)),
                 replacing(CATALOG, catalog.count, &as_json("$Projections", &catalog.value)),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_models::streams::Append;
+use quorate_models::streams::AppendCommand;
 use tokio::sync::Semaphore;
 
 use super::engine::{Engine, Partitioning, Shape, State};
@@ -93,7 +93,7 @@ impl Run {
         }
         if self.checkpoint.value.epoch != epoch {
             let written_from = self.clear().await?;
-            self.commit(Append::default(), Checkpoint { epoch, written_from, ..Checkpoint::default() })
+            self.commit(AppendCommand::default(), Checkpoint { epoch, written_from, ..Checkpoint::default() })
                 .await?;
         }
         if self.definition.value.phase == Phase::Running {
@@ -176,7 +176,7 @@ impl Run {
             self.checkpoint.value = passed;
             return Ok(due.or(later.filter(|_| page.has_news)));
         }
-        self.commit(Append::default(), passed).await?;
+        self.commit(AppendCommand::default(), passed).await?;
         Ok(later.filter(|_| !self.checkpoint.value.is_at_end))
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_models::streams::{DELETED, Found, TOMBSTONE, last_position, of_stream, stream};
+use quorate_models::streams::{DELETED, StoredEvent, TOMBSTONE, last_position, read_stream, stream};
 use quorate_store::{Cold, Tables};
 use serde::Serialize;
 
@@ -52,7 +52,7 @@ pub(super) fn text(bytes: &[u8]) -> String {
 }
 
 impl Input {
-    fn new(shape: &Shape, found: &Found, stream: &str, content: &Content) -> Self {
+    fn new(shape: &Shape, found: &StoredEvent, stream: &str, content: &Content) -> Self {
         let created = jiff::Timestamp::from_nanosecond(found.row.created.into()).unwrap_or_default();
         Self {
             position: found.position,
@@ -102,7 +102,7 @@ impl Shape {
 /// The next events of one stream.
 struct Part {
     name: String,
-    found: Vec<Found>,
+    found: Vec<StoredEvent>,
     /// The revision behind them.
     end: u64,
 }
@@ -128,7 +128,7 @@ impl Page {
             let row = stream(tables, name.as_bytes()).unwrap_or_default();
             let before = from.next.get(name).copied().unwrap_or(0);
             let next = before.max(row.visible().start);
-            let found = of_stream(tables, &row, next, of_each, false)?;
+            let found = read_stream(tables, &row, next, of_each, false)?;
             let end = row.count.min(next + of_each);
             if end < row.count {
                 page.end_at(found.last().map_or(0, |last| last.position).max(from.position));
@@ -223,13 +223,13 @@ impl Call {
     async fn input(
         &self,
         shape: &Shape,
-        found: &Found,
+        found: &StoredEvent,
         stream: &str,
         content: &Content,
     ) -> Result<Option<Input>, Refused> {
         let deletion = match governed(stream) {
             _ if !shape.handlers.contains("$deleted") => None,
-            Some(about) => (limits(content).before == DELETED).then_some((about, "soft")),
+            Some(about) => (limits(content).truncate_before == DELETED).then_some((about, "soft")),
             None => (found.row.revision() == TOMBSTONE).then_some((stream, "hard")),
         };
         if let Some((about, how)) = deletion {

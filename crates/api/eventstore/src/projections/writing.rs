@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use quorate_models::streams::{Append, Command, EVENTS_PER_APPEND_MAX, Expected, Write};
+use quorate_models::streams::{AppendCommand, Command, EVENTS_PER_APPEND_MAX, ExpectedState, StreamWrite};
 
 use super::Halt;
 use super::engine::{Changed, Folded, Output, Shape, tampered};
@@ -25,7 +25,7 @@ const TRACKED: &str = "$StreamTracked";
 struct Writing<'a> {
     run: &'a Run,
     owner: &'a Call,
-    append: Append,
+    append: AppendCommand,
     /// The next revision of each stream that it writes to, unless others write there too.
     next: HashMap<String, u64>,
 }
@@ -63,7 +63,7 @@ impl Writing<'_> {
         let is_json = !is_text && !data.is_empty() && ![LINK, STREAM_LINK, TRACKED].contains(&kind);
         let mut batch = Batch::default();
         batch.add(node, stream, Proposed::new(id, kind, is_json, metadata.into(), data.into()))?;
-        let mut write = batch.write(stream, Expected::Any)?;
+        let mut write = batch.write(stream, ExpectedState::Any)?;
         node.keep_deleted_events_away(&mut write);
         self.list(write);
         let next = self.next.entry(stream.to_owned()).or_default();
@@ -71,8 +71,8 @@ impl Writing<'_> {
         Ok(*next - 1)
     }
 
-    fn list(&mut self, mut write: Write) {
-        write.events[0].lists.push(kept::written_list(&self.run.name).into());
+    fn list(&mut self, mut write: StreamWrite) {
+        write.events[0].virtual_streams.push(kept::written_list(&self.run.name).into());
         self.append.writes.push(write);
     }
 
@@ -152,8 +152,8 @@ impl Writing<'_> {
 
 impl Run {
     /// Emitted events and results in the order in which the script gave them, then the states.
-    pub async fn append_of(&self, owner: &Call, shape: &Shape, folded: Folded) -> Result<Append, Halt> {
-        let mut writing = Writing { run: self, owner, append: Append::default(), next: HashMap::new() };
+    pub async fn append_of(&self, owner: &Call, shape: &Shape, folded: Folded) -> Result<AppendCommand, Halt> {
+        let mut writing = Writing { run: self, owner, append: AppendCommand::default(), next: HashMap::new() };
         for mut output in folded.outputs {
             match output.stream.take() {
                 Some(stream) => writing.emit(stream, output).await?,
@@ -174,7 +174,7 @@ impl Run {
     }
 
     /// Has the log take an append, unless the projection was changed, or another node has gone on with it. Its last position.
-    pub async fn write(&self, mut append: Append) -> Result<u64, Halt> {
+    pub async fn write(&self, mut append: AppendCommand) -> Result<u64, Halt> {
         append.checks.push(unchanged(&kept::definition_stream(&self.name), self.definition.count));
         append.checks.push(unchanged(&kept::checkpoint_stream(&self.name), self.checkpoint.count));
         match self.node.of_node().write(&[], &Command::Append(append)).await {
@@ -185,7 +185,7 @@ impl Run {
     }
 
     /// The same, with the checkpoint behind it.
-    pub async fn commit(&mut self, mut append: Append, checkpoint: Checkpoint) -> Result<(), Halt> {
+    pub async fn commit(&mut self, mut append: AppendCommand, checkpoint: Checkpoint) -> Result<(), Halt> {
         let content = as_json("$ProjectionCheckpoint", &checkpoint);
         append.writes.push(replacing(&kept::checkpoint_stream(&self.name), self.checkpoint.count, &content));
         let events: usize = append.writes.iter().map(|write| write.events.len()).sum();

@@ -16,7 +16,7 @@ use quorate_eventstore_wire::eventstore::tcp::{
     SubscriptionDropped, group_changed,
 };
 use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier};
-use quorate_models::streams::groups::GroupName;
+use quorate_models::streams::subscriptions::SubscriptionName;
 use quorate_models::streams::{last_position, stream};
 use quorate_net::grpc::{self, Code, Messages};
 use quorate_net::listener::{Body, RequestBody};
@@ -273,7 +273,7 @@ impl Talk {
     ) -> Result<(), Refused> {
         let changed = if command == command::DELETE_GROUP {
             let tcp::DeleteGroup { event_stream_id: source, subscription_group_name: name } = read(body)?;
-            call.delete_group(GroupName { source, name }).await
+            call.delete_group(SubscriptionName { source, name }).await
         } else {
             let options = settings::of_change(read(body)?);
             match command {

@@ -23,7 +23,7 @@ use quorate_eventstore_wire::eventstore::tcp::{
     self, DeleteStreamCompleted, NotHandled, OperationResult, TransactionCommitCompleted,
     TransactionStartCompleted, TransactionWriteCompleted, WriteEventsCompleted,
 };
-use quorate_models::streams::Expected;
+use quorate_models::streams::ExpectedState;
 use quorate_net::grpc::{Code, Status};
 use quorate_net::listener::{Connection, Protocol, ServingConnection, Share, Stopping};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -133,7 +133,7 @@ const NAME_CHARS_MAX: usize = 200;
 /// Events that a client gathers before it has them appended.
 struct Transaction {
     stream: String,
-    expected: Expected,
+    expected: ExpectedState,
     batch: Batch,
     /// The memory for its events, of what all clients share.
     shares: Vec<Share>,
@@ -152,7 +152,7 @@ struct Talk {
 }
 
 /// What a stream is taken to be.
-fn expected(number: i64) -> Result<Expected, Refused> {
+fn expected(number: i64) -> Result<ExpectedState, Refused> {
     expected_of(number).ok_or_else(|| Refused::invalid(format!("the expected version {number} is none")))
 }
 
@@ -344,7 +344,7 @@ impl Talk {
         &self,
         call: &Call,
         stream: &str,
-        expected: Expected,
+        expected: ExpectedState,
         batch: Batch,
     ) -> Result<WriteEventsCompleted, Refused> {
         let count = i64::try_from(batch.len()).unwrap_or(i64::MAX);

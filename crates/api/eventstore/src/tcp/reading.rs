@@ -12,7 +12,7 @@ use quorate_eventstore_wire::eventstore::tcp::{
     self, EventRecord, ReadAllEventsCompleted, ReadEventCompleted, ReadStreamEventsCompleted, ResolvedEvent,
     ResolvedIndexedEvent,
 };
-use quorate_models::streams::{last_position, of_stream};
+use quorate_models::streams::{last_position, read_stream};
 use quorate_net::grpc::Code;
 
 use super::packages::{Id, event_id};
@@ -149,7 +149,7 @@ impl Talk {
         };
         let mut count = count.clamp(1, SLICE_MAX).min(there);
         let _pin = call.handle.store().pin();
-        let found = call.ask(|tables| of_stream(tables, &row, from, count, backwards)).await?;
+        let found = call.ask(|tables| read_stream(tables, &row, from, count, backwards)).await?;
         let kept = found.iter().filter(|found| !is_too_old(&row, found.row.created));
         let mut events = Vec::with_capacity(found.len());
         let mut bytes = 0;
@@ -158,7 +158,7 @@ impl Talk {
                 count = found.revision.abs_diff(from);
                 break;
             }
-            let shown = call.show(found, row.is_list.then_some(name), form(resolves)).await?;
+            let shown = call.show(found, row.is_virtual.then_some(name), form(resolves)).await?;
             bytes += shown.encoded_len();
             events.push(indexed(shown.event, shown.link));
         }

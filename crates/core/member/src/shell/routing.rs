@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use quorate_ids::LogIndex;
-use quorate_models::Answer;
+use quorate_models::QueryResult;
 use quorate_replica::joining::Offer;
 use quorate_replica::opening::{move_to, reply_to_offer};
 use quorate_replica::pipeline::{ApplyInput, Effect, Input, LogInput, Mended, Output, TransferInput};
@@ -20,7 +20,7 @@ use crate::waiters::RequestResult;
 struct CompletedRequests {
     requests: Vec<(u64, RequestResult<Applied>)>,
     reads: Vec<(u64, RequestResult<LogIndex>)>,
-    queries: Vec<(u64, RequestResult<Answer>)>,
+    queries: Vec<(u64, RequestResult<QueryResult>)>,
 }
 
 impl ThreadContext {

@@ -79,7 +79,7 @@ fn empty_disks(config: &Config) -> Result<Disks, BootstrapError> {
 #[cfg(test)]
 mod tests {
     use quorate_disk::MemoryDisk;
-    use quorate_models::{Feeds, keys, table_hashes};
+    use quorate_models::{ChangeFeeds, keys, table_hashes};
 
     use super::*;
     use quorate_replica::opening::open;
@@ -123,7 +123,7 @@ mod tests {
             let config = config();
             bootstrap_from_commands(&config, initial_members(me), &mut commands(300, false)).expect("the bootstrap succeeds");
             let disks = disks(&config).expect("in-memory disks open");
-            let (feeds, now) = (Feeds::new(1 << 20), Now::default());
+            let (feeds, now) = (ChangeFeeds::new(1 << 20), Now::default());
             let stages =
                 open(&disks.wal, &disks.data, open_config(&config), None, feeds, now).expect("the member opens");
             assert_eq!(stages.identity.member, MemberId(me));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_disk::{Disk, RealDisk};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, UnsupportedFormat};
-use quorate_models::Feeds;
+use quorate_models::ChangeFeeds;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::envelope;
 use quorate_replica::event::{Event, Peer};
@@ -136,7 +136,7 @@ pub fn start(mut config: Config) -> Result<RunningMember, StartError> {
 pub fn start_with(resources: StartResources) -> Result<RunningMember, StartError> {
     let StartResources { config, disks, .. } = &resources;
     let clock = Clock::start();
-    let feeds = Feeds::new(config.feed_bytes_max);
+    let feeds = ChangeFeeds::new(config.feed_bytes_max);
     let open_config = open_config(config);
     let existed = holds_data(config, disks)?;
     let bootstrap = bootstrap_config(config, disks)?;
@@ -185,7 +185,7 @@ fn join_by_request(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<
 
 /// Returns the identity stored in the data directory and the member list of its last checkpoint.
 fn read_identity_and_members(config: &Config, disks: &Disks) -> Result<(MemberIdentity, MemberList), StartError> {
-    let (feeds, now) = (Feeds::new(config.feed_bytes_max), Clock::start().now());
+    let (feeds, now) = (ChangeFeeds::new(config.feed_bytes_max), Clock::start().now());
     let without_force = OpenConfig { force_new_cluster: false, ..open_config(config) };
     let stages = open(&disks.wal, &disks.data, without_force, None, feeds, now)?;
     log_tail_recovery(&stages);
@@ -429,7 +429,7 @@ fn run(
     mut resources: StartResources,
     stages: Stages,
     registry: PeerBook,
-    feeds: Feeds,
+    feeds: ChangeFeeds,
     clock: Clock,
     metrics: Arc<Metrics>,
 ) -> Result<RunningMember, StartError> {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_interop::free_port;
 use quorate_member::{Config, MemberHandle, ListenAddress, RunningMember, start};
-use quorate_models::keys::{self, Command, Keys, LeaseAnswer, LeaseQuestion, Put, RangeQuery, Reply};
+use quorate_models::keys::{self, Command, Keys, LeaseStatus, LeaseQuery, Put, RangeQuery, KeysResult};
 use quorate_replica::RequestError;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -45,7 +45,7 @@ fn put(key: &str, value: &str) -> Bytes {
 
 async fn write(handle: &MemberHandle, key: &str, value: &str) -> Result<u64, RequestError> {
     match handle.propose::<Keys>(put(key, value)).await?.reply {
-        Reply::Put(reply) => Ok(reply.revision.0),
+        KeysResult::Put(reply) => Ok(reply.revision.0),
         other => panic!("a put returned {other:?}"),
     }
 }
@@ -260,20 +260,20 @@ fn renewed_lease_survives_and_expired_lease_deletes_its_keys() {
             for member in &members {
                 let response = member
                     .handle()
-                    .query_leader::<Keys>(LeaseQuestion { lease: 7, renew: true })
+                    .query_leader::<Keys>(LeaseQuery { lease: 7, renew: true })
                     .await
                     .expect("the leader responds");
-                assert!(matches!(response, LeaseAnswer::Alive { ttl_seconds: 2, .. }), "{response:?}");
+                assert!(matches!(response, LeaseStatus::Alive { ttl_seconds: 2, .. }), "{response:?}");
             }
         }
         assert_eq!(read(&members[1].handle(), "kept").await.as_deref(), Some("v"));
         assert_eq!(
-            members[0].handle().query_leader::<Keys>(LeaseQuestion { lease: 8, renew: true }).await,
-            Ok(LeaseAnswer::Missing)
+            members[0].handle().query_leader::<Keys>(LeaseQuery { lease: 8, renew: true }).await,
+            Ok(LeaseStatus::NotFound)
         );
         assert_eq!(
-            members[1].handle().query_leader::<Keys>(LeaseQuestion { lease: 8, renew: false }).await,
-            Ok(LeaseAnswer::Missing)
+            members[1].handle().query_leader::<Keys>(LeaseQuery { lease: 8, renew: false }).await,
+            Ok(LeaseStatus::NotFound)
         );
     });
     members.into_iter().for_each(RunningMember::stop);

@@ -56,17 +56,17 @@ async fn set_keys_auth(handle: &MemberHandle, enabled: bool) {
     let at = users_state(&handle.store().read()).revision;
     let secret = Bytes::from_static(b"secret");
     let change = if enabled { UsersChange::Enable { secret } } else { UsersChange::Disable };
-    let command = keys::encode(&keys::Command::ChangeUsers { at, change });
+    let command = keys::encode(&keys::Command::ChangeUsers { auth_revision: at, change });
     let reply = handle.propose::<quorate_models::keys::Keys>(command).await.expect("done").reply;
-    assert!(matches!(reply, keys::Reply::UsersChanged { .. }), "{reply:?}");
+    assert!(matches!(reply, keys::KeysResult::UsersChanged { .. }), "{reply:?}");
 }
 
 async fn set_tree_auth(handle: &MemberHandle, enabled: bool) {
     let at = auth_state(&handle.store().read()).revision;
     let change = if enabled { AuthChange::Enable { role: None } } else { AuthChange::Disable };
-    let command = tree::encode(&tree::Command::ChangeAuth { at, change });
+    let command = tree::encode(&tree::Command::ChangeAuth { auth_revision: at, change });
     let reply = handle.propose::<quorate_models::tree::Tree>(command).await.expect("done").reply;
-    assert!(matches!(reply, tree::Reply::AuthChanged { .. }), "{reply:?}");
+    assert!(matches!(reply, tree::TreeResult::AuthChanged { .. }), "{reply:?}");
 }
 
 #[test]

@@ -2,23 +2,23 @@
 //! nodes.
 
 use quorate_ids::TreeIndex;
-use quorate_models::tree::{self, Action, Command, Get, Value, Write};
+use quorate_models::tree::{self, TreeAction, Command, GetQuery, Value, NodeWrite};
 
 use super::*;
 
-fn file(path: &str, value: &str) -> Write {
+fn file(path: &str, value: &str) -> NodeWrite {
     let path = tree::Path::clean(path.as_bytes()).expect("the path is valid");
-    Write::file(path, Bytes::copy_from_slice(value.as_bytes()))
+    NodeWrite::file(path, Bytes::copy_from_slice(value.as_bytes()))
 }
 
 /// Writes a node, retrying until the write succeeds, for example while there is no leader.
-async fn write_node(handle: &MemberHandle, write: Write) -> TreeIndex {
+async fn write_node(handle: &MemberHandle, write: NodeWrite) -> TreeIndex {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let command = tree::encode(&Command::Set(write.clone()));
         match handle.propose::<quorate_models::tree::Tree>(command).await {
             Ok(applied) => match applied.reply {
-                tree::Reply::Changed(event) => return event.index,
+                tree::TreeResult::Changed(event) => return event.index,
                 other => panic!("a set returned {other:?}"),
             },
             Err(error) => assert!(Instant::now() < deadline, "no write succeeded: {error}"),
@@ -27,7 +27,7 @@ async fn write_node(handle: &MemberHandle, write: Write) -> TreeIndex {
 }
 
 /// Waits for the first event for `path` at or after index `from` in the member's change feed.
-async fn wait_for(handle: &MemberHandle, path: &str, from: TreeIndex) -> tree::Event {
+async fn wait_for(handle: &MemberHandle, path: &str, from: TreeIndex) -> tree::TreeEvent {
     let mut visible = handle.visible();
     let mut next = from;
     let search = async {
@@ -36,7 +36,7 @@ async fn wait_for(handle: &MemberHandle, path: &str, from: TreeIndex) -> tree::E
             for entry in handle.tree_feed().since(next, 100).expect("the feed still has these events") {
                 next = entry.event.index.next();
                 if entry.event.node.path.to_string() == path {
-                    return tree::Event::clone(&entry.event);
+                    return tree::TreeEvent::clone(&entry.event);
                 }
             }
             visible.changed().await.expect("the member is running");
@@ -63,11 +63,11 @@ fn tree_and_keys_share_a_log_but_have_separate_indexes() {
 fn node_expires_on_every_member_and_produces_an_event() {
     let (_, members) = start_three(None);
     run(async {
-        let short = Write { ttl_seconds: Some(1), ..file("/short", "bar") };
+        let short = NodeWrite { ttl_seconds: Some(1), ..file("/short", "bar") };
         let set = write_node(&members[0].handle(), short).await;
         for member in &members {
             let event = wait_for(&member.handle(), "/short", set.next()).await;
-            assert_eq!((event.action, event.index), (Action::Expire, set.next()));
+            assert_eq!((event.action, event.index), (TreeAction::Expire, set.next()));
             assert!(event.wall_time.0 >= event.previous.expect("the event has the previous node").expiration.expect("the node had a TTL").0);
         }
     });
@@ -92,12 +92,12 @@ fn a_restart_keeps_the_tree_its_index_and_its_history() {
         assert_eq!(third, TreeIndex(3), "a restart does not consume an index");
         handle.read_index().await.expect("the read index request succeeds");
         let path = tree::Path::clean(b"/dir").expect("the path is valid");
-        let reply = tree::get(handle.store(), &Get { path, recursive: false, bytes_max: 1 << 20 });
-        let names: Vec<_> = reply.expect("the directory exists").below.iter().map(|node| node.path.to_string()).collect();
+        let reply = tree::get(handle.store(), &GetQuery { path, recursive: false, bytes_max: 1 << 20 });
+        let names: Vec<_> = reply.expect("the directory exists").descendants.iter().map(|node| node.path.to_string()).collect();
         assert_eq!(names, ["/dir/one", "/dir/three", "/dir/two"]);
         let first = tree::event(&handle.store().read(), TreeIndex(1)).expect("the history is retained");
         let first = tree::load_event(handle.store(), &first).expect("the value can be loaded");
-        assert_eq!(first.node.value, Value::Here("1".into()));
+        assert_eq!(first.node.value, Value::Inline("1".into()));
     });
     member.stop();
 }

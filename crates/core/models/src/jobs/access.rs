@@ -1,19 +1,19 @@
-//! Who may do what: the server's owner, a colony's owner, and its members, which are executors and users.
+//! Authorization of the server owner, colony owners and colony members (executors and users).
 //!
-//! An owner is no member. Faces ask the same before they show anything.
+//! An owner is not a member. The API layer runs the same checks before it serves a read.
 
 use quorate_store::Tables;
 
-use super::ids::{Identity, Number};
-use super::objects::{Found, find, get};
-use super::parties::{Colony, Executor, ExecutorState, User};
+use super::ids::{Identity, ObjectNumber};
+use super::objects::{StoredObject, find, get};
+use super::object_rows::{Colony, Executor, ExecutorState, User};
 use super::query::meta;
 use super::rows::Name;
 use super::tables::JOBS_IDENTITIES;
 
-/// Why somebody may not.
+/// The reason why access is denied. The messages match those of the Colonies server.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Denied {
+pub enum AccessDenied {
     #[error("Access denied, not server owner")]
     NotServerOwner,
     #[error("Empty Colony name")]
@@ -28,72 +28,73 @@ pub enum Denied {
     NotApproved(Identity),
 }
 
-/// Somebody who belongs to a colony.
+/// An executor or user that belongs to a colony.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Member {
-    Executor(Found<Executor>),
-    User(Found<User>),
+pub enum ColonyMember {
+    Executor(StoredObject<Executor>),
+    User(StoredObject<User>),
 }
 
-impl Member {
+impl ColonyMember {
     #[must_use]
     pub fn name(&self) -> &Name {
         match self {
-            Self::Executor(executor) => &executor.is.name,
-            Self::User(user) => &user.is.name,
+            Self::Executor(executor) => &executor.value.name,
+            Self::User(user) => &user.value.name,
         }
     }
 }
 
-pub fn server_owner(tables: &Tables, who: Identity) -> Result<(), Denied> {
-    let owns = meta(tables).is_some_and(|meta| meta.server == who);
-    if owns { Ok(()) } else { Err(Denied::NotServerOwner) }
+pub fn check_server_owner(tables: &Tables, identity: Identity) -> Result<(), AccessDenied> {
+    let owns = meta(tables).is_some_and(|meta| meta.server == identity);
+    if owns { Ok(()) } else { Err(AccessDenied::NotServerOwner) }
 }
 
-pub(super) fn colony(tables: &Tables, name: &Name) -> Result<Found<Colony>, Denied> {
+pub(super) fn colony(tables: &Tables, name: &Name) -> Result<StoredObject<Colony>, AccessDenied> {
     if name.is_empty() {
-        return Err(Denied::UnnamedColony);
+        return Err(AccessDenied::UnnamedColony);
     }
-    let found = find::<Colony>(tables, Number(0), &Name::keys(&[name]));
-    found.ok_or_else(|| Denied::NoColony(name.clone()))
+    let stored = find::<Colony>(tables, ObjectNumber(0), &Name::keys(&[name]));
+    stored.ok_or_else(|| AccessDenied::NoColony(name.clone()))
 }
 
-pub fn colony_owner(tables: &Tables, name: &Name, who: Identity) -> Result<Found<Colony>, Denied> {
-    let found = colony(tables, name)?;
-    if found.is.id == who { Ok(found) } else { Err(Denied::NotColonyOwner) }
+pub fn check_colony_owner(tables: &Tables, name: &Name, identity: Identity) -> Result<StoredObject<Colony>, AccessDenied> {
+    let stored = colony(tables, name)?;
+    if stored.value.id == identity { Ok(stored) } else { Err(AccessDenied::NotColonyOwner) }
 }
 
-pub(super) fn identity_key(who: Identity, colony: Number) -> Vec<u8> {
-    [&who.0[..], &colony.key()].concat()
+pub(super) fn identity_key(identity: Identity, colony: ObjectNumber) -> Vec<u8> {
+    [&identity.0[..], &colony.key()].concat()
 }
 
-/// The member of a colony that `who` is. `approved`: an executor has to be, too.
+/// Returns the colony and its member with the identity `identity`. If `require_approved` is set, an executor
+/// must also be approved.
 pub fn member(
     tables: &Tables,
     name: &Name,
-    who: Identity,
-    approved: bool,
-) -> Result<(Found<Colony>, Member), Denied> {
+    identity: Identity,
+    require_approved: bool,
+) -> Result<(StoredObject<Colony>, ColonyMember), AccessDenied> {
     let colony = colony(tables, name)?;
-    let member = member_of(tables, &colony, who, approved)?;
+    let member = member_of(tables, &colony, identity, require_approved)?;
     Ok((colony, member))
 }
 
 pub(super) fn member_of(
     tables: &Tables,
-    colony: &Found<Colony>,
-    who: Identity,
-    approved: bool,
-) -> Result<Member, Denied> {
-    let entry = tables.get(JOBS_IDENTITIES, &identity_key(who, colony.number));
-    let number = entry.map(|entry| Number::of_key(entry.row));
+    colony: &StoredObject<Colony>,
+    identity: Identity,
+    require_approved: bool,
+) -> Result<ColonyMember, AccessDenied> {
+    let entry = tables.get(JOBS_IDENTITIES, &identity_key(identity, colony.number));
+    let number = entry.map(|entry| ObjectNumber::from_key(entry.row));
     if let Some(executor) = number.and_then(|number| get::<Executor>(tables, number)) {
-        return if approved && executor.is.state != ExecutorState::Approved {
-            Err(Denied::NotApproved(who))
+        return if require_approved && executor.value.state != ExecutorState::Approved {
+            Err(AccessDenied::NotApproved(identity))
         } else {
-            Ok(Member::Executor(executor))
+            Ok(ColonyMember::Executor(executor))
         };
     }
     let user = number.and_then(|number| get::<User>(tables, number));
-    user.map(Member::User).ok_or_else(|| Denied::NotMember(colony.is.name.clone()))
+    user.map(ColonyMember::User).ok_or_else(|| AccessDenied::NotMember(colony.value.name.clone()))
 }

@@ -1,37 +1,38 @@
-//! Ids that another system gave out: what was imported keeps its own.
+//! IDs assigned by another system. An imported object keeps its original ID as an alias.
 //!
-//! Invariant: an alias has two rows, by id and by number, which the length of their keys tells apart; both go with the thing.
+//! Invariant: an alias has two rows, one keyed by ID and one by object number, distinguished by key length.
+//! Both are removed with the object.
 
 use quorate_store::Tables;
 
-use super::ids::{Id, Number, Salt};
+use super::ids::{ObjectId, ObjectNumber, Salt};
 use super::tables::JOBS_ALIASES;
 
-/// What clients call a thing.
+/// Returns the ID by which clients know an object.
 #[must_use]
-pub fn id_of(tables: &Tables, salt: Salt, number: Number) -> Id {
-    alias(tables, number).unwrap_or_else(|| Id::new(salt, number))
+pub fn id_of(tables: &Tables, salt: Salt, number: ObjectNumber) -> ObjectId {
+    alias(tables, number).unwrap_or_else(|| ObjectId::new(salt, number))
 }
 
-/// The thing that was imported with this id.
+/// Returns the object that was imported with this ID.
 #[must_use]
-pub fn imported_as(tables: &Tables, id: Id) -> Option<Number> {
-    tables.get(JOBS_ALIASES, &id.0).map(|entry| Number::of_key(entry.row))
+pub fn number_by_alias(tables: &Tables, id: ObjectId) -> Option<ObjectNumber> {
+    tables.get(JOBS_ALIASES, &id.0).map(|entry| ObjectNumber::from_key(entry.row))
 }
 
-fn alias(tables: &Tables, number: Number) -> Option<Id> {
-    tables.get(JOBS_ALIASES, &number.key()).map(|entry| super::rows::read(entry.row))
+fn alias(tables: &Tables, number: ObjectNumber) -> Option<ObjectId> {
+    tables.get(JOBS_ALIASES, &number.key()).map(|entry| super::rows::decode(entry.row))
 }
 
-/// An id that is taken stays with the thing that has it.
-pub(super) fn add(tables: &mut Tables, number: Number, id: Option<Id>) {
-    if let Some(id) = id.filter(|id| imported_as(tables, *id).is_none()) {
+/// Adds an alias, unless another object already has that ID.
+pub(super) fn add(tables: &mut Tables, number: ObjectNumber, id: Option<ObjectId>) {
+    if let Some(id) = id.filter(|id| number_by_alias(tables, *id).is_none()) {
         tables.put(JOBS_ALIASES, &id.0, &number.key(), None);
         tables.put(JOBS_ALIASES, &number.key(), &id.0, None);
     }
 }
 
-pub(super) fn remove(tables: &mut Tables, number: Number) {
+pub(super) fn remove(tables: &mut Tables, number: ObjectNumber) {
     if let Some(id) = alias(tables, number) {
         tables.remove(JOBS_ALIASES, &id.0);
         tables.remove(JOBS_ALIASES, &number.key());

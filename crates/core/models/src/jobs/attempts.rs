@@ -1,37 +1,38 @@
 //! By which attempt each process that runs was assigned.
 //!
-//! A server that did not hear what became of an assignment asks again with the same attempt, and gives a process back by it. An
-//! executor may have many attempts in flight at once.
+//! A server that did not hear what became of an assignment asks again with the same attempt, and gives a
+//! process back by it. An executor may have many attempts in flight at once.
 
 use quorate_store::Tables;
 
-use super::command::Attempt;
-use super::ids::Number;
-use super::objects::Found;
-use super::parties::Executor;
+use super::command::AssignAttempt;
+use super::ids::ObjectNumber;
+use super::objects::StoredObject;
+use super::object_rows::Executor;
 use super::tables::JOBS_ATTEMPTS;
-use super::work;
+use super::lifecycle;
 
-fn key(executor: Number, attempt: Attempt) -> Vec<u8> {
+fn key(executor: ObjectNumber, attempt: AssignAttempt) -> Vec<u8> {
     [&executor.key()[..], &attempt.0].concat()
 }
 
-/// The process that an executor got by this attempt, and still runs.
-pub(super) fn assigned_by(tables: &Tables, executor: &Found<Executor>, attempt: Attempt) -> Option<Number> {
-    let noted = tables.get(JOBS_ATTEMPTS, &key(executor.number, attempt));
-    noted
-        .map(|entry| Number::of_key(entry.row))
-        .filter(|process| work::runs(tables, *process, executor.number))
+/// Returns the process that was assigned to the executor by this attempt, if the executor is still running
+/// it.
+pub(super) fn assigned_by(tables: &Tables, executor: &StoredObject<Executor>, attempt: AssignAttempt) -> Option<ObjectNumber> {
+    let recorded = tables.get(JOBS_ATTEMPTS, &key(executor.number, attempt));
+    recorded
+        .map(|entry| ObjectNumber::from_key(entry.row))
+        .filter(|process| lifecycle::is_running_on(tables, *process, executor.number))
 }
 
-pub(super) fn note_attempt(tables: &mut Tables, executor: Number, attempt: Attempt, process: Number) {
+pub(super) fn record_attempt(tables: &mut Tables, executor: ObjectNumber, attempt: AssignAttempt, process: ObjectNumber) {
     let key = key(executor, attempt);
     tables.put(JOBS_ATTEMPTS, &key, &process.key(), None);
     tables.put(JOBS_ATTEMPTS, &process.key(), &key, None);
 }
 
-/// The process runs no more.
-pub(super) fn forget_attempt(tables: &mut Tables, process: Number) {
+/// Removes the attempt of a process that is no longer running.
+pub(super) fn remove_attempt(tables: &mut Tables, process: ObjectNumber) {
     if let Some(key) = tables.get(JOBS_ATTEMPTS, &process.key()).map(|entry| entry.row.to_vec()) {
         tables.remove(JOBS_ATTEMPTS, &key);
         tables.remove(JOBS_ATTEMPTS, &process.key());

@@ -6,40 +6,40 @@ use quorate_store::Tables;
 use sha3::{Digest as _, Sha3_256};
 
 use super::aliases::id_of;
-use super::ids::{Id, Number};
-use super::reply::Reply;
+use super::ids::{ObjectId, ObjectNumber};
+use super::result::JobsResult;
 use super::rows::{self, Name};
 use super::tables::{JOBS_ATTRIBUTE_IDS, JOBS_ATTRIBUTES};
-use super::turn::{ApplyContext, Done, Stop};
-use super::work;
+use super::apply_context::{ApplyContext, ActionResult, ActionStop};
+use super::lifecycle;
 
-/// The id that clients give an attribute of the process with this id.
+/// Computes an attribute's ID from its process ID, key and kind, in the same way as clients do.
 #[must_use]
-pub fn attribute_id(process: impl std::fmt::Display, key: &str, kind: i64) -> Id {
-    Id(Sha3_256::digest(format!("{process}{key}{kind}")).into())
+pub fn attribute_id(process: impl std::fmt::Display, key: &str, kind: i64) -> ObjectId {
+    ObjectId(Sha3_256::digest(format!("{process}{key}{kind}")).into())
 }
 
-/// The process that has an attribute.
+/// Returns the process to which an attribute belongs.
 #[must_use]
-pub fn process_with(tables: &Tables, attribute: Id) -> Option<Number> {
-    tables.get(JOBS_ATTRIBUTE_IDS, &attribute.0).map(|entry| Number::of_key(entry.row))
+pub fn process_of_attribute(tables: &Tables, attribute: ObjectId) -> Option<ObjectNumber> {
+    tables.get(JOBS_ATTRIBUTE_IDS, &attribute.0).map(|entry| ObjectNumber::from_key(entry.row))
 }
 
-/// The executor that runs a process sets one, in place of what it was before.
+/// Sets an attribute, replacing any previous value. Only the executor that runs the process may do so.
 pub(super) fn add_attribute(
     context: &mut ApplyContext<'_>,
-    process: Number,
+    process: ObjectNumber,
     (kind, key): (u8, &Name),
     value: &str,
-) -> Done {
-    work::running_process(context, process)?;
+) -> ActionResult {
+    lifecycle::running_process(context, process)?;
     put_attribute(context, process, (kind, key), value);
-    Ok(Reply::Done)
+    Ok(JobsResult::Done)
 }
 
 pub(super) fn put_attribute(
     context: &mut ApplyContext<'_>,
-    process: Number,
+    process: ObjectNumber,
     (kind, key): (u8, &Name),
     value: &str,
 ) {
@@ -49,20 +49,20 @@ pub(super) fn put_attribute(
     context.tables.put(JOBS_ATTRIBUTE_IDS, &id.0, &process.key(), None);
 }
 
-/// Of the row with this key: process, kind, name.
-fn id_of_attribute(context: &ApplyContext<'_>, key: &[u8]) -> Id {
+/// Returns the ID of the attribute with this row key, which consists of process, kind and name.
+fn id_of_attribute(context: &ApplyContext<'_>, key: &[u8]) -> ObjectId {
     attribute_id(
-        id_of(context.tables, context.meta.salt, Number::of_key(key)),
+        id_of(context.tables, context.meta.salt, ObjectNumber::from_key(key)),
         &String::from_utf8_lossy(&key[9..]),
         key[8].into(),
     )
 }
 
-pub(super) fn forget_attributes(context: &mut ApplyContext<'_>, process: Number) -> Result<(), Stop> {
-    while let Some(key) = rows::keys_below(context.tables, JOBS_ATTRIBUTES, &process.key(), 1).pop() {
-        context.spend()?;
+pub(super) fn remove_attributes(context: &mut ApplyContext<'_>, process: ObjectNumber) -> Result<(), ActionStop> {
+    while let Some(key) = rows::keys_with_prefix(context.tables, JOBS_ATTRIBUTES, &process.key(), 1).pop() {
+        context.charge_record()?;
         let id = id_of_attribute(context, &key);
-        if process_with(context.tables, id).is_some() {
+        if process_of_attribute(context.tables, id).is_some() {
             context.tables.remove(JOBS_ATTRIBUTE_IDS, &id.0);
         }
         rows::remove(context.tables, JOBS_ATTRIBUTES, &key);

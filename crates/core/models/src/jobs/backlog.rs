@@ -1,71 +1,75 @@
-//! What waits to be written to a history outside the cluster: closed processes, workflows that are over, and logs.
+//! The backlog of closed processes, finished workflows and logs that have yet to be written to an external
+//! history.
 //!
-//! Invariants: positions count from 1 without a gap, equally on all members; what an entry names is not forgotten for its age
-//! while the entry is there; a backlog that is full loses its oldest entry.
+//! Invariants:
+//!
+//! - Positions start at 1, have no gaps, and are the same on all members.
+//! - Retention does not remove an object while a backlog entry refers to it.
+//! - A full backlog drops its oldest entry.
 
 use std::ops::ControlFlow;
 
 use quorate_store::Tables;
 use serde::{Deserialize, Serialize};
 
-use super::ids::Number;
+use super::ids::ObjectNumber;
 use super::policy::policy;
-use super::reply::Reply;
+use super::result::JobsResult;
 use super::rows;
-use super::tables::{JOBS_BACKLOG, JOBS_MARKS};
-use super::turn::{ApplyContext, Done};
+use super::tables::{JOBS_BACKLOG, JOBS_SINGLETONS};
+use super::apply_context::{ApplyContext, ActionResult};
 
 const KEY: &[u8] = b"position";
 
-/// Something that changes no more.
+/// A reference to an object that is final and will not change again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ended {
-    Process(Number),
-    Graph(Number),
-    /// With the log index of its command.
+pub enum HistoryItem {
+    Process(ObjectNumber),
+    Graph(ObjectNumber),
+    /// A log message, identified by its colony and the Raft log index of its command.
     Log {
-        colony: Number,
-        place: u64,
+        colony: ObjectNumber,
+        log_index: u64,
     },
 }
 
 /// An entry of the backlog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unwritten {
+pub struct BacklogEntry {
     pub position: u64,
-    /// Nanoseconds of wall time.
-    pub at: u64,
-    pub what: Ended,
+    /// Wall clock time in nanoseconds.
+    pub time_ns: u64,
+    pub item: HistoryItem,
 }
 
-/// Up to `max` entries after a position.
+/// Returns up to `max` entries after the position `after`.
 #[must_use]
-pub fn backlog(tables: &Tables, after: u64, max: usize) -> Vec<Unwritten> {
-    let mut found = Vec::new();
+pub fn backlog(tables: &Tables, after: u64, max: usize) -> Vec<BacklogEntry> {
+    let mut entries = Vec::new();
     tables.scan(JOBS_BACKLOG, &after.saturating_add(1).to_be_bytes(), None, &mut |key, entry| {
-        if found.len() == max {
+        if entries.len() == max {
             return ControlFlow::Break(());
         }
-        let (at, what) = rows::read(entry.row);
-        found.push(Unwritten { position: Number::of_key(key).0, at, what });
+        let (time_ns, item) = rows::decode(entry.row);
+        entries.push(BacklogEntry { position: ObjectNumber::from_key(key).0, time_ns, item });
         ControlFlow::Continue(())
     });
-    found
+    entries
 }
 
-/// The position that was given out last.
+/// Returns the most recently assigned position.
 #[must_use]
 pub fn last_position(tables: &Tables) -> u64 {
-    rows::mark(tables, KEY)
+    rows::read_singleton(tables, KEY)
 }
 
-/// The position up to which nothing waits any more.
+/// Returns the highest position that is no longer in the backlog.
 #[must_use]
 pub fn written_position(tables: &Tables) -> u64 {
     last_position(tables) - tables.len(JOBS_BACKLOG)
 }
 
-pub(super) fn note_for_history(context: &mut ApplyContext<'_>, what: Ended) {
+pub(super) fn add_to_backlog(context: &mut ApplyContext<'_>, item: HistoryItem) {
     let backlog_max = u64::from(policy(context.tables).backlog_max);
     if backlog_max == 0 {
         return;
@@ -74,8 +78,8 @@ pub(super) fn note_for_history(context: &mut ApplyContext<'_>, what: Ended) {
         drop_oldest(context.tables);
     }
     let position = last_position(context.tables) + 1;
-    context.tables.put(JOBS_MARKS, KEY, &rows::write(&position), None);
-    context.tables.put(JOBS_BACKLOG, &position.to_be_bytes(), &rows::write(&(context.now(), what)), None);
+    context.tables.put(JOBS_SINGLETONS, KEY, &rows::encode(&position), None);
+    context.tables.put(JOBS_BACKLOG, &position.to_be_bytes(), &rows::encode(&(context.now(), item)), None);
 }
 
 fn drop_oldest(tables: &mut Tables) {
@@ -83,15 +87,16 @@ fn drop_oldest(tables: &mut Tables) {
     tables.remove(JOBS_BACKLOG, &oldest.to_be_bytes());
 }
 
-pub(super) fn written(context: &mut ApplyContext<'_>, through: u64) -> Done {
+pub(super) fn mark_written(context: &mut ApplyContext<'_>, through: u64) -> ActionResult {
     for _ in written_position(context.tables)..through.min(last_position(context.tables)) {
-        context.spend()?;
+        context.charge_record()?;
         drop_oldest(context.tables);
     }
-    Ok(Reply::Done)
+    Ok(JobsResult::Done)
 }
 
-/// What ended at this wall time or later may not be in the history yet.
+/// Returns the wall clock time of the oldest backlog entry. Objects that finished at or after it may not be
+/// in the history yet.
 pub(super) fn unwritten_since(tables: &Tables) -> u64 {
-    backlog(tables, written_position(tables), 1).first().map_or(u64::MAX, |oldest| oldest.at)
+    backlog(tables, written_position(tables), 1).first().map_or(u64::MAX, |oldest| oldest.time_ns)
 }

@@ -1,104 +1,105 @@
-//! Channels: what the one who submitted a process and the executor that runs it say to each other.
+//! Channels: messages between the submitter of a process and the executor that runs it.
 
 use std::ops::ControlFlow;
 
 use quorate_store::{Location, Tables};
 use serde::{Deserialize, Serialize};
 
-use super::access::Member;
-use super::feed::{Event, Happened};
-use super::ids::{Identity, Number};
-use super::process::Submitted;
-use super::reply::{Refusal, Reply};
+use super::access::ColonyMember;
+use super::feed::{JobsEvent, JobsEventKind};
+use super::ids::{Identity, ObjectNumber};
+use super::process::ProcessBody;
+use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
 use super::tables::{JOBS_CHANNELS, JOBS_PROCESSES};
-use super::turn::{ApplyContext, Done};
+use super::apply_context::{ApplyContext, ActionResult};
 
-/// Entries that one channel may have.
+/// The maximum number of entries in one channel.
 pub const CHANNEL_ENTRIES_MAX: u64 = 10_000;
-/// Bytes that one entry may have.
+/// The maximum size of one entry's payload.
 pub const CHANNEL_PAYLOAD_BYTES_MAX: usize = 10 << 20;
 
-/// What somebody said on a channel.
+/// A message on a channel, without its payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct ChannelEntry {
     pub sender: Identity,
-    /// The sender's own count.
+    /// A sequence number chosen by the sender.
     pub sequence: i64,
-    /// 0: to nothing.
+    /// The sequence number that this message replies to, or 0 for none.
     pub in_reply_to: i64,
-    /// Nanoseconds of wall time.
-    pub at: u64,
+    /// Wall clock time in nanoseconds.
+    pub time_ns: u64,
     pub kind: Name,
 }
 
-fn prefix(process: Number, channel: &Name) -> Vec<u8> {
+fn prefix(process: ObjectNumber, channel: &Name) -> Vec<u8> {
     let mut key = process.key().to_vec();
     channel.put(&mut key);
     key
 }
 
-pub(super) fn are_used(tables: &Tables, process: Number) -> bool {
-    !rows::keys_below(tables, JOBS_CHANNELS, &process.key(), 1).is_empty()
+pub(super) fn has_entries(tables: &Tables, process: ObjectNumber) -> bool {
+    !rows::keys_with_prefix(tables, JOBS_CHANNELS, &process.key(), 1).is_empty()
 }
 
-/// Up to `max` entries of a channel after the first `after`, in the order in which they came, each with its payload.
+/// Returns up to `max` entries of a channel in arrival order, skipping the first `after`. Each comes with the
+/// location of its payload.
 #[must_use]
 pub fn entries(
     tables: &Tables,
-    process: Number,
+    process: ObjectNumber,
     channel: &Name,
     after: u64,
     max: usize,
-) -> Vec<(Entry, Location)> {
+) -> Vec<(ChannelEntry, Location)> {
     let prefix = prefix(process, channel);
     let from = [&prefix[..], &after.to_be_bytes()].concat();
-    let mut found = Vec::new();
-    tables.scan(JOBS_CHANNELS, &from, rows::end_of(&prefix).as_deref(), &mut |_, entry| {
-        if found.len() >= max {
+    let mut messages = Vec::new();
+    tables.scan(JOBS_CHANNELS, &from, rows::prefix_end(&prefix).as_deref(), &mut |_, entry| {
+        if messages.len() >= max {
             return ControlFlow::Break(());
         }
-        found.extend(entry.body.map(|payload| (rows::read(entry.row), payload)));
+        messages.extend(entry.body.map(|payload| (rows::decode(entry.row), payload)));
         ControlFlow::Continue(())
     });
-    found
+    messages
 }
 
-pub(super) fn say(
+pub(super) fn append_to_channel(
     context: &mut ApplyContext<'_>,
-    number: Number,
+    number: ObjectNumber,
     channel: &Name,
     (sequence, in_reply_to): (i64, i64),
     kind: &Name,
     payload: &[u8],
-) -> Done {
+) -> ActionResult {
     let (process, member) = context.process_and_member(number)?;
-    let place = context.tables.get(JOBS_PROCESSES, &number.key()).and_then(|entry| entry.body);
-    let body = context.bodies(place)?;
-    let submitted: Submitted = rows::read(body.first().expect("a process has a body"));
-    let runs_it = matches!(&member, Member::Executor(executor) if process.executor == Some(executor.number));
-    if !runs_it && submitted.initiator != context.by {
-        return Err(Refusal::NotYours.into());
+    let location = context.tables.get(JOBS_PROCESSES, &number.key()).and_then(|entry| entry.body);
+    let body = context.bodies(location)?;
+    let submitted: ProcessBody = rows::decode(body.first().expect("a process has a body"));
+    let is_assigned_executor = matches!(&member, ColonyMember::Executor(executor) if process.executor == Some(executor.number));
+    if !is_assigned_executor && submitted.initiator != context.sender {
+        return Err(JobsRejection::NotOwner.into());
     }
     if process.state.is_closed() || !submitted.channels.contains(channel) {
-        return Err(Refusal::NoChannel.into());
+        return Err(JobsRejection::NoChannel.into());
     }
     let prefix = prefix(number, channel);
-    let before = context.tables.count(JOBS_CHANNELS, &prefix, rows::end_of(&prefix).as_deref());
-    if before >= CHANNEL_ENTRIES_MAX {
-        return Err(Refusal::ChannelFull.into());
+    let entry_count = context.tables.count(JOBS_CHANNELS, &prefix, rows::prefix_end(&prefix).as_deref());
+    if entry_count >= CHANNEL_ENTRIES_MAX {
+        return Err(JobsRejection::ChannelFull.into());
     }
-    let entry = Entry { sender: context.by, sequence, in_reply_to, at: context.now(), kind: kind.clone() };
-    let key = [&prefix[..], &before.to_be_bytes()].concat();
-    rows::put_with_body(context.tables, JOBS_CHANNELS, &key, &rows::write(&entry), payload);
-    let happened = Happened::Said { process: number };
-    context.events.push(Event { colony: process.colony, happened });
-    Ok(Reply::Done)
+    let entry = ChannelEntry { sender: context.sender, sequence, in_reply_to, time_ns: context.now(), kind: kind.clone() };
+    let key = [&prefix[..], &entry_count.to_be_bytes()].concat();
+    rows::put_with_body(context.tables, JOBS_CHANNELS, &key, &rows::encode(&entry), payload);
+    let change = JobsEventKind::ChannelAppended { process: number };
+    context.events.push(JobsEvent { colony: process.colony, kind: change });
+    Ok(JobsResult::Done)
 }
 
-/// Bounded by what one process may have.
-pub(super) fn forget_channels(tables: &mut Tables, process: Number) {
-    for key in rows::keys_below(tables, JOBS_CHANNELS, &process.key(), usize::MAX) {
+/// Removes all channel entries of a process. The per-process limits bound this work.
+pub(super) fn remove_channels(tables: &mut Tables, process: ObjectNumber) {
+    for key in rows::keys_with_prefix(tables, JOBS_CHANNELS, &process.key(), usize::MAX) {
         rows::remove(tables, JOBS_CHANNELS, &key);
     }
 }

@@ -1,182 +1,188 @@
-//! What can be asked of the model.
+//! The commands of the jobs model.
 
 use quorate_ids::{Term, WallTime};
 use serde::{Deserialize, Serialize};
 
-use super::ids::{Identity, Number, Salt};
-use super::import::Batch;
-use super::lanes::{Needs, Placement};
+use super::ids::{Identity, ObjectNumber, Salt};
+use super::import::ImportBatch;
+use super::queues::{Resources, Placement};
 use super::nonces::Nonce;
-use super::parties::{Blueprint, Definition, Executor, File, Function, Location, User};
-use super::policy::Policy;
-use super::process::{Limits, State};
+use super::object_rows::{Blueprint, BlueprintDefinition, Executor, File, Function, Location, User};
+use super::policy::JobsPolicy;
+use super::process::{ProcessLimits, ProcessState};
 use super::rows::{self, Name};
 use super::schedule::Schedule;
 
-/// Processes that one workflow may have.
+/// The maximum number of processes in one workflow.
 pub const GRAPH_PROCESSES_MAX: usize = 1000;
 
-/// An action, and who wants it.
+/// An action and the identity that requested it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Command {
-    /// Who signed the request. The members themselves are nobody.
-    pub by: Identity,
-    pub action: Action,
+    /// The identity that signed the request. Commands issued by cluster members have the default identity.
+    pub sender: Identity,
+    pub action: JobsAction,
 }
 
-/// One try to get work: whoever does not hear the answer asks again under the same number, and gets the same process.
+/// The idempotency key of an assignment request. A caller that gets no response retries with the same key and
+/// is assigned the same process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attempt(pub [u8; 16]);
+pub struct AssignAttempt(pub [u8; 16]);
 
-/// What holds for the whole cluster.
+/// Cluster-wide settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settings {
-    /// An executor that was not heard of for so long, and runs nothing, is unregistered; 0: never.
+pub struct JobsSettings {
+    /// An executor that runs nothing and has not been seen for this long is unregistered. 0 disables this.
     pub stale_after_secs: u32,
-    /// An executor may be added again under the name of one that is there.
+    /// Whether an executor may be added under the name of an existing one, replacing it.
     pub may_reregister: bool,
-    /// Closed processes and workflows are kept for so long; 0: for ever.
+    /// How long closed processes and workflows are retained. 0 means forever.
     pub retention_secs: u32,
-    /// Closed processes that are kept of each colony, so many that succeeded, that failed and that were cancelled; 0: all.
+    /// The number of closed processes retained per colony for each final state (successful, failed,
+    /// cancelled). 0 means unlimited.
     pub closed_max: u32,
-    /// Processes of a colony that may wait or run; 0: any number.
+    /// The maximum number of waiting or running processes per colony. 0 means unlimited.
     pub open_max: u32,
 }
 
-/// One function that is to run: the client's specification, and what the model has to know of it.
+/// A function call to run: the client's specification, plus the fields of it that the model needs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Job {
+pub struct JobSpec {
     /// The specification as JSON.
     pub spec: String,
     pub placement: Placement,
-    /// The executors that it is for; none: any of its type.
+    /// The executors that may run the job. If empty, any executor of the right type may.
     pub executors: Vec<Name>,
-    /// Each unit counts for a day of waiting.
+    /// Each unit of priority is equivalent to one day of waiting.
     pub priority: i32,
-    pub limits: Limits,
+    pub limits: ProcessLimits,
     pub label: Name,
     pub channels: Vec<Name>,
-    /// In a workflow: the places of those that have to succeed before.
+    /// In a workflow, the indexes of the jobs that must succeed before this one runs.
     pub parents: Vec<u32>,
 }
 
-/// A process that is put into a workflow which runs already.
+/// A process to add to a running workflow.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Child {
-    pub graph: Number,
-    /// It runs, and is the caller's.
-    pub parent: Number,
-    /// A process that waits for the new one, too.
-    pub before: Option<Number>,
-    /// The new one takes over the parent's children.
+pub struct NewChild {
+    pub graph: ObjectNumber,
+    /// The parent process, which the caller must currently be running.
+    pub parent: ObjectNumber,
+    /// An existing process that must also wait for the new one.
+    pub before: Option<ObjectNumber>,
+    /// Whether the new process takes over the parent's children.
     pub insert: bool,
-    pub job: Job,
+    pub job: JobSpec,
 }
 
-/// How a process ended.
+/// The final result of a process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
-    /// A JSON array; empty: nothing came out.
-    Success { out: String },
-    /// A JSON array of texts.
+pub enum ProcessOutcome {
+    /// The output is a JSON array, or empty if there is none.
+    Success { output: String },
+    /// The errors are a JSON array of strings.
     Failure { errors: String },
 }
 
-impl Outcome {
-    /// As the model has written it.
+impl ProcessOutcome {
+    /// Decodes a body that the model has stored.
     #[must_use]
-    pub fn read(body: &[u8]) -> Self {
-        rows::read(body)
+    pub fn decode(body: &[u8]) -> Self {
+        rows::decode(body)
     }
 }
 
-/// A thing by its number, or all of them of a colony.
+/// Selects one object by number, or all objects of a colony.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Which {
-    One(Number),
-    /// `None`: whatever their state.
+pub enum Selection {
+    One(ObjectNumber),
+    /// A `state` of `None` matches every state.
     All {
         colony: Name,
-        state: Option<State>,
+        state: Option<ProcessState>,
     },
 }
 
-/// What crons and generators start.
+/// The workflow that a cron or generator starts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Recurring {
-    /// The workflow's specification as its client wrote it.
-    pub text: String,
-    pub jobs: Vec<Job>,
+pub struct WorkflowTemplate {
+    /// The workflow specification exactly as the client sent it.
+    pub spec: String,
+    pub jobs: Vec<JobSpec>,
 }
 
-impl Recurring {
-    /// How many of its processes depend on no other, and so get what the workflow begins with; one at least.
+impl WorkflowTemplate {
+    /// Returns the number of processes without parents, which receive the workflow's input. The result is at
+    /// least 1.
     #[must_use]
-    pub fn roots(&self) -> usize {
+    pub fn root_count(&self) -> usize {
         self.jobs.iter().filter(|job| job.parents.is_empty()).count().max(1)
     }
 
-    /// As the model has written it.
+    /// Decodes a body that the model has stored.
     #[must_use]
-    pub fn read(body: &[u8]) -> Self {
-        rows::read(body)
+    pub fn decode(body: &[u8]) -> Self {
+        rows::decode(body)
     }
 }
 
+/// The parameters of a cron to create.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewCron {
     pub colony: Name,
     pub name: Name,
     pub schedule: Schedule,
-    /// The first time, in nanoseconds of wall time.
-    pub next: u64,
-    /// The one before has to be closed.
+    /// The wall clock time of the first run, in nanoseconds.
+    pub next_run_ns: u64,
+    /// Whether a run must wait until the previous workflow has finished.
     pub waits_for_previous: bool,
-    pub starts: Recurring,
+    pub workflow: WorkflowTemplate,
 }
 
+/// The parameters of a generator to create.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewGenerator {
     pub colony: Name,
     pub name: Name,
-    /// So many packed arguments start a workflow.
+    /// The number of packed arguments that starts a workflow.
     pub trigger: u32,
-    /// Or this long after the first of them; 0: never.
+    /// A workflow also starts this long after the first argument was packed. 0 disables the timeout.
     pub timeout_secs: u32,
-    pub starts: Recurring,
+    pub workflow: WorkflowTemplate,
 }
 
-/// A blueprint with what has to be there for it.
+/// A blueprint, together with its history entry and the work that reconciles it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewBlueprint {
     pub colony: Name,
     pub blueprint: Blueprint,
-    pub document: Kept,
-    /// Entry of its history.
-    pub change: Kept,
-    /// Made where there is none of that name.
+    pub document: JsonDocument,
+    /// The entry for the blueprint's history.
+    pub change: JsonDocument,
+    /// The reconciliation cron. It is created unless a cron with that name exists.
     pub cron: Option<NewCron>,
-    /// What looks after it at once.
-    pub job: Option<Job>,
+    /// The job that reconciles the blueprint immediately.
+    pub job: Option<JobSpec>,
 }
 
-/// JSON that is kept as it is.
+/// A JSON document that is stored verbatim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept(pub String);
+pub struct JsonDocument(pub String);
 
+/// The operation that a jobs command performs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Action {
-    // ---- the cluster ----
-    /// The first start of a server: whoever sends it owns the cluster, if nobody does.
-    Found {
+pub enum JobsAction {
+    // ---- Cluster ----
+    /// Sent when a server first starts. The sender becomes the server owner, unless there already is one.
+    Bootstrap {
         salt: Salt,
     },
-    /// What servers are started with holds for all.
-    Configure(Settings),
+    /// Applies a server's startup settings to the whole cluster.
+    Configure(JobsSettings),
     ChangeServer {
         to: Identity,
     },
-    // ---- colonies and who is in them ----
+    // ---- Colonies and their members ----
     AddColony {
         name: Name,
         id: Identity,
@@ -195,9 +201,9 @@ pub enum Action {
     AddExecutor {
         colony: Name,
         executor: Executor,
-        document: Kept,
+        document: JsonDocument,
     },
-    JudgeExecutor {
+    SetExecutorApproval {
         colony: Name,
         name: Name,
         approved: bool,
@@ -209,18 +215,18 @@ pub enum Action {
     DescribeExecutor {
         colony: Name,
         name: Name,
-        document: Kept,
+        document: JsonDocument,
     },
     AddUser {
         colony: Name,
         user: User,
-        document: Kept,
+        document: JsonDocument,
     },
     RemoveUser {
         colony: Name,
         name: Name,
     },
-    /// The caller, an executor or a user, signs with another key from now on.
+    /// Changes the identity of the caller, which is an executor or a user.
     ChangeMember {
         colony: Name,
         to: Identity,
@@ -228,7 +234,7 @@ pub enum Action {
     AddLocation {
         colony: Name,
         location: Location,
-        document: Kept,
+        document: JsonDocument,
     },
     RemoveLocation {
         colony: Name,
@@ -237,46 +243,46 @@ pub enum Action {
     AddFunction {
         colony: Name,
         function: Function,
-        document: Kept,
+        document: JsonDocument,
     },
     RemoveFunction {
-        function: Number,
+        function: ObjectNumber,
     },
-    // ---- processes ----
+    // ---- Processes ----
     Submit {
         colony: Name,
-        job: Job,
+        job: JobSpec,
     },
     Assign {
         colony: Name,
-        attempt: Attempt,
-        offer: Needs,
+        attempt: AssignAttempt,
+        offer: Resources,
     },
-    /// The caller was gone before it heard of its process.
-    GiveBack {
-        process: Number,
-        attempt: Attempt,
+    /// Returns a process to the queue because the caller disconnected before it learned of the assignment.
+    Unassign {
+        process: ObjectNumber,
+        attempt: AssignAttempt,
     },
     SetOutput {
-        process: Number,
-        out: String,
+        process: ObjectNumber,
+        output: String,
     },
     Close {
-        process: Number,
-        outcome: Outcome,
+        process: ObjectNumber,
+        outcome: ProcessOutcome,
     },
     Cancel {
-        process: Number,
+        process: ObjectNumber,
     },
-    RemoveProcesses(Which),
+    RemoveProcesses(Selection),
     AddAttribute {
-        process: Number,
+        process: ObjectNumber,
         kind: u8,
         key: Name,
         value: String,
     },
     AddLog {
-        process: Number,
+        process: ObjectNumber,
         message: String,
     },
     AddExecutorLog {
@@ -284,47 +290,47 @@ pub enum Action {
         executor: Name,
         message: String,
     },
-    Say {
-        process: Number,
+    AppendToChannel {
+        process: ObjectNumber,
         channel: Name,
         sequence: i64,
         in_reply_to: i64,
         kind: Name,
         payload: Vec<u8>,
     },
-    // ---- workflows ----
+    // ---- Workflows ----
     SubmitGraph {
         colony: Name,
-        jobs: Vec<Job>,
+        jobs: Vec<JobSpec>,
     },
-    AddChild(Child),
+    AddChild(NewChild),
     CancelGraph {
-        graph: Number,
+        graph: ObjectNumber,
     },
-    RemoveGraphs(Which),
+    RemoveGraphs(Selection),
     AddCron(NewCron),
     RunCron {
-        cron: Number,
+        cron: ObjectNumber,
     },
     RemoveCron {
-        cron: Number,
+        cron: ObjectNumber,
     },
     AddGenerator(NewGenerator),
     Pack {
-        generator: Number,
+        generator: ObjectNumber,
         argument: String,
     },
     RemoveGenerator {
-        generator: Number,
+        generator: ObjectNumber,
     },
-    // ---- files and blueprints ----
+    // ---- Files and blueprints ----
     AddFile {
         colony: Name,
         file: File,
-        document: Kept,
+        document: JsonDocument,
     },
     RemoveFile {
-        file: Number,
+        file: ObjectNumber,
     },
     RemoveFiles {
         colony: Name,
@@ -337,15 +343,15 @@ pub enum Action {
         name: Name,
     },
     RemoveSnapshot {
-        snapshot: Number,
+        snapshot: ObjectNumber,
     },
     RemoveSnapshots {
         colony: Name,
     },
     AddDefinition {
         colony: Name,
-        definition: Definition,
-        document: Kept,
+        definition: BlueprintDefinition,
+        document: JsonDocument,
     },
     RemoveDefinition {
         colony: Name,
@@ -353,46 +359,47 @@ pub enum Action {
     },
     AddBlueprint(NewBlueprint),
     UpdateBlueprint(NewBlueprint),
-    /// The document alone: its state.
+    /// Replaces only the blueprint's document, which contains its status.
     DescribeBlueprint {
         colony: Name,
         name: Name,
-        document: Kept,
+        document: JsonDocument,
     },
-    /// With what cleans up behind it.
+    /// Removes a blueprint and starts the cleanup job, if there is one.
     RemoveBlueprint {
         colony: Name,
         name: Name,
-        job: Option<Job>,
+        job: Option<JobSpec>,
     },
-    // ---- what the leader does by itself ----
-    /// Ends what ran out by this entry's stamps.
+    // ---- Commands issued by the leader ----
+    /// Expires everything whose deadline has passed according to this entry's timestamps.
     Expire {
         term: u64,
     },
-    /// Starts a cron's workflow, if it is still due at `planned`; then `next`.
-    Fire {
-        cron: Number,
+    /// Starts a cron's workflow if its next run is still `planned`, and schedules the following run for
+    /// `next`.
+    FireCron {
+        cron: ObjectNumber,
         planned: u64,
         next: u64,
     },
-    /// Starts what a generator has waited for too long.
-    Flush {
-        generator: Number,
+    /// Starts the workflow of a generator whose timeout has passed.
+    FlushGenerator {
+        generator: ObjectNumber,
         term: u64,
     },
 
-    // ---- history, leases and imports ----
-    SetPolicy(Policy),
-    /// The history has the backlog up to this position.
-    Written {
+    // ---- History, leases and imports ----
+    SetPolicy(JobsPolicy),
+    /// Records that the backlog has been written to the history up to this position.
+    MarkWritten {
         through: u64,
     },
-    /// The caller, an executor, was heard of.
-    Renew,
-    Import(Batch),
+    /// Renews the lease of the calling executor.
+    RenewLease,
+    Import(ImportBatch),
 
-    // ---- space and nonces ----
+    // ---- Space limits and nonces ----
     /// The bytes of history that each colony may keep; 0: any.
     SetSpace {
         bytes_max: u64,
@@ -400,8 +407,9 @@ pub enum Action {
     UseNonce(Nonce),
 }
 
-impl Action {
-    /// True where the action may leave more on the disk than it frees. What the leader does by itself is never held up.
+impl JobsAction {
+    /// Returns whether the action may use more disk space than it frees. Always false for actions that the
+    /// leader issues, so that they are never blocked.
     #[must_use]
     pub fn takes_space(&self) -> bool {
         !matches!(
@@ -409,12 +417,12 @@ impl Action {
             Self::Configure(_)
                 | Self::RemoveColony { .. }
                 | Self::Pause { .. }
-                | Self::JudgeExecutor { .. }
+                | Self::SetExecutorApproval { .. }
                 | Self::RemoveExecutor { .. }
                 | Self::RemoveUser { .. }
                 | Self::RemoveLocation { .. }
                 | Self::RemoveFunction { .. }
-                | Self::GiveBack { .. }
+                | Self::Unassign { .. }
                 | Self::Cancel { .. }
                 | Self::RemoveProcesses(_)
                 | Self::CancelGraph { .. }
@@ -427,25 +435,25 @@ impl Action {
                 | Self::RemoveSnapshots { .. }
                 | Self::RemoveDefinition { .. }
                 | Self::Expire { .. }
-                | Self::Fire { .. }
-                | Self::Flush { .. }
+                | Self::FireCron { .. }
+                | Self::FlushGenerator { .. }
                 | Self::SetPolicy(_)
-                | Self::Written { .. }
-                | Self::Renew
+                | Self::MarkWritten { .. }
+                | Self::RenewLease
                 | Self::SetSpace { .. }
                 | Self::UseNonce(_)
         )
     }
 
-    /// The expiry that a leader decided in its term.
+    /// Creates the expiry action of the leader of `term`.
     #[must_use]
     pub fn expire(term: Term) -> Self {
         Self::Expire { term: term.0 }
     }
 
-    /// The run of a cron.
+    /// Creates the action that runs a cron.
     #[must_use]
-    pub fn fire(cron: Number, planned: WallTime, next: WallTime) -> Self {
-        Self::Fire { cron, planned: planned.0, next: next.0 }
+    pub fn fire(cron: ObjectNumber, planned: WallTime, next: WallTime) -> Self {
+        Self::FireCron { cron, planned: planned.0, next: next.0 }
     }
 }

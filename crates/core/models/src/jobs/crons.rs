@@ -1,150 +1,151 @@
-//! Crons: workflows that start by the clock.
+//! Crons: workflows that start on a schedule.
 //!
-//! Each run is planned before: the command that starts it names the time that was planned, and finds it changed where another
-//! one came first. So none fires twice, whoever leads.
+//! Every run is scheduled in advance. The command that starts a run includes the scheduled time, and has no
+//! effect if another command has already changed it. A cron therefore never fires twice, even across leader
+//! changes.
 
 use quorate_store::Tables;
 
-use super::command::{NewCron, Outcome, Recurring};
-use super::ids::Number;
-use super::indexes::{self, Clock, Due};
-use super::objects::{self, Found, What};
-use super::parties::Cron;
-use super::query::{edges, graph_of};
-use super::reply::Reply;
+use super::command::{NewCron, ProcessOutcome, WorkflowTemplate};
+use super::ids::ObjectNumber;
+use super::indexes::{self, DeadlineClock, DeadlineKind};
+use super::objects::{self, StoredObject, ObjectKind};
+use super::object_rows::Cron;
+use super::query::{edges, get_graph};
+use super::result::JobsResult;
 use super::rows::{self, Name};
 use super::tables::JOBS_OUTCOMES;
-use super::turn::{ApplyContext, Done, Stop};
-use super::work::{self, Initiator};
-use super::workflows::{self, Begins, Role};
+use super::apply_context::{ApplyContext, ActionResult, ActionStop};
+use super::lifecycle::{self, Initiator};
+use super::workflows::{self, WorkflowInput, EdgeKind};
 use super::{access, numbering};
 use crate::mutants::planted;
 
-/// JSON arrays as one; empty where nothing is in any.
+/// Concatenates JSON arrays. Returns an empty string if all of them are empty.
 #[must_use]
-pub fn joined<'a>(arrays: impl IntoIterator<Item = &'a str>) -> String {
+pub fn concat_json_arrays<'a>(arrays: impl IntoIterator<Item = &'a str>) -> String {
     let inner = arrays.into_iter().filter_map(|array| array.trim().strip_prefix('[')?.strip_suffix(']'));
     let parts: Vec<&str> = inner.filter(|inner| !inner.trim().is_empty()).collect();
     if parts.is_empty() { String::new() } else { format!("[{}]", parts.join(",")) }
 }
 
-/// A workflow is over that a cron may have waited for.
-pub(super) fn previous_is_over(context: &mut ApplyContext<'_>, cron: Number, graph: Number) {
-    let Some(found) = objects::get::<Cron>(context.tables, cron) else { return };
-    if found.is.previous == Some(graph) && found.is.next == 0 {
+/// Makes a cron due if it was waiting for this workflow to finish.
+pub(super) fn on_workflow_finished(context: &mut ApplyContext<'_>, cron: ObjectNumber, graph: ObjectNumber) {
+    let Some(stored) = objects::get::<Cron>(context.tables, cron) else { return };
+    if stored.value.previous == Some(graph) && stored.value.next_run == 0 {
         let next = context.now();
-        plan(context.tables, &found, Cron { next, ..found.is.clone() });
+        reschedule(context.tables, &stored, Cron { next_run: next, ..stored.value.clone() });
     }
 }
 
-pub(super) fn add_cron(context: &mut ApplyContext<'_>, new: &NewCron) -> Done {
-    let (colony, member) = access::member(context.tables, &new.colony, context.by, true)?;
-    let by = member.name().clone();
-    Ok(Reply::Made(create_cron(context, colony.number, new, by)))
+pub(super) fn add_cron(context: &mut ApplyContext<'_>, new: &NewCron) -> ActionResult {
+    let (colony, member) = access::member(context.tables, &new.colony, context.sender, true)?;
+    let creator_name = member.name().clone();
+    Ok(JobsResult::Stored(create_cron(context, colony.number, new, creator_name)))
 }
 
 pub(super) fn create_cron(
     context: &mut ApplyContext<'_>,
-    colony: Number,
+    colony: ObjectNumber,
     new: &NewCron,
-    by_name: Name,
-) -> Number {
+    creator_name: Name,
+) -> ObjectNumber {
     let number = numbering::next_number(context);
     let cron = Cron {
         colony,
         name: new.name.clone(),
-        by: context.by,
-        by_name,
+        creator: context.sender,
+        creator_name,
         schedule: new.schedule.clone(),
-        next: new.next,
-        last: 0,
+        next_run: new.next_run_ns,
+        last_run: 0,
         previous: None,
         waits_for_previous: new.waits_for_previous,
     };
-    objects::add(context.tables, number, &cron, &rows::write(&new.starts));
-    indexes::set_deadline(context.tables, Clock::Wall, Due::Cron, number, 0, cron.next);
+    objects::add(context.tables, number, &cron, &rows::encode(&new.workflow));
+    indexes::set_deadline(context.tables, DeadlineClock::Wall, DeadlineKind::Cron, number, 0, cron.next_run);
     number
 }
 
-fn plan(tables: &mut Tables, before: &Found<Cron>, after: Cron) {
-    indexes::set_deadline(tables, Clock::Wall, Due::Cron, before.number, before.is.next, after.next);
-    objects::change(tables, before.number, &after);
+fn reschedule(tables: &mut Tables, before: &StoredObject<Cron>, after: Cron) {
+    indexes::set_deadline(tables, DeadlineClock::Wall, DeadlineKind::Cron, before.number, before.value.next_run, after.next_run);
+    objects::update(tables, before.number, &after);
 }
 
-fn cron(tables: &Tables, number: Number) -> Result<Found<Cron>, Stop> {
-    objects::get(tables, number).ok_or_else(|| Stop::missing(What::Cron))
+fn cron(tables: &Tables, number: ObjectNumber) -> Result<StoredObject<Cron>, ActionStop> {
+    objects::get(tables, number).ok_or_else(|| ActionStop::not_found(ObjectKind::Cron))
 }
 
-pub(super) fn remove_cron(context: &mut ApplyContext<'_>, number: Number) -> Done {
+pub(super) fn remove_cron(context: &mut ApplyContext<'_>, number: ObjectNumber) -> ActionResult {
     let cron = cron(context.tables, number)?;
-    context.member_of(cron.is.colony)?;
+    context.member_of(cron.value.colony)?;
     drop_cron(context.tables, &cron);
-    Ok(Reply::Done)
+    Ok(JobsResult::Done)
 }
 
-pub(super) fn drop_cron(tables: &mut Tables, cron: &Found<Cron>) {
-    indexes::set_deadline(tables, Clock::Wall, Due::Cron, cron.number, cron.is.next, 0);
+pub(super) fn drop_cron(tables: &mut Tables, cron: &StoredObject<Cron>) {
+    indexes::set_deadline(tables, DeadlineClock::Wall, DeadlineKind::Cron, cron.number, cron.value.next_run, 0);
     objects::remove(tables, cron);
 }
 
-pub(super) fn run_cron(context: &mut ApplyContext<'_>, number: Number) -> Done {
+pub(super) fn run_cron(context: &mut ApplyContext<'_>, number: ObjectNumber) -> ActionResult {
     let cron = cron(context.tables, number)?;
-    context.member_of(cron.is.colony)?;
-    work::check_room(context, cron.is.colony, 1)?;
-    let next = cron.is.next;
+    context.member_of(cron.value.colony)?;
+    lifecycle::check_capacity(context, cron.value.colony, 1)?;
+    let next = cron.value.next_run;
     start_cron(context, &cron, next)?;
-    Ok(Reply::Made(number))
+    Ok(JobsResult::Stored(number))
 }
 
-/// The leader says that a cron is due.
-pub(super) fn fire(context: &mut ApplyContext<'_>, number: Number, planned: u64, next: u64) -> Done {
-    let Some(cron) = objects::get::<Cron>(context.tables, number) else { return Ok(Reply::Done) };
-    if cron.is.next != planned {
-        return Ok(Reply::Done);
+/// Starts a cron that the leader considers due.
+pub(super) fn fire_cron(context: &mut ApplyContext<'_>, number: ObjectNumber, planned: u64, next: u64) -> ActionResult {
+    let Some(cron) = objects::get::<Cron>(context.tables, number) else { return Ok(JobsResult::Done) };
+    if cron.value.next_run != planned {
+        return Ok(JobsResult::Done);
     }
-    let previous = cron.is.previous.filter(|_| cron.is.waits_for_previous);
-    if previous.and_then(|graph| graph_of(context.tables, graph)).is_some_and(|graph| !graph.is_over()) {
-        // It is due again as soon as that one is over.
-        plan(context.tables, &cron, Cron { next: 0, ..cron.is.clone() });
-        return Ok(Reply::Done);
+    let previous = cron.value.previous.filter(|_| cron.value.waits_for_previous);
+    if previous.and_then(|graph| get_graph(context.tables, graph)).is_some_and(|graph| !graph.is_finished()) {
+        // The cron becomes due again when the previous workflow finishes.
+        reschedule(context.tables, &cron, Cron { next_run: 0, ..cron.value.clone() });
+        return Ok(JobsResult::Done);
     }
-    if work::check_room(context, cron.is.colony, 1).is_err() {
-        // This run is left out, as if nobody had been there.
-        plan(context.tables, &cron, Cron { next, ..cron.is.clone() });
-        return Ok(Reply::Done);
+    if lifecycle::check_capacity(context, cron.value.colony, 1).is_err() {
+        // The colony is at its limit, so this run is skipped, as it would be during downtime.
+        reschedule(context.tables, &cron, Cron { next_run: next, ..cron.value.clone() });
+        return Ok(JobsResult::Done);
     }
     start_cron(context, &cron, next)?;
     if planted!(FireCronTwice) {
         start_cron(context, &self::cron(context.tables, number)?, next)?;
     }
-    Ok(Reply::Done)
+    Ok(JobsResult::Done)
 }
 
-fn start_cron(context: &mut ApplyContext<'_>, cron: &Found<Cron>, next: u64) -> Result<(), Stop> {
-    let leaves = cron.is.previous.map(|graph| self::leaves(context.tables, graph)).unwrap_or_default();
+fn start_cron(context: &mut ApplyContext<'_>, cron: &StoredObject<Cron>, next: u64) -> Result<(), ActionStop> {
+    let leaves = cron.value.previous.map(|graph| self::leaves(context.tables, graph)).unwrap_or_default();
     let outcomes = leaves.iter().filter_map(|leaf| context.tables.get(JOBS_OUTCOMES, &leaf.key())?.body);
-    let starts = Recurring::read(context.bodies(cron.body)?.first().expect("a cron has a body"));
-    let outcomes = context.bodies(rows::fitting(outcomes, rows::COPIED_BYTES_MAX / starts.roots() as u64))?;
-    let outs: Vec<String> = outcomes.iter().filter_map(|body| out_of(body)).collect();
-    let input = joined(outs.iter().map(String::as_str));
-    let by = Initiator { id: cron.is.by, name: cron.is.by_name.clone() };
-    let begins = Begins { cron: Some(cron.number), input: &input, ..Begins::default() };
-    let graph = workflows::start_graph(context, cron.is.colony, &starts.jobs, &by, &begins);
-    plan(context.tables, cron, Cron { next, last: context.now(), previous: Some(graph), ..cron.is.clone() });
+    let template = WorkflowTemplate::decode(context.bodies(cron.body)?.first().expect("a cron has a body"));
+    let outcomes = context.bodies(rows::take_within_bytes(outcomes, rows::COPIED_BYTES_MAX / template.root_count() as u64))?;
+    let outputs: Vec<String> = outcomes.iter().filter_map(|body| output_of(body)).collect();
+    let input = concat_json_arrays(outputs.iter().map(String::as_str));
+    let initiator = Initiator { id: cron.value.creator, name: cron.value.creator_name.clone() };
+    let input_spec = WorkflowInput { cron: Some(cron.number), input: &input, ..WorkflowInput::default() };
+    let graph = workflows::start_graph(context, cron.value.colony, &template.jobs, &initiator, &input_spec);
+    reschedule(context.tables, cron, Cron { next_run: next, last_run: context.now(), previous: Some(graph), ..cron.value.clone() });
     Ok(())
 }
 
-/// The processes of a workflow that no other one depends on.
-fn leaves(tables: &Tables, graph: Number) -> Vec<Number> {
-    let mut members = edges(tables, graph, Role::Member);
-    members.retain(|member| edges(tables, *member, Role::Child).is_empty());
+/// Returns the processes of a workflow that have no children.
+fn leaves(tables: &Tables, graph: ObjectNumber) -> Vec<ObjectNumber> {
+    let mut members = edges(tables, graph, EdgeKind::Member);
+    members.retain(|member| edges(tables, *member, EdgeKind::Child).is_empty());
     members
 }
 
-fn out_of(body: &[u8]) -> Option<String> {
-    match rows::read(body) {
-        Outcome::Success { out } => Some(out),
-        Outcome::Failure { .. } => None,
+fn output_of(body: &[u8]) -> Option<String> {
+    match rows::decode(body) {
+        ProcessOutcome::Success { output: out } => Some(out),
+        ProcessOutcome::Failure { .. } => None,
     }
 }
 
@@ -153,9 +154,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arrays_are_joined_whatever_is_in_them() {
-        assert_eq!(joined([]), "");
-        assert_eq!(joined(["[]", " [ ] "]), "");
-        assert_eq!(joined(["[1,\"]\"]", "[]", "[{\"a\":[2]}]"]), "[1,\"]\",{\"a\":[2]}]");
+    fn json_arrays_are_concatenated_regardless_of_content() {
+        assert_eq!(concat_json_arrays([]), "");
+        assert_eq!(concat_json_arrays(["[]", " [ ] "]), "");
+        assert_eq!(concat_json_arrays(["[1,\"]\"]", "[]", "[{\"a\":[2]}]"]), "[1,\"]\",{\"a\":[2]}]");
     }
 }

@@ -1,128 +1,128 @@
 //! The entry point for applying a command: it passes each action to the module that implements it.
 
-use super::command::{Action, Command};
+use super::command::{JobsAction, Command};
 use super::ids::Salt;
-use super::query::Meta;
-use super::reply::{Refusal, Reply};
+use super::query::JobsMeta;
+use super::result::{JobsRejection, JobsResult};
 use super::tables::JOBS_META;
-use super::turn::{ApplyContext, Done};
+use super::apply_context::{ApplyContext, ActionResult};
 use super::{
-    access, attributes, backlog, blueprints, channels, crons, directory, executors, files, generators,
-    import, leases, logs, nonces, policy, removal, rows, space, work, workflows,
+    access, attributes, backlog, blueprints, channels, crons, colonies, executors, files, generators,
+    import, leases, logs, nonces, policy, removal, rows, space, lifecycle, workflows,
 };
 
-pub(super) fn carry_out(context: &mut ApplyContext<'_>, command: &Command) -> Done {
+pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command) -> ActionResult {
     let before = context.meta.clone();
     let outcome = match &command.action {
-        Action::Found { salt } => found(context, *salt),
-        _ if !context.meta.is_founded() => Err(Refusal::NoOwner.into()),
+        JobsAction::Bootstrap { salt } => found(context, *salt),
+        _ if !context.meta.is_bootstrapped() => Err(JobsRejection::NoOwner.into()),
         action => act(context, action),
     };
     if context.meta != before {
-        context.tables.put(JOBS_META, b"", &rows::write(&context.meta), None);
+        context.tables.put(JOBS_META, b"", &rows::encode(&context.meta), None);
     }
     outcome
 }
 
-fn act(context: &mut ApplyContext<'_>, action: &Action) -> Done {
+fn act(context: &mut ApplyContext<'_>, action: &JobsAction) -> ActionResult {
     match action {
-        Action::Found { .. } => unreachable!("taken before"),
-        Action::Configure(settings) => work::configure(context, *settings),
-        Action::ChangeServer { to } => {
-            access::server_owner(context.tables, context.by)?;
+        JobsAction::Bootstrap { .. } => unreachable!("definition commands are handled above"),
+        JobsAction::Configure(settings) => lifecycle::configure(context, *settings),
+        JobsAction::ChangeServer { to } => {
+            access::check_server_owner(context.tables, context.sender)?;
             context.meta.server = *to;
-            Ok(Reply::Done)
+            Ok(JobsResult::Done)
         }
-        Action::AddColony { name, id } => directory::add_colony(context, name, *id),
-        Action::RemoveColony { name } => removal::remove_colony(context, name),
-        Action::ChangeColony { name, to } => {
-            directory::change_colony(context, name, |colony| colony.id = *to)
+        JobsAction::AddColony { name, id } => colonies::add_colony(context, name, *id),
+        JobsAction::RemoveColony { name } => removal::remove_colony(context, name),
+        JobsAction::ChangeColony { name, to } => {
+            colonies::change_colony(context, name, |colony| colony.id = *to)
         }
-        Action::Pause { colony, paused } => work::pause(context, colony, *paused),
-        Action::AddExecutor { colony, executor, document } => {
+        JobsAction::Pause { colony, paused } => lifecycle::pause(context, colony, *paused),
+        JobsAction::AddExecutor { colony, executor, document } => {
             executors::add_executor(context, colony, executor, document)
         }
-        Action::JudgeExecutor { colony, name, approved } => {
-            executors::judge_executor(context, colony, name, *approved)
+        JobsAction::SetExecutorApproval { colony, name, approved } => {
+            executors::set_executor_approval(context, colony, name, *approved)
         }
-        Action::RemoveExecutor { colony, name } => executors::remove_executor(context, colony, name),
-        Action::DescribeExecutor { colony, name, document } => {
+        JobsAction::RemoveExecutor { colony, name } => executors::remove_executor(context, colony, name),
+        JobsAction::DescribeExecutor { colony, name, document } => {
             executors::describe_executor(context, colony, name, document)
         }
-        Action::AddUser { colony, user, document } => directory::add_user(context, colony, user, document),
-        Action::RemoveUser { colony, name } => directory::remove_user(context, colony, name),
-        Action::ChangeMember { colony, to } => directory::change_member(context, colony, *to),
-        Action::AddLocation { colony, location, document } => {
-            directory::add_location(context, colony, location, document)
+        JobsAction::AddUser { colony, user, document } => colonies::add_user(context, colony, user, document),
+        JobsAction::RemoveUser { colony, name } => colonies::remove_user(context, colony, name),
+        JobsAction::ChangeMember { colony, to } => colonies::change_member(context, colony, *to),
+        JobsAction::AddLocation { colony, location, document } => {
+            colonies::add_location(context, colony, location, document)
         }
-        Action::RemoveLocation { colony, name } => directory::remove_location(context, colony, name),
-        Action::AddFunction { colony, function, document } => {
-            directory::add_function(context, colony, function, document)
+        JobsAction::RemoveLocation { colony, name } => colonies::remove_location(context, colony, name),
+        JobsAction::AddFunction { colony, function, document } => {
+            colonies::add_function(context, colony, function, document)
         }
-        Action::RemoveFunction { function } => directory::remove_function(context, *function),
-        Action::Submit { colony, job } => work::submit(context, colony, job),
-        Action::Assign { colony, attempt, offer } => work::assign(context, colony, *attempt, *offer),
-        Action::GiveBack { process, attempt } => work::give_back(context, *process, *attempt),
-        Action::SetOutput { process, out } => work::set_output(context, *process, out),
-        Action::Close { process, outcome } => work::close(context, *process, outcome),
-        Action::Cancel { process } => work::cancel(context, *process),
-        Action::RemoveProcesses(which) => removal::remove_processes(context, which),
-        Action::AddAttribute { process, kind, key, value } => {
+        JobsAction::RemoveFunction { function } => colonies::remove_function(context, *function),
+        JobsAction::Submit { colony, job } => lifecycle::submit(context, colony, job),
+        JobsAction::Assign { colony, attempt, offer } => lifecycle::assign(context, colony, *attempt, *offer),
+        JobsAction::Unassign { process, attempt } => lifecycle::unassign(context, *process, *attempt),
+        JobsAction::SetOutput { process, output: out } => lifecycle::set_output(context, *process, out),
+        JobsAction::Close { process, outcome } => lifecycle::close(context, *process, outcome),
+        JobsAction::Cancel { process } => lifecycle::cancel(context, *process),
+        JobsAction::RemoveProcesses(selection) => removal::remove_processes(context, selection),
+        JobsAction::AddAttribute { process, kind, key, value } => {
             attributes::add_attribute(context, *process, (*kind, key), value)
         }
-        Action::AddLog { process, message } => logs::add_log(context, *process, message),
-        Action::AddExecutorLog { colony, executor, message } => {
+        JobsAction::AddLog { process, message } => logs::add_log(context, *process, message),
+        JobsAction::AddExecutorLog { colony, executor, message } => {
             logs::add_executor_log(context, colony, executor, message)
         }
-        Action::Say { process, channel, sequence, in_reply_to, kind, payload } => {
-            channels::say(context, *process, channel, (*sequence, *in_reply_to), kind, payload)
+        JobsAction::AppendToChannel { process, channel, sequence, in_reply_to, kind, payload } => {
+            channels::append_to_channel(context, *process, channel, (*sequence, *in_reply_to), kind, payload)
         }
-        Action::SubmitGraph { colony, jobs } => workflows::submit_graph(context, colony, jobs),
-        Action::AddChild(child) => workflows::add_child(context, child),
-        Action::CancelGraph { graph } => workflows::cancel_graph(context, *graph),
-        Action::RemoveGraphs(which) => removal::remove_graphs(context, which),
-        Action::AddCron(new) => crons::add_cron(context, new),
-        Action::RunCron { cron } => crons::run_cron(context, *cron),
-        Action::RemoveCron { cron } => crons::remove_cron(context, *cron),
-        Action::AddGenerator(new) => generators::add_generator(context, new),
-        Action::Pack { generator, argument } => generators::pack(context, *generator, argument),
-        Action::RemoveGenerator { generator } => generators::remove_generator(context, *generator),
-        Action::AddFile { colony, file, document } => files::add_file(context, colony, file, document),
-        Action::RemoveFile { file } => files::remove_file(context, *file),
-        Action::RemoveFiles { colony, label, name } => files::remove_files(context, colony, label, name),
-        Action::AddSnapshot { colony, label, name } => files::add_snapshot(context, colony, label, name),
-        Action::RemoveSnapshot { snapshot } => files::remove_snapshot(context, *snapshot),
-        Action::RemoveSnapshots { colony } => files::remove_snapshots(context, colony),
-        Action::AddDefinition { colony, definition, document } => {
+        JobsAction::SubmitGraph { colony, jobs } => workflows::submit_graph(context, colony, jobs),
+        JobsAction::AddChild(child) => workflows::add_child(context, child),
+        JobsAction::CancelGraph { graph } => workflows::cancel_graph(context, *graph),
+        JobsAction::RemoveGraphs(selection) => removal::remove_graphs(context, selection),
+        JobsAction::AddCron(new) => crons::add_cron(context, new),
+        JobsAction::RunCron { cron } => crons::run_cron(context, *cron),
+        JobsAction::RemoveCron { cron } => crons::remove_cron(context, *cron),
+        JobsAction::AddGenerator(new) => generators::add_generator(context, new),
+        JobsAction::Pack { generator, argument } => generators::pack(context, *generator, argument),
+        JobsAction::RemoveGenerator { generator } => generators::remove_generator(context, *generator),
+        JobsAction::AddFile { colony, file, document } => files::add_file(context, colony, file, document),
+        JobsAction::RemoveFile { file } => files::remove_file(context, *file),
+        JobsAction::RemoveFiles { colony, label, name } => files::remove_files(context, colony, label, name),
+        JobsAction::AddSnapshot { colony, label, name } => files::add_snapshot(context, colony, label, name),
+        JobsAction::RemoveSnapshot { snapshot } => files::remove_snapshot(context, *snapshot),
+        JobsAction::RemoveSnapshots { colony } => files::remove_snapshots(context, colony),
+        JobsAction::AddDefinition { colony, definition, document } => {
             blueprints::add_definition(context, colony, definition, document)
         }
-        Action::RemoveDefinition { colony, name } => blueprints::remove_definition(context, colony, name),
-        Action::AddBlueprint(new) => blueprints::add_blueprint(context, new),
-        Action::UpdateBlueprint(new) => blueprints::update_blueprint(context, new),
-        Action::DescribeBlueprint { colony, name, document } => {
+        JobsAction::RemoveDefinition { colony, name } => blueprints::remove_definition(context, colony, name),
+        JobsAction::AddBlueprint(new) => blueprints::add_blueprint(context, new),
+        JobsAction::UpdateBlueprint(new) => blueprints::update_blueprint(context, new),
+        JobsAction::DescribeBlueprint { colony, name, document } => {
             blueprints::describe_blueprint(context, colony, name, document)
         }
-        Action::RemoveBlueprint { colony, name, job } => {
+        JobsAction::RemoveBlueprint { colony, name, job } => {
             blueprints::remove_blueprint(context, colony, name, job.as_ref())
         }
-        Action::Expire { .. } => work::expire(context),
-        Action::Fire { cron, planned, next } => crons::fire(context, *cron, *planned, *next),
-        Action::Flush { generator, .. } => generators::flush(context, *generator),
-        Action::SetPolicy(policy) => policy::set_policy(context, *policy),
-        Action::Written { through } => backlog::written(context, *through),
-        Action::Renew => leases::renew(context),
-        Action::Import(batch) => import::import(context, batch),
-        Action::SetSpace { bytes_max } => space::set_space(context, *bytes_max),
-        Action::UseNonce(nonce) => nonces::use_nonce(context.tables, nonce),
+        JobsAction::Expire { .. } => lifecycle::expire(context),
+        JobsAction::FireCron { cron, planned, next } => crons::fire_cron(context, *cron, *planned, *next),
+        JobsAction::FlushGenerator { generator, .. } => generators::flush_generator(context, *generator),
+        JobsAction::SetPolicy(policy) => policy::set_policy(context, *policy),
+        JobsAction::MarkWritten { through } => backlog::mark_written(context, *through),
+        JobsAction::RenewLease => leases::renew_leases(context),
+        JobsAction::Import(batch) => import::import(context, batch),
+        JobsAction::SetSpace { bytes_max } => space::set_space(context, *bytes_max),
+        JobsAction::UseNonce(nonce) => nonces::use_nonce(context.tables, nonce),
     }
 }
 
-fn found(context: &mut ApplyContext<'_>, salt: Salt) -> Done {
-    if context.meta.is_founded() {
-        // The id may have been changed since; those that are started with the first one still belong here.
-        let owns = [context.meta.founder, context.meta.server].contains(&context.by);
-        return if owns { Ok(Reply::Done) } else { Err(Refusal::AnotherOwner.into()) };
+fn found(context: &mut ApplyContext<'_>, salt: Salt) -> ActionResult {
+    if context.meta.is_bootstrapped() {
+        // The server ID may have been changed since. Servers started with the original ID are still accepted.
+        let is_owner = [context.meta.initial_server, context.meta.server].contains(&context.sender);
+        return if is_owner { Ok(JobsResult::Done) } else { Err(JobsRejection::AnotherOwner.into()) };
     }
-    context.meta = Meta { founder: context.by, server: context.by, salt, ..Meta::default() };
-    Ok(Reply::Done)
+    context.meta = JobsMeta { initial_server: context.sender, server: context.sender, salt, ..JobsMeta::default() };
+    Ok(JobsResult::Done)
 }

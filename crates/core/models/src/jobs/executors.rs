@@ -1,106 +1,106 @@
-//! Executors: their admission, their removal, and what they say of themselves.
+//! Registration, approval, removal and self-description of executors.
 
 use quorate_store::Tables;
 
-use super::access::{self, Member};
-use super::command::Kept;
-use super::ids::Number;
-use super::indexes::{Listed, list_prefix};
-use super::objects::{self, Found, What};
-use super::parties::{Executor, ExecutorState};
-use super::process::State;
-use super::query::process_of;
-use super::reply::{Refusal, Reply};
+use super::access::{self, ColonyMember};
+use super::command::JsonDocument;
+use super::ids::ObjectNumber;
+use super::indexes::{ListKind, list_prefix};
+use super::objects::{self, StoredObject, ObjectKind};
+use super::object_rows::{Executor, ExecutorState};
+use super::process::ProcessState;
+use super::query::get_process;
+use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
 use super::tables::{JOBS_LISTS, JOBS_OBJECTS};
-use super::turn::{ApplyContext, Done, Stop};
-use super::{directory, work};
+use super::apply_context::{ApplyContext, ActionResult, ActionStop};
+use super::{colonies, lifecycle};
 
 pub(super) fn add_executor(
     context: &mut ApplyContext<'_>,
     colony: &Name,
     executor: &Executor,
-    document: &Kept,
-) -> Done {
-    let colony = access::colony_owner(context.tables, colony, context.by)?.number;
+    document: &JsonDocument,
+) -> ActionResult {
+    let colony = access::check_colony_owner(context.tables, colony, context.sender)?.number;
     let before = objects::find::<Executor>(context.tables, colony, &Name::keys(&[&executor.name]));
     if before.is_some() && !context.meta.settings.may_reregister {
-        return Err(Refusal::Exists(What::Executor).into());
+        return Err(JobsRejection::Exists(ObjectKind::Executor).into());
     }
-    let is_its_own = before.as_ref().is_some_and(|before| before.is.id == executor.id);
-    if directory::is_member(context.tables, executor.id, colony) && !is_its_own {
-        return Err(Refusal::Exists(What::Executor).into());
+    let has_same_identity = before.as_ref().is_some_and(|before| before.value.id == executor.id);
+    if colonies::is_member(context.tables, executor.id, colony) && !has_same_identity {
+        return Err(JobsRejection::Exists(ObjectKind::Executor).into());
     }
     if let Some(before) = before {
-        work::unregister(context, &before);
+        lifecycle::unregister(context, &before);
         objects::remove(context.tables, &before);
     }
     let new = Executor {
         colony,
         state: ExecutorState::Pending,
         commissioned: context.now(),
-        heard: 0,
+        last_seen: 0,
         running: 0,
         ..executor.clone()
     };
-    let number = directory::add_object(context, &new, document.0.as_bytes())?;
-    directory::admit(context.tables, executor.id, colony, number);
-    Ok(Reply::Made(number))
+    let number = colonies::add_object(context, &new, document.0.as_bytes())?;
+    colonies::register_identity(context.tables, executor.id, colony, number);
+    Ok(JobsResult::Stored(number))
 }
 
-pub(super) fn judge_executor(
+pub(super) fn set_executor_approval(
     context: &mut ApplyContext<'_>,
     colony: &Name,
     name: &Name,
     approved: bool,
-) -> Done {
-    let colony = access::colony_owner(context.tables, colony, context.by)?.number;
-    let executor = directory::named::<Executor>(context.tables, colony, name)?;
-    if executor.is.state == ExecutorState::Unregistered {
-        return Err(Stop::missing(What::Executor));
+) -> ActionResult {
+    let colony = access::check_colony_owner(context.tables, colony, context.sender)?.number;
+    let executor = colonies::find_by_name::<Executor>(context.tables, colony, name)?;
+    if executor.value.state == ExecutorState::Unregistered {
+        return Err(ActionStop::not_found(ObjectKind::Executor));
     }
     let state = if approved { ExecutorState::Approved } else { ExecutorState::Rejected };
-    objects::change(context.tables, executor.number, &Executor { state, ..executor.is });
-    Ok(Reply::Done)
+    objects::update(context.tables, executor.number, &Executor { state, ..executor.value });
+    Ok(JobsResult::Done)
 }
 
-pub(super) fn remove_executor(context: &mut ApplyContext<'_>, colony: &Name, name: &Name) -> Done {
-    let colony = access::colony_owner(context.tables, colony, context.by)?.number;
-    let executor = directory::named::<Executor>(context.tables, colony, name)?;
-    work::unregister(context, &executor);
-    Ok(Reply::Done)
+pub(super) fn remove_executor(context: &mut ApplyContext<'_>, colony: &Name, name: &Name) -> ActionResult {
+    let colony = access::check_colony_owner(context.tables, colony, context.sender)?.number;
+    let executor = colonies::find_by_name::<Executor>(context.tables, colony, name)?;
+    lifecycle::unregister(context, &executor);
+    Ok(JobsResult::Done)
 }
 
-/// An executor's own word on what it has and how much of it is taken.
+/// Stores an executor's own report of its resources and their usage.
 pub(super) fn describe_executor(
     context: &mut ApplyContext<'_>,
     colony: &Name,
     name: &Name,
-    document: &Kept,
-) -> Done {
-    let (colony, member) = access::member(context.tables, colony, context.by, false)?;
-    let executor = directory::named::<Executor>(context.tables, colony.number, name)?;
-    if !matches!(member, Member::Executor(member) if member.number == executor.number) {
-        return Err(Refusal::NotYours.into());
+    document: &JsonDocument,
+) -> ActionResult {
+    let (colony, member) = access::member(context.tables, colony, context.sender, false)?;
+    let executor = colonies::find_by_name::<Executor>(context.tables, colony.number, name)?;
+    if !matches!(member, ColonyMember::Executor(member) if member.number == executor.number) {
+        return Err(JobsRejection::NotOwner.into());
     }
     let key = executor.number.key();
-    let row = context.tables.get(JOBS_OBJECTS, &key).expect("it was found a moment ago").row.to_vec();
+    let row = context.tables.get(JOBS_OBJECTS, &key).expect("the executor was just looked up").row.to_vec();
     rows::put_with_body(context.tables, JOBS_OBJECTS, &key, &row, document.0.as_bytes());
-    Ok(Reply::Made(executor.number))
+    Ok(JobsResult::Stored(executor.number))
 }
 
-/// The processes that an executor runs.
-pub(super) fn run_by(tables: &Tables, executor: &Found<Executor>) -> Vec<Number> {
-    if executor.is.running == 0 {
+/// Returns the processes that an executor is running.
+pub(super) fn processes_run_by(tables: &Tables, executor: &StoredObject<Executor>) -> Vec<ObjectNumber> {
+    if executor.value.running == 0 {
         return Vec::new();
     }
-    let prefix = list_prefix(Listed::Process, executor.is.colony, State::Running);
-    let mut running = rows::keys_below(tables, JOBS_LISTS, &prefix, usize::MAX)
+    let prefix = list_prefix(ListKind::Process, executor.value.colony, ProcessState::Running);
+    let mut running = rows::keys_with_prefix(tables, JOBS_LISTS, &prefix, usize::MAX)
         .iter()
-        .map(|key| Number::of_key(&key[key.len() - 8..]))
+        .map(|key| ObjectNumber::from_key(&key[key.len() - 8..]))
         .collect::<Vec<_>>();
     running.retain(|number| {
-        process_of(tables, *number).is_some_and(|process| process.executor == Some(executor.number))
+        get_process(tables, *number).is_some_and(|process| process.executor == Some(executor.number))
     });
     running
 }

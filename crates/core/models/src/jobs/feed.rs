@@ -1,33 +1,35 @@
-//! What happened lately, for those who wait: executors for work, subscribers for processes and channels.
+//! Recent events for waiting clients: executors that wait for work, and subscribers to processes and
+//! channels.
 
-use super::ids::Number;
-use super::process::State;
+use super::ids::ObjectNumber;
+use super::process::ProcessState;
 use super::rows::Name;
 use crate::feed;
 
+/// A change in a colony that waiting clients may need to react to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
-    pub colony: Number,
-    pub happened: Happened,
+pub struct JobsEvent {
+    pub colony: ObjectNumber,
+    pub kind: JobsEventKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Happened {
-    /// A process came to a state, or may be taken now.
-    Moved { process: Number, executor_type: Name, location: Name, state: State, is_ready: bool },
-    /// The colony gives out work again.
+pub enum JobsEventKind {
+    /// A process changed its state or became ready for assignment.
+    ProcessChanged { process: ObjectNumber, executor_type: Name, location: Name, state: ProcessState, is_ready: bool },
+    /// The colony resumed assigning work.
     Resumed,
-    /// Something was said on a channel of a process.
-    Said { process: Number },
+    /// A message was appended to a channel of a process.
+    ChannelAppended { process: ObjectNumber },
 }
 
-impl feed::Held for Event {
-    type At = u64;
+impl feed::FeedEvent for JobsEvent {
+    type Position = u64;
 
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         size_of::<Self>()
     }
 }
 
-/// The recent events.
-pub type Feed = feed::Feed<Event>;
+/// The change feed of the jobs model.
+pub type Feed = feed::ChangeFeed<JobsEvent>;

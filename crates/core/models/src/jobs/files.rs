@@ -1,108 +1,108 @@
-//! Files: what is known of them. Their content lies where their references lead.
+//! File metadata. The content of a file is stored externally, at the location that its reference names.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use quorate_store::Tables;
 
-use super::command::Kept;
-use super::ids::Number;
-use super::objects::{self, Found, Object as _, What};
-use super::parties::{File, Snapshot};
-use super::reply::{Refusal, Reply};
+use super::command::JsonDocument;
+use super::ids::ObjectNumber;
+use super::objects::{self, StoredObject, NamedObject as _, ObjectKind};
+use super::object_rows::{File, Snapshot};
+use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
-use super::turn::{ApplyContext, BEYOND_A_SLICE, Done, Stop};
-use super::{access, directory, numbering};
+use super::apply_context::{ApplyContext, SLICE_OVERFLOW_COUNT, ActionResult, ActionStop};
+use super::{access, colonies, numbering};
 
-/// The newest revision of each file under a label, by name.
+/// Returns the latest revision of each file with this label, sorted by name.
 #[must_use]
-pub fn files(tables: &Tables, colony: Number, label: &Name) -> Vec<Found<File>> {
+pub fn files(tables: &Tables, colony: ObjectNumber, label: &Name) -> Vec<StoredObject<File>> {
     let mut newest = BTreeMap::new();
     objects::list::<File>(tables, colony, &Name::keys(&[label]), |file| {
-        newest.insert(file.is.name.clone(), file);
+        newest.insert(file.value.name.clone(), file);
         ControlFlow::Continue(())
     });
     newest.into_values().collect()
 }
 
-/// All labels that have files, and how many files each has.
+/// Returns every label that has files, with its file count.
 #[must_use]
-pub fn labels(tables: &Tables, colony: Number) -> BTreeMap<Name, usize> {
+pub fn labels(tables: &Tables, colony: ObjectNumber) -> BTreeMap<Name, usize> {
     let mut labels = BTreeMap::<Name, usize>::new();
     objects::list::<File>(tables, colony, b"", |file| {
-        *labels.entry(file.is.label).or_default() += 1;
+        *labels.entry(file.value.label).or_default() += 1;
         ControlFlow::Continue(())
     });
     labels
 }
 
-pub(super) fn add_file(context: &mut ApplyContext<'_>, colony: &Name, file: &File, document: &Kept) -> Done {
-    let (colony, _) = access::member(context.tables, colony, context.by, true)?;
+pub(super) fn add_file(context: &mut ApplyContext<'_>, colony: &Name, file: &File, document: &JsonDocument) -> ActionResult {
+    let (colony, _) = access::member(context.tables, colony, context.sender, true)?;
     let file = File { colony: colony.number, added: context.now(), ..file.clone() };
     let number = numbering::next_number(context);
     objects::add(context.tables, number, &file, document.0.as_bytes());
-    Ok(Reply::Made(number))
+    Ok(JobsResult::Stored(number))
 }
 
-pub(super) fn remove_file(context: &mut ApplyContext<'_>, number: Number) -> Done {
-    let file: Found<File> = objects::get(context.tables, number).ok_or_else(|| Stop::missing(What::File))?;
-    context.member_of(file.is.colony)?;
+pub(super) fn remove_file(context: &mut ApplyContext<'_>, number: ObjectNumber) -> ActionResult {
+    let file: StoredObject<File> = objects::get(context.tables, number).ok_or_else(|| ActionStop::not_found(ObjectKind::File))?;
+    context.member_of(file.value.colony)?;
     objects::remove(context.tables, &file);
-    Ok(Reply::Done)
+    Ok(JobsResult::Done)
 }
 
-/// All revisions of a file.
-pub(super) fn remove_files(context: &mut ApplyContext<'_>, colony: &Name, label: &Name, name: &Name) -> Done {
-    let (colony, _) = access::member(context.tables, colony, context.by, true)?;
+/// Removes all revisions of a file.
+pub(super) fn remove_files(context: &mut ApplyContext<'_>, colony: &Name, label: &Name, name: &Name) -> ActionResult {
+    let (colony, _) = access::member(context.tables, colony, context.sender, true)?;
     let mut revisions = Vec::new();
     objects::list::<File>(context.tables, colony.number, &Name::keys(&[label, name]), |file| {
         revisions.push(file);
-        if revisions.len() < BEYOND_A_SLICE { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if revisions.len() < SLICE_OVERFLOW_COUNT { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     for file in revisions {
-        context.spend()?;
+        context.charge_record()?;
         objects::remove(context.tables, &file);
     }
-    Ok(Reply::Done)
+    Ok(JobsResult::Done)
 }
 
-/// Keeps which files a label, and those below it, have now.
-pub(super) fn add_snapshot(context: &mut ApplyContext<'_>, colony: &Name, label: &Name, name: &Name) -> Done {
-    let (colony, _) = access::member(context.tables, colony, context.by, true)?;
+/// Records which files the label and its sublabels currently contain.
+pub(super) fn add_snapshot(context: &mut ApplyContext<'_>, colony: &Name, label: &Name, name: &Name) -> ActionResult {
+    let (colony, _) = access::member(context.tables, colony, context.sender, true)?;
     let snapshot =
         Snapshot { colony: colony.number, label: label.clone(), name: name.clone(), added: context.now() };
-    if objects::find::<Snapshot>(context.tables, colony.number, &snapshot.key(Number(0))).is_some() {
-        return Err(Refusal::Exists(What::Snapshot).into());
+    if objects::find::<Snapshot>(context.tables, colony.number, &snapshot.key(ObjectNumber(0))).is_some() {
+        return Err(JobsRejection::Exists(ObjectKind::Snapshot).into());
     }
-    let top = label.as_str().trim_end_matches('/');
-    let is_below = |one: &Name| {
-        one.as_str() == top || one.as_str().strip_prefix(top).is_some_and(|rest| rest.starts_with('/'))
+    let root = label.as_str().trim_end_matches('/');
+    let is_below = |candidate: &Name| {
+        candidate.as_str() == root || candidate.as_str().strip_prefix(root).is_some_and(|rest| rest.starts_with('/'))
     };
     let labels = labels(context.tables, colony.number);
-    let numbers: Vec<Number> = labels
+    let numbers: Vec<ObjectNumber> = labels
         .keys()
         .filter(|label| is_below(label))
         .flat_map(|label| files(context.tables, colony.number, label))
         .map(|file| file.number)
         .collect();
-    directory::add_object(context, &snapshot, &rows::write(&numbers)).map(Reply::Made)
+    colonies::add_object(context, &snapshot, &rows::encode(&numbers)).map(JobsResult::Stored)
 }
 
-pub(super) fn remove_snapshot(context: &mut ApplyContext<'_>, number: Number) -> Done {
-    let snapshot: Found<Snapshot> =
-        objects::get(context.tables, number).ok_or_else(|| Stop::missing(What::Snapshot))?;
-    context.member_of(snapshot.is.colony)?;
+pub(super) fn remove_snapshot(context: &mut ApplyContext<'_>, number: ObjectNumber) -> ActionResult {
+    let snapshot: StoredObject<Snapshot> =
+        objects::get(context.tables, number).ok_or_else(|| ActionStop::not_found(ObjectKind::Snapshot))?;
+    context.member_of(snapshot.value.colony)?;
     objects::remove(context.tables, &snapshot);
-    Ok(Reply::Done)
+    Ok(JobsResult::Done)
 }
 
-pub(super) fn remove_snapshots(context: &mut ApplyContext<'_>, colony: &Name) -> Done {
-    let (colony, _) = access::member(context.tables, colony, context.by, true)?;
-    for number in objects::some_of(context.tables, What::Snapshot, colony.number, BEYOND_A_SLICE) {
-        context.spend()?;
+pub(super) fn remove_snapshots(context: &mut ApplyContext<'_>, colony: &Name) -> ActionResult {
+    let (colony, _) = access::member(context.tables, colony, context.sender, true)?;
+    for number in objects::first_numbers(context.tables, ObjectKind::Snapshot, colony.number, SLICE_OVERFLOW_COUNT) {
+        context.charge_record()?;
         if let Some(snapshot) = objects::get::<Snapshot>(context.tables, number) {
             objects::remove(context.tables, &snapshot);
         }
     }
-    Ok(Reply::Done)
+    Ok(JobsResult::Done)
 }

@@ -1,31 +1,31 @@
-//! Generators: workflows that start once enough arguments have been packed for them, or after a time.
+//! Generators: workflows that start when enough arguments have been packed, or after a timeout.
 
 use quorate_store::Tables;
 
-use super::command::{NewGenerator, Recurring};
-use super::ids::Number;
-use super::indexes::{self, Clock, Due};
-use super::objects::{self, Found, What};
-use super::parties::Generator;
+use super::command::{NewGenerator, WorkflowTemplate};
+use super::ids::ObjectNumber;
+use super::indexes::{self, DeadlineClock, DeadlineKind};
+use super::objects::{self, StoredObject, ObjectKind};
+use super::object_rows::Generator;
 use super::process::deadline;
-use super::reply::Reply;
+use super::result::JobsResult;
 use super::tables::JOBS_PACKED;
-use super::turn::{ApplyContext, Done, Stop};
-use super::work::{self, Initiator};
-use super::workflows::{self, Begins};
+use super::apply_context::{ApplyContext, ActionResult, ActionStop};
+use super::lifecycle::{self, Initiator};
+use super::workflows::{self, WorkflowInput};
 use super::{access, numbering, rows};
 
-fn argument_key(generator: Number, number: Number) -> Vec<u8> {
+fn argument_key(generator: ObjectNumber, number: ObjectNumber) -> Vec<u8> {
     [generator.key(), number.key()].concat()
 }
 
-pub(super) fn add_generator(context: &mut ApplyContext<'_>, new: &NewGenerator) -> Done {
-    let (colony, member) = access::member(context.tables, &new.colony, context.by, true)?;
+pub(super) fn add_generator(context: &mut ApplyContext<'_>, new: &NewGenerator) -> ActionResult {
+    let (colony, member) = access::member(context.tables, &new.colony, context.sender, true)?;
     let generator = Generator {
         colony: colony.number,
         name: new.name.clone(),
-        by: context.by,
-        by_name: member.name().clone(),
+        creator: context.sender,
+        creator_name: member.name().clone(),
         trigger: new.trigger.max(1),
         timeout_secs: new.timeout_secs,
         packed: 0,
@@ -34,122 +34,123 @@ pub(super) fn add_generator(context: &mut ApplyContext<'_>, new: &NewGenerator) 
         deadline: 0,
     };
     let number = numbering::next_number(context);
-    objects::add(context.tables, number, &generator, &rows::write(&new.starts));
-    Ok(Reply::Made(number))
+    objects::add(context.tables, number, &generator, &rows::encode(&new.workflow));
+    Ok(JobsResult::Stored(number))
 }
 
-fn generator(tables: &Tables, number: Number) -> Result<Found<Generator>, Stop> {
-    objects::get(tables, number).ok_or_else(|| Stop::missing(What::Generator))
+fn generator(tables: &Tables, number: ObjectNumber) -> Result<StoredObject<Generator>, ActionStop> {
+    objects::get(tables, number).ok_or_else(|| ActionStop::not_found(ObjectKind::Generator))
 }
 
-fn set_generator(tables: &mut Tables, before: &Found<Generator>, after: Generator) {
+fn set_generator(tables: &mut Tables, before: &StoredObject<Generator>, after: Generator) {
     indexes::set_deadline(
         tables,
-        Clock::Cluster,
-        Due::Generator,
+        DeadlineClock::Cluster,
+        DeadlineKind::Generator,
         before.number,
-        before.is.deadline,
+        before.value.deadline,
         after.deadline,
     );
-    objects::change(tables, before.number, &after);
+    objects::update(tables, before.number, &after);
 }
 
-/// `argument` is a JSON text, in its quotes.
-pub(super) fn pack(context: &mut ApplyContext<'_>, number: Number, argument: &str) -> Done {
+/// Packs one argument, and starts the workflow if there are enough. `argument` is a JSON string, including
+/// its quotes.
+pub(super) fn pack(context: &mut ApplyContext<'_>, number: ObjectNumber, argument: &str) -> ActionResult {
     let generator = generator(context.tables, number)?;
-    context.member_of(generator.is.colony)?;
-    work::check_room(context, generator.is.colony, 1)?;
-    let is_enough = generator.is.packed + 1 >= generator.is.trigger;
-    let starts = if is_enough { Some(packed(context, &generator)?) } else { None };
+    context.member_of(generator.value.colony)?;
+    lifecycle::check_capacity(context, generator.value.colony, 1)?;
+    let is_enough = generator.value.packed + 1 >= generator.value.trigger;
+    let template = if is_enough { Some(load_packed(context, &generator)?) } else { None };
     let after = add_argument(context, &generator, argument);
-    if let Some((starts, mut arguments)) = starts {
+    if let Some((template, mut arguments)) = template {
         arguments.push(argument.to_owned());
-        start_generator(context, &Found { is: after, ..generator }, &starts, &arguments);
+        start_generator(context, &StoredObject { value: after, ..generator }, &template, &arguments);
     }
-    Ok(Reply::Done)
+    Ok(JobsResult::Done)
 }
 
-/// Returns what the generator is then.
+/// Stores an argument and returns the updated generator.
 pub(super) fn add_argument(
     context: &mut ApplyContext<'_>,
-    generator: &Found<Generator>,
+    generator: &StoredObject<Generator>,
     argument: &str,
 ) -> Generator {
-    let packed = numbering::next_number(context);
+    let number = numbering::next_number(context);
     rows::put_with_body(
         context.tables,
         JOBS_PACKED,
-        &argument_key(generator.number, packed),
+        &argument_key(generator.number, number),
         &[],
         argument.as_bytes(),
     );
-    let mut after = Generator { packed: generator.is.packed + 1, ..generator.is.clone() };
-    if generator.is.packed == 0 {
+    let mut after = Generator { packed: generator.value.packed + 1, ..generator.value.clone() };
+    if generator.value.packed == 0 {
         after.first_pack = context.now();
         let secs = i32::try_from(after.timeout_secs).unwrap_or(i32::MAX);
-        after.deadline = deadline(context.stamps.cluster_time.0, secs);
+        after.deadline = deadline(context.timestamps.cluster_time.0, secs);
     }
     set_generator(context.tables, generator, after.clone());
     after
 }
 
-/// What a generator starts, and the arguments that it has.
-fn packed(
+/// Loads a generator's workflow and its packed arguments.
+fn load_packed(
     context: &ApplyContext<'_>,
-    generator: &Found<Generator>,
-) -> Result<(Recurring, Vec<String>), Stop> {
-    let keys = rows::keys_below(context.tables, JOBS_PACKED, &generator.number.key(), usize::MAX);
-    let places = keys.iter().filter_map(|key| context.tables.get(JOBS_PACKED, key)?.body);
-    let starts = Recurring::read(context.bodies(generator.body)?.first().expect("a generator has a body"));
-    // Servers let nobody pack so much, but it may have been imported.
-    let bytes_max = rows::COPIED_BYTES_MAX / starts.roots() as u64;
-    let arguments = context.bodies(rows::fitting(places, bytes_max))?;
+    generator: &StoredObject<Generator>,
+) -> Result<(WorkflowTemplate, Vec<String>), ActionStop> {
+    let keys = rows::keys_with_prefix(context.tables, JOBS_PACKED, &generator.number.key(), usize::MAX);
+    let locations = keys.iter().filter_map(|key| context.tables.get(JOBS_PACKED, key)?.body);
+    let template = WorkflowTemplate::decode(context.bodies(generator.body)?.first().expect("a generator has a body"));
+    // The API does not let clients pack this much, but imported data may exceed the limit.
+    let bytes_max = rows::COPIED_BYTES_MAX / template.root_count() as u64;
+    let arguments = context.bodies(rows::take_within_bytes(locations, bytes_max))?;
     let text = |body: &bytes::Bytes| String::from_utf8_lossy(body).into_owned();
-    Ok((starts, arguments.iter().map(text).collect()))
+    Ok((template, arguments.iter().map(text).collect()))
 }
 
 fn start_generator(
     context: &mut ApplyContext<'_>,
-    generator: &Found<Generator>,
-    starts: &Recurring,
+    generator: &StoredObject<Generator>,
+    template: &WorkflowTemplate,
     arguments: &[String],
 ) {
-    let by = Initiator { id: generator.is.by, name: generator.is.by_name.clone() };
+    let initiator = Initiator { id: generator.value.creator, name: generator.value.creator_name.clone() };
     let arguments = format!("[{}]", arguments.join(","));
-    let begins = Begins { arguments: &arguments, ..Begins::default() };
-    workflows::start_graph(context, generator.is.colony, &starts.jobs, &by, &begins);
-    forget_packed(context.tables, generator.number);
+    let input_spec = WorkflowInput { arguments: &arguments, ..WorkflowInput::default() };
+    workflows::start_graph(context, generator.value.colony, &template.jobs, &initiator, &input_spec);
+    remove_packed(context.tables, generator.number);
     let after =
-        Generator { packed: 0, first_pack: 0, last_run: context.now(), deadline: 0, ..generator.is.clone() };
+        Generator { packed: 0, first_pack: 0, last_run: context.now(), deadline: 0, ..generator.value.clone() };
     set_generator(context.tables, generator, after);
 }
 
-fn forget_packed(tables: &mut Tables, generator: Number) {
-    for key in rows::keys_below(tables, JOBS_PACKED, &generator.key(), usize::MAX) {
+fn remove_packed(tables: &mut Tables, generator: ObjectNumber) {
+    for key in rows::keys_with_prefix(tables, JOBS_PACKED, &generator.key(), usize::MAX) {
         rows::remove(tables, JOBS_PACKED, &key);
     }
 }
 
-/// The leader says that a generator has waited for long enough.
-pub(super) fn flush(context: &mut ApplyContext<'_>, number: Number) -> Done {
-    let Some(generator) = objects::get::<Generator>(context.tables, number) else { return Ok(Reply::Done) };
-    let is_due = (1..=context.stamps.cluster_time.0).contains(&generator.is.deadline);
-    if is_due && generator.is.packed > 0 {
-        let (starts, arguments) = packed(context, &generator)?;
-        start_generator(context, &generator, &starts, &arguments);
+/// Starts a generator whose timeout has passed according to the leader.
+pub(super) fn flush_generator(context: &mut ApplyContext<'_>, number: ObjectNumber) -> ActionResult {
+    let Some(generator) = objects::get::<Generator>(context.tables, number) else { return Ok(JobsResult::Done) };
+    let is_due = (1..=context.timestamps.cluster_time.0).contains(&generator.value.deadline);
+    if is_due && generator.value.packed > 0 {
+        let (template, arguments) = load_packed(context, &generator)?;
+        start_generator(context, &generator, &template, &arguments);
     }
-    Ok(Reply::Done)
+    Ok(JobsResult::Done)
 }
 
-pub(super) fn remove_generator(context: &mut ApplyContext<'_>, number: Number) -> Done {
+pub(super) fn remove_generator(context: &mut ApplyContext<'_>, number: ObjectNumber) -> ActionResult {
     let generator = generator(context.tables, number)?;
-    context.member_of(generator.is.colony)?;
+    context.member_of(generator.value.colony)?;
     drop_generator(context.tables, &generator);
-    Ok(Reply::Done)
+    Ok(JobsResult::Done)
 }
 
-pub(super) fn drop_generator(tables: &mut Tables, generator: &Found<Generator>) {
-    forget_packed(tables, generator.number);
-    indexes::set_deadline(tables, Clock::Cluster, Due::Generator, generator.number, generator.is.deadline, 0);
+pub(super) fn drop_generator(tables: &mut Tables, generator: &StoredObject<Generator>) {
+    remove_packed(tables, generator.number);
+    indexes::set_deadline(tables, DeadlineClock::Cluster, DeadlineKind::Generator, generator.number, generator.value.deadline, 0);
     objects::remove(tables, generator);
 }

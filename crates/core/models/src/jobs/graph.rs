@@ -1,22 +1,23 @@
-//! The row of a workflow: how many of its processes are in which state, from which its own follows.
+//! The row of a workflow. It counts the workflow's processes by state, and the workflow's state is derived
+//! from these counts.
 
 use serde::{Deserialize, Serialize};
 
-use super::ids::{Identity, Number};
-use super::process::State;
+use super::ids::{Identity, ObjectNumber};
+use super::process::ProcessState;
 use super::rows::{self, Name};
 
-/// Times are nanoseconds of wall time, 0 where there was none.
+/// A workflow. Times are wall clock nanoseconds, or 0 if the event has not happened.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Graph {
-    pub colony: Number,
+pub struct ProcessGraph {
+    pub colony: ObjectNumber,
     pub submitted: u64,
     pub started: u64,
     pub ended: u64,
-    /// Its processes by their state.
+    /// The number of processes in each state, indexed by `ProcessState`.
     pub counts: [u32; 5],
-    /// The cron that started it.
-    pub cron: Option<Number>,
+    /// The cron that started the workflow.
+    pub cron: Option<ObjectNumber>,
 }
 
 /// The body of a workflow.
@@ -27,30 +28,31 @@ pub struct GraphBody {
 }
 
 impl GraphBody {
-    /// As the model has written it.
+    /// Decodes a body that the model has stored.
     #[must_use]
-    pub fn read(body: &[u8]) -> Self {
-        rows::read(body)
+    pub fn decode(body: &[u8]) -> Self {
+        rows::decode(body)
     }
 }
 
-impl Graph {
-    /// One that failed fails the workflow, one that was cancelled cancels it; it succeeds once all have.
+impl ProcessGraph {
+    /// Returns the workflow's state. A single failed or cancelled process makes it failed or cancelled. It is
+    /// successful once all processes are.
     #[must_use]
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> ProcessState {
         let [waiting, running, successful, failed, cancelled] = self.counts;
         match () {
-            () if failed > 0 => State::Failed,
-            () if cancelled > 0 => State::Cancelled,
-            () if running > 0 || (successful > 0 && waiting > 0) => State::Running,
-            () if waiting > 0 => State::Waiting,
-            () => State::Successful,
+            () if failed > 0 => ProcessState::Failed,
+            () if cancelled > 0 => ProcessState::Cancelled,
+            () if running > 0 || (successful > 0 && waiting > 0) => ProcessState::Running,
+            () if waiting > 0 => ProcessState::Waiting,
+            () => ProcessState::Successful,
         }
     }
 
-    /// Nothing of it waits or runs any more.
+    /// Returns whether no process of the workflow is waiting or running.
     #[must_use]
-    pub fn is_over(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         self.counts[0] == 0 && self.counts[1] == 0
     }
 }
@@ -60,13 +62,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_workflows_state_follows_from_its_processes() {
-        let state = |counts| Graph { counts, ..Graph::default() }.state();
-        assert_eq!(state([2, 0, 0, 0, 0]), State::Waiting);
-        assert_eq!(state([1, 1, 0, 0, 0]), State::Running);
-        assert_eq!(state([1, 0, 1, 0, 0]), State::Running);
-        assert_eq!(state([0, 0, 2, 0, 0]), State::Successful);
-        assert_eq!(state([1, 1, 1, 1, 1]), State::Failed);
-        assert_eq!(state([1, 0, 1, 0, 1]), State::Cancelled);
+    fn workflow_state_is_derived_from_process_counts() {
+        let state = |counts| ProcessGraph { counts, ..ProcessGraph::default() }.state();
+        assert_eq!(state([2, 0, 0, 0, 0]), ProcessState::Waiting);
+        assert_eq!(state([1, 1, 0, 0, 0]), ProcessState::Running);
+        assert_eq!(state([1, 0, 1, 0, 0]), ProcessState::Running);
+        assert_eq!(state([0, 0, 2, 0, 0]), ProcessState::Successful);
+        assert_eq!(state([1, 1, 1, 1, 1]), ProcessState::Failed);
+        assert_eq!(state([1, 0, 1, 0, 1]), ProcessState::Cancelled);
     }
 }

@@ -1,215 +1,219 @@
-//! Things that come from another system, with the ids, times and states that they had there.
+//! Imports objects from another system, preserving their IDs, times and states.
 //!
-//! Invariants: a batch is taken only where it goes on from the one before, so none is taken twice; a workflow comes whole.
+//! Invariants:
+//!
+//! - A batch is accepted only if it directly follows the previous one, so no batch is imported twice.
+//! - A workflow is imported atomically.
 
 use quorate_store::Tables;
 use serde::{Deserialize, Serialize};
 
-use super::aliases::{self, imported_as};
-use super::command::{Job, Kept, Outcome, Recurring};
-use super::graph::{Graph, GraphBody};
-use super::ids::{Id, Identity, Number};
-use super::indexes::{self, Clock, Due};
-use super::objects::{self, Object, What};
-use super::parties::{
-    Blueprint, Change, Colony, Cron, Definition, Executor, ExecutorState, File, Function, Generator,
+use super::aliases::{self, number_by_alias};
+use super::command::{JobSpec, JsonDocument, ProcessOutcome, WorkflowTemplate};
+use super::graph::{ProcessGraph, GraphBody};
+use super::ids::{ObjectId, Identity, ObjectNumber};
+use super::indexes::{self, DeadlineClock, DeadlineKind};
+use super::objects::{self, NamedObject, ObjectKind};
+use super::object_rows::{
+    Blueprint, BlueprintChange, Colony, Cron, BlueprintDefinition, Executor, ExecutorState, File, Function, Generator,
     Location, Snapshot, User,
 };
-use super::process::{Process, State, deadline, priority_time};
-use super::query::{graph_of, process_of};
-use super::reply::{Refusal, Reply};
+use super::process::{Process, ProcessState, deadline, priority_time};
+use super::query::{get_graph, get_process};
+use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
-use super::space::{self, Way};
-use super::tables::JOBS_MARKS;
-use super::turn::{ApplyContext, Done};
-use super::work::{self, Initiator, Origin};
-use super::{access, attributes, directory, generators, logs, numbering, workflows};
+use super::space::{self, SpaceChange};
+use super::tables::JOBS_SINGLETONS;
+use super::apply_context::{ApplyContext, ActionResult};
+use super::lifecycle::{self, Initiator, ProcessOrigin};
+use super::{access, attributes, colonies, generators, logs, numbering, workflows};
 
 const KEY: &[u8] = b"import";
-/// Sets the places of imported logs apart from log indexes.
+/// A flag that distinguishes the sequence numbers of imported logs from Raft log indexes.
 const IMPORTED_LOG: u64 = 1 << 63;
 
-/// How far an import has come.
+/// The progress of an import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
-    /// What the importer calls that which it reads.
+pub struct ImportProgress {
+    /// The importer's name for its data source.
     pub source: Name,
-    /// Records of the source that are done with.
-    pub done: u64,
-    /// Those of them that are not in the cluster.
-    pub left_out: u64,
+    /// The number of source records processed.
+    pub processed: u64,
+    /// The number of processed records that were not imported.
+    pub skipped: u64,
 }
 
 #[must_use]
-pub fn progress(tables: &Tables) -> Progress {
-    rows::mark(tables, KEY)
+pub fn progress(tables: &Tables) -> ImportProgress {
+    rows::read_singleton(tables, KEY)
 }
 
-/// What became of some records of a source.
+/// A run of consecutive source records, converted for import.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Batch {
+pub struct ImportBatch {
     pub source: Name,
-    /// Records before these; 0 begins an import.
+    /// The number of records that precede this batch. 0 starts a new import.
     pub after: u64,
-    /// `None`: the importer leaves the record out.
-    pub items: Vec<Option<Item>>,
+    /// One element per record. `None` means that the importer skipped the record.
+    pub items: Vec<Option<ImportItem>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Item {
+pub struct ImportItem {
     pub colony: Name,
-    /// `None`: it has none, or gets a new one.
-    pub id: Option<Id>,
-    pub thing: Thing,
+    /// The original ID. `None` if the object has no ID or should get a new one.
+    pub id: Option<ObjectId>,
+    pub object: ImportedObject,
 }
 
-/// Numbers in these rows mean nothing: they are set as the thing is taken.
+/// An object to import. Object numbers in these rows are ignored and assigned during the import.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Thing {
+pub enum ImportedObject {
     Colony {
         owner: Identity,
     },
-    User(User, Kept),
-    Executor(Executor, Kept),
-    Location(Location, Kept),
-    Function(Function, Kept),
-    File(File, Kept),
+    User(User, JsonDocument),
+    Executor(Executor, JsonDocument),
+    Location(Location, JsonDocument),
+    Function(Function, JsonDocument),
+    File(File, JsonDocument),
     Snapshot {
         row: Snapshot,
-        files: Vec<Id>,
+        files: Vec<ObjectId>,
     },
-    Definition(Definition, Kept),
-    Blueprint(Blueprint, Kept),
+    Definition(BlueprintDefinition, JsonDocument),
+    Blueprint(Blueprint, JsonDocument),
     Change {
-        row: Change,
-        blueprint: Id,
-        document: Kept,
+        row: BlueprintChange,
+        blueprint: ObjectId,
+        document: JsonDocument,
     },
     Cron {
         row: Cron,
-        previous: Option<Id>,
-        starts: Recurring,
+        previous: Option<ObjectId>,
+        workflow: WorkflowTemplate,
     },
-    Generator(Generator, Recurring),
-    /// `argument` is a JSON text, in its quotes.
+    Generator(Generator, WorkflowTemplate),
+    /// A packed generator argument. `argument` is a JSON string, including its quotes.
     Argument {
-        generator: Id,
+        generator: ObjectId,
         argument: String,
     },
-    Process(Box<Run>),
+    Process(Box<ImportedProcess>),
     Graph {
-        by: GraphBody,
-        times: Times,
-        members: Vec<(Option<Id>, Run)>,
+        initiator: GraphBody,
+        times: ProcessTimes,
+        members: Vec<(Option<ObjectId>, ImportedProcess)>,
     },
     Log {
-        process: Option<Id>,
+        process: Option<ObjectId>,
         executor: Name,
-        at: u64,
+        time_ns: u64,
         message: String,
     },
 }
 
-/// Nanoseconds of wall time, 0 where there was none.
+/// Wall clock times in nanoseconds, or 0 if the event has not happened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Times {
+pub struct ProcessTimes {
     pub submitted: u64,
     pub started: u64,
     pub ended: u64,
 }
 
-/// A process, as far as it has come.
+/// A process to import, in its current state.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Run {
-    pub job: Job,
+pub struct ImportedProcess {
+    pub job: JobSpec,
     pub initiator: Identity,
     pub initiator_name: Name,
-    pub state: State,
-    pub times: Times,
-    /// Who runs it, or did; empty: nobody.
+    pub state: ProcessState,
+    pub times: ProcessTimes,
+    /// The executor that runs or ran the process. Empty if there is none.
     pub executor: Name,
     pub retries: u32,
-    /// What a cron handed on, as a JSON array; empty: nothing.
+    /// The input passed on by a cron, as a JSON array. Empty if there is none.
     pub input: String,
-    pub outcome: Option<Outcome>,
-    /// Kind, key and value.
+    pub outcome: Option<ProcessOutcome>,
+    /// The kind, key and value of each attribute.
     pub attributes: Vec<(u8, Name, String)>,
 }
 
-pub(super) fn import(context: &mut ApplyContext<'_>, batch: &Batch) -> Done {
-    access::server_owner(context.tables, context.by)?;
+pub(super) fn import(context: &mut ApplyContext<'_>, batch: &ImportBatch) -> ActionResult {
+    access::check_server_owner(context.tables, context.sender)?;
     let mut progress = match progress(context.tables) {
-        _ if batch.after == 0 => Progress { source: batch.source.clone(), ..Progress::default() },
-        before if before.source == batch.source && before.done == batch.after => before,
-        _ => return Err(Refusal::OutOfTurn.into()),
+        _ if batch.after == 0 => ImportProgress { source: batch.source.clone(), ..ImportProgress::default() },
+        before if before.source == batch.source && before.processed == batch.after => before,
+        _ => return Err(JobsRejection::OutOfSequence.into()),
     };
-    let is_taken = |item: &Item| {
-        matches!(item.thing, Thing::Colony { .. }) && access::colony(context.tables, &item.colony).is_ok()
+    let is_existing_colony = |item: &ImportItem| {
+        matches!(item.object, ImportedObject::Colony { .. }) && access::colony(context.tables, &item.colony).is_ok()
     };
-    if batch.items.iter().flatten().any(is_taken) {
-        return Err(Refusal::Exists(What::Colony).into());
+    if batch.items.iter().flatten().any(is_existing_colony) {
+        return Err(JobsRejection::Exists(ObjectKind::Colony).into());
     }
     for item in &batch.items {
-        progress.done += 1;
-        progress.left_out += u64::from(item.as_ref().and_then(|item| take(context, item)).is_none());
+        progress.processed += 1;
+        progress.skipped += u64::from(item.as_ref().and_then(|item| import_item(context, item)).is_none());
     }
-    context.tables.put(JOBS_MARKS, KEY, &rows::write(&progress), None);
-    Ok(Reply::Done)
+    context.tables.put(JOBS_SINGLETONS, KEY, &rows::encode(&progress), None);
+    Ok(JobsResult::Done)
 }
 
-/// `None`: its name or its key is taken, or what it belongs to is not there.
-fn take(context: &mut ApplyContext<'_>, Item { colony, id, thing }: &Item) -> Option<()> {
+/// Imports one object. Returns `None` if its name or identity is already in use, or if its parent object does
+/// not exist.
+fn import_item(context: &mut ApplyContext<'_>, ImportItem { colony, id, object }: &ImportItem) -> Option<()> {
     let (name, colony) = (colony, access::colony(context.tables, colony).ok().map(|colony| colony.number));
-    let number = match thing.clone() {
-        Thing::Colony { owner } => {
-            directory::add_object(context, &Colony { name: name.clone(), id: owner, paused: false }, b"")
+    let number = match object.clone() {
+        ImportedObject::Colony { owner } => {
+            colonies::add_object(context, &Colony { name: name.clone(), id: owner, paused: false }, b"")
                 .ok()?
         }
-        Thing::User(row, kept) => take_member(context, row.id, &User { colony: colony?, ..row }, &kept)?,
-        Thing::Executor(row, kept) => take_executor(context, colony?, row, &kept)?,
-        Thing::Location(row, kept) => keep(context, &Location { colony: colony?, ..row }, &kept)?,
-        Thing::Function(row, kept) => keep(context, &Function { colony: colony?, ..row }, &kept)?,
-        Thing::File(row, kept) => keep(context, &File { colony: colony?, ..row }, &kept)?,
-        Thing::Definition(row, kept) => keep(context, &Definition { colony: colony?, ..row }, &kept)?,
-        Thing::Blueprint(row, kept) => keep(context, &Blueprint { colony: colony?, ..row }, &kept)?,
-        Thing::Snapshot { row, files } => {
-            let files: Vec<Number> =
-                files.into_iter().filter_map(|file| imported_as(context.tables, file)).collect();
-            directory::add_object(context, &Snapshot { colony: colony?, ..row }, &rows::write(&files)).ok()?
+        ImportedObject::User(row, json) => import_member(context, row.id, &User { colony: colony?, ..row }, &json)?,
+        ImportedObject::Executor(row, json) => import_executor(context, colony?, row, &json)?,
+        ImportedObject::Location(row, json) => import_object(context, &Location { colony: colony?, ..row }, &json)?,
+        ImportedObject::Function(row, json) => import_object(context, &Function { colony: colony?, ..row }, &json)?,
+        ImportedObject::File(row, json) => import_object(context, &File { colony: colony?, ..row }, &json)?,
+        ImportedObject::Definition(row, json) => import_object(context, &BlueprintDefinition { colony: colony?, ..row }, &json)?,
+        ImportedObject::Blueprint(row, json) => import_object(context, &Blueprint { colony: colony?, ..row }, &json)?,
+        ImportedObject::Snapshot { row, files } => {
+            let files: Vec<ObjectNumber> =
+                files.into_iter().filter_map(|file| number_by_alias(context.tables, file)).collect();
+            colonies::add_object(context, &Snapshot { colony: colony?, ..row }, &rows::encode(&files)).ok()?
         }
-        Thing::Change { row, blueprint, document } => {
-            let blueprint = imported_as(context.tables, blueprint)?;
-            keep(context, &Change { colony: colony?, blueprint, ..row }, &document)?
+        ImportedObject::Change { row, blueprint, document } => {
+            let blueprint = number_by_alias(context.tables, blueprint)?;
+            import_object(context, &BlueprintChange { colony: colony?, blueprint, ..row }, &document)?
         }
-        Thing::Cron { row, previous, starts } => {
-            let previous = previous.and_then(|graph| imported_as(context.tables, graph));
+        ImportedObject::Cron { row, previous, workflow } => {
+            let previous = previous.and_then(|graph| number_by_alias(context.tables, graph));
             let cron = Cron { colony: colony?, previous, ..row };
-            let number = directory::add_object(context, &cron, &rows::write(&starts)).ok()?;
-            indexes::set_deadline(context.tables, Clock::Wall, Due::Cron, number, 0, cron.next);
+            let number = colonies::add_object(context, &cron, &rows::encode(&workflow)).ok()?;
+            indexes::set_deadline(context.tables, DeadlineClock::Wall, DeadlineKind::Cron, number, 0, cron.next_run);
             number
         }
-        Thing::Generator(row, starts) => {
+        ImportedObject::Generator(row, workflow) => {
             let generator = Generator { colony: colony?, packed: 0, deadline: 0, ..row };
-            directory::add_object(context, &generator, &rows::write(&starts)).ok()?
+            colonies::add_object(context, &generator, &rows::encode(&workflow)).ok()?
         }
-        Thing::Argument { generator, argument } => {
-            let generator = objects::get(context.tables, imported_as(context.tables, generator)?)?;
+        ImportedObject::Argument { generator, argument } => {
+            let generator = objects::get(context.tables, number_by_alias(context.tables, generator)?)?;
             generators::add_argument(context, &generator, &argument);
             return Some(());
         }
-        Thing::Process(run) => take_process(context, colony?, *id, &run, &Origin::default()),
-        Thing::Graph { by, times, members } => take_graph(context, colony?, &by, times, &members)?,
-        Thing::Log { process, executor, at, message } => {
+        ImportedObject::Process(imported) => import_process(context, colony?, *id, &imported, &ProcessOrigin::default()),
+        ImportedObject::Graph { initiator, times, members } => import_graph(context, colony?, &initiator, times, &members)?,
+        ImportedObject::Log { process, executor, time_ns, message } => {
             let colony = colony?;
-            let is_there = |number: &Number| {
-                process_of(context.tables, *number).is_some_and(|process| process.colony == colony)
+            let exists = |number: &ObjectNumber| {
+                get_process(context.tables, *number).is_some_and(|process| process.colony == colony)
             };
-            let process = process.and_then(|id| imported_as(context.tables, id)).filter(is_there);
-            let executor = directory::named::<Executor>(context.tables, colony, &executor)
-                .map(|found| found.number)
+            let process = process.and_then(|id| number_by_alias(context.tables, id)).filter(exists);
+            let executor = colonies::find_by_name::<Executor>(context.tables, colony, &executor)
+                .map(|stored| stored.number)
                 .unwrap_or_default();
-            let place = IMPORTED_LOG | numbering::next_number(context).0;
-            logs::put_log(context.tables, colony, process, executor, (at, place), &message);
+            let sequence = IMPORTED_LOG | numbering::next_number(context).0;
+            logs::put_log(context.tables, colony, process, executor, (time_ns, sequence), &message);
             return Some(());
         }
     };
@@ -217,109 +221,110 @@ fn take(context: &mut ApplyContext<'_>, Item { colony, id, thing }: &Item) -> Op
     Some(())
 }
 
-fn keep(context: &mut ApplyContext<'_>, row: &impl Object, document: &Kept) -> Option<Number> {
-    directory::add_object(context, row, document.0.as_bytes()).ok()
+fn import_object(context: &mut ApplyContext<'_>, row: &impl NamedObject, document: &JsonDocument) -> Option<ObjectNumber> {
+    colonies::add_object(context, row, document.0.as_bytes()).ok()
 }
 
-fn take_member(
+fn import_member(
     context: &mut ApplyContext<'_>,
     id: Identity,
-    row: &impl Object,
-    document: &Kept,
-) -> Option<Number> {
-    if directory::is_member(context.tables, id, row.colony()) {
+    row: &impl NamedObject,
+    document: &JsonDocument,
+) -> Option<ObjectNumber> {
+    if colonies::is_member(context.tables, id, row.colony()) {
         return None;
     }
-    let number = keep(context, row, document)?;
-    directory::admit(context.tables, id, row.colony(), number);
+    let number = import_object(context, row, document)?;
+    colonies::register_identity(context.tables, id, row.colony(), number);
     Some(number)
 }
 
-fn take_executor(
+fn import_executor(
     context: &mut ApplyContext<'_>,
-    colony: Number,
+    colony: ObjectNumber,
     row: Executor,
-    document: &Kept,
-) -> Option<Number> {
+    document: &JsonDocument,
+) -> Option<ObjectNumber> {
     let row = Executor { colony, running: 0, ..row };
     match row.state {
-        ExecutorState::Unregistered => keep(context, &row, document),
-        // Never heard of here: it is not stale, however long the move takes.
-        _ => take_member(context, row.id, &Executor { heard: 0, ..row }, document),
+        ExecutorState::Unregistered => import_object(context, &row, document),
+        // Mark the executor as never seen, so that it does not become stale however long the migration takes.
+        _ => import_member(context, row.id, &Executor { last_seen: 0, ..row }, document),
     }
 }
 
-/// Its time to wait or to run begins anew. One whose executor is gone waits again.
-fn take_process(
+/// Imports a process and restarts its wait or run timeout. A running process whose executor no longer exists
+/// goes back to waiting.
+fn import_process(
     context: &mut ApplyContext<'_>,
-    colony: Number,
-    id: Option<Id>,
-    run: &Run,
-    origin: &Origin<'_>,
-) -> Number {
-    let executor = directory::named::<Executor>(context.tables, colony, &run.executor).ok();
-    let is_there = executor.as_ref().is_some_and(|found| found.is.state != ExecutorState::Unregistered);
-    let state = if run.state == State::Running && !is_there { State::Waiting } else { run.state };
-    let by = Initiator { id: run.initiator, name: run.initiator_name.clone() };
-    let Times { submitted, started, ended } = run.times;
-    let now = context.stamps.cluster_time.0;
-    let origin = Origin { input: &run.input, ..*origin };
-    let number = work::create_as(context, colony, &run.job, &by, &origin, |new| {
-        let priority_time = priority_time(submitted, run.job.priority);
-        let waiting = Process { state, submitted, priority_time, retries: run.retries, ..new };
-        let executor = executor.map(|found| found.number);
-        let begun = Process { queued: submitted, started, executor, ..waiting.clone() };
+    colony: ObjectNumber,
+    id: Option<ObjectId>,
+    imported: &ImportedProcess,
+    origin: &ProcessOrigin<'_>,
+) -> ObjectNumber {
+    let executor = colonies::find_by_name::<Executor>(context.tables, colony, &imported.executor).ok();
+    let exists = executor.as_ref().is_some_and(|stored| stored.value.state != ExecutorState::Unregistered);
+    let state = if imported.state == ProcessState::Running && !exists { ProcessState::Waiting } else { imported.state };
+    let initiator = Initiator { id: imported.initiator, name: imported.initiator_name.clone() };
+    let ProcessTimes { submitted, started, ended } = imported.times;
+    let now = context.timestamps.cluster_time.0;
+    let origin = ProcessOrigin { input: &imported.input, ..*origin };
+    let number = lifecycle::create_as(context, colony, &imported.job, &initiator, &origin, |new| {
+        let priority_time = priority_time(submitted, imported.job.priority);
+        let waiting = Process { state, submitted, priority_time, retries: imported.retries, ..new };
+        let executor = executor.map(|stored| stored.number);
+        let running = Process { queued: submitted, started, executor, ..waiting.clone() };
         match state {
-            State::Waiting => waiting,
-            State::Running => Process { deadline: deadline(now, run.job.limits.run_secs), ..begun },
-            _ => Process { ended, deadline: 0, placement: None, ..begun },
+            ProcessState::Waiting => waiting,
+            ProcessState::Running => Process { deadline: deadline(now, imported.job.limits.run_secs), ..running },
+            _ => Process { ended, deadline: 0, placement: None, ..running },
         }
     });
-    // The ids of its attributes follow from this one.
+    // The alias must be added first, because attribute IDs are derived from it.
     aliases::add(context.tables, number, id);
-    if let Some(outcome) = &run.outcome {
-        work::put_outcome(context.tables, number, outcome);
+    if let Some(outcome) = &imported.outcome {
+        lifecycle::put_outcome(context.tables, number, outcome);
     }
-    for (kind, key, value) in &run.attributes {
+    for (kind, key, value) in &imported.attributes {
         attributes::put_attribute(context, number, (*kind, key), value);
     }
-    space::weigh_process(context.tables, number, Way::In);
+    space::account_process(context.tables, number, SpaceChange::Add);
     number
 }
 
-fn take_graph(
+fn import_graph(
     context: &mut ApplyContext<'_>,
-    colony: Number,
-    by: &GraphBody,
-    times: Times,
-    members: &[(Option<Id>, Run)],
-) -> Option<Number> {
+    colony: ObjectNumber,
+    initiator: &GraphBody,
+    times: ProcessTimes,
+    members: &[(Option<ObjectId>, ImportedProcess)],
+) -> Option<ObjectNumber> {
     if members.is_empty() {
         return None;
     }
     let graph =
-        workflows::add_graph(context, &Graph { colony, submitted: times.submitted, ..Graph::default() }, by);
+        workflows::add_graph(context, &ProcessGraph { colony, submitted: times.submitted, ..ProcessGraph::default() }, initiator);
     let mut numbers = Vec::with_capacity(members.len());
-    for (id, run) in members {
-        let is_open = |parent: &u32| members[*parent as usize].1.state != State::Successful;
-        let waits_for_parents = run.job.parents.iter().any(is_open);
-        let number = take_process(
+    for (id, imported) in members {
+        let is_open = |parent: &u32| members[*parent as usize].1.state != ProcessState::Successful;
+        let waits_for_parents = imported.job.parents.iter().any(is_open);
+        let number = import_process(
             context,
             colony,
             *id,
-            run,
-            &Origin { graph: Some(graph), waits_for_parents, ..Origin::default() },
+            imported,
+            &ProcessOrigin { graph: Some(graph), waits_for_parents, ..ProcessOrigin::default() },
         );
         numbers.push(number);
     }
-    workflows::connect_all(context.tables, graph, members.iter().map(|(_, run)| &run.job), &numbers);
-    let before = graph_of(context.tables, graph)?;
-    let ended = if before.is_over() { times.ended } else { 0 };
-    indexes::change_graph(
+    workflows::connect_all(context.tables, graph, members.iter().map(|(_, imported)| &imported.job), &numbers);
+    let before = get_graph(context.tables, graph)?;
+    let ended = if before.is_finished() { times.ended } else { 0 };
+    indexes::update_graph(
         context.tables,
         graph,
         Some(&before),
-        Some(&Graph { started: times.started, ended, ..before.clone() }),
+        Some(&ProcessGraph { started: times.started, ended, ..before.clone() }),
     );
     Some(graph)
 }

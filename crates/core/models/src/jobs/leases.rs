@@ -1,69 +1,71 @@
-//! Leases of executors: one that is not heard of loses what it runs, whatever time its processes were given.
+//! Executor leases. An executor whose lease expires loses its running processes, regardless of their
+//! execution time limits.
 //!
-//! A lease runs by cluster time, so none ends because nobody led.
+//! Leases are measured in cluster time, so they do not expire while the cluster has no leader.
 
 use quorate_store::Tables;
 
-use super::ids::{Identity, Number};
-use super::indexes::{self, Clock, Due};
-use super::objects::{self, Found};
-use super::parties::Executor;
-use super::policy::{Policy, policy};
+use super::ids::{Identity, ObjectNumber};
+use super::indexes::{self, DeadlineClock, DeadlineKind};
+use super::objects::{self, StoredObject};
+use super::object_rows::Executor;
+use super::policy::{JobsPolicy, policy};
 use super::process::NANOS_PER_SECOND;
-use super::reply::Reply;
+use super::result::JobsResult;
 use super::tables::{JOBS_IDENTITIES, JOBS_LEASES};
-use super::turn::{ApplyContext, Done};
-use super::{executors, rows, work};
+use super::apply_context::{ApplyContext, ActionResult};
+use super::{executors, rows, lifecycle};
 
-impl Policy {
-    /// Servers renew a lease no more often than this, and it lasts longer by as much. 0: there are no leases.
+impl JobsPolicy {
+    /// Returns the minimum interval between lease renewals. Leases are extended by this amount to compensate.
+    /// Returns 0 if leases are disabled.
     #[must_use]
     pub fn renewal_nanos(&self) -> u64 {
         u64::from(self.lease_secs) * NANOS_PER_SECOND / 4
     }
 }
 
-/// The executors that somebody is, in whatever colony, and that run something.
+/// Returns the executors with this identity, in any colony, that are running at least one process.
 #[must_use]
-pub fn busy_executors(tables: &Tables, who: Identity) -> Vec<Found<Executor>> {
-    let keys = rows::keys_below(tables, JOBS_IDENTITIES, &who.0, usize::MAX);
+pub fn busy_executors(tables: &Tables, identity: Identity) -> Vec<StoredObject<Executor>> {
+    let keys = rows::keys_with_prefix(tables, JOBS_IDENTITIES, &identity.0, usize::MAX);
     let executor = |key: &Vec<u8>| {
-        objects::get::<Executor>(tables, Number::of_key(tables.get(JOBS_IDENTITIES, key)?.row))
+        objects::get::<Executor>(tables, ObjectNumber::from_key(tables.get(JOBS_IDENTITIES, key)?.row))
     };
-    keys.iter().filter_map(executor).filter(|executor| executor.is.running > 0).collect()
+    keys.iter().filter_map(executor).filter(|executor| executor.value.running > 0).collect()
 }
 
-pub(super) fn renew(context: &mut ApplyContext<'_>) -> Done {
-    for executor in busy_executors(context.tables, context.by) {
-        objects::change(context.tables, executor.number, &Executor { heard: context.now(), ..executor.is });
+pub(super) fn renew_leases(context: &mut ApplyContext<'_>) -> ActionResult {
+    for executor in busy_executors(context.tables, context.sender) {
+        objects::update(context.tables, executor.number, &Executor { last_seen: context.now(), ..executor.value });
         extend_lease(context, executor.number);
     }
-    Ok(Reply::Done)
+    Ok(JobsResult::Done)
 }
 
-pub(super) fn extend_lease(context: &mut ApplyContext<'_>, executor: Number) {
+pub(super) fn extend_lease(context: &mut ApplyContext<'_>, executor: ObjectNumber) {
     let policy = policy(context.tables);
     drop_lease(context.tables, executor);
     if policy.lease_secs > 0 {
         let nanos = u64::from(policy.lease_secs) * NANOS_PER_SECOND + policy.renewal_nanos();
-        let end = context.stamps.cluster_time.0.saturating_add(nanos);
-        context.tables.put(JOBS_LEASES, &executor.key(), &rows::write(&end), None);
-        indexes::set_deadline(context.tables, Clock::Cluster, Due::Lease, executor, 0, end);
+        let end = context.timestamps.cluster_time.0.saturating_add(nanos);
+        context.tables.put(JOBS_LEASES, &executor.key(), &rows::encode(&end), None);
+        indexes::set_deadline(context.tables, DeadlineClock::Cluster, DeadlineKind::Lease, executor, 0, end);
     }
 }
 
-fn drop_lease(tables: &mut Tables, executor: Number) {
-    if let Some(end) = tables.get(JOBS_LEASES, &executor.key()).map(|entry| rows::read(entry.row)) {
+fn drop_lease(tables: &mut Tables, executor: ObjectNumber) {
+    if let Some(end) = tables.get(JOBS_LEASES, &executor.key()).map(|entry| rows::decode(entry.row)) {
         tables.remove(JOBS_LEASES, &executor.key());
-        indexes::set_deadline(tables, Clock::Cluster, Due::Lease, executor, end, 0);
+        indexes::set_deadline(tables, DeadlineClock::Cluster, DeadlineKind::Lease, executor, end, 0);
     }
 }
 
-/// The executor stays a member of its colony, and may ask for work again.
-pub(super) fn end_lease(context: &mut ApplyContext<'_>, executor: Number) {
+/// Expires an executor's lease. The executor remains a member of its colony and may request work again.
+pub(super) fn expire_lease(context: &mut ApplyContext<'_>, executor: ObjectNumber) {
     drop_lease(context.tables, executor);
     let executor = objects::get(context.tables, executor).filter(|_| policy(context.tables).lease_secs > 0);
-    for process in executor.map(|executor| executors::run_by(context.tables, &executor)).unwrap_or_default() {
-        work::run_out(context, process, "The executor was not heard of for as long as its lease lasts");
+    for process in executor.map(|executor| executors::processes_run_by(context.tables, &executor)).unwrap_or_default() {
+        lifecycle::time_out(context, process, "The executor's lease expired because it stopped contacting the server");
     }
 }

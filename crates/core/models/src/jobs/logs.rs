@@ -1,150 +1,150 @@
-//! What executors write down, for a process or beside one.
+//! Log messages written by executors, with or without an associated process.
 //!
-//! A log of a process has two rows, by process and by colony, and one body that both own.
+//! A process's log message has two rows, one keyed by process and one by colony, which share one body.
 
 use std::ops::ControlFlow;
 
 use quorate_store::{Location, Owners, Tables};
 use serde::{Deserialize, Serialize};
 
-use super::access::{self, Member};
-use super::backlog::{self, Ended};
-use super::ids::Number;
-use super::parties::Executor;
+use super::access::{self, ColonyMember};
+use super::backlog::{self, HistoryItem};
+use super::ids::ObjectNumber;
+use super::object_rows::Executor;
 use super::policy::policy;
-use super::reply::{Refusal, Reply};
+use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
-use super::space::{self, Way};
+use super::space::{self, SpaceChange};
 use super::tables::JOBS_LOGS;
-use super::turn::{ApplyContext, Done, Stop};
-use super::{directory, work};
+use super::apply_context::{ApplyContext, ActionResult, ActionStop};
+use super::{colonies, lifecycle};
 
 const BY_PROCESS: u8 = 0;
 pub(super) const BY_COLONY: u8 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Row {
-    /// 0: beside any process.
-    process: Number,
-    executor: Number,
+struct LogRow {
+    /// 0 if the message belongs to no process.
+    process: ObjectNumber,
+    executor: ObjectNumber,
 }
 
-/// A log, newest last.
+/// One log message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Log {
-    pub process: Option<Number>,
-    pub executor: Number,
-    /// Nanoseconds of wall time.
-    pub at: u64,
+pub struct LogMessage {
+    pub process: Option<ObjectNumber>,
+    pub executor: ObjectNumber,
+    /// Wall clock time in nanoseconds.
+    pub time_ns: u64,
     pub message: Location,
 }
 
-/// Which logs.
+/// A filter that selects log messages.
 #[derive(Clone, Copy, Debug)]
 pub struct LogQuery {
-    pub of: LogsOf,
-    /// Only what came after, in nanoseconds of wall time.
+    pub source: LogSource,
+    /// Selects only messages after this wall clock time, in nanoseconds.
     pub since: u64,
     pub max: usize,
-    /// The newest of them, and not the oldest.
+    /// Selects the newest matching messages instead of the oldest.
     pub latest: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum LogsOf {
-    Process(Number),
-    /// `None`: of all its executors.
+pub enum LogSource {
+    Process(ObjectNumber),
+    /// An `executor` of `None` selects all executors of the colony.
     Colony {
-        colony: Number,
-        executor: Option<Number>,
+        colony: ObjectNumber,
+        executor: Option<ObjectNumber>,
     },
 }
 
-fn prefix(by: u8, number: Number) -> Vec<u8> {
-    [&[by][..], &number.key()].concat()
+fn prefix(index_kind: u8, number: ObjectNumber) -> Vec<u8> {
+    [&[index_kind][..], &number.key()].concat()
 }
 
-/// `place` is that of the log's command.
-fn key(by: u8, number: Number, at: u64, place: u64) -> Vec<u8> {
-    [&prefix(by, number)[..], &at.to_be_bytes(), &place.to_be_bytes()].concat()
+/// Returns the key of a log row. `place` is the Raft log index of the command that added the message.
+fn key(index_kind: u8, number: ObjectNumber, time_ns: u64, sequence: u64) -> Vec<u8> {
+    [&prefix(index_kind, number)[..], &time_ns.to_be_bytes(), &sequence.to_be_bytes()].concat()
 }
 
-/// The logs that are asked for, oldest first.
+/// Returns the matching log messages, oldest first.
 #[must_use]
-pub fn logs(tables: &Tables, query: &LogQuery) -> Vec<Log> {
-    let (prefix, executor) = match query.of {
-        LogsOf::Process(process) => (prefix(BY_PROCESS, process), None),
-        LogsOf::Colony { colony, executor } => (prefix(BY_COLONY, colony), executor),
+pub fn logs(tables: &Tables, query: &LogQuery) -> Vec<LogMessage> {
+    let (prefix, executor) = match query.source {
+        LogSource::Process(process) => (prefix(BY_PROCESS, process), None),
+        LogSource::Colony { colony, executor } => (prefix(BY_COLONY, colony), executor),
     };
     let from = [&prefix[..], &query.since.saturating_add(u64::from(query.since > 0)).to_be_bytes()].concat();
-    let end = rows::end_of(&prefix);
-    let mut found = Vec::new();
+    let end = rows::prefix_end(&prefix);
+    let mut messages = Vec::new();
     let mut visit = |key: &[u8], entry: quorate_store::Entry<'_>| {
-        let row: Row = rows::read(entry.row);
+        let row: LogRow = rows::decode(entry.row);
         if executor.is_none_or(|executor| executor == row.executor)
             && let Some(message) = entry.body
         {
-            let at = u64::from_be_bytes(key[9..17].try_into().expect("keys of logs have their time"));
+            let time_ns = u64::from_be_bytes(key[9..17].try_into().expect("a log key contains a timestamp"));
             let process = Some(row.process).filter(|process| process.0 != 0);
-            found.push(Log { process, executor: row.executor, at, message });
+            messages.push(LogMessage { process, executor: row.executor, time_ns, message });
         }
-        if found.len() >= query.max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if messages.len() >= query.max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
     if query.max > 0 && query.latest {
         tables.scan_reverse(JOBS_LOGS, &from, end.as_deref(), &mut visit);
-        found.reverse();
+        messages.reverse();
     } else if query.max > 0 {
         tables.scan(JOBS_LOGS, &from, end.as_deref(), &mut visit);
     }
-    found
+    messages
 }
 
-/// The log that an entry of the backlog names.
+/// Returns the log message that a backlog entry refers to.
 #[must_use]
-pub fn log(tables: &Tables, colony: Number, at: u64, place: u64) -> Option<Log> {
-    let entry = tables.get(JOBS_LOGS, &key(BY_COLONY, colony, at, place))?;
-    let Row { process, executor } = rows::read(entry.row);
-    Some(Log { process: (process.0 != 0).then_some(process), executor, at, message: entry.body? })
+pub fn log(tables: &Tables, colony: ObjectNumber, time_ns: u64, sequence: u64) -> Option<LogMessage> {
+    let entry = tables.get(JOBS_LOGS, &key(BY_COLONY, colony, time_ns, sequence))?;
+    let LogRow { process, executor } = rows::decode(entry.row);
+    Some(LogMessage { process: (process.0 != 0).then_some(process), executor, time_ns, message: entry.body? })
 }
 
-pub(super) fn add_log(context: &mut ApplyContext<'_>, number: Number, message: &str) -> Done {
-    let process = work::running_process(context, number)?;
-    let executor = process.executor.expect("a process that runs has an executor");
+pub(super) fn add_log(context: &mut ApplyContext<'_>, number: ObjectNumber, message: &str) -> ActionResult {
+    let process = lifecycle::running_process(context, number)?;
+    let executor = process.executor.expect("a running process has an executor");
     log_now(context, process.colony, Some(number), executor, message)
 }
 
 fn log_now(
     context: &mut ApplyContext<'_>,
-    colony: Number,
-    process: Option<Number>,
-    executor: Number,
+    colony: ObjectNumber,
+    process: Option<ObjectNumber>,
+    executor: ObjectNumber,
     message: &str,
-) -> Done {
-    let place = context.stamps.index.0;
-    put_log(context.tables, colony, process, executor, (context.now(), place), message);
-    backlog::note_for_history(context, Ended::Log { colony, place });
-    Ok(Reply::Done)
+) -> ActionResult {
+    let sequence = context.timestamps.index.0;
+    put_log(context.tables, colony, process, executor, (context.now(), sequence), message);
+    backlog::add_to_backlog(context, HistoryItem::Log { colony, log_index: sequence });
+    Ok(JobsResult::Done)
 }
 
 pub(super) fn put_log(
     tables: &mut Tables,
-    colony: Number,
-    process: Option<Number>,
-    executor: Number,
-    (at, place): (u64, u64),
+    colony: ObjectNumber,
+    process: Option<ObjectNumber>,
+    executor: ObjectNumber,
+    (time_ns, sequence): (u64, u64),
     message: &str,
 ) {
-    let row = rows::write(&Row { process: process.unwrap_or_default(), executor });
-    let by_colony = key(BY_COLONY, colony, at, place);
+    let row = rows::encode(&LogRow { process: process.unwrap_or_default(), executor });
+    let by_colony = key(BY_COLONY, colony, time_ns, sequence);
     let Some(process) = process else {
         rows::put_with_body(tables, JOBS_LOGS, &by_colony, &row, message.as_bytes());
-        return space::weigh_log(tables, &by_colony, Way::In);
+        return space::account_log(tables, &by_colony, SpaceChange::Add);
     };
-    let keys = [key(BY_PROCESS, process, at, place), by_colony];
+    let keys = [key(BY_PROCESS, process, time_ns, sequence), by_colony];
     let owners = Owners { first: (JOBS_LOGS, &keys[0]), second: Some((JOBS_LOGS, &keys[1])) };
     let body = tables.append(owners, &[message.as_bytes()]);
     keys.iter().for_each(|key| tables.put(JOBS_LOGS, key, &row, Some(body)));
-    space::weigh_log(tables, &keys[1], Way::In);
+    space::account_log(tables, &keys[1], SpaceChange::Add);
 }
 
 pub(super) fn add_executor_log(
@@ -152,71 +152,73 @@ pub(super) fn add_executor_log(
     colony: &Name,
     executor: &Name,
     message: &str,
-) -> Done {
-    let (colony, member) = access::member(context.tables, colony, context.by, true)?;
-    let Member::Executor(member) = member else { return Err(Refusal::NotAnExecutor.into()) };
-    let named = directory::named::<Executor>(context.tables, colony.number, executor)?;
+) -> ActionResult {
+    let (colony, member) = access::member(context.tables, colony, context.sender, true)?;
+    let ColonyMember::Executor(member) = member else { return Err(JobsRejection::NotAnExecutor.into()) };
+    let named = colonies::find_by_name::<Executor>(context.tables, colony.number, executor)?;
     if named.number != member.number {
-        return Err(Refusal::NotYours.into());
+        return Err(JobsRejection::NotOwner.into());
     }
     log_now(context, colony.number, None, member.number, message)
 }
 
-/// Forgets the oldest logs of a colony: those from before `limit`, and those that are more than it keeps.
-pub(super) fn sweep_logs(context: &mut ApplyContext<'_>, colony: Number, limit: u64) -> Result<(), Stop> {
+/// Removes a colony's oldest log messages: those older than `limit`, and those in excess of the maximum
+/// count.
+pub(super) fn sweep_logs(context: &mut ApplyContext<'_>, colony: ObjectNumber, limit: u64) -> Result<(), ActionStop> {
     let logs_max = u64::from(policy(context.tables).logs_max);
     if logs_max == 0 {
         return Ok(());
     }
-    let (of_colony, unwritten) = (prefix(BY_COLONY, colony), backlog::unwritten_since(context.tables));
-    let mut count = context.tables.count(JOBS_LOGS, &of_colony, rows::end_of(&of_colony).as_deref());
-    forget_oldest_logs(context, colony, |_, at| {
+    let (colony_prefix, unwritten) = (prefix(BY_COLONY, colony), backlog::unwritten_since(context.tables));
+    let mut count = context.tables.count(JOBS_LOGS, &colony_prefix, rows::prefix_end(&colony_prefix).as_deref());
+    remove_oldest_logs(context, colony, |_, time_ns| {
         count -= 1;
-        at < unwritten && (at < limit || count >= logs_max)
+        time_ns < unwritten && (time_ns < limit || count >= logs_max)
     })
 }
 
-/// For as long as `goes` says so of the oldest one's time.
-pub(super) fn forget_oldest_logs(
+/// Removes the oldest log message of a colony for as long as `should_remove` returns true for its time.
+pub(super) fn remove_oldest_logs(
     context: &mut ApplyContext<'_>,
-    colony: Number,
-    mut goes: impl FnMut(&ApplyContext<'_>, u64) -> bool,
-) -> Result<(), Stop> {
-    let of_colony = prefix(BY_COLONY, colony);
-    while let Some(oldest) = rows::keys_below(context.tables, JOBS_LOGS, &of_colony, 1).pop() {
-        let time_and_place = &oldest[of_colony.len()..];
-        if !goes(context, Number::of_key(time_and_place).0) {
+    colony: ObjectNumber,
+    mut should_remove: impl FnMut(&ApplyContext<'_>, u64) -> bool,
+) -> Result<(), ActionStop> {
+    let colony_prefix = prefix(BY_COLONY, colony);
+    while let Some(oldest) = rows::keys_with_prefix(context.tables, JOBS_LOGS, &colony_prefix, 1).pop() {
+        let time_and_sequence = &oldest[colony_prefix.len()..];
+        if !should_remove(context, ObjectNumber::from_key(time_and_sequence).0) {
             break;
         }
-        context.spend()?;
-        let row: Row = rows::read(context.tables.get(JOBS_LOGS, &oldest).expect("it was found").row);
+        context.charge_record()?;
+        let row: LogRow = rows::decode(context.tables.get(JOBS_LOGS, &oldest).expect("the key was just returned by a scan").row);
         if row.process.0 != 0 {
-            context.tables.remove(JOBS_LOGS, &[&prefix(BY_PROCESS, row.process), time_and_place].concat());
+            context.tables.remove(JOBS_LOGS, &[&prefix(BY_PROCESS, row.process), time_and_sequence].concat());
         }
-        space::weigh_log(context.tables, &oldest, Way::Out);
+        space::account_log(context.tables, &oldest, SpaceChange::Subtract);
         rows::remove(context.tables, JOBS_LOGS, &oldest);
     }
     Ok(())
 }
 
-pub(super) fn forget_logs_of(
+pub(super) fn remove_process_logs(
     context: &mut ApplyContext<'_>,
-    process: Number,
-    colony: Number,
-) -> Result<(), Stop> {
+    process: ObjectNumber,
+    colony: ObjectNumber,
+) -> Result<(), ActionStop> {
     let prefix = prefix(BY_PROCESS, process);
-    while let Some(by_process) = rows::keys_below(context.tables, JOBS_LOGS, &prefix, 1).pop() {
-        context.spend()?;
+    while let Some(by_process) = rows::keys_with_prefix(context.tables, JOBS_LOGS, &prefix, 1).pop() {
+        context.charge_record()?;
         let mut by_colony = self::prefix(BY_COLONY, colony);
         by_colony.extend_from_slice(&by_process[prefix.len()..]);
-        space::weigh_log(context.tables, &by_colony, Way::Out);
+        space::account_log(context.tables, &by_colony, SpaceChange::Subtract);
         context.tables.remove(JOBS_LOGS, &by_colony);
         rows::remove(context.tables, JOBS_LOGS, &by_process);
     }
     Ok(())
 }
 
-/// Those of executors: the others went with their processes.
-pub(super) fn forget_logs_of_colony(context: &mut ApplyContext<'_>, colony: Number) -> Result<(), Stop> {
-    forget_oldest_logs(context, colony, |_, _| true)
+/// Removes the remaining logs of a colony. These are executor logs, since process logs were removed with
+/// their processes.
+pub(super) fn remove_colony_logs(context: &mut ApplyContext<'_>, colony: ObjectNumber) -> Result<(), ActionStop> {
+    remove_oldest_logs(context, colony, |_, _| true)
 }

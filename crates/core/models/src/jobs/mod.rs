@@ -1,15 +1,17 @@
 //! The jobs model: colonies with their executors, and the processes that these take, run and close.
 //!
-//! A process waits in a lane of its colony until an executor asks for work; it is given to exactly one, which closes it or
-//! loses it at its deadline. Workflows are graphs of processes; crons and generators start them. What clients send as JSON
-//! is kept as it came and never read here: a command says beside it what matters.
+//! A process waits in a lane of its colony until an executor asks for work; it is given to exactly one, which
+//! closes it or loses it at its deadline. Workflows are graphs of processes; crons and generators start them.
+//! What clients send as JSON is kept as it came and never read here: a command says beside it what matters.
 //!
-//! See `command` for what can be asked, `reply` for what comes back, `access` for who may, `dispatch` for which function
-//! applies a command, `turn` for the context that it gets, `process` and `graph` for the rows, `indexes` for all that follows from them, `lanes` for who gets what,
-//! `timer` for what only a leader does, `query` for reads, `feed` for who waits.
+//! See `command` for what can be asked, `result` for what comes back, `access` for who may, `dispatch` for
+//! which function applies a command, `apply_context` for the context that it gets, `process` and `graph` for
+//! the rows, `indexes` for all that follows from them, `queues` for who gets what, `timer` for what only a
+//! leader does, `query` for reads, `feed` for who waits.
 //!
-//! Invariants: whoever sent a command is judged in the log, by the tables that it changes; all indexes follow from the rows of
-//! processes and graphs alone; what is due is due by the stamps of the entry that ends it, so that nothing is done twice.
+//! Invariants: whoever sent a command is judged in the log, by the tables that it changes; all indexes follow
+//! from the rows of processes and graphs alone; what is due is due by the stamps of the entry that ends it,
+//! so that nothing is done twice.
 //!
 //! `docs/formats/jobs.md` specifies the bytes.
 
@@ -23,7 +25,7 @@ mod channels;
 mod codec;
 mod command;
 mod crons;
-mod directory;
+mod colonies;
 mod dispatch;
 mod executors;
 mod feed;
@@ -33,63 +35,63 @@ mod graph;
 mod ids;
 pub mod import;
 mod indexes;
-mod lanes;
+mod queues;
 mod leases;
 mod logs;
 mod model;
 mod nonces;
 mod numbering;
 mod objects;
-mod parties;
+mod object_rows;
 mod policy;
 mod process;
 mod query;
 mod removal;
-mod reply;
+mod result;
 mod rows;
 mod schedule;
 mod space;
 pub mod tables;
 mod timer;
-mod turn;
-mod work;
+mod apply_context;
+mod lifecycle;
 mod workflows;
 
-pub use access::{Denied, Member, colony_owner, member, server_owner};
-pub use aliases::{id_of, imported_as};
-pub use attributes::{attribute_id, process_with};
-pub use backlog::{Ended, Unwritten, backlog, last_position, written_position};
-pub use blueprints::reconciling;
-pub use channels::{CHANNEL_ENTRIES_MAX, CHANNEL_PAYLOAD_BYTES_MAX, Entry, entries};
+pub use access::{AccessDenied, ColonyMember, check_colony_owner, member, check_server_owner};
+pub use aliases::{id_of, number_by_alias};
+pub use attributes::{attribute_id, process_of_attribute};
+pub use backlog::{HistoryItem, BacklogEntry, backlog, last_position, written_position};
+pub use blueprints::reconcile_cron_name;
+pub use channels::{CHANNEL_ENTRIES_MAX, CHANNEL_PAYLOAD_BYTES_MAX, ChannelEntry, entries};
 pub use codec::{DecodeError, decode, encode};
 pub use command::{
-    Action, Attempt, Child, Command, GRAPH_PROCESSES_MAX, Job, Kept, NewBlueprint, NewCron, NewGenerator,
-    Outcome, Recurring, Settings, Which,
+    JobsAction, AssignAttempt, NewChild, Command, GRAPH_PROCESSES_MAX, JobSpec, JsonDocument, NewBlueprint, NewCron, NewGenerator,
+    ProcessOutcome, WorkflowTemplate, JobsSettings, Selection,
 };
-pub use crons::joined;
-pub use feed::{Event, Feed, Happened};
+pub use crons::concat_json_arrays;
+pub use feed::{JobsEvent, Feed, JobsEventKind};
 pub use files::{files, labels};
-pub use graph::{Graph, GraphBody};
-pub use ids::{Id, Identity, Number, Salt};
-pub use lanes::{Needs, Placement, has_work, targets};
+pub use graph::{ProcessGraph, GraphBody};
+pub use ids::{ObjectId, Identity, ObjectNumber, Salt};
+pub use queues::{Resources, Placement, has_work, targets};
 pub use leases::busy_executors;
-pub use logs::{Log, LogQuery, LogsOf, log, logs};
+pub use logs::{LogMessage, LogQuery, LogSource, log, logs};
 pub use model::Jobs;
-pub use nonces::{Nonce, is_known};
+pub use nonces::{Nonce, is_known_identity};
 pub use numbering::number_at;
-pub use objects::{Found, Object, What, find, get, list, number_of_objects};
-pub use parties::{
-    Blueprint, Change, Colony, Cron, Definition, Executor, ExecutorState, File, Function, Generator,
-    Location, Snapshot, Spread, User,
+pub use objects::{StoredObject, NamedObject, ObjectKind, find, get, list, count_objects};
+pub use object_rows::{
+    Blueprint, BlueprintChange, Colony, Cron, BlueprintDefinition, Executor, ExecutorState, File, Function, Generator,
+    Location, Snapshot, DurationStats, User,
 };
-pub use policy::{Policy, policy};
-pub use process::{Limits, Process, State, Submitted, Tags};
+pub use policy::{JobsPolicy, policy};
+pub use process::{ProcessLimits, Process, ProcessState, ProcessBody, ProcessTags};
 pub use query::{
-    Counts, ListOf, Meta, attributes, counts, graph_and_body, graph_of, graphs_of, members_of_graph, meta,
-    outcome, parents_and_children, process_and_body, process_of, processes_of,
+    ColonyCounts, ListFilter, JobsMeta, attributes, counts, graph_and_body, get_graph, visit_graphs, members_of_graph, meta,
+    outcome, parents_and_children, process_and_body, get_process, visit_processes,
 };
-pub use reply::{Refusal, Reply};
+pub use result::{JobsRejection, JobsResult};
 pub use rows::{NAME_BYTES_MAX, Name, NameError};
 pub use schedule::{Schedule, ScheduleError};
-pub use space::{space_max, space_of};
-pub use timer::Timer;
+pub use space::{space_max, space_used};
+pub use timer::JobsTimer;

@@ -1,4 +1,4 @@
-//! The jobs among the models.
+//! The `Model` implementation for jobs.
 
 use std::sync::Arc;
 
@@ -6,47 +6,47 @@ use bytes::Bytes;
 use quorate_ids::{ClusterTime, WallTime};
 use quorate_store::Tables;
 
-use super::codec::{KIND, decode};
-use super::feed::{Event, Feed};
-use super::indexes::{Clock, parse_deadline};
+use super::codec::{KIND_BASE, decode};
+use super::feed::{JobsEvent, Feed};
+use super::indexes::{DeadlineClock, parse_deadline};
 use super::objects;
-use super::parties::Cron;
+use super::object_rows::Cron;
 use super::tables::JOBS_DEADLINES;
-use super::timer::{First, FirstCron, Timer};
-use super::turn::{ApplyContext, Stop};
-use super::{Command, DecodeError, Reply, dispatch, rows, tables};
-use crate::{Cursor, Kind, Level, Model, ModelId, Stamps, Step, Table};
+use super::timer::{NextDeadline, NextCron, JobsTimer};
+use super::apply_context::{ApplyContext, ActionStop};
+use super::{Command, DecodeError, JobsResult, dispatch, rows, tables};
+use crate::{ApplyCursor, CommandKind, FeatureVersion, Model, ModelId, EntryTimestamps, ApplyStep, TableSpec};
 
-/// The model: caches of what is due next, and what happened in the command that is under way.
+/// The jobs model. It caches the earliest deadlines and collects the events of the command being applied.
 #[derive(Debug, Default)]
 pub struct Jobs {
-    first: Option<First>,
-    first_cron: Option<FirstCron>,
-    events: Vec<Event>,
+    next_deadline: Option<NextDeadline>,
+    next_cron: Option<NextCron>,
+    events: Vec<JobsEvent>,
 }
 
 impl Jobs {
-    pub(super) fn first(&self) -> Option<First> {
-        self.first
+    pub(super) fn next_deadline(&self) -> Option<NextDeadline> {
+        self.next_deadline
     }
 
-    pub(super) fn first_cron(&self) -> Option<&FirstCron> {
-        self.first_cron.as_ref()
+    pub(super) fn next_cron(&self) -> Option<&NextCron> {
+        self.next_cron.as_ref()
     }
 
-    fn look_at_deadlines(&mut self, tables: &Tables) {
-        let first = |clock: Clock| {
-            let keys = rows::keys_below(tables, JOBS_DEADLINES, &[clock as u8], 1);
+    fn refresh_deadlines(&mut self, tables: &Tables) {
+        let earliest = |clock: DeadlineClock| {
+            let keys = rows::keys_with_prefix(tables, JOBS_DEADLINES, &[clock as u8], 1);
             keys.first().and_then(|key| parse_deadline(key))
         };
-        self.first =
-            first(Clock::Cluster).map(|(time, due, number)| First { at: ClusterTime(time), due, number });
-        let cron = first(Clock::Wall);
-        let known = self.first_cron.as_ref().map(|cron| (cron.planned.0, cron.number));
-        if cron.map(|(planned, _, number)| (planned, number)) != known {
-            self.first_cron = cron.and_then(|(planned, _, number)| {
-                let schedule = objects::get::<Cron>(tables, number)?.is.schedule;
-                Some(FirstCron { number, planned: WallTime(planned), schedule })
+        self.next_deadline =
+            earliest(DeadlineClock::Cluster).map(|(time, kind, number)| NextDeadline { at: ClusterTime(time), kind, number });
+        let cron = earliest(DeadlineClock::Wall);
+        let cached = self.next_cron.as_ref().map(|cron| (cron.planned.0, cron.number));
+        if cron.map(|(planned, _, number)| (planned, number)) != cached {
+            self.next_cron = cron.and_then(|(planned, _, number)| {
+                let schedule = objects::get::<Cron>(tables, number)?.value.schedule;
+                Some(NextCron { number, planned: WallTime(planned), schedule })
             });
         }
     }
@@ -54,28 +54,28 @@ impl Jobs {
 
 impl Model for Jobs {
     const ID: ModelId = ModelId::JOBS;
-    const TABLES: &'static [Table] = tables::TABLES;
-    const KINDS: &'static [Kind] =
-        &[Kind { model: Self::ID, first: KIND, last: KIND, version: 1, since: Level::BASE }];
-    /// On the heap, so that commands of other models do not carry room for it.
+    const TABLES: &'static [TableSpec] = tables::TABLES;
+    const COMMAND_KINDS: &'static [CommandKind] =
+        &[CommandKind { model: Self::ID, first: KIND_BASE, last: KIND_BASE, version: 1, since: FeatureVersion::BASE }];
+    /// Boxed, so that it does not enlarge the enum that holds the commands of all models.
     type Command = Box<Command>;
-    type Reply = Reply;
+    type CommandResult = JobsResult;
     type DecodeError = DecodeError;
     type Feed = Feed;
-    type Leader = Timer;
+    type LeaderState = JobsTimer;
 
     fn open(tables: &Tables) -> Self {
         let mut jobs = Self::default();
-        jobs.look_at_deadlines(tables);
+        jobs.refresh_deadlines(tables);
         jobs
     }
 
-    fn feed(bytes_max: usize) -> Feed {
+    fn new_feed(bytes_max: usize) -> Feed {
         Feed::new(0, usize::MAX, bytes_max)
     }
 
-    fn restart(&self, feed: &Feed) {
-        // Whoever waits has to look at the tables.
+    fn restart_feed(&self, feed: &Feed) {
+        // Skip a position so that waiting readers are forced to reread the tables.
         feed.restart(feed.next() + 1);
     }
 
@@ -91,22 +91,22 @@ impl Model for Jobs {
         &mut self,
         tables: &mut Tables,
         command: &Self::Command,
-        stamps: &Stamps,
-        cursor: &mut Cursor,
-    ) -> Step<Reply> {
-        let mut context = ApplyContext::new(tables, stamps, cursor, &mut self.events, command.by);
-        let outcome = dispatch::carry_out(&mut context, command);
+        timestamps: &EntryTimestamps,
+        cursor: &mut ApplyCursor,
+    ) -> ApplyStep<JobsResult> {
+        let mut context = ApplyContext::new(tables, timestamps, cursor, &mut self.events, command.sender);
+        let outcome = dispatch::execute(&mut context, command);
         let step = match outcome {
-            Ok(reply) => Step::Done(reply),
-            Err(Stop::Refused(refusal)) => Step::Done(Reply::Refused(refusal)),
-            Err(Stop::More) => Step::More,
-            Err(Stop::Need(bodies)) => return Step::Need(bodies),
+            Ok(result) => ApplyStep::Done(result),
+            Err(ActionStop::Rejected(rejection)) => ApplyStep::Done(JobsResult::Rejected(rejection)),
+            Err(ActionStop::More) => ApplyStep::More,
+            Err(ActionStop::NeedBodies(bodies)) => return ApplyStep::NeedBodies(bodies),
         };
-        self.look_at_deadlines(tables);
+        self.refresh_deadlines(tables);
         step
     }
 
-    fn publish(&mut self, _: &Reply, feed: &Feed) -> bool {
+    fn publish(&mut self, _: &JobsResult, feed: &Feed) -> bool {
         if !self.events.is_empty() {
             feed.push(self.events.drain(..).map(Arc::new));
         }

@@ -1,58 +1,60 @@
-//! Nonces that signed calls have shown, so that none of those is taken twice.
+//! The nonces of signed requests, stored to prevent replay.
 //!
-//! Servers refuse calls that are too old by their own clocks, and say which nonces need not be known any more: the log's wall time
-//! never goes back, so one leader with a wrong clock would have all calls refused for long.
+//! Servers reject old requests based on their own clocks, and tell the model which nonces can be forgotten.
+//! The log's wall time is not used for this because it never goes backward: a single leader with a wrong
+//! clock would cause all requests to be rejected for a long time.
 
 use std::ops::ControlFlow;
 
 use quorate_store::Tables;
 use serde::{Deserialize, Serialize};
 
-use super::command::Attempt;
-use super::ids::{Identity, Number};
-use super::parties::Colony;
-use super::reply::{Refusal, Reply};
+use super::command::AssignAttempt;
+use super::ids::{Identity, ObjectNumber};
+use super::object_rows::Colony;
+use super::result::{JobsRejection, JobsResult};
 use super::tables::{JOBS_IDENTITIES, JOBS_NONCES};
-use super::turn::Done;
+use super::apply_context::ActionResult;
 use super::{access, objects, rows};
 
-/// Old ones that go with each new one.
-const FORGOTTEN_MAX: usize = 16;
+/// The maximum number of expired nonces removed each time a new one is added.
+const EVICTIONS_MAX: usize = 16;
 
-/// The nonce of a call. Times are seconds since 1970.
+/// The nonce of a request. Times are seconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nonce {
     pub issued: u64,
-    /// Of the nonce and of who signed it.
+    /// A digest of the nonce and the signer's identity.
     pub digest: [u8; 16],
-    /// A server may say the same again.
-    pub attempt: Attempt,
-    /// No server takes calls any more that were issued before.
+    /// Lets a server retry the command without it being treated as a replay.
+    pub attempt: AssignAttempt,
+    /// No server accepts requests issued before this time, so their nonces can be removed.
     pub forget_before: u64,
 }
 
-/// Whether somebody owns the cluster or a colony, or is a member of one. Anybody can make keys; nothing is kept for them.
+/// Returns whether the identity owns the cluster or a colony, or is a colony member. Anyone can generate
+/// keys, so nothing is stored for unknown identities.
 #[must_use]
-pub fn is_known(tables: &Tables, who: Identity) -> bool {
-    let mut known = access::server_owner(tables, who).is_ok()
-        || !rows::keys_below(tables, JOBS_IDENTITIES, &who.0, 1).is_empty();
-    objects::list::<Colony>(tables, Number(0), b"", |colony| {
-        known |= colony.is.id == who;
+pub fn is_known_identity(tables: &Tables, identity: Identity) -> bool {
+    let mut known = access::check_server_owner(tables, identity).is_ok()
+        || !rows::keys_with_prefix(tables, JOBS_IDENTITIES, &identity.0, 1).is_empty();
+    objects::list::<Colony>(tables, ObjectNumber(0), b"", |colony| {
+        known |= colony.value.id == identity;
         if known { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     known
 }
 
-pub(super) fn use_nonce(tables: &mut Tables, nonce: &Nonce) -> Done {
+pub(super) fn use_nonce(tables: &mut Tables, nonce: &Nonce) -> ActionResult {
     let key = [&nonce.issued.to_be_bytes()[..], &nonce.digest].concat();
     if tables.get(JOBS_NONCES, &key).is_some_and(|entry| entry.row != nonce.attempt.0) {
-        return Err(Refusal::Replayed.into());
+        return Err(JobsRejection::Replayed.into());
     }
-    for old in rows::keys_below(tables, JOBS_NONCES, b"", FORGOTTEN_MAX) {
-        if Number::of_key(&old).0 < nonce.forget_before {
+    for old in rows::keys_with_prefix(tables, JOBS_NONCES, b"", EVICTIONS_MAX) {
+        if ObjectNumber::from_key(&old).0 < nonce.forget_before {
             tables.remove(JOBS_NONCES, &old);
         }
     }
     tables.put(JOBS_NONCES, &key, &nonce.attempt.0, None);
-    Ok(Reply::Done)
+    Ok(JobsResult::Done)
 }

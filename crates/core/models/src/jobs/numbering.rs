@@ -1,25 +1,28 @@
-//! Which number a new thing gets.
+//! The allocation of object numbers.
 //!
-//! Clients and the history remember ids that a cluster may lose: it is restored from a backup, or goes on with a member that
-//! lagged. A count would give those ids out again, to other things. So numbers keep up with the wall clock, which has moved on by
-//! then. Invariant: numbers only grow, whatever the clock does.
+//! Clients and the history remember IDs that the cluster can lose, when it is restored from a backup or
+//! recovered from a lagging member. A plain counter would then reuse those IDs for different objects. Numbers
+//! therefore follow the wall clock, which will have advanced in the meantime.
+//!
+//! Invariant: numbers only increase, even if the clock goes backward.
 
 use quorate_ids::WallTime;
 
-use super::ids::Number;
-use super::turn::ApplyContext;
+use super::ids::ObjectNumber;
+use super::apply_context::ApplyContext;
 
-/// The clock leaves room for some 61,000 things a second. Where more are made, it has to catch up with them first.
+/// Allows about 61,000 objects per second. At a higher rate the numbers run ahead of the clock until it
+/// catches up.
 const NANOS_PER_NUMBER: u64 = 1 << 14;
 
 /// What is made at this time has a greater number.
 #[must_use]
-pub fn number_at(time: WallTime) -> Number {
-    Number(time.0 / NANOS_PER_NUMBER)
+pub fn number_at(time: WallTime) -> ObjectNumber {
+    ObjectNumber(time.0 / NANOS_PER_NUMBER)
 }
 
-pub(super) fn next_number(context: &mut ApplyContext<'_>) -> Number {
-    context.meta.next = context.meta.next.max(number_at(context.stamps.wall_time).0);
-    context.meta.next += 1;
-    Number(context.meta.next)
+pub(super) fn next_number(context: &mut ApplyContext<'_>) -> ObjectNumber {
+    context.meta.last_number = context.meta.last_number.max(number_at(context.timestamps.wall_time).0);
+    context.meta.last_number += 1;
+    ObjectNumber(context.meta.last_number)
 }

@@ -1,6 +1,7 @@
-//! Things with a name: each is a row by its number, with a body for what clients say of it, and a row by its name.
+//! Storage of named objects. Each has one row keyed by number, with the client's document as its body, and
+//! one row keyed by name.
 //!
-//! Invariant: a thing has exactly one row in each of the two tables.
+//! Invariant: an object has exactly one row in each of the two tables.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -9,14 +10,14 @@ use quorate_store::{Location, Tables};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::ids::Number;
+use super::ids::ObjectNumber;
 use super::rows;
 use super::tables::{JOBS_NAMES, JOBS_OBJECTS};
 
-/// Kinds of things; the numbers are in the tables.
+/// The kind of a named object. The discriminants are stored in the tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum What {
+pub enum ObjectKind {
     Colony = 1,
     Executor = 2,
     User = 3,
@@ -26,13 +27,13 @@ pub enum What {
     Generator = 7,
     File = 8,
     Snapshot = 9,
-    Definition = 10,
+    BlueprintDefinition = 10,
     Blueprint = 11,
-    Change = 12,
+    BlueprintChange = 12,
 }
 
-impl What {
-    /// All that lie in a colony.
+impl ObjectKind {
+    /// All kinds that belong to a colony.
     pub(super) const IN_COLONY: [Self; 11] = [
         Self::Executor,
         Self::User,
@@ -42,13 +43,13 @@ impl What {
         Self::Generator,
         Self::File,
         Self::Snapshot,
-        Self::Definition,
+        Self::BlueprintDefinition,
         Self::Blueprint,
-        Self::Change,
+        Self::BlueprintChange,
     ];
 }
 
-impl fmt::Display for What {
+impl fmt::Display for ObjectKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Colony => "colony",
@@ -60,105 +61,106 @@ impl fmt::Display for What {
             Self::Generator => "generator",
             Self::File => "file",
             Self::Snapshot => "snapshot",
-            Self::Definition => "blueprint definition",
+            Self::BlueprintDefinition => "blueprint definition",
             Self::Blueprint => "blueprint",
-            Self::Change => "change of a blueprint",
+            Self::BlueprintChange => "change of a blueprint",
         })
     }
 }
 
-pub trait Object: Serialize + DeserializeOwned {
-    const WHAT: What;
-    /// The colony that it lies in; 0 for colonies.
-    fn colony(&self) -> Number;
-    /// What it is found by, in its colony. No two of a kind have the same.
-    fn key(&self, number: Number) -> Vec<u8>;
+/// A row type that is stored as a named object.
+pub trait NamedObject: Serialize + DeserializeOwned {
+    const KIND: ObjectKind;
+    /// Returns the colony that contains the object, or 0 if the object is a colony.
+    fn colony(&self) -> ObjectNumber;
+    /// Returns the object's lookup key, which is unique among objects of its kind in the colony.
+    fn key(&self, number: ObjectNumber) -> Vec<u8>;
 }
 
-/// A thing as the tables have it.
+/// An object read from the tables, with its number and the location of its body.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Found<O> {
-    pub number: Number,
-    pub is: O,
-    /// JSON, or what its kind says.
+pub struct StoredObject<O> {
+    pub number: ObjectNumber,
+    pub value: O,
+    /// The body: JSON, unless the object's kind specifies another format.
     pub body: Option<Location>,
 }
 
-fn name_prefix(what: What, colony: Number) -> Vec<u8> {
-    let mut key = vec![what as u8];
+fn name_prefix(kind: ObjectKind, colony: ObjectNumber) -> Vec<u8> {
+    let mut key = vec![kind as u8];
     key.extend_from_slice(&colony.key());
     key
 }
 
-fn name_key<O: Object>(object: &O, number: Number) -> Vec<u8> {
-    let mut key = name_prefix(O::WHAT, object.colony());
+fn name_key<O: NamedObject>(object: &O, number: ObjectNumber) -> Vec<u8> {
+    let mut key = name_prefix(O::KIND, object.colony());
     key.extend(object.key(number));
     key
 }
 
-/// The thing of this number, if it is of that kind.
+/// Returns the object with this number, if it is of kind `O`.
 #[must_use]
-pub fn get<O: Object>(tables: &Tables, number: Number) -> Option<Found<O>> {
+pub fn get<O: NamedObject>(tables: &Tables, number: ObjectNumber) -> Option<StoredObject<O>> {
     let entry = tables.get(JOBS_OBJECTS, &number.key())?;
-    let (what, row) = entry.row.split_first()?;
-    (*what == O::WHAT as u8).then(|| Found { number, is: rows::read(row), body: entry.body })
+    let (kind, row) = entry.row.split_first()?;
+    (*kind == O::KIND as u8).then(|| StoredObject { number, value: rows::decode(row), body: entry.body })
 }
 
-/// The thing with this key.
+/// Returns the object with this key.
 #[must_use]
-pub fn find<O: Object>(tables: &Tables, colony: Number, key: &[u8]) -> Option<Found<O>> {
-    let mut name = name_prefix(O::WHAT, colony);
+pub fn find<O: NamedObject>(tables: &Tables, colony: ObjectNumber, key: &[u8]) -> Option<StoredObject<O>> {
+    let mut name = name_prefix(O::KIND, colony);
     name.extend_from_slice(key);
     let entry = tables.get(JOBS_NAMES, &name)?;
-    get(tables, Number::of_key(entry.row))
+    get(tables, ObjectNumber::from_key(entry.row))
 }
 
-/// Visits the things of a colony whose keys begin with `prefix`, in the order of their keys.
-pub fn list<O: Object>(
+/// Visits a colony's objects whose keys start with `prefix`, in key order.
+pub fn list<O: NamedObject>(
     tables: &Tables,
-    colony: Number,
+    colony: ObjectNumber,
     prefix: &[u8],
-    mut visit: impl FnMut(Found<O>) -> ControlFlow<()>,
+    mut visit: impl FnMut(StoredObject<O>) -> ControlFlow<()>,
 ) {
-    let mut from = name_prefix(O::WHAT, colony);
+    let mut from = name_prefix(O::KIND, colony);
     from.extend_from_slice(prefix);
-    tables.scan(JOBS_NAMES, &from, rows::end_of(&from).as_deref(), &mut |_, entry| {
-        get(tables, Number::of_key(entry.row)).map_or(ControlFlow::Continue(()), &mut visit)
+    tables.scan(JOBS_NAMES, &from, rows::prefix_end(&from).as_deref(), &mut |_, entry| {
+        get(tables, ObjectNumber::from_key(entry.row)).map_or(ControlFlow::Continue(()), &mut visit)
     });
 }
 
-/// How many things of a kind a colony has.
+/// Returns the number of objects of one kind in a colony.
 #[must_use]
-pub fn number_of_objects(tables: &Tables, what: What, colony: Number) -> u64 {
-    let from = name_prefix(what, colony);
-    tables.count(JOBS_NAMES, &from, rows::end_of(&from).as_deref())
+pub fn count_objects(tables: &Tables, kind: ObjectKind, colony: ObjectNumber) -> u64 {
+    let from = name_prefix(kind, colony);
+    tables.count(JOBS_NAMES, &from, rows::prefix_end(&from).as_deref())
 }
 
-fn row<O: Object>(object: &O) -> Vec<u8> {
-    [&[O::WHAT as u8][..], &rows::write(object)].concat()
+fn row<O: NamedObject>(object: &O) -> Vec<u8> {
+    [&[O::KIND as u8][..], &rows::encode(object)].concat()
 }
 
-pub(super) fn add<O: Object>(tables: &mut Tables, number: Number, object: &O, body: &[u8]) {
+pub(super) fn add<O: NamedObject>(tables: &mut Tables, number: ObjectNumber, object: &O, body: &[u8]) {
     rows::put_with_body(tables, JOBS_OBJECTS, &number.key(), &row(object), body);
     tables.put(JOBS_NAMES, &name_key(object, number), &number.key(), None);
 }
 
-/// Sets the row of a thing that is there, under the same name; its body stays.
-pub(super) fn change<O: Object>(tables: &mut Tables, number: Number, object: &O) {
+/// Updates the row of an existing object. The name must not change, and the body is preserved.
+pub(super) fn update<O: NamedObject>(tables: &mut Tables, number: ObjectNumber, object: &O) {
     let body = tables.get(JOBS_OBJECTS, &number.key()).and_then(|entry| entry.body);
     tables.put(JOBS_OBJECTS, &number.key(), &row(object), body);
 }
 
-pub(super) fn remove<O: Object>(tables: &mut Tables, found: &Found<O>) {
-    rows::remove(tables, JOBS_OBJECTS, &found.number.key());
-    super::aliases::remove(tables, found.number);
-    tables.remove(JOBS_NAMES, &name_key(&found.is, found.number));
+pub(super) fn remove<O: NamedObject>(tables: &mut Tables, stored: &StoredObject<O>) {
+    rows::remove(tables, JOBS_OBJECTS, &stored.number.key());
+    super::aliases::remove(tables, stored.number);
+    tables.remove(JOBS_NAMES, &name_key(&stored.value, stored.number));
 }
 
-/// The numbers of up to `max` things of a kind.
-pub(super) fn some_of(tables: &Tables, what: What, colony: Number, max: usize) -> Vec<Number> {
-    let prefix = name_prefix(what, colony);
-    let keys = rows::keys_below(tables, JOBS_NAMES, &prefix, max);
-    let number = |key: &Vec<u8>| tables.get(JOBS_NAMES, key).map(|entry| Number::of_key(entry.row));
+/// Returns the numbers of up to `max` objects of one kind.
+pub(super) fn first_numbers(tables: &Tables, kind: ObjectKind, colony: ObjectNumber, max: usize) -> Vec<ObjectNumber> {
+    let prefix = name_prefix(kind, colony);
+    let keys = rows::keys_with_prefix(tables, JOBS_NAMES, &prefix, max);
+    let number = |key: &Vec<u8>| tables.get(JOBS_NAMES, key).map(|entry| ObjectNumber::from_key(entry.row));
     keys.iter().filter_map(number).collect()
 }

@@ -1,44 +1,45 @@
-//! What holds for the whole cluster beyond its settings: history, leases of executors, how many logs are kept.
+//! Cluster-wide policy in addition to the settings: the history backlog, executor leases and log retention.
 
 use quorate_store::Tables;
 use serde::{Deserialize, Serialize};
 
-use super::reply::Reply;
-use super::tables::{JOBS_BACKLOG, JOBS_MARKS};
-use super::turn::{ApplyContext, Done};
+use super::result::JobsResult;
+use super::tables::{JOBS_BACKLOG, JOBS_SINGLETONS};
+use super::apply_context::{ApplyContext, ActionResult};
 use super::{removal, rows};
 
 const KEY: &[u8] = b"policy";
 
-/// A cluster that was never told has none of it.
+/// The cluster-wide policy. All of its features are disabled until it is set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Policy {
-    /// Entries that may wait to be written to the history; 0: there is no history.
+pub struct JobsPolicy {
+    /// The maximum number of entries waiting to be written to the history. 0 disables the history.
     pub backlog_max: u32,
-    /// An executor that was not heard of for so long loses what it runs; 0: never.
+    /// An executor that has not been seen for this long loses its running processes. 0 disables leases.
     pub lease_secs: u32,
-    /// Logs that are kept of each colony, and no longer than closed processes; 0: they go with their process alone.
+    /// The number of log messages retained per colony. They are also subject to the retention time of closed
+    /// processes. With 0, logs are removed only with their process.
     pub logs_max: u32,
 }
 
 #[must_use]
-pub fn policy(tables: &Tables) -> Policy {
-    rows::mark(tables, KEY)
+pub fn policy(tables: &Tables) -> JobsPolicy {
+    rows::read_singleton(tables, KEY)
 }
 
-pub(super) fn set_policy(context: &mut ApplyContext<'_>, policy: Policy) -> Done {
+pub(super) fn set_policy(context: &mut ApplyContext<'_>, policy: JobsPolicy) -> ActionResult {
     if policy.backlog_max == 0 {
-        removal::forget_below(context, JOBS_BACKLOG, b"")?;
+        removal::remove_with_prefix(context, JOBS_BACKLOG, b"")?;
     }
-    let was_swept = sweeps(context);
-    context.tables.put(JOBS_MARKS, KEY, &rows::write(&policy), None);
-    if sweeps(context) && !was_swept {
-        removal::plan_sweep(context);
+    let was_enabled = needs_sweeps(context);
+    context.tables.put(JOBS_SINGLETONS, KEY, &rows::encode(&policy), None);
+    if needs_sweeps(context) && !was_enabled {
+        removal::schedule_sweep(context);
     }
-    Ok(Reply::Done)
+    Ok(JobsResult::Done)
 }
 
-/// Whether anything goes by itself.
-pub(super) fn sweeps(context: &ApplyContext<'_>) -> bool {
-    context.meta.sweeps() || policy(context.tables).logs_max > 0 || super::space_max(context.tables) > 0
+/// Returns whether any setting requires periodic sweeps.
+pub(super) fn needs_sweeps(context: &ApplyContext<'_>) -> bool {
+    context.meta.needs_sweeps() || policy(context.tables).logs_max > 0 || super::space_max(context.tables) > 0
 }

@@ -1,21 +1,21 @@
-//! The row of a process, and what it says of where the process is listed.
+//! The row of a process, and the sort keys derived from it.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::ids::{Identity, Number};
-use super::lanes::Placement;
+use super::ids::{Identity, ObjectNumber};
+use super::queues::Placement;
 use super::rows::{self, Name};
 
 pub(super) const NANOS_PER_SECOND: u64 = 1_000_000_000;
-/// A unit of priority is worth a day of waiting.
+/// One unit of priority is equivalent to one day of waiting.
 const NANOS_PER_PRIORITY: i64 = 86_400 * 1_000_000_000;
 
-/// Of processes and of workflows; the numbers are in the tables, and are what clients know.
+/// The state of a process or workflow. The discriminants are stored in the tables and are visible to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(u8)]
-pub enum State {
+pub enum ProcessState {
     #[default]
     Waiting = 0,
     Running = 1,
@@ -24,7 +24,7 @@ pub enum State {
     Cancelled = 4,
 }
 
-impl State {
+impl ProcessState {
     pub const ALL: [Self; 5] =
         [Self::Waiting, Self::Running, Self::Successful, Self::Failed, Self::Cancelled];
 
@@ -34,7 +34,7 @@ impl State {
     }
 }
 
-impl fmt::Display for State {
+impl fmt::Display for ProcessState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Waiting => "waiting",
@@ -46,92 +46,94 @@ impl fmt::Display for State {
     }
 }
 
-/// In seconds and tries; 0 and less: without limit, but for tries, where 0 is none.
+/// The time and retry limits of a process. A time of 0 or less means unlimited. For `retries`, 0 means none
+/// and a negative value means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Limits {
+pub struct ProcessLimits {
     pub wait_secs: i32,
     pub run_secs: i32,
     pub retries: i32,
 }
 
-/// What lists are filtered by, as short hashes: who finds the right one looks into the body, too.
+/// Short hashes of the fields by which lists can be filtered. Hashes can collide, so a match must be
+/// confirmed against the body.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tags {
+pub struct ProcessTags {
     pub executor_type: u32,
     pub initiator: u32,
     pub label: u32,
 }
 
-impl Tags {
+impl ProcessTags {
     #[must_use]
-    pub fn of(text: &str) -> u32 {
+    pub fn hash(text: &str) -> u32 {
         crc32c::crc32c(text.as_bytes())
     }
 }
 
-/// Times are nanoseconds of wall time, 0 where there was none.
+/// A process. Times are wall clock nanoseconds, or 0 if the event has not happened.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
-    pub colony: Number,
-    pub graph: Option<Number>,
-    pub state: State,
-    /// It waits for other processes of its workflow.
+    pub colony: ObjectNumber,
+    pub graph: Option<ObjectNumber>,
+    pub state: ProcessState,
+    /// Whether the process is waiting for other processes of its workflow.
     pub waits_for_parents: bool,
-    /// Who waits with the least is next.
+    /// Queue order: the lowest value is assigned first.
     pub priority_time: i64,
     pub submitted: u64,
-    /// When it began to wait, the last time.
+    /// When the process most recently started waiting.
     pub queued: u64,
     pub started: u64,
     pub ended: u64,
-    /// The cluster time at which its state runs out; 0: never.
+    /// The cluster time at which the current state times out, or 0 for never.
     pub deadline: u64,
-    /// Who runs it, or did.
-    pub executor: Option<Number>,
+    /// The executor that runs or ran the process.
+    pub executor: Option<ObjectNumber>,
     pub retries: u32,
-    pub limits: Limits,
-    pub tags: Tags,
-    /// Where it is run; `None` once it is closed.
+    pub limits: ProcessLimits,
+    pub tags: ProcessTags,
+    /// Where the process may run. `None` once it is closed.
     pub placement: Option<Placement>,
 }
 
 /// The body of a process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Submitted {
+pub struct ProcessBody {
     pub initiator: Identity,
     pub initiator_name: Name,
     /// The specification, as JSON.
     pub spec: String,
-    /// What a cron hands on to it, as a JSON array; empty: nothing.
+    /// The input passed on by a cron, as a JSON array. Empty if there is none.
     pub input: String,
-    /// In place of the specification's arguments, as a JSON array; empty: as specified.
+    /// A JSON array that overrides the specification's arguments. Empty if there is no override.
     pub arguments: String,
-    /// The channels that it has.
+    /// The names of the process's channels.
     pub channels: Vec<Name>,
 }
 
-impl Submitted {
-    /// The body of a process, as its table has it.
+impl ProcessBody {
+    /// Decodes a stored process body.
     #[must_use]
-    pub fn read(body: &[u8]) -> Self {
-        rows::read(body)
+    pub fn decode(body: &[u8]) -> Self {
+        rows::decode(body)
     }
 }
 
 impl Process {
-    /// An executor may take it.
+    /// Returns whether the process can be assigned to an executor.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.state == State::Waiting && !self.waits_for_parents
+        self.state == ProcessState::Waiting && !self.waits_for_parents
     }
 
-    /// What orders it among those of its state.
-    pub(super) fn listed_at(&self) -> i64 {
+    /// Returns the key that orders the process among those in the same state.
+    pub(super) fn sort_key(&self) -> i64 {
         let time = |nanos: u64| i64::try_from(nanos).unwrap_or(i64::MAX);
         match self.state {
-            State::Waiting => self.priority_time,
-            State::Running => time(self.started),
-            State::Successful | State::Failed | State::Cancelled => time(self.ended),
+            ProcessState::Waiting => self.priority_time,
+            ProcessState::Running => time(self.started),
+            ProcessState::Successful | ProcessState::Failed | ProcessState::Cancelled => time(self.ended),
         }
     }
 }
@@ -141,7 +143,7 @@ pub(super) fn priority_time(submitted: u64, priority: i32) -> i64 {
     submitted.saturating_sub(i64::from(priority).saturating_mul(NANOS_PER_PRIORITY))
 }
 
-/// The cluster time `secs` after `now`; 0 where there is no limit.
+/// Returns the cluster time `secs` seconds after `now`, or 0 if `secs` means unlimited.
 pub(super) fn deadline(now: u64, secs: i32) -> u64 {
     match u64::try_from(secs) {
         Ok(secs @ 1..) => now.saturating_add(secs * NANOS_PER_SECOND),

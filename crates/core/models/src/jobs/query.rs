@@ -1,164 +1,165 @@
-//! Reads: what faces show, and what the model itself looks at.
+//! Reads of the jobs tables, used by the API layer and by the model itself.
 
 use std::ops::ControlFlow;
 
 use quorate_store::{Location, Tables};
 use serde::{Deserialize, Serialize};
 
-use super::command::Settings;
-use super::graph::Graph;
-use super::ids::{Identity, Number, Salt};
-use super::indexes::{Listed, list_prefix};
-use super::lanes::ordered;
-use super::process::{Process, State, Tags};
+use super::command::JobsSettings;
+use super::graph::ProcessGraph;
+use super::ids::{Identity, ObjectNumber, Salt};
+use super::indexes::{ListKind, list_prefix};
+use super::queues::sortable_bytes;
+use super::process::{Process, ProcessState, ProcessTags};
 use super::rows;
 use super::tables::{
     JOBS_ATTRIBUTES, JOBS_EDGES, JOBS_GRAPHS, JOBS_LISTS, JOBS_META, JOBS_OUTCOMES, JOBS_PROCESSES,
 };
-use super::workflows::{Role, edge_prefix};
+use super::workflows::{EdgeKind, edge_prefix};
 
-/// What holds for the whole cluster.
+/// The cluster-wide state of the jobs model.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Meta {
-    /// The server id that the cluster was begun with.
-    pub founder: Identity,
-    /// The owner now.
+pub struct JobsMeta {
+    /// The server ID with which the cluster was bootstrapped.
+    pub initial_server: Identity,
+    /// The current server owner.
     pub server: Identity,
     pub salt: Salt,
-    /// The number that was given out last.
-    pub(super) next: u64,
-    pub settings: Settings,
+    /// The most recently allocated object number.
+    pub(super) last_number: u64,
+    pub settings: JobsSettings,
 }
 
-impl Meta {
+impl JobsMeta {
     #[must_use]
-    pub fn is_founded(&self) -> bool {
-        self.founder != Identity::default()
+    pub fn is_bootstrapped(&self) -> bool {
+        self.initial_server != Identity::default()
     }
 
-    pub(super) fn sweeps(&self) -> bool {
-        let Settings { stale_after_secs, retention_secs, closed_max, .. } = self.settings;
+    pub(super) fn needs_sweeps(&self) -> bool {
+        let JobsSettings { stale_after_secs, retention_secs, closed_max, .. } = self.settings;
         stale_after_secs > 0 || retention_secs > 0 || closed_max > 0
     }
 }
 
-/// `None`: nobody owns the cluster yet.
+/// Returns the cluster-wide state, or `None` if the cluster has no owner yet.
 #[must_use]
-pub fn meta(tables: &Tables) -> Option<Meta> {
-    tables.get(JOBS_META, b"").map(|entry| rows::read(entry.row))
+pub fn meta(tables: &Tables) -> Option<JobsMeta> {
+    tables.get(JOBS_META, b"").map(|entry| rows::decode(entry.row))
 }
 
 #[must_use]
-pub fn process_of(tables: &Tables, number: Number) -> Option<Process> {
-    tables.get(JOBS_PROCESSES, &number.key()).map(|entry| rows::read(entry.row))
+pub fn get_process(tables: &Tables, number: ObjectNumber) -> Option<Process> {
+    tables.get(JOBS_PROCESSES, &number.key()).map(|entry| rows::decode(entry.row))
 }
 
-/// A process and what was submitted.
+/// Returns a process and the location of its body.
 #[must_use]
-pub fn process_and_body(tables: &Tables, number: Number) -> Option<(Process, Location)> {
+pub fn process_and_body(tables: &Tables, number: ObjectNumber) -> Option<(Process, Location)> {
     let entry = tables.get(JOBS_PROCESSES, &number.key())?;
-    Some((rows::read(entry.row), entry.body?))
+    Some((rows::decode(entry.row), entry.body?))
 }
 
 #[must_use]
-pub fn graph_of(tables: &Tables, number: Number) -> Option<Graph> {
-    tables.get(JOBS_GRAPHS, &number.key()).map(|entry| rows::read(entry.row))
+pub fn get_graph(tables: &Tables, number: ObjectNumber) -> Option<ProcessGraph> {
+    tables.get(JOBS_GRAPHS, &number.key()).map(|entry| rows::decode(entry.row))
 }
 
-/// A workflow and who submitted it.
+/// Returns a workflow and the location of its body, which names the initiator.
 #[must_use]
-pub fn graph_and_body(tables: &Tables, number: Number) -> Option<(Graph, Location)> {
+pub fn graph_and_body(tables: &Tables, number: ObjectNumber) -> Option<(ProcessGraph, Location)> {
     let entry = tables.get(JOBS_GRAPHS, &number.key())?;
-    Some((rows::read(entry.row), entry.body?))
+    Some((rows::decode(entry.row), entry.body?))
 }
 
-/// What a process came to; `None`: nothing that was worth a word.
+/// Returns the location of a process's outcome, or `None` if it has no output and no errors.
 #[must_use]
-pub fn outcome(tables: &Tables, number: Number) -> Option<Location> {
+pub fn outcome(tables: &Tables, number: ObjectNumber) -> Option<Location> {
     tables.get(JOBS_OUTCOMES, &number.key())?.body
 }
 
-pub(super) fn edges(tables: &Tables, from: Number, role: Role) -> Vec<Number> {
+pub(super) fn edges(tables: &Tables, from: ObjectNumber, role: EdgeKind) -> Vec<ObjectNumber> {
     let prefix = edge_prefix(from, role);
     let mut to = Vec::new();
-    tables.scan(JOBS_EDGES, &prefix, rows::end_of(&prefix).as_deref(), &mut |_, entry| {
-        to.push(Number::of_key(entry.row));
+    tables.scan(JOBS_EDGES, &prefix, rows::prefix_end(&prefix).as_deref(), &mut |_, entry| {
+        to.push(ObjectNumber::from_key(entry.row));
         ControlFlow::Continue(())
     });
     to
 }
 
 #[must_use]
-pub fn parents_and_children(tables: &Tables, process: Number) -> (Vec<Number>, Vec<Number>) {
-    (edges(tables, process, Role::Parent), edges(tables, process, Role::Child))
+pub fn parents_and_children(tables: &Tables, process: ObjectNumber) -> (Vec<ObjectNumber>, Vec<ObjectNumber>) {
+    (edges(tables, process, EdgeKind::Parent), edges(tables, process, EdgeKind::Child))
 }
 
-/// The processes of a workflow, in the order of its specification.
+/// Returns the processes of a workflow, in the order of its specification.
 #[must_use]
-pub fn members_of_graph(tables: &Tables, graph: Number) -> Vec<Number> {
-    edges(tables, graph, Role::Member)
+pub fn members_of_graph(tables: &Tables, graph: ObjectNumber) -> Vec<ObjectNumber> {
+    edges(tables, graph, EdgeKind::Member)
 }
 
-/// The attributes of a process: each one's kind and key, and where its value is.
+/// Returns the kind, key and value location of each attribute of a process.
 #[must_use]
-pub fn attributes(tables: &Tables, process: Number) -> Vec<(u8, String, Location)> {
+pub fn attributes(tables: &Tables, process: ObjectNumber) -> Vec<(u8, String, Location)> {
     let prefix = process.key();
-    let mut found = Vec::new();
-    tables.scan(JOBS_ATTRIBUTES, &prefix, rows::end_of(&prefix).as_deref(), &mut |key, entry| {
-        let (kind, name) = key[prefix.len()..].split_first().expect("an attribute has a kind");
+    let mut attributes = Vec::new();
+    tables.scan(JOBS_ATTRIBUTES, &prefix, rows::prefix_end(&prefix).as_deref(), &mut |key, entry| {
+        let (kind, name) = key[prefix.len()..].split_first().expect("an attribute key contains a kind");
         let name = String::from_utf8_lossy(name).into_owned();
-        found.extend(entry.body.map(|value| (*kind, name, value)));
+        attributes.extend(entry.body.map(|value| (*kind, name, value)));
         ControlFlow::Continue(())
     });
-    found
+    attributes
 }
 
-/// Which processes or workflows of a colony.
+/// A filter that selects processes or workflows of a colony.
 #[derive(Clone, Copy, Debug)]
-pub struct ListOf {
-    pub colony: Number,
-    pub state: State,
-    /// Only those with such a tag. Tags may be equal where the texts are not.
-    pub tagged: Option<fn(&Tags) -> u32>,
+pub struct ListFilter {
+    pub colony: ObjectNumber,
+    pub state: ProcessState,
+    /// If set, selects only entries for which this function returns `tag`. Different strings can have the
+    /// same tag.
+    pub tag_of: Option<fn(&ProcessTags) -> u32>,
     pub tag: u32,
-    /// Only what is listed at this time or later, in nanoseconds of wall time.
+    /// Selects only entries whose sort key is at or after this wall clock time, in nanoseconds.
     pub since: u64,
 }
 
-impl ListOf {
+impl ListFilter {
     #[must_use]
-    pub fn all(colony: Number, state: State) -> Self {
-        Self { colony, state, tagged: None, tag: 0, since: 0 }
+    pub fn all(colony: ObjectNumber, state: ProcessState) -> Self {
+        Self { colony, state, tag_of: None, tag: 0, since: 0 }
     }
 }
 
-/// Visits processes in the order in which they are shown: who waits by priority, who runs by start, closed ones the newest
-/// first.
-pub fn processes_of(tables: &Tables, which: &ListOf, mut visit: impl FnMut(Number) -> ControlFlow<()>) {
-    scan(tables, Listed::Process, which, which.state.is_closed(), &mut visit);
+/// Visits processes in listing order: waiting ones by priority, running ones by start time, and closed ones
+/// newest first.
+pub fn visit_processes(tables: &Tables, filter: &ListFilter, mut visit: impl FnMut(ObjectNumber) -> ControlFlow<()>) {
+    scan(tables, ListKind::Process, filter, filter.state.is_closed(), &mut visit);
 }
 
-/// Visits workflows, the newest first.
-pub fn graphs_of(tables: &Tables, which: &ListOf, mut visit: impl FnMut(Number) -> ControlFlow<()>) {
-    scan(tables, Listed::Graph, which, true, &mut visit);
+/// Visits workflows, newest first.
+pub fn visit_graphs(tables: &Tables, filter: &ListFilter, mut visit: impl FnMut(ObjectNumber) -> ControlFlow<()>) {
+    scan(tables, ListKind::Graph, filter, true, &mut visit);
 }
 
 fn scan(
     tables: &Tables,
-    listed: Listed,
-    which: &ListOf,
+    kind: ListKind,
+    filter: &ListFilter,
     newest_first: bool,
-    visit: &mut dyn FnMut(Number) -> ControlFlow<()>,
+    visit: &mut dyn FnMut(ObjectNumber) -> ControlFlow<()>,
 ) {
-    let prefix = list_prefix(listed, which.colony, which.state);
+    let prefix = list_prefix(kind, filter.colony, filter.state);
     let mut from = prefix.clone();
-    if which.since > 0 {
-        from.extend_from_slice(&ordered(i64::try_from(which.since).unwrap_or(i64::MAX)));
+    if filter.since > 0 {
+        from.extend_from_slice(&sortable_bytes(i64::try_from(filter.since).unwrap_or(i64::MAX)));
     }
-    let end = rows::end_of(&prefix);
+    let end = rows::prefix_end(&prefix);
     let mut each = |key: &[u8], entry: quorate_store::Entry<'_>| {
-        let is_wanted = which.tagged.is_none_or(|tag| tag(&rows::read(entry.row)) == which.tag);
-        if is_wanted { visit(Number::of_key(&key[key.len() - 8..])) } else { ControlFlow::Continue(()) }
+        let is_match = filter.tag_of.is_none_or(|tag| tag(&rows::decode(entry.row)) == filter.tag);
+        if is_match { visit(ObjectNumber::from_key(&key[key.len() - 8..])) } else { ControlFlow::Continue(()) }
     };
     if newest_first {
         tables.scan_reverse(JOBS_LISTS, &from, end.as_deref(), &mut each);
@@ -167,28 +168,28 @@ fn scan(
     }
 }
 
-/// How many processes and workflows a colony has, by state.
+/// The numbers of processes and workflows in a colony, by state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct ColonyCounts {
     pub processes: [u64; 5],
     pub graphs: [u64; 5],
 }
 
-/// How many processes of a colony are in a state.
-pub(super) fn number_in(tables: &Tables, colony: Number, state: State) -> u64 {
-    number_listed(tables, Listed::Process, colony, state)
+/// Returns the number of a colony's processes that are in `state`.
+pub(super) fn count_processes(tables: &Tables, colony: ObjectNumber, state: ProcessState) -> u64 {
+    count_listed(tables, ListKind::Process, colony, state)
 }
 
-fn number_listed(tables: &Tables, listed: Listed, colony: Number, state: State) -> u64 {
-    let prefix = list_prefix(listed, colony, state);
-    tables.count(JOBS_LISTS, &prefix, rows::end_of(&prefix).as_deref())
+fn count_listed(tables: &Tables, kind: ListKind, colony: ObjectNumber, state: ProcessState) -> u64 {
+    let prefix = list_prefix(kind, colony, state);
+    tables.count(JOBS_LISTS, &prefix, rows::prefix_end(&prefix).as_deref())
 }
 
 #[must_use]
-pub fn counts(tables: &Tables, colony: Number) -> Counts {
-    let count = |listed, state| number_listed(tables, listed, colony, state);
-    Counts {
-        processes: State::ALL.map(|state| count(Listed::Process, state)),
-        graphs: State::ALL.map(|state| count(Listed::Graph, state)),
+pub fn counts(tables: &Tables, colony: ObjectNumber) -> ColonyCounts {
+    let count = |kind, state| count_listed(tables, kind, colony, state);
+    ColonyCounts {
+        processes: ProcessState::ALL.map(|state| count(ListKind::Process, state)),
+        graphs: ProcessState::ALL.map(|state| count(ListKind::Graph, state)),
     }
 }

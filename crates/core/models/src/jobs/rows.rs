@@ -1,26 +1,26 @@
-//! Rows, bodies and names: what every table of the model is made of.
+//! Helpers for the rows, bodies and names in the model's tables.
 //!
-//! Rows and bodies are written by postcard (<https://postcard.jamesmunns.com/wire-format>): fields in their order, numbers as
-//! varints.
+//! Rows and bodies are encoded with postcard (<https://postcard.jamesmunns.com/wire-format>): fields in
+//! declaration order, numbers as varints.
 
 use bytes::Bytes;
 use quorate_store::{Body, Location, TableId, Tables};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::Cursor;
+use crate::ApplyCursor;
 
-/// Bytes of a name: of a colony, an executor, a function, a location, a channel, and so on.
+/// The maximum length of the name of a colony, executor, function, location, channel or other object.
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// What a thing is called by clients.
+/// A client-supplied name of at most `NAME_BYTES_MAX` bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Name(String);
 
-/// A name that can't be one.
+/// The error for a name that is too long.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a name has {bytes} bytes; at most {NAME_BYTES_MAX} are possible")]
+#[error("the name is {bytes} bytes long; the limit is {NAME_BYTES_MAX}")]
 pub struct NameError {
     pub bytes: usize,
 }
@@ -36,31 +36,32 @@ impl Name {
         self.0.is_empty()
     }
 
-    /// What a thing of this name is found by in its colony.
+    /// Returns the lookup key of an object with this name within its colony.
     #[must_use]
     pub fn key(&self) -> Vec<u8> {
         Self::keys(&[self])
     }
 
-    /// The length before the name, so that no name's key begins as another's.
+    /// Appends the name with a length prefix, so that no name's key is a prefix of another's.
     pub(super) fn put(&self, key: &mut Vec<u8>) {
-        key.push(u8::try_from(self.0.len()).expect("names are bounded where they are made"));
+        key.push(u8::try_from(self.0.len()).expect("name lengths are checked on construction"));
         key.extend_from_slice(self.0.as_bytes());
     }
 
-    /// The key of one or more names after each other.
+    /// Returns the concatenated keys of one or more names.
     pub(super) fn keys(names: &[&Self]) -> Vec<u8> {
         let mut key = Vec::new();
         names.iter().for_each(|name| name.put(&mut key));
         key
     }
 
-    /// As a location is compared: whatever the case of its letters.
+    /// Returns the name in lowercase, since locations are compared case-insensitively.
     #[must_use]
-    pub fn folded(&self) -> Self {
-        let folded = self.0.to_lowercase();
-        // Few letters grow when they are made small; a name that is too long then is compared as it is.
-        if folded.len() > NAME_BYTES_MAX { self.clone() } else { Self(folded) }
+    pub fn to_lowercase(&self) -> Self {
+        let lowercase = self.0.to_lowercase();
+        // A few characters get longer in lowercase. If the result exceeds the limit, the name is compared
+        // unchanged.
+        if lowercase.len() > NAME_BYTES_MAX { self.clone() } else { Self(lowercase) }
     }
 }
 
@@ -92,45 +93,47 @@ impl std::fmt::Display for Name {
     }
 }
 
-pub(super) fn write<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("the model's types can be written")
+pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+    postcard::to_allocvec(value).expect("the model's types are serializable")
 }
 
-/// What the model wrote. Tables are checked where they are read from disk.
-pub(super) fn read<T: DeserializeOwned>(bytes: &[u8]) -> T {
-    postcard::from_bytes(bytes).expect("the model wrote it, and the store checked it")
+/// Decodes a value that the model stored. This cannot fail, because the store verifies tables when it reads
+/// them from disk.
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> T {
+    postcard::from_bytes(bytes).expect("the model encoded this value and the store verified it")
 }
 
-/// One of the few rows that the whole cluster has; the default where it was never set.
-pub(super) fn mark<T: DeserializeOwned + Default>(tables: &Tables, key: &[u8]) -> T {
-    tables.get(super::tables::JOBS_MARKS, key).map(|entry| read(entry.row)).unwrap_or_default()
+/// Reads one of the cluster-wide singleton rows, or returns the default if it was never set.
+pub(super) fn read_singleton<T: DeserializeOwned + Default>(tables: &Tables, key: &[u8]) -> T {
+    tables.get(super::tables::JOBS_SINGLETONS, key).map(|entry| decode(entry.row)).unwrap_or_default()
 }
 
-/// A body, if it is in memory or was loaded for this command.
-pub(super) fn body(tables: &Tables, cursor: &Cursor, at: Location) -> Result<Bytes, Location> {
-    match tables.body(at) {
+/// Returns a body if it is cached or was loaded for this command. Otherwise returns the location to load.
+pub(super) fn body(tables: &Tables, cursor: &ApplyCursor, location: Location) -> Result<Bytes, Location> {
+    match tables.body(location) {
         Body::Ready(bytes) => Ok(bytes),
-        Body::Cold => cursor.loaded.get(&at).cloned().ok_or(at),
+        Body::Cold => cursor.loaded.get(&location).cloned().ok_or(location),
     }
 }
 
-/// What a cron or a generator hands on to the first processes of a workflow, of which each gets a copy: all copies together, in bytes.
+/// The maximum total size of the input that a cron or generator passes to a workflow, summed over the copies
+/// that the root processes receive.
 pub(super) const COPIED_BYTES_MAX: u64 = 128 << 20;
 
-/// The bodies from the first on that are at most `bytes_max` long together.
-pub(super) fn fitting(
-    places: impl IntoIterator<Item = Location>,
+/// Returns the longest prefix of the bodies whose total size is at most `bytes_max`.
+pub(super) fn take_within_bytes(
+    locations: impl IntoIterator<Item = Location>,
     bytes_max: u64,
 ) -> impl Iterator<Item = Location> {
     let mut bytes = 0;
-    places.into_iter().take_while(move |at| {
-        // And a comma between them.
-        bytes += u64::from(at.len) + 1;
+    locations.into_iter().take_while(move |location| {
+        // Count one more byte for the separating comma.
+        bytes += u64::from(location.len) + 1;
         bytes <= bytes_max
     })
 }
 
-/// Removes a row, and lets its body go.
+/// Removes a row and retires its body.
 pub(super) fn remove(tables: &mut Tables, table: TableId, key: &[u8]) {
     let body = tables.get(table, key).and_then(|entry| entry.body);
     tables.remove(table, key);
@@ -139,18 +142,18 @@ pub(super) fn remove(tables: &mut Tables, table: TableId, key: &[u8]) {
     }
 }
 
-/// Sets a row and its body, in place of those before.
+/// Writes a row and its body, replacing any previous ones.
 pub(super) fn put_with_body(tables: &mut Tables, table: TableId, key: &[u8], row: &[u8], body: &[u8]) {
     let before = tables.get(table, key).and_then(|entry| entry.body);
-    let at = tables.append(quorate_store::Owners { first: (table, key), second: None }, &[body]);
-    tables.put(table, key, row, Some(at));
+    let location = tables.append(quorate_store::Owners { first: (table, key), second: None }, &[body]);
+    tables.put(table, key, row, Some(location));
     if let Some(before) = before {
         tables.retire(before);
     }
 }
 
-/// Up to `max` keys of a table that begin with `prefix`.
-pub(super) fn keys_below(tables: &Tables, table: TableId, prefix: &[u8], max: usize) -> Vec<Vec<u8>> {
+/// Returns up to `max` keys of a table that start with `prefix`.
+pub(super) fn keys_with_prefix(tables: &Tables, table: TableId, prefix: &[u8], max: usize) -> Vec<Vec<u8>> {
     let mut keys = Vec::new();
     if max == 0 {
         return keys;
@@ -165,8 +168,8 @@ pub(super) fn keys_below(tables: &Tables, table: TableId, prefix: &[u8], max: us
     keys
 }
 
-/// The key after all that begin with `prefix`; `None`: the table's end.
-pub(super) fn end_of(prefix: &[u8]) -> Option<Vec<u8>> {
+/// Returns the first key after all keys that start with `prefix`, or `None` for the end of the table.
+pub(super) fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
     let mut end = prefix[..=last].to_vec();
     end[last] += 1;
@@ -178,9 +181,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_is_handed_on_than_fits() {
-        let place = |len| Location { segment: 1, offset: 0, len };
-        let fits = |max| fitting([place(9), place(19), place(1)], max).count();
+    fn bodies_are_taken_only_while_they_fit() {
+        let location = |len| Location { segment: 1, offset: 0, len };
+        let fits = |max| take_within_bytes([location(9), location(19), location(1)], max).count();
         assert_eq!([9, 10, 29, 30, 31, 32].map(fits), [0, 1, 1, 2, 2, 3]);
     }
 }

@@ -1,7 +1,7 @@
-//! When a cron is due next: every so many seconds, or as a cron line of six fields says in a time zone.
+//! Computes a cron's next run, from a fixed interval or from a six-field cron expression in a time zone.
 //!
-//! Only the leader and faces ask; what they find stands in the command. So members whose time zones differ by a version still do
-//! the same.
+//! Only the leader and the API layer evaluate schedules, and they put the result in the command. Members with
+//! different versions of the time zone database therefore still agree.
 
 use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
@@ -14,16 +14,16 @@ use serde::{Deserialize, Serialize};
 use super::process::NANOS_PER_SECOND;
 use super::rows::Name;
 
-/// When a cron runs.
+/// The schedule of a cron.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// 0: by the expression.
+    /// The interval between runs. 0 means that the expression applies.
     pub interval_secs: u32,
-    /// At some time within each interval.
+    /// Whether to run at a random time within each interval.
     pub random: bool,
     /// Second, minute, hour, day of the month, month, day of the week.
     pub expression: Name,
-    /// A name of the time zone database; empty: UTC.
+    /// A name from the time zone database. Empty means UTC.
     pub timezone: Name,
 }
 
@@ -31,18 +31,18 @@ pub struct Schedule {
 pub enum ScheduleError {
     #[error("the cron expression '{expression}' is not valid: {reason}")]
     Expression { expression: Name, reason: String },
-    #[error("there is no time zone '{0}'")]
+    #[error("unknown time zone '{0}'")]
     Timezone(Name),
-    #[error("the cron expression '{0}' names no time that will ever come")]
+    #[error("the cron expression '{0}' matches no future time")]
     Never(Name),
 }
 
 impl Schedule {
-    /// The first time after this one.
-    pub fn after(&self, time: WallTime) -> Result<WallTime, ScheduleError> {
+    /// Returns the time of the first run after `time`.
+    pub fn next_after(&self, time: WallTime) -> Result<WallTime, ScheduleError> {
         if self.interval_secs > 0 {
             let secs = u64::from(self.interval_secs);
-            let secs = if self.random { 1 + mixed(time.0) % secs } else { secs };
+            let secs = if self.random { 1 + splitmix64(time.0) % secs } else { secs };
             return Ok(WallTime(time.0.saturating_add(secs * NANOS_PER_SECOND)));
         }
         let (timezone, expression) = self.zone_and_expression();
@@ -58,20 +58,21 @@ impl Schedule {
         let never = || ScheduleError::Never(self.expression.clone());
         let time =
             Timestamp::from_nanosecond(i128::from(time.0)).map_err(|_| never())?.to_zoned_datetime(timezone);
-        let cron = self.parsed(expression)?;
-        first_that_exists(&cron, &time).ok_or_else(never)?;
+        let cron = self.parse_expression(expression)?;
+        first_valid_occurrence(&cron, &time).ok_or_else(never)?;
         let next = cron.find_next_occurrence(&time, false).map_err(|_| never())?;
         u64::try_from(next.timestamp().as_nanosecond()).map(WallTime).map_err(|_| never())
     }
 
-    /// The expression may begin with a time zone of its own: `CRON_TZ=Europe/Stockholm 0 0 8 * * *`.
+    /// Returns the time zone and the expression. The expression may override the zone with a prefix:
+    /// `CRON_TZ=Europe/Stockholm 0 0 8 * * *`.
     fn zone_and_expression(&self) -> (&str, &str) {
         let expression = self.expression.as_str().trim();
         let zoned = expression.strip_prefix("CRON_TZ=").or_else(|| expression.strip_prefix("TZ="));
         zoned.and_then(|zoned| zoned.split_once(' ')).unwrap_or((self.timezone.as_str(), expression))
     }
 
-    fn parsed(&self, expression: &str) -> Result<Cron, ScheduleError> {
+    fn parse_expression(&self, expression: &str) -> Result<Cron, ScheduleError> {
         let parser = CronParser::builder()
             .seconds(Seconds::Required)
             .year(Year::Disallowed)
@@ -87,9 +88,10 @@ impl Schedule {
     }
 }
 
-/// The first time of a line that the clocks of a zone do not skip. The library tries each second that they skip, in each of
-/// thousands of years, so a line that meets nothing else for some years is not given to it.
-fn first_that_exists(cron: &Cron, after: &ZonedDateTime) -> Option<DateTime> {
+/// Returns the first occurrence that does not fall into a daylight saving gap. The library tries every
+/// skipped second in each of thousands of years, so it must not be given an expression that matches only gaps
+/// for several years.
+fn first_valid_occurrence(cron: &Cron, after: &ZonedDateTime) -> Option<DateTime> {
     const GAPS_MAX: usize = 4;
     let (zone, mut after) = (after.time_zone(), after.datetime());
     for _ in 0..GAPS_MAX {
@@ -105,12 +107,12 @@ fn first_that_exists(cron: &Cron, after: &ZonedDateTime) -> Option<DateTime> {
     None
 }
 
-/// A number that looks random, of one that does not (splitmix64).
-fn mixed(seed: u64) -> u64 {
-    let mut mixed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
+/// Hashes a seed to a pseudorandom number (splitmix64).
+fn splitmix64(seed: u64) -> u64 {
+    let mut state = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    state = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    state = (state ^ (state >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    state ^ (state >> 31)
 }
 
 #[cfg(test)]
@@ -123,21 +125,21 @@ mod tests {
             timezone: timezone.try_into().expect("short"),
             ..Schedule::default()
         };
-        let after: Timestamp = after.parse().expect("a time");
-        let next = schedule.after(WallTime(u64::try_from(after.as_nanosecond()).expect("after 1970")))?;
-        Ok(Timestamp::from_nanosecond(i128::from(next.0)).expect("a time").to_string())
+        let after: Timestamp = after.parse().expect("the timestamp is valid");
+        let next = schedule.next_after(WallTime(u64::try_from(after.as_nanosecond()).expect("after 1970")))?;
+        Ok(Timestamp::from_nanosecond(i128::from(next.0)).expect("the timestamp is valid").to_string())
     }
 
-    /// As the parser of robfig/cron has them, which theirs is taken from.
+    /// The expected times are those of the robfig/cron parser, from which the Colonies parser is derived.
     #[test]
-    fn cron_lines_have_six_fields_and_a_time_zone() {
+    fn cron_expressions_have_six_fields_and_a_time_zone() {
         let after = "2026-12-21T11:59:30.5Z";
         for (expression, timezone, expected) in [
             ("* * * * * *", "", "2026-12-21T11:59:31Z"),
             ("*/10 * * * * *", "", "2026-12-21T11:59:40Z"),
             ("0 0 0 24 12 ?", "Europe/Stockholm", "2026-12-23T23:00:00Z"),
             ("CRON_TZ=Asia/Tokyo 0 30 8 * * MON-FRI", "Europe/Stockholm", "2026-12-21T23:30:00Z"),
-            // Days of the month and of the week: either of them.
+            // If both the day of the month and the day of the week are given, either one matches.
             ("0 0 12 1 * 1", "", "2026-12-21T12:00:00Z"),
             ("0 0 12 * * 0", "", "2026-12-27T12:00:00Z"),
             ("0/1 * * * * *", "", "2026-12-21T11:59:31Z"),
@@ -151,10 +153,10 @@ mod tests {
     }
 
     #[test]
-    fn broken_lines_are_refused() {
+    fn invalid_expressions_are_rejected() {
         for expression in ["", "* * * * *", "61 * * * * *", "a b c d e f", "* * * * * * 2026"] {
-            let refused = next(expression, "", "2026-12-21T12:00:00Z");
-            assert!(matches!(refused, Err(ScheduleError::Expression { .. })), "{expression}: {refused:?}");
+            let result = next(expression, "", "2026-12-21T12:00:00Z");
+            assert!(matches!(result, Err(ScheduleError::Expression { .. })), "{expression}: {result:?}");
         }
         assert!(matches!(
             next("* * * * * *", "Nowhere", "2026-12-21T12:00:00Z"),
@@ -164,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_whose_times_the_clocks_always_skip_never_comes() {
+    fn expression_matching_only_dst_gaps_never_fires() {
         let after = "2027-03-27T12:00:00Z";
         assert!(matches!(next("0 30 2 25-31 3 +0", "Europe/Berlin", after), Err(ScheduleError::Never(_))));
         assert!(matches!(next("* * 2 25-31 3 +0", "Europe/Berlin", after), Err(ScheduleError::Never(_))));
@@ -173,11 +175,11 @@ mod tests {
     }
 
     #[test]
-    fn intervals_count_from_the_time_before() {
+    fn intervals_are_measured_from_the_previous_time() {
         let every = |random| Schedule { interval_secs: 10, random, ..Schedule::default() };
-        assert_eq!(every(false).after(WallTime(5)), Ok(WallTime(10 * NANOS_PER_SECOND + 5)));
+        assert_eq!(every(false).next_after(WallTime(5)), Ok(WallTime(10 * NANOS_PER_SECOND + 5)));
         for from in 0..100 {
-            let next = every(true).after(WallTime(from)).expect("always");
+            let next = every(true).next_after(WallTime(from)).expect("always");
             assert!((NANOS_PER_SECOND..=10 * NANOS_PER_SECOND).contains(&(next.0 - from)));
         }
     }

@@ -1,52 +1,56 @@
-//! The space that the history of each colony takes: its closed processes with outcomes and attributes, and its logs. Beyond a bound
-//! the oldest of them go.
+//! Accounts for the space used by each colony's history: its closed processes with their outcomes and
+//! attributes, and its logs. When a colony exceeds the limit, the oldest are removed.
 //!
-//! Nothing is weighed while there is no bound. What is there when one is set is weighed by the sweeps, in slices.
+//! Nothing is counted while there is no limit. Data that already exists when a limit is set is counted by the
+//! sweeps, in slices.
 //!
-//! Invariant: a colony's sum is the weight of all of its history that lies before the [`Meter`]'s marks.
+//! Invariant: a colony's total is the size of all of its history whose keys precede the [`SpaceMeter`]'s
+//! cursors.
 
 use std::ops::ControlFlow;
 
 use quorate_store::{Location, TableId, Tables};
 use serde::{Deserialize, Serialize};
 
-use super::ids::Number;
-use super::indexes::Listed;
+use super::ids::ObjectNumber;
+use super::indexes::ListKind;
 use super::logs::{self, BY_COLONY};
-use super::process::{Process, State};
-use super::query::{graph_of, process_of};
-use super::removal::{self, SWEEP_ON_NANOS};
-use super::reply::Reply;
+use super::process::{Process, ProcessState};
+use super::query::{get_graph, get_process};
+use super::removal::{self, SWEEP_CONTINUE_NANOS};
+use super::result::JobsResult;
 use super::tables::{JOBS_ATTRIBUTES, JOBS_LOGS, JOBS_OUTCOMES, JOBS_PROCESSES, JOBS_SPACE};
-use super::turn::{ApplyContext, Done, Stop};
+use super::apply_context::{ApplyContext, ActionResult, ActionStop};
 use super::{backlog, policy, rows};
 use crate::SLICE_RECORDS_MAX;
 
-/// What a body takes beside itself, roughly: its record, its row, its places in indexes.
-const BESIDE_BODY_BYTES: u64 = 128;
-/// Behind all keys of processes and logs.
+/// The approximate overhead of a body: its record, its row and its index entries.
+const BODY_OVERHEAD_BYTES: u64 = 128;
+/// A key that sorts after all process and log keys.
 const END: &[u8] = &[u8::MAX];
 
+/// The space limit, and the progress of counting and removal.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Meter {
-    /// Of each colony; 0: no bound.
+struct SpaceMeter {
+    /// The limit per colony. 0 means unlimited.
     bytes_max: u64,
-    /// Rows with keys before these are weighed.
+    /// Rows with keys before these cursors have been counted.
     processes_before: Vec<u8>,
     logs_before: Vec<u8>,
-    /// A process or a workflow that has begun to go. It goes whole, though a part of it made room enough.
-    going: Option<Number>,
+    /// A process or workflow whose removal has started. The removal is completed even if part of it already
+    /// freed enough space.
+    removing: Option<ObjectNumber>,
 }
 
-/// Whether something becomes a part of the history, or leaves it.
+/// Whether bytes are added to the history or removed from it.
 #[derive(Clone, Copy)]
-pub(super) enum Way {
-    In,
-    Out,
+pub(super) enum SpaceChange {
+    Add,
+    Subtract,
 }
 
-fn meter(tables: &Tables) -> Meter {
-    tables.get(JOBS_SPACE, b"").map(|entry| rows::read(entry.row)).unwrap_or_default()
+fn meter(tables: &Tables) -> SpaceMeter {
+    tables.get(JOBS_SPACE, b"").map(|entry| rows::decode(entry.row)).unwrap_or_default()
 }
 
 /// The bytes of history that each colony may keep; 0: any.
@@ -55,17 +59,17 @@ pub fn space_max(tables: &Tables) -> u64 {
     meter(tables).bytes_max
 }
 
-/// The bytes of history that a colony has, as far as they are weighed.
+/// Returns the size of a colony's history in bytes, as far as it has been counted.
 #[must_use]
-pub fn space_of(tables: &Tables, colony: Number) -> u64 {
-    tables.get(JOBS_SPACE, &colony.key()).map_or(0, |entry| rows::read(entry.row))
+pub fn space_used(tables: &Tables, colony: ObjectNumber) -> u64 {
+    tables.get(JOBS_SPACE, &colony.key()).map_or(0, |entry| rows::decode(entry.row))
 }
 
-/// Of the rows that begin with `prefix`.
-fn weight(tables: &Tables, table: TableId, prefix: &[u8]) -> u64 {
+/// Returns the accounted size of the rows that start with `prefix`.
+fn accounted_bytes(tables: &Tables, table: TableId, prefix: &[u8]) -> u64 {
     let mut bytes = 0;
-    tables.scan(table, prefix, rows::end_of(prefix).as_deref(), &mut |_, entry| {
-        bytes += entry.body.map_or(0, |Location { len, .. }| u64::from(len)) + BESIDE_BODY_BYTES;
+    tables.scan(table, prefix, rows::prefix_end(prefix).as_deref(), &mut |_, entry| {
+        bytes += entry.body.map_or(0, |Location { len, .. }| u64::from(len)) + BODY_OVERHEAD_BYTES;
         ControlFlow::Continue(())
     });
     bytes
@@ -80,118 +84,120 @@ fn first_key(tables: &Tables, table: TableId, from: &[u8]) -> Option<Vec<u8>> {
     first
 }
 
-pub(super) fn set_space(context: &mut ApplyContext<'_>, bytes_max: u64) -> Done {
-    let was_swept = policy::sweeps(context);
+pub(super) fn set_space(context: &mut ApplyContext<'_>, bytes_max: u64) -> ActionResult {
+    let was_enabled = policy::needs_sweeps(context);
     if bytes_max == 0 {
-        for key in rows::keys_below(context.tables, JOBS_SPACE, b"", usize::MAX) {
+        for key in rows::keys_with_prefix(context.tables, JOBS_SPACE, b"", usize::MAX) {
             context.tables.remove(JOBS_SPACE, &key);
         }
     }
     change_meter(context.tables, |meter| meter.bytes_max = bytes_max);
-    if policy::sweeps(context) && !was_swept {
-        removal::plan_sweep_in(context, SWEEP_ON_NANOS);
+    if policy::needs_sweeps(context) && !was_enabled {
+        removal::schedule_sweep_in(context, SWEEP_CONTINUE_NANOS);
     }
-    Ok(Reply::Done)
+    Ok(JobsResult::Done)
 }
 
-fn change_meter(tables: &mut Tables, change: impl FnOnce(&mut Meter)) {
+fn change_meter(tables: &mut Tables, change: impl FnOnce(&mut SpaceMeter)) {
     let mut meter = meter(tables);
     change(&mut meter);
-    tables.put(JOBS_SPACE, b"", &rows::write(&meter), None);
+    tables.put(JOBS_SPACE, b"", &rows::encode(&meter), None);
 }
 
-fn book(tables: &mut Tables, colony: Number, bytes: u64, way: Way) {
-    let before = space_of(tables, colony);
-    let sum = match way {
-        Way::In => before + bytes,
-        Way::Out => before.saturating_sub(bytes),
+fn adjust_total(tables: &mut Tables, colony: ObjectNumber, bytes: u64, change: SpaceChange) {
+    let before = space_used(tables, colony);
+    let sum = match change {
+        SpaceChange::Add => before + bytes,
+        SpaceChange::Subtract => before.saturating_sub(bytes),
     };
     if sum == 0 {
         tables.remove(JOBS_SPACE, &colony.key());
     } else {
-        tables.put(JOBS_SPACE, &colony.key(), &rows::write(&sum), None);
+        tables.put(JOBS_SPACE, &colony.key(), &rows::encode(&sum), None);
     }
 }
 
-/// Called while all of the process is in the tables.
-pub(super) fn weigh_process(tables: &mut Tables, number: Number, way: Way) {
+/// Adds or subtracts the size of a closed process. All rows of the process must be in the tables.
+pub(super) fn account_process(tables: &mut Tables, number: ObjectNumber, change: SpaceChange) {
     let key = number.key();
     if key[..] < meter(tables).processes_before[..]
-        && let Some(process) = process_of(tables, number).filter(|process| process.state.is_closed())
+        && let Some(process) = get_process(tables, number).filter(|process| process.state.is_closed())
     {
         let parts = [JOBS_PROCESSES, JOBS_OUTCOMES, JOBS_ATTRIBUTES];
-        book(tables, process.colony, parts.iter().map(|table| weight(tables, *table, &key)).sum(), way);
+        adjust_total(tables, process.colony, parts.iter().map(|table| accounted_bytes(tables, *table, &key)).sum(), change);
     }
 }
 
-/// The same of a log, by its key among those of its colony.
-pub(super) fn weigh_log(tables: &mut Tables, key: &[u8], way: Way) {
+/// Adds or subtracts the size of a log message, given its by-colony key.
+pub(super) fn account_log(tables: &mut Tables, key: &[u8], change: SpaceChange) {
     if *key < meter(tables).logs_before[..] {
-        book(tables, Number::of_key(&key[1..]), weight(tables, JOBS_LOGS, key), way);
+        adjust_total(tables, ObjectNumber::from_key(&key[1..]), accounted_bytes(tables, JOBS_LOGS, key), change);
     }
 }
 
-/// Weighs what was there before the bound.
-fn catch_up(context: &mut ApplyContext<'_>) -> Result<(), Stop> {
-    let behind = |key: &[u8]| [key, &[0]].concat();
+/// Counts the data that existed before the limit was set.
+fn catch_up(context: &mut ApplyContext<'_>) -> Result<(), ActionStop> {
+    let successor = |key: &[u8]| [key, &[0]].concat();
     while let Some(key) = first_key(context.tables, JOBS_PROCESSES, &meter(context.tables).processes_before) {
-        context.spend()?;
-        change_meter(context.tables, |meter| meter.processes_before = behind(&key));
-        weigh_process(context.tables, Number::of_key(&key), Way::In);
+        context.charge_record()?;
+        change_meter(context.tables, |meter| meter.processes_before = successor(&key));
+        account_process(context.tables, ObjectNumber::from_key(&key), SpaceChange::Add);
     }
     change_meter(context.tables, |meter| meter.processes_before = END.to_vec());
     while let Some(key) =
         first_key(context.tables, JOBS_LOGS, &meter(context.tables).logs_before.max(vec![BY_COLONY]))
     {
-        context.spend()?;
-        change_meter(context.tables, |meter| meter.logs_before = behind(&key));
-        weigh_log(context.tables, &key, Way::In);
+        context.charge_record()?;
+        change_meter(context.tables, |meter| meter.logs_before = successor(&key));
+        account_log(context.tables, &key, SpaceChange::Add);
     }
     change_meter(context.tables, |meter| meter.logs_before = END.to_vec());
     Ok(())
 }
 
-/// Forgets the oldest of a colony's history until the rest fits; but nothing that waits to be written to a database.
-pub(super) fn sweep_space(context: &mut ApplyContext<'_>, colony: Number) -> Result<(), Stop> {
-    let Meter { bytes_max, logs_before, going, .. } = meter(context.tables);
+/// Removes a colony's oldest history until the rest fits the limit. Never removes anything that is still
+/// waiting to be written to the history database.
+pub(super) fn sweep_space(context: &mut ApplyContext<'_>, colony: ObjectNumber) -> Result<(), ActionStop> {
+    let SpaceMeter { bytes_max, logs_before, removing, .. } = meter(context.tables);
     if bytes_max == 0 {
         return Ok(());
     }
     if logs_before != END {
         catch_up(context)?;
     }
-    going.map_or(Ok(()), |number| forget_whole(context, number))?;
-    let fits = |context: &ApplyContext<'_>| space_of(context.tables, colony) <= bytes_max;
+    removing.map_or(Ok(()), |number| delete_process_or_graph(context, number))?;
+    let fits = |context: &ApplyContext<'_>| space_used(context.tables, colony) <= bytes_max;
     if fits(context) {
         return Ok(());
     }
     let unwritten = backlog::unwritten_since(context.tables);
     for (ended, number) in oldest_closed(context, colony, unwritten)? {
-        logs::forget_oldest_logs(context, colony, |context, at| at < ended && !fits(context))?;
+        logs::remove_oldest_logs(context, colony, |context, time_ns| time_ns < ended && !fits(context))?;
         if fits(context) {
             return Ok(());
         }
-        forget_whole(context, number)?;
+        delete_process_or_graph(context, number)?;
     }
-    logs::forget_oldest_logs(context, colony, |context, at| at < unwritten && !fits(context))
+    logs::remove_oldest_logs(context, colony, |context, time_ns| time_ns < unwritten && !fits(context))
 }
 
-/// Processes that may go, or their workflows, each with its end, oldest first: more than a slice can remove, or all.
+/// Returns the removable processes, or their workflows, with their end times, oldest first. Returns either
+/// all of them or more than one slice can remove.
 fn oldest_closed(
     context: &mut ApplyContext<'_>,
-    colony: Number,
+    colony: ObjectNumber,
     before: u64,
-) -> Result<Vec<(u64, Number)>, Stop> {
+) -> Result<Vec<(u64, ObjectNumber)>, ActionStop> {
     let mut oldest = Vec::new();
-    for state in State::ALL.into_iter().filter(|state| state.is_closed()) {
+    for state in ProcessState::ALL.into_iter().filter(|state| state.is_closed()) {
         let enough = oldest.len() + SLICE_RECORDS_MAX;
-        removal::each_listed(context, (Listed::Process, colony, state), |context, number| {
-            let Process { ended, graph, .. } = process_of(context.tables, number).expect("it is listed");
+        removal::for_each_listed(context, (ListKind::Process, colony, state), |context, number| {
+            let Process { ended, graph, .. } = get_process(context.tables, number).expect("a listed process exists");
             if ended >= before || oldest.len() > enough {
                 return Ok(ControlFlow::Break(()));
             }
-            let workflow = graph.and_then(|graph| graph_of(context.tables, graph));
-            if workflow.is_none_or(|workflow| workflow.is_over() && workflow.ended < before) {
+            let workflow = graph.and_then(|graph| get_graph(context.tables, graph));
+            if workflow.is_none_or(|workflow| workflow.is_finished() && workflow.ended < before) {
                 oldest.push((ended, graph.unwrap_or(number)));
             }
             Ok(ControlFlow::Continue(()))
@@ -201,12 +207,12 @@ fn oldest_closed(
     Ok(oldest)
 }
 
-/// A process or a workflow, if it is still there.
-fn forget_whole(context: &mut ApplyContext<'_>, number: Number) -> Result<(), Stop> {
-    let forgotten = match process_of(context.tables, number) {
-        Some(process) => removal::forget_process(context, number, &process),
-        None => removal::forget_graph(context, number),
+/// Removes a process or a workflow, if it still exists.
+fn delete_process_or_graph(context: &mut ApplyContext<'_>, number: ObjectNumber) -> Result<(), ActionStop> {
+    let removed = match get_process(context.tables, number) {
+        Some(process) => removal::delete_process(context, number, &process),
+        None => removal::delete_graph(context, number),
     };
-    change_meter(context.tables, |meter| meter.going = forgotten.is_err().then_some(number));
-    forgotten
+    change_meter(context.tables, |meter| meter.removing = removed.is_err().then_some(number));
+    removed
 }

@@ -1,18 +1,19 @@
-//! The tables of the jobs model, all of them equal on all members. `docs/formats/jobs.md` specifies the rows.
+//! The tables of the jobs model, which are identical on all members. `docs/formats/jobs.md` specifies the
+//! rows.
 
 use quorate_store::TableId;
 
 use super::Jobs;
-use super::codec::KIND;
-use crate::{Model, Table};
+use super::codec::KIND_BASE;
+use crate::{Model, TableSpec};
 
-/// Who owns the cluster, its salt and settings, and the next number.
+/// The server owner, the salt, the settings and the object counter.
 pub const JOBS_META: TableId = TableId(0x30);
-/// Colonies, executors, users and all else that has a name, by number.
+/// Colonies, executors, users and all other named objects, by number.
 pub const JOBS_OBJECTS: TableId = TableId(0x31);
-/// The same by kind, colony and name.
+/// Named objects by kind, colony and name.
 pub const JOBS_NAMES: TableId = TableId(0x32);
-/// Executors and users by who they are.
+/// Executors and users by identity.
 pub const JOBS_IDENTITIES: TableId = TableId(0x33);
 /// Processes by number.
 pub const JOBS_PROCESSES: TableId = TableId(0x34);
@@ -20,46 +21,46 @@ pub const JOBS_PROCESSES: TableId = TableId(0x34);
 pub const JOBS_GRAPHS: TableId = TableId(0x35);
 /// Processes and workflows by colony, state and time.
 pub const JOBS_LISTS: TableId = TableId(0x36);
-/// Processes that an executor may take, by lane and priority.
-pub const JOBS_LANES: TableId = TableId(0x37);
-/// The executors that a process is for, where it names some.
+/// Processes that are ready for assignment, by queue and priority.
+pub const JOBS_QUEUES: TableId = TableId(0x37);
+/// The executors that may run a process, for processes that name any.
 pub const JOBS_TARGETS: TableId = TableId(0x38);
-/// What processes came to.
+/// The outputs and errors of processes.
 pub const JOBS_OUTCOMES: TableId = TableId(0x39);
-/// Members of workflows, parents and children.
+/// The edges of workflows: members, parents and children.
 pub const JOBS_EDGES: TableId = TableId(0x3a);
-/// What is due, by time.
+/// Deadlines, by time.
 pub const JOBS_DEADLINES: TableId = TableId(0x3b);
 /// Attributes of processes.
 pub const JOBS_ATTRIBUTES: TableId = TableId(0x3c);
-/// Logs of processes, and of executors beside them.
+/// The logs of processes and of executors.
 pub const JOBS_LOGS: TableId = TableId(0x3d);
-/// What was said on the channels of processes.
+/// The messages on the channels of processes.
 pub const JOBS_CHANNELS: TableId = TableId(0x3e);
-/// Arguments that wait in generators.
+/// Arguments packed for generators.
 pub const JOBS_PACKED: TableId = TableId(0x3f);
-/// The policy, the last position of the backlog, and how far an import is.
-pub const JOBS_MARKS: TableId = TableId(0x60);
-/// What waits to be written to the history, by position.
+/// Singleton rows: the policy, the last backlog position and the import progress.
+pub const JOBS_SINGLETONS: TableId = TableId(0x60);
+/// The entries waiting to be written to the history, by position.
 pub const JOBS_BACKLOG: TableId = TableId(0x61);
-/// The ids of what was imported, both ways.
+/// The original IDs of imported objects, mapped in both directions.
 pub const JOBS_ALIASES: TableId = TableId(0x62);
-/// When the leases of executors end.
+/// The expiry times of executor leases.
 pub const JOBS_LEASES: TableId = TableId(0x63);
-/// Processes by the ids of their attributes.
+/// Processes by the IDs of their attributes.
 pub const JOBS_ATTRIBUTE_IDS: TableId = TableId(0x64);
-/// The bound on the bytes of history, and how many each colony has.
+/// The limit on history bytes, and each colony's usage.
 pub const JOBS_SPACE: TableId = TableId(0x65);
-/// Processes that run and the attempts that assigned them, both ways.
+/// Running processes and the attempts that assigned them, mapped in both directions.
 pub const JOBS_ATTEMPTS: TableId = TableId(0x66);
-/// Nonces of recent calls, by time.
+/// The nonces of recent requests, by time.
 pub const JOBS_NONCES: TableId = TableId(0x67);
 
-const fn table(id: TableId) -> Table {
-    Table::compared(id, Jobs::ID).filled_by(KIND)
+const fn table(id: TableId) -> TableSpec {
+    TableSpec::compared(id, Jobs::ID).filled_by(KIND_BASE)
 }
 
-pub(super) const TABLES: &[Table] = &[
+pub(super) const TABLES: &[TableSpec] = &[
     table(JOBS_META),
     table(JOBS_OBJECTS),
     table(JOBS_NAMES),
@@ -67,7 +68,7 @@ pub(super) const TABLES: &[Table] = &[
     table(JOBS_PROCESSES),
     table(JOBS_GRAPHS),
     table(JOBS_LISTS),
-    table(JOBS_LANES),
+    table(JOBS_QUEUES),
     table(JOBS_TARGETS),
     table(JOBS_OUTCOMES),
     table(JOBS_EDGES),
@@ -76,7 +77,7 @@ pub(super) const TABLES: &[Table] = &[
     table(JOBS_LOGS),
     table(JOBS_CHANNELS),
     table(JOBS_PACKED),
-    table(JOBS_MARKS),
+    table(JOBS_SINGLETONS),
     table(JOBS_BACKLOG),
     table(JOBS_ALIASES),
     table(JOBS_LEASES),

@@ -1,7 +1,7 @@
-//! What the leader does by itself: says that time has run out, and that crons and generators are due.
+//! The leader's timer, which proposes commands when deadlines, crons and generators are due.
 //!
-//! Invariant: nothing is decided here. What a command may end or start follows from the tables and from its own stamps; said
-//! twice, or too early, it changes nothing.
+//! Invariant: the timer decides nothing. The tables and the command's own timestamps determine what it
+//! expires or starts, so a duplicate or premature command has no effect.
 
 use bytes::Bytes;
 use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Term, WallTime};
@@ -9,107 +9,107 @@ use quorate_store::Store;
 
 use super::Jobs;
 use super::codec::encode;
-use super::command::{Action, Command};
-use super::ids::{Identity, Number};
-use super::indexes::Due;
-use super::reply::Reply;
+use super::command::{JobsAction, Command};
+use super::ids::{Identity, ObjectNumber};
+use super::indexes::DeadlineKind;
+use super::result::JobsResult;
 use super::schedule::Schedule;
-use crate::due_clock::DueClock;
-use crate::{Leader, Nothing};
+use crate::expiry_clock::ExpiryClock;
+use crate::{LeaderState, NoQuery};
 
-/// A cron is looked at so often, in nanoseconds: wall clocks may be set.
-const LOOK_AGAIN_NANOS: u64 = 10_000_000_000;
+/// The maximum interval between checks of the next cron, because the wall clock can be changed.
+const CRON_RECHECK_NANOS: u64 = 10_000_000_000;
 
-/// What is due first, by cluster time.
+/// The earliest deadline in cluster time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct First {
+pub(super) struct NextDeadline {
     pub at: ClusterTime,
-    pub due: Due,
-    pub number: Number,
+    pub kind: DeadlineKind,
+    pub number: ObjectNumber,
 }
 
-/// The cron that is due first.
+/// The cron with the earliest next run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct FirstCron {
-    pub number: Number,
+pub(super) struct NextCron {
+    pub number: ObjectNumber,
     pub planned: WallTime,
     pub schedule: Schedule,
 }
 
 /// The leader's timer for deadlines, crons and generators.
 #[derive(Debug, Default)]
-pub struct Timer {
-    clock: DueClock,
-    /// The clocks at one moment.
-    seen: Option<(Monotonic, WallTime)>,
-    /// The run that was proposed, until it is applied.
-    fired: Option<(Number, WallTime)>,
+pub struct JobsTimer {
+    clock: ExpiryClock,
+    /// The last pair of simultaneous monotonic and wall clock readings.
+    last_clocks: Option<(Monotonic, WallTime)>,
+    /// The cron run that has been proposed and not yet applied.
+    fired: Option<(ObjectNumber, WallTime)>,
 }
 
-impl Timer {
-    fn cron_is_due(&mut self, cron: &FirstCron, wall: WallTime) -> Option<Action> {
+impl JobsTimer {
+    fn fire_if_due(&mut self, cron: &NextCron, wall: WallTime) -> Option<JobsAction> {
         let run = (cron.number, cron.planned);
         if wall < cron.planned || self.fired == Some(run) {
             return None;
         }
         self.fired = Some(run);
-        // Runs that were missed are made up for by one.
-        let next = cron.schedule.after(wall.max(cron.planned)).unwrap_or(WallTime(u64::MAX));
-        Some(Action::fire(cron.number, cron.planned, next))
+        // A single run makes up for any number of missed runs.
+        let next = cron.schedule.next_after(wall.max(cron.planned)).unwrap_or(WallTime(u64::MAX));
+        Some(JobsAction::fire(cron.number, cron.planned, next))
     }
 }
 
-impl Leader<Jobs> for Timer {
-    type Question = Nothing;
-    type Answer = Nothing;
+impl LeaderState<Jobs> for JobsTimer {
+    type Query = NoQuery;
+    type QueryResult = NoQuery;
 
-    fn applied(&mut self, _: &Store, time: ClusterTime, now: Monotonic) {
-        self.clock.stamped(time, now);
+    fn on_log_applied(&mut self, _: &Store, time: ClusterTime, now: Monotonic) {
+        self.clock.on_entry_applied(time, now);
     }
 
-    fn saw(
+    fn on_command_applied(
         &mut self,
         command: &Box<Command>,
-        _: &Reply,
+        _: &JobsResult,
         (term, time): (Term, ClusterTime),
         now: Monotonic,
-        _: &mut Vec<(RequestOrigin, Nothing)>,
+        _: &mut Vec<(RequestOrigin, NoQuery)>,
     ) {
         match &command.action {
-            Action::Expire { term: decided_in } | Action::Flush { term: decided_in, .. }
-                if *decided_in == term.0 =>
+            JobsAction::Expire { term: proposed_term } | JobsAction::FlushGenerator { term: proposed_term, .. }
+                if *proposed_term == term.0 =>
             {
-                self.clock.ended(time, now);
+                self.clock.on_expiry_applied(time, now);
             }
             _ => {}
         }
     }
 
-    fn ask(&mut self, _: RequestOrigin, question: Nothing, _: Monotonic) -> Option<Nothing> {
-        match question {}
+    fn query(&mut self, _: RequestOrigin, query: NoQuery, _: Monotonic) -> Option<NoQuery> {
+        match query {}
     }
 
     fn next_deadline(&self, jobs: &Jobs) -> Option<Monotonic> {
         let cron = || {
-            let (now, wall) = self.seen?;
-            let cron = jobs.first_cron().filter(|cron| self.fired != Some((cron.number, cron.planned)))?;
-            Some(now.plus(cron.planned.0.saturating_sub(wall.0).min(LOOK_AGAIN_NANOS)))
+            let (now, wall) = self.last_clocks?;
+            let cron = jobs.next_cron().filter(|cron| self.fired != Some((cron.number, cron.planned)))?;
+            Some(now.plus(cron.planned.0.saturating_sub(wall.0).min(CRON_RECHECK_NANOS)))
         };
-        let first = jobs.first().and_then(|first| self.clock.due_at(first.at));
-        [first, cron()].into_iter().flatten().min()
+        let deadline = jobs.next_deadline().and_then(|deadline| self.clock.due_at(deadline.at));
+        [deadline, cron()].into_iter().flatten().min()
     }
 
-    fn due(&mut self, jobs: &Jobs, term: Term, now: Monotonic, wall: WallTime) -> Option<Bytes> {
-        self.seen = Some((now, wall));
-        let first = jobs.first().filter(|first| self.clock.is_due(first.at, now));
-        let action = match first {
-            Some(First { due: Due::Generator, number, .. }) => {
-                Some(Action::Flush { generator: number, term: term.0 })
+    fn next_due_command(&mut self, jobs: &Jobs, term: Term, now: Monotonic, wall: WallTime) -> Option<Bytes> {
+        self.last_clocks = Some((now, wall));
+        let deadline = jobs.next_deadline().filter(|deadline| self.clock.is_due(deadline.at, now));
+        let action = match deadline {
+            Some(NextDeadline { kind: DeadlineKind::Generator, number, .. }) => {
+                Some(JobsAction::FlushGenerator { generator: number, term: term.0 })
             }
-            Some(_) => Some(Action::expire(term)),
-            None if self.clock.has_begun() => jobs.first_cron().and_then(|cron| self.cron_is_due(cron, wall)),
+            Some(_) => Some(JobsAction::expire(term)),
+            None if self.clock.has_started() => jobs.next_cron().and_then(|cron| self.fire_if_due(cron, wall)),
             None => None,
         };
-        action.map(|action| encode(&Command { by: Identity::default(), action }))
+        action.map(|action| encode(&Command { sender: Identity::default(), action }))
     }
 }

@@ -1,14 +1,14 @@
-//! What each command does to the tables.
+//! Applies commands to the tables.
 //!
 //! Invariants:
 //!
-//! - A command that changes keys makes exactly one revision; what it changes is numbered within it from 0. One that
-//!   changes none makes none.
-//! - The revision in KEYS_META moves only with a command's last slice: readers pinned at it see none of a command in
-//!   progress.
-//! - Everything that decides what later slices do to the tables is in the cursor. What is only in memory
-//!   ([`Running`]) is the answer and the events; after a restart between slices nobody waits for that answer, and
-//!   watchers read that revision from HISTORY.
+//! - A command that changes keys creates exactly one revision, in which its changes are numbered from 0. A
+//!   command that changes no key creates none.
+//! - The revision in `KEYS_META` advances only in a command's last slice, so readers pinned at it see nothing
+//!   of a command in progress.
+//! - Everything that determines what later slices write is in the cursor. Only the result and the events are
+//!   kept solely in memory ([`CommandOutput`]). After a restart between slices no client is waiting for that
+//!   result, and watchers read that revision from `HISTORY`.
 
 use std::sync::Arc;
 
@@ -17,53 +17,54 @@ use quorate_ids::{LogIndex, Revision};
 use quorate_store::Tables;
 
 use super::command::Command;
-use super::compact::Physical;
+use super::compact::CompactionProgress;
 use super::moves;
-use super::ops::Leaf;
+use super::ops::LeafOp;
 use super::query::RangeResume;
-use super::reply::{Event, KeyValue, KeysError, OpReply, Reply};
+use super::result::{KeyEvent, KeyValue, KeysError, OpResult, KeysResult};
 use super::rows::{
     Rev, compacted_revision, current_revision, importing, set_compacted_revision, set_current_revision,
 };
-use super::txn::{Blocked, choose_path, flatten, nest_replies};
+use super::txn::{TxnBlocked, choose_path, flatten, nest_results};
 use super::watch::{REVISION_EVENTS_BYTES_MAX, RevisionEvents, event_bytes};
-use crate::accounts::{Asked, users_state};
-use crate::{Cursor, Stamps, Step};
+use crate::accounts::{AuthCheck, users_state};
+use crate::{ApplyCursor, EntryTimestamps, ApplyStep};
 
-/// The keys model. Holds caches only: [`Keys::open`] rebuilds them.
+/// The keys model. It holds only caches, which [`Keys::open`] rebuilds.
 pub struct Keys {
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
-    pub(super) physical: Physical,
-    /// The last change that came, while another store is being imported.
+    pub(super) compaction: CompactionProgress,
+    /// The last imported change, while an import is in progress.
     pub(super) importing: Option<Rev>,
     pub(super) scratch: Vec<u8>,
-    pub(super) running: Running,
-    /// Whether clients are asked who they are: what commands of all models are held against.
-    pub(crate) asked: Asked,
+    pub(super) output: CommandOutput,
+    /// The authentication state against which the commands of all models are checked.
+    pub(crate) auth_check: AuthCheck,
     events: Vec<Arc<RevisionEvents>>,
 }
 
-/// What a command has come to so far and no table needs.
+/// The in-memory results and events that the current command has produced so far.
 #[derive(Default)]
-pub(super) struct Running {
-    /// The command's; tells what is left of another command.
+pub(super) struct CommandOutput {
+    /// The log index of the command. It distinguishes this state from that of another command.
     index: LogIndex,
-    pub results: Vec<OpReply>,
+    pub results: Vec<OpResult>,
     pub deleted: Vec<KeyValue>,
     pub range: RangeResume,
-    /// Leases that the command ended.
-    pub ended: Vec<i64>,
-    events: Vec<Event>,
+    /// The leases that the command has removed.
+    pub ended_leases: Vec<i64>,
+    events: Vec<KeyEvent>,
     events_bytes: usize,
-    /// Too many for memory, or made before a restart: watchers read this revision from HISTORY.
+    /// Set if the events are too large for memory or some were produced before a restart. Watchers then read
+    /// this revision from `HISTORY`.
     events_lost: bool,
-    /// A restart came between slices: whoever asked is gone.
-    pub answer_lost: bool,
+    /// Set if the member restarted between slices, so no client is waiting for the result.
+    pub result_lost: bool,
 }
 
-impl Running {
-    pub(super) fn event(&mut self, event: Event) {
+impl CommandOutput {
+    pub(super) fn push_event(&mut self, event: KeyEvent) {
         if crate::mutants::planted!(DropWatchEvent) && event.kv.meta.mod_revision.0.is_multiple_of(64) {
             return;
         }
@@ -78,247 +79,250 @@ impl Running {
     }
 }
 
-/// Where a command in slices stands: what [`Cursor::state`] holds.
+/// The progress of a sliced command, as stored in [`ApplyCursor::state`].
 #[derive(Debug, PartialEq)]
-pub(super) struct Position {
-    /// The revision in the making, and the number of its next change.
+pub(super) struct CommandProgress {
+    /// The revision being created, and the sub-revision of its next change.
     pub next: Rev,
-    /// The operation (or lease) that is under way.
-    pub leaf: usize,
-    /// Keys that it deleted so far.
+    /// The index of the operation (or lease) in progress.
+    pub op_index: usize,
+    /// The number of keys that this operation has deleted so far.
     pub deleted: u64,
-    /// Which branch each transaction takes, the outermost first.
+    /// The branch that each transaction takes, outermost first.
     pub path: Vec<bool>,
 }
 
 const POSITION_VERSION: u8 = 1;
 
-impl Position {
-    pub(super) fn changed(&self) -> bool {
+impl CommandProgress {
+    pub(super) fn has_changes(&self) -> bool {
         self.next.sub > 0
     }
 
-    /// The store's revision as this command sees it.
+    /// Returns the store's revision as seen by this command.
     pub(super) fn revision(&self) -> Revision {
-        Revision(if self.changed() { self.next.main } else { self.next.main - 1 })
+        Revision(if self.has_changes() { self.next.main } else { self.next.main - 1 })
     }
 
-    /// The number of the next change.
-    pub(super) fn take(&mut self) -> Rev {
+    /// Allocates the sub-revision for the next change.
+    pub(super) fn take_rev(&mut self) -> Rev {
         let rev = self.next;
         self.next.sub = rev.sub.checked_add(1).expect("a command changes fewer than 2^32 keys");
         rev
     }
 
-    fn write(&self, out: &mut Vec<u8>) {
+    fn encode(&self, out: &mut Vec<u8>) {
         out.clear();
         out.push(POSITION_VERSION);
-        put_varints(out, [self.next.main, u64::from(self.next.sub), self.leaf as u64, self.deleted]);
+        put_varints(out, [self.next.main, u64::from(self.next.sub), self.op_index as u64, self.deleted]);
         put_varint(out, self.path.len() as u64);
         for bits in self.path.chunks(8) {
-            out.push(bits.iter().enumerate().fold(0, |byte, (at, bit)| byte | u8::from(*bit) << at));
+            out.push(bits.iter().enumerate().fold(0, |byte, (index, bit)| byte | u8::from(*bit) << index));
         }
-        assert!(out.len() <= quorate_store::ROW_BYTES_MAX, "a cursor fits a row");
+        assert!(out.len() <= quorate_store::ROW_BYTES_MAX, "the cursor must fit in a row");
     }
 
-    fn read(state: &[u8]) -> Option<Self> {
+    fn decode(state: &[u8]) -> Option<Self> {
         let mut reader = ByteReader::new(state);
         if reader.u8()? != POSITION_VERSION {
             return None;
         }
         let next = Rev { main: reader.varint()?, sub: u32::try_from(reader.varint()?).ok()? };
-        let leaf = usize::try_from(reader.varint()?).ok()?;
+        let op_index = usize::try_from(reader.varint()?).ok()?;
         let deleted = reader.varint()?;
         let path_len = usize::try_from(reader.varint()?).ok()?;
         if reader.rest().len() != path_len.div_ceil(8) {
             return None;
         }
-        let path = (0..path_len).map(|at| reader.rest()[at / 8] >> (at % 8) & 1 == 1).collect();
-        Some(Self { next, leaf, deleted, path })
+        let path = (0..path_len).map(|index| reader.rest()[index / 8] >> (index % 8) & 1 == 1).collect();
+        Some(Self { next, op_index, deleted, path })
     }
 }
 
 impl Keys {
-    /// The model over these tables, whatever they hold.
+    /// Opens the model on the current contents of `tables`.
     #[must_use]
     pub fn open(tables: &Tables) -> Self {
         Self {
             revision: current_revision(tables),
             compacted: compacted_revision(tables),
-            physical: Physical::open(tables),
+            compaction: CompactionProgress::open(tables),
             importing: importing(tables),
             scratch: Vec::new(),
-            running: Running::default(),
-            asked: Asked::of(&users_state(tables)),
+            output: CommandOutput::default(),
+            auth_check: AuthCheck::from_state(&users_state(tables)),
             events: Vec::new(),
         }
     }
 
-    /// The newest revision.
+    /// Returns the current revision.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// The revision of the last compaction, 0 before the first.
+    /// Returns the revision of the last compaction, or 0 if there was none.
     #[must_use]
     pub fn compacted(&self) -> Revision {
         self.compacted
     }
 
-    /// The events of the revisions made since the last call, in order: for the shared watch history. Take them after
-    /// each `apply`. A revision whose events are too many for memory comes without them; see [`RevisionEvents`].
+    /// Takes the events of the revisions created since the last call, in order, for the shared watch history.
+    /// Call this after each `apply`. A revision whose events are too large for memory is returned without
+    /// them; see [`RevisionEvents`].
     pub fn take_events(&mut self) -> Vec<Arc<RevisionEvents>> {
         std::mem::take(&mut self.events)
     }
 
-    /// Applies a command, or a slice of it. The caller has called [`Tables::begin`] once for the command.
+    /// Applies a command, or one slice of it. The caller must have called [`Tables::begin`] once for the
+    /// command.
     pub fn apply(
         &mut self,
         tables: &mut Tables,
         command: &Command,
-        stamps: &Stamps,
-        cursor: &mut Cursor,
-    ) -> Step<Reply> {
-        if let Some(step) = self.while_importing(command) {
+        timestamps: &EntryTimestamps,
+        cursor: &mut ApplyCursor,
+    ) -> ApplyStep<KeysResult> {
+        if let Some(step) = self.block_during_import(command) {
             return step;
         }
-        let mut position = self.resume(stamps.index, cursor);
-        let command = command.bare();
+        let mut position = self.resume(timestamps.index, cursor);
+        let command = command.without_auth();
         match command {
-            Command::Put(put) => self.run(tables, command, &[Leaf::Put(put)], cursor, position),
+            Command::Put(put) => self.run_ops(tables, command, &[LeafOp::Put(put)], cursor, position),
             Command::DeleteRange(delete) => {
-                self.run(tables, command, &[Leaf::Delete(delete)], cursor, position)
+                self.run_ops(tables, command, &[LeafOp::Delete(delete)], cursor, position)
             }
             Command::Txn(txn) => {
                 if cursor.is_at_start()
                     && let Err(blocked) = choose_path(tables, txn, &cursor.loaded, &mut position.path)
                 {
                     return match blocked {
-                        Blocked::Need(bodies) => Step::Need(bodies),
-                        Blocked::Refused(error) => self.refused(error),
+                        TxnBlocked::NeedBodies(bodies) => ApplyStep::NeedBodies(bodies),
+                        TxnBlocked::Rejected(error) => self.reject(error),
                     };
                 }
                 let mut leaves = Vec::new();
                 flatten(txn, &mut position.path.iter().copied(), &mut leaves);
-                self.run(tables, command, &leaves, cursor, position)
+                self.run_ops(tables, command, &leaves, cursor, position)
             }
             Command::Move(_) => self.run_move(tables, command, cursor, position),
             Command::LeaseRevoke { .. } | Command::LeaseExpire { .. } => {
-                self.end_leases(tables, command, stamps.term, position, cursor)
+                self.end_leases(tables, command, timestamps.term, position, cursor)
             }
-            _ if !cursor.is_at_start() => unreachable!("the other commands have one slice"),
-            Command::ChangeUsers { change, .. } => Step::Done(self.change_users(tables, change)),
-            Command::Authorised { .. } => {
-                unreachable!("a command on somebody's behalf carries a bare one")
+            _ if !cursor.is_at_start() => unreachable!("all other commands complete in one slice"),
+            Command::ChangeUsers { change, .. } => ApplyStep::Done(self.change_users(tables, change)),
+            Command::Authorized { .. } => {
+                unreachable!("an authorized command never wraps another one")
             }
-            Command::Compact { revision } => Step::Done(self.compact(tables, *revision)),
+            Command::Compact { revision } => ApplyStep::Done(self.compact(tables, *revision)),
             Command::LeaseGrant { id, ttl_seconds } => {
-                Step::Done(self.grant(tables, *id, *ttl_seconds, stamps.cluster_time))
+                ApplyStep::Done(self.grant(tables, *id, *ttl_seconds, timestamps.cluster_time))
             }
-            Command::Import(import) => Step::Done(self.import(tables, import, stamps.cluster_time)),
+            Command::Import(import) => ApplyStep::Done(self.import(tables, import, timestamps.cluster_time)),
             Command::EndImport { revision, compacted } => {
-                Step::Done(self.end_import(tables, *revision, *compacted))
+                ApplyStep::Done(self.end_import(tables, *revision, *compacted))
             }
             Command::Alarm { activate, member, alarm } => {
-                Step::Done(self.alarm(tables, *activate, *member, *alarm))
+                ApplyStep::Done(self.alarm(tables, *activate, *member, *alarm))
             }
         }
     }
 
-    /// Where the command stands.
-    fn resume(&mut self, index: LogIndex, cursor: &Cursor) -> Position {
+    /// Returns the progress of the command, initializing it if this is the first slice.
+    fn resume(&mut self, index: LogIndex, cursor: &ApplyCursor) -> CommandProgress {
         if cursor.is_at_start() {
-            self.running = Running { index, ..Running::default() };
+            self.output = CommandOutput { index, ..CommandOutput::default() };
             let next = Rev { main: self.revision.next().0, sub: 0 };
-            return Position { next, leaf: 0, deleted: 0, path: Vec::new() };
+            return CommandProgress { next, op_index: 0, deleted: 0, path: Vec::new() };
         }
-        let position = Position::read(&cursor.state).expect("the cursor was written by this model");
+        let position = CommandProgress::decode(&cursor.state).expect("the cursor was written by this model");
         assert_eq!(
             position.next.main,
             self.revision.next().0,
-            "the cursor belongs to the revision in the making"
+            "the cursor must belong to the next revision"
         );
-        if self.running.index != index {
-            self.running = Running { index, events_lost: true, answer_lost: true, ..Running::default() };
+        if self.output.index != index {
+            self.output = CommandOutput { index, events_lost: true, result_lost: true, ..CommandOutput::default() };
         }
         position
     }
 
-    pub(super) fn refused(&self, error: KeysError) -> Step<Reply> {
-        Step::Done(Reply::Refused { revision: self.revision, error })
+    pub(super) fn reject(&self, error: KeysError) -> ApplyStep<KeysResult> {
+        ApplyStep::Done(KeysResult::Rejected { revision: self.revision, error })
     }
 
-    pub(super) fn pause(&self, position: &Position, cursor: &mut Cursor) -> Step<Reply> {
-        position.write(&mut cursor.state);
-        Step::More
+    pub(super) fn end_slice(&self, position: &CommandProgress, cursor: &mut ApplyCursor) -> ApplyStep<KeysResult> {
+        position.encode(&mut cursor.state);
+        ApplyStep::More
     }
 
-    pub(super) fn run(
+    pub(super) fn run_ops(
         &mut self,
         tables: &mut Tables,
         command: &Command,
-        leaves: &[Leaf<'_>],
-        cursor: &mut Cursor,
-        mut position: Position,
-    ) -> Step<Reply> {
+        leaves: &[LeafOp<'_>],
+        cursor: &mut ApplyCursor,
+        mut position: CommandProgress,
+    ) -> ApplyStep<KeysResult> {
         if cursor.is_at_start()
             && let Err(error) = self.check(tables, leaves)
         {
-            return self.refused(error);
+            return self.reject(error);
         }
-        let need = self.need(tables, leaves.get(position.leaf..).unwrap_or_default(), &mut cursor.loaded);
-        if !need.is_empty() {
-            return Step::Need(need);
+        let needed = self.collect_bodies(tables, leaves.get(position.op_index..).unwrap_or_default(), &mut cursor.loaded);
+        if !needed.is_empty() {
+            return ApplyStep::NeedBodies(needed);
         }
         if !self.run_slice(tables, leaves, &mut position, &cursor.loaded) {
-            return self.pause(&position, cursor);
+            return self.end_slice(&position, cursor);
         }
         let revision = self.finish(tables, &position);
-        let mut results = std::mem::take(&mut self.running.results);
-        // After a restart between slices: the answers before it are gone, and so is whoever asked.
+        let mut results = std::mem::take(&mut self.output.results);
+        // After a restart between slices, the earlier results are lost and no client is waiting for them.
+        // Fill in placeholders.
         if results.len() < leaves.len() {
             let missing = leaves.len() - results.len();
-            results.splice(0..0, leaves[..missing].iter().map(|leaf| leaf.blank(revision)));
+            results.splice(0..0, leaves[..missing].iter().map(|leaf| leaf.empty_result(revision)));
         }
         let mut results = results.into_iter();
-        Step::Done(match command {
+        ApplyStep::Done(match command {
             Command::Txn(txn) => {
-                Reply::Txn(nest_replies(txn, &mut position.path.iter().copied(), &mut results, revision))
+                KeysResult::Txn(nest_results(txn, &mut position.path.iter().copied(), &mut results, revision))
             }
-            Command::Move(_) => moves::reply(revision, results),
+            Command::Move(_) => moves::build_result(revision, results),
             _ => match results.next() {
-                Some(OpReply::Put(put)) => Reply::Put(put),
-                Some(OpReply::DeleteRange(delete)) => Reply::DeleteRange(delete),
-                _ => unreachable!("a plain command has one operation"),
+                Some(OpResult::Put(put)) => KeysResult::Put(put),
+                Some(OpResult::DeleteRange(delete)) => KeysResult::DeleteRange(delete),
+                _ => unreachable!("a put or delete has exactly one result"),
             },
         })
     }
 
-    /// Ends a command: what it changed becomes visible.
-    pub(super) fn finish(&mut self, tables: &mut Tables, position: &Position) -> Revision {
-        if !position.changed() && !crate::mutants::planted!(BumpEmptyRevision) {
+    /// Completes a command and makes its changes visible.
+    pub(super) fn finish(&mut self, tables: &mut Tables, position: &CommandProgress) -> Revision {
+        if !position.has_changes() && !crate::mutants::planted!(BumpEmptyRevision) {
             return self.revision;
         }
         self.revision = Revision(position.next.main);
         set_current_revision(tables, self.revision, &mut self.scratch);
-        let events = std::mem::take(&mut self.running.events);
-        let events = (!self.running.events_lost).then_some(events);
+        let events = std::mem::take(&mut self.output.events);
+        let events = (!self.output.events_lost).then_some(events);
         self.events.push(Arc::new(RevisionEvents::new(self.revision, events)));
         self.revision
     }
 
-    fn compact(&mut self, tables: &mut Tables, revision: Revision) -> Reply {
-        let refused = |error| Reply::Refused { revision: self.revision, error };
+    fn compact(&mut self, tables: &mut Tables, revision: Revision) -> KeysResult {
+        let reject = |error| KeysResult::Rejected { revision: self.revision, error };
         if revision <= self.compacted {
-            return refused(KeysError::Compacted { asked: revision, oldest: self.compacted });
+            return reject(KeysError::Compacted { requested: revision, oldest: self.compacted });
         }
         if revision > self.revision {
-            return refused(KeysError::FutureRevision { asked: revision, current: self.revision });
+            return reject(KeysError::FutureRevision { requested: revision, current: self.revision });
         }
         self.compacted = revision;
         set_compacted_revision(tables, revision, &mut self.scratch);
-        Reply::Compact { revision: self.revision }
+        KeysResult::Compact { revision: self.revision }
     }
 }
 
@@ -327,14 +331,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_comes_back_from_the_cursor() {
+    fn progress_round_trips_through_the_cursor() {
         for bits in [0, 1, 7, 8, 9, 64] {
-            let path = (0..bits).map(|at| at % 3 == 0).collect();
-            let position = Position { next: Rev { main: 1 << 40, sub: 77 }, leaf: 3, deleted: 1 << 33, path };
+            let path = (0..bits).map(|index| index % 3 == 0).collect();
+            let position = CommandProgress { next: Rev { main: 1 << 40, sub: 77 }, op_index: 3, deleted: 1 << 33, path };
             let mut state = Vec::new();
-            position.write(&mut state);
-            assert_eq!(Position::read(&state), Some(position));
+            position.encode(&mut state);
+            assert_eq!(CommandProgress::decode(&state), Some(position));
         }
-        assert_eq!(Position::read(&[1, 2]), None);
+        assert_eq!(CommandProgress::decode(&[1, 2]), None);
     }
 }

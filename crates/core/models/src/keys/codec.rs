@@ -1,7 +1,11 @@
-//! Commands as bytes of the log. `docs/formats/keys-commands.md` is the specification.
+//! The log encoding of commands, as specified in `docs/formats/keys-commands.md`.
 //!
-//! Invariants: decoding never panics and never allocates more than a small multiple of its input; nesting is bounded;
-//! keys and values are slices of the input, not copies; what decodes, encodes to a command that decodes to the same.
+//! Invariants:
+//!
+//! - Decoding never panics, and allocates at most a small multiple of its input size.
+//! - Nesting depth is limited.
+//! - Keys and values are slices of the input, not copies.
+//! - Re-encoding a decoded command and decoding it again yields the same command.
 
 mod users;
 
@@ -11,12 +15,12 @@ use quorate_ids::{Revision, Term};
 
 use super::command::{
     Command, Compare, CompareOp, CompareTarget, DeleteRange, Import, ImportedChange, ImportedLease,
-    ImportedPut, Move, Op, Put, RangeEnd, RangeQuery, SortOrder, SortTarget, Txn,
+    ImportedPut, MovePrefix, Op, Put, RangeEnd, RangeQuery, SortOrder, SortTarget, Txn,
 };
-use crate::Authority;
-use crate::parts::{self, put_bytes, tagged};
+use crate::Authorization;
+use crate::encoding::{self, put_bytes, put_tag};
 
-/// Transactions nest at most this deep. (protobuf's own bound on messages allows about 50.)
+/// The maximum nesting depth of transactions. Protobuf's own recursion limit allows about 50.
 pub const TXN_DEPTH_MAX: usize = 64;
 
 const VERSION: u8 = 1;
@@ -30,47 +34,47 @@ pub(super) mod kind {
     pub const LEASE_REVOKE: u8 = 6;
     pub const LEASE_EXPIRE: u8 = 7;
     pub const ALARM: u8 = 8;
-    /// Only inside a transaction.
+    /// Valid only inside a transaction.
     pub const RANGE: u8 = 9;
     pub const MOVE: u8 = 10;
     pub const IMPORT: u8 = 30;
     pub const END_IMPORT: u8 = 31;
-    pub const AUTHORISED: u8 = 11;
+    pub const AUTHORIZED: u8 = 11;
     pub const CHANGE_USERS: u8 = 12;
 }
 
-parts::decode_error!("keys", {
-    #[error("a transaction nests deeper than {TXN_DEPTH_MAX}")]
+encoding::decode_error!("keys", {
+    #[error("a transaction is nested more than {TXN_DEPTH_MAX} levels deep")]
     TooDeep,
 });
 
-type Input<'a> = parts::Input<'a, DecodeError>;
+type KeysReader<'a> = encoding::CommandReader<'a, DecodeError>;
 
 /// Encodes a command.
 #[must_use]
 pub fn encode(command: &Command) -> Bytes {
     let mut out = Vec::with_capacity(64 + payload_len(command));
     match command {
-        Command::Put(put) => encode_put(tagged(&mut out, [kind::PUT, VERSION]), put),
+        Command::Put(put) => encode_put(put_tag(&mut out, [kind::PUT, VERSION]), put),
         Command::DeleteRange(delete) => {
-            encode_delete(tagged(&mut out, [kind::DELETE_RANGE, VERSION]), delete)
+            encode_delete(put_tag(&mut out, [kind::DELETE_RANGE, VERSION]), delete)
         }
-        Command::Txn(txn) => encode_txn(tagged(&mut out, [kind::TXN, VERSION]), txn),
-        Command::Move(Move { from, to, replace, count }) => {
+        Command::Txn(txn) => encode_txn(put_tag(&mut out, [kind::TXN, VERSION]), txn),
+        Command::Move(MovePrefix { from, to, replace, count }) => {
             let flags = u8::from(*replace) | u8::from(count.is_some()) << 1;
             out.extend_from_slice(&[kind::MOVE, VERSION, flags]);
             put_bytes(&mut out, from);
             put_bytes(&mut out, to);
             count.iter().for_each(|count| put_varint(&mut out, *count));
         }
-        Command::Compact { revision } => put_varint(tagged(&mut out, [kind::COMPACT, VERSION]), revision.0),
+        Command::Compact { revision } => put_varint(put_tag(&mut out, [kind::COMPACT, VERSION]), revision.0),
         Command::LeaseGrant { id, ttl_seconds } => {
             out.extend_from_slice(&[kind::LEASE_GRANT, VERSION]);
             put_varint(&mut out, zigzag(*id));
             put_varint(&mut out, zigzag(*ttl_seconds));
         }
         Command::LeaseRevoke { id } => {
-            put_varint(tagged(&mut out, [kind::LEASE_REVOKE, VERSION]), zigzag(*id))
+            put_varint(put_tag(&mut out, [kind::LEASE_REVOKE, VERSION]), zigzag(*id))
         }
         Command::LeaseExpire { term, ids } => {
             out.extend_from_slice(&[kind::LEASE_EXPIRE, VERSION]);
@@ -78,7 +82,7 @@ pub fn encode(command: &Command) -> Bytes {
             put_varint(&mut out, ids.len() as u64);
             ids.iter().for_each(|id| put_varint(&mut out, zigzag(*id)));
         }
-        Command::Import(import) => encode_import(tagged(&mut out, [kind::IMPORT, VERSION]), import),
+        Command::Import(import) => encode_import(put_tag(&mut out, [kind::IMPORT, VERSION]), import),
         Command::EndImport { revision, compacted } => {
             out.extend_from_slice(&[kind::END_IMPORT, VERSION]);
             put_varint(&mut out, revision.0);
@@ -88,8 +92,8 @@ pub fn encode(command: &Command) -> Bytes {
             out.extend_from_slice(&[kind::ALARM, VERSION, u8::from(*activate), *alarm]);
             put_varint(&mut out, *member);
         }
-        Command::Authorised { authority, command } => return encode_for(Some(authority), command),
-        Command::ChangeUsers { at, change } => {
+        Command::Authorized { authority, command } => return encode_for(Some(authority), command),
+        Command::ChangeUsers { auth_revision: at, change } => {
             out.extend_from_slice(&[kind::CHANGE_USERS, VERSION]);
             put_varint(&mut out, at.0);
             users::encode_change(&mut out, change);
@@ -111,7 +115,7 @@ fn encode_import(out: &mut Vec<u8>, import: &Import) {
         put_varint(out, u64::from(change.sub));
         put_bytes(out, &change.key);
         if let Some(put) = &change.put {
-            put_varint(out, put.create.0);
+            put_varint(out, put.create_revision.0);
             put_varint(out, put.version);
             put_varint(out, zigzag(put.lease));
             put_bytes(out, &put.value);
@@ -119,17 +123,17 @@ fn encode_import(out: &mut Vec<u8>, import: &Import) {
     }
 }
 
-/// Encodes a command on somebody's behalf, or as it is.
+/// Encodes a command, wrapped in `authority` if one is given.
 #[must_use]
-pub fn encode_for(authority: Option<&Authority>, command: &Command) -> Bytes {
+pub fn encode_for(authority: Option<&Authorization>, command: &Command) -> Bytes {
     let Some(authority) = authority else { return encode(command) };
-    let mut out = vec![kind::AUTHORISED, VERSION];
-    parts::put_authority(&mut out, authority);
+    let mut out = vec![kind::AUTHORIZED, VERSION];
+    encoding::put_authority(&mut out, authority);
     out.extend_from_slice(&encode(command));
     out.into()
 }
 
-/// A guess at the bytes that keys and values take, so that a plain put is encoded in one allocation.
+/// Estimates the size of the keys and values, so that a plain put is encoded with one allocation.
 fn payload_len(command: &Command) -> usize {
     match command {
         Command::Put(put) => put.key.len() + put.value.len(),
@@ -140,7 +144,7 @@ fn payload_len(command: &Command) -> usize {
             .iter()
             .map(|change| 32 + change.key.len() + change.put.as_ref().map_or(0, |put| put.value.len()))
             .sum(),
-        Command::Authorised { command, .. } => payload_len(command),
+        Command::Authorized { command, .. } => payload_len(command),
         Command::Txn(txn) => 64 * (txn.compare.len() + txn.success.len() + txn.failure.len()),
         _ => 0,
     }
@@ -149,7 +153,7 @@ fn payload_len(command: &Command) -> usize {
 fn encode_end(out: &mut Vec<u8>, end: &RangeEnd) {
     match end {
         RangeEnd::Single => out.push(0),
-        RangeEnd::Before(end) => put_bytes(tagged(out, [1]), end),
+        RangeEnd::Before(end) => put_bytes(put_tag(out, [1]), end),
         RangeEnd::Unbounded => out.push(2),
     }
 }
@@ -187,11 +191,11 @@ fn encode_range(out: &mut Vec<u8>, query: &RangeQuery) {
 fn encode_compare(out: &mut Vec<u8>, compare: &Compare) {
     out.push(compare.op as u8);
     match &compare.target {
-        CompareTarget::Version(number) => put_varint(tagged(out, [0]), zigzag(*number)),
-        CompareTarget::Create(number) => put_varint(tagged(out, [1]), zigzag(*number)),
-        CompareTarget::Mod(number) => put_varint(tagged(out, [2]), zigzag(*number)),
-        CompareTarget::Value(value) => put_bytes(tagged(out, [3]), value),
-        CompareTarget::Lease(number) => put_varint(tagged(out, [4]), zigzag(*number)),
+        CompareTarget::Version(number) => put_varint(put_tag(out, [0]), zigzag(*number)),
+        CompareTarget::Create(number) => put_varint(put_tag(out, [1]), zigzag(*number)),
+        CompareTarget::Mod(number) => put_varint(put_tag(out, [2]), zigzag(*number)),
+        CompareTarget::Value(value) => put_bytes(put_tag(out, [3]), value),
+        CompareTarget::Lease(number) => put_varint(put_tag(out, [4]), zigzag(*number)),
     }
     put_bytes(out, &compare.key);
     encode_end(out, &compare.end);
@@ -204,10 +208,10 @@ fn encode_txn(out: &mut Vec<u8>, txn: &Txn) {
         put_varint(out, branch.len() as u64);
         for op in branch {
             match op {
-                Op::Range(query) => encode_range(tagged(out, [kind::RANGE]), query),
-                Op::Put(put) => encode_put(tagged(out, [kind::PUT]), put),
-                Op::DeleteRange(delete) => encode_delete(tagged(out, [kind::DELETE_RANGE]), delete),
-                Op::Txn(txn) => encode_txn(tagged(out, [kind::TXN]), txn),
+                Op::Range(query) => encode_range(put_tag(out, [kind::RANGE]), query),
+                Op::Put(put) => encode_put(put_tag(out, [kind::PUT]), put),
+                Op::DeleteRange(delete) => encode_delete(put_tag(out, [kind::DELETE_RANGE]), delete),
+                Op::Txn(txn) => encode_txn(put_tag(out, [kind::TXN]), txn),
             }
         }
     }
@@ -215,7 +219,7 @@ fn encode_txn(out: &mut Vec<u8>, txn: &Txn) {
 
 /// Decodes a command; keys and values are slices of `bytes`.
 pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
-    let mut input = Input::new(bytes);
+    let mut input = KeysReader::new(bytes);
     let kind = input.byte("its kind")?;
     let version = input.byte("its version")?;
     if version != VERSION {
@@ -229,7 +233,7 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
             let flags = input.flags(3, "a move's flags")?;
             let (from, to) = (input.slice("a prefix")?, input.slice("a prefix")?);
             let count = if flags & 2 == 0 { None } else { Some(input.varint("a count")?) };
-            Command::Move(Move { from, to, replace: flags & 1 == 1, count })
+            Command::Move(MovePrefix { from, to, replace: flags & 1 == 1, count })
         }
         kind::COMPACT => Command::Compact { revision: input.revision()? },
         kind::LEASE_GRANT => {
@@ -249,17 +253,17 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
         }
         kind::IMPORT => Command::Import(input.import()?),
         kind::END_IMPORT => Command::EndImport { revision: input.revision()?, compacted: input.revision()? },
-        kind::AUTHORISED => return input.authorised(),
+        kind::AUTHORIZED => return input.authorized(),
         kind::CHANGE_USERS => input.change_users()?,
         _ => return Err(DecodeError::Unknown { kind, version }),
     };
-    match input.left() {
+    match input.remaining() {
         0 => Ok(command),
         len => Err(DecodeError::Trailing { len }),
     }
 }
 
-impl Input<'_> {
+impl KeysReader<'_> {
     fn signed(&mut self, what: &'static str) -> Result<i64, DecodeError> {
         self.varint(what).map(unzigzag)
     }
@@ -277,14 +281,14 @@ impl Input<'_> {
         for _ in 0..self.count("changes")? {
             let is_put = self.flags(1, "a change's flags")? == 1;
             let revision = self.revision()?;
-            let sub = self.varint("a change's number")?;
+            let sub = self.varint("a sub-revision")?;
             let sub = u32::try_from(sub)
-                .map_err(|_| DecodeError::Meaningless { what: "a change's number", value: sub })?;
+                .map_err(|_| DecodeError::InvalidValue { what: "a sub-revision", value: sub })?;
             let key = self.slice("a key")?;
             let put = if is_put {
                 let (create, version) = (self.revision()?, self.varint("a version")?);
                 let (lease, value) = (self.signed("a lease")?, self.slice("a value")?);
-                Some(ImportedPut { create, version, lease, value })
+                Some(ImportedPut { create_revision: create, version, lease, value })
             } else {
                 None
             };
@@ -298,7 +302,7 @@ impl Input<'_> {
             0 => Ok(RangeEnd::Single),
             1 => Ok(RangeEnd::Before(self.slice("a range's end")?)),
             2 => Ok(RangeEnd::Unbounded),
-            value => Err(DecodeError::Meaningless { what: "a range's end", value: u64::from(value) }),
+            value => Err(DecodeError::InvalidValue { what: "a range's end", value: u64::from(value) }),
         }
     }
 
@@ -322,7 +326,7 @@ impl Input<'_> {
     fn range(&mut self) -> Result<RangeQuery, DecodeError> {
         use SortTarget::{Create, Key, Mod, Value, Version};
         let flags = self.flags(3, "a range's flags")?;
-        // The fields are read in the order in which they stand here.
+        // The order of the fields here is the order in which they are decoded.
         Ok(RangeQuery {
             keys_only: flags & 1 != 0,
             count_only: flags & 2 != 0,
@@ -350,7 +354,7 @@ impl Input<'_> {
             2 => CompareTarget::Mod(self.signed(what)?),
             3 => CompareTarget::Value(self.slice(what)?),
             4 => CompareTarget::Lease(self.signed(what)?),
-            value => return Err(DecodeError::Meaningless { what, value: u64::from(value) }),
+            value => return Err(DecodeError::InvalidValue { what, value: u64::from(value) }),
         };
         Ok(Compare { key: self.slice("a key")?, end: self.end()?, op, target })
     }
@@ -359,7 +363,7 @@ impl Input<'_> {
         if depth > TXN_DEPTH_MAX {
             return Err(DecodeError::TooDeep);
         }
-        // Grown as they are read: a count alone reserves nothing.
+        // The vectors grow as items are decoded, so a large count alone allocates nothing.
         let compare = (0..self.count("compares")?).map(|_| self.compare()).collect::<Result<_, _>>()?;
         let mut branch = || (0..self.count("operations")?).map(|_| self.op(depth)).collect::<Result<_, _>>();
         Ok(Txn { compare, success: branch()?, failure: branch()? })

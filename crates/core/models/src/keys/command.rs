@@ -1,20 +1,20 @@
-//! What can be asked of the keys model.
+//! The commands of the keys model.
 
 use bytes::Bytes;
 use quorate_ids::{Revision, Term};
 
 use super::rows::Rev;
 use crate::accounts::UsersChange;
-use crate::{AuthRevision, Authority};
+use crate::{AuthRevision, Authorization};
 
-/// A command as it stands in the log.
+/// A command of the keys model, as stored in the log.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
     Put(Put),
     DeleteRange(DeleteRange),
     Txn(Txn),
-    Move(Move),
-    /// Versions superseded at or before `revision` may be forgotten.
+    Move(MovePrefix),
+    /// Allows versions that were superseded at or before `revision` to be discarded.
     Compact {
         revision: Revision,
     },
@@ -25,15 +25,15 @@ pub enum Command {
     LeaseRevoke {
         id: i64,
     },
-    /// The leader of `term` saw these leases expire; in a later term it changes nothing.
+    /// Expires leases that the leader of `term` saw time out. It has no effect if committed in a later term.
     LeaseExpire {
         term: Term,
         ids: Vec<i64>,
     },
-    /// Changes that another store made. See `import`.
+    /// Imports changes from another store. See the `import` module.
     Import(Import),
-    /// Everything was imported: the store is at `revision` now, and what was superseded at or before `compacted` may be
-    /// forgotten.
+    /// Completes an import. The store's revision becomes `revision`, and versions superseded at or before
+    /// `compacted` may be discarded.
     EndImport {
         revision: Revision,
         compacted: Revision,
@@ -44,36 +44,37 @@ pub enum Command {
         member: u64,
         alarm: u8,
     },
-    /// A command on somebody's behalf.
-    Authorised {
-        authority: Authority,
+    /// A command issued on behalf of an authenticated user.
+    Authorized {
+        authority: Authorization,
         command: Box<Command>,
     },
-    /// Changes users and roles as they are at this revision.
+    /// Changes users or roles, provided that the auth revision is still `at`.
     ChangeUsers {
-        at: AuthRevision,
+        auth_revision: AuthRevision,
         change: UsersChange,
     },
 }
 
 impl Command {
-    /// The command itself, on whosever behalf it is.
+    /// Returns the command without its `Authorized` wrapper, if it has one.
     #[must_use]
-    pub fn bare(&self) -> &Self {
+    pub fn without_auth(&self) -> &Self {
         match self {
-            Self::Authorised { command, .. } => command,
+            Self::Authorized { command, .. } => command,
             other => other,
         }
     }
 
-    /// True where this may leave more on the disk than it frees: what etcd refuses under its NOSPACE alarm, and moves.
+    /// Returns whether the command may use more disk space than it frees. This covers moves and the commands
+    /// that etcd rejects under its NOSPACE alarm.
     #[must_use]
     pub fn takes_space(&self) -> bool {
         match self {
             Self::Put(_) | Self::Move(_) | Self::LeaseGrant { .. } | Self::Import(_) => true,
-            Self::Txn(txn) => txn.puts(),
-            Self::Authorised { command, .. } => command.takes_space(),
-            // Who fills a disk must not be let in for ever.
+            Self::Txn(txn) => txn.has_put(),
+            Self::Authorized { command, .. } => command.takes_space(),
+            // It must remain possible to revoke the access of a client that fills the disk.
             Self::ChangeUsers { .. } => false,
             Self::DeleteRange(_)
             | Self::Compact { .. }
@@ -85,11 +86,12 @@ impl Command {
     }
 }
 
-/// Changes and leases in one command of an import, at most: it has one slice.
+/// The maximum number of changes and leases in one import command, which is applied in a single slice.
 pub const IMPORTED_PER_COMMAND_MAX: usize = 1000;
 
-/// A part of another store's history, in the order of revisions, and leases of that store, which must come before the keys
-/// that are attached to them. Their time begins with the next leader: whoever imports is not hurried by them.
+/// A part of another store's history in revision order, and some of its leases. A lease must be imported
+/// before the keys attached to it. Lease TTLs start with the next leader, so leases do not expire during the
+/// import.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Import {
     pub leases: Vec<ImportedLease>,
@@ -105,16 +107,16 @@ pub struct ImportedLease {
 #[derive(Clone, Debug, PartialEq)]
 pub struct ImportedChange {
     pub revision: Revision,
-    /// Its number within the revision.
+    /// The sub-revision: the position of the change within its revision.
     pub sub: u32,
     pub key: Bytes,
-    /// `None`: the key was deleted.
+    /// `None` if the key was deleted.
     pub put: Option<ImportedPut>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ImportedPut {
-    pub create: Revision,
+    pub create_revision: Revision,
     pub version: u64,
     pub lease: i64,
     pub value: Bytes,
@@ -129,12 +131,12 @@ impl ImportedChange {
 /// The end of a range of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum RangeEnd {
-    /// Just the one key.
+    /// Only the start key.
     #[default]
     Single,
-    /// Keys below this one (etcd's plain `range_end`).
+    /// All keys less than this one (an ordinary `range_end` in etcd).
     Before(Bytes),
-    /// Every key from `key` on (etcd's `range_end` of `\0`).
+    /// All keys from `key` onward (a `range_end` of `\0` in etcd).
     Unbounded,
 }
 
@@ -142,17 +144,17 @@ pub enum RangeEnd {
 pub struct Put {
     pub key: Bytes,
     pub value: Bytes,
-    /// 0: no lease.
+    /// The lease ID, or 0 for none.
     pub lease: i64,
     pub prev_kv: bool,
-    /// Keep the current value; the key must exist and `value` be empty.
+    /// Keeps the current value. The key must exist and `value` must be empty.
     pub ignore_value: bool,
-    /// Keep the current lease; the key must exist and `lease` be 0.
+    /// Keeps the current lease. The key must exist and `lease` must be 0.
     pub ignore_lease: bool,
 }
 
 impl Put {
-    /// Writes value and lease, and asks for nothing else.
+    /// Creates a put with all options off.
     #[must_use]
     pub fn new(key: Bytes, value: Bytes, lease: i64) -> Self {
         Self { key, value, lease, prev_kv: false, ignore_value: false, ignore_lease: false }
@@ -167,34 +169,34 @@ pub struct DeleteRange {
 }
 
 impl RangeEnd {
-    /// The end of the keys that begin with `prefix`.
+    /// Returns the end of the range of keys that start with `prefix`.
     #[must_use]
-    pub fn of_prefix(prefix: &[u8]) -> Self {
-        let keep = prefix.iter().rposition(|byte| *byte < u8::MAX);
-        match keep {
+    pub fn for_prefix(prefix: &[u8]) -> Self {
+        let last_incrementable = prefix.iter().rposition(|byte| *byte < u8::MAX);
+        match last_incrementable {
             None => Self::Unbounded,
-            Some(at) => {
-                let mut end = prefix[..=at].to_vec();
-                end[at] += 1;
+            Some(index) => {
+                let mut end = prefix[..=index].to_vec();
+                end[index] += 1;
                 Self::Before(end.into())
             }
         }
     }
 }
 
-/// Each key that begins with `from` then begins with `to` instead, all in one revision. It begins anew there, without a
-/// lease. `to` must not be longer than `from`, nor begin with it.
+/// Renames every key with the prefix `from` to have the prefix `to`, in one revision. Each moved key is
+/// created as a new key without a lease. `to` must not be longer than `from` and must not start with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Move {
+pub struct MovePrefix {
     pub from: Bytes,
     pub to: Bytes,
-    /// Delete what began with `to` before; else the move is refused where there is anything.
+    /// Whether to delete existing keys under `to`. If false, the move is rejected when any exist.
     pub replace: bool,
-    /// Refuse the move unless so many keys begin with `from`.
+    /// If set, the move is rejected unless exactly this many keys start with `from`.
     pub count: Option<u64>,
 }
 
-/// The numbers are part of the format.
+/// The sort order of a range. The discriminants are part of the log format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortOrder {
     #[default]
@@ -203,7 +205,7 @@ pub enum SortOrder {
     Descend = 2,
 }
 
-/// The numbers are part of the format.
+/// The field by which a range is sorted. The discriminants are part of the log format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortTarget {
     #[default]
@@ -214,20 +216,20 @@ pub enum SortTarget {
     Value = 4,
 }
 
-/// A read. Fields mean what etcd's RangeRequest says.
+/// A range read. The fields have the same meaning as in etcd's `RangeRequest`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RangeQuery {
     pub key: Bytes,
     pub end: RangeEnd,
-    /// At most this many keys; 0: no limit.
+    /// The maximum number of keys to return, or 0 for no limit.
     pub limit: u64,
-    /// 0: the newest revision.
+    /// The revision to read at, or 0 for the current one.
     pub revision: Revision,
     pub sort_order: SortOrder,
     pub sort_target: SortTarget,
     pub keys_only: bool,
     pub count_only: bool,
-    /// Bounds on the revisions; 0: no bound.
+    /// This and the following fields filter by revision. 0 means no filter.
     pub min_mod_revision: Revision,
     pub max_mod_revision: Revision,
     pub min_create_revision: Revision,
@@ -242,12 +244,12 @@ pub struct Txn {
 }
 
 impl Txn {
-    /// Whether either branch puts anything, nested ones included.
+    /// Returns whether either branch contains a put, including in nested transactions.
     #[must_use]
-    pub fn puts(&self) -> bool {
+    pub fn has_put(&self) -> bool {
         self.success.iter().chain(&self.failure).any(|op| match op {
             Op::Put(_) => true,
-            Op::Txn(txn) => txn.puts(),
+            Op::Txn(txn) => txn.has_put(),
             Op::Range(_) | Op::DeleteRange(_) => false,
         })
     }
@@ -261,7 +263,7 @@ pub enum Op {
     Txn(Box<Txn>),
 }
 
-/// The numbers are part of the format.
+/// A comparison operator. The discriminants are part of the log format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompareOp {
     Equal = 0,
@@ -279,7 +281,8 @@ pub enum CompareTarget {
     Lease(i64),
 }
 
-/// Holds where every key of the range fulfils it. An empty range: false for a value, else compares with zeros.
+/// A transaction condition, which is true if every key in the range satisfies it. If the range is empty, a
+/// value comparison is false and other targets are treated as zero.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Compare {
     pub key: Bytes,
@@ -293,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_takes_space_where_any_branch_puts() {
+    fn transaction_takes_space_if_any_branch_has_a_put() {
         let delete =
             || Op::DeleteRange(DeleteRange { key: "a".into(), end: RangeEnd::Unbounded, prev_kv: false });
         let put = Op::Put(Put {
@@ -311,10 +314,10 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_ends_before_the_next_one() {
-        assert_eq!(RangeEnd::of_prefix(b"a/"), RangeEnd::Before("a0".into()));
-        assert_eq!(RangeEnd::of_prefix(b"a\xff\xff"), RangeEnd::Before("b".into()));
-        assert_eq!(RangeEnd::of_prefix(b"\xff"), RangeEnd::Unbounded);
-        assert_eq!(RangeEnd::of_prefix(b""), RangeEnd::Unbounded);
+    fn prefix_range_ends_at_the_next_prefix() {
+        assert_eq!(RangeEnd::for_prefix(b"a/"), RangeEnd::Before("a0".into()));
+        assert_eq!(RangeEnd::for_prefix(b"a\xff\xff"), RangeEnd::Before("b".into()));
+        assert_eq!(RangeEnd::for_prefix(b"\xff"), RangeEnd::Unbounded);
+        assert_eq!(RangeEnd::for_prefix(b""), RangeEnd::Unbounded);
     }
 }

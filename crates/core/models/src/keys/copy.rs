@@ -1,10 +1,14 @@
-//! What a copy of the store has to hold: every change that a reader at the compacted revision or above may see, and the
-//! leases, all of one revision.
+//! Collects the contents of a copy of the store at one revision: the leases, and every change visible at or
+//! above the compacted revision.
 //!
-//! The scan goes in slices while the store changes. Invariants: the changes that it ends with are those of the pinned
-//! revision, however far this member has forgotten what is compacted; a compaction in between is an error, and the caller
-//! starts again. It holds [`CopiedChange`]s, no values: those are read later, under the pin that the caller took before it
-//! started.
+//! The scan runs in slices while the store changes. Invariants:
+//!
+//! - The result reflects the pinned revision, regardless of how far physical compaction has progressed on
+//!   this member.
+//! - A compaction during the scan is an error, and the caller must start again.
+//!
+//! The scan collects [`CopiedChange`]s without values. The caller reads the values later, under a pin that it
+//! took before starting the scan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -14,33 +18,34 @@ use quorate_ids::Revision;
 use quorate_store::{Location, Tables};
 
 use super::leases::{Lease, leases};
-use super::query::{Progress, after, check_compacted};
-use super::reply::{EventKind, KeysError};
+use super::query::{ScanProgress, successor, check_compacted};
+use super::result::{EventKind, KeysError};
 use super::rows::{HistoryRow, KeyRow, Rev, compacted_revision, current_revision, history_key};
 use crate::keys::tables::{HISTORY, KEYS};
 
-/// A change, without its key and value.
+/// The metadata of a change, without its key and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CopiedChange {
     pub revision: Revision,
-    /// Its number within the revision.
+    /// The sub-revision: the position of the change within its revision.
     pub sub: u32,
     /// 0 for a delete, as are `version`, `lease` and `value_len`.
-    pub create: Revision,
+    pub create_revision: Revision,
     pub version: u64,
     pub lease: i64,
     pub key_len: u32,
     pub value_len: u32,
-    /// The record that holds key and value; [`super::value_of_body`] cuts them out. `None`: a delete.
+    /// The record that contains the key and value, which [`super::value_of_body`] extracts. `None` for a
+    /// delete.
     pub body: Option<Location>,
 }
 
 impl CopiedChange {
-    fn of(rev: Rev, row: &HistoryRow<'_>, key: &[u8], body: Option<Location>) -> Self {
+    fn new(rev: Rev, row: &HistoryRow<'_>, key: &[u8], body: Option<Location>) -> Self {
         Self {
             revision: Revision(rev.main),
             sub: rev.sub,
-            create: Revision(row.create),
+            create_revision: Revision(row.create_revision),
             version: row.version,
             lease: row.lease,
             key_len: key.len() as u32,
@@ -50,125 +55,127 @@ impl CopiedChange {
     }
 }
 
-/// A copy of the store at one revision, made slice by slice.
+/// The changes and leases of the store at one revision.
 #[derive(Debug)]
-pub struct Copy {
+pub struct KeysCopy {
     pub revision: Revision,
     pub compacted: Revision,
     pub leases: Vec<Lease>,
-    /// In the order of revisions.
+    /// Sorted by revision.
     pub changes: Vec<CopiedChange>,
-    /// The keys of deletes, by revision and number.
+    /// The deleted keys, by revision and sub-revision.
     pub deleted: BTreeMap<(Revision, u32), Bytes>,
 }
 
 #[derive(Debug)]
-enum Phase {
-    /// KEYS, from this key on.
+enum CopyPhase {
+    /// Scanning `KEYS`, starting at this key.
     Keys(Vec<u8>),
-    /// HISTORY, from this change on.
+    /// Scanning `HISTORY`, starting at this change.
     History(Rev),
     Done,
 }
 
-/// A copy's scan under way.
+/// An incremental scan that builds a [`Copy`].
 #[derive(Debug)]
 pub struct CopyScan {
-    copy: Copy,
-    phase: Phase,
-    /// Changes that compaction has taken from all readers, though this member still has them.
-    forgotten: BTreeSet<Rev>,
+    copy: KeysCopy,
+    phase: CopyPhase,
+    /// Changes that are logically compacted but that this member has not removed yet.
+    compacted_changes: BTreeSet<Rev>,
 }
 
 impl CopyScan {
-    /// Pins the newest revision. The leases are read at once: later some of that revision's may have ended.
+    /// Starts a scan at the current revision. The leases are read immediately, because some of them may end
+    /// later.
     #[must_use]
     pub fn start(tables: &Tables) -> Self {
-        let copy = Copy {
+        let copy = KeysCopy {
             revision: current_revision(tables),
             compacted: compacted_revision(tables),
             leases: leases(tables, None, usize::MAX),
             changes: Vec::new(),
             deleted: BTreeMap::new(),
         };
-        Self { copy, phase: Phase::Keys(Vec::new()), forgotten: BTreeSet::new() }
+        Self { copy, phase: CopyPhase::Keys(Vec::new()), compacted_changes: BTreeSet::new() }
     }
 
-    /// Visits some more rows, at most `budget`. Call it with the same store's tables until it is done.
-    pub fn step(&mut self, tables: &Tables, budget: usize) -> Result<Progress, KeysError> {
-        assert!(budget > 0, "a slice without a budget would never end");
+    /// Visits at most `budget` more rows. Call this with the tables of the same store until it reports
+    /// completion.
+    pub fn step(&mut self, tables: &Tables, budget: usize) -> Result<ScanProgress, KeysError> {
+        assert!(budget > 0, "the slice budget must be positive");
         check_compacted(tables, self.copy.compacted)?;
         if compacted_revision(tables) != self.copy.compacted {
-            let (asked, oldest) = (self.copy.compacted, compacted_revision(tables));
-            return Err(KeysError::Compacted { asked, oldest });
+            let (requested, oldest) = (self.copy.compacted, compacted_revision(tables));
+            return Err(KeysError::Compacted { requested, oldest });
         }
-        self.phase = match std::mem::replace(&mut self.phase, Phase::Done) {
-            Phase::Keys(next) => self.keys(tables, &next, budget),
-            Phase::History(next) => self.history(tables, next, budget),
-            Phase::Done => Phase::Done,
+        self.phase = match std::mem::replace(&mut self.phase, CopyPhase::Done) {
+            CopyPhase::Keys(next) => self.scan_keys(tables, &next, budget),
+            CopyPhase::History(next) => self.scan_history(tables, next, budget),
+            CopyPhase::Done => CopyPhase::Done,
         };
-        Ok(if matches!(self.phase, Phase::Done) { Progress::Done } else { Progress::More })
+        Ok(if matches!(self.phase, CopyPhase::Done) { ScanProgress::Done } else { ScanProgress::More })
     }
 
-    /// Versions that are still current. One that is superseded before the scan comes to it has its row in HISTORY, which is
-    /// read later.
-    fn keys(&mut self, tables: &Tables, next: &[u8], budget: usize) -> Phase {
-        let (mut visited, mut go_on) = (0, None);
+    /// Scans the current versions. A version that is superseded before the scan reaches it has a row in
+    /// `HISTORY`, which is scanned afterward.
+    fn scan_keys(&mut self, tables: &Tables, next: &[u8], budget: usize) -> CopyPhase {
+        let (mut visited, mut resume_at) = (0, None);
         let copy = &mut self.copy;
         tables.scan(KEYS, next, None, &mut |key, entry| {
-            let row = KeyRow::read(entry.row);
+            let row = KeyRow::decode(entry.row);
             if row.rev.main <= copy.revision.0 {
-                let put = HistoryRow::of_put(&row, None, key);
-                copy.changes.push(CopiedChange::of(row.rev, &put, key, entry.body));
+                let put = HistoryRow::for_put(&row, None, key);
+                copy.changes.push(CopiedChange::new(row.rev, &put, key, entry.body));
             }
             visited += 1;
             if visited == budget {
-                go_on = Some(after(key));
+                resume_at = Some(successor(key));
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())
         });
-        go_on.map_or(Phase::History(Rev::default()), Phase::Keys)
+        resume_at.map_or(CopyPhase::History(Rev::default()), CopyPhase::Keys)
     }
 
-    fn history(&mut self, tables: &Tables, next: Rev, budget: usize) -> Phase {
-        let (mut visited, mut go_on) = (0, None);
-        let Self { copy, forgotten, .. } = self;
+    fn scan_history(&mut self, tables: &Tables, next: Rev, budget: usize) -> CopyPhase {
+        let (mut visited, mut resume_at) = (0, None);
+        let Self { copy, compacted_changes, .. } = self;
         let (compacted, end) = (copy.compacted.0, Rev { main: copy.revision.0 + 1, sub: 0 });
         tables.scan(HISTORY, &next.key(), Some(&end.key()), &mut |key, entry| {
-            let rev = Rev::of_key(key);
-            let row = HistoryRow::read(rev, entry.row);
+            let rev = Rev::from_key(key);
+            let row = HistoryRow::decode(rev, entry.row);
             let key = history_key(tables, rev, &row);
             if rev.main <= compacted {
-                forgotten.extend(row.previous.filter(|previous| previous.main < compacted));
+                compacted_changes.extend(row.previous.filter(|previous| previous.main < compacted));
             }
             if rev.main < compacted && row.kind == EventKind::Delete {
-                forgotten.insert(rev);
+                compacted_changes.insert(rev);
             } else {
-                copy.changes.push(CopiedChange::of(rev, &row, &key, entry.body));
+                copy.changes.push(CopiedChange::new(rev, &row, &key, entry.body));
                 if row.kind == EventKind::Delete {
                     copy.deleted.insert((Revision(rev.main), rev.sub), key);
                 }
             }
             visited += 1;
             if visited == budget {
-                go_on = Some(rev.next());
+                resume_at = Some(rev.next());
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())
         });
-        go_on.map_or(Phase::Done, Phase::History)
+        resume_at.map_or(CopyPhase::Done, CopyPhase::History)
     }
 
-    /// What there is to copy. Call it once the scan is done.
+    /// Returns the collected copy. The scan must be complete.
     #[must_use]
-    pub fn finish(self) -> Copy {
-        assert!(matches!(self.phase, Phase::Done), "the scan is not done");
-        let Self { mut copy, forgotten, .. } = self;
-        let place = |change: &CopiedChange| Rev { main: change.revision.0, sub: change.sub };
-        copy.changes.sort_unstable_by_key(place);
-        copy.changes.dedup_by_key(|change| place(change));
-        copy.changes.retain(|change| !forgotten.contains(&place(change)));
+    pub fn finish(self) -> KeysCopy {
+        assert!(matches!(self.phase, CopyPhase::Done), "the scan is not complete");
+        let Self { mut copy, compacted_changes, .. } = self;
+        let rev_of = |change: &CopiedChange| Rev { main: change.revision.0, sub: change.sub };
+        copy.changes.sort_unstable_by_key(rev_of);
+        copy.changes.dedup_by_key(|change| rev_of(change));
+        copy.changes.retain(|change| !compacted_changes.contains(&rev_of(change)));
         copy
     }
 }

@@ -1,7 +1,10 @@
-//! Past changes in order, for watchers that fell behind what memory holds.
+//! Reads past changes in order, for watchers that have fallen behind the in-memory feed.
 //!
-//! Invariants: from the compacted revision on, every change comes exactly once and in order. What was there before a
-//! change comes with it unless compaction covers it; how far a member has forgotten never shows.
+//! Invariants:
+//!
+//! - Every change from the compacted revision onward is returned exactly once, in order.
+//! - A change includes the previous version of its key unless that version is compacted.
+//! - The progress of physical compaction on a member is never visible.
 
 use std::ops::ControlFlow;
 
@@ -9,13 +12,13 @@ use quorate_ids::Revision;
 use quorate_store::{BodyError, Store, Tables};
 
 use super::command::RangeQuery;
-use super::query::{check_compacted, load_value, range, unreadable, value_at, value_in};
-use super::reply::{Event, EventKind, KeyMeta, KeyValue, KeysError, Value};
+use super::query::{check_compacted, load_value, range, unreadable_error, value_at, value_in};
+use super::result::{KeyEvent, EventKind, KeyMeta, KeyValue, KeysError, Value};
 use super::rows::{HistoryRow, Rev, compacted_revision, current_revision, history_key};
 use super::watch::RevisionEvents;
 use crate::keys::tables::HISTORY;
 
-/// Where a reader of history goes on.
+/// The position at which a history read resumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryResume {
     next: Rev,
@@ -27,41 +30,44 @@ impl HistoryResume {
         Self { next: Rev { main: revision.0, sub: 0 } }
     }
 
-    /// The revision of the next change, of which some may have come already (see [`RevisionEvents::complete`]).
+    /// Returns the revision of the next change. Some changes of that revision may already have been returned
+    /// (see [`RevisionEvents::complete`]).
     #[must_use]
     pub fn revision(&self) -> Revision {
         Revision(self.next.main)
     }
 }
 
-/// Up to `budget` changes from `resume` to the revision `to` (at most the current one), by revision. A revision comes
-/// whole, unless it alone is larger than the budget: then it comes in parts, all but the last marked as not complete.
-/// An empty answer: there is no more up to `to`.
+/// Returns up to `budget` changes, grouped by revision, from `resume` through revision `to` (capped at the
+/// current one).
+///
+/// A revision is returned in full unless it alone exceeds the budget. It is then split into parts, and all
+/// but the last are marked incomplete. An empty result means that no changes remain through `to`.
 pub fn history_slice(
     tables: &Tables,
     resume: &mut HistoryResume,
     to: Revision,
     budget: usize,
 ) -> Result<Vec<RevisionEvents>, KeysError> {
-    assert!(budget > 0, "a slice without a budget would never end");
+    assert!(budget > 0, "the slice budget must be positive");
     check_compacted(tables, resume.revision())?;
     let compacted = compacted_revision(tables).0;
-    // A command in progress has rows above the current revision; they are nobody's yet.
+    // A command in progress has rows above the current revision, which must not be visible yet.
     let to = to.min(current_revision(tables));
     if to < resume.revision() {
         return Ok(Vec::new());
     }
     let end = Rev { main: to.0 + 1, sub: 0 };
-    let mut revisions: Vec<(u64, Vec<Event>)> = Vec::new();
+    let mut revisions: Vec<(u64, Vec<KeyEvent>)> = Vec::new();
     let (mut visited, mut cut) = (0, None);
     tables.scan(HISTORY, &resume.next.key(), Some(&end.key()), &mut |key, entry| {
-        let rev = Rev::of_key(key);
+        let rev = Rev::from_key(key);
         if visited >= budget {
             cut = Some(rev);
             return ControlFlow::Break(());
         }
         visited += 1;
-        let row = HistoryRow::read(rev, entry.row);
+        let row = HistoryRow::decode(rev, entry.row);
         let event = past_event(tables, rev, &row, entry.body, compacted);
         match revisions.last_mut() {
             Some((main, events)) if *main == rev.main => events.push(event),
@@ -69,7 +75,7 @@ pub fn history_slice(
         }
         ControlFlow::Continue(())
     });
-    // The last revision may have been cut: it waits for the next slice, unless it is alone.
+    // If the last revision was cut off, defer it to the next slice, unless it is the only one.
     let mut complete = true;
     resume.next = cut.unwrap_or(end);
     if let Some(cut) = cut
@@ -82,7 +88,7 @@ pub fn history_slice(
             complete = false;
         }
     }
-    let revision_events = |(main, events)| RevisionEvents::part(Revision(main), events, complete);
+    let revision_events = |(main, events)| RevisionEvents::partial(Revision(main), events, complete);
     Ok(revisions.into_iter().map(revision_events).collect())
 }
 
@@ -92,7 +98,7 @@ fn past_event(
     row: &HistoryRow<'_>,
     body: Option<quorate_store::Location>,
     compacted: u64,
-) -> Event {
+) -> KeyEvent {
     let key = history_key(tables, rev, row);
     let (meta, value) = match row.kind {
         EventKind::Put => (row.meta(rev), value_at(tables, body.expect("a version has a body"))),
@@ -100,40 +106,43 @@ fn past_event(
             (KeyMeta { mod_revision: Revision(rev.main), ..KeyMeta::default() }, Value::Absent)
         }
     };
-    // What a change of the compacted revision superseded may be gone already: so it is for everyone.
+    // A version superseded at the compacted revision may already have been removed, so omit it on every
+    // member.
     let previous = row.previous.filter(|_| rev.main > compacted).and_then(|previous| {
         let entry = tables.get(HISTORY, &previous.key())?;
-        let row = HistoryRow::read(previous, entry.row);
-        let at = entry.body.filter(|_| row.kind == EventKind::Put)?;
-        Some(KeyValue { key: key.clone(), meta: row.meta(previous), value: Value::At(at) })
+        let row = HistoryRow::decode(previous, entry.row);
+        let location = entry.body.filter(|_| row.kind == EventKind::Put)?;
+        Some(KeyValue { key: key.clone(), meta: row.meta(previous), value: Value::Stored(location) })
     });
-    Event { kind: row.kind, kv: KeyValue { key, meta, value }, previous }
+    KeyEvent { kind: row.kind, kv: KeyValue { key, meta, value }, previous }
 }
 
-/// The value that an event's [`Event::previous`] had, for a face that sends it. Reads the disk where it must: never
-/// call it with the store's lock held. `None`: there was nothing before, or compaction has taken it since.
+/// Loads an event's [`KeyEvent::previous`] with its value, for an API that sends it. Returns `None` if there
+/// was no previous version or it has since been compacted. This may read from disk, so never call it while
+/// holding the store's lock.
 ///
-/// Events stay in memory longer than the files that their locations name: records move. Then the version is looked up
-/// again, as of the revision before the event.
-pub fn load_previous(store: &Store, event: &Event) -> Result<Option<KeyValue>, KeysError> {
+/// Records can move, so a buffered event can outlive the file that its location refers to. In that case the
+/// version is looked up again at the revision before the event.
+pub fn load_previous(store: &Store, event: &KeyEvent) -> Result<Option<KeyValue>, KeysError> {
     let Some(previous) = &event.previous else { return Ok(None) };
     let _pin = store.pin();
-    let here = |kv: &KeyValue, value| Ok(Some(KeyValue { value: Value::Here(value), ..kv.clone() }));
+    let with_value = |kv: &KeyValue, value| Ok(Some(KeyValue { value: Value::Inline(value), ..kv.clone() }));
     match &previous.value {
-        // What came and went within one revision nobody saw: what was there before that counts.
+        // A version created and superseded within one revision was never visible. Use the version before that
+        // revision instead.
         _ if previous.meta.mod_revision == event.kv.meta.mod_revision => {}
-        Value::At(at) => match store.load(*at) {
+        Value::Stored(location) => match store.load(*location) {
             Err(BodyError::Gone { .. }) => {}
-            Err(error) => return Err(unreadable(error)),
-            Ok(body) => return here(previous, value_in(&body)?),
+            Err(error) => return Err(unreadable_error(error)),
+            Ok(body) => return with_value(previous, value_in(&body)?),
         },
-        value => return here(previous, load_value(store, value)?),
+        value => return with_value(previous, load_value(store, value)?),
     }
     let before = Revision(event.kv.meta.mod_revision.0 - 1);
     let query = RangeQuery { revision: before, ..RangeQuery::point(previous.key.clone()) };
     match range(store, &query) {
-        Ok(reply) => match reply.kvs.first() {
-            Some(kv) => here(kv, load_value(store, &kv.value)?),
+        Ok(result) => match result.kvs.first() {
+            Some(kv) => with_value(kv, load_value(store, &kv.value)?),
             None => Ok(None),
         },
         Err(KeysError::Compacted { .. }) => Ok(None),

@@ -1,8 +1,14 @@
-//! The history of another store becomes this one's: its changes come in any number of commands, and appear with the last.
+//! Imports the history of another store. The changes arrive in any number of commands and become visible with
+//! the last one.
 //!
-//! Invariants: only a store that never changed imports; until the import ends nothing else changes its keys or leases,
-//! and readers find no key; a refused command of an import leaves nothing; changes come in the order of their revisions,
-//! and keep them. A version whose lease is not there (it ended before the other store was copied) has none.
+//! Invariants:
+//!
+//! - Only a store that has never changed accepts an import.
+//! - Until the import ends, no other command changes keys or leases, and readers see no keys.
+//! - A rejected import command changes nothing.
+//! - Changes arrive in revision order and keep their revisions.
+//! - A version whose lease does not exist, because it ended before the other store was copied, is imported
+//!   without a lease.
 
 use std::collections::BTreeSet;
 
@@ -12,32 +18,33 @@ use quorate_store::Tables;
 use super::apply::Keys;
 use super::command::{Command, Import, ImportedChange};
 use super::leases;
-use super::ops::{check_lengths, dig_up};
-use super::reply::{KeysError, Reply};
+use super::ops::{check_lengths, take_tombstone};
+use super::result::{KeysError, KeysResult};
 use super::rows::{
     HistoryRow, KeyRow, REVISION_FIRST, Rev, set_compacted_revision, set_current_revision, set_importing,
     write_rev,
 };
-use crate::Step;
+use crate::ApplyStep;
 use crate::keys::tables::{GRAVEYARD, KEYS};
 
 impl Keys {
-    /// What becomes of a command while another store is being imported. `None`: it does what it always does.
-    pub(super) fn while_importing(&self, command: &Command) -> Option<Step<Reply>> {
+    /// Returns the result of a command that is blocked by an import in progress, or `None` if the command
+    /// should be applied normally.
+    pub(super) fn block_during_import(&self, command: &Command) -> Option<ApplyStep<KeysResult>> {
         self.importing?;
         match command {
             Command::Import(_) | Command::EndImport { .. } | Command::Alarm { .. } => None,
-            // Its leader asks again, once a lease's time is over once more.
+            // Expire nothing. The leader proposes the expiry again when the lease is next due.
             Command::LeaseExpire { .. } => {
-                Some(Step::Done(Reply::LeaseExpire { revision: self.revision, expired: Vec::new() }))
+                Some(ApplyStep::Done(KeysResult::LeaseExpire { revision: self.revision, expired: Vec::new() }))
             }
-            _ => Some(self.refused(KeysError::Importing)),
+            _ => Some(self.reject(KeysError::Importing)),
         }
     }
 
-    pub(super) fn import(&mut self, tables: &mut Tables, import: &Import, now: ClusterTime) -> Reply {
+    pub(super) fn import(&mut self, tables: &mut Tables, import: &Import, now: ClusterTime) -> KeysResult {
         if let Err(error) = self.check_import(tables, import) {
-            return Reply::Refused { revision: self.revision, error };
+            return KeysResult::Rejected { revision: self.revision, error };
         }
         for lease in &import.leases {
             self.grant(tables, lease.id, lease.ttl_seconds, now);
@@ -49,12 +56,12 @@ impl Keys {
         let last = last.or(self.importing).unwrap_or(Rev { main: REVISION_FIRST.0, sub: 0 });
         set_importing(tables, Some(last), &mut self.scratch);
         self.importing = Some(last);
-        Reply::Import { revision: self.revision }
+        KeysResult::Import { revision: self.revision }
     }
 
     fn check_import(&self, tables: &Tables, import: &Import) -> Result<(), KeysError> {
         if self.revision != REVISION_FIRST || self.compacted != Revision::ZERO {
-            return Err(KeysError::ImportLate { revision: self.revision });
+            return Err(KeysError::ImportIntoUsedStore { revision: self.revision });
         }
         let mut granted = BTreeSet::new();
         for lease in &import.leases {
@@ -67,8 +74,8 @@ impl Keys {
             let rev = change.rev();
             let put = change.put.as_ref();
             check_lengths(&change.key, put.map_or(&[], |put| &put.value[..]))?;
-            let follows = rev > last && rev.main > REVISION_FIRST.0 && rev.main < u64::MAX;
-            if !follows || put.is_some_and(|put| put.create.0 > rev.main || put.version == 0) {
+            let is_in_order = rev > last && rev.main > REVISION_FIRST.0 && rev.main < u64::MAX;
+            if !is_in_order || put.is_some_and(|put| put.create_revision.0 > rev.main || put.version == 0) {
                 return Err(KeysError::ImportOrder { revision: change.revision, sub: change.sub });
             }
             last = rev;
@@ -78,19 +85,19 @@ impl Keys {
 
     fn import_change(&mut self, tables: &mut Tables, change: &ImportedChange) {
         let (key, rev) = (&change.key, change.rev());
-        let old = tables.get(KEYS, key).map(|entry| KeyRow::read(entry.row));
+        let old = tables.get(KEYS, key).map(|entry| KeyRow::decode(entry.row));
         let old_lease = old.map_or(0, |old| old.lease);
-        let previous = old.map(|old| old.rev).or_else(|| dig_up(tables, key));
+        let previous = old.map(|old| old.rev).or_else(|| take_tombstone(tables, key));
         let mut lease = 0;
         if let Some(put) = &change.put {
             if put.lease != 0 && leases::exists(tables, put.lease) {
                 lease = put.lease;
             }
             let value_len = u32::try_from(put.value.len()).expect("checked against RECORD_BYTES_MAX");
-            let row = KeyRow { rev, create: put.create.0, version: put.version, lease, value_len };
+            let row = KeyRow { rev, create_revision: put.create_revision.0, version: put.version, lease, value_len };
             self.write_version(tables, key, &put.value, &row, previous);
         } else {
-            self.put_history(tables, rev, HistoryRow::of_delete(previous, key), key, None);
+            self.put_history(tables, rev, HistoryRow::for_delete(previous, key), key, None);
             tables.remove(KEYS, key);
             write_rev(rev, &mut self.scratch);
             tables.put(GRAVEYARD, key, &self.scratch, None);
@@ -105,14 +112,14 @@ impl Keys {
         tables: &mut Tables,
         revision: Revision,
         compacted: Revision,
-    ) -> Reply {
-        let refused = |error| Reply::Refused { revision: self.revision, error };
+    ) -> KeysResult {
+        let reject = |error| KeysResult::Rejected { revision: self.revision, error };
         if self.revision != REVISION_FIRST || self.compacted != Revision::ZERO {
-            return refused(KeysError::ImportLate { revision: self.revision });
+            return reject(KeysError::ImportIntoUsedStore { revision: self.revision });
         }
         let last = self.importing.map_or(REVISION_FIRST.0, |last| last.main);
         if revision.0 < last || revision.0 == u64::MAX || compacted > revision {
-            return refused(KeysError::ImportOrder { revision, sub: 0 });
+            return reject(KeysError::ImportOrder { revision, sub: 0 });
         }
         set_importing(tables, None, &mut self.scratch);
         self.importing = None;
@@ -124,6 +131,6 @@ impl Keys {
             self.compacted = compacted;
             set_compacted_revision(tables, compacted, &mut self.scratch);
         }
-        Reply::Import { revision: self.revision }
+        KeysResult::Import { revision: self.revision }
     }
 }

@@ -1,8 +1,11 @@
-//! When leases run out, as the leader sees it: pure, driven by its caller's monotonic clock.
+//! The leader's record of lease deadlines. It reads no clock itself: the caller passes in monotonic time.
 //!
-//! Invariants: a lease has one deadline, or its expiry was handed out by [`LeaseClock::due`] and waits for its
-//! outcome; both collections hold the same leases. Nothing here is replicated: a new leader starts one anew, and each
-//! lease gets its full TTL again.
+//! Invariants:
+//!
+//! - A lease either has exactly one deadline, or has been returned by [`LeaseClock::take_expired`] and is
+//!   waiting for the outcome of its expiry.
+//! - The two collections agree on which leases have a deadline.
+//! - Nothing here is replicated. A new leader starts a new clock, which gives every lease its full TTL again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,17 +15,17 @@ use super::leases::Lease;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
-/// The deadlines of all leases. Granting, renewing and finding what is due take O(log n).
+/// The deadlines of all leases. Granting, renewing and finding the next expired lease take O(log n) time.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseClock {
-    leases: BTreeMap<i64, Timed>,
+    leases: BTreeMap<i64, LeaseTimer>,
     deadlines: BTreeSet<(Monotonic, i64)>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Timed {
+struct LeaseTimer {
     ttl_seconds: i64,
-    /// `None`: its expiry is proposed.
+    /// `None` while the lease's expiry is in flight.
     deadline: Option<Monotonic>,
 }
 
@@ -31,12 +34,12 @@ fn deadline_of(ttl_seconds: i64, now: Monotonic) -> Monotonic {
 }
 
 impl LeaseClock {
-    /// A new leader's clock: every lease has its full TTL from `now` on.
+    /// Creates the clock of a new leader, giving every lease its full TTL from `now`.
     #[must_use]
     pub fn start(leases: impl IntoIterator<Item = Lease>, now: Monotonic) -> Self {
         let mut clock = Self::default();
         for lease in leases {
-            clock.granted(lease.id, lease.ttl_seconds, now);
+            clock.on_granted(lease.id, lease.ttl_seconds, now);
         }
         clock
     }
@@ -46,79 +49,82 @@ impl LeaseClock {
         self.leases.is_empty()
     }
 
-    /// A grant was applied.
-    pub fn granted(&mut self, id: i64, ttl_seconds: i64, now: Monotonic) {
-        self.ended(id);
+    /// Records that a grant was applied.
+    pub fn on_granted(&mut self, id: i64, ttl_seconds: i64, now: Monotonic) {
+        self.on_ended(id);
         let deadline = deadline_of(ttl_seconds, now);
-        self.leases.insert(id, Timed { ttl_seconds, deadline: Some(deadline) });
+        self.leases.insert(id, LeaseTimer { ttl_seconds, deadline: Some(deadline) });
         self.deadlines.insert((deadline, id));
     }
 
-    /// A revocation or expiry was applied.
-    pub fn ended(&mut self, id: i64) {
-        if let Some(Timed { deadline: Some(deadline), .. }) = self.leases.remove(&id) {
+    /// Records that a revocation or expiry was applied.
+    pub fn on_ended(&mut self, id: i64) {
+        if let Some(LeaseTimer { deadline: Some(deadline), .. }) = self.leases.remove(&id) {
             self.deadlines.remove(&(deadline, id));
         }
     }
 
-    /// A keep-alive: the lease's TTL in seconds, counted from `now` on. `None`: there is no such lease, or its expiry
-    /// is proposed (see [`Self::is_expiring`]) and the answer waits for that outcome.
+    /// Restarts the lease's TTL from `now` and returns the TTL in seconds. Returns `None` if the lease does
+    /// not exist, or if its expiry is in flight (see [`Self::is_expiring`]), in which case the response must
+    /// wait for the outcome.
     pub fn renew(&mut self, id: i64, now: Monotonic) -> Option<i64> {
-        let timed = self.leases.get_mut(&id)?;
-        let old = timed.deadline?;
-        let deadline = deadline_of(timed.ttl_seconds, now);
-        timed.deadline = Some(deadline);
+        let timer = self.leases.get_mut(&id)?;
+        let old = timer.deadline?;
+        let deadline = deadline_of(timer.ttl_seconds, now);
+        timer.deadline = Some(deadline);
         self.deadlines.remove(&(old, id));
         self.deadlines.insert((deadline, id));
-        Some(timed.ttl_seconds)
+        Some(timer.ttl_seconds)
     }
 
-    /// Whether a lease's expiry was handed out and neither applied nor taken back.
+    /// Returns whether the lease's expiry has been proposed and neither applied nor cancelled.
     #[must_use]
     pub fn is_expiring(&self, id: i64) -> bool {
-        self.leases.get(&id).is_some_and(|timed| timed.deadline.is_none())
+        self.leases.get(&id).is_some_and(|timer| timer.deadline.is_none())
     }
 
-    /// The TTL that a lease was granted for, in seconds; `None`: there is no such lease.
+    /// Returns the granted TTL in seconds, or `None` if the lease does not exist.
     #[must_use]
     pub fn ttl_seconds(&self, id: i64) -> Option<i64> {
-        self.leases.get(&id).map(|timed| timed.ttl_seconds)
+        self.leases.get(&id).map(|timer| timer.ttl_seconds)
     }
 
-    /// Nanoseconds until a lease runs out, 0 where its expiry is proposed; `None`: there is no such lease.
+    /// Returns the nanoseconds until the lease expires, 0 if its expiry is in flight, or `None` if it does
+    /// not exist.
     #[must_use]
     pub fn remaining_nanos(&self, id: i64, now: Monotonic) -> Option<u64> {
-        let timed = self.leases.get(&id)?;
-        Some(timed.deadline.map_or(0, |deadline| deadline.since(now)))
+        let timer = self.leases.get(&id)?;
+        Some(timer.deadline.map_or(0, |deadline| deadline.since(now)))
     }
 
-    /// When [`Self::due`] next has something.
+    /// Returns the earliest time at which [`Self::due`] will return a lease.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Monotonic> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Hands out up to `limit` leases that ran out by `now`, the longest overdue first, once each: the caller proposes
-    /// their expiry, and says [`Self::ended`] or [`Self::take_back`] when its outcome is known.
-    pub fn due(&mut self, now: Monotonic, limit: usize) -> Vec<i64> {
-        let mut due = Vec::new();
-        while due.len() < limit
+    /// Returns up to `limit` leases that have expired by `now`, oldest deadline first. Each lease is returned
+    /// once. The caller must propose their expiry and call [`Self::on_ended`] or [`Self::cancel_expiry`] when
+    /// the outcome is known.
+    pub fn take_expired(&mut self, now: Monotonic, limit: usize) -> Vec<i64> {
+        let mut expired = Vec::new();
+        while expired.len() < limit
             && let Some((deadline, id)) = self.deadlines.first().copied()
             && deadline <= now
         {
             self.deadlines.pop_first();
-            self.leases.get_mut(&id).expect("a deadline belongs to a lease").deadline = None;
-            due.push(id);
+            self.leases.get_mut(&id).expect("every deadline belongs to a known lease").deadline = None;
+            expired.push(id);
         }
-        due
+        expired
     }
 
-    /// The proposal of this lease's expiry came to nothing: it is due again at `now`.
-    pub fn take_back(&mut self, id: i64, now: Monotonic) {
-        if let Some(timed) = self.leases.get_mut(&id)
-            && timed.deadline.is_none()
+    /// Records that the proposed expiry had no effect. The lease becomes due again at `now`.
+    pub fn cancel_expiry(&mut self, id: i64, now: Monotonic) {
+        if let Some(timer) = self.leases.get_mut(&id)
+            && timer.deadline.is_none()
         {
-            timed.deadline = Some(now);
+            timer.deadline = Some(now);
             self.deadlines.insert((now, id));
         }
     }

@@ -1,8 +1,14 @@
-//! The keys model: a flat, ordered key space with multi-version history, as etcd v3's clients know it.
+//! The keys model: the flat, ordered, multi-version key space of etcd v3.
 //!
-//! Each changing command makes one new revision; its changes are numbered within it. See `command` for what can be
-//! asked, `reply` for what comes back, `apply` for how commands change the tables, `query` and `history` for reads,
-//! `compact` for how old versions go, `watch` for who is told of changes.
+//! Each command that changes keys creates one revision, and its changes are numbered within that revision.
+//!
+//! Modules:
+//!
+//! - `command` and `result`: the commands and their results.
+//! - `apply`: how commands change the tables.
+//! - `query` and `history`: reads.
+//! - `compact`: the removal of old versions.
+//! - `watch`: change notifications.
 
 mod apply;
 mod codec;
@@ -13,14 +19,14 @@ mod hash;
 mod history;
 mod import;
 mod lease_clock;
-mod lease_keeper;
+mod lease_tracker;
 mod leases;
 mod model;
 mod moves;
 mod ops;
 mod query;
 mod read_txn;
-mod reply;
+mod result;
 mod rows;
 pub mod tables;
 mod txn;
@@ -31,24 +37,24 @@ pub use apply::Keys;
 pub use codec::{DecodeError, TXN_DEPTH_MAX, decode, encode, encode_for};
 pub use command::{
     Command, Compare, CompareOp, CompareTarget, DeleteRange, IMPORTED_PER_COMMAND_MAX, Import,
-    ImportedChange, ImportedLease, ImportedPut, Move, Op, Put, RangeEnd, RangeQuery, SortOrder, SortTarget,
+    ImportedChange, ImportedLease, ImportedPut, MovePrefix, Op, Put, RangeEnd, RangeQuery, SortOrder, SortTarget,
     Txn,
 };
-pub use compact::forgotten_revision;
-pub use copy::{CopiedChange, Copy, CopyScan};
+pub use compact::physically_compacted_revision;
+pub use copy::{CopiedChange, KeysCopy, CopyScan};
 pub use hash::{KeysHash, hash_kv};
 pub use history::{HistoryResume, history_slice, load_previous};
 pub use lease_clock::LeaseClock;
-pub use lease_keeper::{LeaseAnswer, LeaseKeeper, LeaseQuestion};
+pub use lease_tracker::{LeaseStatus, LeaseTracker, LeaseQuery};
 pub use leases::{LEASE_BYTES, Lease, alarms, data_bytes, lease_keys, leases};
 pub use query::{
-    Progress, RANGE_SLICE_KEYS, RangeResume, finish_range, load_value, newest_version, range, range_slice,
-    resolve_revision, unreadable, value_in,
+    ScanProgress, RANGE_SLICE_KEYS, RangeResume, finish_range, load_value, newest_version, range, range_slice,
+    resolve_revision, unreadable_error, value_in,
 };
 pub use read_txn::{ReadStep, ReadTxn};
-pub use reply::{
-    DeleteReply, Event, EventKind, KeyMeta, KeyValue, KeysError, OpReply, PutReply, RangeReply, Reply,
-    TxnReply, Value,
+pub use result::{
+    DeleteResult, KeyEvent, EventKind, KeyMeta, KeyValue, KeysError, OpResult, PutResult, RangeResult, KeysResult,
+    TxnResult, Value,
 };
 pub use rows::{
     BodyShapeError, REVISION_FIRST, USER_KEY_BYTES_MAX, compacted_revision, current_revision, value_of_body,

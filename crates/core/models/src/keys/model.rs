@@ -1,92 +1,92 @@
-//! The keys among the models.
+//! The `Model` implementation for keys.
 
 use bytes::Bytes;
 use quorate_store::Tables;
 
 use super::codec::kind;
-use super::watch::Feed;
-use super::{Command, DecodeError, Keys, LeaseKeeper, REVISION_FIRST, Reply, tables, users};
-use crate::accounts::{Warrant, users_state};
-use crate::{AuthRevision, Cursor, Kind, Level, Model, ModelId, Stamps, Step, Table};
+use super::watch::KeysFeed;
+use super::{Command, DecodeError, Keys, LeaseTracker, REVISION_FIRST, KeysResult, tables, users};
+use crate::accounts::{AuthorizedAt, users_state};
+use crate::{AuthRevision, ApplyCursor, CommandKind, FeatureVersion, Model, ModelId, EntryTimestamps, ApplyStep, TableSpec};
 
-const fn kinds(first: u8, last: u8) -> Kind {
-    Kind { model: Keys::ID, first, last, version: 1, since: Level::BASE }
+const fn kinds(first: u8, last: u8) -> CommandKind {
+    CommandKind { model: Keys::ID, first, last, version: 1, since: FeatureVersion::BASE }
 }
 
 impl Model for Keys {
     const ID: ModelId = ModelId::KEYS;
-    const TABLES: &'static [Table] = tables::TABLES;
-    const KINDS: &'static [Kind] = &[
+    const TABLES: &'static [TableSpec] = tables::TABLES;
+    const COMMAND_KINDS: &'static [CommandKind] = &[
         kinds(kind::PUT, kind::ALARM),
         kinds(kind::MOVE, kind::MOVE),
-        kinds(kind::AUTHORISED, kind::CHANGE_USERS),
+        kinds(kind::AUTHORIZED, kind::CHANGE_USERS),
         kinds(kind::IMPORT, kind::END_IMPORT),
     ];
     type Command = Command;
-    type Reply = Reply;
+    type CommandResult = KeysResult;
     type DecodeError = DecodeError;
-    type Feed = Feed;
-    type Leader = LeaseKeeper;
+    type Feed = KeysFeed;
+    type LeaderState = LeaseTracker;
 
     fn open(tables: &Tables) -> Self {
         Self::open(tables)
     }
 
-    fn feed(bytes_max: usize) -> Feed {
-        Feed::new(REVISION_FIRST, bytes_max)
+    fn new_feed(bytes_max: usize) -> KeysFeed {
+        KeysFeed::new(REVISION_FIRST, bytes_max)
     }
 
-    fn restart(&self, feed: &Feed) {
+    fn restart_feed(&self, feed: &KeysFeed) {
         feed.restart(self.revision());
-        feed.set_accounts(self.asked);
+        feed.set_auth_check(self.auth_check);
     }
 
     fn decode(command: &Bytes) -> Result<Command, DecodeError> {
         super::decode(command)
     }
 
-    fn carried(command: &Bytes) -> Option<(u8, u8)> {
-        crate::parts::carried(command, kind::AUTHORISED)
+    fn inner_command_kind(command: &Bytes) -> Option<(u8, u8)> {
+        crate::encoding::inner_command_kind(command, kind::AUTHORIZED)
     }
 
     fn takes_space(command: &Command) -> bool {
         command.takes_space()
     }
 
-    fn warrant(command: &Command) -> Warrant {
-        users::warrant(command)
+    fn authorized_at(command: &Command) -> AuthorizedAt {
+        users::authorized_at(command)
     }
 
-    fn outdated(&self, current: AuthRevision) -> Reply {
-        Reply::Outdated { revision: self.revision(), current }
+    fn stale_auth_result(&self, current: AuthRevision) -> KeysResult {
+        KeysResult::StaleAuth { revision: self.revision(), current }
     }
 
     fn apply(
         &mut self,
         tables: &mut Tables,
         command: &Command,
-        stamps: &Stamps,
-        cursor: &mut Cursor,
-    ) -> Step<Reply> {
-        self.apply(tables, command, stamps, cursor)
+        timestamps: &EntryTimestamps,
+        cursor: &mut ApplyCursor,
+    ) -> ApplyStep<KeysResult> {
+        self.apply(tables, command, timestamps, cursor)
     }
 
-    fn publish(&mut self, reply: &Reply, feed: &Feed) -> bool {
-        if matches!(reply, Reply::UsersChanged { .. }) {
-            feed.set_accounts(self.asked);
+    fn publish(&mut self, result: &KeysResult, feed: &KeysFeed) -> bool {
+        if matches!(result, KeysResult::UsersChanged { .. }) {
+            feed.set_auth_check(self.auth_check);
         }
         self.take_events().into_iter().for_each(|events| feed.push(events));
-        if matches!(reply, Reply::Import { .. }) && feed.next_revision() <= self.revision() {
+        if matches!(result, KeysResult::Import { .. }) && feed.next_revision() <= self.revision() {
             feed.restart(self.revision());
         }
-        matches!(reply, Reply::Compact { .. } | Reply::Import { .. })
+        matches!(result, KeysResult::Compact { .. } | KeysResult::Import { .. })
     }
 
-    fn background(&mut self, tables: &mut Tables, records_max: usize) -> bool {
+    fn run_background_work(&mut self, tables: &mut Tables, records_max: usize) -> bool {
         self.compact_step(tables, records_max)
     }
 
-    fn asks_users(tables: &Tables) -> bool {
+    fn is_auth_enabled(tables: &Tables) -> bool {
         users_state(tables).enabled
     }
 }

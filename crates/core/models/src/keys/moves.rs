@@ -1,55 +1,59 @@
-//! Moving all keys of one prefix to another, in one revision: how something that is larger than any command becomes
-//! visible at once. Its parts are put under a prefix of their own first.
+//! Moves all keys from one prefix to another in a single revision. This lets data that is too large for one
+//! command become visible atomically: its parts are first written under a temporary prefix.
 //!
-//! Invariants: a moved key loses its lease and begins anew, as a key that is put for the first time; where a move is
-//! refused nothing was changed; what a slice does follows from the tables alone, so a move goes on after a restart.
+//! Invariants:
+//!
+//! - A moved key loses its lease and is created as a new key.
+//! - A rejected move changes nothing.
+//! - Each slice depends only on the tables, so a move continues after a restart.
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_store::{Location, Tables};
 
-use super::apply::{Keys, Position};
-use super::command::{Command, DeleteRange, Move, Put, RangeEnd};
-use super::ops::{Leaf, Loaded, value_in_memory};
-use super::query::Bounds;
-use super::reply::{DeleteReply, KeysError, OpReply, Reply};
+use super::apply::{Keys, CommandProgress};
+use super::command::{Command, DeleteRange, MovePrefix, Put, RangeEnd};
+use super::ops::{LeafOp, LoadedBodies, value_in_memory};
+use super::query::TableBounds;
+use super::result::{DeleteResult, KeysError, OpResult, KeysResult};
 use super::rows::KeyRow;
 use crate::keys::tables::KEYS;
-use crate::{Cursor, Step};
+use crate::{ApplyCursor, ApplyStep};
 
-/// Keys that one slice moves at most, and about how many bytes of values: they are in memory together.
+/// The maximum number of keys, and the approximate maximum size of values, that one slice moves. A batch is
+/// held in memory.
 const BATCH_KEYS_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// Keys to be moved, each with its row and where its body is.
-type Batch = Vec<(Bytes, KeyRow, Location)>;
+/// The keys to move, each with its row and the location of its body.
+type MoveBatch = Vec<(Bytes, KeyRow, Location)>;
 
-impl Move {
-    /// What is deleted before anything is moved: what began with `to`, without what is to be moved.
-    fn cleared(&self) -> Vec<DeleteRange> {
+impl MovePrefix {
+    /// Returns the ranges to delete before moving: everything under `to`, except the keys being moved.
+    fn ranges_to_clear(&self) -> Vec<DeleteRange> {
         let range = |key: Bytes, end| DeleteRange { key, end, prev_kv: false };
-        let end = RangeEnd::of_prefix(&self.to);
+        let end = RangeEnd::for_prefix(&self.to);
         if !self.from.starts_with(&self.to) {
             return vec![range(self.to.clone(), end)];
         }
-        let mut cleared = vec![range(self.to.clone(), RangeEnd::Before(self.from.clone()))];
-        if let RangeEnd::Before(behind) = RangeEnd::of_prefix(&self.from) {
-            cleared.push(range(behind, end));
+        let mut ranges = vec![range(self.to.clone(), RangeEnd::Before(self.from.clone()))];
+        if let RangeEnd::Before(after_source) = RangeEnd::for_prefix(&self.from) {
+            ranges.push(range(after_source, end));
         }
-        cleared
+        ranges
     }
 
-    /// The next keys to be moved; whether there are more behind them.
-    fn batch(&self, tables: &Tables) -> (Batch, bool) {
-        let bounds = Bounds::new(&self.from, &RangeEnd::of_prefix(&self.from));
-        let (mut batch, mut bytes, mut more) = (Batch::new(), 0, false);
+    /// Returns the next keys to move, and whether more remain after them.
+    fn batch(&self, tables: &Tables) -> (MoveBatch, bool) {
+        let bounds = TableBounds::new(&self.from, &RangeEnd::for_prefix(&self.from));
+        let (mut batch, mut bytes, mut more) = (MoveBatch::new(), 0, false);
         tables.scan(KEYS, &bounds.from, bounds.to.as_deref(), &mut |key, entry| {
             if batch.len() == BATCH_KEYS_MAX || bytes >= BATCH_BYTES_MAX {
                 more = true;
                 return ControlFlow::Break(());
             }
-            let row = KeyRow::read(entry.row);
+            let row = KeyRow::decode(entry.row);
             bytes += row.value_len as usize;
             batch.push((Bytes::copy_from_slice(key), row, entry.body.expect("a version has a body")));
             ControlFlow::Continue(())
@@ -57,62 +61,62 @@ impl Move {
         (batch, more)
     }
 
-    /// The bodies that its next slice reads.
+    /// Returns the bodies that the next slice reads.
     pub(super) fn bodies(&self, tables: &Tables) -> impl Iterator<Item = Location> + use<> {
-        self.batch(tables).0.into_iter().map(|(_, _, at)| at)
+        self.batch(tables).0.into_iter().map(|(_, _, location)| location)
     }
 }
 
 fn count(tables: &Tables, key: &Bytes, end: &RangeEnd) -> u64 {
-    let bounds = Bounds::new(key, end);
+    let bounds = TableBounds::new(key, end);
     tables.count(KEYS, &bounds.from, bounds.to.as_deref())
 }
 
 impl Keys {
-    /// Runs a move, or goes on with it from `position`.
+    /// Starts a move, or continues it from `position`.
     pub(super) fn run_move(
         &mut self,
         tables: &mut Tables,
         command: &Command,
-        cursor: &mut Cursor,
-        position: Position,
-    ) -> Step<Reply> {
-        let Command::Move(moving) = command else { unreachable!("called for moves alone") };
-        let cleared = moving.cleared();
+        cursor: &mut ApplyCursor,
+        position: CommandProgress,
+    ) -> ApplyStep<KeysResult> {
+        let Command::Move(moving) = command else { unreachable!("run_move is called only for moves") };
+        let cleared = moving.ranges_to_clear();
         if cursor.is_at_start()
-            && let Some(error) = refusal(tables, moving, &cleared)
+            && let Some(error) = check_move(tables, moving, &cleared)
         {
-            return self.refused(error);
+            return self.reject(error);
         }
-        let deletes = cleared.iter().map(Leaf::Delete);
-        let leaves: Vec<Leaf<'_>> = deletes.chain([Leaf::Move(moving)]).collect();
-        let step = self.run(tables, command, &leaves, cursor, position);
-        if matches!(step, Step::More) {
-            // Each slice reads bodies of its own.
+        let deletes = cleared.iter().map(LeafOp::Delete);
+        let leaves: Vec<LeafOp<'_>> = deletes.chain([LeafOp::Move(moving)]).collect();
+        let step = self.run_ops(tables, command, &leaves, cursor, position);
+        if matches!(step, ApplyStep::More) {
+            // Each slice reads different bodies.
             cursor.loaded.clear();
         }
         step
     }
 
-    /// Moves the next keys. `None`: more are left.
+    /// Moves the next batch of keys. Returns `None` if more remain.
     pub(super) fn move_slice(
         &mut self,
         tables: &mut Tables,
-        moving: &Move,
-        position: &mut Position,
-        loaded: &Loaded,
+        moving: &MovePrefix,
+        position: &mut CommandProgress,
+        loaded: &LoadedBodies,
         budget: &mut usize,
-    ) -> Option<OpReply> {
-        // What was moved before is gone from there, so each slice starts at the front.
+    ) -> Option<OpResult> {
+        // Moved keys no longer exist under `from`, so each slice starts from the beginning.
         let (mut batch, mut more) = moving.batch(tables);
-        let room = *budget / 2;
-        more |= batch.len() > room;
-        batch.truncate(room);
-        for (key, row, at) in batch {
+        let keys_max = *budget / 2;
+        more |= batch.len() > keys_max;
+        batch.truncate(keys_max);
+        for (key, row, location) in batch {
             let moved = [&moving.to[..], &key[moving.from.len()..]].concat().into();
-            let value = value_in_memory(tables, at, loaded).expect("its body was asked for");
+            let value = value_in_memory(tables, location, loaded).expect("the body was loaded for this slice");
             self.put(tables, &Put::new(moved, value, 0), position, loaded);
-            self.delete_key(tables, key, &row, at, position);
+            self.delete_key(tables, key, &row, location, position);
             position.deleted += 1;
         }
         if more {
@@ -120,41 +124,41 @@ impl Keys {
             return None;
         }
         let (revision, deleted) = (position.revision(), position.deleted);
-        Some(OpReply::DeleteRange(DeleteReply { revision, deleted, previous: Vec::new() }))
+        Some(OpResult::DeleteRange(DeleteResult { revision, deleted, previous: Vec::new() }))
     }
 }
 
-/// A move's answer, from those of its parts: what was cleared, and at last what was moved.
-pub(super) fn reply(revision: quorate_ids::Revision, parts: impl Iterator<Item = OpReply>) -> Reply {
+/// Builds the result of a move from those of its operations: the deletes first, and the move itself last.
+pub(super) fn build_result(revision: quorate_ids::Revision, parts: impl Iterator<Item = OpResult>) -> KeysResult {
     let counts = parts.map(|part| match part {
-        OpReply::DeleteRange(part) => part.deleted,
-        OpReply::Range(_) | OpReply::Put(_) | OpReply::Txn(_) => {
-            unreachable!("a move only deletes and moves")
+        OpResult::DeleteRange(part) => part.deleted,
+        OpResult::Range(_) | OpResult::Put(_) | OpResult::Txn(_) => {
+            unreachable!("a move consists only of deletes and the move itself")
         }
     });
     let mut counts: Vec<u64> = counts.collect();
     let moved = counts.pop().unwrap_or_default();
-    Reply::Move { revision, moved, replaced: counts.iter().sum() }
+    KeysResult::Move { revision, moved, replaced: counts.iter().sum() }
 }
 
-fn refusal(tables: &Tables, moving: &Move, cleared: &[DeleteRange]) -> Option<KeysError> {
-    let Move { from, to, replace, count: wanted } = moving;
+fn check_move(tables: &Tables, moving: &MovePrefix, cleared: &[DeleteRange]) -> Option<KeysError> {
+    let MovePrefix { from, to, replace, count: expected } = moving;
     if to.starts_with(from) || to.len() > from.len() {
         return Some(KeysError::MoveIntoItself);
     }
-    let with_prefix = |prefix: &Bytes| count(tables, prefix, &RangeEnd::of_prefix(prefix));
-    // A key that would come to stand under `from` again.
+    let with_prefix = |prefix: &Bytes| count(tables, prefix, &RangeEnd::for_prefix(prefix));
+    // Reject the move if a moved key would end up under `from` again.
     if let Some(rest) = from.strip_prefix(&to[..])
         && with_prefix(&[&from[..], rest].concat().into()) > 0
     {
         return Some(KeysError::MoveIntoItself);
     }
-    let found = with_prefix(from);
-    if let Some(wanted) = *wanted
-        && wanted != found
+    let actual = with_prefix(from);
+    if let Some(expected) = *expected
+        && expected != actual
     {
-        return Some(KeysError::MoveIncomplete { found, wanted });
+        return Some(KeysError::MoveIncomplete { actual, expected });
     }
-    let there: u64 = cleared.iter().map(|range| count(tables, &range.key, &range.end)).sum();
-    (!replace && there > 0).then_some(KeysError::MoveOntoKeys { count: there })
+    let existing: u64 = cleared.iter().map(|range| count(tables, &range.key, &range.end)).sum();
+    (!replace && existing > 0).then_some(KeysError::MoveOntoKeys { count: existing })
 }

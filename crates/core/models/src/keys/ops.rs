@@ -1,7 +1,7 @@
-//! The operations that commands are made of: checked all together, then run in order, in slices.
+//! The operations that make up a command. They are all validated first, and then run in order, in slices.
 //!
-//! Invariants: every row that a change replaces stays reachable for readers at the compacted revision and above: the
-//! version it supersedes has a HISTORY row (put back where compaction dropped it), and the new row names it.
+//! Invariant: every version that a change supersedes remains reachable for readers at or above the compacted
+//! revision. It has a `HISTORY` row, which is restored if compaction dropped it, and the new row links to it.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -11,11 +11,11 @@ use quorate_codec::put_varint;
 use quorate_ids::Revision;
 use quorate_store::{BODY_BYTES_MAX, Body, Entry, Location, Owners, Tables};
 
-use super::apply::{Keys, Position};
-use super::command::{DeleteRange, Move, Put, RangeEnd, RangeQuery};
-use super::query::{Bounds, Progress, RangeResume, check_compacted, finish_range, range_slice, value_at};
-use super::reply::{
-    DeleteReply, Event, EventKind, KeyMeta, KeyValue, KeysError, OpReply, PutReply, RangeReply, Value,
+use super::apply::{Keys, CommandProgress};
+use super::command::{DeleteRange, MovePrefix, Put, RangeEnd, RangeQuery};
+use super::query::{TableBounds, ScanProgress, RangeResume, check_compacted, finish_range, range_slice, value_at};
+use super::result::{
+    DeleteResult, KeyEvent, EventKind, KeyMeta, KeyValue, KeysError, OpResult, PutResult, RangeResult, Value,
 };
 use super::rows::{
     HistoryRow, KEY_IN_ROW_BYTES_MAX, KeyRow, Rev, USER_KEY_BYTES_MAX, long_key, read_rev, value_of_body,
@@ -24,49 +24,51 @@ use super::rows::{
 use crate::keys::tables::{GRAVEYARD, HISTORY, HISTORY_KEYS, KEYS};
 use crate::{SLICE_RECORDS_MAX, scans};
 
-/// Cold bodies that one [`crate::Step::Need`] asks for at most.
+/// The maximum number of uncached bodies that one [`crate::Step::NeedBodies`] requests.
 pub(super) const NEED_BODIES_MAX: usize = 1024;
 
-/// Key and value of one record together, in bytes: a record's body has a length in front of them.
+/// The maximum combined size of a key and its value. The rest of a record's body is reserved for the length
+/// prefix.
 const RECORD_BYTES_MAX: usize = BODY_BYTES_MAX - 10;
 
 /// One operation of a command.
 #[derive(Clone, Copy)]
-pub(super) enum Leaf<'a> {
+pub(super) enum LeafOp<'a> {
     Range(&'a RangeQuery),
     Put(&'a Put),
     Delete(&'a DeleteRange),
-    Move(&'a Move),
+    Move(&'a MovePrefix),
 }
 
-impl Leaf<'_> {
-    /// An answer without content.
-    pub(super) fn blank(&self, revision: Revision) -> OpReply {
+impl LeafOp<'_> {
+    /// Returns an empty placeholder result for this operation.
+    pub(super) fn empty_result(&self, revision: Revision) -> OpResult {
         match self {
-            Self::Range(_) => OpReply::Range(RangeReply { revision, kvs: Vec::new(), more: false, count: 0 }),
-            Self::Put(_) => OpReply::Put(PutReply { revision, previous: None }),
+            Self::Range(_) => OpResult::Range(RangeResult { revision, kvs: Vec::new(), more: false, count: 0 }),
+            Self::Put(_) => OpResult::Put(PutResult { revision, previous: None }),
             Self::Delete(_) | Self::Move(_) => {
-                OpReply::DeleteRange(DeleteReply { revision, deleted: 0, previous: Vec::new() })
+                OpResult::DeleteRange(DeleteResult { revision, deleted: 0, previous: Vec::new() })
             }
         }
     }
 }
 
-pub(super) type Loaded = BTreeMap<Location, Bytes>;
+/// The bodies loaded for the current command, by location.
+pub(super) type LoadedBodies = BTreeMap<Location, Bytes>;
 
 impl Keys {
-    /// Whether the operations may run, judged by the tables as they are before any of them.
-    pub(super) fn check(&self, tables: &Tables, leaves: &[Leaf<'_>]) -> Result<(), KeysError> {
+    /// Validates the operations against the state of the tables before any of them runs.
+    pub(super) fn check(&self, tables: &Tables, leaves: &[LeafOp<'_>]) -> Result<(), KeysError> {
         for leaf in leaves {
             match leaf {
-                Leaf::Put(put) => self.check_put(tables, put)?,
-                Leaf::Range(query) if query.revision > self.revision => {
-                    return Err(KeysError::FutureRevision { asked: query.revision, current: self.revision });
+                LeafOp::Put(put) => self.check_put(tables, put)?,
+                LeafOp::Range(query) if query.revision > self.revision => {
+                    return Err(KeysError::FutureRevision { requested: query.revision, current: self.revision });
                 }
-                Leaf::Range(query) if query.revision != Revision::ZERO => {
+                LeafOp::Range(query) if query.revision != Revision::ZERO => {
                     check_compacted(tables, query.revision)?;
                 }
-                Leaf::Range(_) | Leaf::Delete(_) | Leaf::Move(_) => {}
+                LeafOp::Range(_) | LeafOp::Delete(_) | LeafOp::Move(_) => {}
             }
         }
         Ok(())
@@ -83,69 +85,73 @@ impl Keys {
         Ok(())
     }
 
-    /// Puts the bodies that these operations will read into `loaded`; returns those that must come from disk first.
-    pub(super) fn need(&self, tables: &Tables, leaves: &[Leaf<'_>], loaded: &mut Loaded) -> Vec<Location> {
-        let mut need = Vec::new();
+    /// Adds the cached bodies that these operations will read to `loaded`, and returns those that must be
+    /// read from disk first.
+    pub(super) fn collect_bodies(&self, tables: &Tables, leaves: &[LeafOp<'_>], loaded: &mut LoadedBodies) -> Vec<Location> {
+        let mut needed = Vec::new();
         for leaf in leaves {
             match leaf {
-                Leaf::Put(put) if put.ignore_value => {
+                LeafOp::Put(put) if put.ignore_value => {
                     if let Some(at) = tables.get(KEYS, &put.key).and_then(|entry| entry.body) {
-                        have_body(tables, at, loaded, &mut need);
+                        load_or_request(tables, at, loaded, &mut needed);
                     }
                 }
-                // Its order depends on values. Those that the command itself writes first are in memory.
-                Leaf::Range(query) if query.sorts_by_value() => {
+                // Sorting requires the values. Those that the command itself writes earlier will be in
+                // memory.
+                LeafOp::Range(query) if query.sorts_by_value() => {
                     let at = self.range_revision(query, self.revision);
                     let mut resume = RangeResume::default();
-                    while range_slice(tables, query, at, &mut resume, SLICE_RECORDS_MAX) == Ok(Progress::More)
+                    while range_slice(tables, query, at, &mut resume, SLICE_RECORDS_MAX) == Ok(ScanProgress::More)
                     {
                     }
                     for kv in resume.kvs {
-                        if let Value::At(at) = kv.value {
-                            have_body(tables, at, loaded, &mut need);
+                        if let Value::Stored(at) = kv.value {
+                            load_or_request(tables, at, loaded, &mut needed);
                         }
                     }
                 }
-                Leaf::Move(moving) => {
-                    moving.bodies(tables).for_each(|at| have_body(tables, at, loaded, &mut need));
+                LeafOp::Move(moving) => {
+                    moving.bodies(tables).for_each(|at| load_or_request(tables, at, loaded, &mut needed));
                 }
-                Leaf::Put(_) | Leaf::Range(_) | Leaf::Delete(_) => {}
+                LeafOp::Put(_) | LeafOp::Range(_) | LeafOp::Delete(_) => {}
             }
         }
-        need.truncate(NEED_BODIES_MAX);
-        need
+        needed.truncate(NEED_BODIES_MAX);
+        needed
     }
 
-    /// The revision that a range inside a command reads: its own writes count, unless it asks for the past.
+    /// Returns the revision at which a range inside a command reads. It sees the command's own writes unless
+    /// it requests an earlier revision.
     fn range_revision(&self, query: &RangeQuery, newest: Revision) -> Revision {
         if query.revision == Revision::ZERO { newest } else { query.revision }
     }
 
-    /// Runs operations from `position` on. False: the slice's budget is used up, go on from `position` later.
+    /// Runs operations starting at `position`. Returns false if the slice's budget is exhausted; the next
+    /// slice continues from `position`.
     pub(super) fn run_slice(
         &mut self,
         tables: &mut Tables,
-        leaves: &[Leaf<'_>],
-        position: &mut Position,
-        loaded: &Loaded,
+        leaves: &[LeafOp<'_>],
+        position: &mut CommandProgress,
+        loaded: &LoadedBodies,
     ) -> bool {
         let mut budget = SLICE_RECORDS_MAX;
-        while let Some(leaf) = leaves.get(position.leaf) {
+        while let Some(leaf) = leaves.get(position.op_index) {
             if budget == 0 {
                 return false;
             }
             let result = match leaf {
-                Leaf::Put(put) => {
+                LeafOp::Put(put) => {
                     budget -= 1;
-                    Some(OpReply::Put(self.put(tables, put, position, loaded)))
+                    Some(OpResult::Put(self.put(tables, put, position, loaded)))
                 }
-                Leaf::Delete(delete) => self.delete_slice(tables, delete, position, &mut budget),
-                Leaf::Move(moving) => self.move_slice(tables, moving, position, loaded, &mut budget),
-                Leaf::Range(query) => self.range_in_command(tables, query, position, loaded, &mut budget),
+                LeafOp::Delete(delete) => self.delete_slice(tables, delete, position, &mut budget),
+                LeafOp::Move(moving) => self.move_slice(tables, moving, position, loaded, &mut budget),
+                LeafOp::Range(query) => self.range_in_command(tables, query, position, loaded, &mut budget),
             };
             let Some(result) = result else { return false };
-            self.running.results.push(result);
-            position.leaf += 1;
+            self.output.results.push(result);
+            position.op_index += 1;
             position.deleted = 0;
         }
         true
@@ -155,72 +161,73 @@ impl Keys {
         &mut self,
         tables: &Tables,
         query: &RangeQuery,
-        position: &Position,
-        loaded: &Loaded,
+        position: &CommandProgress,
+        loaded: &LoadedBodies,
         budget: &mut usize,
-    ) -> Option<OpReply> {
+    ) -> Option<OpResult> {
         let revision = position.revision();
-        if self.running.answer_lost {
-            return Some(Leaf::Range(query).blank(revision));
+        if self.output.result_lost {
+            return Some(LeafOp::Range(query).empty_result(revision));
         }
         let at = self.range_revision(query, revision);
-        let mut resume = std::mem::take(&mut self.running.range);
-        let found = resume.kvs.len();
+        let mut resume = std::mem::take(&mut self.output.range);
+        let count_before = resume.kvs.len();
         let progress = range_slice(tables, query, at, &mut resume, *budget)
-            .expect("checked at the command's start, and no other command ran since");
-        *budget -= (resume.kvs.len() - found).min(*budget);
-        if progress == Progress::More {
-            self.running.range = resume;
-            // Counting visits rows without finding any: it uses the slice up too.
+            .expect("the revision was validated when the command started, and no other command has run since");
+        *budget -= (resume.kvs.len() - count_before).min(*budget);
+        if progress == ScanProgress::More {
+            self.output.range = resume;
+            // Counting visits rows without returning any, and must also use up the slice.
             *budget = 0;
             return None;
         }
         let in_memory = |at| value_in_memory(tables, at, loaded).unwrap_or_default();
-        let value_of = &mut |value: &Value| Ok::<_, Infallible>(value.at_hand().unwrap_or_else(in_memory));
-        let Ok(reply) = finish_range(query, resume, revision, value_of);
-        Some(OpReply::Range(reply))
+        let value_of = &mut |value: &Value| Ok::<_, Infallible>(value.inline_or_location().unwrap_or_else(in_memory));
+        let Ok(range_result) = finish_range(query, resume, revision, value_of);
+        Some(OpResult::Range(range_result))
     }
 
     pub(super) fn put(
         &mut self,
         tables: &mut Tables,
         put: &Put,
-        position: &mut Position,
-        loaded: &Loaded,
-    ) -> PutReply {
+        position: &mut CommandProgress,
+        loaded: &LoadedBodies,
+    ) -> PutResult {
         let old = tables
             .get(KEYS, &put.key)
-            .map(|entry| (KeyRow::read(entry.row), entry.body.expect("a version has a body")));
-        let rev = position.take();
+            .map(|entry| (KeyRow::decode(entry.row), entry.body.expect("a version has a body")));
+        let rev = position.take_rev();
         let mut value = put.value.clone();
         if put.ignore_value {
-            // None: an earlier operation of the same command deleted the key; nothing is left to keep.
-            value = old.and_then(|(_, at)| value_in_memory(tables, at, loaded)).unwrap_or_default();
+            // `old` is `None` if an earlier operation of this command deleted the key. There is then no value
+            // to keep.
+            value = old.and_then(|(_, location)| value_in_memory(tables, location, loaded)).unwrap_or_default();
         }
         let old_lease = old.map_or(0, |(old, _)| old.lease);
         let row = KeyRow {
             rev,
-            create: old.map_or(rev.main, |(old, _)| old.create),
+            create_revision: old.map_or(rev.main, |(old, _)| old.create_revision),
             version: old.map_or(0, |(old, _)| old.version) + 1,
             lease: if put.ignore_lease { old_lease } else { put.lease },
             value_len: u32::try_from(value.len()).expect("checked against RECORD_BYTES_MAX"),
         };
         let previous = match old {
-            Some((old, at)) => {
-                self.keep_history(tables, &put.key, &old, at);
+            Some((old, location)) => {
+                self.ensure_history_row(tables, &put.key, &old, location);
                 Some(old.rev)
             }
-            None => dig_up(tables, &put.key),
+            None => take_tombstone(tables, &put.key),
         };
         self.write_version(tables, &put.key, &value, &row, previous);
         if row.lease != old_lease {
             super::leases::move_key(tables, &put.key, old_lease, row.lease);
         }
         let version = |row: KeyRow, value| KeyValue { key: put.key.clone(), meta: row.meta(), value };
-        let previous = old.map(|(old, at)| version(old, Value::At(at)));
-        self.running.event(Event { kind: EventKind::Put, kv: version(row, Value::Here(value)), previous });
-        let previous = old.filter(|_| put.prev_kv).map(|(old, at)| version(old, value_at(tables, at)));
-        PutReply { revision: position.revision(), previous }
+        let previous = old.map(|(old, location)| version(old, Value::Stored(location)));
+        self.output.push_event(KeyEvent { kind: EventKind::Put, kv: version(row, Value::Inline(value)), previous });
+        let previous = old.filter(|_| put.prev_kv).map(|(old, location)| version(old, value_at(tables, location)));
+        PutResult { revision: position.revision(), previous }
     }
 
     pub(super) fn write_version(
@@ -235,10 +242,10 @@ impl Keys {
         self.scratch.clear();
         put_varint(&mut self.scratch, key.len() as u64);
         let owners = Owners { first: (KEYS, key), second: Some((HISTORY, &history_key)) };
-        let at = tables.append(owners, &[&self.scratch, key, value]);
-        row.write(&mut self.scratch);
-        tables.put(KEYS, key, &self.scratch, Some(at));
-        self.put_history(tables, row.rev, HistoryRow::of_put(row, previous, key), key, Some(at));
+        let location = tables.append(owners, &[&self.scratch, key, value]);
+        row.encode(&mut self.scratch);
+        tables.put(KEYS, key, &self.scratch, Some(location));
+        self.put_history(tables, row.rev, HistoryRow::for_put(row, previous, key), key, Some(location));
     }
 
     pub(super) fn put_history(
@@ -249,61 +256,62 @@ impl Keys {
         key: &[u8],
         body: Option<Location>,
     ) {
-        row.write(rev, &mut self.scratch);
+        row.encode(rev, &mut self.scratch);
         tables.put(HISTORY, &rev.key(), &self.scratch, body);
         if key.len() > KEY_IN_ROW_BYTES_MAX {
             tables.put(HISTORY_KEYS, &long_key(rev, key), &[], None);
         }
     }
 
-    /// Called before `old` is superseded: readers from the compacted revision on may still see it.
-    fn keep_history(&mut self, tables: &mut Tables, key: &[u8], old: &KeyRow, at: Location) {
-        // Compaction never touches rows of its own revision and above.
+    /// Ensures that `old` has a `HISTORY` row before it is superseded, because readers at or above the
+    /// compacted revision may still need it.
+    fn ensure_history_row(&mut self, tables: &mut Tables, key: &[u8], old: &KeyRow, location: Location) {
+        // Compaction never removes rows at or above the compacted revision.
         if old.rev.main >= self.compacted.0 || tables.get(HISTORY, &old.rev.key()).is_some() {
             return;
         }
-        // What came before it is compacted.
-        self.put_history(tables, old.rev, HistoryRow::of_put(old, None, key), key, Some(at));
+        // Earlier versions are compacted, so the restored row has no predecessor.
+        self.put_history(tables, old.rev, HistoryRow::for_put(old, None, key), key, Some(location));
     }
 
-    /// Deletes what is left of a range, as far as the budget goes. `None`: more is left.
+    /// Deletes the remaining keys of a range within the budget. Returns `None` if more remain.
     fn delete_slice(
         &mut self,
         tables: &mut Tables,
         delete: &DeleteRange,
-        position: &mut Position,
+        position: &mut CommandProgress,
         budget: &mut usize,
-    ) -> Option<OpReply> {
+    ) -> Option<OpResult> {
         let version = |key: Bytes, entry: Entry<'_>| {
-            (key, KeyRow::read(entry.row), entry.body.expect("a version has a body"))
+            (key, KeyRow::decode(entry.row), entry.body.expect("a version has a body"))
         };
-        let mut doomed = if delete.end == RangeEnd::Single {
+        let mut to_delete = if delete.end == RangeEnd::Single {
             Vec::from_iter(tables.get(KEYS, &delete.key).map(|entry| version(delete.key.clone(), entry)))
         } else {
-            // What was deleted before is gone from KEYS, so each slice starts at the front.
-            let Bounds { from, to } = Bounds::new(&delete.key, &delete.end);
+            // Deleted keys are no longer in `KEYS`, so each slice starts from the beginning.
+            let TableBounds { from, to } = TableBounds::new(&delete.key, &delete.end);
             scans::take(tables, KEYS, (&from, to.as_deref()), *budget + 1, |key, entry| {
                 version(Bytes::copy_from_slice(key), entry)
             })
         };
-        let left = doomed.len() > *budget;
-        doomed.truncate(*budget);
-        *budget -= doomed.len();
-        position.deleted += doomed.len() as u64;
-        for (key, row, at) in doomed {
+        let has_more = to_delete.len() > *budget;
+        to_delete.truncate(*budget);
+        *budget -= to_delete.len();
+        position.deleted += to_delete.len() as u64;
+        for (key, row, location) in to_delete {
             if delete.prev_kv {
-                let kv = KeyValue { key: key.clone(), meta: row.meta(), value: Value::At(at) };
-                self.running.deleted.push(kv);
+                let kv = KeyValue { key: key.clone(), meta: row.meta(), value: Value::Stored(location) };
+                self.output.deleted.push(kv);
             }
-            self.delete_key(tables, key, &row, at, position);
+            self.delete_key(tables, key, &row, location, position);
         }
-        if left {
+        if has_more {
             *budget = 0;
             return None;
         }
-        let previous = std::mem::take(&mut self.running.deleted);
-        let reply = DeleteReply { revision: position.revision(), deleted: position.deleted, previous };
-        Some(OpReply::DeleteRange(reply))
+        let previous = std::mem::take(&mut self.output.deleted);
+        let result = DeleteResult { revision: position.revision(), deleted: position.deleted, previous };
+        Some(OpResult::DeleteRange(result))
     }
 
     /// Deletes one key, whose current version is `old`.
@@ -312,13 +320,13 @@ impl Keys {
         tables: &mut Tables,
         key: Bytes,
         old: &KeyRow,
-        at: Location,
-        position: &mut Position,
+        location: Location,
+        position: &mut CommandProgress,
     ) {
-        let rev = position.take();
-        self.keep_history(tables, &key, old, at);
-        // The tombstone needs no record: its row says everything.
-        self.put_history(tables, rev, HistoryRow::of_delete(Some(old.rev), &key), &key, None);
+        let rev = position.take_rev();
+        self.ensure_history_row(tables, &key, old, location);
+        // A tombstone needs no body, since its row contains everything.
+        self.put_history(tables, rev, HistoryRow::for_delete(Some(old.rev), &key), &key, None);
         tables.remove(KEYS, &key);
         write_rev(rev, &mut self.scratch);
         tables.put(GRAVEYARD, &key, &self.scratch, None);
@@ -326,8 +334,8 @@ impl Keys {
             super::leases::move_key(tables, &key, old.lease, 0);
         }
         let meta = KeyMeta { mod_revision: Revision(rev.main), ..KeyMeta::default() };
-        let previous = KeyValue { key: key.clone(), meta: old.meta(), value: Value::At(at) };
-        self.running.event(Event {
+        let previous = KeyValue { key: key.clone(), meta: old.meta(), value: Value::Stored(location) };
+        self.output.push_event(KeyEvent {
             kind: EventKind::Delete,
             kv: KeyValue { key, meta, value: Value::Absent },
             previous: Some(previous),
@@ -335,7 +343,7 @@ impl Keys {
     }
 }
 
-/// Whether a key and its value fit a record.
+/// Checks that a key and its value fit in a record.
 pub(super) fn check_lengths(key: &[u8], value: &[u8]) -> Result<(), KeysError> {
     if key.len() > USER_KEY_BYTES_MAX {
         return Err(KeysError::KeyTooLong { len: key.len(), max: USER_KEY_BYTES_MAX });
@@ -344,8 +352,9 @@ pub(super) fn check_lengths(key: &[u8], value: &[u8]) -> Result<(), KeysError> {
     if len > max { Err(KeysError::ValueTooLong { len, max }) } else { Ok(()) }
 }
 
-/// Takes a key's tombstone out of the graveyard: the version that recreates it links to it.
-pub(super) fn dig_up(tables: &mut Tables, key: &[u8]) -> Option<Rev> {
+/// Removes a key's tombstone from `GRAVEYARD` and returns its revision, to which the version that recreates
+/// the key links.
+pub(super) fn take_tombstone(tables: &mut Tables, key: &[u8]) -> Option<Rev> {
     if tables.len(GRAVEYARD) == 0 {
         return None;
     }
@@ -354,27 +363,27 @@ pub(super) fn dig_up(tables: &mut Tables, key: &[u8]) -> Option<Rev> {
     Some(rev)
 }
 
-/// A value that [`Keys::need`] made sure of.
-pub(super) fn value_in_memory(tables: &Tables, at: Location, loaded: &Loaded) -> Option<Bytes> {
-    value_of_body(&body_in_memory(tables, at, loaded)?).ok().map(|(_, value)| value)
+/// Returns a value that is cached or that [`Keys::collect_bodies`] has loaded.
+pub(super) fn value_in_memory(tables: &Tables, location: Location, loaded: &LoadedBodies) -> Option<Bytes> {
+    value_of_body(&body_in_memory(tables, location, loaded)?).ok().map(|(_, value)| value)
 }
 
-pub(super) fn body_in_memory(tables: &Tables, at: Location, loaded: &Loaded) -> Option<Bytes> {
-    loaded.get(&at).cloned().or_else(|| match tables.body(at) {
+pub(super) fn body_in_memory(tables: &Tables, location: Location, loaded: &LoadedBodies) -> Option<Bytes> {
+    loaded.get(&location).cloned().or_else(|| match tables.body(location) {
         Body::Ready(body) => Some(body),
         Body::Cold => None,
     })
 }
 
-/// Makes sure that `loaded` has a body, or says that it must be loaded.
-pub(super) fn have_body(tables: &Tables, at: Location, loaded: &mut Loaded, need: &mut Vec<Location>) {
-    if loaded.contains_key(&at) {
+/// Adds a body to `loaded` if it is cached. Otherwise adds its location to `need`.
+pub(super) fn load_or_request(tables: &Tables, location: Location, loaded: &mut LoadedBodies, needed: &mut Vec<Location>) {
+    if loaded.contains_key(&location) {
         return;
     }
-    match tables.body(at) {
+    match tables.body(location) {
         Body::Ready(body) => {
-            loaded.insert(at, body);
+            loaded.insert(location, body);
         }
-        Body::Cold => need.push(at),
+        Body::Cold => needed.push(location),
     }
 }

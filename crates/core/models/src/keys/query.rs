@@ -1,14 +1,15 @@
-//! Reads: ranges at a pinned revision, in slices.
+//! Range reads at a pinned revision, performed in slices.
 //!
-//! A reader pins a revision, then calls [`range_slice`] under the store's read lock, drops the lock, and calls again.
-//! Invariants:
+//! A reader pins a revision, calls [`range_slice`] under the store's read lock, releases the lock, and
+//! repeats. Invariants:
 //!
-//! - What comes out is the key space as of the pinned revision, whatever the writer did between slices: a version
-//!   newer than the pin is followed back along its chain in HISTORY; a key deleted since is found in GRAVEYARD.
-//! - `count` is exact and does not depend on the moment it is taken: the keys there are now, less what the changes
-//!   after the pin added. At the newest revision that is O(log n); a limited range costs its limit.
-//! - A pin below the compacted revision gets [`KeysError::Compacted`], at every slice.
-//! - A slice visits at most `budget` rows of each table and `budget` links of chains.
+//! - The result is the key space at the pinned revision, regardless of writes between slices. A newer version
+//!   is followed back along its chain in `HISTORY`, and a key deleted since is located through `GRAVEYARD`.
+//! - `count` is exact whenever it is computed: it is the current number of keys minus the net number added
+//!   after the pinned revision. At the current revision this takes O(log n) time, so the cost of a limited
+//!   range is proportional to its limit.
+//! - Every slice returns [`KeysError::Compacted`] if the pinned revision is below the compacted one.
+//! - A slice visits at most `budget` rows of each table and follows at most `budget` chain links.
 
 use std::ops::ControlFlow;
 
@@ -17,50 +18,52 @@ use quorate_ids::Revision;
 use quorate_store::{Body, Location, Store, Tables};
 
 use super::command::{RangeEnd, RangeQuery, SortOrder, SortTarget};
-use super::reply::{EventKind, KeyMeta, KeyValue, KeysError, RangeReply, Value};
+use super::result::{EventKind, KeyMeta, KeyValue, KeysError, RangeResult, Value};
 use super::rows::{
     HistoryRow, KeyRow, Rev, compacted_revision, current_revision, history_key, read_rev, value_of_body,
 };
 use crate::keys::tables::{GRAVEYARD, HISTORY, KEYS};
 
-/// Keys that [`range`] visits under one hold of the store's lock.
+/// The number of keys that [`range`] visits per acquisition of the store's lock.
 pub const RANGE_SLICE_KEYS: usize = 256;
-/// Values in memory that one range hands out directly, in bytes; those beyond come as locations, to be read when they
-/// are needed, so that a large answer holds no memory of its own.
-const VALUES_HERE_BYTES_MAX: usize = 1 << 20;
+/// The total size of cached values that one range returns inline. Further values are returned as locations
+/// and read when needed, so that a large result does not hold on to memory.
+const INLINE_VALUES_BYTES_MAX: usize = 1 << 20;
 
-/// Whether a paced operation has more to do.
+/// Whether a sliced operation has more work to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum ScanProgress {
     More,
     Done,
 }
 
-/// Where a range goes on, and what it found.
+/// The state of a range read between slices: its position and its results so far.
 #[derive(Clone, Debug, Default)]
 pub struct RangeResume {
-    /// Found and not yet taken: in the order of the keys, or against it for [`SortOrder::Descend`] by key with a limit.
+    /// The results that have not been taken yet. They are in key order, or in reverse key order for a limited
+    /// range with [`SortOrder::Descend`] by key.
     pub kvs: Vec<KeyValue>,
-    /// Exact once the range is done.
+    /// The number of keys in the range. Exact once the range is complete.
     pub count: u64,
-    /// The limit left keys out. Known once the range is done.
+    /// Whether the limit excluded any keys. Valid once the range is complete.
     pub more: bool,
-    phase: Phase,
-    /// Forwards the first key not yet visited, backwards the bound below which keys are not yet visited.
+    phase: RangePhase,
+    /// In a forward scan, the first unvisited key. In a backward scan, the exclusive upper bound of the
+    /// unvisited keys.
     next: Option<Vec<u8>>,
-    /// The key at `next` is followed back from here.
+    /// The change from which the version chain of the key at `next` is resumed.
     chain: Option<Rev>,
-    found: u64,
-    values_here_bytes: usize,
+    matched: u64,
+    inline_value_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-enum Phase {
+enum RangePhase {
     #[default]
     Walk,
-    /// Walks on, but only counts.
+    /// Scans the range only to count its keys.
     WalkToCount,
-    /// Takes back from `RangeResume::count` what the changes from `next` to `last` added.
+    /// Subtracts from `RangeResume::count` the keys that the changes from `next` to `last` added.
     Changes {
         next: Rev,
         last: Rev,
@@ -68,16 +71,16 @@ enum Phase {
     Done,
 }
 
-/// A range of table keys.
-pub(super) struct Bounds {
+/// A half-open range of table keys.
+pub(super) struct TableBounds {
     pub from: Bytes,
     pub to: Option<Bytes>,
 }
 
-impl Bounds {
+impl TableBounds {
     pub(super) fn new(key: &Bytes, end: &RangeEnd) -> Self {
         let to = match end {
-            RangeEnd::Single => Some(after(key).into()),
+            RangeEnd::Single => Some(successor(key).into()),
             RangeEnd::Before(end) => Some(end.clone()),
             RangeEnd::Unbounded => None,
         };
@@ -89,153 +92,157 @@ impl Bounds {
     }
 }
 
-/// The first key after `key`.
-pub(super) fn after(key: &[u8]) -> Vec<u8> {
-    let mut after = Vec::with_capacity(key.len() + 1);
-    after.extend_from_slice(key);
-    after.push(0);
-    after
+/// Returns the smallest key greater than `key`.
+pub(super) fn successor(key: &[u8]) -> Vec<u8> {
+    let mut next_key = Vec::with_capacity(key.len() + 1);
+    next_key.extend_from_slice(key);
+    next_key.push(0);
+    next_key
 }
 
-/// The newest change that may lie in HISTORY; everything above the compacted revision does.
+/// Returns the latest change in `HISTORY`, which contains every change above the compacted revision.
 pub(super) fn newest_change(tables: &Tables) -> Option<Rev> {
     let mut newest = None;
     tables.scan_reverse(HISTORY, &[], None, &mut |key, _| {
-        newest = Some(Rev::of_key(key));
+        newest = Some(Rev::from_key(key));
         ControlFlow::Break(())
     });
     newest
 }
 
-/// Whether the tables hold changes after `at`: readers of `at` must then look for what was there before.
-fn changed_since(tables: &Tables, at: Revision) -> bool {
-    newest_change(tables).is_some_and(|newest| newest.main > at.0)
+/// Returns whether the tables contain changes after `at`. If so, readers at `at` must look up earlier
+/// versions.
+fn changed_since(tables: &Tables, revision: Revision) -> bool {
+    newest_change(tables).is_some_and(|newest| newest.main > revision.0)
 }
 
-/// The revision that a query reads at, or why it can't be read.
-pub fn resolve_revision(tables: &Tables, asked: Revision) -> Result<Revision, KeysError> {
+/// Returns the revision at which a query reads, or an error if it is compacted or in the future.
+pub fn resolve_revision(tables: &Tables, requested: Revision) -> Result<Revision, KeysError> {
     let current = current_revision(tables);
-    if asked == Revision::ZERO {
+    if requested == Revision::ZERO {
         return Ok(current);
     }
-    if asked > current {
-        return Err(KeysError::FutureRevision { asked, current });
+    if requested > current {
+        return Err(KeysError::FutureRevision { requested, current });
     }
-    check_compacted(tables, asked)?;
-    Ok(asked)
+    check_compacted(tables, requested)?;
+    Ok(requested)
 }
 
-pub(super) fn check_compacted(tables: &Tables, asked: Revision) -> Result<(), KeysError> {
+pub(super) fn check_compacted(tables: &Tables, requested: Revision) -> Result<(), KeysError> {
     let oldest = compacted_revision(tables);
-    if asked < oldest { Err(KeysError::Compacted { asked, oldest }) } else { Ok(()) }
+    if requested < oldest { Err(KeysError::Compacted { requested, oldest }) } else { Ok(()) }
 }
 
 impl RangeQuery {
-    /// One key's newest version, nothing else asked.
+    /// Creates a query for the current version of one key.
     #[must_use]
     pub fn point(key: Bytes) -> Self {
         Self::new(key, RangeEnd::Single)
     }
 
-    /// A range at the newest revision, without limit, order or filter.
+    /// Creates a query for a range at the current revision, without limit, sorting or filters.
     #[must_use]
     pub fn new(key: Bytes, end: RangeEnd) -> Self {
         Self { key, end, ..Self::default() }
     }
 
-    /// Whether it has a bound on revisions.
+    /// Returns whether the query filters by revision.
     #[must_use]
-    pub fn filtered(&self) -> bool {
+    pub fn has_revision_filter(&self) -> bool {
         [self.min_mod_revision, self.max_mod_revision, self.min_create_revision, self.max_create_revision]
             .iter()
             .any(|bound| *bound != Revision::ZERO)
     }
 
-    /// The limit, where the walk itself may stop at it: etcd sorts and filters before it cuts.
-    fn limit_of_walk(&self) -> Option<u64> {
+    /// Returns the limit if the scan itself may stop at it. Otherwise it applies later, because etcd sorts
+    /// and filters before it truncates.
+    fn scan_limit(&self) -> Option<u64> {
         let by_key = self.sort_target == SortTarget::Key;
-        (self.limit > 0 && by_key && !self.filtered()).then_some(self.limit)
+        (self.limit > 0 && by_key && !self.has_revision_filter()).then_some(self.limit)
     }
 
-    fn backwards(&self) -> bool {
-        self.sort_order == SortOrder::Descend && self.limit_of_walk().is_some()
+    fn is_reverse(&self) -> bool {
+        self.sort_order == SortOrder::Descend && self.scan_limit().is_some()
     }
 
-    /// Whether the answer's order depends on values.
+    /// Returns whether the order of the result depends on values.
     #[must_use]
     pub fn sorts_by_value(&self) -> bool {
         self.sort_target == SortTarget::Value && !self.count_only
     }
 }
 
-/// The answer to a query for the newest version of one key, by one lookup. `None`: it takes [`range_slice`], being any other query,
-/// or for a key that is not there or that a command has changed which is not whole yet.
+/// The fast path for reading the current version of one key with a single lookup. Returns `None` if
+/// [`range_slice`] is required: for any other query, for a missing key, or for a key changed by a command
+/// that is still in progress.
 #[must_use]
-pub fn newest_version(tables: &Tables, query: &RangeQuery) -> Option<RangeReply> {
+pub fn newest_version(tables: &Tables, query: &RangeQuery) -> Option<RangeResult> {
     let is_plain =
-        query.revision == Revision::ZERO && !query.keys_only && !query.count_only && !query.filtered();
+        query.revision == Revision::ZERO && !query.keys_only && !query.count_only && !query.has_revision_filter();
     if query.end != RangeEnd::Single || !is_plain {
         return None;
     }
     let (entry, revision) = (tables.get(KEYS, &query.key)?, current_revision(tables));
-    let row = Some(KeyRow::read(entry.row)).filter(|row| row.rev.main <= revision.0)?;
+    let row = Some(KeyRow::decode(entry.row)).filter(|row| row.rev.main <= revision.0)?;
     let kv = KeyValue { key: query.key.clone(), meta: row.meta(), value: value_at(tables, entry.body?) };
-    Some(RangeReply { revision, kvs: vec![kv], more: false, count: 1 })
+    Some(RangeResult { revision, kvs: vec![kv], more: false, count: 1 })
 }
 
-/// Does one slice of a range at revision `at`, which the caller pinned: visible and not compacted at that time.
-/// Sorting, filters and a limit that applies after them are [`finish_range`]'s.
+/// Runs one slice of a range at revision `at`, which must have been visible and not compacted when the caller
+/// pinned it. [`finish_range`] applies sorting, filters and any limit that follows them.
 pub fn range_slice(
     tables: &Tables,
     query: &RangeQuery,
-    at: Revision,
+    revision: Revision,
     resume: &mut RangeResume,
     budget: usize,
-) -> Result<Progress, KeysError> {
-    assert!(budget > 0, "a slice without a budget would never end");
-    check_compacted(tables, at)?;
-    let slice = Slice { tables, query, at, bounds: Bounds::new(&query.key, &query.end), budget };
+) -> Result<ScanProgress, KeysError> {
+    assert!(budget > 0, "the slice budget must be positive");
+    check_compacted(tables, revision)?;
+    let slice = RangeSlice { tables, query, revision, bounds: TableBounds::new(&query.key, &query.end), budget };
     match resume.phase {
-        Phase::Walk if query.count_only => slice.start_count(resume),
-        Phase::Walk | Phase::WalkToCount => slice.walk(resume),
-        Phase::Changes { next, last } => slice.count_changes(resume, next, last),
-        Phase::Done => {}
+        RangePhase::Walk if query.count_only => slice.start_count(resume),
+        RangePhase::Walk | RangePhase::WalkToCount => slice.walk(resume),
+        RangePhase::Changes { next, last } => slice.count_changes(resume, next, last),
+        RangePhase::Done => {}
     }
-    Ok(if matches!(resume.phase, Phase::Done) { Progress::Done } else { Progress::More })
+    Ok(if matches!(resume.phase, RangePhase::Done) { ScanProgress::Done } else { ScanProgress::More })
 }
 
 impl RangeResume {
-    /// Takes what was found so far, to be sent or used at once: the next slices may hold values again.
-    pub fn take_found(&mut self) -> Vec<KeyValue> {
-        self.values_here_bytes = 0;
+    /// Takes the results so far, for immediate use. Later slices may then return inline values again.
+    pub fn take_results(&mut self) -> Vec<KeyValue> {
+        self.inline_value_bytes = 0;
         std::mem::take(&mut self.kvs)
     }
 }
 
-struct Slice<'a> {
+/// The inputs of one slice of a range read.
+struct RangeSlice<'a> {
     tables: &'a Tables,
     query: &'a RangeQuery,
-    at: Revision,
-    bounds: Bounds,
+    revision: Revision,
+    bounds: TableBounds,
     budget: usize,
 }
 
 /// A key that may have a version at the pinned revision.
 enum Candidate {
     Current(KeyRow, Option<Location>),
-    /// Follow the chain from this change, which is after the pin.
+    /// Follow the version chain from this change, which is newer than the pinned revision.
     Chain(Rev),
 }
 
-/// What a scan of one table found, and whether it stopped at its budget.
-struct Scanned {
+/// The candidates from a scan of one table, and the last key visited if the scan stopped at its budget.
+struct CandidateScan {
     candidates: Vec<(Vec<u8>, Candidate)>,
     last_visited: Option<Vec<u8>>,
 }
 
-impl Slice<'_> {
+impl RangeSlice<'_> {
     fn walk(&self, resume: &mut RangeResume) {
-        let done = if changed_since(self.tables, self.at) {
+        let done = if changed_since(self.tables, self.revision) {
             self.walk_past(resume)
         } else {
             self.walk_current(resume)
@@ -243,33 +250,33 @@ impl Slice<'_> {
         if !done {
             return;
         }
-        if !matches!(resume.phase, Phase::WalkToCount) && self.limit_reached(resume) {
+        if !matches!(resume.phase, RangePhase::WalkToCount) && self.limit_reached(resume) {
             self.start_count(resume);
         } else {
-            resume.count = resume.found;
+            resume.count = resume.matched;
             self.finish(resume);
         }
     }
 
     fn finish(&self, resume: &mut RangeResume) {
-        resume.phase = Phase::Done;
+        resume.phase = RangePhase::Done;
         resume.more =
-            self.query.limit_of_walk().is_some_and(|limit| !self.query.count_only && resume.count > limit);
+            self.query.scan_limit().is_some_and(|limit| !self.query.count_only && resume.count > limit);
     }
 
     fn limit_reached(&self, resume: &RangeResume) -> bool {
-        self.query.limit_of_walk().is_some_and(|limit| resume.found >= limit)
+        self.query.scan_limit().is_some_and(|limit| resume.matched >= limit)
     }
 
     fn stop_at_limit(&self, resume: &RangeResume) -> bool {
-        matches!(resume.phase, Phase::Walk) && self.limit_reached(resume)
+        matches!(resume.phase, RangePhase::Walk) && self.limit_reached(resume)
     }
 
-    /// What is left of the range.
+    /// Returns the unvisited part of the range.
     fn rest<'b>(&'b self, next: Option<&'b [u8]>) -> (&'b [u8], Option<&'b [u8]>) {
         let (from, to) = (&*self.bounds.from, self.bounds.to.as_deref());
         match next {
-            Some(next) if self.query.backwards() => (from, Some(next)),
+            Some(next) if self.query.is_reverse() => (from, Some(next)),
             Some(next) => (next, to),
             None => (from, to),
         }
@@ -282,7 +289,7 @@ impl Slice<'_> {
         visit: &mut dyn FnMut(&[u8], quorate_store::Entry<'_>) -> ControlFlow<()>,
     ) {
         let (from, to) = self.rest(next);
-        if self.query.backwards() {
+        if self.query.is_reverse() {
             self.tables.scan_reverse(table, from, to, visit);
         } else {
             self.tables.scan(table, from, to, visit);
@@ -290,17 +297,17 @@ impl Slice<'_> {
     }
 
     fn next_after(&self, key: &[u8]) -> Vec<u8> {
-        if self.query.backwards() { key.to_vec() } else { after(key) }
+        if self.query.is_reverse() { key.to_vec() } else { successor(key) }
     }
 
-    /// Every row of KEYS is as old as the pin. Returns whether the walk is over.
+    /// Scans when no row of `KEYS` is newer than the pinned revision. Returns whether the scan is complete.
     fn walk_current(&self, resume: &mut RangeResume) -> bool {
         let next = resume.next.take();
         resume.chain = None;
         let mut visited = 0;
         let mut stopped_at = None;
         self.scan(KEYS, next.as_deref(), &mut |key, entry| {
-            let row = KeyRow::read(entry.row);
+            let row = KeyRow::decode(entry.row);
             self.emit(resume, key, row.meta(), entry.body);
             visited += 1;
             if self.stop_at_limit(resume) {
@@ -316,21 +323,21 @@ impl Slice<'_> {
         resume.next.is_none()
     }
 
-    /// Some rows are newer than the pin. Returns whether the walk is over.
+    /// Scans when some rows are newer than the pinned revision. Returns whether the scan is complete.
     fn walk_past(&self, resume: &mut RangeResume) -> bool {
         let next = resume.next.take();
         let keys = self.candidates(KEYS, next.as_deref());
-        let graves = self.candidates(GRAVEYARD, next.as_deref());
-        let before = |a: &[u8], b: &[u8]| if self.query.backwards() { a > b } else { a < b };
-        // Only up to where both tables were visited is it known what comes next.
-        let horizon = [keys.last_visited, graves.last_visited]
+        let tombstones = self.candidates(GRAVEYARD, next.as_deref());
+        let before = |a: &[u8], b: &[u8]| if self.query.is_reverse() { a > b } else { a < b };
+        // The merged order is known only up to the key that both table scans have reached.
+        let horizon = [keys.last_visited, tombstones.last_visited]
             .into_iter()
             .flatten()
             .reduce(|a, b| if before(&a, &b) { a } else { b });
         let mut candidates = keys.candidates;
-        candidates.extend(graves.candidates);
+        candidates.extend(tombstones.candidates);
         candidates
-            .sort_unstable_by(|(a, _), (b, _)| if self.query.backwards() { b.cmp(a) } else { a.cmp(b) });
+            .sort_unstable_by(|(a, _), (b, _)| if self.query.is_reverse() { b.cmp(a) } else { a.cmp(b) });
         let mut links = self.budget;
         for (key, candidate) in candidates {
             if horizon.as_ref().is_some_and(|horizon| before(horizon, &key)) {
@@ -340,13 +347,13 @@ impl Slice<'_> {
                 Candidate::Current(row, body) => self.emit(resume, &key, row.meta(), body),
                 Candidate::Chain(newest) => {
                     let from = resume.chain.take().unwrap_or(newest);
-                    match version_at(self.tables, from, self.at, &mut links) {
-                        Past::Version(meta, body) => self.emit(resume, &key, meta, Some(body)),
-                        Past::Nothing => {}
-                        Past::Further(rev) => {
+                    match version_at(self.tables, from, self.revision, &mut links) {
+                        ChainLookup::Version(meta, body) => self.emit(resume, &key, meta, Some(body)),
+                        ChainLookup::Absent => {}
+                        ChainLookup::Continue(rev) => {
                             resume.chain = Some(rev);
-                            // Inclusive: this key is not done.
-                            resume.next = Some(if self.query.backwards() { after(&key) } else { key });
+                            // Resume at this key, since its chain is not finished.
+                            resume.next = Some(if self.query.is_reverse() { successor(&key) } else { key });
                             return false;
                         }
                     }
@@ -360,18 +367,18 @@ impl Slice<'_> {
         resume.next.is_none()
     }
 
-    fn candidates(&self, table: quorate_store::TableId, next: Option<&[u8]>) -> Scanned {
-        let mut scanned = Scanned { candidates: Vec::new(), last_visited: None };
+    fn candidates(&self, table: quorate_store::TableId, next: Option<&[u8]>) -> CandidateScan {
+        let mut scanned = CandidateScan { candidates: Vec::new(), last_visited: None };
         let mut visited = 0;
         self.scan(table, next, &mut |key, entry| {
             visited += 1;
             let candidate = if table == GRAVEYARD {
                 let rev = read_rev(entry.row);
-                (rev.main > self.at.0).then_some(Candidate::Chain(rev))
+                (rev.main > self.revision.0).then_some(Candidate::Chain(rev))
             } else {
-                let row = KeyRow::read(entry.row);
-                let past = row.rev.main > self.at.0;
-                Some(if past { Candidate::Chain(row.rev) } else { Candidate::Current(row, entry.body) })
+                let row = KeyRow::decode(entry.row);
+                let is_newer = row.rev.main > self.revision.0;
+                Some(if is_newer { Candidate::Chain(row.rev) } else { Candidate::Current(row, entry.body) })
             };
             scanned.candidates.extend(candidate.map(|candidate| (key.to_vec(), candidate)));
             if visited == self.budget {
@@ -384,8 +391,8 @@ impl Slice<'_> {
     }
 
     fn emit(&self, resume: &mut RangeResume, key: &[u8], meta: KeyMeta, body: Option<Location>) {
-        resume.found += 1;
-        if matches!(resume.phase, Phase::WalkToCount) {
+        resume.matched += 1;
+        if matches!(resume.phase, RangePhase::WalkToCount) {
             return;
         }
         let body = body.expect("a version has a body");
@@ -394,46 +401,47 @@ impl Slice<'_> {
             resume.kvs.push(KeyValue { key, meta, value: Value::Absent });
             return;
         }
-        let value = if resume.values_here_bytes < VALUES_HERE_BYTES_MAX {
+        let value = if resume.inline_value_bytes < INLINE_VALUES_BYTES_MAX {
             value_at(self.tables, body)
         } else {
-            Value::At(body)
+            Value::Stored(body)
         };
-        if let Value::Here(bytes) = &value {
-            resume.values_here_bytes += bytes.len();
+        if let Value::Inline(bytes) = &value {
+            resume.inline_value_bytes += bytes.len();
         }
         resume.kvs.push(KeyValue { key, meta, value });
     }
 
-    /// The keys there are now; then, if there were changes after the pin, the cheaper way back to it.
+    /// Counts the current keys. If there are changes after the pinned revision, chooses the cheaper way to
+    /// correct the count.
     fn start_count(&self, resume: &mut RangeResume) {
         let (from, to) = (&*self.bounds.from, self.bounds.to.as_deref());
-        let now = self.tables.count(KEYS, from, to);
-        let last = newest_change(self.tables).filter(|last| last.main > self.at.0);
+        let current_count = self.tables.count(KEYS, from, to);
+        let last = newest_change(self.tables).filter(|last| last.main > self.revision.0);
         let Some(last) = last else {
-            resume.count = now;
+            resume.count = current_count;
             return self.finish(resume);
         };
-        let next = Rev { main: self.at.0 + 1, sub: 0 };
+        let next = Rev { main: self.revision.0 + 1, sub: 0 };
         let changes = self.tables.count(HISTORY, &next.key(), None);
-        if changes > now + self.tables.count(GRAVEYARD, from, to) {
-            // Walks the range again from its start, only counting: fewer rows than there are changes.
-            resume.found = 0;
+        if changes > current_count + self.tables.count(GRAVEYARD, from, to) {
+            // The range has fewer rows than there are changes, so rescan it from the start and only count.
+            resume.matched = 0;
             resume.next = None;
             resume.chain = None;
-            resume.phase = Phase::WalkToCount;
+            resume.phase = RangePhase::WalkToCount;
         } else {
-            resume.count = now;
-            resume.phase = Phase::Changes { next, last };
+            resume.count = current_count;
+            resume.phase = RangePhase::Changes { next, last };
         }
     }
 
     fn count_changes(&self, resume: &mut RangeResume, next: Rev, last: Rev) {
         let mut visited = 0;
-        let mut go_on = None;
+        let mut resume_at = None;
         self.tables.scan(HISTORY, &next.key(), Some(&last.next().key()), &mut |key, entry| {
-            let rev = Rev::of_key(key);
-            let row = HistoryRow::read(rev, entry.row);
+            let rev = Rev::from_key(key);
+            let row = HistoryRow::decode(rev, entry.row);
             let added = row.keys_added();
             if added != 0 {
                 let inside = match row.key {
@@ -446,69 +454,70 @@ impl Slice<'_> {
             }
             visited += 1;
             if visited == self.budget {
-                go_on = Some(rev.next());
+                resume_at = Some(rev.next());
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())
         });
-        match go_on {
-            Some(next) => resume.phase = Phase::Changes { next, last },
+        match resume_at {
+            Some(next) => resume.phase = RangePhase::Changes { next, last },
             None => self.finish(resume),
         }
     }
 }
 
-/// What the chain of a key had at a revision.
-pub(super) enum Past {
+/// The state of a key at a revision, according to its version chain.
+pub(super) enum ChainLookup {
     Version(KeyMeta, Location),
-    Nothing,
-    /// Not known yet: go on from this change.
-    Further(Rev),
+    Absent,
+    /// The link budget is exhausted. Continue from this change.
+    Continue(Rev),
 }
 
-/// Follows a key's chain from a change back to the version at `at`, at most `links` links.
-pub(super) fn version_at(tables: &Tables, from: Rev, at: Revision, links: &mut usize) -> Past {
+/// Follows a key's version chain from a change back to the version at `at`, using at most `links` links.
+pub(super) fn version_at(tables: &Tables, from: Rev, revision: Revision, links: &mut usize) -> ChainLookup {
     let mut rev = from;
     loop {
         if *links == 0 {
-            return Past::Further(rev);
+            return ChainLookup::Continue(rev);
         }
         *links -= 1;
-        // Nothing that a reader may still see is missing; what is gone is below the compacted revision.
-        let Some(entry) = tables.get(HISTORY, &rev.key()) else { return Past::Nothing };
-        let row = HistoryRow::read(rev, entry.row);
-        if rev.main <= at.0 {
+        // A missing row is below the compacted revision. Every version that a reader may still see is
+        // present.
+        let Some(entry) = tables.get(HISTORY, &rev.key()) else { return ChainLookup::Absent };
+        let row = HistoryRow::decode(rev, entry.row);
+        if rev.main <= revision.0 {
             return match row.kind {
-                EventKind::Put => Past::Version(row.meta(rev), entry.body.expect("a version has a body")),
-                EventKind::Delete => Past::Nothing,
+                EventKind::Put => ChainLookup::Version(row.meta(rev), entry.body.expect("a version has a body")),
+                EventKind::Delete => ChainLookup::Absent,
             };
         }
         match row.previous {
             Some(previous) => rev = previous,
-            None => return Past::Nothing,
+            None => return ChainLookup::Absent,
         }
     }
 }
 
-/// The value if it is in memory, else where it lies.
-pub(super) fn value_at(tables: &Tables, at: Location) -> Value {
-    match tables.body(at) {
-        Body::Ready(body) => value_of_body(&body).map_or(Value::At(at), |(_, value)| Value::Here(value)),
-        Body::Cold => Value::At(at),
+/// Returns the value if it is cached, and its location otherwise.
+pub(super) fn value_at(tables: &Tables, location: Location) -> Value {
+    match tables.body(location) {
+        Body::Ready(body) => value_of_body(&body).map_or(Value::Stored(location), |(_, value)| Value::Inline(value)),
+        Body::Cold => Value::Stored(location),
     }
 }
 
-/// Sorts, filters and cuts what [`range_slice`] found, as etcd does. `value_of` gives a version's value where the
-/// order depends on it; `revision` is the store's.
+/// Sorts, filters and truncates the results of [`range_slice`], as etcd does. `value_of` loads a value when
+/// the order depends on it. `revision` is the store's current revision.
 pub fn finish_range<E>(
     query: &RangeQuery,
     resume: RangeResume,
     revision: Revision,
     value_of: &mut dyn FnMut(&Value) -> Result<Bytes, E>,
-) -> Result<RangeReply, E> {
-    assert!(matches!(resume.phase, Phase::Done), "the range is not done");
+) -> Result<RangeResult, E> {
+    assert!(matches!(resume.phase, RangePhase::Done), "the range is not complete");
     let RangeResume { mut kvs, count, mut more, .. } = resume;
-    if query.filtered() {
+    if query.has_revision_filter() {
         let within = |revision: Revision, min: Revision, max: Revision| {
             revision >= min && (max == Revision::ZERO || revision <= max)
         };
@@ -517,8 +526,8 @@ pub fn finish_range<E>(
                 && within(kv.meta.create_revision, query.min_create_revision, query.max_create_revision)
         });
     }
-    // A walk with a limit came in its order already.
-    if query.limit_of_walk().is_none() {
+    // A scan that applied the limit itself has already produced the right order.
+    if query.scan_limit().is_none() {
         sort(query, &mut kvs, value_of)?;
         if query.limit > 0 && kvs.len() as u64 > query.limit {
             kvs.truncate(usize::try_from(query.limit).unwrap_or(usize::MAX));
@@ -528,10 +537,10 @@ pub fn finish_range<E>(
     if query.keys_only {
         kvs.iter_mut().for_each(|kv| kv.value = Value::Absent);
     }
-    Ok(RangeReply { revision, kvs, more, count })
+    Ok(RangeResult { revision, kvs, more, count })
 }
 
-/// Keys whose rows are equal in what is sorted by stay in their own order, in both directions.
+/// Sorts the results. Ties stay in ascending key order, in both directions.
 fn sort<E>(
     query: &RangeQuery,
     kvs: &mut Vec<KeyValue>,
@@ -559,18 +568,19 @@ fn sort<E>(
     Ok(())
 }
 
-/// A whole range: pins the visible revision (or the one asked for) and reads in slices of [`RANGE_SLICE_KEYS`].
-/// Values that are not in memory come as [`Value::At`]: hold a [`Store::pin`] from before the call until they are read.
-pub fn range(store: &Store, query: &RangeQuery) -> Result<RangeReply, KeysError> {
+/// Reads a complete range at the current or requested revision, in slices of [`RANGE_SLICE_KEYS`]. Uncached
+/// values are returned as [`Value::Stored`], so hold a [`Store::pin`] from before this call until they have
+/// been read.
+pub fn range(store: &Store, query: &RangeQuery) -> Result<RangeResult, KeysError> {
     let mut resume = RangeResume::default();
     let _pin = store.pin();
     let mut tables = store.read();
-    if let Some(reply) = newest_version(&tables, query) {
-        return Ok(reply);
+    if let Some(result) = newest_version(&tables, query) {
+        return Ok(result);
     }
     let current = current_revision(&tables);
-    let at = resolve_revision(&tables, query.revision)?;
-    while range_slice(&tables, query, at, &mut resume, RANGE_SLICE_KEYS)? == Progress::More {
+    let revision = resolve_revision(&tables, query.revision)?;
+    while range_slice(&tables, query, revision, &mut resume, RANGE_SLICE_KEYS)? == ScanProgress::More {
         drop(tables);
         tables = store.read();
     }
@@ -578,17 +588,17 @@ pub fn range(store: &Store, query: &RangeQuery) -> Result<RangeReply, KeysError>
     finish_range(query, resume, current, &mut |value| load_value(store, value))
 }
 
-/// A value wherever it lies. Reads the disk where it must: never with the store's lock held.
+/// Returns the bytes of a value. This may read from disk, so never call it while holding the store's lock.
 pub fn load_value(store: &Store, value: &Value) -> Result<Bytes, KeysError> {
-    value.at_hand().or_else(|at| value_in(&store.load(at).map_err(unreadable)?))
+    value.inline_or_location().or_else(|location| value_in(&store.load(location).map_err(unreadable_error)?))
 }
 
-/// The value in a version's body.
+/// Extracts the value from a version's body.
 pub fn value_in(body: &Bytes) -> Result<Bytes, KeysError> {
-    value_of_body(body).map(|(_, value)| value).map_err(unreadable)
+    value_of_body(body).map(|(_, value)| value).map_err(unreadable_error)
 }
 
-/// The error for a body that can't be read.
-pub fn unreadable(error: impl ToString) -> KeysError {
+/// Returns the error for a body that cannot be read.
+pub fn unreadable_error(error: impl ToString) -> KeysError {
     KeysError::Unreadable { reason: error.to_string() }
 }

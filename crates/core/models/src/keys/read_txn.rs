@@ -1,9 +1,13 @@
-//! Transactions that change nothing, answered without the log: by the tables, at one pinned revision, in slices.
+//! Read-only transactions, which bypass the log. They are evaluated against the tables at one pinned
+//! revision, in slices.
 //!
-//! The caller calls [`ReadTxn::step`] under the store's read lock, drops the lock, loads what was asked for, and calls
-//! again. Invariants: the answer is what the command would have answered had it been applied right after the pinned
-//! revision (compares and answers go through the same code as there); a slice visits at most its budget of rows; of
-//! the values that compares look at, at most a slice's are held.
+//! The caller calls [`ReadTxn::step`] under the store's read lock, releases the lock, loads any requested
+//! bodies, and repeats. Invariants:
+//!
+//! - The result equals that of the same command applied right after the pinned revision. Both paths share the
+//!   code for comparisons and results.
+//! - A slice visits at most its budget of rows.
+//! - At most one slice's worth of the values needed for comparisons is held in memory.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -13,116 +17,116 @@ use quorate_ids::Revision;
 use quorate_store::{Location, Tables};
 
 use super::command::{Compare, CompareTarget, Op, RangeEnd, RangeQuery, Txn};
-use super::ops::{Leaf, Loaded};
-use super::query::{Progress, RangeResume, finish_range, range_slice, resolve_revision, value_in};
-use super::reply::{KeyValue, KeysError, OpReply, TxnReply, Value};
+use super::ops::{LeafOp, LoadedBodies};
+use super::query::{ScanProgress, RangeResume, finish_range, range_slice, resolve_revision, value_in};
+use super::result::{KeyValue, KeysError, OpResult, TxnResult, Value};
 use super::rows::current_revision;
 use super::txn::{
-    NESTED_TXNS_MAX, branch, flatten, holds_for_nothing, holds_for_number, nest_replies, satisfies,
+    NESTED_TXNS_MAX, branch, flatten, holds_for_empty_range, holds_for_number, nest_results, satisfies,
 };
 
 impl Txn {
-    /// Whether no branch changes anything: such a transaction needs no place in the log.
+    /// Returns whether no branch changes anything. Such a transaction does not need to go through the log.
     #[must_use]
-    pub fn reads_only(&self) -> bool {
+    pub fn is_read_only(&self) -> bool {
         self.success.iter().chain(&self.failure).all(|op| match op {
             Op::Range(_) => true,
-            Op::Txn(nested) => nested.reads_only(),
+            Op::Txn(nested) => nested.is_read_only(),
             Op::Put(_) | Op::DeleteRange(_) => false,
         })
     }
 }
 
-/// What one slice of a read-only transaction came to.
+/// The outcome of one slice of a read-only transaction.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReadStep {
-    /// A slice is done; call again.
+    /// One slice is complete. Call `step` again.
     More,
-    /// Load these bodies, hand each to [`ReadTxn::loaded`], and call again.
-    Need(Vec<Location>),
-    Done(TxnReply),
+    /// Load these bodies, pass each to [`ReadTxn::loaded`], and call `step` again.
+    NeedBodies(Vec<Location>),
+    Done(TxnResult),
 }
 
-/// A read-only transaction under way. Hold a pin of the store from before [`ReadTxn::start`] until the answer's values
-/// are read.
+/// A read-only transaction in progress. Hold a pin on the store from before [`ReadTxn::start`] until the
+/// result's values have been read.
 #[derive(Debug)]
 pub struct ReadTxn<'a> {
     txn: &'a Txn,
-    at: Revision,
-    /// Transactions whose compares are to be judged, the next one last.
-    judging: Vec<&'a Txn>,
-    /// The compare under way in the transaction that is judged.
+    revision: Revision,
+    /// The stack of transactions whose comparisons remain to be evaluated.
+    pending_txns: Vec<&'a Txn>,
+    /// The index of the current comparison in the transaction on top of the stack.
     compare: usize,
     path: Vec<bool>,
-    /// Once all compares are judged: the ranges of the branches that were taken.
+    /// The ranges of the chosen branches, once all comparisons are evaluated.
     ranges: Option<Vec<&'a RangeQuery>>,
-    results: Vec<OpReply>,
+    results: Vec<OpResult>,
     resume: RangeResume,
-    /// What the compare under way is still to look at.
+    /// The keys that the current comparison has yet to check.
     queued: VecDeque<KeyValue>,
-    compare_found_any: bool,
+    compare_matched_any: bool,
     walk_done: bool,
-    loaded: Loaded,
+    loaded: LoadedBodies,
 }
 
-enum Judged {
+enum CompareOutcome {
     Holds,
     Fails,
-    Unknown(ReadStep),
+    Pending(ReadStep),
 }
 
 impl<'a> ReadTxn<'a> {
-    /// Pins the newest revision. `txn` must read only.
+    /// Starts the transaction at the current revision. `txn` must be read-only.
     #[must_use]
     pub fn start(tables: &Tables, txn: &'a Txn) -> Self {
-        assert!(txn.reads_only(), "a transaction that changes something goes through the log");
+        assert!(txn.is_read_only(), "a transaction that writes must go through the log");
         Self {
             txn,
-            at: current_revision(tables),
-            judging: vec![txn],
+            revision: current_revision(tables),
+            pending_txns: vec![txn],
             compare: 0,
             path: Vec::new(),
             ranges: None,
             results: Vec::new(),
             resume: RangeResume::default(),
             queued: VecDeque::new(),
-            compare_found_any: false,
+            compare_matched_any: false,
             walk_done: false,
-            loaded: Loaded::new(),
+            loaded: LoadedBodies::new(),
         }
     }
 
-    /// The pinned revision.
+    /// Returns the pinned revision.
     #[must_use]
     pub fn revision(&self) -> Revision {
-        self.at
+        self.revision
     }
 
-    /// Takes a body that was asked for.
-    pub fn loaded(&mut self, at: Location, body: Bytes) {
-        self.loaded.insert(at, body);
+    /// Supplies a requested body.
+    pub fn loaded(&mut self, location: Location, body: Bytes) {
+        self.loaded.insert(location, body);
     }
 
-    /// Goes on, visiting at most about `budget` rows. [`KeysError::Compacted`] may come at every step: the pinned
-    /// revision was compacted meanwhile.
+    /// Runs the next slice, visiting about `budget` rows at most. Any step may fail with
+    /// [`KeysError::Compacted`] if the pinned revision has been compacted.
     pub fn step(&mut self, tables: &Tables, budget: usize) -> Result<ReadStep, KeysError> {
-        let mut points = 0;
-        while let Some(txn) = self.judging.last().copied() {
+        let mut point_compares = 0;
+        while let Some(txn) = self.pending_txns.last().copied() {
             let Some(compare) = txn.compare.get(self.compare) else {
-                self.judged(txn, true)?;
+                self.take_branch(txn, true)?;
                 continue;
             };
-            match self.judge(tables, compare, budget)? {
-                Judged::Holds => {
+            match self.evaluate_compare(tables, compare, budget)? {
+                CompareOutcome::Holds => {
                     self.compare += 1;
-                    self.forget_compare();
+                    self.reset_compare();
                 }
-                Judged::Fails => self.judged(txn, false)?,
-                Judged::Unknown(step) => return Ok(step),
+                CompareOutcome::Fails => self.take_branch(txn, false)?,
+                CompareOutcome::Pending(step) => return Ok(step),
             }
-            // Another compare is another slice, unless it is of one key.
-            points += 1;
-            if compare.end != RangeEnd::Single || points == budget {
+            // Each range comparison ends the slice. Single-key comparisons share one.
+            point_compares += 1;
+            if compare.end != RangeEnd::Single || point_compares == budget {
                 return Ok(ReadStep::More);
             }
         }
@@ -131,9 +135,9 @@ impl<'a> ReadTxn<'a> {
             flatten(self.txn, &mut self.path.iter().copied(), &mut leaves);
             let mut ranges = Vec::with_capacity(leaves.len());
             for leaf in leaves {
-                let Leaf::Range(query) = leaf else { unreachable!("the transaction reads only") };
-                if query.revision > self.at {
-                    return Err(KeysError::FutureRevision { asked: query.revision, current: self.at });
+                let LeafOp::Range(query) = leaf else { unreachable!("the transaction is read-only") };
+                if query.revision > self.revision {
+                    return Err(KeysError::FutureRevision { requested: query.revision, current: self.revision });
                 }
                 resolve_revision(tables, query.revision)?;
                 ranges.push(query);
@@ -143,113 +147,114 @@ impl<'a> ReadTxn<'a> {
         self.read(tables, budget)
     }
 
-    fn forget_compare(&mut self) {
+    fn reset_compare(&mut self) {
         self.resume = RangeResume::default();
         self.queued.clear();
         self.loaded.clear();
-        self.compare_found_any = false;
+        self.compare_matched_any = false;
         self.walk_done = false;
     }
 
-    /// A transaction's branch is known: those nested in it are next, in their order.
-    fn judged(&mut self, txn: &'a Txn, succeeded: bool) -> Result<(), KeysError> {
-        self.forget_compare();
+    /// Records a transaction's branch, and queues the transactions nested in that branch in order.
+    fn take_branch(&mut self, txn: &'a Txn, succeeded: bool) -> Result<(), KeysError> {
+        self.reset_compare();
         self.compare = 0;
-        self.judging.pop();
+        self.pending_txns.pop();
         self.path.push(succeeded);
         let nested = branch(txn, succeeded).iter().rev().filter_map(|op| match op {
             Op::Txn(nested) => Some(&**nested),
             Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) => None,
         });
-        self.judging.extend(nested);
-        if self.path.len() + self.judging.len() > NESTED_TXNS_MAX + 1 {
+        self.pending_txns.extend(nested);
+        if self.path.len() + self.pending_txns.len() > NESTED_TXNS_MAX + 1 {
             return Err(KeysError::TooManyNested { max: NESTED_TXNS_MAX });
         }
         Ok(())
     }
 
-    fn judge(&mut self, tables: &Tables, compare: &Compare, budget: usize) -> Result<Judged, KeysError> {
+    fn evaluate_compare(&mut self, tables: &Tables, compare: &Compare, budget: usize) -> Result<CompareOutcome, KeysError> {
         let mut query = RangeQuery::new(compare.key.clone(), compare.end.clone());
         query.keys_only = !matches!(compare.target, CompareTarget::Value(_));
         if self.queued.is_empty() && !self.walk_done {
-            let progress = range_slice(tables, &query, self.at, &mut self.resume, budget)?;
-            self.walk_done = progress == Progress::Done;
-            self.queued.extend(self.resume.take_found());
+            let progress = range_slice(tables, &query, self.revision, &mut self.resume, budget)?;
+            self.walk_done = progress == ScanProgress::Done;
+            self.queued.extend(self.resume.take_results());
         }
         while let Some(kv) = self.queued.front() {
-            self.compare_found_any = true;
+            self.compare_matched_any = true;
             let holds = match &compare.target {
-                CompareTarget::Value(wanted) => match self.value(&kv.value)? {
-                    Some(value) => satisfies(compare.op, value.cmp(wanted)),
-                    None => return Ok(Judged::Unknown(ReadStep::Need(self.missing()))),
+                CompareTarget::Value(expected) => match self.value(&kv.value)? {
+                    Some(value) => satisfies(compare.op, value.cmp(expected)),
+                    None => return Ok(CompareOutcome::Pending(ReadStep::NeedBodies(self.missing_bodies()))),
                 },
                 target => holds_for_number(compare.op, &kv.meta, target),
             };
             if !holds {
-                return Ok(Judged::Fails);
+                return Ok(CompareOutcome::Fails);
             }
             self.queued.pop_front();
         }
         self.loaded.clear();
         if !self.walk_done {
-            return Ok(Judged::Unknown(ReadStep::More));
+            return Ok(CompareOutcome::Pending(ReadStep::More));
         }
-        let holds = self.compare_found_any || holds_for_nothing(compare);
-        Ok(if holds { Judged::Holds } else { Judged::Fails })
+        let holds = self.compare_matched_any || holds_for_empty_range(compare);
+        Ok(if holds { CompareOutcome::Holds } else { CompareOutcome::Fails })
     }
 
-    /// A value that is at hand.
+    /// Returns a value if it is inline or has been loaded.
     fn value(&self, value: &Value) -> Result<Option<Bytes>, KeysError> {
-        value.at_hand().map(Some).or_else(|at| self.loaded.get(&at).map(value_in).transpose())
+        value.inline_or_location().map(Some).or_else(|location| self.loaded.get(&location).map(value_in).transpose())
     }
 
-    fn missing(&self) -> Vec<Location> {
+    fn missing_bodies(&self) -> Vec<Location> {
         let cold = self.queued.iter().filter_map(|kv| match &kv.value {
-            Value::At(at) if !self.loaded.contains_key(at) => Some(*at),
-            Value::At(_) | Value::Here(_) | Value::Absent => None,
+            Value::Stored(location) if !self.loaded.contains_key(location) => Some(*location),
+            Value::Stored(_) | Value::Inline(_) | Value::Absent => None,
         });
         cold.collect()
     }
 
     fn read(&mut self, tables: &Tables, budget: usize) -> Result<ReadStep, KeysError> {
-        let mut left = budget;
+        let mut remaining = budget;
         loop {
-            let ranges = self.ranges.as_deref().expect("the path is known");
+            let ranges = self.ranges.as_deref().expect("the branches have been chosen");
             let Some(query) = ranges.get(self.results.len()).copied() else { break };
-            if left == 0 {
+            if remaining == 0 {
                 return Ok(ReadStep::More);
             }
-            let at = if query.revision == Revision::ZERO { self.at } else { query.revision };
-            let found = self.resume.kvs.len();
-            if range_slice(tables, query, at, &mut self.resume, left)? == Progress::More {
+            let read_revision = if query.revision == Revision::ZERO { self.revision } else { query.revision };
+            let count_before = self.resume.kvs.len();
+            if range_slice(tables, query, read_revision, &mut self.resume, remaining)? == ScanProgress::More {
                 return Ok(ReadStep::More);
             }
-            left = left.saturating_sub((self.resume.kvs.len() - found).max(1));
+            remaining = remaining.saturating_sub((self.resume.kvs.len() - count_before).max(1));
             if query.sorts_by_value()
                 && let Some(need) = self.cold_values_to_sort(budget)?
             {
-                return Ok(ReadStep::Need(need));
+                return Ok(ReadStep::NeedBodies(need));
             }
             let resume = std::mem::take(&mut self.resume);
             let value_of = &mut |value: &Value| {
-                Ok::<_, Infallible>(value.at_hand().expect("values to sort by were loaded"))
+                Ok::<_, Infallible>(value.inline_or_location().expect("the values to sort by have been loaded"))
             };
-            let Ok(reply) = finish_range(query, resume, self.at, value_of);
-            self.results.push(OpReply::Range(reply));
+            let Ok(result) = finish_range(query, resume, self.revision, value_of);
+            self.results.push(OpResult::Range(result));
         }
         let mut results = std::mem::take(&mut self.results).into_iter();
-        let reply = nest_replies(self.txn, &mut self.path.iter().copied(), &mut results, self.at);
-        Ok(ReadStep::Done(reply))
+        let result = nest_results(self.txn, &mut self.path.iter().copied(), &mut results, self.revision);
+        Ok(ReadStep::Done(result))
     }
 
-    /// Puts loaded values where they belong; says which are still to be loaded, a slice of them.
+    /// Replaces locations with the values loaded so far. Returns up to `budget` locations that still need
+    /// loading.
     fn cold_values_to_sort(&mut self, budget: usize) -> Result<Option<Vec<Location>>, KeysError> {
         let mut need = Vec::new();
         for kv in &mut self.resume.kvs {
-            let Value::At(at) = kv.value else { continue };
-            match self.loaded.remove(&at) {
-                Some(body) => kv.value = Value::Here(value_in(&body)?),
-                None if need.len() < budget => need.push(at),
+            let Value::Stored(location) = kv.value else { continue };
+            match self.loaded.remove(&location) {
+                Some(body) => kv.value = Value::Inline(value_in(&body)?),
+                None if need.len() < budget => need.push(location),
                 None => {}
             }
         }

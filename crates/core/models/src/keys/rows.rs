@@ -1,23 +1,25 @@
-//! What the keys model's tables hold, byte by byte. `docs/formats/keys-tables.md` is the specification.
+//! The row encodings of the keys model's tables, as specified in `docs/formats/keys-tables.md`.
 //!
-//! Invariants: rows are as short as they can be, since all of them stay in memory; distances between revisions are
-//! never negative (a version's creation and predecessor are never after it). The store checks every row's bytes
-//! before it shows them, so a row that does not parse is a fault of this program: reading one panics, which fails
-//! this member alone.
+//! Rows are as short as possible because all of them stay in memory. Revisions are stored as differences,
+//! which are never negative: a version's creation and predecessor never come after it.
+//!
+//! The store verifies the bytes of every row before returning them, so a row that does not parse indicates a
+//! bug. Decoding it panics, which stops only this member.
 
 use bytes::Bytes;
 use quorate_codec::{ByteReader, put_varint, put_varints, unzigzag, zigzag};
 use quorate_ids::Revision;
 use quorate_store::{KEY_BYTES_MAX, Tables};
 
-use super::reply::{EventKind, KeyMeta};
+use super::result::{EventKind, KeyMeta};
 use crate::keys::tables::{HISTORY_KEYS, KEYS_META};
-use crate::parts::bit;
+use crate::encoding::bit;
 use crate::scans;
 
-/// A user's key is at most this long: a row of HISTORY_KEYS names it behind a revision.
+/// The maximum length of a user's key. It leaves space for the revision that precedes the key in
+/// `HISTORY_KEYS`.
 pub const USER_KEY_BYTES_MAX: usize = KEY_BYTES_MAX - REV_BYTES;
-/// Keys up to this length stand in their HISTORY rows; longer ones have a row of HISTORY_KEYS.
+/// Keys up to this length are stored inside their `HISTORY` rows. Longer keys get a row in `HISTORY_KEYS`.
 pub(super) const KEY_IN_ROW_BYTES_MAX: usize = 900;
 pub(super) const REV_BYTES: usize = 12;
 /// The revision of an empty store.
@@ -27,7 +29,7 @@ const META_REVISION: &[u8] = b"r";
 const META_COMPACTED: &[u8] = b"c";
 const META_IMPORTING: &[u8] = b"i";
 
-/// A change: the revision and its number within it.
+/// Identifies a change by its revision and its sub-revision, as in etcd.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rev {
     pub main: u64,
@@ -35,7 +37,7 @@ pub(super) struct Rev {
 }
 
 impl Rev {
-    /// The change's key in HISTORY: orders as the changes do.
+    /// Returns the change's key in `HISTORY`. Keys sort in the order of the changes.
     pub(super) fn key(self) -> [u8; REV_BYTES] {
         let mut key = [0; REV_BYTES];
         key[..8].copy_from_slice(&self.main.to_be_bytes());
@@ -43,7 +45,7 @@ impl Rev {
         key
     }
 
-    pub(super) fn of_key(key: &[u8]) -> Self {
+    pub(super) fn from_key(key: &[u8]) -> Self {
         let (main, sub) = key.split_at(8);
         Self {
             main: u64::from_be_bytes(main.try_into().expect("a HISTORY key has 12 bytes")),
@@ -51,7 +53,7 @@ impl Rev {
         }
     }
 
-    /// The first change that can come after this one.
+    /// Returns the smallest `Rev` greater than this one.
     pub(super) fn next(self) -> Self {
         match self.sub.checked_add(1) {
             Some(sub) => Self { main: self.main, sub },
@@ -60,11 +62,11 @@ impl Rev {
     }
 }
 
-/// A key's current version: a row of KEYS.
+/// A row of `KEYS`: the current version of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct KeyRow {
     pub rev: Rev,
-    pub create: u64,
+    pub create_revision: u64,
     pub version: u64,
     pub lease: i64,
     pub value_len: u32,
@@ -73,18 +75,18 @@ pub(super) struct KeyRow {
 impl KeyRow {
     pub(super) fn meta(&self) -> KeyMeta {
         KeyMeta {
-            create_revision: Revision(self.create),
+            create_revision: Revision(self.create_revision),
             mod_revision: Revision(self.rev.main),
             version: self.version,
             lease: self.lease,
         }
     }
 
-    pub(super) fn write(&self, out: &mut Vec<u8>) {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
         out.clear();
-        let shape =
+        let len_and_flags =
             u64::from(self.value_len) << 2 | u64::from(self.lease != 0) << 1 | u64::from(self.rev.sub != 0);
-        put_varints(out, [self.rev.main, self.rev.main - self.create, self.version, shape]);
+        put_varints(out, [self.rev.main, self.rev.main - self.create_revision, self.version, len_and_flags]);
         if self.rev.sub != 0 {
             put_varint(out, u64::from(self.rev.sub));
         }
@@ -93,35 +95,35 @@ impl KeyRow {
         }
     }
 
-    pub(super) fn read(row: &[u8]) -> Self {
-        Self::parse(row).expect("a row of KEYS parses")
+    pub(super) fn decode(row: &[u8]) -> Self {
+        Self::parse(row).expect("a KEYS row is well formed")
     }
 
     fn parse(row: &[u8]) -> Option<Self> {
         let mut reader = ByteReader::new(row);
         let main = reader.varint()?;
-        let create = main.checked_sub(reader.varint()?)?;
+        let create_revision = main.checked_sub(reader.varint()?)?;
         let version = reader.varint()?;
-        let shape = reader.varint()?;
-        let sub = if shape & 1 != 0 { u32::try_from(reader.varint()?).ok()? } else { 0 };
-        let lease = if shape & 2 != 0 { unzigzag(reader.varint()?) } else { 0 };
-        let value_len = u32::try_from(shape >> 2).ok()?;
-        reader.rest().is_empty().then_some(Self { rev: Rev { main, sub }, create, version, lease, value_len })
+        let len_and_flags = reader.varint()?;
+        let sub = if len_and_flags & 1 != 0 { u32::try_from(reader.varint()?).ok()? } else { 0 };
+        let lease = if len_and_flags & 2 != 0 { unzigzag(reader.varint()?) } else { 0 };
+        let value_len = u32::try_from(len_and_flags >> 2).ok()?;
+        reader.rest().is_empty().then_some(Self { rev: Rev { main, sub }, create_revision, version, lease, value_len })
     }
 }
 
-/// One change of one key: a row of HISTORY, without the user's key.
+/// A row of `HISTORY`: one change to one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct HistoryRow<'a> {
     pub kind: EventKind,
-    /// The change of the same key before this one, where there was one above the compacted revision.
+    /// The previous change to the same key, if there was one above the compacted revision.
     pub previous: Option<Rev>,
     /// 0 for a delete, as are `version`, `lease` and `value_len`.
-    pub create: u64,
+    pub create_revision: u64,
     pub version: u64,
     pub lease: i64,
     pub value_len: u32,
-    /// `None`: too long for the row; see [`history_key`].
+    /// `None` if the key is too long for the row; see [`history_key`].
     pub key: Option<&'a [u8]>,
 }
 
@@ -132,28 +134,28 @@ const FLAG_LEASE: u8 = 8;
 const FLAG_LONG_KEY: u8 = 16;
 
 impl<'a> HistoryRow<'a> {
-    pub(super) fn of_put(row: &KeyRow, previous: Option<Rev>, key: &'a [u8]) -> Self {
-        let KeyRow { create, version, lease, value_len, .. } = *row;
+    pub(super) fn for_put(row: &KeyRow, previous: Option<Rev>, key: &'a [u8]) -> Self {
+        let KeyRow { create_revision, version, lease, value_len, .. } = *row;
         let key = (key.len() <= KEY_IN_ROW_BYTES_MAX).then_some(key);
-        Self { kind: EventKind::Put, previous, create, version, lease, value_len, key }
+        Self { kind: EventKind::Put, previous, create_revision, version, lease, value_len, key }
     }
 
-    pub(super) fn of_delete(previous: Option<Rev>, key: &'a [u8]) -> Self {
+    pub(super) fn for_delete(previous: Option<Rev>, key: &'a [u8]) -> Self {
         let key = (key.len() <= KEY_IN_ROW_BYTES_MAX).then_some(key);
         let kind = EventKind::Delete;
-        Self { kind, previous, create: 0, version: 0, lease: 0, value_len: 0, key }
+        Self { kind, previous, create_revision: 0, version: 0, lease: 0, value_len: 0, key }
     }
 
     pub(super) fn meta(&self, rev: Rev) -> KeyMeta {
         KeyMeta {
-            create_revision: Revision(self.create),
+            create_revision: Revision(self.create_revision),
             mod_revision: Revision(rev.main),
             version: self.version,
             lease: self.lease,
         }
     }
 
-    pub(super) fn write(&self, rev: Rev, out: &mut Vec<u8>) {
+    pub(super) fn encode(&self, rev: Rev, out: &mut Vec<u8>) {
         out.clear();
         let flags = bit(self.kind == EventKind::Delete, FLAG_DELETE)
             | bit(self.previous.is_some(), FLAG_PREVIOUS)
@@ -168,7 +170,7 @@ impl<'a> HistoryRow<'a> {
             }
         }
         if self.kind == EventKind::Put {
-            put_varints(out, [rev.main - self.create, self.version, u64::from(self.value_len)]);
+            put_varints(out, [rev.main - self.create_revision, self.version, u64::from(self.value_len)]);
             if self.lease != 0 {
                 put_varint(out, zigzag(self.lease));
             }
@@ -176,8 +178,8 @@ impl<'a> HistoryRow<'a> {
         out.extend_from_slice(self.key.unwrap_or_default());
     }
 
-    pub(super) fn read(rev: Rev, row: &'a [u8]) -> Self {
-        Self::parse(rev, row).expect("a row of HISTORY parses")
+    pub(super) fn decode(rev: Rev, row: &'a [u8]) -> Self {
+        Self::parse(rev, row).expect("a HISTORY row is well formed")
     }
 
     fn parse(rev: Rev, row: &'a [u8]) -> Option<Self> {
@@ -189,9 +191,9 @@ impl<'a> HistoryRow<'a> {
             let sub = if flags & FLAG_PREVIOUS_SUB != 0 { u32::try_from(reader.varint()?).ok()? } else { 0 };
             previous = Some(Rev { main, sub });
         }
-        let (kind, mut create, mut version, mut lease, mut value_len) = (flags & FLAG_DELETE, 0, 0, 0, 0);
+        let (kind, mut create_revision, mut version, mut lease, mut value_len) = (flags & FLAG_DELETE, 0, 0, 0, 0);
         if kind == 0 {
-            create = rev.main.checked_sub(reader.varint()?)?;
+            create_revision = rev.main.checked_sub(reader.varint()?)?;
             version = reader.varint()?;
             value_len = u32::try_from(reader.varint()?).ok()?;
             if flags & FLAG_LEASE != 0 {
@@ -200,10 +202,11 @@ impl<'a> HistoryRow<'a> {
         }
         let kind = if kind == 0 { EventKind::Put } else { EventKind::Delete };
         let key = (flags & FLAG_LONG_KEY == 0).then_some(reader.rest());
-        Some(Self { kind, previous, create, version, lease, value_len, key })
+        Some(Self { kind, previous, create_revision, version, lease, value_len, key })
     }
 
-    /// What this change did to the number of keys. The first that an import has of a key may be any change of it.
+    /// Returns the effect of this change on the number of keys. The first imported change to a key can be any
+    /// of its changes, not only its creation.
     pub(super) fn keys_added(&self) -> i64 {
         match self.kind {
             EventKind::Put => i64::from(self.version == 1 || self.previous.is_none()),
@@ -212,22 +215,23 @@ impl<'a> HistoryRow<'a> {
     }
 }
 
-/// The key of HISTORY_KEYS that names a long user key.
+/// Returns the `HISTORY_KEYS` key that stores a long user key.
 pub(super) fn long_key(rev: Rev, key: &[u8]) -> Vec<u8> {
     [&rev.key(), key].concat()
 }
 
-/// The user's key of a change, wherever it stands.
+/// Returns the user key of a change, from its row or from `HISTORY_KEYS`.
 pub(super) fn history_key(tables: &Tables, rev: Rev, row: &HistoryRow<'_>) -> Bytes {
     if let Some(key) = row.key {
         return Bytes::copy_from_slice(key);
     }
     let (from, to) = (rev.key(), rev.next().key());
     scans::first(tables, HISTORY_KEYS, (&from, Some(&to)), |key, _| Bytes::copy_from_slice(&key[REV_BYTES..]))
-        .expect("a long key has a row of HISTORY_KEYS")
+        .expect("a long key has a row in HISTORY_KEYS")
 }
 
-/// A change that a row names: of a tombstone in GRAVEYARD, of the last import in KEYS_META.
+/// Encodes a row that refers to a change: a tombstone in `GRAVEYARD`, or the last imported change in
+/// `KEYS_META`.
 pub(super) fn write_rev(rev: Rev, out: &mut Vec<u8>) {
     out.clear();
     put_varints(out, [rev.main, u64::from(rev.sub)]);
@@ -236,13 +240,13 @@ pub(super) fn write_rev(rev: Rev, out: &mut Vec<u8>) {
 pub(super) fn read_rev(row: &[u8]) -> Rev {
     let mut reader = ByteReader::new(row);
     let rev = reader.varint().zip(reader.varint().and_then(|sub| u32::try_from(sub).ok()));
-    let (main, sub) = rev.expect("a row that names a change parses");
+    let (main, sub) = rev.expect("a row that refers to a change is well formed");
     Rev { main, sub }
 }
 
 fn read_revision(tables: &Tables, key: &[u8]) -> Option<Revision> {
     let entry = tables.get(KEYS_META, key)?;
-    Some(Revision(ByteReader::new(entry.row).varint().expect("a row of KEYS_META parses")))
+    Some(Revision(ByteReader::new(entry.row).varint().expect("a KEYS_META row is well formed")))
 }
 
 fn write_revision(tables: &mut Tables, key: &[u8], revision: Revision, scratch: &mut Vec<u8>) {
@@ -251,13 +255,13 @@ fn write_revision(tables: &mut Tables, key: &[u8], revision: Revision, scratch: 
     tables.put(KEYS_META, key, scratch, None);
 }
 
-/// The newest revision that readers may see.
+/// Returns the latest revision that readers may see.
 #[must_use]
 pub fn current_revision(tables: &Tables) -> Revision {
     read_revision(tables, META_REVISION).unwrap_or(REVISION_FIRST)
 }
 
-/// The revision of the last compaction, 0 before the first: reads below it are refused.
+/// Returns the revision of the last compaction, or 0 if there was none. Reads below it are rejected.
 #[must_use]
 pub fn compacted_revision(tables: &Tables) -> Revision {
     read_revision(tables, META_COMPACTED).unwrap_or(Revision::ZERO)
@@ -271,7 +275,7 @@ pub(super) fn set_compacted_revision(tables: &mut Tables, revision: Revision, sc
     write_revision(tables, META_COMPACTED, revision, scratch);
 }
 
-/// The last change that was imported, while an import is under way.
+/// Returns the last imported change, if an import is in progress.
 pub(super) fn importing(tables: &Tables) -> Option<Rev> {
     tables.get(KEYS_META, META_IMPORTING).map(|entry| read_rev(entry.row))
 }
@@ -288,14 +292,14 @@ pub(super) fn set_importing(tables: &mut Tables, last: Option<Rev>, scratch: &mu
     }
 }
 
-/// A record's body does not have the shape that this model writes.
+/// The error for a record body that is not in this model's format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a record of {len} bytes does not hold a key and a value; the record belongs to another table")]
+#[error("a record of {len} bytes does not contain a key and a value; it belongs to another table")]
 pub struct BodyShapeError {
     pub len: usize,
 }
 
-/// Cuts key and value out of a record's body, without a copy.
+/// Splits a record's body into key and value without copying.
 pub fn value_of_body(body: &Bytes) -> Result<(Bytes, Bytes), BodyShapeError> {
     let mut reader = ByteReader::new(body);
     let error = BodyShapeError { len: body.len() };

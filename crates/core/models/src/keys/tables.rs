@@ -3,39 +3,39 @@
 use quorate_store::TableId;
 
 use super::Keys;
-use crate::{Model, Table};
+use crate::{Model, TableSpec};
 
-/// A key's current version.
+/// The current version of each key.
 pub const KEYS: TableId = TableId(0x10);
-/// Every version that a reader at some revision above the compacted one can still see.
+/// Every version that is still visible at some revision above the compacted one.
 pub const HISTORY: TableId = TableId(0x11);
-/// Keys deleted since the compacted revision.
+/// The keys deleted since the compacted revision.
 pub const GRAVEYARD: TableId = TableId(0x12);
-/// Current and compacted revision.
+/// The current and the compacted revision.
 pub const KEYS_META: TableId = TableId(0x13);
-/// Leases by id.
+/// Leases by ID.
 pub const LEASES: TableId = TableId(0x14);
-/// (lease id, key) for each attached key.
+/// A (lease ID, key) row for each key attached to a lease.
 pub const LEASE_KEYS: TableId = TableId(0x15);
 /// Alarms by member.
 pub const ALARMS: TableId = TableId(0x16);
-/// How far this member has forgotten compacted versions: its own pace.
+/// The progress of physical compaction, which is local to this member.
 pub const KEYS_LOCAL: TableId = TableId(0x17);
-/// (revision, key) for keys too long to stand in their HISTORY rows.
+/// A (revision, key) row for each key that is too long to be stored in its `HISTORY` row.
 pub const HISTORY_KEYS: TableId = TableId(0x18);
-/// Users, roles, and whether clients are asked who they are.
+/// Users, roles and the authentication switch.
 pub const USERS: TableId = TableId(0x19);
 
-/// Members compact at their own pace, so what serves past revisions is not compared.
-pub(super) const TABLES: &[Table] = &[
-    Table::compared(KEYS, Keys::ID),
-    Table::compared(KEYS_META, Keys::ID),
-    Table::compared(LEASES, Keys::ID),
-    Table::compared(LEASE_KEYS, Keys::ID),
-    Table::compared(ALARMS, Keys::ID),
-    Table::compared(USERS, Keys::ID).filled_by(super::codec::kind::CHANGE_USERS),
-    Table::own(HISTORY, Keys::ID),
-    Table::own(GRAVEYARD, Keys::ID),
-    Table::own(KEYS_LOCAL, Keys::ID),
-    Table::own(HISTORY_KEYS, Keys::ID),
+/// Members compact at their own pace, so the tables that serve past revisions are not compared.
+pub(super) const TABLES: &[TableSpec] = &[
+    TableSpec::compared(KEYS, Keys::ID),
+    TableSpec::compared(KEYS_META, Keys::ID),
+    TableSpec::compared(LEASES, Keys::ID),
+    TableSpec::compared(LEASE_KEYS, Keys::ID),
+    TableSpec::compared(ALARMS, Keys::ID),
+    TableSpec::compared(USERS, Keys::ID).filled_by(super::codec::kind::CHANGE_USERS),
+    TableSpec::local(HISTORY, Keys::ID),
+    TableSpec::local(GRAVEYARD, Keys::ID),
+    TableSpec::local(KEYS_LOCAL, Keys::ID),
+    TableSpec::local(HISTORY_KEYS, Keys::ID),
 ];

@@ -1,39 +1,40 @@
-//! Transactions: which branches are taken, and the answer's shape.
+//! Evaluates the comparisons of a transaction and assembles its result.
 //!
-//! Invariant: all compares, those of nested transactions too, are judged by the tables as they are before the
-//! command's first change, as etcd does. The judgements (the *path*) then stand for the whole command.
+//! Invariant: as in etcd, all comparisons, including those of nested transactions, are evaluated against the
+//! tables as they were before the command's first change. The chosen branches (the *path*) then apply to the
+//! whole command.
 
 use std::ops::ControlFlow;
 
 use quorate_store::{Location, Tables};
 
 use super::command::{Compare, CompareOp, CompareTarget, Op, Txn};
-use super::ops::{Leaf, Loaded, NEED_BODIES_MAX, body_in_memory};
-use super::query::Bounds;
-use super::reply::{KeyMeta, KeysError, OpReply, TxnReply};
+use super::ops::{LeafOp, LoadedBodies, NEED_BODIES_MAX, body_in_memory};
+use super::query::TableBounds;
+use super::result::{KeyMeta, KeysError, OpResult, TxnResult};
 use super::rows::{KeyRow, value_of_body};
 use crate::keys::tables::KEYS;
 
-/// Transactions that one may run within itself: its path must fit a cursor.
+/// The maximum number of nested transactions that one transaction may run. Its path must fit in a cursor.
 pub const NESTED_TXNS_MAX: usize = 4096;
 
-/// Why a command can't go on; nothing was changed.
-pub(super) enum Blocked {
-    Need(Vec<Location>),
-    Refused(KeysError),
+/// The reason why a transaction cannot proceed. Nothing was changed.
+pub(super) enum TxnBlocked {
+    NeedBodies(Vec<Location>),
+    Rejected(KeysError),
 }
 
-/// Which branch each transaction takes, outermost first, in the order in which they run.
+/// Appends to `path` the branch that each transaction takes, outermost first and in execution order.
 pub(super) fn choose_path(
     tables: &Tables,
     txn: &Txn,
-    loaded: &Loaded,
+    loaded: &LoadedBodies,
     path: &mut Vec<bool>,
-) -> Result<(), Blocked> {
+) -> Result<(), TxnBlocked> {
     if path.len() > NESTED_TXNS_MAX {
-        return Err(Blocked::Refused(KeysError::TooManyNested { max: NESTED_TXNS_MAX }));
+        return Err(TxnBlocked::Rejected(KeysError::TooManyNested { max: NESTED_TXNS_MAX }));
     }
-    let succeeded = holds(tables, &txn.compare, loaded)?;
+    let succeeded = all_compares_hold(tables, &txn.compare, loaded)?;
     path.push(succeeded);
     for op in branch(txn, succeeded) {
         if let Op::Txn(nested) = op {
@@ -47,64 +48,65 @@ pub(super) fn branch(txn: &Txn, succeeded: bool) -> &[Op] {
     if succeeded { &txn.success } else { &txn.failure }
 }
 
-/// Whether all compares hold.
-fn holds(tables: &Tables, compares: &[Compare], loaded: &Loaded) -> Result<bool, Blocked> {
-    let mut need = Vec::new();
+/// Returns whether all comparisons are true.
+fn all_compares_hold(tables: &Tables, compares: &[Compare], loaded: &LoadedBodies) -> Result<bool, TxnBlocked> {
+    let mut needed = Vec::new();
     for compare in compares {
-        if !compare_holds(tables, compare, loaded, &mut need) {
+        if !compare_holds(tables, compare, loaded, &mut needed) {
             return Ok(false);
         }
     }
-    if need.is_empty() { Ok(true) } else { Err(Blocked::Need(need)) }
+    if needed.is_empty() { Ok(true) } else { Err(TxnBlocked::NeedBodies(needed)) }
 }
 
-/// Whether a compare holds, as far as is known: values that must be loaded first are added to `need`.
-fn compare_holds(tables: &Tables, compare: &Compare, loaded: &Loaded, need: &mut Vec<Location>) -> bool {
+/// Returns whether a comparison is true for the values available. Values that must be loaded first are added
+/// to `needed`.
+fn compare_holds(tables: &Tables, compare: &Compare, loaded: &LoadedBodies, needed: &mut Vec<Location>) -> bool {
     let (mut any, mut all) = (false, true);
-    let bounds = Bounds::new(&compare.key, &compare.end);
+    let bounds = TableBounds::new(&compare.key, &compare.end);
     tables.scan(KEYS, &bounds.from, bounds.to.as_deref(), &mut |_, entry| {
         any = true;
-        let row = KeyRow::read(entry.row);
+        let row = KeyRow::decode(entry.row);
         all = match &compare.target {
-            CompareTarget::Value(wanted) => {
-                let at = entry.body.expect("a version has a body");
-                let Some(body) = body_in_memory(tables, at, loaded) else {
-                    need.push(at);
-                    return if need.len() < NEED_BODIES_MAX {
+            CompareTarget::Value(expected) => {
+                let location = entry.body.expect("a version has a body");
+                let Some(body) = body_in_memory(tables, location, loaded) else {
+                    needed.push(location);
+                    return if needed.len() < NEED_BODIES_MAX {
                         ControlFlow::Continue(())
                     } else {
                         ControlFlow::Break(())
                     };
                 };
-                // A body that is none holds no value: the store's checksums rule that out.
-                let (_, value) = value_of_body(&body).expect("a version's body parses");
-                satisfies(compare.op, value.cmp(wanted))
+                // The store's checksums rule out a malformed body.
+                let (_, value) = value_of_body(&body).expect("a version's body is well formed");
+                satisfies(compare.op, value.cmp(expected))
             }
             target => holds_for_number(compare.op, &row.meta(), target),
         };
         if all { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
-    if any { all } else { holds_for_nothing(compare) }
+    if any { all } else { holds_for_empty_range(compare) }
 }
 
-/// Whether a compare holds for a range without keys.
-pub(super) fn holds_for_nothing(compare: &Compare) -> bool {
+/// Evaluates a comparison for a range that contains no keys.
+pub(super) fn holds_for_empty_range(compare: &Compare) -> bool {
     match &compare.target {
         CompareTarget::Value(_) => false,
         target => holds_for_number(compare.op, &KeyMeta::default(), target),
     }
 }
 
-/// Whether a version fulfils a compare of anything but its value.
+/// Evaluates a comparison of a version's metadata, as opposed to its value.
 pub(super) fn holds_for_number(op: CompareOp, meta: &KeyMeta, target: &CompareTarget) -> bool {
-    let (has, wanted) = match target {
-        CompareTarget::Version(wanted) => (meta.version as i64, *wanted),
-        CompareTarget::Create(wanted) => (meta.create_revision.0 as i64, *wanted),
-        CompareTarget::Mod(wanted) => (meta.mod_revision.0 as i64, *wanted),
-        CompareTarget::Lease(wanted) => (meta.lease, *wanted),
+    let (actual, expected) = match target {
+        CompareTarget::Version(expected) => (meta.version as i64, *expected),
+        CompareTarget::Create(expected) => (meta.create_revision.0 as i64, *expected),
+        CompareTarget::Mod(expected) => (meta.mod_revision.0 as i64, *expected),
+        CompareTarget::Lease(expected) => (meta.lease, *expected),
         CompareTarget::Value(_) => unreachable!("values are compared as bytes"),
     };
-    satisfies(op, has.cmp(&wanted))
+    satisfies(op, actual.cmp(&expected))
 }
 
 pub(super) fn satisfies(op: CompareOp, ordering: std::cmp::Ordering) -> bool {
@@ -116,33 +118,33 @@ pub(super) fn satisfies(op: CompareOp, ordering: std::cmp::Ordering) -> bool {
     }
 }
 
-/// The operations of the taken branches, in the order in which they run.
-pub(super) fn flatten<'a>(txn: &'a Txn, path: &mut dyn Iterator<Item = bool>, leaves: &mut Vec<Leaf<'a>>) {
+/// Collects the operations of the chosen branches, in execution order.
+pub(super) fn flatten<'a>(txn: &'a Txn, path: &mut dyn Iterator<Item = bool>, leaves: &mut Vec<LeafOp<'a>>) {
     let succeeded = path.next().expect("the path covers the transaction");
     for op in branch(txn, succeeded) {
         match op {
-            Op::Range(query) => leaves.push(Leaf::Range(query)),
-            Op::Put(put) => leaves.push(Leaf::Put(put)),
-            Op::DeleteRange(delete) => leaves.push(Leaf::Delete(delete)),
+            Op::Range(query) => leaves.push(LeafOp::Range(query)),
+            Op::Put(put) => leaves.push(LeafOp::Put(put)),
+            Op::DeleteRange(delete) => leaves.push(LeafOp::Delete(delete)),
             Op::Txn(nested) => flatten(nested, path, leaves),
         }
     }
 }
 
-/// Puts the operations' answers into the transaction's shape.
-pub(super) fn nest_replies(
+/// Arranges the results of the operations to match the nesting of the transaction.
+pub(super) fn nest_results(
     txn: &Txn,
     path: &mut dyn Iterator<Item = bool>,
-    results: &mut dyn Iterator<Item = OpReply>,
+    results: &mut dyn Iterator<Item = OpResult>,
     revision: quorate_ids::Revision,
-) -> TxnReply {
+) -> TxnResult {
     let succeeded = path.next().expect("the path covers the transaction");
     let responses = branch(txn, succeeded)
         .iter()
         .map(|op| match op {
-            Op::Txn(nested) => OpReply::Txn(nest_replies(nested, path, results, revision)),
-            _ => results.next().expect("every operation that ran has an answer"),
+            Op::Txn(nested) => OpResult::Txn(nest_results(nested, path, results, revision)),
+            _ => results.next().expect("every operation that ran has a result"),
         })
         .collect();
-    TxnReply { revision, succeeded, responses }
+    TxnResult { revision, succeeded, responses }
 }

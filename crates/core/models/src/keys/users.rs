@@ -1,31 +1,31 @@
-//! The accounts lie with the keys: their changes are commands of this model.
+//! Applies changes to users and roles, which are commands of the keys model.
 
 use quorate_store::Tables;
 
 use super::Keys;
 use super::command::Command;
-use super::reply::{KeysError, Reply};
+use super::result::{KeysError, KeysResult};
 use crate::AUTH_RECORDS_MAX;
-use crate::accounts::{self, Asked, UsersChange, Warrant};
+use crate::accounts::{self, AuthCheck, UsersChange, AuthorizedAt};
 
-pub(super) fn warrant(command: &Command) -> Warrant {
+pub(super) fn authorized_at(command: &Command) -> AuthorizedAt {
     match command {
-        Command::Authorised { authority, .. } => Warrant::At(authority.revision),
-        Command::ChangeUsers { at, .. } => Warrant::At(*at),
-        Command::LeaseExpire { .. } => Warrant::Needless,
-        _ => Warrant::Missing,
+        Command::Authorized { authority, .. } => AuthorizedAt::Revision(authority.revision),
+        Command::ChangeUsers { auth_revision: at, .. } => AuthorizedAt::Revision(*at),
+        Command::LeaseExpire { .. } => AuthorizedAt::NotRequired,
+        _ => AuthorizedAt::Unauthenticated,
     }
 }
 
 impl Keys {
-    pub(super) fn change_users(&mut self, tables: &mut Tables, wanted: &UsersChange) -> Reply {
+    pub(super) fn change_users(&mut self, tables: &mut Tables, change: &UsersChange) -> KeysResult {
         let revision = self.revision;
-        match accounts::change(tables, wanted) {
+        match accounts::change(tables, change) {
             Some(state) => {
-                self.asked = Asked::of(&state);
-                Reply::UsersChanged { revision, current: state.revision }
+                self.auth_check = AuthCheck::from_state(&state);
+                KeysResult::UsersChanged { revision, current: state.revision }
             }
-            None => Reply::Refused { revision, error: KeysError::TooManyUsers { max: AUTH_RECORDS_MAX } },
+            None => KeysResult::Rejected { revision, error: KeysError::TooManyUsers { max: AUTH_RECORDS_MAX } },
         }
     }
 }

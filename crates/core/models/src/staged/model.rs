@@ -1,7 +1,10 @@
-//! What becomes of the pieces: kept in a table until their command is whole, or nobody goes on with it.
+//! Stores chunks in a table until their command is committed or abandoned.
 //!
-//! Invariants: whether a command is whole is decided by rows alone, which are equal on all members; bodies are asked for only
-//! then. The blobs in memory are what the rows of the table say.
+//! Invariants:
+//!
+//! - Whether a command is complete is decided from rows alone, which are identical on all members. Bodies are
+//!   loaded only afterward.
+//! - The in-memory blobs mirror the rows of the table.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -12,69 +15,71 @@ use quorate_store::{Location, Owners, Store, TableId, Tables};
 
 use super::command::kind;
 use super::{
-    BLOBS_MAX, COMMAND_BYTES_MAX, Command, Commit, DecodeError, KEPT_NANOS, PIECES_MAX, STAGED_BYTES_MAX,
+    BLOBS_MAX, COMMAND_BYTES_MAX, Command, StagedCommit, DecodeError, IDLE_TIMEOUT_NANOS, CHUNKS_MAX, STAGED_BYTES_MAX,
     decode, encode,
 };
-use crate::due_clock::DueClock;
+use crate::expiry_clock::ExpiryClock;
 use crate::mutants::planted;
-use crate::{Cursor, Kind, Leader, Level, Model, ModelId, Nothing, Stamps, Step, Table};
+use crate::{ApplyCursor, CommandKind, LeaderState, FeatureVersion, Model, ModelId, NoQuery, EntryTimestamps, ApplyStep, TableSpec};
 
-/// Blobs, and the pieces of each.
+/// Blobs and their chunks.
 pub const STAGED: TableId = TableId(0x08);
 
+/// The result of a staging command.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Reply {
-    /// The blob has the index of this entry for its name.
+pub enum StagedResult {
+    /// The blob was created. Its ID is the index of this entry.
     Begun,
-    /// Nothing was begun: as much is staged as may be, or the command is too long.
+    /// No blob was created, because the staging limits are reached or the command is too large.
     Full,
-    /// The piece is there, now or since earlier.
-    Taken,
-    /// Nothing happened: the blob has ended, or lacks a piece. One that lacked a piece at its commit has ended now.
+    /// The chunk is stored, by this command or an earlier one.
+    Stored,
+    /// The command had no effect, because the blob no longer exists or is missing a chunk. A commit of an
+    /// incomplete blob discards it.
     Lost,
-    /// The command is whole, and takes effect now: whoever applies this entry goes on with it.
-    Whole(Whole),
+    /// The command is complete. The caller must apply it as part of this entry.
+    Assembled(AssembledCommand),
     Expired,
 }
 
-/// A command that was staged.
+/// A staged command whose chunks are all present.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Whole {
+pub struct AssembledCommand {
     pub model: ModelId,
-    /// In order.
-    pub pieces: Vec<Bytes>,
+    /// The chunks, in order.
+    pub chunks: Vec<Bytes>,
 }
 
-/// A command that is being staged.
+/// The state of a command that is being staged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Blob {
-    /// The length of the whole command.
+    /// The length of the complete command.
     bytes: u64,
-    staged: u64,
-    /// The stamp of the last new piece.
-    touched: ClusterTime,
+    staged_bytes: u64,
+    /// The timestamp of the most recent new chunk.
+    last_chunk_at: ClusterTime,
 }
 
 impl Blob {
     fn row(&self) -> [u8; 24] {
         let mut row = [0; 24];
-        for (field, value) in row.chunks_exact_mut(8).zip([self.bytes, self.staged, self.touched.0]) {
+        for (field, value) in row.chunks_exact_mut(8).zip([self.bytes, self.staged_bytes, self.last_chunk_at.0]) {
             field.copy_from_slice(&value.to_le_bytes());
         }
         row
     }
 
-    fn of_row(row: &[u8]) -> Self {
-        let field = |at: usize| u64::from_le_bytes(row[at..at + 8].try_into().expect("eight bytes"));
-        Self { bytes: field(0), staged: field(8), touched: ClusterTime(field(16)) }
+    fn from_row(row: &[u8]) -> Self {
+        let field = |offset: usize| u64::from_le_bytes(row[offset..offset + 8].try_into().expect("the field has eight bytes"));
+        Self { bytes: field(0), staged_bytes: field(8), last_chunk_at: ClusterTime(field(16)) }
     }
 
-    fn ends(&self) -> ClusterTime {
-        ClusterTime(self.touched.0.saturating_add(KEPT_NANOS))
+    fn expires_at(&self) -> ClusterTime {
+        ClusterTime(self.last_chunk_at.0.saturating_add(IDLE_TIMEOUT_NANOS))
     }
 }
 
-struct Piece {
+struct StoredChunk {
     key: Vec<u8>,
     crc: u32,
     body: Location,
@@ -84,143 +89,143 @@ fn blob_key(blob: LogIndex) -> [u8; 8] {
     blob.0.to_be_bytes()
 }
 
-fn piece_key(blob: LogIndex, number: u32) -> [u8; 12] {
+fn chunk_key(blob: LogIndex, number: u32) -> [u8; 12] {
     let mut key = [0; 12];
     key[..8].copy_from_slice(&blob_key(blob));
     key[8..].copy_from_slice(&number.to_be_bytes());
     key
 }
 
-/// The pieces of a blob, in order.
-fn pieces(tables: &Tables, blob: LogIndex) -> Vec<Piece> {
-    let mut found = Vec::new();
-    let (from, to) = (piece_key(blob, 0), blob_key(blob.next()));
+/// Returns the chunks of a blob, in order.
+fn chunks(tables: &Tables, blob: LogIndex) -> Vec<StoredChunk> {
+    let mut stored = Vec::new();
+    let (from, to) = (chunk_key(blob, 0), blob_key(blob.next()));
     tables.scan(STAGED, &from, Some(&to), &mut |key, entry| {
-        let crc = u32::from_le_bytes(entry.row.try_into().expect("a piece's row is its checksum"));
-        let body = entry.body.expect("a piece has a body");
-        found.push(Piece { key: key.to_vec(), crc, body });
+        let crc = u32::from_le_bytes(entry.row.try_into().expect("a chunk's row is its checksum"));
+        let body = entry.body.expect("a chunk has a body");
+        stored.push(StoredChunk { key: key.to_vec(), crc, body });
         ControlFlow::Continue(())
     });
-    found
+    stored
 }
 
-/// Whether these are all pieces of the command that `commit` means.
-fn are_whole(pieces: &[Piece], commit: &Commit) -> bool {
-    let is_in_place = |(number, piece): (usize, &Piece)| piece.key == piece_key(commit.blob, number as u32);
-    let (crc, bytes) = pieces.iter().fold((0, 0), |(crc, bytes), piece| {
-        let len = piece.body.len as usize;
-        (crc32c::crc32c_combine(crc, piece.crc, len), bytes + len as u64)
+/// Returns whether the chunks form exactly the command that `commit` describes.
+fn is_complete(chunks: &[StoredChunk], commit: &StagedCommit) -> bool {
+    let is_in_sequence = |(number, chunk): (usize, &StoredChunk)| chunk.key == chunk_key(commit.blob, number as u32);
+    let (crc, bytes) = chunks.iter().fold((0, 0), |(crc, bytes), chunk| {
+        let len = chunk.body.len as usize;
+        (crc32c::crc32c_combine(crc, chunk.crc, len), bytes + len as u64)
     });
-    (pieces.iter().enumerate().all(is_in_place) && bytes == commit.bytes && crc == commit.crc)
-        || planted!(OverlookLostPieces)
+    (chunks.iter().enumerate().all(is_in_sequence) && bytes == commit.bytes && crc == commit.crc)
+        || planted!(IgnoreMissingChunks)
 }
 
-/// The model of staged commands.
+/// The model for staged commands.
 pub struct Staged {
     blobs: BTreeMap<LogIndex, Blob>,
 }
 
 impl Staged {
-    /// When the first blob ends that nobody goes on with.
+    /// Returns the earliest time at which an idle blob expires.
     fn next_deadline(&self) -> Option<ClusterTime> {
-        self.blobs.values().map(Blob::ends).min()
+        self.blobs.values().map(Blob::expires_at).min()
     }
 
-    fn keep(&mut self, tables: &mut Tables, name: LogIndex, blob: Blob) {
-        tables.put(STAGED, &blob_key(name), &blob.row(), None);
-        self.blobs.insert(name, blob);
+    fn save_blob(&mut self, tables: &mut Tables, blob_id: LogIndex, blob: Blob) {
+        tables.put(STAGED, &blob_key(blob_id), &blob.row(), None);
+        self.blobs.insert(blob_id, blob);
     }
 
-    fn forget(&mut self, tables: &mut Tables, name: LogIndex) {
-        for piece in pieces(tables, name) {
-            tables.remove(STAGED, &piece.key);
-            tables.retire(piece.body);
+    fn discard_blob(&mut self, tables: &mut Tables, blob_id: LogIndex) {
+        for chunk in chunks(tables, blob_id) {
+            tables.remove(STAGED, &chunk.key);
+            tables.retire(chunk.body);
         }
-        tables.remove(STAGED, &blob_key(name));
-        self.blobs.remove(&name);
+        tables.remove(STAGED, &blob_key(blob_id));
+        self.blobs.remove(&blob_id);
     }
 
-    fn begin(&mut self, tables: &mut Tables, stamps: &Stamps, bytes: u64) -> Reply {
+    fn begin(&mut self, tables: &mut Tables, timestamps: &EntryTimestamps, bytes: u64) -> StagedResult {
         let reserved: u64 = self.blobs.values().map(|blob| blob.bytes).sum();
         let fits = bytes <= COMMAND_BYTES_MAX as u64
             && self.blobs.len() < BLOBS_MAX
             && reserved + bytes <= STAGED_BYTES_MAX;
         if !fits {
-            return Reply::Full;
+            return StagedResult::Full;
         }
-        self.keep(tables, stamps.index, Blob { bytes, staged: 0, touched: stamps.cluster_time });
-        Reply::Begun
+        self.save_blob(tables, timestamps.index, Blob { bytes, staged_bytes: 0, last_chunk_at: timestamps.cluster_time });
+        StagedResult::Begun
     }
 
-    fn take(
+    fn store_chunk(
         &mut self,
         tables: &mut Tables,
         now: ClusterTime,
-        (name, number): (LogIndex, u32),
+        (blob_id, number): (LogIndex, u32),
         bytes: &Bytes,
-    ) -> Reply {
-        let Some(blob) = self.blobs.get(&name).copied() else { return Reply::Lost };
-        let key = piece_key(name, number);
+    ) -> StagedResult {
+        let Some(blob) = self.blobs.get(&blob_id).copied() else { return StagedResult::Lost };
+        let key = chunk_key(blob_id, number);
         if tables.get(STAGED, &key).is_some() {
-            return Reply::Taken;
+            return StagedResult::Stored;
         }
-        let staged = blob.staged + bytes.len() as u64;
-        if number >= PIECES_MAX || staged > blob.bytes {
-            return Reply::Lost;
+        let staged_bytes = blob.staged_bytes + bytes.len() as u64;
+        if number >= CHUNKS_MAX || staged_bytes > blob.bytes {
+            return StagedResult::Lost;
         }
         let body = tables.append(Owners { first: (STAGED, &key), second: None }, &[bytes]);
         tables.put(STAGED, &key, &crc32c::crc32c(bytes).to_le_bytes(), Some(body));
-        self.keep(tables, name, Blob { staged, touched: now, ..blob });
-        Reply::Taken
+        self.save_blob(tables, blob_id, Blob { staged_bytes, last_chunk_at: now, ..blob });
+        StagedResult::Stored
     }
 
-    fn commit(&mut self, tables: &mut Tables, commit: &Commit, cursor: &mut Cursor) -> Step<Reply> {
+    fn commit(&mut self, tables: &mut Tables, commit: &StagedCommit, cursor: &mut ApplyCursor) -> ApplyStep<StagedResult> {
         if !self.blobs.contains_key(&commit.blob) {
-            return Step::Done(Reply::Lost);
+            return ApplyStep::Done(StagedResult::Lost);
         }
-        let pieces = pieces(tables, commit.blob);
-        if !are_whole(&pieces, commit) {
-            self.forget(tables, commit.blob);
-            return Step::Done(Reply::Lost);
+        let chunks = chunks(tables, commit.blob);
+        if !is_complete(&chunks, commit) {
+            self.discard_blob(tables, commit.blob);
+            return ApplyStep::Done(StagedResult::Lost);
         }
-        let is_missing = |piece: &&Piece| !cursor.loaded.contains_key(&piece.body);
-        let missing: Vec<Location> = pieces.iter().filter(is_missing).map(|piece| piece.body).collect();
+        let is_missing = |chunk: &&StoredChunk| !cursor.loaded.contains_key(&chunk.body);
+        let missing: Vec<Location> = chunks.iter().filter(is_missing).map(|chunk| chunk.body).collect();
         if !missing.is_empty() {
-            return Step::Need(missing);
+            return ApplyStep::NeedBodies(missing);
         }
         let mut loaded = std::mem::take(&mut cursor.loaded);
-        let pieces = pieces.iter().map(|piece| loaded.remove(&piece.body).expect("looked for above"));
-        let whole = Whole { model: commit.model, pieces: pieces.collect() };
-        self.forget(tables, commit.blob);
-        Step::Done(Reply::Whole(whole))
+        let chunks = chunks.iter().map(|chunk| loaded.remove(&chunk.body).expect("every chunk was checked to be loaded"));
+        let assembled = AssembledCommand { model: commit.model, chunks: chunks.collect() };
+        self.discard_blob(tables, commit.blob);
+        ApplyStep::Done(StagedResult::Assembled(assembled))
     }
 
-    /// Ends the first blob that was left alone for long enough, so that no entry has more to do than for one.
+    /// Discards the first expired blob. One entry discards only one, to bound its work.
     fn expire(&mut self, tables: &mut Tables, now: ClusterTime) {
-        let left = self.blobs.iter().find(|(_, blob)| blob.ends() <= now);
-        if let Some(name) = left.map(|(name, _)| *name) {
-            self.forget(tables, name);
+        let expired = self.blobs.iter().find(|(_, blob)| blob.expires_at() <= now);
+        if let Some(blob_id) = expired.map(|(blob_id, _)| *blob_id) {
+            self.discard_blob(tables, blob_id);
         }
     }
 }
 
 impl Model for Staged {
     const ID: ModelId = ModelId::STAGED;
-    const TABLES: &'static [Table] = &[Table::compared(STAGED, Self::ID).filled_by(kind::BEGIN)];
-    const KINDS: &'static [Kind] =
-        &[Kind { model: Self::ID, first: kind::BEGIN, last: kind::EXPIRE, version: 1, since: Level::BASE }];
+    const TABLES: &'static [TableSpec] = &[TableSpec::compared(STAGED, Self::ID).filled_by(kind::BEGIN)];
+    const COMMAND_KINDS: &'static [CommandKind] =
+        &[CommandKind { model: Self::ID, first: kind::BEGIN, last: kind::EXPIRE, version: 1, since: FeatureVersion::BASE }];
     type Command = Command;
-    type Reply = Reply;
+    type CommandResult = StagedResult;
     type DecodeError = DecodeError;
-    /// Nobody watches what is not whole.
+    /// Incomplete commands cannot be watched.
     type Feed = ();
-    type Leader = StagedKeeper;
+    type LeaderState = StagedLeaderState;
 
     fn open(tables: &Tables) -> Self {
         let mut blobs = BTreeMap::new();
         tables.scan(STAGED, b"", None, &mut |key, entry| {
-            if let Ok(name) = key.try_into() {
-                blobs.insert(LogIndex(u64::from_be_bytes(name)), Blob::of_row(entry.row));
+            if let Ok(blob_id) = key.try_into() {
+                blobs.insert(LogIndex(u64::from_be_bytes(blob_id)), Blob::from_row(entry.row));
             }
             ControlFlow::Continue(())
         });
@@ -230,15 +235,15 @@ impl Model for Staged {
         Self { blobs }
     }
 
-    fn feed(_: usize) {}
+    fn new_feed(_: usize) {}
 
-    fn restart(&self, (): &()) {}
+    fn restart_feed(&self, (): &()) {}
 
     fn decode(command: &Bytes) -> Result<Command, DecodeError> {
         decode(command)
     }
 
-    /// What a commit carries is of another model: see [`super::head`].
+    /// The command that a commit applies belongs to another model; see [`super::head`].
     fn takes_space(command: &Command) -> bool {
         !matches!(command, Command::Expire)
     }
@@ -247,64 +252,64 @@ impl Model for Staged {
         &mut self,
         tables: &mut Tables,
         command: &Command,
-        stamps: &Stamps,
-        cursor: &mut Cursor,
-    ) -> Step<Reply> {
-        Step::Done(match command {
-            Command::Begin { bytes } => self.begin(tables, stamps, *bytes),
-            Command::Piece { blob, number, bytes } => {
-                self.take(tables, stamps.cluster_time, (*blob, *number), bytes)
+        timestamps: &EntryTimestamps,
+        cursor: &mut ApplyCursor,
+    ) -> ApplyStep<StagedResult> {
+        ApplyStep::Done(match command {
+            Command::Begin { bytes } => self.begin(tables, timestamps, *bytes),
+            Command::Chunk { blob, number, bytes } => {
+                self.store_chunk(tables, timestamps.cluster_time, (*blob, *number), bytes)
             }
             Command::Commit(commit) => return self.commit(tables, commit, cursor),
             Command::Expire => {
-                self.expire(tables, stamps.cluster_time);
-                Reply::Expired
+                self.expire(tables, timestamps.cluster_time);
+                StagedResult::Expired
             }
         })
     }
 
-    fn publish(&mut self, _: &Reply, (): &()) -> bool {
+    fn publish(&mut self, _: &StagedResult, (): &()) -> bool {
         false
     }
 }
 
-/// Has the leader end what nobody goes on with.
+/// The leader-only state that expires abandoned blobs.
 #[derive(Debug, Default)]
-pub struct StagedKeeper {
-    clock: DueClock,
+pub struct StagedLeaderState {
+    clock: ExpiryClock,
 }
 
-impl Leader<Staged> for StagedKeeper {
-    type Question = Nothing;
-    type Answer = Nothing;
+impl LeaderState<Staged> for StagedLeaderState {
+    type Query = NoQuery;
+    type QueryResult = NoQuery;
 
-    fn applied(&mut self, _: &Store, time: ClusterTime, now: Monotonic) {
-        self.clock.stamped(time, now);
+    fn on_log_applied(&mut self, _: &Store, time: ClusterTime, now: Monotonic) {
+        self.clock.on_entry_applied(time, now);
     }
 
-    fn saw(
+    fn on_command_applied(
         &mut self,
         command: &Command,
-        _: &Reply,
+        _: &StagedResult,
         (_, time): (Term, ClusterTime),
         now: Monotonic,
-        _: &mut Vec<(RequestOrigin, Nothing)>,
+        _: &mut Vec<(RequestOrigin, NoQuery)>,
     ) {
         if matches!(command, Command::Expire) {
-            self.clock.ended(time, now);
+            self.clock.on_expiry_applied(time, now);
         }
     }
 
-    fn ask(&mut self, _: RequestOrigin, question: Nothing, _: Monotonic) -> Option<Nothing> {
-        match question {}
+    fn query(&mut self, _: RequestOrigin, query: NoQuery, _: Monotonic) -> Option<NoQuery> {
+        match query {}
     }
 
     fn next_deadline(&self, staged: &Staged) -> Option<Monotonic> {
         self.clock.due_at(staged.next_deadline()?)
     }
 
-    /// The stamp of the entry decides, so it need not name its term.
-    fn due(&mut self, staged: &Staged, _: Term, now: Monotonic, _: WallTime) -> Option<Bytes> {
+    /// The entry's timestamp decides what expires, so the command does not need to include its term.
+    fn next_due_command(&mut self, staged: &Staged, _: Term, now: Monotonic, _: WallTime) -> Option<Bytes> {
         self.clock.is_due(staged.next_deadline()?, now).then(|| encode(&Command::Expire))
     }
 }

@@ -1,14 +1,15 @@
-//! The events of a stream, from the last one back.
+//! The backward links between the events of a stream.
 //!
-//! Each event leads to the one before it, and by a *jump* to one further back: as far as the tree reaches whose root it is, where the
-//! events of a stream are trees whose sizes are the digits of a skew binary number (E. W. Myers, "An applicative random-access
-//! stack", 1983). So any event is O(log n) steps from the last one, and a new one needs to know no more than the roots.
+//! The events of a stream form a sequence of trees whose sizes are the digits of a skew binary number (E. W.
+//! Myers, "An applicative random-access stack", 1983). Each event links to its predecessor, and has a *jump*
+//! link that skips the tree of which it is the root. Any event is therefore O(log n) steps from the last one,
+//! and appending needs only the roots.
 
-/// Sizes of the trees that `count` events are, the newest first.
-fn sizes(mut count: u64) -> Vec<u64> {
+/// Returns the sizes of the trees formed by `count` events, newest first.
+fn tree_sizes(mut count: u64) -> Vec<u64> {
     let mut sizes = Vec::with_capacity(u64::BITS as usize);
     while count > 0 {
-        // The largest 2^k - 1 that is there.
+        // The largest 2^k - 1 that does not exceed `count`.
         let size = (1 << (63 - (count + 1).leading_zeros())) - 1;
         sizes.push(size);
         count -= size;
@@ -17,16 +18,16 @@ fn sizes(mut count: u64) -> Vec<u64> {
     sizes
 }
 
-/// Which event the one at `index` jumps to; `None`: it is the end.
+/// Returns the index to which the event at `index` jumps, or `None` if the jump passes the first event.
 pub(super) fn jump_of(index: u64) -> Option<u64> {
-    (index + 1).checked_sub(sizes(index + 1)[0])?.checked_sub(1)
+    (index + 1).checked_sub(tree_sizes(index + 1)[0])?.checked_sub(1)
 }
 
-/// Adds an event at `position` behind `count` others. `roots` are the positions of the trees' roots, the newest first. Returns
-/// where it jumps to; 0: nowhere.
+/// Appends an event at `position` after `count` others, and returns the position of its jump target, or 0 for
+/// none. `roots` contains the positions of the tree roots, newest first.
 pub(super) fn push(count: u64, roots: &mut Vec<u64>, position: u64) -> u64 {
-    let sizes = sizes(count);
-    assert_eq!(sizes.len(), roots.len(), "a stream knows the roots of its events");
+    let sizes = tree_sizes(count);
+    assert_eq!(sizes.len(), roots.len(), "a stream must have one root per tree");
     if sizes.len() > 1 && sizes[0] == sizes[1] {
         roots.drain(..2);
     }
@@ -35,21 +36,21 @@ pub(super) fn push(count: u64, roots: &mut Vec<u64>, position: u64) -> u64 {
     jump
 }
 
-/// The roots of `count` events of which none is there: each leads nowhere.
+/// Returns the roots for `count` events that do not exist. Each root is position 0.
 pub(super) fn absent_roots(count: u64) -> Vec<u64> {
-    vec![0; sizes(count).len()]
+    vec![0; tree_sizes(count).len()]
 }
 
-/// The root nearest to the event at `index`, at it or behind it: its index and position. There are `count` events.
+/// Returns the index and position of the nearest root at or after `index`, in a stream of `count` events.
 pub(super) fn nearest_root(count: u64, roots: &[u64], index: u64) -> Option<(u64, u64)> {
-    let mut at = count.checked_sub(1)?;
+    let mut current = count.checked_sub(1)?;
     let mut nearest = None;
-    for (size, position) in sizes(count).into_iter().zip(roots) {
-        if at < index {
+    for (size, position) in tree_sizes(count).into_iter().zip(roots) {
+        if current < index {
             break;
         }
-        nearest = Some((at, *position));
-        at = match at.checked_sub(size) {
+        nearest = Some((current, *position));
+        current = match current.checked_sub(size) {
             Some(next) => next,
             None => break,
         };
@@ -62,33 +63,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_event_is_few_steps_away_from_the_last() {
+    fn any_event_is_reached_from_the_last_in_few_steps() {
         const COUNT: u64 = 5000;
         let mut roots = Vec::new();
-        // Positions are the indices, and a thousand.
-        let jumps: Vec<u64> = (0..COUNT).map(|at| push(at, &mut roots, at + 1000)).collect();
-        for (at, jump) in jumps.iter().enumerate() {
-            assert_eq!(jump_of(at as u64).map_or(0, |to| to + 1000), *jump, "{at}");
+        // Each event's position is its index plus 1000.
+        let jumps: Vec<u64> = (0..COUNT).map(|current| push(current, &mut roots, current + 1000)).collect();
+        for (current, jump) in jumps.iter().enumerate() {
+            assert_eq!(jump_of(current as u64).map_or(0, |to| to + 1000), *jump, "{current}");
         }
-        let mut most = 0;
-        for wanted in 0..COUNT {
-            let (mut at, position) = nearest_root(COUNT, &roots, wanted).expect("it is there");
-            assert_eq!(position, at + 1000);
+        let mut max_steps = 0;
+        for target in 0..COUNT {
+            let (mut current, position) = nearest_root(COUNT, &roots, target).expect("the event exists");
+            assert_eq!(position, current + 1000);
             let mut steps = 0;
-            while at != wanted {
-                at = jump_of(at).filter(|to| *to >= wanted).unwrap_or(at - 1);
+            while current != target {
+                current = jump_of(current).filter(|to| *to >= target).unwrap_or(current - 1);
                 steps += 1;
             }
-            most = most.max(steps);
+            max_steps = max_steps.max(steps);
         }
-        assert!(most <= 24, "{most} steps");
+        assert!(max_steps <= 24, "{max_steps} steps");
     }
 
     #[test]
-    fn sizes_are_those_of_whole_trees() {
+    fn tree_sizes_follow_skew_binary_numbers() {
         let expected: [&[u64]; 8] = [&[], &[1], &[1, 1], &[3], &[1, 3], &[1, 1, 3], &[3, 3], &[7]];
         for (count, expected) in expected.iter().enumerate() {
-            assert_eq!(sizes(count as u64), *expected);
+            assert_eq!(tree_sizes(count as u64), *expected);
         }
     }
 }

@@ -1,94 +1,96 @@
-//! What can be asked of the model, and what comes back.
+//! The commands of the streams model and their results.
 
 use bytes::Bytes;
 use quorate_ids::Term;
 use serde::{Deserialize, Serialize};
 
-use super::groups::{GroupCommand, GroupReply};
-use super::{Upload, UploadReply};
-use crate::{AuthRevision, Authority};
+use super::subscriptions::{SubscriptionCommand, SubscriptionResult};
+use super::{UploadCommand, UploadResult};
+use crate::{AuthRevision, Authorization};
 
-/// Bytes of a stream's name.
+/// The maximum length of a stream name.
 pub const NAME_BYTES_MAX: usize = 1024;
-/// Events that one command appends, in all of its streams.
+/// The maximum number of events in one append, across all of its streams.
 pub const EVENTS_PER_APPEND_MAX: usize = 10_000;
 
-/// Bytes of the bookmark of an [`Import`].
+/// The maximum length of the bookmark of an [`Import`].
 pub const BOOKMARK_BYTES_MAX: usize = 512;
 
-/// A UUID that the client chose.
+/// A UUID chosen by the client.
 pub type EventId = [u8; 16];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    Append(Append),
-    /// Ends a stream for good.
+    Append(AppendCommand),
+    /// Permanently deletes a stream.
     Tombstone {
         stream: Bytes,
-        expected: Expected,
-        /// What says so, at the end of the stream.
-        event: Event,
+        expected: ExpectedState,
+        /// The tombstone event, which ends the stream.
+        event: NewEvent,
     },
-    Group(GroupCommand),
-    /// Gives back the space of events that can't be read any more, of streams from a name on. The leader of `term` decided it; in
-    /// a later term it changes nothing.
+    Subscription(SubscriptionCommand),
+    /// Frees the space of unreadable events, in streams starting at the name `from`. The leader of `term`
+    /// proposed it, and it has no effect if committed in a later term.
     Reclaim {
         term: Term,
         from: Bytes,
     },
-    Import(Import),
-    Upload(Upload),
-    /// A command on somebody's behalf.
-    Authorised {
-        authority: Authority,
+    Import(StreamsImport),
+    Upload(UploadCommand),
+    /// A command issued on behalf of an authenticated user.
+    Authorized {
+        authority: Authorization,
         command: Box<Command>,
     },
 }
 
 impl Command {
-    /// The command itself, on whosever behalf it is.
+    /// Returns the command without its `Authorized` wrapper, if it has one.
     #[must_use]
-    pub fn bare(&self) -> &Self {
+    pub fn without_auth(&self) -> &Self {
         match self {
-            Self::Authorised { command, .. } => command,
+            Self::Authorized { command, .. } => command,
             other => other,
         }
     }
 }
 
-/// Events for one stream or several, all of them or none.
+/// An atomic append to one or more streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Append {
-    pub writes: Vec<Write>,
-    /// What else has to hold. Judged as if nothing was written.
-    pub checks: Vec<Check>,
+pub struct AppendCommand {
+    pub writes: Vec<StreamWrite>,
+    /// Additional preconditions, evaluated against the state before the writes.
+    pub checks: Vec<StreamCheck>,
 }
 
-/// The next events of another server, as they are there; all of them or none.
+/// The next batch of events from another server, imported atomically and unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Import {
-    /// So many such commands were carried out before this one: one that comes again, or beside another, changes nothing.
+pub struct StreamsImport {
+    /// The number of import commands applied before this one. A duplicate or concurrent batch therefore has
+    /// no effect.
     pub number: u64,
-    /// Says to whoever imports how far it has come; [`BOOKMARK_BYTES_MAX`] at most.
+    /// The importer's record of its progress, at most [`BOOKMARK_BYTES_MAX`] long.
     pub bookmark: Bytes,
-    /// Nothing follows for now.
+    /// Whether this is the last batch for now.
     pub is_last: bool,
-    pub events: Vec<Imported>,
+    pub events: Vec<ImportedEvent>,
 }
 
-/// An event with the revision and the time that it has elsewhere.
+/// An imported event, with its original revision and time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Imported {
+pub struct ImportedEvent {
     pub stream: Bytes,
-    /// Beyond the next one of its stream: what is before it is gone. [`super::TOMBSTONE`]: it ends the stream.
+    /// If this is greater than the stream's next revision, the events before it are treated as deleted.
+    /// [`super::TOMBSTONE`] permanently deletes the stream.
     pub revision: u64,
-    /// Nanoseconds of wall time since 1970.
+    /// Wall clock time in nanoseconds since the Unix epoch.
     pub created: u64,
-    pub event: Event,
-    /// As in a [`Write`].
-    pub lists_when_new: Vec<Bytes>,
-    /// As in a [`Write`].
-    pub governs: Option<LimitsUpdate>,
+    pub event: NewEvent,
+    /// See [`Write`].
+    pub virtual_streams_if_new: Vec<Bytes>,
+    /// See [`Write`].
+    pub metadata_for: Option<LimitsUpdate>,
 }
 
 /// The limits that a write to a metadata stream sets on the stream that it describes.
@@ -96,114 +98,117 @@ pub struct Imported {
 pub struct LimitsUpdate {
     /// The stream that the metadata describes.
     pub stream: Bytes,
-    pub limits: Limits,
+    pub limits: StreamLimits,
 }
 
-/// What one stream gets.
+/// The events to append to one stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Write {
+pub struct StreamWrite {
     pub stream: Bytes,
-    pub expected: Expected,
-    pub events: Vec<Event>,
-    /// Lists that a stream's first event is in, besides its own.
-    pub lists_when_new: Vec<Bytes>,
-    /// The events are what is known of another stream: its name, and what of it can be read from now on.
-    pub governs: Option<LimitsUpdate>,
+    pub expected: ExpectedState,
+    pub events: Vec<NewEvent>,
+    /// Additional virtual streams for the event that creates the stream.
+    pub virtual_streams_if_new: Vec<Bytes>,
+    /// Set if the events are the metadata of another stream: that stream's name and its new limits.
+    pub metadata_for: Option<LimitsUpdate>,
 }
 
+/// A precondition on a stream that an append does not write to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Check {
+pub struct StreamCheck {
     pub stream: Bytes,
-    pub expected: Expected,
+    pub expected: ExpectedState,
 }
 
+/// An event to append.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
+pub struct NewEvent {
     pub id: EventId,
-    /// Lists that it is in.
-    pub lists: Vec<Bytes>,
-    /// What it says, as a face has written it; the model does not look into it.
+    /// The virtual streams in which the event appears.
+    pub virtual_streams: Vec<Bytes>,
+    /// The event's content, encoded by the API layer and opaque to the model.
     pub record: Bytes,
 }
 
-/// What a client takes a stream to be.
+/// The state that a client expects a stream to be in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expected {
+pub enum ExpectedState {
     Any,
-    /// It never was, or is deleted.
+    /// The stream never existed or is deleted.
     NoStream,
-    /// It is there: it has events, or something is known of it.
+    /// The stream exists: it has events or metadata.
     StreamExists,
-    /// Its last event has this revision.
+    /// The stream's last event has this revision.
     Revision(u64),
-    /// It had events at some time; of who deletes.
-    Known,
+    /// The stream has had events at some time. Used for deletion.
+    EverExisted,
 }
 
-/// What of a stream can be read.
+/// The limits on which events of a stream are readable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Limits {
-    /// Revisions below are gone; [`super::DELETED`]: all that there were.
-    pub before: u64,
-    /// So many events are left, the newest ones; 0: all.
+pub struct StreamLimits {
+    /// Events below this revision are truncated. [`super::DELETED`] truncates all existing events.
+    pub truncate_before: u64,
+    /// Only this many of the newest events are readable. 0 means unlimited.
     pub max_count: u64,
-    /// So old an event may be; 0: of any age.
+    /// The maximum age of a readable event. 0 means unlimited.
     pub max_age_secs: u64,
 }
 
-impl Limits {
-    /// More goes by itself: with time, or as new events come.
-    pub(super) fn expire_events(&self) -> bool {
+impl StreamLimits {
+    /// Returns whether more events become unreadable automatically, with time or as new events arrive.
+    pub(super) fn expires_events(&self) -> bool {
         self.max_count > 0 || self.max_age_secs > 0
     }
 }
 
-/// Which part of a command something is about.
+/// Identifies a write or check within an append by its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum AppendPart {
     Write(usize),
     Check(usize),
 }
 
+/// The result of a command of the streams model.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
-    /// It is done, now or at some time before.
+pub enum StreamsResult {
+    /// The command was applied, now or by an earlier attempt.
     Done {
-        /// Of the last event.
+        /// The position of the last event.
         position: u64,
-        /// The last revision that each write came to; `None`: the stream has no event.
+        /// The last revision after each write. `None` if the stream has no events.
         revisions: Vec<Option<u64>>,
     },
-    /// Nothing was changed.
-    Refused {
-        place: Place,
-        refusal: Refusal,
+    /// The command was rejected and changed nothing.
+    Rejected {
+        part: AppendPart,
+        rejection: AppendRejection,
     },
-    Group(GroupReply),
-    Upload(UploadReply),
-    /// So many events were given up.
+    Subscription(SubscriptionResult),
+    Upload(UploadResult),
+    /// The result of a reclaim command. `events` is the number of events whose content was freed.
     Reclaimed {
-        /// Where to go on; `None`: all streams were looked at.
+        /// The stream at which to continue, or `None` if all streams have been visited.
         next: Option<Bytes>,
         events: u64,
-        /// Some streams give events up as time goes by.
+        /// Whether any visited stream has limits under which more events will expire.
         expires: bool,
     },
-    /// Nothing was changed: other accounts than those of the revision `current` allowed it.
-    Outdated {
+    /// Nothing was changed, because the command was not authorized at the auth revision `current`.
+    StaleAuth {
         current: AuthRevision,
     },
 }
 
-/// Why a command changed nothing.
+/// The reason why an append or deletion was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
-    /// The stream is another than was expected: its last revision, if it ever had an event.
-    Unexpected(Option<u64>),
+pub enum AppendRejection {
+    /// The stream is not in the expected state. Contains its last revision, if it ever had an event.
+    WrongExpectedState(Option<u64>),
     Tombstoned,
-    /// It is deleted, and was expected to be there.
+    /// The stream was expected to exist but is deleted.
     Deleted,
-    /// It is deleted, and this was its last revision. Who writes to it expects that one, and says in the same command, before, from
-    /// which revision on it can be read.
-    Buried(Option<u64>),
+    /// The stream is soft-deleted, with this last revision. To write to it, expect that revision, and put a
+    /// metadata write that sets the first readable revision earlier in the same command.
+    NeedsUndelete(Option<u64>),
 }

@@ -1,71 +1,72 @@
-//! What only a leader does for streams: it says that the time of consumers and uploads has run out, and that space can come back.
+//! The leader-only state of the streams model. It proposes the expiry of consumers and uploads, and the
+//! reclamation of space.
 
 use bytes::Bytes;
 use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_store::Store;
 
-use super::groups::GroupCommand;
-use super::reclaim::Sweep;
+use super::subscriptions::SubscriptionCommand;
+use super::reclaim::ReclaimSweep;
 use super::tables::STREAMS;
-use super::{Command, Reply, Streams, Upload, encode};
-use crate::due_clock::DueClock;
-use crate::{Leader, Nothing};
+use super::{Command, StreamsResult, Streams, UploadCommand, encode};
+use crate::expiry_clock::ExpiryClock;
+use crate::{LeaderState, NoQuery};
 
 #[derive(Debug, Default)]
-pub struct StreamsLeader {
-    groups: DueClock,
-    uploads: DueClock,
-    sweep: Sweep,
+pub struct StreamsLeaderState {
+    subscriptions: ExpiryClock,
+    uploads: ExpiryClock,
+    sweep: ReclaimSweep,
 }
 
-impl Leader<Streams> for StreamsLeader {
-    type Question = Nothing;
-    type Answer = Nothing;
+impl LeaderState<Streams> for StreamsLeaderState {
+    type Query = NoQuery;
+    type QueryResult = NoQuery;
 
-    fn applied(&mut self, store: &Store, time: ClusterTime, now: Monotonic) {
-        if !self.groups.has_begun() && store.read().len(STREAMS) > 0 {
+    fn on_log_applied(&mut self, store: &Store, time: ClusterTime, now: Monotonic) {
+        if !self.subscriptions.has_started() && store.read().len(STREAMS) > 0 {
             self.sweep.wake(now);
         }
-        self.groups.stamped(time, now);
-        self.uploads.stamped(time, now);
+        self.subscriptions.on_entry_applied(time, now);
+        self.uploads.on_entry_applied(time, now);
     }
 
-    fn saw(
+    fn on_command_applied(
         &mut self,
         command: &Command,
-        reply: &Reply,
+        result: &StreamsResult,
         (term, time): (Term, ClusterTime),
         now: Monotonic,
-        _: &mut Vec<(RequestOrigin, Nothing)>,
+        _: &mut Vec<(RequestOrigin, NoQuery)>,
     ) {
-        let command = command.bare();
-        if matches!(command, Command::Group(GroupCommand::Expire { term: decided_in }) if *decided_in == term.0)
+        let command = command.without_auth();
+        if matches!(command, Command::Subscription(SubscriptionCommand::Expire { term: proposed_term }) if *proposed_term == term.0)
         {
-            self.groups.ended(time, now);
+            self.subscriptions.on_expiry_applied(time, now);
         }
-        if matches!(command, Command::Upload(Upload::Expire)) {
-            self.uploads.ended(time, now);
+        if matches!(command, Command::Upload(UploadCommand::Expire)) {
+            self.uploads.on_expiry_applied(time, now);
         }
-        self.sweep.saw(command, reply, term, now);
+        self.sweep.on_command_applied(command, result, term, now);
     }
 
-    fn ask(&mut self, _: RequestOrigin, question: Nothing, _: Monotonic) -> Option<Nothing> {
-        match question {}
+    fn query(&mut self, _: RequestOrigin, query: NoQuery, _: Monotonic) -> Option<NoQuery> {
+        match query {}
     }
 
     fn next_deadline(&self, streams: &Streams) -> Option<Monotonic> {
-        let of_groups = streams.due.first().and_then(|first| self.groups.due_at(first));
-        let of_uploads = streams.uploads.next_deadline().and_then(|first| self.uploads.due_at(first));
-        [of_groups, of_uploads, self.sweep.next_deadline()].into_iter().flatten().min()
+        let subscription_deadline = streams.deadlines.first().and_then(|first| self.subscriptions.due_at(first));
+        let upload_deadline = streams.uploads.next_deadline().and_then(|first| self.uploads.due_at(first));
+        [subscription_deadline, upload_deadline, self.sweep.next_deadline()].into_iter().flatten().min()
     }
 
-    fn due(&mut self, streams: &Streams, term: Term, now: Monotonic, _: WallTime) -> Option<Bytes> {
-        if streams.due.first().is_some_and(|first| self.groups.is_due(first, now)) {
-            return Some(encode(&Command::Group(GroupCommand::Expire { term: term.0 })));
+    fn next_due_command(&mut self, streams: &Streams, term: Term, now: Monotonic, _: WallTime) -> Option<Bytes> {
+        if streams.deadlines.first().is_some_and(|first| self.subscriptions.is_due(first, now)) {
+            return Some(encode(&Command::Subscription(SubscriptionCommand::Expire { term: term.0 })));
         }
         if streams.uploads.next_deadline().is_some_and(|first| self.uploads.is_due(first, now)) {
-            return Some(encode(&Command::Upload(Upload::Expire)));
+            return Some(encode(&Command::Upload(UploadCommand::Expire)));
         }
-        self.sweep.due(term, now).map(|command| encode(&command))
+        self.sweep.next_due_command(term, now).map(|command| encode(&command))
     }
 }

@@ -1,26 +1,27 @@
-//! Streams of events, as Event Store has them, in one order that all streams share.
+//! The streams model: Event Store's streams of events, in one global order.
 //!
-//! Each event has a position of its own, and a revision in its stream. It may stand in *lists* besides (by category, by type, ...):
-//! streams that hold no events of their own, so that no event is written twice.
+//! Each event has a global position and a revision within its stream. It may also appear in *virtual streams*
+//! (by category, by event type and so on). These hold no events of their own, so no event is stored twice.
 //!
-//! No index leads from a revision to a position: each event knows the one before it in its stream, and one further back, so that
-//! any is found in O(log n) steps from the last one ([`chain`]). Events lie in a table larger than memory, in the order in which
-//! they came; what is in memory is a row for each stream.
+//! There is no index from revision to position. Instead, each event links to its predecessor in the stream
+//! and to one earlier event, so any event can be reached from the last one in O(log n) steps ([`chain`]).
+//! Events are stored in arrival order in a paged table. Only one row per stream stays in memory.
 //!
-//! Who reads together with others does so in [`groups`].
+//! Persistent subscriptions, which share a stream among competing consumers, are in [`subscriptions`].
 //!
-//! See `command` for what can be asked, `append` for how it is judged, `query` for reads, `reclaim` for space. `docs/formats/streams.md` specifies the
-//! bytes. Invariants:
+//! `command` defines the commands, `append` validates and applies appends, `query` implements reads, and
+//! `reclaim` frees space. `docs/formats/streams.md` specifies the encoding. Invariants:
 //!
-//! - a command is judged whole before it changes anything: all of its streams are written to, or none;
-//! - positions and revisions have no gaps but those that were imported, and are never given out again, whatever is deleted;
-//! - what was appended once is found again by the ids of its events, so that a client may send it again.
+//! - A command is fully validated before it changes anything. It writes to all of its streams or to none.
+//! - Positions and revisions have no gaps other than imported ones, and are never reused, even after
+//!   deletion.
+//! - A repeated append is recognized by its event IDs, so clients can retry safely.
 
 mod append;
 mod chain;
 mod codec;
 mod command;
-pub mod groups;
+pub mod subscriptions;
 mod leader;
 mod model;
 mod query;
@@ -29,22 +30,23 @@ mod rows;
 pub mod tables;
 mod uploads;
 
-pub use append::import::{IMPORT_PATIENCE_NANOS, ImportProgress, import_progress};
-pub use append::unmet;
+pub use append::import::{IMPORT_TIMEOUT_NANOS, ImportProgress, import_progress};
+pub use append::check_expected_state;
 pub use codec::{DecodeError, decode, encode, encode_for};
 pub use command::{
-    Append, BOOKMARK_BYTES_MAX, Check, Command, EVENTS_PER_APPEND_MAX, Event, EventId, Expected, Import,
-    Imported, Limits, LimitsUpdate, NAME_BYTES_MAX, Place, Refusal, Reply, Write,
+    AppendCommand, BOOKMARK_BYTES_MAX, StreamCheck, Command, EVENTS_PER_APPEND_MAX, NewEvent, EventId, ExpectedState, StreamsImport,
+    ImportedEvent, StreamLimits, LimitsUpdate, NAME_BYTES_MAX, AppendPart, AppendRejection, StreamsResult, StreamWrite,
 };
 pub use model::Streams;
-pub use query::{Found, Page, Record, all, event, last_position, of_stream, stream};
+pub use query::{StoredEvent, EventPage, EventBody, read_all, event, last_position, read_stream, stream};
 pub use reclaim::{EVENTS_PER_COMMAND, STREAMS_PER_COMMAND};
 pub use rows::{EventRow, StreamRow};
-pub use uploads::{Piece, Upload, UploadReply};
+pub use uploads::{EventChunk, UploadCommand, UploadResult};
 
-/// Events that are found again by their ids whatever revision their client expected, counted back from the newest of all.
+/// The number of most recent events, across all streams, whose duplicates are detected by ID regardless of
+/// the expected revision.
 pub const RECENT_EVENTS: u64 = 250_000;
-/// The revision of what stands at the end of a stream that is gone for good.
+/// The revision of the tombstone event that ends a permanently deleted stream.
 pub const TOMBSTONE: u64 = i64::MAX as u64;
-/// Up to where a stream is cut off that was deleted, but can be written to again.
+/// The truncation revision that marks a soft-deleted stream, which can be written to again.
 pub const DELETED: u64 = i64::MAX as u64;

@@ -1,121 +1,121 @@
-//! The streams among the models.
+//! The `Model` implementation for streams.
 
 use bytes::Bytes;
 use quorate_ids::LogIndex;
 use quorate_store::{Cold, Tables};
 
-use super::append::{Appending, Judged};
-use super::codec::{APPEND, AUTHORISED, DecodeError, UPLOAD_EXPIRE, decode};
-use super::command::{Command, Reply};
-use super::groups::{Due, Turn};
-use super::leader::StreamsLeader;
-use super::reclaim::{Search, reclaim};
+use super::append::{Appender, AppendValidation};
+use super::codec::{APPEND, AUTHORIZED, DecodeError, UPLOAD_EXPIRE, decode};
+use super::command::{Command, StreamsResult};
+use super::subscriptions::{SubscriptionDeadlines, SubscriptionContext};
+use super::leader::StreamsLeaderState;
+use super::reclaim::{ReclaimSearch, reclaim};
 use super::tables;
-use super::uploads::{Upload, Uploads};
-use crate::accounts::Warrant;
-use crate::{AuthRevision, Cursor, Kind, Level, Model, ModelId, Stamps, Step, Table};
+use super::uploads::{UploadCommand, OpenUploads};
+use crate::accounts::AuthorizedAt;
+use crate::{AuthRevision, ApplyCursor, CommandKind, FeatureVersion, Model, ModelId, EntryTimestamps, ApplyStep, TableSpec};
 
-/// The model: a cache of what runs out next; all that it knows is in its tables.
+/// The streams model. It caches upcoming deadlines; all durable state is in its tables.
 #[derive(Debug, Default)]
 pub struct Streams {
-    pub(super) due: Due,
-    pub(super) uploads: Uploads,
-    /// Of the entry that waits for a leaf.
-    waiting: Option<(LogIndex, Progress)>,
+    pub(super) deadlines: SubscriptionDeadlines,
+    pub(super) uploads: OpenUploads,
+    /// The progress of the entry that is waiting for a leaf to be loaded.
+    suspended: Option<(LogIndex, SuspendedWork)>,
 }
 
-/// What a command has worked out before it has changed anything. It may look at more leaves than the store holds for it: if it began anew
-/// for each that is missing, it would never end.
+/// The work that a command has done before changing anything. A command may read more leaves than the store
+/// caches for it, so restarting after each missing leaf might never finish.
 #[derive(Debug, Default)]
-struct Progress {
-    judged: Judged,
-    search: Option<Search>,
+struct SuspendedWork {
+    validated: AppendValidation,
+    search: Option<ReclaimSearch>,
 }
 
 impl Model for Streams {
     const ID: ModelId = ModelId::STREAMS;
-    const TABLES: &'static [Table] = tables::TABLES;
-    const KINDS: &'static [Kind] =
-        &[Kind { model: Self::ID, first: APPEND, last: UPLOAD_EXPIRE, version: 1, since: Level::BASE }];
+    const TABLES: &'static [TableSpec] = tables::TABLES;
+    const COMMAND_KINDS: &'static [CommandKind] =
+        &[CommandKind { model: Self::ID, first: APPEND, last: UPLOAD_EXPIRE, version: 1, since: FeatureVersion::BASE }];
     type Command = Command;
-    type Reply = Reply;
+    type CommandResult = StreamsResult;
     type DecodeError = DecodeError;
-    /// Whoever waits for events looks at the tables once more of them can be seen.
+    /// There is no feed. Subscribers reread the tables when more events become visible.
     type Feed = ();
-    type Leader = StreamsLeader;
+    type LeaderState = StreamsLeaderState;
 
     fn open(tables: &Tables) -> Self {
-        Self { due: Due::open(tables), uploads: Uploads::open(tables), waiting: None }
+        Self { deadlines: SubscriptionDeadlines::open(tables), uploads: OpenUploads::open(tables), suspended: None }
     }
 
-    fn feed(_: usize) {}
+    fn new_feed(_: usize) {}
 
-    fn restart(&self, (): &()) {}
+    fn restart_feed(&self, (): &()) {}
 
     fn decode(command: &Bytes) -> Result<Command, DecodeError> {
         decode(command)
     }
 
-    fn carried(command: &Bytes) -> Option<(u8, u8)> {
-        crate::parts::carried(command, AUTHORISED)
+    fn inner_command_kind(command: &Bytes) -> Option<(u8, u8)> {
+        crate::encoding::inner_command_kind(command, AUTHORIZED)
     }
 
     fn takes_space(command: &Command) -> bool {
-        match command.bare() {
-            Command::Group(command) => command.takes_space(),
-            Command::Reclaim { .. } | Command::Upload(Upload::Expire) => false,
+        match command.without_auth() {
+            Command::Subscription(command) => command.takes_space(),
+            Command::Reclaim { .. } | Command::Upload(UploadCommand::Expire) => false,
             _ => true,
         }
     }
 
     /// Commands that a member proposes on its own behalf carry no auth revision.
-    fn warrant(command: &Command) -> Warrant {
+    fn authorized_at(command: &Command) -> AuthorizedAt {
         match command {
-            Command::Authorised { authority, .. } => Warrant::At(authority.revision),
-            _ => Warrant::Needless,
+            Command::Authorized { authority, .. } => AuthorizedAt::Revision(authority.revision),
+            _ => AuthorizedAt::NotRequired,
         }
     }
 
-    fn outdated(&self, current: AuthRevision) -> Reply {
-        Reply::Outdated { current }
+    fn stale_auth_result(&self, current: AuthRevision) -> StreamsResult {
+        StreamsResult::StaleAuth { current }
     }
 
     fn apply(
         &mut self,
         tables: &mut Tables,
         command: &Command,
-        stamps: &Stamps,
-        cursor: &mut Cursor,
-    ) -> Step<Reply> {
-        // The store has the leaves that were loaded.
+        timestamps: &EntryTimestamps,
+        cursor: &mut ApplyCursor,
+    ) -> ApplyStep<StreamsResult> {
+        // The store itself caches the leaves that were loaded.
         cursor.loaded.clear();
-        let own = self.waiting.take().filter(|(index, _)| *index == stamps.index);
-        let mut progress = own.map(|(_, progress)| progress).unwrap_or_default();
-        let Progress { judged, search } = &mut progress;
-        let reply = match command.bare() {
-            Command::Group(command) => {
-                Ok(Reply::Group(Turn { tables, due: &mut self.due, stamps }.apply(command)))
+        let resumed = self.suspended.take().filter(|(index, _)| *index == timestamps.index);
+        let mut progress = resumed.map(|(_, progress)| progress).unwrap_or_default();
+        let SuspendedWork { validated, search } = &mut progress;
+        let result = match command.without_auth() {
+            Command::Subscription(command) => {
+                Ok(StreamsResult::Subscription(SubscriptionContext { tables, deadlines: &mut self.deadlines, timestamps }.apply(command)))
             }
-            Command::Append(append) => Appending::new(tables, stamps).append(append, judged),
+            Command::Append(append) => Appender::new(tables, timestamps).append(append, validated),
             Command::Tombstone { stream, expected, event } => {
-                Ok(Appending::new(tables, stamps).tombstone(stream, *expected, event))
+                Ok(Appender::new(tables, timestamps).tombstone(stream, *expected, event))
             }
-            Command::Upload(upload) => self.uploads.apply(tables, upload, stamps, judged),
-            Command::Import(import) => Ok(Appending::new(tables, stamps).import(import)),
-            Command::Reclaim { term, from } if *term == stamps.term => reclaim(tables, from, stamps, search),
-            Command::Reclaim { .. } => Ok(Reply::Reclaimed { next: None, events: 0, expires: false }),
-            Command::Authorised { .. } => unreachable!("a command on somebody's behalf carries a bare one"),
+            Command::Upload(upload) => self.uploads.apply(tables, upload, timestamps, validated),
+            Command::Import(import) => Ok(Appender::new(tables, timestamps).import(import)),
+            Command::Reclaim { term, from } if *term == timestamps.term => reclaim(tables, from, timestamps, search),
+            Command::Reclaim { .. } => Ok(StreamsResult::Reclaimed { next: None, events: 0, expires: false }),
+            Command::Authorized { .. } => unreachable!("an authorized command never wraps another one"),
         };
-        match reply {
-            Ok(reply) => Step::Done(reply),
+        match result {
+            Ok(result) => ApplyStep::Done(result),
             Err(Cold(leaf)) => {
-                self.waiting = Some((stamps.index, progress));
-                Step::Need(vec![leaf])
+                self.suspended = Some((timestamps.index, progress));
+                ApplyStep::NeedBodies(vec![leaf])
             }
         }
     }
 
-    fn publish(&mut self, _: &Reply, (): &()) -> bool {
+    fn publish(&mut self, _: &StreamsResult, (): &()) -> bool {
         false
     }
 }

@@ -1,4 +1,5 @@
-//! Reads. Where a leaf of the events is not in memory, the answer is which: see [`quorate_store::Cold`].
+//! Reads of streams and events. If a required leaf is not in memory, these functions return its location as
+//! an error; see [`quorate_store::MissingLeaf`].
 
 use std::ops::ControlFlow;
 
@@ -7,24 +8,25 @@ use quorate_codec::ByteReader;
 use quorate_store::{Cold, Location, Tables};
 
 use super::append::meta;
-use super::append::read;
+use super::append::decode_row;
 use super::chain::{jump_of, nearest_root};
 use super::rows::{EventRow, StreamRow};
 use super::tables::EVENTS;
 
-/// An event that is there, and where what it says is.
+/// A readable event and the location of its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct StoredEvent {
     pub position: u64,
-    /// In the stream or list that was read; in all events, that of its own stream.
+    /// The revision in the stream or virtual stream that was read. When reading all events, the revision in
+    /// the event's own stream.
     pub revision: u64,
     pub row: EventRow,
     pub body: Location,
-    /// What the body goes on with, where the event was [uploaded](super::Upload).
-    pub pieces: Vec<Location>,
+    /// The chunks that continue the body, if the event was [uploaded](super::Upload).
+    pub chunks: Vec<Location>,
 }
 
-impl Found {
+impl StoredEvent {
     fn new(
         tables: &Tables,
         position: u64,
@@ -32,24 +34,24 @@ impl Found {
         row: EventRow,
         body: Location,
     ) -> Result<Self, Cold> {
-        let pieces = row.uploaded.map(|uploaded| uploaded.pieces(tables)).transpose()?;
-        let pieces = pieces.into_iter().flatten().map(|(_, body)| body).collect();
-        Ok(Self { position, revision, row, body, pieces })
+        let chunks = row.uploaded.map(|uploaded| uploaded.chunks(tables)).transpose()?;
+        let chunks = chunks.into_iter().flatten().map(|(_, body)| body).collect();
+        Ok(Self { position, revision, row, body, chunks })
     }
 }
 
-/// What the body of an event holds.
+/// The decoded body of an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct EventBody {
     pub stream: Bytes,
-    /// As the face wrote it.
+    /// The content, as encoded by the API layer.
     pub record: Bytes,
 }
 
-impl Record {
-    /// `None`: it is no body of an event.
+impl EventBody {
+    /// Decodes an event body. Returns `None` if it is malformed.
     #[must_use]
-    pub fn read(body: &Bytes) -> Option<Self> {
+    pub fn decode(body: &Bytes) -> Option<Self> {
         let mut reader = ByteReader::new(body);
         let len = usize::try_from(reader.varint()?).ok()?;
         let start = body.len() - reader.rest().len();
@@ -58,121 +60,121 @@ impl Record {
     }
 }
 
-/// A stream or a list by its name.
+/// Returns the stream or virtual stream with this name.
 #[must_use]
 pub fn stream(tables: &Tables, name: &[u8]) -> Option<StreamRow> {
     super::append::stream(tables, name)
 }
 
-pub(super) fn last_of(row: Option<&StreamRow>) -> Option<u64> {
+pub(super) fn last_revision(row: Option<&StreamRow>) -> Option<u64> {
     row?.count.checked_sub(1)
 }
 
-/// The position of the newest event; 0: there is none.
+/// Returns the position of the newest event, or 0 if there is none.
 #[must_use]
 pub fn last_position(tables: &Tables) -> u64 {
     meta(tables).position
 }
 
-/// The row of an event, and where what it says is, if it was not given up.
+/// Returns the row of an event, and the location of its body unless that was reclaimed.
 fn row_at(tables: &Tables, position: u64) -> Result<Option<(EventRow, Option<Location>)>, Cold> {
-    let found = tables.look(EVENTS, &position.to_be_bytes())?;
-    Ok(found.map(|found| (read::<EventRow>(&found.row), found.body)))
+    let entry = tables.look(EVENTS, &position.to_be_bytes())?;
+    Ok(entry.map(|entry| (decode_row::<EventRow>(&entry.row), entry.body)))
 }
 
-/// The event at a position.
-pub fn event(tables: &Tables, position: u64) -> Result<Option<Found>, Cold> {
+/// Returns the event at a position.
+pub fn event(tables: &Tables, position: u64) -> Result<Option<StoredEvent>, Cold> {
     let Some((mut row, Some(body))) = row_at(tables, position)? else { return Ok(None) };
-    (!row.take_given_up()).then(|| Found::new(tables, position, row.revision(), row, body)).transpose()
+    (!row.take_reclaimed()).then(|| StoredEvent::new(tables, position, row.revision(), row, body)).transpose()
 }
 
-/// The event of a revision, of a stream that has it.
-pub(super) fn numbered(
+/// Returns the position and row of the event with this revision in the stream.
+pub(super) fn find_by_revision(
     tables: &Tables,
     stream: &StreamRow,
     revision: u64,
 ) -> Result<Option<(u64, EventRow)>, Cold> {
-    let Some((mut at, mut position)) = nearest_root(stream.count, &stream.roots, revision) else {
+    let Some((mut current, mut position)) = nearest_root(stream.count, &stream.roots, revision) else {
         return Ok(None);
     };
     loop {
         let Some((row, _)) = row_at(tables, position)? else { return Ok(None) };
-        if at == revision {
+        if current == revision {
             return Ok(Some((position, row)));
         }
-        let Some(stands) = row.in_stream(stream.number) else { return Ok(None) };
-        (at, position) = match jump_of(at).filter(|to| *to >= revision) {
-            Some(to) => (to, stands.jump),
-            None => (at - 1, stands.before),
+        let Some(link) = row.link_in(stream.number) else { return Ok(None) };
+        (current, position) = match jump_of(current).filter(|to| *to >= revision) {
+            Some(to) => (to, link.jump),
+            None => (current - 1, link.previous),
         };
     }
 }
 
-/// The events of a stream or list with `max` revisions from `revision` on, or back from it, in that order. Those that were
-/// given up are not among them, but for the first event of each stream, which says nothing any more in a list. The caller
-/// keeps within [`StreamRow::visible`].
-pub fn of_stream(
+/// Reads `max` revisions of a stream or virtual stream, forward or backward from `revision`. Reclaimed events
+/// are omitted, except that the first event of each stream remains in virtual streams without its content.
+/// The caller must stay within [`StreamRow::visible`].
+pub fn read_stream(
     tables: &Tables,
     stream: &StreamRow,
     revision: u64,
     max: u64,
     backwards: bool,
-) -> Result<Vec<Found>, Cold> {
-    let mut found = Vec::new();
+) -> Result<Vec<StoredEvent>, Cold> {
+    let mut events = Vec::new();
     if max == 0 || revision >= stream.count {
-        return Ok(found);
+        return Ok(events);
     }
-    // Events lead back alone.
+    // Events link only backward, so always start at the last one.
     let (first, last) = if backwards {
         (revision.saturating_sub(max - 1), revision)
     } else {
         (revision, revision.saturating_add(max - 1).min(stream.count - 1))
     };
-    let Some((mut position, _)) = numbered(tables, stream, last)? else { return Ok(found) };
-    for at in (first..=last).rev() {
+    let Some((mut position, _)) = find_by_revision(tables, stream, last)? else { return Ok(events) };
+    for current in (first..=last).rev() {
         let Some((mut row, body)) = row_at(tables, position)? else { break };
-        let Some(stands) = row.in_stream(stream.number) else { break };
-        let before = stands.before;
-        // Lists have it still.
-        let is_gone = row.take_given_up() && !stream.is_list;
-        if let Some(body) = body.filter(|_| !is_gone) {
-            found.push(Found::new(tables, position, at, row, body)?);
+        let Some(link) = row.link_in(stream.number) else { break };
+        let before = link.previous;
+        // A reclaimed first event is still visible in virtual streams.
+        let is_reclaimed = row.take_reclaimed() && !stream.is_virtual;
+        if let Some(body) = body.filter(|_| !is_reclaimed) {
+            events.push(StoredEvent::new(tables, position, current, row, body)?);
         }
         position = before;
     }
     if !backwards {
-        found.reverse();
+        events.reverse();
     }
-    Ok(found)
+    Ok(events)
 }
 
-/// Some events of all streams.
+/// A page of events from the global order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
-    pub events: Vec<Found>,
-    /// Where to go on; `None`: there is nothing more in this direction.
+pub struct EventPage {
+    pub events: Vec<StoredEvent>,
+    /// The position at which to continue, or `None` if there are no more events in this direction.
     pub next: Option<u64>,
 }
 
-/// Rows that are looked at for one page, whether what they say is there or was given up.
+/// The maximum number of rows visited for one page, including those of reclaimed events.
 const ROWS_PER_PAGE: usize = 4096;
 
-/// Up to `max` events of all streams, from a position on, or from before it back.
-pub fn all(tables: &Tables, position: u64, max: usize, backwards: bool) -> Result<Page, Cold> {
-    let mut page = Page { events: Vec::new(), next: None };
+/// Returns up to `max` events of all streams, either forward from `position` or backward from just before it.
+pub fn read_all(tables: &Tables, position: u64, max: usize, backwards: bool) -> Result<EventPage, Cold> {
+    let mut page = EventPage { events: Vec::new(), next: None };
     if max == 0 {
-        return Ok(Page { next: Some(position), ..page });
+        return Ok(EventPage { next: Some(position), ..page });
     }
-    let at = position.to_be_bytes();
-    let range = if backwards { (&[][..], Some(&at[..])) } else { (&at[..], None) };
+    let start_key = position.to_be_bytes();
+    let range = if backwards { (&[][..], Some(&start_key[..])) } else { (&start_key[..], None) };
     let (mut events, mut rows) = (Vec::new(), 0);
     tables.walk(EVENTS, range, backwards, &mut |key, entry| {
-        let position = u64::from_be_bytes(key.try_into().expect("events lie by their positions"));
+        let position = u64::from_be_bytes(key.try_into().expect("an event's key is its position"));
         rows += 1;
         if let Some(body) = entry.body {
-            let mut row: EventRow = read(entry.row);
-            if !row.take_given_up() {
-                events.push(Found::new(tables, position, row.revision(), row, body));
+            let mut row: EventRow = decode_row(entry.row);
+            if !row.take_reclaimed() {
+                events.push(StoredEvent::new(tables, position, row.revision(), row, body));
             }
         }
         if events.len() < max && rows < ROWS_PER_PAGE {

@@ -1,10 +1,13 @@
-//! Space of events that nobody can read any more comes back: of deleted streams, and where there are more events, or older ones,
-//! than their stream is to have.
+//! Reclaims the space of events that can no longer be read, because their stream is deleted or they exceed
+//! its maximum count or age.
 //!
-//! What an event says goes. Its row stays: others lead through it, and it is found again where a client sends it again. A
-//! stream's first event keeps the stream's name, for the lists of streams. The leader has the log take a command for some
-//! streams and events at a time, with pauses, until it has been through all. Invariant: what was given up can't be read again,
-//! whatever is said of its stream later ([`freed`]).
+//! Only an event's content is freed. Its row remains, because other events link through it and it is needed
+//! to detect duplicate appends. A stream's first event also keeps the stream name, for the virtual streams
+//! that list streams. The leader proposes one command per batch of streams and events, with pauses, until it
+//! has visited them all.
+//!
+//! Invariant: a reclaimed event never becomes readable again, whatever the stream's metadata is later changed
+//! to ([`reclaimed_before`]).
 
 use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
@@ -13,57 +16,58 @@ use bytes::Bytes;
 use quorate_ids::{Monotonic, Term};
 use quorate_store::{Cold, Owners, Tables};
 
-use super::append::{head, read, written};
-use super::command::{Command, Reply};
-use super::query::{Found, numbered, of_stream};
+use super::append::{body_prefix, decode_row, encode_row};
+use super::command::{Command, StreamsResult};
+use super::query::{StoredEvent, find_by_revision, read_stream};
 use super::rows::StreamRow;
 use super::tables::{EVENTS, STREAMS, STREAMS_FREED};
-use super::uploads::{Upload, remove_pieces};
-use crate::Stamps;
+use super::uploads::{UploadCommand, remove_chunks};
+use crate::EntryTimestamps;
 use crate::mutants::planted;
 
-/// Streams that one command looks at.
+/// The maximum number of streams that one command visits.
 pub const STREAMS_PER_COMMAND: usize = 1000;
-/// Events that one command gives up: each may be in a leaf that has to be read first.
+/// The maximum number of events that one command reclaims. Each may require a leaf to be read from disk.
 pub const EVENTS_PER_COMMAND: u64 = 64;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
-/// What events of this stream say is gone below this revision.
-pub(super) fn freed(tables: &Tables, stream: &[u8]) -> u64 {
-    tables.get(STREAMS_FREED, stream).map_or(0, |entry| read(entry.row))
+/// Returns the revision below which the stream's events have been reclaimed.
+pub(super) fn reclaimed_before(tables: &Tables, stream: &[u8]) -> u64 {
+    tables.get(STREAMS_FREED, stream).map_or(0, |entry| decode_row(entry.row))
 }
 
-/// What of one stream is to go.
+/// The revisions of one stream that are to be reclaimed.
 #[derive(Debug)]
-struct Gone {
+struct ReclaimRange {
     stream: Bytes,
     row: StreamRow,
     revisions: Range<u64>,
 }
 
-/// How far a command has looked for events to give up. It holds no place on disk: those change while leaves are waited for.
+/// The progress of a command's search for events to reclaim. It holds no disk locations, because those can
+/// change while leaves are being loaded.
 #[derive(Debug, Default)]
-pub(super) struct Search {
-    /// Streams that hide events, and are still to be looked at.
+pub(super) struct ReclaimSearch {
+    /// The streams with limits that have yet to be examined.
     limited: VecDeque<(Bytes, StreamRow)>,
-    gone: Vec<Gone>,
+    ranges: Vec<ReclaimRange>,
     events: u64,
     expires: bool,
     next: Option<Bytes>,
 }
 
-impl Search {
+impl ReclaimSearch {
     fn begin(tables: &Tables, from: &[u8]) -> Self {
-        let (mut search, mut seen) = (Self::default(), 0);
+        let (mut search, mut visited) = (Self::default(), 0);
         tables.scan(STREAMS, from, None, &mut |key, entry| {
-            if seen == STREAMS_PER_COMMAND {
+            if visited == STREAMS_PER_COMMAND {
                 search.next = Some(Bytes::copy_from_slice(key));
                 return ControlFlow::Break(());
             }
-            seen += 1;
-            let row: StreamRow = read(entry.row);
-            if !row.is_list && row.count > 0 && row.hides() {
+            visited += 1;
+            let row: StreamRow = decode_row(entry.row);
+            if !row.is_virtual && row.count > 0 && row.hides_events() {
                 search.limited.push_back((Bytes::copy_from_slice(key), row));
             }
             ControlFlow::Continue(())
@@ -71,13 +75,13 @@ impl Search {
         search
     }
 
-    fn go_on(&mut self, tables: &Tables, stamps: &Stamps) -> Result<(), Cold> {
+    fn advance(&mut self, tables: &Tables, timestamps: &EntryTimestamps) -> Result<(), Cold> {
         while let Some((stream, row)) = self.limited.front() {
-            self.expires |= row.limits.expire_events();
-            let from = freed(tables, stream);
-            let until = hidden_until(tables, row, from, EVENTS_PER_COMMAND - self.events, stamps)?;
+            self.expires |= row.limits.expires_events();
+            let from = reclaimed_before(tables, stream);
+            let until = hidden_until(tables, row, from, EVENTS_PER_COMMAND - self.events, timestamps)?;
             if until > from {
-                self.gone.push(Gone { stream: stream.clone(), row: row.clone(), revisions: from..until });
+                self.ranges.push(ReclaimRange { stream: stream.clone(), row: row.clone(), revisions: from..until });
                 self.events += until - from;
             }
             if self.events == EVENTS_PER_COMMAND {
@@ -90,41 +94,42 @@ impl Search {
     }
 }
 
-/// Looks at streams from the name `from` on. Nothing is changed where a leaf has to be loaded first, and the next try goes on with `search`.
+/// Reclaims events in the streams starting at the name `from`. If a leaf must be loaded first, nothing is
+/// changed and the next attempt resumes from `search`.
 pub(super) fn reclaim(
     tables: &mut Tables,
     from: &[u8],
-    stamps: &Stamps,
-    search: &mut Option<Search>,
-) -> Result<Reply, Cold> {
-    if stamps.wall_time.0 < super::import_progress(tables).awaited_until {
-        return Ok(Reply::Reclaimed { next: None, events: 0, expires: true });
+    timestamps: &EntryTimestamps,
+    search: &mut Option<ReclaimSearch>,
+) -> Result<StreamsResult, Cold> {
+    if timestamps.wall_time.0 < super::import_progress(tables).awaited_until {
+        return Ok(StreamsResult::Reclaimed { next: None, events: 0, expires: true });
     }
-    let search = search.get_or_insert_with(|| Search::begin(tables, from));
-    search.go_on(tables, stamps)?;
-    let events_of = |Gone { row, revisions, .. }: &Gone| {
-        of_stream(tables, row, revisions.start, revisions.end - revisions.start, false)
+    let search = search.get_or_insert_with(|| ReclaimSearch::begin(tables, from));
+    search.advance(tables, timestamps)?;
+    let events_of = |ReclaimRange { row, revisions, .. }: &ReclaimRange| {
+        read_stream(tables, row, revisions.start, revisions.end - revisions.start, false)
     };
-    let found: Vec<_> = search.gone.iter().map(events_of).collect::<Result<_, _>>()?;
-    search.gone.drain(..).zip(found).for_each(|(gone, events)| give_up(tables, gone, events));
-    Ok(Reply::Reclaimed { next: search.next.take(), events: search.events, expires: search.expires })
+    let events_by_range: Vec<_> = search.ranges.iter().map(events_of).collect::<Result<_, _>>()?;
+    search.ranges.drain(..).zip(events_by_range).for_each(|(range, events)| reclaim_events(tables, range, events));
+    Ok(StreamsResult::Reclaimed { next: search.next.take(), events: search.events, expires: search.expires })
 }
 
-/// The first event from `from` on that can be read, or that is too far away for this command.
+/// Returns the first revision at or after `from` that is readable or beyond this command's event budget.
 fn hidden_until(
     tables: &Tables,
     row: &StreamRow,
     from: u64,
     events_max: u64,
-    stamps: &Stamps,
+    timestamps: &EntryTimestamps,
 ) -> Result<u64, Cold> {
     let end = row.count.min(from + events_max);
     let hidden = if row.is_tombstoned { row.count } else { row.visible().start };
     let mut until = (hidden + u64::from(planted!(ReclaimTooMuch))).clamp(from, end.max(from));
     let age = row.limits.max_age_secs.saturating_mul(NANOS_PER_SECOND);
     while age > 0 && until < end {
-        let Some((_, event)) = numbered(tables, row, until)? else { break };
-        if event.created.saturating_add(age) >= stamps.wall_time.0 {
+        let Some((_, event)) = find_by_revision(tables, row, until)? else { break };
+        if event.created.saturating_add(age) >= timestamps.wall_time.0 {
             break;
         }
         until += 1;
@@ -132,102 +137,103 @@ fn hidden_until(
     Ok(until)
 }
 
-fn give_up(tables: &mut Tables, gone: Gone, events: Vec<Found>) {
-    let Gone { stream, mut row, revisions: Range { end: until, .. } } = gone;
-    for Found { position, row: mut event, body, .. } in events {
+fn reclaim_events(tables: &mut Tables, range: ReclaimRange, events: Vec<StoredEvent>) {
+    let ReclaimRange { stream, mut row, revisions: Range { end: until, .. } } = range;
+    for StoredEvent { position, row: mut event, body, .. } in events {
         let key = position.to_be_bytes();
         if let Some(uploaded) = event.uploaded.take() {
-            let pieces = uploaded.pieces(tables).expect("they were found with the event");
-            remove_pieces(tables, pieces);
+            let chunks = uploaded.chunks(tables).expect("the chunks were loaded together with the event");
+            remove_chunks(tables, chunks);
         }
-        let name = (event.revision() == 0 && event.stands.len() > 1).then(|| {
-            event.give_up();
-            tables.append(Owners { first: (EVENTS, &key), second: None }, &[&head(&stream)])
+        let name = (event.revision() == 0 && event.links.len() > 1).then(|| {
+            event.mark_reclaimed();
+            tables.append(Owners { first: (EVENTS, &key), second: None }, &[&body_prefix(&stream)])
         });
-        tables.put(EVENTS, &key, &written(&event), name);
+        tables.put(EVENTS, &key, &encode_row(&event), name);
         tables.retire(body);
     }
-    tables.put(STREAMS_FREED, &stream, &written(&until), None);
-    if !row.is_tombstoned && row.limits.before < until {
-        row.limits.before = until;
-        tables.put(STREAMS, &stream, &written(&row), None);
+    tables.put(STREAMS_FREED, &stream, &encode_row(&until), None);
+    if !row.is_tombstoned && row.limits.truncate_before < until {
+        row.limits.truncate_before = until;
+        tables.put(STREAMS, &stream, &encode_row(&row), None);
     }
 }
 
-/// When the leader asks for the next streams.
+/// The leader's schedule for reclaim commands.
 #[derive(Debug, Default)]
-pub(super) struct Sweep {
-    /// `None`: there is nothing to be had.
-    at: Option<Monotonic>,
+pub(super) struct ReclaimSweep {
+    /// When the next command is due, or `None` if there is nothing to reclaim.
+    due_at: Option<Monotonic>,
     from: Bytes,
-    /// It has begun.
-    runs: bool,
-    /// Something was said of streams since then.
-    again: bool,
-    /// Of streams that were looked at, more goes by itself.
+    /// Whether a sweep is in progress.
+    is_running: bool,
+    /// Whether stream limits changed during this sweep, so that another must follow.
+    needs_rerun: bool,
+    /// Whether any visited stream has limits under which more events will expire.
     expires: bool,
-    /// Events since it was planned, and their bytes.
+    /// The number and size of the events appended since the sweep was scheduled.
     events: usize,
     bytes: u64,
 }
 
-/// Between a change and the look at all streams, so that one look does for many changes.
+/// The delay between a change and the sweep, so that one sweep covers many changes.
 const BEGIN_PAUSE_NANOS: u64 = NANOS_PER_SECOND;
-/// Between two commands.
+/// The delay between two commands of a sweep.
 const STEP_PAUSE_NANOS: u64 = NANOS_PER_SECOND / 100;
-/// A command that was not heard of for so long got lost.
-const LOST_NANOS: u64 = 30 * NANOS_PER_SECOND;
-/// Events get old without anybody's doing.
+/// A command that has not been applied after this long is considered lost.
+const RETRY_NANOS: u64 = 30 * NANOS_PER_SECOND;
+/// The interval between sweeps while events can expire by age.
 const EXPIRY_PAUSE_NANOS: u64 = 600 * NANOS_PER_SECOND;
-/// So many new events may have pushed out as many old ones.
-const EVENTS_BETWEEN: usize = 10_000;
-const BYTES_BETWEEN: u64 = 32 << 20;
+/// A sweep starts after this many new events, or bytes, because they may have displaced as many old ones.
+const SWEEP_TRIGGER_EVENTS: usize = 10_000;
+const SWEEP_TRIGGER_BYTES: u64 = 32 << 20;
 
-impl Sweep {
-    /// What can be read has changed.
+impl ReclaimSweep {
+    /// Schedules a sweep because the set of readable events has changed.
     pub fn wake(&mut self, now: Monotonic) {
-        if self.runs {
-            self.again = true;
+        if self.is_running {
+            self.needs_rerun = true;
             return;
         }
         let soon = now.plus(BEGIN_PAUSE_NANOS);
-        self.plan(self.at.map_or(soon, |planned| planned.min(soon)));
+        self.schedule(self.due_at.map_or(soon, |planned| planned.min(soon)));
     }
 
-    fn plan(&mut self, at: Monotonic) {
-        *self = Self { at: Some(at), ..Self::default() };
+    fn schedule(&mut self, due_at: Monotonic) {
+        *self = Self { due_at: Some(due_at), ..Self::default() };
     }
 
-    /// A command was applied while this member leads, in this term.
-    pub fn saw(&mut self, command: &Command, reply: &Reply, leads_in: Term, now: Monotonic) {
-        match (command, reply) {
+    /// Records a command that was applied while this member is the leader of the given term.
+    pub fn on_command_applied(&mut self, command: &Command, result: &StreamsResult, leader_term: Term, now: Monotonic) {
+        match (command, result) {
             (
-                Command::Append(append) | Command::Upload(Upload::Append { append, .. }),
-                Reply::Done { .. },
+                Command::Append(append) | Command::Upload(UploadCommand::Append { append, .. }),
+                StreamsResult::Done { .. },
             ) => {
-                // Where no look is planned, no stream has limits that new events could push others over.
-                if self.at.is_some() && !self.runs {
+                // If no sweep is scheduled, no stream has limits under which new events could displace old
+                // ones.
+                if self.due_at.is_some() && !self.is_running {
                     self.events += append.writes.iter().map(|write| write.events.len()).sum::<usize>();
                     self.bytes += append.record_bytes() as u64;
                 }
-                let says_more = append.writes.iter().any(|write| write.governs.is_some());
-                if says_more || self.events >= EVENTS_BETWEEN || self.bytes >= BYTES_BETWEEN {
+                let changes_limits = append.writes.iter().any(|write| write.metadata_for.is_some());
+                if changes_limits || self.events >= SWEEP_TRIGGER_EVENTS || self.bytes >= SWEEP_TRIGGER_BYTES {
                     self.wake(now);
                 }
             }
-            (Command::Upload(Upload::Pieces { pieces, .. }), _) if self.at.is_some() && !self.runs => {
-                self.bytes += pieces.iter().map(|piece| piece.bytes.len() as u64).sum::<u64>();
+            (Command::Upload(UploadCommand::Chunks { chunks, .. }), _) if self.due_at.is_some() && !self.is_running => {
+                self.bytes += chunks.iter().map(|chunk| chunk.bytes.len() as u64).sum::<u64>();
             }
-            (Command::Tombstone { .. } | Command::Import(_), Reply::Done { .. }) => self.wake(now),
-            (Command::Reclaim { term, .. }, Reply::Reclaimed { next, expires, .. }) if *term == leads_in => {
+            (Command::Tombstone { .. } | Command::Import(_), StreamsResult::Done { .. }) => self.wake(now),
+            (Command::Reclaim { term, .. }, StreamsResult::Reclaimed { next, expires, .. }) if *term == leader_term => {
                 self.expires |= *expires;
                 match next {
                     Some(next) => {
                         self.from = next.clone();
-                        self.at = Some(now.plus(STEP_PAUSE_NANOS));
+                        self.due_at = Some(now.plus(STEP_PAUSE_NANOS));
                     }
-                    None if self.again => self.plan(now.plus(BEGIN_PAUSE_NANOS)),
-                    None if self.expires => self.plan(now.plus(EXPIRY_PAUSE_NANOS)),
+                    None if self.needs_rerun => self.schedule(now.plus(BEGIN_PAUSE_NANOS)),
+                    None if self.expires => self.schedule(now.plus(EXPIRY_PAUSE_NANOS)),
                     None => *self = Self::default(),
                 }
             }
@@ -236,13 +242,13 @@ impl Sweep {
     }
 
     pub fn next_deadline(&self) -> Option<Monotonic> {
-        self.at
+        self.due_at
     }
 
-    pub fn due(&mut self, term: Term, now: Monotonic) -> Option<Command> {
-        self.at.filter(|at| *at <= now)?;
-        self.at = Some(now.plus(LOST_NANOS));
-        self.runs = true;
+    pub fn next_due_command(&mut self, term: Term, now: Monotonic) -> Option<Command> {
+        self.due_at.filter(|due_at| *due_at <= now)?;
+        self.due_at = Some(now.plus(RETRY_NANOS));
+        self.is_running = true;
         Some(Command::Reclaim { term, from: self.from.clone() })
     }
 }
@@ -251,28 +257,28 @@ impl Sweep {
 mod tests {
     use super::*;
 
-    fn reclaimed(next: Option<&'static str>, expires: bool) -> Reply {
-        Reply::Reclaimed { next: next.map(|next| Bytes::from_static(next.as_bytes())), events: 0, expires }
+    fn reclaimed(next: Option<&'static str>, expires: bool) -> StreamsResult {
+        StreamsResult::Reclaimed { next: next.map(|next| Bytes::from_static(next.as_bytes())), events: 0, expires }
     }
 
-    /// Begins the sweep that is due, and answers each of its commands.
-    fn run(sweep: &mut Sweep, replies: &[Reply]) -> Monotonic {
-        let mut now = sweep.next_deadline().expect("a sweep is planned");
-        for reply in replies {
-            now = sweep.next_deadline().expect("it goes on");
-            let command = sweep.due(Term(1), now).expect("it is due");
-            sweep.saw(&command, reply, Term(1), now);
+    /// Runs the scheduled sweep, applying the given result to each of its commands.
+    fn run(sweep: &mut ReclaimSweep, results: &[StreamsResult]) -> Monotonic {
+        let mut now = sweep.next_deadline().expect("a sweep is scheduled");
+        for result in results {
+            now = sweep.next_deadline().expect("the sweep continues");
+            let command = sweep.next_due_command(Term(1), now).expect("the next command is due");
+            sweep.on_command_applied(&command, result, Term(1), now);
         }
         now
     }
 
     #[test]
-    fn streams_whose_events_expire_are_looked_at_again_wherever_they_lie() {
-        let mut sweep = Sweep::default();
+    fn expiring_stream_in_any_batch_schedules_another_sweep() {
+        let mut sweep = ReclaimSweep::default();
         sweep.wake(Monotonic(0));
         let ended = run(&mut sweep, &[reclaimed(Some("b"), true), reclaimed(None, false)]);
         assert_eq!(sweep.next_deadline(), Some(ended.plus(EXPIRY_PAUSE_NANOS)));
-        // Whoever deletes meanwhile does not wait for that.
+        // A deletion in the meantime does not wait for the long pause.
         sweep.wake(ended);
         assert_eq!(sweep.next_deadline(), Some(ended.plus(BEGIN_PAUSE_NANOS)));
         run(&mut sweep, &[reclaimed(None, false)]);
@@ -280,21 +286,21 @@ mod tests {
     }
 
     #[test]
-    fn a_few_large_events_bring_the_next_sweep_as_many_small_ones_do() {
-        let mut sweep = Sweep::default();
+    fn few_large_events_trigger_a_sweep_like_many_small_ones() {
+        let mut sweep = ReclaimSweep::default();
         sweep.wake(Monotonic(0));
         let (now, upload) = (run(&mut sweep, &[reclaimed(None, true)]), quorate_ids::LogIndex(1));
-        let pieces = vec![crate::streams::Piece {
+        let chunks = vec![crate::streams::EventChunk {
             event: 0,
             number: 0,
-            bytes: vec![0; BYTES_BETWEEN as usize].into(),
+            bytes: vec![0; SWEEP_TRIGGER_BYTES as usize].into(),
         }];
         for command in
-            [Upload::Pieces { upload, pieces }, Upload::Append { upload, append: Default::default() }]
+            [UploadCommand::Chunks { upload, chunks }, UploadCommand::Append { upload, append: Default::default() }]
         {
-            sweep.saw(
+            sweep.on_command_applied(
                 &Command::Upload(command),
-                &Reply::Done { position: 1, revisions: Vec::new() },
+                &StreamsResult::Done { position: 1, revisions: Vec::new() },
                 Term(1),
                 now,
             );
@@ -303,14 +309,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_during_a_sweep_has_another_one_follow() {
-        let mut sweep = Sweep::default();
+    fn change_during_a_sweep_schedules_another() {
+        let mut sweep = ReclaimSweep::default();
         sweep.wake(Monotonic(0));
         let now = run(&mut sweep, &[reclaimed(Some("b"), false)]);
         sweep.wake(now);
-        // One of the leader before comes late, and did nothing.
+        // A late command from the previous leader has no effect.
         let late = Command::Reclaim { term: Term(0), from: Bytes::new() };
-        sweep.saw(&late, &reclaimed(None, false), Term(1), now);
+        sweep.on_command_applied(&late, &reclaimed(None, false), Term(1), now);
         let ended = run(&mut sweep, &[reclaimed(None, false)]);
         assert_eq!(sweep.next_deadline(), Some(ended.plus(BEGIN_PAUSE_NANOS)));
         run(&mut sweep, &[reclaimed(None, false)]);

@@ -1,51 +1,52 @@
-//! The tables of the streams model, all of them equal on all members. `docs/formats/streams.md` specifies the rows.
+//! The tables of the streams model, which are identical on all members. `docs/formats/streams.md` specifies
+//! the rows.
 
 use quorate_store::TableId;
 
 use super::Streams;
 use super::codec::APPEND;
-use crate::{Model, Table};
+use crate::{Model, TableSpec};
 
-/// The next position, and the next number of a stream.
+/// The counters for positions and stream numbers.
 pub const STREAMS_META: TableId = TableId(0x40);
 /// Streams by name.
 pub const STREAMS: TableId = TableId(0x41);
 /// Events by position.
 pub const EVENTS: TableId = TableId(0x42);
-/// The newest events by their ids, and by their positions.
+/// The most recent events, by ID and by position.
 pub const EVENTS_RECENT: TableId = TableId(0x43);
 
-/// Subscription groups by their numbers.
-pub const GROUPS: TableId = TableId(0x44);
-/// Consumers, by their groups and their own numbers.
-pub const GROUPS_CONSUMERS: TableId = TableId(0x45);
-/// Events that no consumer holds any more, by groups.
-pub const GROUPS_WAITING: TableId = TableId(0x46);
-/// Until when nodes are taken to live that serve consumers.
-pub const GROUPS_SESSIONS: TableId = TableId(0x47);
+/// Persistent subscriptions by number.
+pub const SUBSCRIPTIONS: TableId = TableId(0x44);
+/// Consumers, by subscription and consumer number.
+pub const SUBSCRIPTIONS_CONSUMERS: TableId = TableId(0x45);
+/// Events that no consumer holds any more, by subscription.
+pub const SUBSCRIPTIONS_WAITING: TableId = TableId(0x46);
+/// The session deadlines of the nodes that serve consumers.
+pub const SUBSCRIPTIONS_SESSIONS: TableId = TableId(0x47);
 
-/// Streams by name, of which the first events were given up: up to which revision.
+/// For each stream with reclaimed events, the revision below which they were reclaimed.
 pub const STREAMS_FREED: TableId = TableId(0x48);
 
-/// Uploads that are open, by their names.
+/// Open uploads by ID.
 pub const UPLOADS: TableId = TableId(0x49);
-/// What events say that were uploaded: by upload, event and number.
-pub const EVENTS_PIECES: TableId = TableId(0x4a);
+/// The content of uploaded events, by upload, event and chunk number.
+pub const EVENTS_CHUNKS: TableId = TableId(0x4a);
 
-const fn table(id: TableId) -> Table {
-    Table::compared(id, Streams::ID).filled_by(APPEND)
+const fn table(id: TableId) -> TableSpec {
+    TableSpec::compared(id, Streams::ID).filled_by(APPEND)
 }
 
-pub(super) const TABLES: &[Table] = &[
+pub(super) const TABLES: &[TableSpec] = &[
     table(STREAMS_META),
     table(STREAMS),
     table(EVENTS).larger_than_memory(),
     table(EVENTS_RECENT),
-    table(GROUPS),
-    table(GROUPS_CONSUMERS),
-    table(GROUPS_WAITING),
-    table(GROUPS_SESSIONS),
+    table(SUBSCRIPTIONS),
+    table(SUBSCRIPTIONS_CONSUMERS),
+    table(SUBSCRIPTIONS_WAITING),
+    table(SUBSCRIPTIONS_SESSIONS),
     table(STREAMS_FREED),
     table(UPLOADS),
-    table(EVENTS_PIECES).larger_than_memory(),
+    table(EVENTS_CHUNKS).larger_than_memory(),
 ];

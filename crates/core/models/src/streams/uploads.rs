@@ -1,12 +1,14 @@
-//! What the events of a large append say comes ahead of it, in pieces, and stays where it was put: the append itself moves none of
-//! it, so nothing waits behind it (`docs/decisions/0036-large-appends-are-uploaded.md`).
+//! Uploads for large appends. The content of the events is written in chunks ahead of the append and stays
+//! where it was stored. The append itself copies nothing, so it does not delay other commands
+//! (`docs/decisions/0036-large-appends-are-uploaded.md`).
 //!
 //! Invariants:
 //!
-//! - An upload is named by the log index at which it was begun, and a piece is taken once: it may be sent again.
-//! - Each piece belongs to an open upload or to one event, and goes with it.
-//! - An append takes effect only where all of its upload is there, and ends the upload whatever becomes of it.
-//! - Open uploads are bounded, and end when left alone, as [staged commands](crate::staged) do.
+//! - An upload's ID is the log index of the entry that began it.
+//! - Storing a chunk is idempotent, so a chunk can always be resent.
+//! - Each chunk belongs to an open upload or to one event, and is removed with it.
+//! - An append takes effect only if its upload is complete. It closes the upload whether or not it succeeds.
+//! - Open uploads are bounded and expire when idle, like [staged commands](crate::staged).
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -16,105 +18,107 @@ use quorate_ids::{ClusterTime, LogIndex};
 use quorate_store::{Cold, Location, Owners, Tables};
 use serde::{Deserialize, Serialize};
 
-use super::append::{Appending, Judged, meta, read, written};
-use super::tables::{EVENTS_PIECES, UPLOADS};
-use super::{Append, Reply};
-use crate::Stamps;
+use super::append::{Appender, AppendValidation, meta, decode_row, encode_row};
+use super::tables::{EVENTS_CHUNKS, UPLOADS};
+use super::{AppendCommand, StreamsResult};
+use crate::EntryTimestamps;
 use crate::mutants::planted;
-use crate::staged::{BLOBS_MAX, COMMAND_BYTES_MAX, KEPT_NANOS, STAGED_BYTES_MAX};
+use crate::staged::{BLOBS_MAX, COMMAND_BYTES_MAX, IDLE_TIMEOUT_NANOS, STAGED_BYTES_MAX};
 
-/// However short they are: each is a row to write.
-const PIECES_PER_COMMAND_MAX: usize = 256;
+/// The maximum number of chunks in one command, however small they are, because each needs a row.
+const CHUNKS_PER_COMMAND_MAX: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Upload {
-    /// Reserves room for records of so many bytes together.
+pub enum UploadCommand {
+    /// Begins an upload and reserves space for records of this total size.
     Begin {
         bytes: u64,
     },
-    Pieces {
+    Chunks {
         upload: LogIndex,
-        pieces: Vec<Piece>,
+        chunks: Vec<EventChunk>,
     },
-    /// The record of each event goes on with its pieces.
+    /// Appends events whose records are continued by the uploaded chunks.
     Append {
         upload: LogIndex,
-        append: Append,
+        append: AppendCommand,
     },
-    /// Ends the first upload that was left alone for [`KEPT_NANOS`].
+    /// Discards the first upload that has been idle for [`IDLE_TIMEOUT_NANOS`].
     Expire,
 }
 
-impl Upload {
-    /// Ends an upload with no effect: an append of nothing.
+impl UploadCommand {
+    /// Returns a command that discards an upload: an append of no events.
     #[must_use]
     pub fn abort(upload: LogIndex) -> Self {
-        Self::Append { upload, append: Append::default() }
+        Self::Append { upload, append: AppendCommand::default() }
     }
 }
 
-/// A part of what one event says.
+/// A part of one event's content.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Piece {
-    /// Counts the events of all writes of the append, from 0.
+pub struct EventChunk {
+    /// The index of the event among all events of the append, from 0.
     pub event: u16,
-    /// Counts the pieces of that event, from 0.
+    /// The index of the chunk within the event, from 0.
     pub number: u16,
     pub bytes: Bytes,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UploadReply {
+pub enum UploadResult {
     Begun(LogIndex),
-    /// Nothing was begun: as much is open as may be.
+    /// No upload was begun, because the limits on open uploads are reached.
     Full,
-    /// The pieces are there, now or since earlier.
-    Taken,
-    /// Nothing was appended or taken: the upload has ended, or is not of the length that was reserved.
+    /// The chunks are stored, by this command or an earlier one.
+    Stored,
+    /// Nothing was appended or stored, because the upload no longer exists or its size differs from the
+    /// reservation.
     Lost,
     Expired,
 }
 
-impl Append {
-    /// Bytes of all records.
+impl AppendCommand {
+    /// Returns the total size of all records.
     #[must_use]
     pub fn record_bytes(&self) -> usize {
         self.writes.iter().flat_map(|write| &write.events).map(|event| event.record.len()).sum()
     }
 
-    /// Takes the records out, without copying them: the pieces of one command after the other, `bytes_max` in each.
-    pub fn take_pieces(&mut self, bytes_max: usize) -> Vec<Vec<Piece>> {
-        let (mut commands, mut room) = (Vec::<Vec<Piece>>::new(), 0);
-        for (event, of) in (0..=u16::MAX).zip(self.writes.iter_mut().flat_map(|write| &mut write.events)) {
-            let record = std::mem::take(&mut of.record);
+    /// Removes the records from the events and splits them into chunks without copying. Returns the chunks
+    /// grouped into commands of at most `bytes_max` each.
+    pub fn take_chunks(&mut self, bytes_max: usize) -> Vec<Vec<EventChunk>> {
+        let (mut commands, mut free_bytes) = (Vec::<Vec<EventChunk>>::new(), 0);
+        for (event, source) in (0..=u16::MAX).zip(self.writes.iter_mut().flat_map(|write| &mut write.events)) {
+            let record = std::mem::take(&mut source.record);
             for (number, part) in record.chunks(bytes_max).enumerate() {
-                if part.len() > room
-                    || commands.last().is_some_and(|pieces| pieces.len() == PIECES_PER_COMMAND_MAX)
+                if part.len() > free_bytes
+                    || commands.last().is_some_and(|chunks| chunks.len() == CHUNKS_PER_COMMAND_MAX)
                 {
                     commands.push(Vec::new());
-                    room = bytes_max;
+                    free_bytes = bytes_max;
                 }
-                room -= part.len();
-                let number = number.try_into().expect("pieces are not so small");
-                let piece = Piece { event, number, bytes: record.slice_ref(part) };
-                commands.last_mut().expect("there is room in it").push(piece);
+                free_bytes -= part.len();
+                let number = number.try_into().expect("the chunk size is large enough for the count to fit");
+                let chunk = EventChunk { event, number, bytes: record.slice_ref(part) };
+                commands.last_mut().expect("a command with free space was just ensured").push(chunk);
             }
         }
         commands
     }
 }
 
-/// Which event of which upload an event was.
+/// Identifies an uploaded event by its upload and its index there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Uploaded {
+pub(super) struct UploadRef {
     pub upload: u64,
     pub event: u16,
 }
 
-type PieceKey = [u8; 12];
+type ChunkKey = [u8; 12];
 
-impl Uploaded {
-    fn key(self, number: u16) -> PieceKey {
+impl UploadRef {
+    fn key(self, number: u16) -> ChunkKey {
         let mut key = [0; 12];
         key[..8].copy_from_slice(&self.upload.to_be_bytes());
         key[8..10].copy_from_slice(&self.event.to_be_bytes());
@@ -122,153 +126,153 @@ impl Uploaded {
         key
     }
 
-    /// Its pieces, in order.
-    pub fn pieces(self, tables: &Tables) -> Result<Vec<(PieceKey, Location)>, Cold> {
-        pieces_between(tables, &self.key(0), &Self { event: self.event + 1, ..self }.key(0))
+    /// Returns the event's chunks, in order.
+    pub fn chunks(self, tables: &Tables) -> Result<Vec<(ChunkKey, Location)>, Cold> {
+        chunks_between(tables, &self.key(0), &Self { event: self.event + 1, ..self }.key(0))
     }
 }
 
-fn pieces_between(tables: &Tables, from: &[u8], to: &[u8]) -> Result<Vec<(PieceKey, Location)>, Cold> {
-    let mut found = Vec::new();
-    tables.walk(EVENTS_PIECES, (from, Some(to)), false, &mut |key, entry| {
-        found.push((key.try_into().expect("the key of a piece"), entry.body.expect("a piece has a body")));
+fn chunks_between(tables: &Tables, from: &[u8], to: &[u8]) -> Result<Vec<(ChunkKey, Location)>, Cold> {
+    let mut stored = Vec::new();
+    tables.walk(EVENTS_CHUNKS, (from, Some(to)), false, &mut |key, entry| {
+        stored.push((key.try_into().expect("a chunk key has 12 bytes"), entry.body.expect("a chunk has a body")));
         ControlFlow::Continue(())
     })?;
-    Ok(found)
+    Ok(stored)
 }
 
-/// They were found in this hold of the lock.
-pub(super) fn remove_pieces(tables: &mut Tables, pieces: Vec<(PieceKey, Location)>) {
-    for (key, body) in pieces {
-        assert!(tables.remove(EVENTS_PIECES, &key), "a piece goes once");
+/// Removes chunks. They must have been looked up under the current acquisition of the lock.
+pub(super) fn remove_chunks(tables: &mut Tables, chunks: Vec<(ChunkKey, Location)>) {
+    for (key, body) in chunks {
+        assert!(tables.remove(EVENTS_CHUNKS, &key), "a chunk must be removed only once");
         tables.retire(body);
     }
 }
 
-/// An upload that is open.
+/// The state of an open upload.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Open {
+struct OpenUpload {
     reserved_bytes: u64,
-    taken_bytes: u64,
-    /// The cluster time from which on it may be ended.
-    until: u64,
+    stored_bytes: u64,
+    /// The cluster time from which the upload may be expired.
+    expires_at: u64,
 }
 
-/// The rows of [`UPLOADS`].
+/// The in-memory copy of [`UPLOADS`].
 #[derive(Debug, Default)]
-pub(super) struct Uploads(BTreeMap<LogIndex, Open>);
+pub(super) struct OpenUploads(BTreeMap<LogIndex, OpenUpload>);
 
-impl Uploads {
+impl OpenUploads {
     pub fn open(tables: &Tables) -> Self {
         let mut open = BTreeMap::new();
         tables.scan(UPLOADS, b"", None, &mut |key, entry| {
-            let name = u64::from_be_bytes(key.try_into().expect("the name of an upload"));
-            open.insert(LogIndex(name), read(entry.row));
+            let upload_id = u64::from_be_bytes(key.try_into().expect("an upload key has 8 bytes"));
+            open.insert(LogIndex(upload_id), decode_row(entry.row));
             ControlFlow::Continue(())
         });
         Self(open)
     }
 
     pub fn next_deadline(&self) -> Option<ClusterTime> {
-        self.0.values().map(|open| ClusterTime(open.until)).min()
+        self.0.values().map(|open| ClusterTime(open.expires_at)).min()
     }
 
-    /// Nothing is changed where a leaf has to be loaded first.
+    /// Applies an upload command. If a leaf must be loaded first, nothing is changed.
     pub fn apply(
         &mut self,
         tables: &mut Tables,
-        command: &Upload,
-        stamps: &Stamps,
-        judged: &mut Judged,
-    ) -> Result<Reply, Cold> {
-        let until = stamps.cluster_time.0.saturating_add(KEPT_NANOS);
-        Ok(Reply::Upload(match command {
-            Upload::Begin { bytes } if self.has_room(*bytes) => {
-                self.keep(tables, stamps.index, Open { reserved_bytes: *bytes, taken_bytes: 0, until });
-                UploadReply::Begun(stamps.index)
+        command: &UploadCommand,
+        timestamps: &EntryTimestamps,
+        validated: &mut AppendValidation,
+    ) -> Result<StreamsResult, Cold> {
+        let expires_at = timestamps.cluster_time.0.saturating_add(IDLE_TIMEOUT_NANOS);
+        Ok(StreamsResult::Upload(match command {
+            UploadCommand::Begin { bytes } if self.has_capacity(*bytes) => {
+                self.save(tables, timestamps.index, OpenUpload { reserved_bytes: *bytes, stored_bytes: 0, expires_at });
+                UploadResult::Begun(timestamps.index)
             }
-            Upload::Begin { .. } => UploadReply::Full,
-            Upload::Pieces { upload, pieces } => self.take(tables, *upload, pieces, until)?,
-            Upload::Append { upload, append } => return self.append(tables, *upload, append, stamps, judged),
-            Upload::Expire => {
-                if let Some((&name, _)) = self.0.iter().find(|(_, open)| open.until <= stamps.cluster_time.0)
+            UploadCommand::Begin { .. } => UploadResult::Full,
+            UploadCommand::Chunks { upload, chunks } => self.store_chunks(tables, *upload, chunks, expires_at)?,
+            UploadCommand::Append { upload, append } => return self.append(tables, *upload, append, timestamps, validated),
+            UploadCommand::Expire => {
+                if let Some((&upload_id, _)) = self.0.iter().find(|(_, open)| open.expires_at <= timestamps.cluster_time.0)
                 {
-                    self.discard(tables, name)?;
+                    self.discard(tables, upload_id)?;
                 }
-                UploadReply::Expired
+                UploadResult::Expired
             }
         }))
     }
 
-    fn has_room(&self, bytes: u64) -> bool {
+    fn has_capacity(&self, bytes: u64) -> bool {
         let reserved: u64 = self.0.values().map(|open| open.reserved_bytes).sum();
         bytes <= COMMAND_BYTES_MAX as u64 && self.0.len() < BLOBS_MAX && reserved + bytes <= STAGED_BYTES_MAX
     }
 
-    fn take(
+    fn store_chunks(
         &mut self,
         tables: &mut Tables,
-        name: LogIndex,
-        pieces: &[Piece],
-        until: u64,
-    ) -> Result<UploadReply, Cold> {
-        let Some(&open) = self.0.get(&name) else { return Ok(UploadReply::Lost) };
+        upload_id: LogIndex,
+        chunks: &[EventChunk],
+        expires_at: u64,
+    ) -> Result<UploadResult, Cold> {
+        let Some(&open) = self.0.get(&upload_id) else { return Ok(UploadResult::Lost) };
         let mut new = BTreeMap::new();
-        for piece in pieces {
-            let key = Uploaded { upload: name.0, event: piece.event }.key(piece.number);
-            if tables.look(EVENTS_PIECES, &key)?.is_none() {
-                new.insert(key, &piece.bytes);
+        for chunk in chunks {
+            let key = UploadRef { upload: upload_id.0, event: chunk.event }.key(chunk.number);
+            if tables.look(EVENTS_CHUNKS, &key)?.is_none() {
+                new.insert(key, &chunk.bytes);
             }
         }
-        let taken_bytes = open.taken_bytes + new.values().map(|bytes| bytes.len() as u64).sum::<u64>();
-        if taken_bytes > open.reserved_bytes {
-            return Ok(UploadReply::Lost);
+        let stored_bytes = open.stored_bytes + new.values().map(|bytes| bytes.len() as u64).sum::<u64>();
+        if stored_bytes > open.reserved_bytes {
+            return Ok(UploadResult::Lost);
         }
         for (key, bytes) in new {
-            let body = tables.append(Owners { first: (EVENTS_PIECES, &key), second: None }, &[bytes]);
-            tables.put(EVENTS_PIECES, &key, &crc32c::crc32c(bytes).to_le_bytes(), Some(body));
+            let body = tables.append(Owners { first: (EVENTS_CHUNKS, &key), second: None }, &[bytes]);
+            tables.put(EVENTS_CHUNKS, &key, &crc32c::crc32c(bytes).to_le_bytes(), Some(body));
         }
-        self.keep(tables, name, Open { taken_bytes, until, ..open });
-        Ok(UploadReply::Taken)
+        self.save(tables, upload_id, OpenUpload { stored_bytes, expires_at, ..open });
+        Ok(UploadResult::Stored)
     }
 
     fn append(
         &mut self,
         tables: &mut Tables,
-        name: LogIndex,
-        append: &Append,
-        stamps: &Stamps,
-        judged: &mut Judged,
-    ) -> Result<Reply, Cold> {
-        let Some(open) = self.0.get(&name) else { return Ok(Reply::Upload(UploadReply::Lost)) };
+        upload_id: LogIndex,
+        append: &AppendCommand,
+        timestamps: &EntryTimestamps,
+        validated: &mut AppendValidation,
+    ) -> Result<StreamsResult, Cold> {
+        let Some(open) = self.0.get(&upload_id) else { return Ok(StreamsResult::Upload(UploadResult::Lost)) };
         let before = meta(tables).position;
-        let reply = if open.taken_bytes == open.reserved_bytes || planted!(AppendHalfUploaded) {
-            Appending::new(tables, stamps).of_upload(name).append(append, judged)?
+        let result = if open.stored_bytes == open.reserved_bytes || planted!(AppendHalfUploaded) {
+            Appender::new(tables, timestamps).with_upload(upload_id).append(append, validated)?
         } else {
-            Reply::Upload(UploadReply::Lost)
+            StreamsResult::Upload(UploadResult::Lost)
         };
         if meta(tables).position == before {
-            self.discard(tables, name)?;
+            self.discard(tables, upload_id)?;
         } else {
-            self.close(tables, name);
+            self.close(tables, upload_id);
         }
-        Ok(reply)
+        Ok(result)
     }
 
-    fn keep(&mut self, tables: &mut Tables, name: LogIndex, open: Open) {
-        tables.put(UPLOADS, &name.0.to_be_bytes(), &written(&open), None);
-        self.0.insert(name, open);
+    fn save(&mut self, tables: &mut Tables, upload_id: LogIndex, open: OpenUpload) {
+        tables.put(UPLOADS, &upload_id.0.to_be_bytes(), &encode_row(&open), None);
+        self.0.insert(upload_id, open);
     }
 
-    fn close(&mut self, tables: &mut Tables, name: LogIndex) {
-        tables.remove(UPLOADS, &name.0.to_be_bytes());
-        self.0.remove(&name);
+    fn close(&mut self, tables: &mut Tables, upload_id: LogIndex) {
+        tables.remove(UPLOADS, &upload_id.0.to_be_bytes());
+        self.0.remove(&upload_id);
     }
 
-    fn discard(&mut self, tables: &mut Tables, name: LogIndex) -> Result<(), Cold> {
-        let pieces = pieces_between(tables, &name.0.to_be_bytes(), &name.next().0.to_be_bytes())?;
-        remove_pieces(tables, pieces);
-        self.close(tables, name);
+    fn discard(&mut self, tables: &mut Tables, upload_id: LogIndex) -> Result<(), Cold> {
+        let chunks = chunks_between(tables, &upload_id.0.to_be_bytes(), &upload_id.next().0.to_be_bytes())?;
+        remove_chunks(tables, chunks);
+        self.close(tables, upload_id);
         Ok(())
     }
 }

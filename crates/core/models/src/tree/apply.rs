@@ -1,12 +1,13 @@
-//! What each command does to the tables.
+//! Applies commands to the tables.
 //!
 //! Invariants:
 //!
-//! - A successful change takes exactly one index; a refused one takes none and changes nothing but its counter.
-//! - A change is whole with the slice that makes it: node, event and index move under one hold of the tables' lock. What
-//!   later slices do is out of everyone's sight: they remove what was cut off and events beyond the window. The ends of
-//!   several nodes in one command are several changes.
-//! - Between commands nothing cut off is left, and history is within its window.
+//! - A successful change consumes exactly one index. A rejected one consumes none and changes only its
+//!   failure counter.
+//! - A change is completed within one slice: the node, the event and the index are updated under a single
+//!   acquisition of the tables' lock. Later slices do only invisible work, removing detached nodes and events
+//!   outside the history window. Expiring several nodes in one command counts as several changes.
+//! - Between commands, no detached nodes remain and the history fits its window.
 
 use std::sync::Arc;
 
@@ -16,60 +17,60 @@ use quorate_ids::{ClusterTime, LogIndex, TreeIndex, WallTime};
 use quorate_store::{BODY_BYTES_MAX, Tables};
 
 use super::auth::{self, AuthChange, AuthRevision};
-use super::change::{Change, clean, trim};
-use super::command::{Command, Conditions, HISTORY_EVENTS_MAX, ImportedNode, Write};
-use super::nodes::{Found, find, find_directories, is_empty_dir, look_up, node_of, path_of, value_at};
+use super::change::{TreeChange, remove_orphans, trim_history};
+use super::command::{Command, Conditions, HISTORY_EVENTS_MAX, ImportedNode, NodeWrite};
+use super::nodes::{StoredNode, find, find_directories, is_empty_dir, get_child, node_of, path_of, value_at};
 use super::path::Path;
-use super::reply::{Action, CompareFailure, Event, ImportFault, Node, Reply, Statistics, TreeError, Value};
-use super::rows::{DirId, Lifetime, NodeRow, State, statistics, write_statistics};
+use super::result::{TreeAction, CompareFailure, TreeEvent, TreeImportError, Node, TreeResult, TreeStatistics, TreeError, Value};
+use super::rows::{DirId, NodeExpiry, NodeRow, TreeState, statistics, write_statistics};
 use super::{history, import};
 use crate::mutants::planted;
 use crate::tree::tables::{TREE, TREE_DEADLINES};
-use crate::{Cursor, SLICE_RECORDS_MAX, Stamps, Step, scans};
+use crate::{ApplyCursor, SLICE_RECORDS_MAX, EntryTimestamps, ApplyStep, scans};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
-/// The tree model. Holds caches only: [`Tree::open`] rebuilds them.
+/// The tree model. It holds only caches, which [`Tree::open`] rebuilds.
 pub struct Tree {
-    state: State,
-    statistics: Statistics,
+    state: TreeState,
+    statistics: TreeStatistics,
     next_deadline: Option<ClusterTime>,
     scratch: Vec<u8>,
-    events: Vec<Arc<Event>>,
-    /// The event of the command that is under way, for its answer.
-    running: Option<(LogIndex, Arc<Event>)>,
+    events: Vec<Arc<TreeEvent>>,
+    /// The event of the command in progress, retained for its result.
+    current_event: Option<(LogIndex, Arc<TreeEvent>)>,
     slice_records: usize,
 }
 
-/// Why a command did not change anything (yet).
-enum Blocked {
-    Need(quorate_store::Location),
-    Refused(TreeError),
+/// The reason why a command has not changed anything.
+enum TreeBlocked {
+    NeedBody(quorate_store::Location),
+    Rejected(TreeError),
 }
 
-impl From<TreeError> for Blocked {
+impl From<TreeError> for TreeBlocked {
     fn from(error: TreeError) -> Self {
-        Self::Refused(error)
+        Self::Rejected(error)
     }
 }
 
-/// Where a command in slices stands: what [`Cursor::state`] holds.
+/// The progress of a sliced command, as stored in [`ApplyCursor::state`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Position {
-    /// A change has taken this index; what it cut off is being removed.
+enum TreeProgress {
+    /// The change with this index is made, and the nodes that it detached are being removed.
     Changed(u64),
-    /// So many nodes have expired.
+    /// This many nodes have expired so far.
     Expired(u64),
-    /// The window is set; events beyond it are being forgotten.
+    /// The history window is set, and events outside it are being removed.
     Window,
-    /// An import ends; what kept its values apart is being forgotten.
+    /// An import is ending, and its temporary value rows are being removed.
     Importing,
 }
 
 const POSITION_VERSION: u8 = 1;
 
-impl Position {
-    fn write(self, cursor: &mut Cursor) {
+impl TreeProgress {
+    fn encode(self, cursor: &mut ApplyCursor) {
         let out = &mut cursor.state;
         out.clear();
         let (kind, number) = match self {
@@ -82,7 +83,7 @@ impl Position {
         put_varint(out, number);
     }
 
-    fn read(state: &[u8]) -> Option<Self> {
+    fn decode(state: &[u8]) -> Option<Self> {
         let mut reader = ByteReader::new(state);
         let (version, kind, number) = (reader.u8()?, reader.u8()?, reader.varint()?);
         match (version, kind) {
@@ -95,8 +96,8 @@ impl Position {
     }
 }
 
-/// A command's counters: those of its success and of its failure.
-fn counters<'a>(command: &Command, counts: &'a mut Statistics) -> Option<(&'a mut u64, &'a mut u64)> {
+/// Returns the success and failure counters for a command.
+fn counters<'a>(command: &Command, counts: &'a mut TreeStatistics) -> Option<(&'a mut u64, &'a mut u64)> {
     Some(match command {
         Command::Set(_) => (&mut counts.set_success, &mut counts.set_fail),
         Command::Create(_) | Command::CreateInOrder { .. } => {
@@ -110,7 +111,7 @@ fn counters<'a>(command: &Command, counts: &'a mut Statistics) -> Option<(&'a mu
         Command::CompareAndDelete { .. } => {
             (&mut counts.compare_and_delete_success, &mut counts.compare_and_delete_fail)
         }
-        Command::Authorised { command, .. } => return counters(command, counts),
+        Command::Authorized { command, .. } => return counters(command, counts),
         Command::Expire { .. }
         | Command::Begin { .. }
         | Command::SetHistoryWindow { .. }
@@ -121,91 +122,92 @@ fn counters<'a>(command: &Command, counts: &'a mut Statistics) -> Option<(&'a mu
 }
 
 impl Tree {
-    /// The model over these tables, whatever they hold.
+    /// Opens the model on the current contents of `tables`.
     #[must_use]
     pub fn open(tables: &Tables) -> Self {
-        let state = State::read(tables);
+        let state = TreeState::read(tables);
         Self {
             state,
             statistics: statistics(tables),
             next_deadline: next_deadline(tables, &state),
             scratch: Vec::new(),
             events: Vec::new(),
-            running: None,
+            current_event: None,
             slice_records: SLICE_RECORDS_MAX,
         }
     }
 
-    /// Sets how many records one slice touches. It changes nothing but the pace.
+    /// Sets the number of records that one slice touches. This affects only pacing, never results.
     pub fn slice_records(&mut self, records: usize) {
-        assert!(records > 0, "a slice that touches nothing would never end");
+        assert!(records > 0, "the slice size must be positive");
         self.slice_records = records;
     }
 
-    /// The index of the last change.
+    /// Returns the index of the last change.
     #[must_use]
     pub fn index(&self) -> TreeIndex {
         TreeIndex(self.state.index)
     }
 
-    /// When the first node expires, in cluster time.
+    /// Returns the cluster time at which the next node expires.
     #[must_use]
     pub fn next_deadline(&self) -> Option<ClusterTime> {
         self.next_deadline
     }
 
-    /// The events made since the last call, in order: for the feed. Take them after each command.
-    pub fn take_events(&mut self) -> Vec<Arc<Event>> {
+    /// Takes the events produced since the last call, in order, for the feed. Call this after each command.
+    pub fn take_events(&mut self) -> Vec<Arc<TreeEvent>> {
         std::mem::take(&mut self.events)
     }
 
-    /// Applies a command, or a slice of it. The caller has called [`Tables::begin`] once for the command.
+    /// Applies a command, or one slice of it. The caller must have called [`Tables::begin`] once for the
+    /// command.
     pub fn apply(
         &mut self,
         tables: &mut Tables,
         command: &Command,
-        stamps: &Stamps,
-        cursor: &mut Cursor,
-    ) -> Step<Reply> {
+        timestamps: &EntryTimestamps,
+        cursor: &mut ApplyCursor,
+    ) -> ApplyStep<TreeResult> {
         let position = (!cursor.state.is_empty())
-            .then(|| Position::read(&cursor.state).expect("the cursor was written by this model"));
+            .then(|| TreeProgress::decode(&cursor.state).expect("the cursor was written by this model"));
         if position.is_none()
-            && let Command::Authorised { authority, .. } = command
-            && let Some(refusal) = self.outdated(tables, authority.revision)
+            && let Command::Authorized { authority, .. } = command
+            && let Some(rejection) = self.check_auth_revision(tables, authority.revision)
         {
-            return Step::Done(refusal);
+            return ApplyStep::Done(rejection);
         }
-        let step = match (command.bare(), position) {
-            (_, Some(Position::Changed(index))) => {
-                let event = self.event_under_way(tables, stamps.index, index);
-                self.end(tables, event, cursor)
+        let step = match (command.without_auth(), position) {
+            (_, Some(TreeProgress::Changed(index))) => {
+                let event = self.pending_event(tables, timestamps.index, index);
+                self.finish_change(tables, event, cursor)
             }
             (Command::Expire { term, nodes_max }, position) => {
-                let expired = if let Some(Position::Expired(nodes)) = position { nodes } else { 0 };
-                let is_due = *term == stamps.term && self.state.importing.is_none();
+                let expired = if let Some(TreeProgress::Expired(nodes)) = position { nodes } else { 0 };
+                let is_due = *term == timestamps.term && self.state.importing.is_none();
                 let nodes_max = if is_due { u64::from(*nodes_max) } else { 0 };
-                self.expire(tables, stamps, nodes_max, expired, cursor)
+                self.expire(tables, timestamps, nodes_max, expired, cursor)
             }
             (Command::SetHistoryWindow { events }, _) => self.set_window(tables, *events, cursor),
-            (Command::Begin { index }, _) => Step::Done(self.begin(tables, *index)),
-            (Command::Import { nodes }, _) => Step::Done(self.import(tables, nodes, stamps)),
+            (Command::Begin { index }, _) => ApplyStep::Done(self.begin(tables, *index)),
+            (Command::Import { nodes }, _) => ApplyStep::Done(self.import(tables, nodes, timestamps)),
             (Command::EndImport { index }, _) => self.end_import(tables, *index, cursor),
-            (Command::ChangeAuth { at, change }, _) => Step::Done(self.change_auth(tables, *at, change)),
-            (command, _) => match self.change(tables, command, stamps, cursor) {
+            (Command::ChangeAuth { auth_revision: location, change }, _) => ApplyStep::Done(self.change_auth(tables, *location, change)),
+            (command, _) => match self.change(tables, command, timestamps, cursor) {
                 Ok(event) => {
                     self.count(tables, command, true);
-                    self.running = Some((stamps.index, event.clone()));
-                    self.end(tables, event, cursor)
+                    self.current_event = Some((timestamps.index, event.clone()));
+                    self.finish_change(tables, event, cursor)
                 }
-                Err(Blocked::Need(at)) => return Step::Need(vec![at]),
-                Err(Blocked::Refused(error)) => {
+                Err(TreeBlocked::NeedBody(location)) => return ApplyStep::NeedBodies(vec![location]),
+                Err(TreeBlocked::Rejected(error)) => {
                     self.count(tables, command, false);
-                    Step::Done(self.refused(error))
+                    ApplyStep::Done(self.reject(error))
                 }
             },
         };
-        if matches!(step, Step::Done(_)) {
-            self.running = None;
+        if matches!(step, ApplyStep::Done(_)) {
+            self.current_event = None;
         }
         self.next_deadline = next_deadline(tables, &self.state);
         step
@@ -218,29 +220,30 @@ impl Tree {
         }
     }
 
-    /// The event of a delete that goes on. After a restart between slices it comes from history.
-    fn event_under_way(&self, tables: &Tables, log_index: LogIndex, index: u64) -> Arc<Event> {
-        match &self.running {
-            Some((running, event)) if *running == log_index => event.clone(),
+    /// Returns the event of a delete that is still in progress. After a restart between slices, it is read
+    /// from the history.
+    fn pending_event(&self, tables: &Tables, log_index: LogIndex, index: u64) -> Arc<TreeEvent> {
+        match &self.current_event {
+            Some((event_log_index, event)) if *event_log_index == log_index => event.clone(),
             _ => Arc::new(
-                history::event(tables, TreeIndex(index)).expect("history keeps the newest event at least"),
+                history::event(tables, TreeIndex(index)).expect("the history always contains the newest event"),
             ),
         }
     }
 
-    /// What a change leaves to be done, as far as the budget goes.
-    fn end(&mut self, tables: &mut Tables, event: Arc<Event>, cursor: &mut Cursor) -> Step<Reply> {
+    /// Runs one slice of the cleanup after a change, and returns the result if the cleanup is complete.
+    fn finish_change(&mut self, tables: &mut Tables, event: Arc<TreeEvent>, cursor: &mut ApplyCursor) -> ApplyStep<TreeResult> {
         let mut budget = self.slice_records;
-        if self.tidy(tables, &mut budget) {
-            return Step::Done(Reply::Changed(event));
+        if self.clean_up(tables, &mut budget) {
+            return ApplyStep::Done(TreeResult::Changed(event));
         }
-        Position::Changed(event.index.0).write(cursor);
-        Step::More
+        TreeProgress::Changed(event.index.0).encode(cursor);
+        ApplyStep::More
     }
 
-    /// Removes what was cut off and forgets events beyond the window; whether all is done.
-    fn tidy(&mut self, tables: &mut Tables, budget: &mut usize) -> bool {
-        let done = clean(tables, &mut self.scratch, budget) && trim(tables, &mut self.state, budget);
+    /// Removes detached nodes and events outside the history window. Returns whether none remain.
+    fn clean_up(&mut self, tables: &mut Tables, budget: &mut usize) -> bool {
+        let done = remove_orphans(tables, &mut self.scratch, budget) && trim_history(tables, &mut self.state, budget);
         self.state.write(tables, &mut self.scratch);
         done
     }
@@ -249,75 +252,75 @@ impl Tree {
         &mut self,
         tables: &mut Tables,
         command: &Command,
-        stamps: &Stamps,
-        cursor: &Cursor,
-    ) -> Result<Arc<Event>, Blocked> {
+        timestamps: &EntryTimestamps,
+        cursor: &ApplyCursor,
+    ) -> Result<Arc<TreeEvent>, TreeBlocked> {
         if self.state.importing.is_some() {
             return Err(TreeError::Importing.into());
         }
         match command {
-            Command::Set(write) => self.write(tables, Action::Set, write, None, stamps, cursor),
-            Command::Create(write) => self.write(tables, Action::Create, write, None, stamps, cursor),
+            Command::Set(write) => self.write(tables, TreeAction::Set, write, None, timestamps, cursor),
+            Command::Create(write) => self.write(tables, TreeAction::Create, write, None, timestamps, cursor),
             Command::CreateInOrder { write, style } => {
                 let name = style.name(self.index().next());
                 let path = write.path.child(name.as_bytes()).map_err(TreeError::Path)?;
-                let write = Write { path, ..write.clone() };
-                self.write(tables, Action::Create, &write, None, stamps, cursor)
+                let write = NodeWrite { path, ..write.clone() };
+                self.write(tables, TreeAction::Create, &write, None, timestamps, cursor)
             }
-            Command::Update(write) => self.write(tables, Action::Update, write, None, stamps, cursor),
+            Command::Update(write) => self.write(tables, TreeAction::Update, write, None, timestamps, cursor),
             Command::CompareAndSwap { write, conditions } => {
-                self.write(tables, Action::CompareAndSwap, write, Some(conditions), stamps, cursor)
+                self.write(tables, TreeAction::CompareAndSwap, write, Some(conditions), timestamps, cursor)
             }
             Command::Delete { path, dir, recursive } => {
-                let found = deletable(tables, path, *dir || *recursive, *recursive)?;
-                Ok(self.remove(tables, Action::Delete, path, &found, stamps))
+                let node = deletable(tables, path, *dir || *recursive, *recursive)?;
+                Ok(self.remove(tables, TreeAction::Delete, path, &node, timestamps))
             }
             Command::CompareAndDelete { path, conditions } => {
-                let found = deletable(tables, path, false, false)?;
-                compare(tables, &found, conditions, cursor)?;
-                Ok(self.remove(tables, Action::CompareAndDelete, path, &found, stamps))
+                let node = deletable(tables, path, false, false)?;
+                compare(tables, &node, conditions, cursor)?;
+                Ok(self.remove(tables, TreeAction::CompareAndDelete, path, &node, timestamps))
             }
             Command::Expire { .. }
             | Command::Begin { .. }
             | Command::SetHistoryWindow { .. }
             | Command::Import { .. }
             | Command::EndImport { .. }
-            | Command::Authorised { .. }
-            | Command::ChangeAuth { .. } => unreachable!("these commands have a way of their own"),
+            | Command::Authorized { .. }
+            | Command::ChangeAuth { .. } => unreachable!("these commands are dispatched separately"),
         }
     }
 
-    fn change_of<'a>(&'a mut self, tables: &'a mut Tables, wall_time: WallTime) -> Change<'a> {
-        Change { tables, state: &mut self.state, scratch: &mut self.scratch, wall_time }
+    fn begin_change<'a>(&'a mut self, tables: &'a mut Tables, wall_time: WallTime) -> TreeChange<'a> {
+        TreeChange { tables, state: &mut self.state, scratch: &mut self.scratch, wall_time }
     }
 
-    /// Set, create, update, compare-and-swap: checks, then changes.
+    /// Validates and applies a set, create, update or compare-and-swap.
     fn write(
         &mut self,
         tables: &mut Tables,
-        action: Action,
-        write: &Write,
+        action: TreeAction,
+        write: &NodeWrite,
         conditions: Option<&Conditions>,
-        stamps: &Stamps,
-        cursor: &Cursor,
-    ) -> Result<Arc<Event>, Blocked> {
+        timestamps: &EntryTimestamps,
+        cursor: &ApplyCursor,
+    ) -> Result<Arc<TreeEvent>, TreeBlocked> {
         let Some(parent) = write.path.parent() else { return Err(TreeError::RootReadOnly.into()) };
         if write.value.len() > BODY_BYTES_MAX {
             return Err(TreeError::ValueTooLong { len: write.value.len(), max: BODY_BYTES_MAX }.into());
         }
-        let lifetime = lifetime_of(write.ttl_seconds, stamps)?;
-        let makes = matches!(action, Action::Set | Action::Create);
+        let lifetime = lifetime_of(write.ttl_seconds, timestamps)?;
+        let creates = matches!(action, TreeAction::Set | TreeAction::Create);
         let directories = find_directories(tables, &parent)?;
         let has_parent = directories.1 == parent.depth();
-        let old = if has_parent { look_up(tables, directories.0, write.path.name()) } else { None };
+        let old = if has_parent { get_child(tables, directories.0, write.path.name()) } else { None };
         let path = || write.path.clone();
         match &old {
-            None if !makes || write.refresh => {
-                return Err(find(tables, &write.path).expect_err("it was not there a moment ago").into());
+            None if !creates || write.refresh => {
+                return Err(find(tables, &write.path).expect_err("the node was just seen to be missing").into());
             }
-            Some(_) if action == Action::Create => return Err(TreeError::Exists { path: path() }.into()),
-            // All that a directory takes is another TTL.
-            Some(old) if old.row.dir.is_some() && (action != Action::Update || !write.value.is_empty()) => {
+            Some(_) if action == TreeAction::Create => return Err(TreeError::Exists { path: path() }.into()),
+            // The only valid write to a directory is an update of its TTL.
+            Some(old) if old.row.dir.is_some() && (action != TreeAction::Update || !write.value.is_empty()) => {
                 return Err(TreeError::NotFile { path: path() }.into());
             }
             _ => {}
@@ -330,9 +333,9 @@ impl Tree {
             _ => write.value.clone(),
         };
         let previous = old.as_ref().map(|old| old.node(tables, write.path.clone()));
-        let mut change = self.change_of(tables, stamps.wall_time);
+        let mut change = self.begin_change(tables, timestamps.wall_time);
         let index = change.index();
-        let created = old.as_ref().filter(|_| !makes).map_or(index, |old| old.row.created);
+        let created = old.as_ref().filter(|_| !creates).map_or(index, |old| old.row.created);
         let value = match &old {
             Some(old) if old.row.dir.is_some() => {
                 change.set_lifetime(old, lifetime);
@@ -340,7 +343,7 @@ impl Tree {
             }
             _ => {
                 let dir = change.make_directories(&parent, directories);
-                let value = if write.dir && makes { None } else { Some(value) };
+                let value = if write.dir && creates { None } else { Some(value) };
                 change.write_node(dir, write.path.name(), value.as_deref(), lifetime, old.as_ref(), created);
                 value
             }
@@ -348,7 +351,7 @@ impl Tree {
         let node = Node {
             path: path(),
             dir: value.is_none(),
-            value: value.map_or(Value::Absent, Value::Here),
+            value: value.map_or(Value::Absent, Value::Inline),
             created: TreeIndex(created),
             modified: TreeIndex(index),
             expiration: lifetime.map(|lifetime| lifetime.expiration),
@@ -358,9 +361,9 @@ impl Tree {
         Ok(event)
     }
 
-    fn publish(&mut self, event: &Arc<Event>) {
+    fn publish(&mut self, event: &Arc<TreeEvent>) {
         if planted!(DropTreeEvent) && event.index.0.is_multiple_of(64) {
-            return self.events.push(Arc::new(Event { refresh: true, ..Event::clone(event) }));
+            return self.events.push(Arc::new(TreeEvent { refresh: true, ..TreeEvent::clone(event) }));
         }
         self.events.push(event.clone());
     }
@@ -368,46 +371,47 @@ impl Tree {
     fn remove(
         &mut self,
         tables: &mut Tables,
-        action: Action,
+        action: TreeAction,
         path: &Path,
-        found: &Found,
-        stamps: &Stamps,
-    ) -> Arc<Event> {
-        let previous = found.node(tables, path.clone());
-        let mut change = self.change_of(tables, stamps.wall_time);
-        let gone = NodeRow { modified: change.index(), lifetime: None, ..found.row };
-        change.cut_off(path.name(), found);
-        let node = node_of(path.clone(), &gone, Value::Absent);
+        stored: &StoredNode,
+        timestamps: &EntryTimestamps,
+    ) -> Arc<TreeEvent> {
+        let previous = stored.node(tables, path.clone());
+        let mut change = self.begin_change(tables, timestamps.wall_time);
+        let removed_row = NodeRow { modified: change.index(), lifetime: None, ..stored.row };
+        change.detach(path.name(), stored);
+        let node = node_of(path.clone(), &removed_row, Value::Absent);
         let event = change.record(action, false, node, Some(previous));
         self.publish(&event);
         event
     }
 
-    // ---- what only the house asks for ----
+    // ---- Internal and administrative commands ----
 
     fn expire(
         &mut self,
         tables: &mut Tables,
-        stamps: &Stamps,
+        timestamps: &EntryTimestamps,
         nodes_max: u64,
         mut expired: u64,
-        cursor: &mut Cursor,
-    ) -> Step<Reply> {
+        cursor: &mut ApplyCursor,
+    ) -> ApplyStep<TreeResult> {
         let mut budget = self.slice_records;
         loop {
-            // What a directory that expired had in it must be gone before the next is looked for: its own ends are void.
-            if !self.tidy(tables, &mut budget) || budget == 0 {
-                Position::Expired(expired).write(cursor);
-                return Step::More;
+            // The contents of an expired directory must be removed before the next deadline is looked up,
+            // because their own deadlines no longer apply.
+            if !self.clean_up(tables, &mut budget) || budget == 0 {
+                TreeProgress::Expired(expired).encode(cursor);
+                return ApplyStep::More;
             }
-            let due = first_deadline(tables).filter(|(deadline, _)| is_due(*deadline, stamps.cluster_time));
+            let due = first_deadline(tables).filter(|(deadline, _)| is_due(*deadline, timestamps.cluster_time));
             let Some((_, key)) = due.filter(|_| expired < nodes_max) else {
-                return Step::Done(Reply::Expired { index: self.index(), nodes: expired });
+                return ApplyStep::Done(TreeResult::Expired { index: self.index(), nodes: expired });
             };
             let entry = tables.get(TREE, &key).expect("a deadline belongs to a node");
-            let path = path_of(tables, DirId::of_key(&key)).child_known(&key[8..]);
-            let found = Found::of(key, entry);
-            self.remove(tables, Action::Expire, &path, &found, stamps);
+            let path = path_of(tables, DirId::from_key(&key)).child_unchecked(&key[8..]);
+            let node = StoredNode::from_entry(key, entry);
+            self.remove(tables, TreeAction::Expire, &path, &node, timestamps);
             self.statistics.expire_count += 1;
             write_statistics(tables, &self.statistics, &mut self.scratch);
             expired += 1;
@@ -415,103 +419,105 @@ impl Tree {
         }
     }
 
-    fn begin(&mut self, tables: &mut Tables, index: TreeIndex) -> Reply {
+    fn begin(&mut self, tables: &mut Tables, index: TreeIndex) -> TreeResult {
         if self.state.index == 0 && self.state.importing.is_none() {
             self.state.index = index.0;
-            self.state.first = (index.0 + 1).saturating_sub(self.state.window).max(1);
+            self.state.history_start = (index.0 + 1).saturating_sub(self.state.window).max(1);
             self.state.write(tables, &mut self.scratch);
         }
-        Reply::Began { index: self.index() }
+        TreeResult::Began { index: self.index() }
     }
 
-    fn refused(&self, error: impl Into<TreeError>) -> Reply {
-        Reply::Refused { index: self.index(), error: error.into() }
+    fn reject(&self, error: impl Into<TreeError>) -> TreeResult {
+        TreeResult::Rejected { index: self.index(), error: error.into() }
     }
 
-    fn import(&mut self, tables: &mut Tables, nodes: &[ImportedNode], stamps: &Stamps) -> Reply {
+    fn import(&mut self, tables: &mut Tables, nodes: &[ImportedNode], timestamps: &EntryTimestamps) -> TreeResult {
         if self.state.index != 0 {
-            return self.refused(ImportFault::Changed);
+            return self.reject(TreeImportError::Changed);
         }
-        if let Err(fault) = import::check(tables, nodes) {
-            return self.refused(fault);
+        if let Err(error) = import::check(tables, nodes) {
+            return self.reject(error);
         }
         self.state.importing = self.state.importing.max(Some(0));
-        let mut change = self.change_of(tables, stamps.wall_time);
-        nodes.iter().for_each(|node| change.import(node, stamps));
+        let mut change = self.begin_change(tables, timestamps.wall_time);
+        nodes.iter().for_each(|node| change.import(node, timestamps));
         self.state.write(tables, &mut self.scratch);
-        Reply::Imported { index: self.index() }
+        TreeResult::Imported { index: self.index() }
     }
 
-    fn end_import(&mut self, tables: &mut Tables, index: TreeIndex, cursor: &mut Cursor) -> Step<Reply> {
+    fn end_import(&mut self, tables: &mut Tables, index: TreeIndex, cursor: &mut ApplyCursor) -> ApplyStep<TreeResult> {
         if self.state.index != 0 {
-            return Step::Done(self.refused(ImportFault::Changed));
+            return ApplyStep::Done(self.reject(TreeImportError::Changed));
         }
         let modified = TreeIndex(self.state.importing.unwrap_or(0));
         if modified > index {
-            return Step::Done(self.refused(ImportFault::EndsBefore { index, modified }));
+            return ApplyStep::Done(self.reject(TreeImportError::EndsBefore { index, modified }));
         }
-        if !import::forget_values(tables, self.slice_records) {
-            Position::Importing.write(cursor);
-            return Step::More;
+        if !import::remove_value_rows(tables, self.slice_records) {
+            TreeProgress::Importing.encode(cursor);
+            return ApplyStep::More;
         }
-        self.state = State { index: index.0, first: index.0 + 1, importing: None, ..self.state };
+        self.state = TreeState { index: index.0, history_start: index.0 + 1, importing: None, ..self.state };
         self.state.write(tables, &mut self.scratch);
-        Step::Done(Reply::Imported { index })
+        ApplyStep::Done(TreeResult::Imported { index })
     }
 
-    /// Why a command that was allowed at `revision` is not carried out.
-    fn outdated(&self, tables: &Tables, revision: AuthRevision) -> Option<Reply> {
+    /// Returns the rejection for a command that was authorized at `revision`, if that is not the current auth
+    /// revision.
+    fn check_auth_revision(&self, tables: &Tables, revision: AuthRevision) -> Option<TreeResult> {
         let current = auth::auth_state(tables).revision;
-        let outdated = current != revision && !planted!(SkipAuthRevision);
-        outdated.then(|| Reply::Outdated { index: self.index(), revision: current })
+        let is_stale = current != revision && !planted!(SkipAuthRevision);
+        is_stale.then(|| TreeResult::StaleAuth { index: self.index(), revision: current })
     }
 
-    fn change_auth(&self, tables: &mut Tables, at: AuthRevision, change: &AuthChange) -> Reply {
-        if let Some(refusal) = self.outdated(tables, at) {
-            return refusal;
+    fn change_auth(&self, tables: &mut Tables, auth_revision: AuthRevision, change: &AuthChange) -> TreeResult {
+        if let Some(rejection) = self.check_auth_revision(tables, auth_revision) {
+            return rejection;
         }
         match auth::apply(tables, change) {
-            Some(state) => Reply::AuthChanged { index: self.index(), revision: state.revision },
-            None => self.refused(TreeError::TooManyAuthRecords { max: auth::AUTH_RECORDS_MAX }),
+            Some(state) => TreeResult::AuthChanged { index: self.index(), revision: state.revision },
+            None => self.reject(TreeError::TooManyAuthRecords { max: auth::AUTH_RECORDS_MAX }),
         }
     }
 
-    fn set_window(&mut self, tables: &mut Tables, events: u64, cursor: &mut Cursor) -> Step<Reply> {
+    fn set_window(&mut self, tables: &mut Tables, events: u64, cursor: &mut ApplyCursor) -> ApplyStep<TreeResult> {
         if !(1..=HISTORY_EVENTS_MAX).contains(&events) {
-            return Step::Done(self.refused(TreeError::HistoryWindow { events, max: HISTORY_EVENTS_MAX }));
+            return ApplyStep::Done(self.reject(TreeError::HistoryWindow { events, max: HISTORY_EVENTS_MAX }));
         }
         self.state.window = events;
         let mut budget = self.slice_records;
-        if self.tidy(tables, &mut budget) {
-            return Step::Done(Reply::HistoryWindow { index: self.index(), events });
+        if self.clean_up(tables, &mut budget) {
+            return ApplyStep::Done(TreeResult::HistoryWindow { index: self.index(), events });
         }
-        Position::Window.write(cursor);
-        Step::More
+        TreeProgress::Window.encode(cursor);
+        ApplyStep::More
     }
 }
 
-/// The node at `path`, if it may go: a directory where `dir` is set, with what is in it where `recursive` is.
-fn deletable(tables: &Tables, path: &Path, dir: bool, recursive: bool) -> Result<Found, TreeError> {
+/// Returns the node at `path` if it may be deleted. A directory requires `dir`, and a non-empty one also
+/// requires `recursive`.
+fn deletable(tables: &Tables, path: &Path, dir: bool, recursive: bool) -> Result<StoredNode, TreeError> {
     if path.is_root() {
         return Err(TreeError::RootReadOnly);
     }
-    let found = find(tables, path)?;
-    match found.row.dir {
+    let node = find(tables, path)?;
+    match node.row.dir {
         Some(_) if !dir => Err(TreeError::NotFile { path: path.clone() }),
         Some(number) if !recursive && !is_empty_dir(tables, number) => {
             Err(TreeError::NotEmpty { path: path.clone() })
         }
-        _ => Ok(found),
+        _ => Ok(node),
     }
 }
 
-/// When the first node expires; none does while an import goes on.
-fn next_deadline(tables: &Tables, state: &State) -> Option<ClusterTime> {
+/// Returns the time at which the next node expires. No node expires during an import.
+fn next_deadline(tables: &Tables, state: &TreeState) -> Option<ClusterTime> {
     let first = state.importing.is_none().then(|| first_deadline(tables)).flatten();
     first.map(|(deadline, _)| deadline)
 }
 
-/// The first node to expire: when, and its key in TREE.
+/// Returns the deadline and the `TREE` key of the next node to expire.
 fn first_deadline(tables: &Tables) -> Option<(ClusterTime, Vec<u8>)> {
     scans::first(tables, TREE_DEADLINES, (&[], None), |key, _| {
         let (deadline, node) = key.split_at(8);
@@ -525,35 +531,35 @@ fn is_due(deadline: ClusterTime, time: ClusterTime) -> bool {
     deadline.0 <= time.0.saturating_add(grace)
 }
 
-fn lifetime_of(ttl_seconds: Option<u64>, stamps: &Stamps) -> Result<Option<Lifetime>, Blocked> {
+fn lifetime_of(ttl_seconds: Option<u64>, timestamps: &EntryTimestamps) -> Result<Option<NodeExpiry>, TreeBlocked> {
     let Some(seconds) = ttl_seconds else { return Ok(None) };
     let nanos = seconds.checked_mul(NANOS_PER_SECOND);
-    let ends = nanos.and_then(|nanos| {
-        let deadline = ClusterTime(stamps.cluster_time.0.checked_add(nanos)?);
-        Some(Lifetime { deadline, expiration: WallTime(stamps.wall_time.0.checked_add(nanos)?) })
+    let lifetime = nanos.and_then(|nanos| {
+        let deadline = ClusterTime(timestamps.cluster_time.0.checked_add(nanos)?);
+        Some(NodeExpiry { deadline, expiration: WallTime(timestamps.wall_time.0.checked_add(nanos)?) })
     });
-    ends.map(Some).ok_or(Blocked::Refused(TreeError::TtlTooLong { seconds }))
+    lifetime.map(Some).ok_or(TreeBlocked::Rejected(TreeError::TtlTooLong { seconds }))
 }
 
-/// A file's value, which must be in memory or loaded.
-fn current_value(tables: &Tables, file: &Found, cursor: &Cursor) -> Result<Bytes, Blocked> {
+/// Returns a file's value, or requests it if it is neither cached nor loaded.
+fn current_value(tables: &Tables, file: &StoredNode, cursor: &ApplyCursor) -> Result<Bytes, TreeBlocked> {
     match value_at(tables, file.body) {
-        Value::Here(value) => Ok(value),
-        Value::At(at) => cursor.loaded.get(&at).cloned().ok_or(Blocked::Need(at)),
+        Value::Inline(value) => Ok(value),
+        Value::Stored(location) => cursor.loaded.get(&location).cloned().ok_or(TreeBlocked::NeedBody(location)),
         Value::Absent => unreachable!("a file has a value"),
     }
 }
 
-fn compare(tables: &Tables, file: &Found, conditions: &Conditions, cursor: &Cursor) -> Result<(), Blocked> {
+fn compare(tables: &Tables, file: &StoredNode, conditions: &Conditions, cursor: &ApplyCursor) -> Result<(), TreeBlocked> {
     let mut failure = CompareFailure::default();
-    if let Some(given) = &conditions.value {
+    if let Some(expected) = &conditions.value {
         let actual = current_value(tables, file, cursor)?;
-        if actual != *given && !planted!(SwapWithoutCompare) {
-            failure.value = Some((given.clone(), actual));
+        if actual != *expected && !planted!(SwapWithoutCompare) {
+            failure.value = Some((expected.clone(), actual));
         }
     }
-    if let Some(given) = conditions.index.filter(|given| given.0 != file.row.modified) {
-        failure.index = Some((given, TreeIndex(file.row.modified)));
+    if let Some(expected) = conditions.index.filter(|expected| expected.0 != file.row.modified) {
+        failure.index = Some((expected, TreeIndex(file.row.modified)));
     }
     if failure == CompareFailure::default() {
         return Ok(());
@@ -566,15 +572,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_comes_back_from_the_cursor() {
+    fn progress_round_trips_through_the_cursor() {
         for position in
-            [Position::Changed(1 << 40), Position::Expired(7), Position::Window, Position::Importing]
+            [TreeProgress::Changed(1 << 40), TreeProgress::Expired(7), TreeProgress::Window, TreeProgress::Importing]
         {
-            let mut cursor = Cursor::default();
-            position.write(&mut cursor);
-            assert_eq!(Position::read(&cursor.state), Some(position));
+            let mut cursor = ApplyCursor::default();
+            position.encode(&mut cursor);
+            assert_eq!(TreeProgress::decode(&cursor.state), Some(position));
         }
-        assert_eq!(Position::read(&[1, 9, 0]), None);
-        assert_eq!(Position::read(&[2, 1, 0]), None);
+        assert_eq!(TreeProgress::decode(&[1, 9, 0]), None);
+        assert_eq!(TreeProgress::decode(&[2, 1, 0]), None);
     }
 }

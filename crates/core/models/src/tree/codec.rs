@@ -1,7 +1,10 @@
-//! Commands as bytes of the log. `docs/formats/tree-commands.md` is the specification.
+//! The log encoding of commands, as specified in `docs/formats/tree-commands.md`.
 //!
-//! Invariants: decoding never panics and never allocates more than a small multiple of its input; paths and values are
-//! slices of the input; what decodes, encodes to a command that decodes to the same.
+//! Invariants:
+//!
+//! - Decoding never panics, and allocates at most a small multiple of its input size.
+//! - Paths and values are slices of the input, not copies.
+//! - Re-encoding a decoded command and decoding it again yields the same command.
 
 use bytes::Bytes;
 use quorate_codec::put_varint;
@@ -11,9 +14,9 @@ use super::auth::{
     AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AUTH_PATTERN_BYTES_MAX, AuthChange,
     AuthRevision, Role, User,
 };
-use super::command::{Command, Conditions, IMPORTED_PER_COMMAND_MAX, ImportedNode, NameStyle, Write};
+use super::command::{Command, Conditions, IMPORTED_PER_COMMAND_MAX, ImportedNode, NameStyle, NodeWrite};
 use super::path::Path;
-use crate::parts::{self, bit, put_bytes, put_optional, put_text, tagged};
+use crate::encoding::{self, bit, put_bytes, put_optional, put_text, put_tag};
 
 const VERSION: u8 = 1;
 
@@ -30,11 +33,11 @@ pub(super) mod kind {
     pub const SET_HISTORY_WINDOW: u8 = 10;
     pub const IMPORT: u8 = 11;
     pub const END_IMPORT: u8 = 12;
-    pub const AUTHORISED: u8 = 20;
+    pub const AUTHORIZED: u8 = 20;
     pub const CHANGE_AUTH: u8 = 21;
 }
 
-/// Changes of users and roles.
+/// The tags of the changes to users and roles.
 mod auth_kind {
     pub const PUT_USER: u8 = 1;
     pub const REMOVE_USER: u8 = 2;
@@ -54,12 +57,12 @@ const DELETE_RECURSIVE: u8 = 2;
 const NODE_DIR: u8 = 1;
 const NODE_EXPIRES: u8 = 2;
 
-parts::decode_error!("tree", {
-    #[error("a tree command names a path of {len} bytes that is not in normal form")]
+encoding::decode_error!("tree", {
+    #[error("a tree command contains a path of {len} bytes that is not normalized")]
     Path { len: usize },
 });
 
-type Input<'a> = parts::Input<'a, DecodeError>;
+type TreeReader<'a> = encoding::CommandReader<'a, DecodeError>;
 
 /// Encodes a command.
 #[must_use]
@@ -67,43 +70,43 @@ pub fn encode(command: &Command) -> Bytes {
     let mut bytes = Vec::with_capacity(64 + payload_len(command));
     let out = &mut bytes;
     match command {
-        Command::Set(write) => encode_write(tagged(out, [kind::SET, VERSION]), write),
-        Command::Create(write) => encode_write(tagged(out, [kind::CREATE, VERSION]), write),
+        Command::Set(write) => encode_write(put_tag(out, [kind::SET, VERSION]), write),
+        Command::Create(write) => encode_write(put_tag(out, [kind::CREATE, VERSION]), write),
         Command::CreateInOrder { write, style } => {
-            encode_write(tagged(out, [kind::CREATE_IN_ORDER, VERSION, *style as u8]), write)
+            encode_write(put_tag(out, [kind::CREATE_IN_ORDER, VERSION, *style as u8]), write)
         }
-        Command::Update(write) => encode_write(tagged(out, [kind::UPDATE, VERSION]), write),
+        Command::Update(write) => encode_write(put_tag(out, [kind::UPDATE, VERSION]), write),
         Command::CompareAndSwap { write, conditions } => {
-            encode_conditions(tagged(out, [kind::COMPARE_AND_SWAP, VERSION]), conditions);
+            encode_conditions(put_tag(out, [kind::COMPARE_AND_SWAP, VERSION]), conditions);
             encode_write(out, write);
         }
         Command::Delete { path, dir, recursive } => {
             let flags = bit(*dir, DELETE_DIR) | bit(*recursive, DELETE_RECURSIVE);
-            put_bytes(tagged(out, [kind::DELETE, VERSION, flags]), path.as_bytes());
+            put_bytes(put_tag(out, [kind::DELETE, VERSION, flags]), path.as_bytes());
         }
         Command::CompareAndDelete { path, conditions } => {
-            encode_conditions(tagged(out, [kind::COMPARE_AND_DELETE, VERSION]), conditions);
+            encode_conditions(put_tag(out, [kind::COMPARE_AND_DELETE, VERSION]), conditions);
             put_bytes(out, path.as_bytes());
         }
         Command::Expire { term, nodes_max } => {
-            put_varint(tagged(out, [kind::EXPIRE, VERSION]), term.0);
+            put_varint(put_tag(out, [kind::EXPIRE, VERSION]), term.0);
             put_varint(out, u64::from(*nodes_max));
         }
-        Command::Begin { index } => put_varint(tagged(out, [kind::BEGIN, VERSION]), index.0),
+        Command::Begin { index } => put_varint(put_tag(out, [kind::BEGIN, VERSION]), index.0),
         Command::SetHistoryWindow { events } => {
-            put_varint(tagged(out, [kind::SET_HISTORY_WINDOW, VERSION]), *events)
+            put_varint(put_tag(out, [kind::SET_HISTORY_WINDOW, VERSION]), *events)
         }
         Command::Import { nodes } => {
-            put_varint(tagged(out, [kind::IMPORT, VERSION]), nodes.len() as u64);
+            put_varint(put_tag(out, [kind::IMPORT, VERSION]), nodes.len() as u64);
             nodes.iter().for_each(|node| encode_node(out, node));
         }
-        Command::EndImport { index } => put_varint(tagged(out, [kind::END_IMPORT, VERSION]), index.0),
-        Command::Authorised { authority, command } => {
-            parts::put_authority(tagged(out, [kind::AUTHORISED, VERSION]), authority);
+        Command::EndImport { index } => put_varint(put_tag(out, [kind::END_IMPORT, VERSION]), index.0),
+        Command::Authorized { authority, command } => {
+            encoding::put_authority(put_tag(out, [kind::AUTHORIZED, VERSION]), authority);
             out.extend_from_slice(&encode(command));
         }
-        Command::ChangeAuth { at, change } => {
-            put_varint(tagged(out, [kind::CHANGE_AUTH, VERSION]), at.0);
+        Command::ChangeAuth { auth_revision, change } => {
+            put_varint(put_tag(out, [kind::CHANGE_AUTH, VERSION]), auth_revision.0);
             encode_auth(out, change);
         }
     }
@@ -113,15 +116,15 @@ pub fn encode(command: &Command) -> Bytes {
 fn encode_auth(out: &mut Vec<u8>, change: &AuthChange) {
     match change {
         AuthChange::PutUser(user) => {
-            put_text(tagged(out, [auth_kind::PUT_USER]), &user.name);
+            put_text(put_tag(out, [auth_kind::PUT_USER]), &user.name);
             put_text(out, &user.password);
             put_optional(out, user.roles.as_deref(), put_texts);
         }
-        AuthChange::RemoveUser(name) => put_text(tagged(out, [auth_kind::REMOVE_USER]), name),
-        AuthChange::PutRole(role) => encode_role(tagged(out, [auth_kind::PUT_ROLE]), role),
-        AuthChange::RemoveRole(name) => put_text(tagged(out, [auth_kind::REMOVE_ROLE]), name),
+        AuthChange::RemoveUser(name) => put_text(put_tag(out, [auth_kind::REMOVE_USER]), name),
+        AuthChange::PutRole(role) => encode_role(put_tag(out, [auth_kind::PUT_ROLE]), role),
+        AuthChange::RemoveRole(name) => put_text(put_tag(out, [auth_kind::REMOVE_ROLE]), name),
         AuthChange::Enable { role } => {
-            put_optional(tagged(out, [auth_kind::ENABLE]), role.as_ref(), encode_role)
+            put_optional(put_tag(out, [auth_kind::ENABLE]), role.as_ref(), encode_role)
         }
         AuthChange::Disable => out.push(auth_kind::DISABLE),
     }
@@ -138,23 +141,23 @@ fn put_texts(out: &mut Vec<u8>, texts: &[String]) {
     texts.iter().for_each(|text| put_text(out, text));
 }
 
-/// What paths and values take, so that a command is encoded in one allocation.
+/// Estimates the size of the paths and values, so that a command is encoded with one allocation.
 fn payload_len(command: &Command) -> usize {
-    let of_conditions = |conditions: &Conditions| conditions.value.as_ref().map_or(0, Bytes::len);
-    let of_write = |write: &Write| write.path.as_bytes().len() + write.value.len();
+    let conditions_len = |conditions: &Conditions| conditions.value.as_ref().map_or(0, Bytes::len);
+    let write_len = |write: &NodeWrite| write.path.as_bytes().len() + write.value.len();
     match command {
-        Command::Set(write) | Command::Create(write) | Command::Update(write) => of_write(write),
-        Command::CreateInOrder { write, .. } => of_write(write),
-        Command::CompareAndSwap { write, conditions } => of_write(write) + of_conditions(conditions),
+        Command::Set(write) | Command::Create(write) | Command::Update(write) => write_len(write),
+        Command::CreateInOrder { write, .. } => write_len(write),
+        Command::CompareAndSwap { write, conditions } => write_len(write) + conditions_len(conditions),
         Command::Delete { path, .. } => path.as_bytes().len(),
-        Command::CompareAndDelete { path, conditions } => path.as_bytes().len() + of_conditions(conditions),
-        Command::Authorised { command, .. } => payload_len(command),
+        Command::CompareAndDelete { path, conditions } => path.as_bytes().len() + conditions_len(conditions),
+        Command::Authorized { command, .. } => payload_len(command),
         Command::Import { nodes } => {
-            // Flags, lengths and indexes besides.
-            let of_node = |node: &ImportedNode| {
+            // 32 bytes are allowed for flags, lengths and indexes.
+            let node_len = |node: &ImportedNode| {
                 32 + node.path.as_bytes().len() + node.value.as_ref().map_or(0, Bytes::len)
             };
-            nodes.iter().map(of_node).sum()
+            nodes.iter().map(node_len).sum()
         }
         Command::Expire { .. }
         | Command::Begin { .. }
@@ -164,7 +167,7 @@ fn payload_len(command: &Command) -> usize {
     }
 }
 
-fn encode_write(out: &mut Vec<u8>, write: &Write) {
+fn encode_write(out: &mut Vec<u8>, write: &NodeWrite) {
     out.push(
         bit(write.dir, WRITE_DIR)
             | bit(write.ttl_seconds.is_some(), WRITE_TTL)
@@ -200,9 +203,9 @@ fn encode_node(out: &mut Vec<u8>, node: &ImportedNode) {
     }
 }
 
-/// Decodes a command; paths and values are slices of `bytes`.
+/// Decodes a command. Paths and values are slices of `bytes`.
 pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
-    let mut input = Input::new(bytes);
+    let mut input = TreeReader::new(bytes);
     let kind = input.byte("its kind")?;
     let version = input.byte("its version")?;
     if version != VERSION {
@@ -212,7 +215,7 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
         kind::SET => Command::Set(input.write()?),
         kind::CREATE => Command::Create(input.write()?),
         kind::CREATE_IN_ORDER => {
-            let style = input.one_of(&[NameStyle::Plain, NameStyle::Padded], "a style of names")?;
+            let style = input.one_of(&[NameStyle::Plain, NameStyle::Padded], "a name style")?;
             Command::CreateInOrder { write: input.write()?, style }
         }
         kind::UPDATE => Command::Update(input.write()?),
@@ -236,37 +239,37 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
             let nodes_max = u32::try_from(nodes)
                 .ok()
                 .filter(|nodes| (1..=super::EXPIRED_PER_COMMAND_MAX).contains(nodes))
-                .ok_or(DecodeError::Meaningless { what, value: nodes })?;
+                .ok_or(DecodeError::InvalidValue { what, value: nodes })?;
             Command::Expire { term, nodes_max }
         }
         kind::BEGIN => Command::Begin { index: TreeIndex(input.varint("an index")?) },
-        kind::SET_HISTORY_WINDOW => Command::SetHistoryWindow { events: input.varint("a window")? },
+        kind::SET_HISTORY_WINDOW => Command::SetHistoryWindow { events: input.varint("a history window")? },
         kind::IMPORT => Command::Import { nodes: input.nodes()? },
         kind::END_IMPORT => Command::EndImport { index: TreeIndex(input.varint("an index")?) },
-        kind::AUTHORISED => return input.authorised(),
+        kind::AUTHORIZED => return input.authorized(),
         kind::CHANGE_AUTH => {
-            let at = AuthRevision(input.varint("an auth revision")?);
-            Command::ChangeAuth { at, change: input.auth_change()? }
+            let auth_revision = AuthRevision(input.varint("an auth revision")?);
+            Command::ChangeAuth { auth_revision, change: input.auth_change()? }
         }
         _ => return Err(DecodeError::Unknown { kind, version }),
     };
-    match input.left() {
+    match input.remaining() {
         0 => Ok(command),
         len => Err(DecodeError::Trailing { len }),
     }
 }
 
-impl Input<'_> {
+impl TreeReader<'_> {
     fn path(&mut self) -> Result<Path, DecodeError> {
         let bytes = self.slice("a path")?;
         let len = bytes.len();
-        Path::of_normal(bytes).ok_or(DecodeError::Path { len })
+        Path::from_normalized(bytes).ok_or(DecodeError::Path { len })
     }
 
-    fn write(&mut self) -> Result<Write, DecodeError> {
+    fn write(&mut self) -> Result<NodeWrite, DecodeError> {
         let flags = self.flags(WRITE_DIR | WRITE_TTL | WRITE_REFRESH, "a write's flags")?;
         let ttl_seconds = if flags & WRITE_TTL != 0 { Some(self.varint("a TTL")?) } else { None };
-        Ok(Write {
+        Ok(NodeWrite {
             path: self.path()?,
             value: self.slice("a value")?,
             dir: flags & WRITE_DIR != 0,
@@ -279,10 +282,11 @@ impl Input<'_> {
         let what = "a number of nodes";
         let count = self.varint(what)?;
         if count > IMPORTED_PER_COMMAND_MAX as u64 {
-            return Err(DecodeError::Meaningless { what, value: count });
+            return Err(DecodeError::InvalidValue { what, value: count });
         }
-        // As far as the input can hold so many: a node has at least a flags byte, a path and two indexes.
-        let mut nodes = Vec::with_capacity((count as usize).min(self.left() / 5));
+        // Reserve no more nodes than the input can contain. Each has at least a flags byte, a path and two
+        // indexes.
+        let mut nodes = Vec::with_capacity((count as usize).min(self.remaining() / 5));
         for _ in 0..count {
             nodes.push(self.node()?);
         }
@@ -303,25 +307,25 @@ impl Input<'_> {
         })
     }
 
-    /// The rest of the input is a command of its own, which changes a node.
-    fn authorised(&mut self) -> Result<Command, DecodeError> {
+    /// Decodes an authorization, followed by the command that it wraps, which must change a node.
+    fn authorized(&mut self) -> Result<Command, DecodeError> {
         let authority = self.authority()?;
         let rest = self.rest();
-        let what = "a command on somebody's behalf";
-        let kind = *rest.first().ok_or(DecodeError::Short { what })?;
-        // Looked at before it is decoded: commands within commands would nest as deep as their bytes allow.
-        if kind == kind::AUTHORISED {
-            return Err(DecodeError::Meaningless { what, value: u64::from(kind) });
+        let what = "the inner command of an authorized command";
+        let kind = *rest.first().ok_or(DecodeError::Truncated { what })?;
+        // Check the kind before decoding. Otherwise wrappers could nest as deeply as the input length allows.
+        if kind == kind::AUTHORIZED {
+            return Err(DecodeError::InvalidValue { what, value: u64::from(kind) });
         }
         let command = decode(&rest)?;
         if !command.is_change() {
-            return Err(DecodeError::Meaningless { what, value: u64::from(kind) });
+            return Err(DecodeError::InvalidValue { what, value: u64::from(kind) });
         }
-        Ok(Command::Authorised { authority, command: Box::new(command) })
+        Ok(Command::Authorized { authority, command: Box::new(command) })
     }
 
     fn auth_change(&mut self) -> Result<AuthChange, DecodeError> {
-        let what = "a change of users and roles";
+        let what = "a change to users or roles";
         Ok(match self.byte(what)? {
             auth_kind::PUT_USER => {
                 let name = self.text(AUTH_NAME_BYTES_MAX, "a user")?;
@@ -335,7 +339,7 @@ impl Input<'_> {
             auth_kind::REMOVE_ROLE => AuthChange::RemoveRole(self.text(AUTH_NAME_BYTES_MAX, "a role")?),
             auth_kind::ENABLE => AuthChange::Enable { role: self.optional("a role", Self::role)? },
             auth_kind::DISABLE => AuthChange::Disable,
-            value => return Err(DecodeError::Meaningless { what, value: u64::from(value) }),
+            value => return Err(DecodeError::InvalidValue { what, value: u64::from(value) }),
         })
     }
 
@@ -343,13 +347,13 @@ impl Input<'_> {
         let name = self.text(AUTH_NAME_BYTES_MAX, "a role")?;
         let mut patterns =
             |what| self.optional(what, |input| input.texts(AUTH_PATTERN_BYTES_MAX, "a list of patterns"));
-        Ok(Role { name, read: patterns("patterns to read")?, write: patterns("patterns to write")? })
+        Ok(Role { name, read: patterns("the read patterns")?, write: patterns("the write patterns")? })
     }
 
     fn texts(&mut self, bytes_max: usize, what: &'static str) -> Result<Vec<String>, DecodeError> {
         let count = self.varint(what)?;
         if count > AUTH_LIST_MAX as u64 {
-            return Err(DecodeError::Meaningless { what, value: count });
+            return Err(DecodeError::InvalidValue { what, value: count });
         }
         (0..count).map(|_| self.text(bytes_max, what)).collect()
     }

@@ -1,62 +1,67 @@
-//! What can be asked of the tree model.
+//! The commands of the tree model.
 //!
-//! What differs between etcd 0.4 and 2.x stands in the commands themselves: `apply` knows no flag.
+//! Differences between etcd 0.4 and 2.x are expressed in the commands themselves, so `apply` does not depend
+//! on any setting.
 
 use bytes::Bytes;
 use quorate_ids::{Term, TreeIndex, WallTime};
 
-use super::auth::{AuthChange, AuthRevision, Authority};
+use super::auth::{AuthChange, AuthRevision, Authorization};
 use super::path::Path;
 
-/// Nodes that one [`Command::Expire`] may name as its bound.
+/// The maximum `nodes_max` of a [`Command::Expire`].
 pub const EXPIRED_PER_COMMAND_MAX: u32 = 1000;
-/// Nodes that one [`Command::Import`] may hold.
+/// The maximum number of nodes in one [`Command::Import`].
 pub const IMPORTED_PER_COMMAND_MAX: usize = 1000;
 /// The largest history window that can be set.
 pub const HISTORY_EVENTS_MAX: u64 = 1_000_000;
 
-/// A command as it stands in the log.
+/// A command of the tree model, as stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Writes a node, whatever was there; a directory is never replaced. Directories above are made where they lack.
-    Set(Write),
-    /// Writes a node that must not exist. Directories above are made where they lack.
-    Create(Write),
-    /// Creates a node in the directory `write.path` (made if it lacks), named by the index that the command takes.
-    CreateInOrder { write: Write, style: NameStyle },
-    /// Writes a file that must exist, or changes the TTL of a directory that must exist.
-    Update(Write),
-    /// Writes a file that must exist and fulfil the conditions.
-    CompareAndSwap { write: Write, conditions: Conditions },
-    /// Deletes a node: a directory if `dir` is set and it is empty, or whatever is in it if `recursive` is set.
+    /// Creates or replaces a node. An existing directory is never replaced. Missing parent directories are
+    /// created.
+    Set(NodeWrite),
+    /// Creates a node that must not exist yet. Missing parent directories are created.
+    Create(NodeWrite),
+    /// Creates a node in the directory `write.path`, named after the index of this change. The directory is
+    /// created if it is missing.
+    CreateInOrder { write: NodeWrite, style: NameStyle },
+    /// Updates an existing file, or the TTL of an existing directory.
+    Update(NodeWrite),
+    /// Updates an existing file that satisfies the conditions.
+    CompareAndSwap { write: NodeWrite, conditions: Conditions },
+    /// Deletes a node. An empty directory requires `dir`, and a directory with contents requires `recursive`.
     Delete { path: Path, dir: bool, recursive: bool },
-    /// Deletes a file that must fulfil the conditions.
+    /// Deletes a file that satisfies the conditions.
     CompareAndDelete { path: Path, conditions: Conditions },
-    /// The leader of `term` saw nodes expire: up to `nodes_max` that are due at the entry's cluster time end, the
-    /// longest overdue first. In a later term it changes nothing.
+    /// Expires up to `nodes_max` nodes that are due at the entry's cluster time, oldest deadline first. The
+    /// leader of `term` proposed it, and it has no effect if committed in a later term.
     Expire { term: Term, nodes_max: u32 },
-    /// The first change of the tree takes the index after this one. Changes nothing once the tree's index has moved,
-    /// so each member may propose it at its start.
+    /// Sets the initial index, so that the first change gets the index after it. It has no effect once the
+    /// tree's index has advanced, so every member may propose it at startup.
     Begin { index: TreeIndex },
-    /// How many events history keeps: 1 to [`HISTORY_EVENTS_MAX`]. Fewer than now: the oldest go.
+    /// Sets the number of events retained in the history, from 1 to [`HISTORY_EVENTS_MAX`]. Shrinking the
+    /// window removes the oldest events.
     SetHistoryWindow { events: u64 },
-    /// Nodes of another tree, with their indexes; each after the directory that it is in. Only a tree that never
-    /// changed takes them. Until [`Command::EndImport`] nobody sees them, and no other command changes the tree.
+    /// Imports nodes from another tree with their indexes. Each node must come after its parent directory.
+    /// Only a tree that has never changed accepts them. Until [`Command::EndImport`] they are invisible, and
+    /// no other command changes the tree.
     Import { nodes: Vec<ImportedNode> },
-    /// The tree is what was imported, and its last change took this index: not before that of any node. There is no
-    /// history of what came before.
+    /// Completes an import and sets the tree's index, which must not be lower than that of any node. The
+    /// history starts empty.
     EndImport { index: TreeIndex },
-    /// A change of a node on somebody's behalf, allowed by the records of users and roles as of a revision. Those have
-    /// changed since: it is refused unchanged, and whoever carried it judges anew. The command is one that takes an
-    /// index by itself ([`Command::is_change`]).
-    Authorised { authority: Authority, command: Box<Command> },
-    /// Changes users, roles, or whether clients are asked who they are. Changes nothing at another revision than `at`.
-    /// Takes no index of the tree.
-    ChangeAuth { at: AuthRevision, change: AuthChange },
+    /// A change to a node on behalf of an authenticated user, authorized at a given auth revision. If users
+    /// or roles have changed since, it is rejected and its proposer must authorize it again. The inner
+    /// command must satisfy [`Command::is_change`].
+    Authorized { authority: Authorization, command: Box<Command> },
+    /// Changes users, roles or the authentication switch, provided that the auth revision is still
+    /// `auth_revision`. It does not advance the tree's index.
+    ChangeAuth { auth_revision: AuthRevision, change: AuthChange },
 }
 
 impl Command {
-    /// Whether this changes a node, and nothing else.
+    /// Returns whether this command only changes a node.
     #[must_use]
     pub fn is_change(&self) -> bool {
         match self {
@@ -72,12 +77,12 @@ impl Command {
             | Self::SetHistoryWindow { .. }
             | Self::Import { .. }
             | Self::EndImport { .. }
-            | Self::Authorised { .. }
+            | Self::Authorized { .. }
             | Self::ChangeAuth { .. } => false,
         }
     }
 
-    /// True where this may leave more on the disk than it frees.
+    /// Returns whether the command may use more disk space than it frees.
     #[must_use]
     pub fn takes_space(&self) -> bool {
         match self {
@@ -94,70 +99,71 @@ impl Command {
             | Self::SetHistoryWindow { .. }
             | Self::EndImport { .. }
             | Self::ChangeAuth { .. } => false,
-            Self::Authorised { command, .. } => command.takes_space(),
+            Self::Authorized { command, .. } => command.takes_space(),
         }
     }
 
-    /// The command itself, on whose behalf it may be.
+    /// Returns the command without its `Authorized` wrapper, if it has one.
     #[must_use]
-    pub fn bare(&self) -> &Self {
+    pub fn without_auth(&self) -> &Self {
         match self {
-            Self::Authorised { command, .. } => command,
+            Self::Authorized { command, .. } => command,
             other => other,
         }
     }
 }
 
-/// A node of another tree.
+/// A node imported from another tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImportedNode {
     pub path: Path,
-    /// `None`: a directory.
+    /// `None` for a directory.
     pub value: Option<Bytes>,
     pub created: TreeIndex,
     pub modified: TreeIndex,
-    /// When it expires, by the wall clock; at once where that is past.
+    /// The wall clock time at which the node expires. If that is in the past, it expires immediately.
     pub expiration: Option<WallTime>,
 }
 
-/// What is written where.
+/// The path, value and options of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Write {
+pub struct NodeWrite {
     pub path: Path,
     /// Empty for a directory.
     pub value: Bytes,
-    /// Make a directory ([`Command::Set`], [`Command::Create`], [`Command::CreateInOrder`]).
+    /// Whether to create a directory. Applies to [`Command::Set`], [`Command::Create`] and
+    /// [`Command::CreateInOrder`].
     pub dir: bool,
-    /// The node expires so many seconds after the entry's cluster time, at once with 0. `None`: never, and a deadline
-    /// that it had is taken away.
+    /// The node expires this many seconds after the entry's cluster time, or immediately if 0. `None` means
+    /// never, and clears any existing TTL.
     pub ttl_seconds: Option<u64>,
-    /// Keep the file's value, and tell no watcher (2.x: `refresh`). `value` is empty, the node must exist.
+    /// Keeps the file's value and notifies no watchers (`refresh` in etcd 2.x). `value` must be empty and the
+    /// node must exist.
     pub refresh: bool,
 }
 
-impl Write {
-    /// A file without a TTL.
+impl NodeWrite {
+    /// Creates a write of a file without a TTL.
     #[must_use]
     pub fn file(path: Path, value: Bytes) -> Self {
         Self { path, value, dir: false, ttl_seconds: None, refresh: false }
     }
 }
 
-/// What a file must be like. Both must hold where both are given.
+/// The preconditions on a file. If both are given, both must hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
     pub value: Option<Bytes>,
-    /// The index that modified it last.
+    /// The expected modified index.
     pub index: Option<TreeIndex>,
 }
 
-/// How [`Command::CreateInOrder`] writes the index.
-/// The numbers are part of the format.
+/// How [`Command::CreateInOrder`] formats the index as a name. The discriminants are part of the log format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameStyle {
-    /// `6`, as etcd before 2.2.
+    /// `6`, as in etcd before 2.2.
     Plain = 0,
-    /// `00000000000000000006`, 20 digits, as etcd since 2.2.
+    /// `00000000000000000006` (20 digits), as in etcd since 2.2.
     Padded = 1,
 }
 

@@ -1,4 +1,4 @@
-//! The tree among the models.
+//! The `Model` implementation for the tree.
 
 use std::sync::Arc;
 
@@ -8,36 +8,36 @@ use quorate_store::{Store, Tables};
 
 use super::codec::kind;
 use super::{
-    Command, DecodeError, EXPIRED_PER_COMMAND_MAX, FEED_EVENTS_MAX_DEFAULT, Feed, Reply, Tree, auth_state,
+    Command, DecodeError, EXPIRED_PER_COMMAND_MAX, FEED_EVENTS_MAX_DEFAULT, Feed, TreeResult, Tree, auth_state,
     encode, tables,
 };
-use crate::due_clock::DueClock;
-use crate::{Cursor, Kind, Leader, Level, Model, ModelId, Nothing, Stamps, Step, Table};
+use crate::expiry_clock::ExpiryClock;
+use crate::{ApplyCursor, CommandKind, LeaderState, FeatureVersion, Model, ModelId, NoQuery, EntryTimestamps, ApplyStep, TableSpec};
 
-const fn kinds(first: u8, last: u8) -> Kind {
-    Kind { model: Tree::ID, first, last, version: 1, since: Level::BASE }
+const fn kinds(first: u8, last: u8) -> CommandKind {
+    CommandKind { model: Tree::ID, first, last, version: 1, since: FeatureVersion::BASE }
 }
 
 impl Model for Tree {
     const ID: ModelId = ModelId::TREE;
-    const TABLES: &'static [Table] = tables::TABLES;
-    const KINDS: &'static [Kind] =
-        &[kinds(kind::SET, kind::END_IMPORT), kinds(kind::AUTHORISED, kind::CHANGE_AUTH)];
+    const TABLES: &'static [TableSpec] = tables::TABLES;
+    const COMMAND_KINDS: &'static [CommandKind] =
+        &[kinds(kind::SET, kind::END_IMPORT), kinds(kind::AUTHORIZED, kind::CHANGE_AUTH)];
     type Command = Command;
-    type Reply = Reply;
+    type CommandResult = TreeResult;
     type DecodeError = DecodeError;
     type Feed = Feed;
-    type Leader = DueClock;
+    type LeaderState = ExpiryClock;
 
     fn open(tables: &Tables) -> Self {
         Self::open(tables)
     }
 
-    fn feed(bytes_max: usize) -> Feed {
+    fn new_feed(bytes_max: usize) -> Feed {
         Feed::new(TreeIndex::ZERO.next(), FEED_EVENTS_MAX_DEFAULT, bytes_max)
     }
 
-    fn restart(&self, feed: &Feed) {
+    fn restart_feed(&self, feed: &Feed) {
         feed.restart(self.index().next());
     }
 
@@ -45,8 +45,8 @@ impl Model for Tree {
         super::decode(command)
     }
 
-    fn carried(command: &Bytes) -> Option<(u8, u8)> {
-        crate::parts::carried(command, kind::AUTHORISED)
+    fn inner_command_kind(command: &Bytes) -> Option<(u8, u8)> {
+        crate::encoding::inner_command_kind(command, kind::AUTHORIZED)
     }
 
     fn takes_space(command: &Command) -> bool {
@@ -57,56 +57,56 @@ impl Model for Tree {
         &mut self,
         tables: &mut Tables,
         command: &Command,
-        stamps: &Stamps,
-        cursor: &mut Cursor,
-    ) -> Step<Reply> {
-        self.apply(tables, command, stamps, cursor)
+        timestamps: &EntryTimestamps,
+        cursor: &mut ApplyCursor,
+    ) -> ApplyStep<TreeResult> {
+        self.apply(tables, command, timestamps, cursor)
     }
 
-    fn publish(&mut self, reply: &Reply, feed: &Feed) -> bool {
-        let jumped = matches!(reply, Reply::Began { .. } | Reply::Imported { .. });
-        if jumped && feed.next() <= self.index() {
+    fn publish(&mut self, result: &TreeResult, feed: &Feed) -> bool {
+        let index_jumped = matches!(result, TreeResult::Began { .. } | TreeResult::Imported { .. });
+        if index_jumped && feed.next() <= self.index() {
             feed.restart(self.index().next());
         }
         feed.push(self.take_events().into_iter().map(|event| Arc::new(event.into())));
         false
     }
 
-    fn asks_users(tables: &Tables) -> bool {
+    fn is_auth_enabled(tables: &Tables) -> bool {
         auth_state(tables).enabled
     }
 }
 
-impl Leader<Tree> for DueClock {
-    type Question = Nothing;
-    type Answer = Nothing;
+impl LeaderState<Tree> for ExpiryClock {
+    type Query = NoQuery;
+    type QueryResult = NoQuery;
 
-    fn applied(&mut self, _: &Store, time: ClusterTime, now: Monotonic) {
-        self.stamped(time, now);
+    fn on_log_applied(&mut self, _: &Store, time: ClusterTime, now: Monotonic) {
+        self.on_entry_applied(time, now);
     }
 
-    fn saw(
+    fn on_command_applied(
         &mut self,
         command: &Command,
-        _: &Reply,
+        _: &TreeResult,
         (term, time): (Term, ClusterTime),
         now: Monotonic,
-        _: &mut Vec<(RequestOrigin, Nothing)>,
+        _: &mut Vec<(RequestOrigin, NoQuery)>,
     ) {
-        if matches!(command, Command::Expire { term: decided_in, .. } if *decided_in == term) {
-            self.ended(time, now);
+        if matches!(command, Command::Expire { term: proposed_term, .. } if *proposed_term == term) {
+            self.on_expiry_applied(time, now);
         }
     }
 
-    fn ask(&mut self, _: RequestOrigin, question: Nothing, _: Monotonic) -> Option<Nothing> {
-        match question {}
+    fn query(&mut self, _: RequestOrigin, query: NoQuery, _: Monotonic) -> Option<NoQuery> {
+        match query {}
     }
 
     fn next_deadline(&self, tree: &Tree) -> Option<Monotonic> {
         self.due_at(tree.next_deadline()?)
     }
 
-    fn due(&mut self, tree: &Tree, term: Term, now: Monotonic, _: WallTime) -> Option<Bytes> {
+    fn next_due_command(&mut self, tree: &Tree, term: Term, now: Monotonic, _: WallTime) -> Option<Bytes> {
         let is_due = self.is_due(tree.next_deadline()?, now);
         is_due.then(|| encode(&Command::Expire { term, nodes_max: EXPIRED_PER_COMMAND_MAX }))
     }

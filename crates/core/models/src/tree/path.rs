@@ -1,41 +1,44 @@
-//! Paths of nodes, in one normal form.
+//! Normalized node paths.
 //!
-//! Invariants: a [`Path`] starts with a slash, has no empty, `.` or `..` part and no slash at its end (the root is `/`
-//! alone), and is within [`PATH_BYTES_MAX`] and [`DEPTH_MAX`]. Paths order as a walk through the tree does: a directory
-//! stands right before all that is in it.
+//! Invariants:
+//!
+//! - A [`Path`] starts with a slash, has no empty, `.` or `..` part, and does not end with a slash unless it
+//!   is the root, `/`.
+//! - It is within [`PATH_BYTES_MAX`] and [`DEPTH_MAX`].
+//! - Paths sort in depth-first order: a directory comes immediately before its contents.
 
 use std::cmp::Ordering;
 use std::fmt;
 
 use bytes::Bytes;
 
-/// A path is at most this long, in bytes.
+/// The maximum length of a path.
 pub const PATH_BYTES_MAX: usize = 32 * 1024;
-/// A path has at most this many parts.
+/// The maximum number of parts in a path.
 pub const DEPTH_MAX: usize = 1024;
 
-/// The normalised path of a node.
+/// The normalized path of a node.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Path(Bytes);
 
-/// Why bytes can't be a path.
+/// The reason why a key is not a valid path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
-    #[error("the key has {len} bytes; at most {PATH_BYTES_MAX} are possible")]
+    #[error("the key is {len} bytes long; the limit is {PATH_BYTES_MAX}")]
     TooLong { len: usize },
-    #[error("the key has {depth} parts; at most {DEPTH_MAX} are possible")]
+    #[error("the key has {depth} path components; the limit is {DEPTH_MAX}")]
     TooDeep { depth: usize },
 }
 
 impl Path {
-    /// The root.
+    /// Returns the root path.
     #[must_use]
     pub fn root() -> Self {
         Self(Bytes::from_static(b"/"))
     }
 
-    /// The path that `key` means, with or without a slash in front: empty parts and `.` mean nothing, `..` takes the
-    /// part before it away and stops at the root.
+    /// Normalizes `key`, which may or may not start with a slash. Empty parts and `.` are ignored, and `..`
+    /// removes the preceding part, if any.
     pub fn clean(key: &[u8]) -> Result<Self, PathError> {
         let mut parts: Vec<&[u8]> = Vec::new();
         for part in key.split(|byte| *byte == b'/') {
@@ -47,10 +50,10 @@ impl Path {
                 part => parts.push(part),
             }
         }
-        Self::of_parts(&parts)
+        Self::from_parts(&parts)
     }
 
-    fn of_parts(parts: &[&[u8]]) -> Result<Self, PathError> {
+    fn from_parts(parts: &[&[u8]]) -> Result<Self, PathError> {
         if parts.len() > DEPTH_MAX {
             return Err(PathError::TooDeep { depth: parts.len() });
         }
@@ -69,20 +72,20 @@ impl Path {
         Ok(Self(bytes.into()))
     }
 
-    /// Bytes that are a path in normal form already; `None` if they are not.
-    pub(super) fn of_normal(bytes: Bytes) -> Option<Self> {
+    /// Wraps bytes that are already a normalized path. Returns `None` if they are not.
+    pub(super) fn from_normalized(bytes: Bytes) -> Option<Self> {
         let path = Self::clean(&bytes).ok()?;
         (path.0 == bytes).then_some(Self(bytes))
     }
 
-    /// The node `name` in this directory. `name` has no slash.
+    /// Returns the path of the node `name` in this directory. `name` must not contain a slash.
     pub fn child(&self, name: &[u8]) -> Result<Self, PathError> {
         let parts: Vec<&[u8]> = self.parts().chain(std::iter::once(name)).collect();
-        Self::of_parts(&parts)
+        Self::from_parts(&parts)
     }
 
-    /// The same without the bounds of commands: for what the tables hold.
-    pub(super) fn child_known(&self, name: &[u8]) -> Self {
+    /// Like `child`, but without checking the limits. Used for names read from the tables.
+    pub(super) fn child_unchecked(&self, name: &[u8]) -> Self {
         let parent: &[u8] = if self.is_root() { b"" } else { &self.0 };
         let mut bytes = Vec::with_capacity(parent.len() + 1 + name.len());
         bytes.extend_from_slice(parent);
@@ -91,8 +94,8 @@ impl Path {
         Self(bytes.into())
     }
 
-    /// From what the tables hold.
-    pub(super) fn known(bytes: &[u8]) -> Self {
+    /// Wraps a path read from the tables without validating it.
+    pub(super) fn from_stored(bytes: &[u8]) -> Self {
         Self(Bytes::copy_from_slice(bytes))
     }
 
@@ -106,38 +109,38 @@ impl Path {
         &self.0
     }
 
-    /// The names on the way from the root, the node's own last.
+    /// Returns the parts of the path, from the root down to the node's own name.
     pub fn parts(&self) -> impl Iterator<Item = &[u8]> + Clone {
         self.0.split(|byte| *byte == b'/').filter(|part| !part.is_empty())
     }
 
-    /// How many parts it has; the root has none.
+    /// Returns the number of parts, which is 0 for the root.
     #[must_use]
     pub fn depth(&self) -> usize {
         self.parts().count()
     }
 
-    /// The node's own name; the root's is empty.
+    /// Returns the last part, which is empty for the root.
     #[must_use]
     pub fn name(&self) -> &[u8] {
-        let slash = self.0.iter().rposition(|byte| *byte == b'/').expect("a path has a slash");
+        let slash = self.0.iter().rposition(|byte| *byte == b'/').expect("a path starts with a slash");
         &self.0[slash + 1..]
     }
 
-    /// The directory that the node is in; `None` for the root.
+    /// Returns the parent directory, or `None` for the root.
     #[must_use]
     pub fn parent(&self) -> Option<Self> {
         if self.is_root() {
             return None;
         }
-        let slash = self.0.iter().rposition(|byte| *byte == b'/').expect("a path has a slash");
+        let slash = self.0.iter().rposition(|byte| *byte == b'/').expect("a path starts with a slash");
         Some(if slash == 0 { Self::root() } else { Self(self.0.slice(..slash)) })
     }
 
-    /// The path cut after its first `parts` parts.
+    /// Returns the path truncated to its first `parts` parts.
     #[must_use]
     pub fn prefix(&self, parts: usize) -> Self {
-        let slashes = self.0.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(|(at, _)| at);
+        let slashes = self.0.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(|(offset, _)| offset);
         match (parts, slashes.clone().nth(parts)) {
             (0, _) => Self::root(),
             (_, Some(end)) => Self(self.0.slice(..end)),
@@ -145,22 +148,24 @@ impl Path {
         }
     }
 
-    /// What of this path lies below `above`, starting with a slash; `None` if it is not below it (or is it).
-    fn rest_below(&self, above: &Self) -> Option<&[u8]> {
-        if above.is_root() {
+    /// Returns the part of this path below `ancestor`, starting with a slash. Returns `None` unless this path
+    /// is strictly below `ancestor`.
+    fn rest_below(&self, ancestor: &Self) -> Option<&[u8]> {
+        if ancestor.is_root() {
             return (!self.is_root()).then_some(&self.0);
         }
-        let rest = self.0.strip_prefix(&above.0[..])?;
+        let rest = self.0.strip_prefix(&ancestor.0[..])?;
         rest.starts_with(b"/").then_some(rest)
     }
 
-    /// Whether this node lies below `above`, at any depth.
+    /// Returns whether this node is strictly below `ancestor`, at any depth.
     #[must_use]
-    pub fn is_below(&self, above: &Self) -> bool {
-        self.rest_below(above).is_some()
+    pub fn is_below(&self, ancestor: &Self) -> bool {
+        self.rest_below(ancestor).is_some()
     }
 
-    /// Whether someone who looks at `from` does not see this node: a part below `from` starts with an underscore.
+    /// Returns whether this node is hidden from a listing or watch of `from`, because a part below `from`
+    /// starts with an underscore.
     #[must_use]
     pub fn is_hidden_from(&self, from: &Self) -> bool {
         self.rest_below(from).is_some_and(|rest| rest.windows(2).any(|pair| pair == b"/_"))
@@ -172,7 +177,7 @@ impl Ord for Path {
         if self.is_root() || other.is_root() {
             return other.is_root().cmp(&self.is_root());
         }
-        // The slash comes before every other byte.
+        // The slash sorts before every other byte.
         let order = |byte: &u8| if *byte == b'/' { 0 } else { u16::from(*byte) + 1 };
         self.0.iter().map(order).cmp(other.0.iter().map(order))
     }
@@ -201,11 +206,11 @@ mod tests {
     use super::*;
 
     fn path(text: &str) -> Path {
-        Path::clean(text.as_bytes()).expect("a path")
+        Path::clean(text.as_bytes()).expect("the path is valid")
     }
 
     #[test]
-    fn a_key_is_cleaned_as_a_unix_path_under_the_root() {
+    fn keys_are_normalized_like_unix_paths() {
         for (key, clean) in [
             ("", "/"),
             ("/", "/"),
@@ -219,15 +224,15 @@ mod tests {
             ("/foo/..", "/"),
         ] {
             assert_eq!(path(key).to_string(), clean, "{key}");
-            assert!(Path::of_normal(path(key).as_bytes().clone()).is_some());
+            assert!(Path::from_normalized(path(key).as_bytes().clone()).is_some());
         }
-        for wrong in ["", "foo", "/foo/", "//", "/a//b", "/a/./b", "/a/.."] {
-            assert_eq!(Path::of_normal(Bytes::copy_from_slice(wrong.as_bytes())), None, "{wrong}");
+        for invalid in ["", "foo", "/foo/", "//", "/a//b", "/a/./b", "/a/.."] {
+            assert_eq!(Path::from_normalized(Bytes::copy_from_slice(invalid.as_bytes())), None, "{invalid}");
         }
     }
 
     #[test]
-    fn a_path_beyond_the_bounds_is_refused_with_its_size() {
+    fn oversized_path_is_rejected_with_its_size() {
         assert_eq!(
             Path::clean(&vec![b'x'; PATH_BYTES_MAX]),
             Err(PathError::TooLong { len: PATH_BYTES_MAX + 1 })
@@ -240,22 +245,22 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_stands_right_before_what_is_in_it() {
+    fn directory_sorts_immediately_before_its_contents() {
         let mut sorted = ["/", "/a", "/a/b", "/a/b/c", "/a/z", "/a!", "/a-b", "/ab", "/b"].map(path);
-        let wanted = sorted.clone();
+        let expected = sorted.clone();
         sorted.reverse();
         sorted.sort();
-        assert_eq!(sorted, wanted);
+        assert_eq!(sorted, expected);
     }
 
     #[test]
-    fn an_underscore_hides_from_those_above_alone() {
+    fn underscore_hides_a_node_only_from_its_ancestors() {
         assert!(path("/_etcd/machines").is_hidden_from(&Path::root()));
         assert!(path("/a/_b/c").is_hidden_from(&path("/a")));
         assert!(!path("/a/_b/c").is_hidden_from(&path("/a/_b")));
         assert!(!path("/a/b_/c").is_hidden_from(&path("/a")));
         assert!(!path("/a").is_hidden_from(&path("/a/b")));
-        assert!(!path("/ab/_c").is_hidden_from(&path("/a")), "not below it at all");
+        assert!(!path("/ab/_c").is_hidden_from(&path("/a")), "a path outside the directory is not hidden from it");
     }
 
     #[test]

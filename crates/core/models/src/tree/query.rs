@@ -1,10 +1,12 @@
-//! Reading the tree.
+//! Reads of the tree.
 //!
-//! A directory may hold more than can be read under one hold of the tables' lock, and the tree has no versions. So a
-//! reader walks in slices of [`SLICE_NODES`] nodes, in the order of paths, and before each slice does to what it has
-//! already what the events since its last slice did to the tree. Invariant: after each slice, what was collected is the
-//! tree at the current index as far as the walk has come. The answer is the tree at one index, which was current at
-//! some moment of the call. A reader that history has left behind starts over.
+//! A directory can be too large to read under one acquisition of the tables' lock, and the tree keeps no old
+//! versions. A reader therefore walks the tree in path order, in slices of [`SLICE_NODES`] nodes. Before each
+//! slice, it replays the events since the previous slice onto the nodes that it has collected. If the history
+//! no longer has those events, the reader starts over.
+//!
+//! Invariant: after each slice, the collected nodes match the tree at the current index, up to the walk's
+//! position. The result is thus the tree at a single index that was current at some point during the call.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -14,135 +16,137 @@ use quorate_ids::TreeIndex;
 use quorate_store::{Location, Pin, Store, Tables};
 
 use super::history;
-use super::nodes::{find, is_empty_dir, look_up, node_of, root_row, value_at};
+use super::nodes::{find, is_empty_dir, get_child, node_of, root_row, value_at};
 use super::path::Path;
-use super::reply::{Action, Event, Node, TreeError, Value};
-use super::rows::{DirId, NodeRow, State, after_number, node_key};
+use super::result::{TreeAction, TreeEvent, Node, TreeError, Value};
+use super::rows::{DirId, NodeRow, TreeState, number_prefix_end, node_key};
 use crate::tree::tables::TREE;
 
-/// Nodes that one slice of a walk visits, and events that it takes in first.
+/// The maximum number of nodes that one slice visits, and of events that it replays first.
 const SLICE_NODES: usize = 256;
-/// Values up to this size are put into an answer while the lock is held, if they are in memory; larger sums are read later.
-const VALUES_HERE_BYTES_MAX: usize = 1 << 20;
-/// How often a walk that fell behind history starts over.
+/// The total size of cached values that are copied into a result under the lock. Further values are read
+/// later.
+const INLINE_VALUES_BYTES_MAX: usize = 1 << 20;
+/// The maximum number of times that a walk starts over after falling behind the history.
 const STARTS_MAX: usize = 8;
 
-/// A read.
+/// A read of a node or directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Get {
+pub struct GetQuery {
     pub path: Path,
-    /// Also what is in the directories of the directory, at any depth.
+    /// Whether to include the contents of subdirectories, at any depth.
     pub recursive: bool,
-    /// An answer with more than this, counted as paths, values and 64 bytes for each node, is refused.
+    /// The read fails if its result exceeds this size, counting paths, values and 64 bytes per node.
     pub bytes_max: usize,
 }
 
-/// The tree at one index, as far as it was asked for.
+/// The requested part of the tree at one index.
 #[derive(Debug)]
-pub struct GetReply {
+pub struct GetResult {
     pub index: TreeIndex,
     pub node: Node,
-    /// What is in a directory, in the order of paths: sorted by name, each directory right before its own content.
-    /// Hidden nodes are left out.
-    pub below: Vec<Node>,
-    /// Keeps the values that lie on disk; drop it once they are loaded.
+    /// The contents of a directory in path order: sorted by name, with each directory immediately before its
+    /// own contents. Hidden nodes are omitted.
+    pub descendants: Vec<Node>,
+    /// Keeps the on-disk values readable. Drop it once they are loaded.
     pub pin: Pin,
 }
 
-/// Reads a node and, of a directory, what is in it. Takes the tables' lock in short holds; a large directory takes many,
-/// so call it where that may take a moment.
-pub fn get(store: &Store, query: &Get) -> Result<GetReply, TreeError> {
+/// Reads a node and, for a directory, its contents. The tables' lock is held only briefly at a time, but a
+/// large directory needs many slices, so call this only where blocking is acceptable.
+pub fn get(store: &Store, query: &GetQuery) -> Result<GetResult, TreeError> {
     let pin = store.pin();
     for _ in 0..STARTS_MAX {
-        let mut walk = Walk::new(query);
+        let mut walk = TreeWalk::new(query);
         loop {
             match walk.slice(&store.read())? {
-                Progress::More => {}
-                Progress::Done => {
-                    let node = walk.node.expect("a walk that is done has its node");
-                    let below = walk.below.into_values().collect();
-                    return Ok(GetReply { index: TreeIndex(walk.index), node, below, pin });
+                WalkProgress::More => {}
+                WalkProgress::Done => {
+                    let node = walk.node.expect("a completed walk has its node");
+                    let descendants = walk.descendants.into_values().collect();
+                    return Ok(GetResult { index: TreeIndex(walk.index), node, descendants, pin });
                 }
-                Progress::Behind => break,
+                WalkProgress::Behind => break,
             }
         }
     }
-    Err(TreeError::Overtaken)
+    Err(TreeError::ChangedTooFast)
 }
 
-enum Progress {
+enum WalkProgress {
     More,
     Done,
     Behind,
 }
 
-struct Walk<'a> {
-    query: &'a Get,
-    /// What was collected is the tree at this index, up to `position`.
+/// The state of a read between slices.
+struct TreeWalk<'a> {
+    query: &'a GetQuery,
+    /// The index at which the collected nodes match the tree, up to `position`.
     index: u64,
     node: Option<Node>,
-    below: BTreeMap<Path, Node>,
+    descendants: BTreeMap<Path, Node>,
     /// The last node that was visited.
     position: Path,
     bytes: usize,
-    values_here: usize,
-    /// Nodes that a slice visits, and events that it takes in.
+    inline_value_bytes: usize,
+    /// The maximum number of nodes that a slice visits, and of events that it replays.
     slice: usize,
 }
 
-/// A directory that a walk is in.
-struct Level {
+/// A directory on the walk's stack.
+struct WalkFrame {
     dir: DirId,
     path: Path,
-    /// The last name that was visited in it.
+    /// The last name visited in this directory.
     after: Option<Vec<u8>>,
 }
 
-enum Visited {
+enum VisitOutcome {
     All,
-    /// The slice is used up.
-    Cut,
-    Into {
-        rest: Level,
-        level: Level,
+    /// The slice's budget is exhausted.
+    OutOfBudget,
+    Descend {
+        rest: WalkFrame,
+        frame: WalkFrame,
     },
 }
 
-fn weight(node: &Node) -> usize {
+fn node_bytes(node: &Node) -> usize {
     let value = match &node.value {
-        Value::Here(value) => value.len(),
-        Value::At(at) => at.len as usize,
+        Value::Inline(value) => value.len(),
+        Value::Stored(location) => location.len as usize,
         Value::Absent => 0,
     };
     64 + node.path.as_bytes().len() + value
 }
 
-impl<'a> Walk<'a> {
-    fn new(query: &'a Get) -> Self {
+impl<'a> TreeWalk<'a> {
+    fn new(query: &'a GetQuery) -> Self {
         Self {
             query,
             index: 0,
             node: None,
-            below: BTreeMap::new(),
+            descendants: BTreeMap::new(),
             position: query.path.clone(),
             bytes: 0,
-            values_here: 0,
+            inline_value_bytes: 0,
             slice: SLICE_NODES,
         }
     }
 
-    fn slice(&mut self, tables: &Tables) -> Result<Progress, TreeError> {
+    fn slice(&mut self, tables: &Tables) -> Result<WalkProgress, TreeError> {
         if self.node.is_none() {
-            let state = State::read(tables);
+            let state = TreeState::read(tables);
             self.index = state.index;
             if state.importing.is_some() {
-                return self.of_an_empty_tree();
+                return self.read_as_empty();
             }
-            let found = find(tables, &self.query.path)?;
-            self.node = Some(found.node(tables, self.query.path.clone()));
+            let stored = find(tables, &self.query.path)?;
+            self.node = Some(stored.node(tables, self.query.path.clone()));
         } else {
             match self.catch_up(tables) {
-                Progress::Done => {}
+                WalkProgress::Done => {}
                 other => return Ok(other),
             }
         }
@@ -150,44 +154,44 @@ impl<'a> Walk<'a> {
         if self.bytes > self.query.bytes_max {
             return Err(TreeError::ListingTooLarge { bytes_max: self.query.bytes_max });
         }
-        Ok(if more { Progress::More } else { Progress::Done })
+        Ok(if more { WalkProgress::More } else { WalkProgress::Done })
     }
 
-    /// What is being imported is not there before all of it is.
-    fn of_an_empty_tree(&mut self) -> Result<Progress, TreeError> {
+    /// Reads the tree as empty, since imported nodes are invisible until the import ends.
+    fn read_as_empty(&mut self) -> Result<WalkProgress, TreeError> {
         if !self.query.path.is_root() {
             return Err(TreeError::NotFound { path: self.query.path.prefix(1) });
         }
         self.node = Some(node_of(Path::root(), &root_row(), Value::Absent));
-        Ok(Progress::Done)
+        Ok(WalkProgress::Done)
     }
 
-    // ---- what happened since the last slice ----
+    // ---- Replaying events since the last slice ----
 
-    /// Does to what was collected what happened since. Behind: history does not know all of it any more, or the node
-    /// that was asked for is not the same any more.
-    fn catch_up(&mut self, tables: &Tables) -> Progress {
-        let current = State::read(tables).index;
+    /// Replays recent events onto the collected nodes. Returns `Behind` if the history no longer has them
+    /// all, or if the requested node has been replaced.
+    fn catch_up(&mut self, tables: &Tables) -> WalkProgress {
+        let current = TreeState::read(tables).index;
         if current == self.index {
-            return Progress::Done;
+            return WalkProgress::Done;
         }
         let Ok(events) = history::events(tables, TreeIndex(self.index + 1), self.slice) else {
-            return Progress::Behind;
+            return WalkProgress::Behind;
         };
         if !events.iter().all(|event| self.replay(event)) {
-            return Progress::Behind;
+            return WalkProgress::Behind;
         }
         self.index = events.last().map_or(current, |last| last.index.0);
-        if self.index == current { Progress::Done } else { Progress::More }
+        if self.index == current { WalkProgress::Done } else { WalkProgress::More }
     }
 
-    fn replay(&mut self, event: &Event) -> bool {
+    fn replay(&mut self, event: &TreeEvent) -> bool {
         let (root, path) = (&self.query.path, &event.node.path);
         if path == root || root.is_below(path) {
-            // A new TTL changes nothing but itself; anything else may have made another node of it.
-            let renewed = event.action == Action::Update && event.node.dir;
+            // A directory's TTL update changes nothing else. Any other event may have replaced the node.
+            let renewed = event.action == TreeAction::Update && event.node.dir;
             if path == root && renewed {
-                let node = self.node.as_mut().expect("the walk has begun");
+                let node = self.node.as_mut().expect("the walk has started");
                 node.expiration = event.node.expiration;
                 return true;
             }
@@ -197,28 +201,28 @@ impl<'a> Walk<'a> {
             return true;
         }
         if event.action.deletes() {
-            self.take_away(path);
+            self.remove_subtree(path);
             return true;
         }
         let depth = root.depth();
         for parts in depth + 1..=path.depth() {
-            let at = path.prefix(parts);
-            if at.is_hidden_from(root) || at > self.position || (!self.query.recursive && parts > depth + 1) {
+            let node_path = path.prefix(parts);
+            if node_path.is_hidden_from(root) || node_path > self.position || (!self.query.recursive && parts > depth + 1) {
                 break;
             }
-            if at != *path {
-                if !self.below.contains_key(&at) {
-                    self.add(made_on_the_way(at, event.index));
+            if node_path != *path {
+                if !self.descendants.contains_key(&node_path) {
+                    self.add(implicit_directory(node_path, event.index));
                 }
                 continue;
             }
-            match self.below.get_mut(&at) {
-                // A directory's new TTL changes nothing but itself: neither its index nor what is in it.
-                Some(known) if event.action == Action::Update && event.node.dir => {
-                    known.expiration = event.node.expiration;
+            match self.descendants.get_mut(&node_path) {
+                // A directory's TTL update changes neither its index nor its contents.
+                Some(collected) if event.action == TreeAction::Update && event.node.dir => {
+                    collected.expiration = event.node.expiration;
                 }
                 _ => {
-                    self.take_away(&at);
+                    self.remove_subtree(&node_path);
                     self.add(event.node.clone());
                 }
             }
@@ -226,67 +230,67 @@ impl<'a> Walk<'a> {
         true
     }
 
-    fn take_away(&mut self, path: &Path) {
-        let gone: Vec<Path> = self
-            .below
+    fn remove_subtree(&mut self, path: &Path) {
+        let removed: Vec<Path> = self
+            .descendants
             .range(path.clone()..)
-            .take_while(|(at, _)| *at == path || at.is_below(path))
-            .map(|(at, _)| at.clone())
+            .take_while(|(node_path, _)| *node_path == path || node_path.is_below(path))
+            .map(|(node_path, _)| node_path.clone())
             .collect();
-        for at in gone {
-            let node = self.below.remove(&at).expect("it was there a moment ago");
-            self.bytes -= weight(&node);
+        for node_path in removed {
+            let node = self.descendants.remove(&node_path).expect("the path was just listed");
+            self.bytes -= node_bytes(&node);
         }
     }
 
     fn add(&mut self, node: Node) {
-        self.bytes += weight(&node);
-        self.below.insert(node.path.clone(), node);
+        self.bytes += node_bytes(&node);
+        self.descendants.insert(node.path.clone(), node);
     }
 
-    // ---- the walk itself ----
+    // ---- Walking the tree ----
 
-    /// Visits the nodes after `position`; whether there are more.
+    /// Visits the nodes after `position`. Returns whether more remain.
     fn visit(&mut self, tables: &Tables) -> bool {
         let mut budget = self.slice;
-        let Some(mut levels) = self.levels(tables) else { return false };
-        while let Some(level) = levels.pop() {
-            match self.visit_directory(tables, level, &mut budget) {
-                Visited::All => {}
-                Visited::Cut => return true,
-                Visited::Into { rest, level } => levels.extend([rest, level]),
+        let Some(mut frames) = self.frames(tables) else { return false };
+        while let Some(frame) = frames.pop() {
+            match self.visit_directory(tables, frame, &mut budget) {
+                VisitOutcome::All => {}
+                VisitOutcome::OutOfBudget => return true,
+                VisitOutcome::Descend { rest, frame } => frames.extend([rest, frame]),
             }
         }
         false
     }
 
-    /// Goes through a directory up to the first node that has something below it.
-    fn visit_directory(&mut self, tables: &Tables, level: Level, budget: &mut usize) -> Visited {
-        let mut from = node_key(level.dir, level.after.as_deref().unwrap_or_default());
-        if level.after.is_some() {
+    /// Visits the nodes of a directory, stopping at the first subdirectory to descend into.
+    fn visit_directory(&mut self, tables: &Tables, frame: WalkFrame, budget: &mut usize) -> VisitOutcome {
+        let mut from = node_key(frame.dir, frame.after.as_deref().unwrap_or_default());
+        if frame.after.is_some() {
             from.push(0);
         }
-        let end = after_number(level.dir.0);
-        let mut visited = Visited::All;
+        let end = number_prefix_end(frame.dir.0);
+        let mut visited = VisitOutcome::All;
         tables.scan(TREE, &from, end.as_ref().map(|end| &end[..]), &mut |key, entry| {
             if *budget == 0 || self.bytes > self.query.bytes_max {
-                visited = Visited::Cut;
+                visited = VisitOutcome::OutOfBudget;
                 return ControlFlow::Break(());
             }
             *budget -= 1;
             let name = &key[8..];
-            let at = level.path.child_known(name);
-            self.position = at.clone();
+            let node_path = frame.path.child_unchecked(name);
+            self.position = node_path.clone();
             if name.starts_with(b"_") {
                 return ControlFlow::Continue(());
             }
-            let row = NodeRow::read(entry.row);
-            let node = self.read(tables, at.clone(), &row, entry.body);
+            let row = NodeRow::decode(entry.row);
+            let node = self.read(tables, node_path.clone(), &row, entry.body);
             self.add(node);
-            let below = row.dir.filter(|dir| self.query.recursive && !is_empty_dir(tables, *dir));
-            let Some(dir) = below else { return ControlFlow::Continue(()) };
-            let rest = Level { dir: level.dir, path: level.path.clone(), after: Some(name.to_vec()) };
-            visited = Visited::Into { rest, level: Level { dir, path: at, after: None } };
+            let subdirectory = row.dir.filter(|dir| self.query.recursive && !is_empty_dir(tables, *dir));
+            let Some(dir) = subdirectory else { return ControlFlow::Continue(()) };
+            let rest = WalkFrame { dir: frame.dir, path: frame.path.clone(), after: Some(name.to_vec()) };
+            visited = VisitOutcome::Descend { rest, frame: WalkFrame { dir, path: node_path, after: None } };
             ControlFlow::Break(())
         });
         visited
@@ -295,71 +299,74 @@ impl<'a> Walk<'a> {
     fn read(&mut self, tables: &Tables, path: Path, row: &NodeRow, body: Option<Location>) -> Node {
         let value = match body {
             _ if row.dir.is_some() => Value::Absent,
-            Some(at) if self.values_here >= VALUES_HERE_BYTES_MAX => Value::At(at),
+            Some(location) if self.inline_value_bytes >= INLINE_VALUES_BYTES_MAX => Value::Stored(location),
             body => value_at(tables, body),
         };
-        if let Value::Here(value) = &value {
-            self.values_here += value.len();
+        if let Value::Inline(value) = &value {
+            self.inline_value_bytes += value.len();
         }
         node_of(path, row, value)
     }
 
-    /// The directories that the walk is in, the outermost first. `None`: the node that was asked for is a file.
-    fn levels(&self, tables: &Tables) -> Option<Vec<Level>> {
+    /// Rebuilds the stack of directories for the walk's position, outermost first. Returns `None` if the
+    /// requested node is a file.
+    fn frames(&self, tables: &Tables) -> Option<Vec<WalkFrame>> {
         let root = find(tables, &self.query.path).ok()?;
-        let mut levels = vec![Level { dir: root.row.dir?, path: self.query.path.clone(), after: None }];
+        let mut frames = vec![WalkFrame { dir: root.row.dir?, path: self.query.path.clone(), after: None }];
         for name in self.position.parts().skip(self.query.path.depth()) {
-            let level = levels.last_mut().expect("it starts with one");
-            level.after = Some(name.to_vec());
+            let frame = frames.last_mut().expect("the stack is never empty");
+            frame.after = Some(name.to_vec());
             let hidden = name.starts_with(b"_");
-            let next = look_up(tables, level.dir, name).and_then(|found| found.row.dir);
+            let next = get_child(tables, frame.dir, name).and_then(|stored| stored.row.dir);
             let Some(dir) = next.filter(|_| self.query.recursive && !hidden) else { break };
-            let path = level.path.child_known(name);
-            levels.push(Level { dir, path, after: None });
+            let path = frame.path.child_unchecked(name);
+            frames.push(WalkFrame { dir, path, after: None });
         }
-        Some(levels)
+        Some(frames)
     }
 }
 
-/// A directory that a change below it made.
-fn made_on_the_way(path: Path, index: TreeIndex) -> Node {
+/// Returns a directory that was created implicitly by a change below it.
+fn implicit_directory(path: Path, index: TreeIndex) -> Node {
     Node { path, dir: true, value: Value::Absent, created: index, modified: index, expiration: None }
 }
 
-/// A value wherever it lies. Reads the disk where it must: never with the store's lock held.
+/// Returns the bytes of a value. This may read from disk, so never call it while holding the store's lock.
 pub fn load_value(store: &Store, value: &Value) -> Result<Bytes, TreeError> {
     match value {
-        Value::Here(bytes) => Ok(bytes.clone()),
+        Value::Inline(bytes) => Ok(bytes.clone()),
         Value::Absent => Ok(Bytes::new()),
-        Value::At(at) => store.load(*at).map_err(|error| TreeError::Unreadable {
-            reason: format!("{} bytes in segment {}: {error}", at.len, at.segment),
+        Value::Stored(location) => store.load(*location).map_err(|error| TreeError::Unreadable {
+            reason: format!("{} bytes in segment {}: {error}", location.len, location.segment),
         }),
     }
 }
 
-/// An event with both its values in memory, for a face that sends it. Reads the disk where it must: never call it with
-/// the store's lock held. Events stay in memory longer than the files that their locations name: records move. Then the
-/// value is looked up again in history; once history has forgotten it too, that is the error.
-pub fn load_event(store: &Store, event: &Event) -> Result<Event, TreeError> {
+/// Returns the event with both of its values loaded, for an API that sends it. This may read from disk, so
+/// never call it while holding the store's lock.
+///
+/// Records can move, so a buffered event can outlive the file that its location refers to. In that case the
+/// event is looked up again in the history, and it is an error if the history no longer has it.
+pub fn load_event(store: &Store, event: &TreeEvent) -> Result<TreeEvent, TreeError> {
     let _pin = store.pin();
-    loaded(store, event).or_else(|error| {
-        let (again, oldest) = {
+    load_values(store, event).or_else(|error| {
+        let (reread, oldest) = {
             let tables = store.read();
             (history::event(&tables, event.index), history::history_start(&tables))
         };
-        match again {
-            Some(again) => loaded(store, &again),
-            None if event.index < oldest => Err(TreeError::HistoryCleared { oldest, asked: event.index }),
+        match reread {
+            Some(reread) => load_values(store, &reread),
+            None if event.index < oldest => Err(TreeError::HistoryCleared { oldest, requested: event.index }),
             None => Err(error),
         }
     })
 }
 
-fn loaded(store: &Store, event: &Event) -> Result<Event, TreeError> {
+fn load_values(store: &Store, event: &TreeEvent) -> Result<TreeEvent, TreeError> {
     let mut event = event.clone();
     for node in std::iter::once(&mut event.node).chain(&mut event.previous) {
-        if let Value::At(_) = node.value {
-            node.value = Value::Here(load_value(store, &node.value)?);
+        if let Value::Stored(_) = node.value {
+            node.value = Value::Inline(load_value(store, &node.value)?);
         }
     }
     Ok(event)

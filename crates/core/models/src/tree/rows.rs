@@ -1,21 +1,21 @@
-//! What the tree model's tables hold, byte by byte. `docs/formats/tree-tables.md` is the specification.
+//! The row encodings of the tree model's tables, as specified in `docs/formats/tree-tables.md`.
 //!
-//! Invariants: the store checks every row's bytes before it shows them, so a row that does not parse is a fault of this
-//! program: reading one panics, which fails this member alone.
+//! The store verifies the bytes of every row before returning them, so a row that does not parse indicates a
+//! bug. Decoding it panics, which stops only this member.
 
 use quorate_codec::{ByteReader, put_varint, put_varints};
 use quorate_ids::{ClusterTime, TreeIndex, WallTime};
 use quorate_store::Tables;
 
 use super::path::Path;
-use super::reply::{Action, Statistics};
-use crate::parts::bit;
+use super::result::{TreeAction, TreeStatistics};
+use crate::encoding::bit;
 use crate::tree::tables::TREE_META;
 
-/// Events that history keeps, unless a command says otherwise: as many as etcd's.
+/// The default number of events retained in the history, which is the same as in etcd.
 pub const HISTORY_EVENTS_DEFAULT: u64 = 1000;
 
-/// A directory's number. Never used again; the root's is 0.
+/// The ID of a directory. IDs are never reused, and the root's is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct DirId(pub u64);
 
@@ -26,43 +26,43 @@ impl DirId {
         self.0.to_be_bytes()
     }
 
-    pub(super) fn of_key(key: &[u8]) -> Self {
-        Self(u64::from_be_bytes(key[..8].try_into().expect("a directory's number has 8 bytes")))
+    pub(super) fn from_key(key: &[u8]) -> Self {
+        Self(u64::from_be_bytes(key[..8].try_into().expect("a directory ID has 8 bytes")))
     }
 }
 
-/// The key of a node in TREE, and of a directory in TREE_DIRS: a number, then a name.
+/// Returns the key of a node in `TREE`, or of a directory in `TREE_DIRS`: a directory ID followed by a name.
 pub(super) fn node_key(dir: DirId, name: &[u8]) -> Vec<u8> {
     [&dir.key()[..], name].concat()
 }
 
-/// The first key after all that start with this number; `None`: no number is greater.
-pub(super) fn after_number(number: u64) -> Option<[u8; 8]> {
+/// Returns the first key after all keys that start with this number, or `None` if the number is the maximum.
+pub(super) fn number_prefix_end(number: u64) -> Option<[u8; 8]> {
     number.checked_add(1).map(u64::to_be_bytes)
 }
 
-/// When a node ends, and what is shown of it.
+/// The expiry of a node: the deadline that applies, and the wall clock time shown to clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Lifetime {
+pub(super) struct NodeExpiry {
     pub deadline: ClusterTime,
     pub expiration: WallTime,
 }
 
-/// A node: a row of TREE. The body is the value, if it is not empty.
+/// A row of `TREE`, which describes a node. Its body is the value, unless that is empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NodeRow {
     pub created: u64,
     pub modified: u64,
-    /// A directory's number; `None`: a file.
+    /// The directory's ID, or `None` for a file.
     pub dir: Option<DirId>,
-    pub lifetime: Option<Lifetime>,
+    pub lifetime: Option<NodeExpiry>,
 }
 
 const NODE_DIR: u8 = 1;
 const NODE_LIFETIME: u8 = 2;
 
 impl NodeRow {
-    pub(super) fn write(&self, out: &mut Vec<u8>) {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
         out.clear();
         out.push(bit(self.dir.is_some(), NODE_DIR) | bit(self.lifetime.is_some(), NODE_LIFETIME));
         put_varints(out, [self.modified, self.modified - self.created]);
@@ -74,8 +74,8 @@ impl NodeRow {
         }
     }
 
-    pub(super) fn read(row: &[u8]) -> Self {
-        Self::parse(row).expect("a row of TREE parses")
+    pub(super) fn decode(row: &[u8]) -> Self {
+        Self::parse(row).expect("a TREE row is well formed")
     }
 
     fn parse(row: &[u8]) -> Option<Self> {
@@ -89,11 +89,11 @@ impl NodeRow {
     }
 }
 
-fn read_lifetime(reader: &mut ByteReader<'_>) -> Option<Lifetime> {
-    Some(Lifetime { deadline: ClusterTime(reader.varint()?), expiration: WallTime(reader.varint()?) })
+fn read_lifetime(reader: &mut ByteReader<'_>) -> Option<NodeExpiry> {
+    Some(NodeExpiry { deadline: ClusterTime(reader.varint()?), expiration: WallTime(reader.varint()?) })
 }
 
-/// What an event says of the node before it.
+/// The state of a node before an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PreviousRow {
     pub dir: bool,
@@ -102,10 +102,10 @@ pub(super) struct PreviousRow {
     pub expiration: Option<WallTime>,
 }
 
-/// An event: a row of TREE_EVENTS, whose key holds index and path.
+/// A row of `TREE_EVENTS`. The event's index and path are in the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct EventRow {
-    pub action: Action,
+    pub action: TreeAction,
     pub dir: bool,
     pub refresh: bool,
     pub created: u64,
@@ -122,7 +122,7 @@ const PREVIOUS_DIR: u8 = 16;
 const PREVIOUS_EXPIRATION: u8 = 32;
 
 impl EventRow {
-    pub(super) fn write(&self, index: u64, out: &mut Vec<u8>) {
+    pub(super) fn encode(&self, index: u64, out: &mut Vec<u8>) {
         out.clear();
         out.push(self.action as u8);
         let mut flags = bit(self.dir, EVENT_DIR)
@@ -146,13 +146,13 @@ impl EventRow {
         }
     }
 
-    pub(super) fn read(index: u64, row: &[u8]) -> Self {
-        Self::parse(index, row).expect("a row of TREE_EVENTS parses")
+    pub(super) fn decode(index: u64, row: &[u8]) -> Self {
+        Self::parse(index, row).expect("a TREE_EVENTS row is well formed")
     }
 
     fn parse(index: u64, row: &[u8]) -> Option<Self> {
         let mut reader = ByteReader::new(row);
-        let action = *Action::ALL.get(usize::from(reader.u8()?))?;
+        let action = *TreeAction::ALL.get(usize::from(reader.u8()?))?;
         let flags = reader.u8()?;
         let created = index.checked_sub(reader.varint()?)?;
         let wall_time = WallTime(reader.varint()?);
@@ -171,7 +171,7 @@ impl EventRow {
     }
 }
 
-/// The key of TREE_EVENTS: index, then path.
+/// Returns a key of `TREE_EVENTS`: the index followed by the path.
 pub(super) fn event_key(index: u64, path: &Path) -> Vec<u8> {
     [&index.to_be_bytes()[..], path.as_bytes()].concat()
 }
@@ -179,95 +179,95 @@ pub(super) fn event_key(index: u64, path: &Path) -> Vec<u8> {
 pub(super) fn read_event_key(key: &[u8]) -> (u64, Path) {
     let (index, path) = key.split_at(8);
     (
-        u64::from_be_bytes(index.try_into().expect("a key of TREE_EVENTS starts with 8 bytes")),
-        Path::known(path),
+        u64::from_be_bytes(index.try_into().expect("a TREE_EVENTS key starts with an 8-byte index")),
+        Path::from_stored(path),
     )
 }
 
-/// What became of a value since the index that made it: a row of TREE_VALUES.
+/// A row of `TREE_VALUES`: the current status of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ValueState {
-    /// The node has it.
+    /// The value is still the node's current value.
     Current,
-    /// It went with a directory: no event shows it as what was there before.
+    /// The value was removed along with a directory, so no event refers to it as the previous value.
     Orphaned,
-    /// The event of this index shows it as what was there before.
+    /// The event with this index refers to the value as the previous value.
     Superseded(u64),
 }
 
 impl ValueState {
-    pub(super) fn write(self, out: &mut Vec<u8>) {
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
         out.clear();
         match self {
             Self::Current => {}
             Self::Orphaned => put_varint(out, 0),
-            Self::Superseded(by) => put_varint(out, by),
+            Self::Superseded(index) => put_varint(out, index),
         }
     }
 
-    pub(super) fn read(row: &[u8]) -> Self {
+    pub(super) fn decode(row: &[u8]) -> Self {
         if row.is_empty() {
             return Self::Current;
         }
-        match ByteReader::new(row).varint().expect("a row of TREE_VALUES parses") {
+        match ByteReader::new(row).varint().expect("a TREE_VALUES row is well formed") {
             0 => Self::Orphaned,
-            by => Self::Superseded(by),
+            index => Self::Superseded(index),
         }
     }
 }
 
-/// The key of TREE_DEADLINES: when, then the node's key.
+/// Returns a key of `TREE_DEADLINES`: the deadline followed by the node's key.
 pub(super) fn deadline_key(deadline: ClusterTime, node: &[u8]) -> Vec<u8> {
     [&deadline.0.to_be_bytes()[..], node].concat()
 }
 
-/// A row of TREE_DIRS: the directory that a directory is in.
+/// Encodes a row of `TREE_DIRS`: the ID of a directory's parent.
 pub(super) fn write_parent(parent: DirId, out: &mut Vec<u8>) {
     out.clear();
     put_varint(out, parent.0);
 }
 
 pub(super) fn read_parent(row: &[u8]) -> DirId {
-    DirId(ByteReader::new(row).varint().expect("a row of TREE_DIRS parses"))
+    DirId(ByteReader::new(row).varint().expect("a TREE_DIRS row is well formed"))
 }
 
-/// What stands for the whole tree: the row `s` of TREE_META.
+/// The overall state of the tree, stored in row `s` of `TREE_META`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct State {
-    /// Of the last change.
+pub(super) struct TreeState {
+    /// The index of the last change.
     pub index: u64,
-    /// The first event that is kept, where there is one; events from here to `index` are.
-    pub first: u64,
-    /// Events kept at most.
+    /// The start of the history. The events from this index through `index` are retained.
+    pub history_start: u64,
+    /// The maximum number of retained events.
     pub window: u64,
-    /// The number of the next directory.
+    /// The ID of the next directory.
     pub next_dir: u64,
-    /// Nodes of another tree are being imported, and this is the last index that modified one of them.
+    /// During an import, the highest modified index among the imported nodes.
     pub importing: Option<u64>,
 }
 
 const META_STATE: &[u8] = b"s";
 const META_COUNTERS: &[u8] = b"c";
 
-impl Default for State {
+impl Default for TreeState {
     fn default() -> Self {
-        Self { index: 0, first: 1, window: HISTORY_EVENTS_DEFAULT, next_dir: 1, importing: None }
+        Self { index: 0, history_start: 1, window: HISTORY_EVENTS_DEFAULT, next_dir: 1, importing: None }
     }
 }
 
-impl State {
+impl TreeState {
     pub(super) fn read(tables: &Tables) -> Self {
         let Some(entry) = tables.get(TREE_META, META_STATE) else { return Self::default() };
         let mut reader = ByteReader::new(entry.row);
-        let mut next = || reader.varint().expect("a row of TREE_META parses");
-        let (index, first, window, next_dir) = (next(), next(), next(), next());
+        let mut next = || reader.varint().expect("a TREE_META row is well formed");
+        let (index, history_start, window, next_dir) = (next(), next(), next(), next());
         let importing = if reader.rest().is_empty() { None } else { reader.varint() };
-        Self { index, first, window, next_dir, importing }
+        Self { index, history_start, window, next_dir, importing }
     }
 
     pub(super) fn write(&self, tables: &mut Tables, scratch: &mut Vec<u8>) {
         scratch.clear();
-        put_varints(scratch, [self.index, self.first, self.window, self.next_dir]);
+        put_varints(scratch, [self.index, self.history_start, self.window, self.next_dir]);
         if let Some(modified) = self.importing {
             put_varint(scratch, modified);
         }
@@ -275,29 +275,29 @@ impl State {
     }
 }
 
-/// The index of the last change; 0 where there was none.
+/// Returns the index of the last change, or 0 if there was none.
 #[must_use]
 pub fn current_index(tables: &Tables) -> TreeIndex {
-    TreeIndex(State::read(tables).index)
+    TreeIndex(TreeState::read(tables).index)
 }
 
-/// How many events history keeps.
+/// Returns the number of events that the history retains.
 #[must_use]
 pub fn history_window(tables: &Tables) -> u64 {
-    State::read(tables).window
+    TreeState::read(tables).window
 }
 
-/// What commands came to so far.
+/// Returns the counts of command outcomes.
 #[must_use]
-pub fn statistics(tables: &Tables) -> Statistics {
-    let Some(entry) = tables.get(TREE_META, META_COUNTERS) else { return Statistics::default() };
-    postcard::from_bytes(entry.row).expect("a row of TREE_META parses")
+pub fn statistics(tables: &Tables) -> TreeStatistics {
+    let Some(entry) = tables.get(TREE_META, META_COUNTERS) else { return TreeStatistics::default() };
+    postcard::from_bytes(entry.row).expect("a TREE_META row is well formed")
 }
 
-/// A varint for each counter, which is how postcard writes them.
-pub(super) fn write_statistics(tables: &mut Tables, statistics: &Statistics, scratch: &mut Vec<u8>) {
+/// Stores the counters, which postcard encodes as one varint each.
+pub(super) fn write_statistics(tables: &mut Tables, statistics: &TreeStatistics, scratch: &mut Vec<u8>) {
     scratch.clear();
-    *scratch = postcard::to_extend(statistics, std::mem::take(scratch)).expect("numbers can be written");
+    *scratch = postcard::to_extend(statistics, std::mem::take(scratch)).expect("integers are serializable");
     tables.put(TREE_META, META_COUNTERS, scratch, None);
 }
 
@@ -306,31 +306,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_read_back_as_written() {
-        let lifetime = Lifetime { deadline: ClusterTime(1 << 40), expiration: WallTime(u64::MAX) };
+    fn rows_round_trip() {
+        let lifetime = NodeExpiry { deadline: ClusterTime(1 << 40), expiration: WallTime(u64::MAX) };
         let mut out = Vec::new();
         for dir in [None, Some(DirId(7))] {
             for lifetime in [None, Some(lifetime)] {
                 let row = NodeRow { created: 3, modified: 1 << 50, dir, lifetime };
-                row.write(&mut out);
-                assert_eq!(NodeRow::read(&out), row);
+                row.encode(&mut out);
+                assert_eq!(NodeRow::decode(&out), row);
             }
         }
         let previous = PreviousRow { dir: true, created: 4, modified: 9, expiration: Some(WallTime(5)) };
-        for action in Action::ALL {
+        for action in TreeAction::ALL {
             for previous in [None, Some(previous), Some(PreviousRow { expiration: None, ..previous })] {
                 for expiration in [None, Some(WallTime(77))] {
-                    let (dir, refresh) = (action == Action::Delete, action == Action::Update);
+                    let (dir, refresh) = (action == TreeAction::Delete, action == TreeAction::Update);
                     let wall_time = WallTime(1 << 60);
                     let row = EventRow { action, dir, refresh, created: 4, wall_time, expiration, previous };
-                    row.write(10, &mut out);
-                    assert_eq!(EventRow::read(10, &out), row);
+                    row.encode(10, &mut out);
+                    assert_eq!(EventRow::decode(10, &out), row);
                 }
             }
         }
         for state in [ValueState::Current, ValueState::Orphaned, ValueState::Superseded(1)] {
-            state.write(&mut out);
-            assert_eq!(ValueState::read(&out), state);
+            state.encode(&mut out);
+            assert_eq!(ValueState::decode(&out), state);
         }
     }
 }

@@ -1,34 +1,35 @@
-//! The tables of the tree model, all of them equal on all members. `docs/formats/tree-tables.md` specifies the rows.
+//! The tables of the tree model, which are identical on all members. `docs/formats/tree-tables.md` specifies
+//! the rows.
 
 use quorate_store::TableId;
 
 use super::Tree;
-use crate::{Model, Table};
+use crate::{Model, TableSpec};
 
-/// Nodes by their directory's number and their name.
+/// Nodes by parent directory ID and name.
 pub const TREE: TableId = TableId(0x20);
-/// Each directory's own name and the directory that it is in, by its number.
+/// The name and parent of each directory, by its ID.
 pub const TREE_DIRS: TableId = TableId(0x21);
 /// Events by index.
 pub const TREE_EVENTS: TableId = TableId(0x22);
-/// Values that events show, by the index that made them.
+/// The values that events refer to, by the index that created them.
 pub const TREE_VALUES: TableId = TableId(0x23);
-/// Nodes by the time at which they expire.
+/// Nodes by expiry time.
 pub const TREE_DEADLINES: TableId = TableId(0x24);
-/// Directories cut off the tree whose content is still to go. Empty between commands.
+/// Detached directories whose contents have yet to be removed. Empty between commands.
 pub const TREE_ORPHANS: TableId = TableId(0x25);
-/// Index, history window, counters.
+/// The index, the history window and the counters.
 pub const TREE_META: TableId = TableId(0x26);
-/// Users, roles, and whether clients are asked who they are.
+/// Users, roles and the authentication switch.
 pub const TREE_AUTH: TableId = TableId(0x27);
 
-pub(super) const TABLES: &[Table] = &[
-    Table::compared(TREE, Tree::ID),
-    Table::compared(TREE_DIRS, Tree::ID),
-    Table::compared(TREE_EVENTS, Tree::ID),
-    Table::compared(TREE_VALUES, Tree::ID),
-    Table::compared(TREE_DEADLINES, Tree::ID),
-    Table::compared(TREE_ORPHANS, Tree::ID),
-    Table::compared(TREE_META, Tree::ID),
-    Table::compared(TREE_AUTH, Tree::ID),
+pub(super) const TABLES: &[TableSpec] = &[
+    TableSpec::compared(TREE, Tree::ID),
+    TableSpec::compared(TREE_DIRS, Tree::ID),
+    TableSpec::compared(TREE_EVENTS, Tree::ID),
+    TableSpec::compared(TREE_VALUES, Tree::ID),
+    TableSpec::compared(TREE_DEADLINES, Tree::ID),
+    TableSpec::compared(TREE_ORPHANS, Tree::ID),
+    TableSpec::compared(TREE_META, Tree::ID),
+    TableSpec::compared(TREE_AUTH, Tree::ID),
 ];

@@ -1,5 +1,6 @@
-//! Who wants which events, and the recent ones, held once for all watchers of a member. A reader of the [`Feed`] that lags reads
-//! history instead. A [`WatchSet`] finds the watchers of an event without looking at the others.
+//! Matches events to watchers, and buffers recent events once for all watchers of a member. A lagging reader
+//! of the [`Feed`] reads the history instead. A [`WatchSet`] finds the watchers of an event without visiting
+//! unrelated ones.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -8,86 +9,86 @@ use bytes::Bytes;
 use quorate_ids::TreeIndex;
 
 use super::path::Path;
-use super::reply::{Action, Event, Value};
+use super::result::{TreeAction, TreeEvent, Value};
 use crate::feed;
 
-/// Events that a feed holds at most, unless its owner says otherwise.
+/// The default maximum number of events in a feed.
 pub const FEED_EVENTS_MAX_DEFAULT: usize = 4096;
 
-/// What is watched.
+/// The target of a watch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Watch {
     pub path: Path,
-    /// Also what lies below, except for what is hidden from there.
+    /// Whether to also watch all descendants that are not hidden from `path`.
     pub recursive: bool,
 }
 
 impl Watch {
-    /// Whether the watcher is told of this event: one of its own node; one below, if it is recursive and the node is
-    /// not hidden from it; or the end of a directory that its node is in.
+    /// Returns whether the watcher receives this event. It receives events on its own node, on visible
+    /// descendants if it is recursive, and the removal of a directory that contains its node.
     #[must_use]
-    pub fn wants(&self, event: &Event) -> bool {
+    pub fn matches(&self, event: &TreeEvent) -> bool {
         let previous_dir = event.previous.as_ref().is_some_and(|previous| previous.dir);
-        !event.refresh && self.wants_change(&event.node.path, event.action, previous_dir)
+        !event.refresh && self.matches_change(&event.node.path, event.action, previous_dir)
     }
 
-    pub(super) fn wants_change(&self, path: &Path, action: Action, previous_dir: bool) -> bool {
+    pub(super) fn matches_change(&self, path: &Path, action: TreeAction, previous_dir: bool) -> bool {
         *path == self.path
             || (self.recursive && path.is_below(&self.path) && !path.is_hidden_from(&self.path))
             || (action.deletes() && previous_dir && self.path.is_below(path))
     }
 }
 
-/// An event as the feed holds it, with the form that goes on the wire, made once for all watchers.
+/// An event in the feed, with its wire encoding cached for all watchers.
 #[derive(Debug)]
 pub struct FeedEvent {
-    pub event: Arc<Event>,
+    pub event: Arc<TreeEvent>,
     encoded: OnceLock<Bytes>,
 }
 
 impl FeedEvent {
-    /// The event in the form that goes on the wire, made by the first caller, for all. One process has one such form.
-    /// `None` from `encode`: it can't be made yet.
-    pub fn encoded(&self, encode: impl FnOnce(&Event) -> Option<Bytes>) -> Option<Bytes> {
+    /// Returns the event's wire encoding. The first caller encodes it and all others share the result, so a
+    /// process must use only one encoding. `encode` returns `None` if the event cannot be encoded yet.
+    pub fn encoded(&self, encode: impl FnOnce(&TreeEvent) -> Option<Bytes>) -> Option<Bytes> {
         if let Some(encoded) = self.encoded.get() {
             return Some(encoded.clone());
         }
-        let made = encode(&self.event)?;
-        Some(self.encoded.get_or_init(|| made).clone())
+        let bytes = encode(&self.event)?;
+        Some(self.encoded.get_or_init(|| bytes).clone())
     }
 }
 
-impl feed::Held for FeedEvent {
-    type At = TreeIndex;
+impl feed::FeedEvent for FeedEvent {
+    type Position = TreeIndex;
 
-    fn at(&self) -> Option<TreeIndex> {
+    fn position(&self) -> Option<TreeIndex> {
         Some(self.event.index)
     }
 
-    /// Its own form counts once, the encoded one again.
-    fn bytes(&self) -> usize {
-        let value = |value: &Value| if let Value::Here(value) = value { value.len() } else { 0 };
-        let Event { node, previous, .. } = &*self.event;
+    /// The path and values count twice, to cover their encoded form.
+    fn size_bytes(&self) -> usize {
+        let value = |value: &Value| if let Value::Inline(value) = value { value.len() } else { 0 };
+        let TreeEvent { node, previous, .. } = &*self.event;
         let previous = previous.as_ref().map_or(0, |previous| value(&previous.value));
         let text = node.path.as_bytes().len() + value(&node.value) + previous;
-        size_of::<Self>() + size_of::<Event>() + 2 * text
+        size_of::<Self>() + size_of::<TreeEvent>() + 2 * text
     }
 }
 
-impl From<Arc<Event>> for FeedEvent {
-    fn from(event: Arc<Event>) -> Self {
+impl From<Arc<TreeEvent>> for FeedEvent {
+    fn from(event: Arc<TreeEvent>) -> Self {
         Self { event, encoded: OnceLock::new() }
     }
 }
 
-/// The recent events.
-pub type Feed = feed::Feed<FeedEvent>;
+/// The change feed of the tree model.
+pub type Feed = feed::ChangeFeed<FeedEvent>;
 
-/// A watcher, within its [`WatchSet`]. Never used again.
+/// Identifies a watcher within its [`WatchSet`]. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WatchId(pub u64);
 
-/// Many watchers, found by the nodes that change.
+/// A set of watchers, indexed by path.
 #[derive(Debug, Default)]
 pub struct WatchSet {
     watches: BTreeMap<WatchId, Watch>,
@@ -116,7 +117,7 @@ impl WatchSet {
 
     pub fn remove(&mut self, id: WatchId) -> Option<Watch> {
         let watch = self.watches.remove(&id)?;
-        let ids = self.by_path.get_mut(&watch.path).expect("a watcher stands under its path");
+        let ids = self.by_path.get_mut(&watch.path).expect("every watcher is indexed by its path");
         ids.retain(|other| *other != id);
         if ids.is_empty() {
             self.by_path.remove(&watch.path);
@@ -124,25 +125,25 @@ impl WatchSet {
         Some(watch)
     }
 
-    /// Who wants an event, in the order in which they were added.
+    /// Returns the watchers that receive an event, in the order in which they were added.
     #[must_use]
-    pub fn matches(&self, event: &Event) -> Vec<WatchId> {
+    pub fn matches(&self, event: &TreeEvent) -> Vec<WatchId> {
         if event.refresh || self.is_empty() {
             return Vec::new();
         }
         let path = &event.node.path;
-        let mut found = Vec::new();
-        let mut above = Some(path.clone());
-        while let Some(at) = above {
-            found.extend(self.by_path.get(&at).into_iter().flatten());
-            above = at.parent();
+        let mut matched = Vec::new();
+        let mut ancestor = Some(path.clone());
+        while let Some(watched) = ancestor {
+            matched.extend(self.by_path.get(&watched).into_iter().flatten());
+            ancestor = watched.parent();
         }
         if event.action.deletes() && event.previous.as_ref().is_some_and(|previous| previous.dir) {
-            let below = self.by_path.range(path..).take_while(|(at, _)| *at == path || at.is_below(path));
-            found.extend(below.filter(|(at, _)| *at != path).flat_map(|(_, ids)| ids));
+            let below = self.by_path.range(path..).take_while(|(watched, _)| *watched == path || watched.is_below(path));
+            matched.extend(below.filter(|(watched, _)| *watched != path).flat_map(|(_, ids)| ids));
         }
-        found.retain(|id| self.watches[id].wants(event));
-        found.sort_unstable();
-        found
+        matched.retain(|id| self.watches[id].matches(event));
+        matched.sort_unstable();
+        matched
     }
 }

@@ -1,4 +1,5 @@
-//! A store's copy becomes another store: whatever happened to the first, the second answers as it does.
+//! Tests that importing a copy of a store yields a store that responds identically, whatever the original's
+//! history.
 
 use std::collections::BTreeSet;
 
@@ -7,29 +8,29 @@ use proptest::prelude::*;
 use quorate_ids::{Revision, Term};
 use quorate_models::keys::tables::{KEYS, KEYS_META, LEASE_KEYS};
 use quorate_models::keys::{
-    self, Command, Copy, CopyScan, EventKind, HistoryResume, Import, ImportedChange, ImportedLease,
-    ImportedPut, KeysError, Progress, RangeEnd, RangeQuery, Reply, history_slice, load_value, value_of_body,
+    self, Command, KeysCopy, CopyScan, EventKind, HistoryResume, Import, ImportedChange, ImportedLease,
+    ImportedPut, KeysError, ScanProgress, RangeEnd, RangeQuery, KeysResult, history_slice, load_value, value_of_body,
 };
 
-use crate::machine::{Machine, at, bytes, put};
+use crate::machine::{KeysMachine, at_revision, bytes, put};
 use crate::model::command;
 
-fn copy(machine: &Machine, budget: usize) -> Copy {
+fn copy(machine: &KeysMachine, budget: usize) -> KeysCopy {
     let mut scan = CopyScan::start(&machine.store.read());
-    while scan.step(&machine.store.read(), budget) == Ok(Progress::More) {}
+    while scan.step(&machine.store.read(), budget) == Ok(ScanProgress::More) {}
     scan.finish()
 }
 
-/// The commands that make another store of a copy.
-fn imports(machine: &Machine, copy: &Copy, changes_per_command: usize) -> Vec<Command> {
+/// Returns the commands that import `copy` into another store.
+fn imports(machine: &KeysMachine, copy: &KeysCopy, changes_per_command: usize) -> Vec<Command> {
     let change = |change: &keys::CopiedChange| {
         let (revision, sub) = (change.revision, change.sub);
         let Some(body) = change.body else {
             return ImportedChange { revision, sub, key: copy.deleted[&(revision, sub)].clone(), put: None };
         };
-        let (key, value) = value_of_body(&machine.store.load(body).expect("a body")).expect("of this model");
+        let (key, value) = value_of_body(&machine.store.load(body).expect("the body is readable")).expect("the body is well formed");
         assert_eq!((key.len(), value.len()), (change.key_len as usize, change.value_len as usize));
-        let put = ImportedPut { create: change.create, version: change.version, lease: change.lease, value };
+        let put = ImportedPut { create_revision: change.create_revision, version: change.version, lease: change.lease, value };
         ImportedChange { revision, sub, key, put: Some(put) }
     };
     let lease = |lease: &keys::Lease| ImportedLease { id: lease.id, ttl_seconds: lease.ttl_seconds };
@@ -41,25 +42,26 @@ fn imports(machine: &Machine, copy: &Copy, changes_per_command: usize) -> Vec<Co
     std::iter::once(leases).chain(changes).map(Command::Import).chain([end]).collect()
 }
 
-type Seen = (EventKind, Bytes, u64, u64, u64, i64, Bytes);
+type ObservedKey = (EventKind, Bytes, u64, u64, u64, i64, Bytes);
 
-/// What a reader sees at a revision, and a watcher from there on; leases that are gone do not count.
-fn seen(machine: &Machine, revision: Revision, leases: &BTreeSet<i64>) -> (Vec<Seen>, u64, Vec<Seen>) {
-    let shown = |kind, kv: &keys::KeyValue| {
+/// Returns what a reader sees at a revision, and what a watcher sees from there on. Leases that no longer
+/// exist are treated as absent.
+fn observe(machine: &KeysMachine, revision: Revision, leases: &BTreeSet<i64>) -> (Vec<ObservedKey>, u64, Vec<ObservedKey>) {
+    let to_observed = |kind, kv: &keys::KeyValue| {
         let lease = if leases.contains(&kv.meta.lease) { kv.meta.lease } else { 0 };
-        let value = load_value(&machine.store, &kv.value).expect("a value");
+        let value = load_value(&machine.store, &kv.value).expect("the value is readable");
         let meta = kv.meta;
         (kind, kv.key.clone(), meta.create_revision.0, meta.mod_revision.0, meta.version, lease, value)
     };
-    let found = machine.range(&at(RangeQuery::new(Bytes::new(), RangeEnd::Unbounded), revision.0));
+    let range = machine.range(&at_revision(RangeQuery::new(Bytes::new(), RangeEnd::Unbounded), revision.0));
     let counting = RangeQuery { count_only: true, ..RangeQuery::new(Bytes::new(), RangeEnd::Unbounded) };
-    let count = machine.range(&at(counting, revision.0)).count;
+    let count = machine.range(&at_revision(counting, revision.0)).count;
     let mut resume = HistoryResume::from(revision);
     let past = history_slice(&machine.store.read(), &mut resume, machine.keys.revision(), usize::MAX);
     let past = past.expect("readable");
     let events = past.iter().flat_map(|events| events.events());
-    let events = events.map(|event| shown(event.kind, &event.kv)).collect();
-    (found.kvs.iter().map(|kv| shown(EventKind::Put, kv)).collect(), count, events)
+    let events = events.map(|event| to_observed(event.kind, &event.kv)).collect();
+    (range.kvs.iter().map(|kv| to_observed(EventKind::Put, kv)).collect(), count, events)
 }
 
 fn everything() -> RangeQuery {
@@ -68,31 +70,31 @@ fn everything() -> RangeQuery {
 
 proptest! {
     #[test]
-    fn a_copy_answers_as_its_original(
+    fn imported_copy_responds_like_the_original(
         commands in prop::collection::vec(command(), 0..60),
         compacted in 0..40u64,
-        forgets in any::<bool>(),
+        compacts_physically in any::<bool>(),
         per_command in 1..6usize,
     ) {
-        let mut first = Machine::new();
+        let mut first = KeysMachine::new();
         commands.iter().for_each(|command| drop(first.apply(command)));
         first.apply(&Command::Compact { revision: Revision(compacted) });
-        if forgets {
+        if compacts_physically {
             first.compact_fully();
         }
         let copied = copy(&first, per_command);
         let leases = copied.leases.iter().map(|lease| lease.id).collect();
-        let mut second = Machine::new();
+        let mut second = KeysMachine::new();
         for command in imports(&first, &copied, per_command) {
             let before = second.range(&everything());
-            prop_assert_eq!((before.count, before.kvs.len()), (0, 0), "nothing shows before the end");
-            let reply = second.apply(&command);
-            prop_assert!(matches!(reply, Reply::Import { .. }), "{:?}", reply);
+            prop_assert_eq!((before.count, before.kvs.len()), (0, 0), "nothing is visible before the import ends");
+            let result = second.apply(&command);
+            prop_assert!(matches!(result, KeysResult::Import { .. }), "{:?}", result);
         }
         for _ in 0..2 {
             for revision in copied.compacted.0.max(1)..=copied.revision.0 {
                 let revision = Revision(revision);
-                prop_assert_eq!(seen(&first, revision, &leases), seen(&second, revision, &leases));
+                prop_assert_eq!(observe(&first, revision, &leases), observe(&second, revision, &leases));
             }
             for table in [KEYS, KEYS_META, LEASE_KEYS] {
                 prop_assert_eq!(first.store.read().hash(table), second.store.read().hash(table));
@@ -106,52 +108,52 @@ proptest! {
 }
 
 #[test]
-fn a_copy_is_of_one_revision_whatever_happens_meanwhile_but_a_compaction() {
-    let mut machine = Machine::new();
+fn copy_is_unaffected_by_concurrent_writes_but_fails_on_compaction() {
+    let mut machine = KeysMachine::new();
     for name in ["a", "b", "c", "d"] {
         machine.put(name, "old");
     }
     machine.apply(&Command::Compact { revision: Revision(5) });
     machine.compact_fully();
     let mut scan = CopyScan::start(&machine.store.read());
-    assert_eq!(scan.step(&machine.store.read(), 1), Ok(Progress::More));
+    assert_eq!(scan.step(&machine.store.read(), 1), Ok(ScanProgress::More));
     machine.put("c", "new");
     machine.delete("d", RangeEnd::Single);
     machine.put("e", "new");
-    while scan.step(&machine.store.read(), 1) == Ok(Progress::More) {}
+    while scan.step(&machine.store.read(), 1) == Ok(ScanProgress::More) {}
     let copied = scan.finish();
     let revisions: Vec<u64> = copied.changes.iter().map(|change| change.revision.0).collect();
     assert_eq!((copied.revision, revisions), (Revision(5), vec![2, 3, 4, 5]));
 
     let mut scan = CopyScan::start(&machine.store.read());
     machine.apply(&Command::Compact { revision: Revision(6) });
-    let refused = KeysError::Compacted { asked: Revision(5), oldest: Revision(6) };
-    assert_eq!(scan.step(&machine.store.read(), 1), Err(refused));
+    let rejected = KeysError::Compacted { requested: Revision(5), oldest: Revision(6) };
+    assert_eq!(scan.step(&machine.store.read(), 1), Err(rejected));
 }
 
 #[test]
-fn while_an_import_lasts_nothing_else_changes_and_what_makes_no_sense_is_refused() {
+fn import_blocks_other_writes_and_rejects_invalid_changes() {
     let change = |revision, sub, version| ImportedChange {
         revision: Revision(revision),
         sub,
         key: bytes("a"),
-        put: Some(ImportedPut { create: Revision(2), version, lease: 0, value: bytes("1") }),
+        put: Some(ImportedPut { create_revision: Revision(2), version, lease: 0, value: bytes("1") }),
     };
     let import = |changes| Command::Import(Import { leases: Vec::new(), changes });
-    let error = |reply| match reply {
-        Reply::Refused { error, .. } => error,
+    let error = |result| match result {
+        KeysResult::Rejected { error, .. } => error,
         other => panic!("{other:?}"),
     };
     let order = |revision, sub| KeysError::ImportOrder { revision: Revision(revision), sub };
-    let mut machine = Machine::new();
-    assert!(matches!(machine.apply(&import(vec![change(3, 1, 1)])), Reply::Import { .. }));
+    let mut machine = KeysMachine::new();
+    assert!(matches!(machine.apply(&import(vec![change(3, 1, 1)])), KeysResult::Import { .. }));
     assert_eq!(error(machine.apply(&import(vec![change(4, 0, 2), change(3, 1, 2)]))), order(3, 1));
     assert_eq!(error(machine.apply(&import(vec![change(4, 0, 0)]))), order(4, 0));
     assert_eq!(error(machine.apply(&Command::Put(put("b", "1")))), KeysError::Importing);
     assert_eq!(error(machine.apply(&Command::LeaseGrant { id: 1, ttl_seconds: 1 })), KeysError::Importing);
     let expire = Command::LeaseExpire { term: Term(1), ids: vec![1] };
-    assert!(matches!(machine.apply(&expire), Reply::LeaseExpire { expired, .. } if expired.is_empty()));
-    // As after a restart.
+    assert!(matches!(machine.apply(&expire), KeysResult::LeaseExpire { expired, .. } if expired.is_empty()));
+    // Simulate a restart.
     machine.keys = keys::Keys::open(&machine.store.read());
     assert_eq!(error(machine.apply(&import(vec![change(3, 1, 2)]))), order(3, 1));
     let end = |revision, compacted| Command::EndImport {
@@ -160,8 +162,8 @@ fn while_an_import_lasts_nothing_else_changes_and_what_makes_no_sense_is_refused
     };
     assert_eq!(error(machine.apply(&end(2, 0))), order(2, 0));
     assert_eq!(error(machine.apply(&end(9, 10))), order(9, 0));
-    assert_eq!(machine.apply(&end(9, 9)), Reply::Import { revision: Revision(9) });
-    let late = KeysError::ImportLate { revision: Revision(9) };
+    assert_eq!(machine.apply(&end(9, 9)), KeysResult::Import { revision: Revision(9) });
+    let late = KeysError::ImportIntoUsedStore { revision: Revision(9) };
     assert_eq!(error(machine.apply(&import(Vec::new()))), late);
     assert_eq!(machine.range(&RangeQuery::point(bytes("a"))).kvs[0].meta.mod_revision, Revision(3));
     machine.put("a", "2");

@@ -1,4 +1,4 @@
-//! The models as their users see them.
+//! Integration tests of the models through their public API.
 
 mod clock;
 mod copying;

@@ -1,34 +1,34 @@
-//! Random commands against [`crate::reference`]: answers, reads of every readable revision, events, history, and
-//! that compaction's pace shows nowhere.
+//! Checks random commands against [`crate::reference`]: results, reads at every readable revision, events and
+//! history. Also checks that the pace of compaction is never visible.
 
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_ids::{Revision, Term};
 use quorate_models::keys::{
-    self, Command, Compare, CompareOp, CompareTarget, DeleteRange, Event, HistoryResume, KeyValue, Keys,
-    KeysError, Move, Op, OpReply, Progress, Put, RangeEnd, RangeQuery, RangeReply, RangeResume, ReadStep,
-    ReadTxn, Reply, SortOrder, SortTarget, Txn, TxnReply, finish_range, history_slice, load_value,
+    self, Command, Compare, CompareOp, CompareTarget, DeleteRange, KeyEvent, HistoryResume, KeyValue, Keys,
+    KeysError, MovePrefix, Op, OpResult, ScanProgress, Put, RangeEnd, RangeQuery, RangeResult, RangeResume, ReadStep,
+    ReadTxn, KeysResult, SortOrder, SortTarget, Txn, TxnResult, finish_range, history_slice, load_value,
     range_slice,
 };
 use quorate_store::Store;
 
-use crate::machine::Machine;
-use crate::reference::{Answer, Change, Found, Kv, Reference};
+use crate::machine::KeysMachine;
+use crate::reference::{CommandOutcome, KeyChange, RangeOutcome, Kv, ReferenceKeys};
 
 #[derive(Clone, Debug)]
-pub enum Doing {
+pub enum TestAction {
     Apply(Command),
-    /// Compacts to a revision this far back.
+    /// Compacts to this many revisions before the current one.
     CompactBack(u64),
     CompactStep(usize),
-    /// As after a restart.
+    /// Reopens the model, as after a restart.
     Reopen,
-    /// Bodies leave memory.
+    /// Writes a checkpoint, which evicts bodies from memory.
     Checkpoint,
-    /// Bodies move.
+    /// Rewrites segments, which moves bodies.
     Rewrite,
     Read(RangeQuery, u64),
-    /// A transaction that only reads, beside the log.
+    /// Runs a read-only transaction outside the log.
     ReadTxn(Txn),
 }
 
@@ -123,7 +123,7 @@ fn txn() -> impl Strategy<Value = Txn> {
 }
 
 fn txn_of(leaf: impl Strategy<Value = Op> + 'static) -> impl Strategy<Value = Txn> {
-    let of = |op: BoxedStrategy<Op>| {
+    let with_ops = |op: BoxedStrategy<Op>| {
         (
             prop::collection::vec(compare(), 0..3),
             prop::collection::vec(op.clone(), 0..4),
@@ -132,16 +132,16 @@ fn txn_of(leaf: impl Strategy<Value = Op> + 'static) -> impl Strategy<Value = Tx
             .prop_map(|(compare, success, failure)| Txn { compare, success, failure })
     };
     let nested = leaf
-        .prop_recursive(3, 12, 3, move |op| of(op.boxed()).prop_map(|txn| Op::Txn(Box::new(txn))).boxed())
+        .prop_recursive(3, 12, 3, move |op| with_ops(op.boxed()).prop_map(|txn| Op::Txn(Box::new(txn))).boxed())
         .boxed();
-    of(nested)
+    with_ops(nested)
 }
 
-fn moving() -> impl Strategy<Value = Move> {
+fn move_prefix() -> impl Strategy<Value = MovePrefix> {
     let to = "[a-c]{0,1}".prop_map(Bytes::from);
     let count = prop_oneof![3 => Just(None), 1 => (0..4u64).prop_map(Some)];
     ("[a-c]{1,2}".prop_map(Bytes::from), to, any::<bool>(), count)
-        .prop_map(|(from, to, replace, count)| Move { from, to, replace, count })
+        .prop_map(|(from, to, replace, count)| MovePrefix { from, to, replace, count })
 }
 
 pub fn command() -> impl Strategy<Value = Command> {
@@ -149,7 +149,7 @@ pub fn command() -> impl Strategy<Value = Command> {
         8 => put().prop_map(Command::Put),
         3 => delete().prop_map(Command::DeleteRange),
         4 => txn().prop_map(Command::Txn),
-        1 => moving().prop_map(Command::Move),
+        1 => move_prefix().prop_map(Command::Move),
         1 => (0..40u64).prop_map(|revision| Command::Compact { revision: Revision(revision) }),
         2 => (1..4i64, 1..100i64).prop_map(|(id, ttl_seconds)| Command::LeaseGrant { id, ttl_seconds }),
         1 => (1..4i64).prop_map(|id| Command::LeaseRevoke { id }),
@@ -160,16 +160,16 @@ pub fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-pub fn doing() -> impl Strategy<Value = Doing> {
+pub fn action() -> impl Strategy<Value = TestAction> {
     prop_oneof![
-        12 => command().prop_map(Doing::Apply),
-        1 => (0..6u64).prop_map(Doing::CompactBack),
-        2 => (1..5usize).prop_map(Doing::CompactStep),
-        1 => Just(Doing::Reopen),
-        1 => Just(Doing::Checkpoint),
-        1 => Just(Doing::Rewrite),
-        3 => (query(), 0..8u64).prop_map(|(query, back)| Doing::Read(query, back)),
-        3 => txn_of(range_op()).prop_map(Doing::ReadTxn),
+        12 => command().prop_map(TestAction::Apply),
+        1 => (0..6u64).prop_map(TestAction::CompactBack),
+        2 => (1..5usize).prop_map(TestAction::CompactStep),
+        1 => Just(TestAction::Reopen),
+        1 => Just(TestAction::Checkpoint),
+        1 => Just(TestAction::Rewrite),
+        3 => (query(), 0..8u64).prop_map(|(query, back)| TestAction::Read(query, back)),
+        3 => txn_of(range_op()).prop_map(TestAction::ReadTxn),
     ]
 }
 
@@ -180,83 +180,83 @@ fn kv(store: &Store, kv: &KeyValue) -> Kv {
         modified: kv.meta.mod_revision.0,
         version: kv.meta.version,
         lease: kv.meta.lease,
-        value: load_value(store, &kv.value).expect("a value that is there"),
+        value: load_value(store, &kv.value).expect("the value is readable"),
     }
 }
 
-fn kvs(store: &Store, found: &[KeyValue]) -> Vec<Kv> {
-    found.iter().map(|found| kv(store, found)).collect()
+fn kvs(store: &Store, stored: &[KeyValue]) -> Vec<Kv> {
+    stored.iter().map(|stored| kv(store, stored)).collect()
 }
 
-fn found(store: &Store, reply: &RangeReply) -> Found {
-    Found { kvs: kvs(store, &reply.kvs), count: reply.count, more: reply.more }
+fn range_outcome(store: &Store, result: &RangeResult) -> RangeOutcome {
+    RangeOutcome { kvs: kvs(store, &result.kvs), count: result.count, more: result.more }
 }
 
-fn answer(store: &Store, reply: &Reply) -> Answer {
-    match reply {
-        Reply::Put(put) => Answer::Put(put.revision.0, put.previous.as_ref().map(|old| kv(store, old))),
-        Reply::DeleteRange(reply) => {
-            Answer::Delete(reply.revision.0, reply.deleted, kvs(store, &reply.previous))
+fn outcome_of(store: &Store, result: &KeysResult) -> CommandOutcome {
+    match result {
+        KeysResult::Put(put) => CommandOutcome::Put(put.revision.0, put.previous.as_ref().map(|old| kv(store, old))),
+        KeysResult::DeleteRange(result) => {
+            CommandOutcome::Delete(result.revision.0, result.deleted, kvs(store, &result.previous))
         }
-        Reply::Txn(reply) => txn_answer(store, reply),
-        Reply::Move { revision, moved, replaced } => Answer::Moved(revision.0, *moved, *replaced),
-        Reply::Compact { revision }
-        | Reply::LeaseGrant { revision, .. }
-        | Reply::LeaseRevoke { revision }
-        | Reply::Alarm { revision }
-        | Reply::Import { revision } => Answer::Ok(revision.0),
-        Reply::LeaseExpire { revision, expired } => Answer::Expired(revision.0, expired.clone()),
-        Reply::Refused { revision, .. } => Answer::Refused(revision.0),
-        Reply::Outdated { .. } | Reply::UsersChanged { .. } => {
-            unreachable!("users and roles have tests of their own")
+        KeysResult::Txn(result) => txn_outcome(store, result),
+        KeysResult::Move { revision, moved, replaced } => CommandOutcome::Moved(revision.0, *moved, *replaced),
+        KeysResult::Compact { revision }
+        | KeysResult::LeaseGrant { revision, .. }
+        | KeysResult::LeaseRevoke { revision }
+        | KeysResult::Alarm { revision }
+        | KeysResult::Import { revision } => CommandOutcome::Ok(revision.0),
+        KeysResult::LeaseExpire { revision, expired } => CommandOutcome::Expired(revision.0, expired.clone()),
+        KeysResult::Rejected { revision, .. } => CommandOutcome::Rejected(revision.0),
+        KeysResult::StaleAuth { .. } | KeysResult::UsersChanged { .. } => {
+            unreachable!("users and roles are tested separately")
         }
     }
 }
 
-fn txn_answer(store: &Store, reply: &TxnReply) -> Answer {
-    let answers = reply.responses.iter().map(|reply| match reply {
-        OpReply::Range(reply) => Answer::Range(reply.revision.0, found(store, reply)),
-        OpReply::Put(put) => answer(store, &Reply::Put(put.clone())),
-        OpReply::DeleteRange(delete) => answer(store, &Reply::DeleteRange(delete.clone())),
-        OpReply::Txn(txn) => txn_answer(store, txn),
+fn txn_outcome(store: &Store, result: &TxnResult) -> CommandOutcome {
+    let outcomes = result.responses.iter().map(|result| match result {
+        OpResult::Range(result) => CommandOutcome::Range(result.revision.0, range_outcome(store, result)),
+        OpResult::Put(put) => outcome_of(store, &KeysResult::Put(put.clone())),
+        OpResult::DeleteRange(delete) => outcome_of(store, &KeysResult::DeleteRange(delete.clone())),
+        OpResult::Txn(txn) => txn_outcome(store, txn),
     });
-    Answer::Txn(0, reply.succeeded, answers.collect())
+    CommandOutcome::Txn(0, result.succeeded, outcomes.collect())
 }
 
-fn change(store: &Store, event: &Event) -> Change {
-    Change {
+fn change(store: &Store, event: &KeyEvent) -> KeyChange {
+    KeyChange {
         kind: event.kind,
         key: event.kv.key.clone(),
-        now: (event.kind == keys::EventKind::Put).then(|| kv(store, &event.kv)),
+        after: (event.kind == keys::EventKind::Put).then(|| kv(store, &event.kv)),
         before: event.previous.as_ref().map(|before| kv(store, before)),
     }
 }
 
-/// A range in slices of one row, which is where resuming can go wrong.
-fn range_slowly(store: &Store, query: &RangeQuery, at: Revision, budget: usize) -> RangeReply {
+/// Reads a range in very small slices, to exercise resumption.
+fn range_in_slices(store: &Store, query: &RangeQuery, at: Revision, budget: usize) -> RangeResult {
     let mut resume = RangeResume::default();
-    while range_slice(&store.read(), query, at, &mut resume, budget).expect("readable") == Progress::More {}
+    while range_slice(&store.read(), query, at, &mut resume, budget).expect("readable") == ScanProgress::More {}
     let current = keys::current_revision(&store.read());
     finish_range(query, resume, current, &mut |value| load_value(store, value)).expect("values")
 }
 
-/// A read-only transaction beside the log, in slices; `between` runs between them.
-pub fn read_txn_slowly(
+/// Runs a read-only transaction outside the log, calling `between` between its slices.
+pub fn read_txn_in_slices(
     store: &Store,
     txn: &Txn,
     budget: usize,
     between: &mut dyn FnMut(),
-) -> Result<TxnReply, KeysError> {
+) -> Result<TxnResult, KeysError> {
     let mut reading = ReadTxn::start(&store.read(), txn);
     loop {
         let step = reading.step(&store.read(), budget)?;
         match step {
-            ReadStep::Done(reply) => return Ok(reply),
+            ReadStep::Done(result) => return Ok(result),
             ReadStep::More => {}
-            ReadStep::Need(bodies) => {
-                assert!(!bodies.is_empty(), "a need names bodies");
-                for at in bodies {
-                    reading.loaded(at, store.load(at).expect("a body"));
+            ReadStep::NeedBodies(bodies) => {
+                assert!(!bodies.is_empty(), "a request for bodies must not be empty");
+                for location in bodies {
+                    reading.loaded(location, store.load(location).expect("the body is readable"));
                 }
             }
         }
@@ -264,22 +264,22 @@ pub fn read_txn_slowly(
     }
 }
 
-/// It answers what the command in the log would answer.
-fn check_read_txn(machine: &Machine, reference: &Reference, txn: &Txn) {
-    let wanted = reference.clone().apply(&Command::Txn(txn.clone()), machine.term);
+/// Checks that a read-only transaction returns the same result as it would through the log.
+fn check_read_txn(machine: &KeysMachine, reference: &ReferenceKeys, txn: &Txn) {
+    let expected = reference.clone().apply(&Command::Txn(txn.clone()), machine.term);
     for budget in [1, 2, 1000] {
-        let answered = match read_txn_slowly(&machine.store, txn, budget, &mut || {}) {
-            Ok(reply) => txn_answer(&machine.store, &reply),
-            Err(_) => Answer::Refused(reference.revision()),
+        let actual = match read_txn_in_slices(&machine.store, txn, budget, &mut || {}) {
+            Ok(result) => txn_outcome(&machine.store, &result),
+            Err(_) => CommandOutcome::Rejected(reference.revision()),
         };
-        assert_eq!(answered, wanted, "{txn:?} in slices of {budget}");
+        assert_eq!(actual, expected, "{txn:?} in slices of {budget}");
     }
 }
 
-fn check_history(machine: &Machine, reference: &Reference, budget: usize) {
+fn check_history(machine: &KeysMachine, reference: &ReferenceKeys, budget: usize) {
     let from = reference.compacted.max(2);
     let mut resume = HistoryResume::from(Revision(from));
-    let mut changes: Vec<(u64, Change)> = Vec::new();
+    let mut changes: Vec<(u64, KeyChange)> = Vec::new();
     while resume.revision().0 <= reference.revision() {
         let slice = history_slice(&machine.store.read(), &mut resume, Revision(u64::MAX - 1), budget)
             .expect("readable");
@@ -289,25 +289,25 @@ fn check_history(machine: &Machine, reference: &Reference, budget: usize) {
             changes.extend(part_changes);
         }
     }
-    let mut wanted = Vec::new();
+    let mut expected = Vec::new();
     for (revision, list) in reference.changes.range(from..) {
         let compacted = *revision == reference.compacted;
-        // Compaction keeps the newest version of a key at its own revision, and what came before is forgotten.
+        // At the compacted revision itself, changes are retained but their previous versions are not.
         for change in list {
             let before = change.before.clone().filter(|_| !compacted);
-            wanted.push((*revision, Change { before, ..change.clone() }));
+            expected.push((*revision, KeyChange { before, ..change.clone() }));
         }
     }
-    assert_eq!(changes, wanted);
+    assert_eq!(changes, expected);
 }
 
-fn check_everything(machine: &Machine, reference: &Reference) {
+fn check_everything(machine: &KeysMachine, reference: &ReferenceKeys) {
     let everything = RangeQuery::new(Bytes::new(), RangeEnd::Unbounded);
     for revision in reference.compacted.max(1)..=reference.revision() {
         let query = RangeQuery { revision: Revision(revision), ..everything.clone() };
-        let reply = machine.range(&query);
+        let result = machine.range(&query);
         assert_eq!(
-            found(&machine.store, &reply),
+            range_outcome(&machine.store, &result),
             reference.range(&query).expect("readable"),
             "at {revision}"
         );
@@ -315,59 +315,59 @@ fn check_everything(machine: &Machine, reference: &Reference) {
     check_history(machine, reference, 2);
 }
 
-pub fn check(doings: Vec<Doing>) {
-    let mut machine = Machine::cold();
-    // The same commands on a member that never forgets: it must not differ.
-    let mut other = Machine::new();
-    let mut reference = Reference::new();
-    for doing in doings {
-        match doing {
-            Doing::Apply(command) => apply_all(&mut machine, &mut other, &mut reference, &command),
-            Doing::CompactBack(back) => {
+pub fn check(actions: Vec<TestAction>) {
+    let mut machine = KeysMachine::cold();
+    // A second member applies the same commands but never compacts physically. Its hashes must match.
+    let mut other = KeysMachine::new();
+    let mut reference = ReferenceKeys::new();
+    for action in actions {
+        match action {
+            TestAction::Apply(command) => apply_all(&mut machine, &mut other, &mut reference, &command),
+            TestAction::CompactBack(back) => {
                 let revision = Revision(reference.revision().saturating_sub(back));
                 apply_all(&mut machine, &mut other, &mut reference, &Command::Compact { revision });
             }
-            Doing::CompactStep(budget) => {
+            TestAction::CompactStep(budget) => {
                 machine.keys.compact_step(&mut machine.store.write(), budget);
             }
-            Doing::Reopen => machine.keys = Keys::open(&machine.store.read()),
-            Doing::Checkpoint => machine.checkpoint(),
-            Doing::Rewrite => machine.rewrite(),
-            Doing::ReadTxn(txn) => check_read_txn(&machine, &reference, &txn),
-            Doing::Read(query, back) => {
+            TestAction::Reopen => machine.keys = Keys::open(&machine.store.read()),
+            TestAction::Checkpoint => machine.checkpoint(),
+            TestAction::Rewrite => machine.rewrite(),
+            TestAction::ReadTxn(txn) => check_read_txn(&machine, &reference, &txn),
+            TestAction::Read(query, back) => {
                 let at = Revision(reference.revision().saturating_sub(back).max(1).max(reference.compacted));
                 let query = RangeQuery { revision: at, ..query };
-                let wanted = reference.range(&query).expect("readable");
+                let expected = reference.range(&query).expect("readable");
                 for budget in [1, 2, 1000] {
-                    let reply = range_slowly(&machine.store, &query, at, budget);
-                    assert_eq!(found(&machine.store, &reply), wanted, "{query:?} in slices of {budget}");
+                    let result = range_in_slices(&machine.store, &query, at, budget);
+                    assert_eq!(range_outcome(&machine.store, &result), expected, "{query:?} in slices of {budget}");
                 }
             }
         }
-        assert_eq!(machine.hashes(), other.hashes(), "a member's pace shows");
+        assert_eq!(machine.hashes(), other.hashes(), "the pace of compaction changed the hashes");
     }
     check_everything(&machine, &reference);
     machine.compact_fully();
     check_everything(&machine, &reference);
     check_events(&machine, &reference);
-    let hash = |machine: &Machine| keys::hash_kv(&machine.store, Revision(0), || ()).expect("a hash").hash;
+    let hash = |machine: &KeysMachine| keys::hash_kv(&machine.store, Revision(0), || ()).expect("the hash can be computed").hash;
     assert_eq!(hash(&machine), hash(&other));
 }
 
-fn apply_all(machine: &mut Machine, other: &mut Machine, reference: &mut Reference, command: &Command) {
-    let reply = machine.apply(command);
+fn apply_all(machine: &mut KeysMachine, other: &mut KeysMachine, reference: &mut ReferenceKeys, command: &Command) {
+    let result = machine.apply(command);
     other.apply(command);
-    let wanted = reference.apply(command, machine.term);
-    assert_eq!(answer(&machine.store, &reply), wanted, "{command:?}");
-    if let Reply::Txn(reply) = reply {
-        assert_eq!(reply.revision.0, reference.revision());
+    let expected = reference.apply(command, machine.term);
+    assert_eq!(outcome_of(&machine.store, &result), expected, "{command:?}");
+    if let KeysResult::Txn(result) = result {
+        assert_eq!(result.revision.0, reference.revision());
     }
     assert_eq!(machine.keys.revision().0, reference.revision());
     assert_eq!(machine.keys.compacted().0, reference.compacted);
 }
 
-/// What came live. (A previous value may have been forgotten since: only its meta is compared.)
-fn check_events(machine: &Machine, reference: &Reference) {
+/// Checks the live events. A previous value may have been compacted since, so only its metadata is compared.
+fn check_events(machine: &KeysMachine, reference: &ReferenceKeys) {
     let mut live = Vec::new();
     for events in &machine.events {
         for event in events.events() {
@@ -376,7 +376,7 @@ fn check_events(machine: &Machine, reference: &Reference) {
             live.push((events.revision.0, kind, event.kv.key.clone(), previous));
         }
     }
-    let wanted: Vec<_> = reference
+    let expected: Vec<_> = reference
         .changes
         .iter()
         .flat_map(|(revision, list)| list.iter().map(|change| (*revision, change.clone())))
@@ -385,15 +385,15 @@ fn check_events(machine: &Machine, reference: &Reference) {
             (revision, change.kind, change.key, previous)
         })
         .collect();
-    assert_eq!(live, wanted);
+    assert_eq!(live, expected);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_commands_reads_and_compactions_agree_with_the_reference(doings in prop::collection::vec(doing(), 1..60)) {
-        check(doings);
+    fn random_commands_reads_and_compactions_agree_with_the_reference(actions in prop::collection::vec(action(), 1..60)) {
+        check(actions);
     }
 
     #[test]
@@ -405,15 +405,15 @@ proptest! {
     }
 
     #[test]
-    fn a_command_with_damaged_bytes_never_panics_the_decoder(
+    fn corrupt_command_never_panics_the_decoder(
         command in command(), cut in any::<prop::sample::Index>(), flip in any::<prop::sample::Index>(), bit in 0..8u8
     ) {
-        let whole = keys::encode(&command);
-        prop_assert_eq!(keys::decode(&whole), Ok(command));
-        let short = whole.slice(..cut.index(whole.len()));
-        prop_assert!(keys::decode(&short).is_err(), "a command cut short is no command");
-        let mut flipped = whole.to_vec();
-        flipped[flip.index(whole.len())] ^= 1 << bit;
+        let encoded = keys::encode(&command);
+        prop_assert_eq!(keys::decode(&encoded), Ok(command));
+        let short = encoded.slice(..cut.index(encoded.len()));
+        prop_assert!(keys::decode(&short).is_err(), "a truncated command must not decode");
+        let mut flipped = encoded.to_vec();
+        flipped[flip.index(encoded.len())] ^= 1 << bit;
         if let Ok(command) = keys::decode(&Bytes::from(flipped)) {
             prop_assert_eq!(keys::decode(&keys::encode(&command)), Ok(command));
         }

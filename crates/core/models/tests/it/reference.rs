@@ -1,10 +1,11 @@
-//! The keys model as simply as it can be said: every revision a full copy of the key space.
+//! The simplest possible reference implementation of the keys model: each revision is a full copy of the key
+//! space.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_models::keys::{
-    Command, Compare, CompareOp, CompareTarget, DeleteRange, EventKind, Move, Op, Put, RangeEnd, RangeQuery,
+    Command, Compare, CompareOp, CompareTarget, DeleteRange, EventKind, MovePrefix, Op, Put, RangeEnd, RangeQuery,
     SortOrder, SortTarget, Txn,
 };
 
@@ -19,40 +20,40 @@ pub struct Kv {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Change {
+pub struct KeyChange {
     pub kind: EventKind,
     pub key: Bytes,
-    pub now: Option<Kv>,
+    pub after: Option<Kv>,
     pub before: Option<Kv>,
 }
 
-pub type Space = BTreeMap<Bytes, Kv>;
+pub type KeySpace = BTreeMap<Bytes, Kv>;
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Found {
+pub struct RangeOutcome {
     pub kvs: Vec<Kv>,
     pub count: u64,
     pub more: bool,
 }
 
-/// An answer, in the words of the test.
+/// A command's result in a form that can be compared across implementations.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
+pub enum CommandOutcome {
     Put(u64, Option<Kv>),
     Delete(u64, u64, Vec<Kv>),
-    Range(u64, Found),
-    Txn(u64, bool, Vec<Answer>),
+    Range(u64, RangeOutcome),
+    Txn(u64, bool, Vec<CommandOutcome>),
     Ok(u64),
     Moved(u64, u64, u64),
     Expired(u64, Vec<i64>),
-    Refused(u64),
+    Rejected(u64),
 }
 
 #[derive(Clone)]
-pub struct Reference {
-    /// By revision; 0 and 1 are empty.
-    pub spaces: Vec<Space>,
-    pub changes: BTreeMap<u64, Vec<Change>>,
+pub struct ReferenceKeys {
+    /// The key space at each revision. Revisions 0 and 1 are empty.
+    pub spaces: Vec<KeySpace>,
+    pub changes: BTreeMap<u64, Vec<KeyChange>>,
     pub compacted: u64,
     pub leases: BTreeSet<i64>,
 }
@@ -65,17 +66,17 @@ pub fn within(key: &[u8], from: &[u8], end: &RangeEnd) -> bool {
     }
 }
 
-/// A command that is being worked out.
-struct Work<'a> {
-    reference: &'a Reference,
-    space: Space,
-    changes: Vec<Change>,
+/// The working state of a command being applied.
+struct PendingCommand<'a> {
+    reference: &'a ReferenceKeys,
+    space: KeySpace,
+    changes: Vec<KeyChange>,
 }
 
-impl Reference {
+impl ReferenceKeys {
     pub fn new() -> Self {
         Self {
-            spaces: vec![Space::new(), Space::new()],
+            spaces: vec![KeySpace::new(), KeySpace::new()],
             changes: BTreeMap::new(),
             compacted: 0,
             leases: BTreeSet::new(),
@@ -86,77 +87,77 @@ impl Reference {
         self.spaces.len() as u64 - 1
     }
 
-    fn now(&self) -> &Space {
-        self.spaces.last().expect("a revision")
+    fn current(&self) -> &KeySpace {
+        self.spaces.last().expect("there is at least one revision")
     }
 
-    pub fn apply(&mut self, command: &Command, term: u64) -> Answer {
+    pub fn apply(&mut self, command: &Command, term: u64) -> CommandOutcome {
         let before = self.clone();
-        let mut work = Work { reference: &before, space: self.now().clone(), changes: Vec::new() };
+        let mut work = PendingCommand { reference: &before, space: self.current().clone(), changes: Vec::new() };
         let revision = self.revision();
-        let answer = match command {
-            Command::Put(put) if work.put_fits(put) => work.put(put),
+        let outcome = match command {
+            Command::Put(put) if work.is_valid_put(put) => work.put(put),
             Command::DeleteRange(delete) => work.delete(delete),
-            Command::Txn(txn) if work.txn_fits(txn) => work.txn(txn),
-            Command::Put(_) | Command::Txn(_) => Answer::Refused(revision),
-            Command::Move(moving) => match work.move_refused(moving) {
-                true => Answer::Refused(revision),
+            Command::Txn(txn) if work.is_valid_txn(txn) => work.txn(txn),
+            Command::Put(_) | Command::Txn(_) => CommandOutcome::Rejected(revision),
+            Command::Move(moving) => match work.is_move_rejected(moving) {
+                true => CommandOutcome::Rejected(revision),
                 false => work.move_keys(moving),
             },
-            Command::Compact { revision: asked } => {
-                if asked.0 <= self.compacted || asked.0 > revision {
-                    return Answer::Refused(revision);
+            Command::Compact { revision: requested } => {
+                if requested.0 <= self.compacted || requested.0 > revision {
+                    return CommandOutcome::Rejected(revision);
                 }
-                self.compacted = asked.0;
-                Answer::Ok(revision)
+                self.compacted = requested.0;
+                CommandOutcome::Ok(revision)
             }
             Command::LeaseGrant { id, .. } => match self.leases.insert(*id) {
-                true => Answer::Ok(revision),
-                false => Answer::Refused(revision),
+                true => CommandOutcome::Ok(revision),
+                false => CommandOutcome::Rejected(revision),
             },
             Command::LeaseRevoke { id } => {
                 if !self.leases.remove(id) {
-                    return Answer::Refused(revision);
+                    return CommandOutcome::Rejected(revision);
                 }
                 work.end_lease(*id);
-                Answer::Ok(work.revision())
+                CommandOutcome::Ok(work.revision())
             }
-            Command::LeaseExpire { term: decided, ids } => {
+            Command::LeaseExpire { term: proposed_term, ids } => {
                 let mut expired = Vec::new();
                 for id in ids {
-                    if decided.0 == term && self.leases.remove(id) {
+                    if proposed_term.0 == term && self.leases.remove(id) {
                         work.end_lease(*id);
                         expired.push(*id);
                     }
                 }
-                Answer::Expired(work.revision(), expired)
+                CommandOutcome::Expired(work.revision(), expired)
             }
-            Command::Alarm { .. } => Answer::Ok(revision),
-            Command::Import(_) | Command::EndImport { .. } => unreachable!("`importing` tests these"),
-            Command::Authorised { .. } | Command::ChangeUsers { .. } => {
-                unreachable!("users and roles have tests of their own")
+            Command::Alarm { .. } => CommandOutcome::Ok(revision),
+            Command::Import(_) | Command::EndImport { .. } => unreachable!("imports are tested separately"),
+            Command::Authorized { .. } | Command::ChangeUsers { .. } => {
+                unreachable!("users and roles are tested separately")
             }
         };
-        let Work { space, changes, .. } = work;
+        let PendingCommand { space, changes, .. } = work;
         if !changes.is_empty() {
             self.spaces.push(space);
             self.changes.insert(self.revision(), changes);
         }
-        answer
+        outcome
     }
 
-    pub fn range(&self, query: &RangeQuery) -> Option<Found> {
+    pub fn range(&self, query: &RangeQuery) -> Option<RangeOutcome> {
         let at = if query.revision.0 == 0 { self.revision() } else { query.revision.0 };
         (at <= self.revision() && (query.revision.0 == 0 || at >= self.compacted))
             .then(|| find(&self.spaces[at as usize], query))
     }
 }
 
-fn find(space: &Space, query: &RangeQuery) -> Found {
+fn find(space: &KeySpace, query: &RangeQuery) -> RangeOutcome {
     let all: Vec<_> = space.values().filter(|kv| within(&kv.key, &query.key, &query.end)).cloned().collect();
     let count = all.len() as u64;
     if query.count_only {
-        return Found { kvs: Vec::new(), count, more: false };
+        return RangeOutcome { kvs: Vec::new(), count, more: false };
     }
     let inside = |number: u64, min: u64, max: u64| number >= min && (max == 0 || number <= max);
     let mut kvs: Vec<_> = all
@@ -164,7 +165,7 @@ fn find(space: &Space, query: &RangeQuery) -> Found {
         .filter(|kv| inside(kv.modified, query.min_mod_revision.0, query.max_mod_revision.0))
         .filter(|kv| inside(kv.create, query.min_create_revision.0, query.max_create_revision.0))
         .collect();
-    // Equal rows stay in the order of their keys.
+    // The sort is stable, so ties stay in key order.
     kvs.sort_by(|a, b| {
         let order = match query.sort_target {
             SortTarget::Key => a.key.cmp(&b.key),
@@ -182,36 +183,36 @@ fn find(space: &Space, query: &RangeQuery) -> Found {
     if query.keys_only {
         kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
     }
-    Found { kvs, count, more }
+    RangeOutcome { kvs, count, more }
 }
 
-impl Work<'_> {
+impl PendingCommand<'_> {
     fn revision(&self) -> u64 {
         self.reference.revision() + u64::from(!self.changes.is_empty())
     }
 
-    fn put_fits(&self, put: &Put) -> bool {
-        let exists = self.reference.now().contains_key(&put.key);
+    fn is_valid_put(&self, put: &Put) -> bool {
+        let exists = self.reference.current().contains_key(&put.key);
         let lease = put.lease == 0 || put.ignore_lease || self.reference.leases.contains(&put.lease);
         lease && (exists || !(put.ignore_value || put.ignore_lease))
     }
 
-    fn txn_fits(&self, txn: &Txn) -> bool {
+    fn is_valid_txn(&self, txn: &Txn) -> bool {
         self.branch(txn).1.iter().all(|op| match op {
-            Op::Put(put) => self.put_fits(put),
+            Op::Put(put) => self.is_valid_put(put),
             Op::Range(query) => self.reference.range(query).is_some(),
             Op::DeleteRange(_) => true,
-            Op::Txn(txn) => self.txn_fits(txn),
+            Op::Txn(txn) => self.is_valid_txn(txn),
         })
     }
 
     fn branch<'t>(&self, txn: &'t Txn) -> (bool, &'t [Op]) {
-        let space = self.reference.now();
+        let space = self.reference.current();
         let holds = txn.compare.iter().all(|compare| holds(space, compare));
         (holds, if holds { &txn.success } else { &txn.failure })
     }
 
-    fn put(&mut self, put: &Put) -> Answer {
+    fn put(&mut self, put: &Put) -> CommandOutcome {
         let before = self.space.get(&put.key).cloned();
         let modified = self.reference.revision() + 1;
         let value = match (&before, put.ignore_value) {
@@ -231,44 +232,44 @@ impl Work<'_> {
         };
         self.space.insert(put.key.clone(), kv.clone());
         let change =
-            Change { kind: EventKind::Put, key: put.key.clone(), now: Some(kv), before: before.clone() };
+            KeyChange { kind: EventKind::Put, key: put.key.clone(), after: Some(kv), before: before.clone() };
         self.changes.push(change);
-        Answer::Put(self.revision(), before.filter(|_| put.prev_kv))
+        CommandOutcome::Put(self.revision(), before.filter(|_| put.prev_kv))
     }
 
     fn remove(&mut self, kv: &Kv) {
         self.space.remove(&kv.key);
         let before = Some(kv.clone());
-        self.changes.push(Change { kind: EventKind::Delete, key: kv.key.clone(), now: None, before });
+        self.changes.push(KeyChange { kind: EventKind::Delete, key: kv.key.clone(), after: None, before });
     }
 
-    fn delete(&mut self, delete: &DeleteRange) -> Answer {
-        let gone: Vec<_> =
+    fn delete(&mut self, delete: &DeleteRange) -> CommandOutcome {
+        let deleted: Vec<_> =
             self.space.values().filter(|kv| within(&kv.key, &delete.key, &delete.end)).cloned().collect();
-        gone.iter().for_each(|kv| self.remove(kv));
-        let count = gone.len() as u64;
-        Answer::Delete(self.revision(), count, if delete.prev_kv { gone } else { Vec::new() })
+        deleted.iter().for_each(|kv| self.remove(kv));
+        let count = deleted.len() as u64;
+        CommandOutcome::Delete(self.revision(), count, if delete.prev_kv { deleted } else { Vec::new() })
     }
 
-    fn move_refused(&self, moving: &Move) -> bool {
-        let Move { from, to, replace, count } = moving;
+    fn is_move_rejected(&self, moving: &MovePrefix) -> bool {
+        let MovePrefix { from, to, replace, count } = moving;
         let keys: Vec<&Bytes> = self.space.keys().collect();
-        let from_there: Vec<_> = keys.iter().filter(|key| key.starts_with(from)).collect();
+        let sources: Vec<_> = keys.iter().filter(|key| key.starts_with(from)).collect();
         let moved = |key: &[u8]| [&to[..], &key[from.len()..]].concat();
         let in_the_way = keys.iter().filter(|key| key.starts_with(to) && !key.starts_with(from)).count();
         to.starts_with(from)
             || to.len() > from.len()
-            || from_there.iter().any(|key| moved(key).starts_with(from))
-            || count.is_some_and(|count| count != from_there.len() as u64)
+            || sources.iter().any(|key| moved(key).starts_with(from))
+            || count.is_some_and(|count| count != sources.len() as u64)
             || (!replace && in_the_way > 0)
     }
 
-    fn move_keys(&mut self, moving: &Move) -> Answer {
-        let Move { from, to, .. } = moving;
+    fn move_keys(&mut self, moving: &MovePrefix) -> CommandOutcome {
+        let MovePrefix { from, to, .. } = moving;
         let all: Vec<Kv> = self.space.values().cloned().collect();
-        let there: Vec<_> =
+        let replaced: Vec<_> =
             all.iter().filter(|kv| kv.key.starts_with(to) && !kv.key.starts_with(from)).collect();
-        there.iter().for_each(|kv| self.remove(kv));
+        replaced.iter().for_each(|kv| self.remove(kv));
         let moved: Vec<_> = all.iter().filter(|kv| kv.key.starts_with(from)).collect();
         for kv in &moved {
             self.put(&Put {
@@ -281,52 +282,52 @@ impl Work<'_> {
             });
             self.remove(kv);
         }
-        Answer::Moved(self.revision(), moved.len() as u64, there.len() as u64)
+        CommandOutcome::Moved(self.revision(), moved.len() as u64, replaced.len() as u64)
     }
 
     fn end_lease(&mut self, id: i64) {
-        let gone: Vec<_> = self.space.values().filter(|kv| kv.lease == id).cloned().collect();
-        gone.iter().for_each(|kv| self.remove(kv));
+        let deleted: Vec<_> = self.space.values().filter(|kv| kv.lease == id).cloned().collect();
+        deleted.iter().for_each(|kv| self.remove(kv));
     }
 
-    fn txn(&mut self, txn: &Txn) -> Answer {
+    fn txn(&mut self, txn: &Txn) -> CommandOutcome {
         let (succeeded, ops) = self.branch(txn);
-        let answers = ops
+        let outcomes = ops
             .iter()
             .map(|op| match op {
                 Op::Put(put) => self.put(put),
                 Op::DeleteRange(delete) => self.delete(delete),
                 Op::Txn(txn) => self.txn(txn),
                 Op::Range(query) if query.revision.0 == 0 => {
-                    Answer::Range(self.revision(), find(&self.space, query))
+                    CommandOutcome::Range(self.revision(), find(&self.space, query))
                 }
                 Op::Range(query) => {
-                    Answer::Range(self.revision(), self.reference.range(query).expect("it was checked"))
+                    CommandOutcome::Range(self.revision(), self.reference.range(query).expect("the revision was validated"))
                 }
             })
             .collect();
-        // The header is the whole command's: the caller puts it in.
-        Answer::Txn(0, succeeded, answers)
+        // The header's revision belongs to the whole command, so the caller checks it.
+        CommandOutcome::Txn(0, succeeded, outcomes)
     }
 }
 
-fn holds(space: &Space, compare: &Compare) -> bool {
-    let judge = |ordering: std::cmp::Ordering| match compare.op {
+fn holds(space: &KeySpace, compare: &Compare) -> bool {
+    let satisfies = |ordering: std::cmp::Ordering| match compare.op {
         CompareOp::Equal => ordering.is_eq(),
         CompareOp::Greater => ordering.is_gt(),
         CompareOp::Less => ordering.is_lt(),
         CompareOp::NotEqual => ordering.is_ne(),
     };
-    let one = |kv: Option<&Kv>| {
+    let holds_for = |kv: Option<&Kv>| {
         let number = |of: fn(&Kv) -> i64| kv.map_or(0, of);
         match &compare.target {
-            CompareTarget::Version(wanted) => judge(number(|kv| kv.version as i64).cmp(wanted)),
-            CompareTarget::Create(wanted) => judge(number(|kv| kv.create as i64).cmp(wanted)),
-            CompareTarget::Mod(wanted) => judge(number(|kv| kv.modified as i64).cmp(wanted)),
-            CompareTarget::Lease(wanted) => judge(number(|kv| kv.lease).cmp(wanted)),
-            CompareTarget::Value(wanted) => kv.is_some_and(|kv| judge(kv.value.cmp(wanted))),
+            CompareTarget::Version(expected) => satisfies(number(|kv| kv.version as i64).cmp(expected)),
+            CompareTarget::Create(expected) => satisfies(number(|kv| kv.create as i64).cmp(expected)),
+            CompareTarget::Mod(expected) => satisfies(number(|kv| kv.modified as i64).cmp(expected)),
+            CompareTarget::Lease(expected) => satisfies(number(|kv| kv.lease).cmp(expected)),
+            CompareTarget::Value(expected) => kv.is_some_and(|kv| satisfies(kv.value.cmp(expected))),
         }
     };
-    let mut found = space.values().filter(|kv| within(&kv.key, &compare.key, &compare.end)).peekable();
-    if found.peek().is_none() { one(None) } else { found.all(|kv| one(Some(kv))) }
+    let mut matching = space.values().filter(|kv| within(&kv.key, &compare.key, &compare.end)).peekable();
+    if matching.peek().is_none() { holds_for(None) } else { matching.all(|kv| holds_for(Some(kv))) }
 }

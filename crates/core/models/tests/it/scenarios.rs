@@ -1,59 +1,59 @@
-//! etcd's rules, one by one.
+//! Tests of individual rules of etcd's semantics.
 
 use bytes::Bytes;
 use quorate_ids::Revision;
 use quorate_models::keys::{
-    Command, Compare, CompareOp, CompareTarget, DecodeError, KeysError, Op, Put, PutReply, RangeEnd,
-    RangeQuery, Reply, TXN_DEPTH_MAX, Txn, USER_KEY_BYTES_MAX, decode, encode, load_value,
+    Command, Compare, CompareOp, CompareTarget, DecodeError, KeysError, Op, Put, PutResult, RangeEnd,
+    RangeQuery, KeysResult, TXN_DEPTH_MAX, Txn, USER_KEY_BYTES_MAX, decode, encode, load_value,
 };
 
-use crate::machine::{Machine, at, bytes, put};
+use crate::machine::{KeysMachine, at_revision, bytes, put};
 
 #[test]
-fn a_store_starts_at_revision_1_and_each_put_makes_one_more() {
-    let mut machine = Machine::new();
+fn store_starts_at_revision_1_and_each_put_increments_it() {
+    let mut machine = KeysMachine::new();
     assert_eq!(machine.keys.revision(), Revision(1));
-    assert_eq!(machine.put("a", "1"), Reply::Put(PutReply { revision: Revision(2), previous: None }));
-    assert_eq!(machine.put("a", "2"), Reply::Put(PutReply { revision: Revision(3), previous: None }));
-    let reply = machine.range(&RangeQuery::point(bytes("a")));
-    let meta = reply.kvs[0].meta;
+    assert_eq!(machine.put("a", "1"), KeysResult::Put(PutResult { revision: Revision(2), previous: None }));
+    assert_eq!(machine.put("a", "2"), KeysResult::Put(PutResult { revision: Revision(3), previous: None }));
+    let result = machine.range(&RangeQuery::point(bytes("a")));
+    let meta = result.kvs[0].meta;
     assert_eq!((meta.create_revision, meta.mod_revision, meta.version), (Revision(2), Revision(3), 2));
-    assert_eq!(load_value(&machine.store, &reply.kvs[0].value), Ok(bytes("2")));
-    let old = machine.range(&at(RangeQuery::point(bytes("a")), 2));
+    assert_eq!(load_value(&machine.store, &result.kvs[0].value), Ok(bytes("2")));
+    let old = machine.range(&at_revision(RangeQuery::point(bytes("a")), 2));
     assert_eq!(load_value(&machine.store, &old.kvs[0].value), Ok(bytes("1")));
     assert_eq!((old.revision, old.count), (Revision(3), 1));
 }
 
 #[test]
-fn a_delete_that_finds_nothing_makes_no_revision() {
-    let mut machine = Machine::new();
+fn delete_of_no_keys_creates_no_revision() {
+    let mut machine = KeysMachine::new();
     machine.put("a", "1");
-    let Reply::DeleteRange(reply) = machine.delete("b", RangeEnd::Unbounded) else {
-        panic!("a delete's reply")
+    let KeysResult::DeleteRange(result) = machine.delete("b", RangeEnd::Unbounded) else {
+        panic!("expected a delete result")
     };
-    assert_eq!((reply.revision, reply.deleted), (Revision(2), 0));
-    let Reply::DeleteRange(reply) = machine.delete("a", RangeEnd::Single) else { panic!("a delete's reply") };
-    assert_eq!((reply.revision, reply.deleted, reply.previous.len()), (Revision(3), 1, 1));
+    assert_eq!((result.revision, result.deleted), (Revision(2), 0));
+    let KeysResult::DeleteRange(result) = machine.delete("a", RangeEnd::Single) else { panic!("expected a delete result") };
+    assert_eq!((result.revision, result.deleted, result.previous.len()), (Revision(3), 1, 1));
 }
 
 #[test]
-fn compaction_refuses_the_future_and_what_is_compacted_and_keeps_its_own_revision_readable() {
-    let mut machine = Machine::new();
+fn compaction_rejects_future_and_compacted_revisions_and_keeps_its_own_readable() {
+    let mut machine = KeysMachine::new();
     for value in ["1", "2", "3"] {
         machine.put("a", value);
     }
     let compact = |revision| Command::Compact { revision: Revision(revision) };
-    let refused = |error| Reply::Refused { revision: Revision(4), error };
-    let future = KeysError::FutureRevision { asked: Revision(5), current: Revision(4) };
-    assert_eq!(machine.apply(&compact(5)), refused(future));
-    assert_eq!(machine.apply(&compact(3)), Reply::Compact { revision: Revision(4) });
-    let compacted = KeysError::Compacted { asked: Revision(3), oldest: Revision(3) };
-    assert_eq!(machine.apply(&compact(3)), refused(compacted));
+    let rejected = |error| KeysResult::Rejected { revision: Revision(4), error };
+    let future = KeysError::FutureRevision { requested: Revision(5), current: Revision(4) };
+    assert_eq!(machine.apply(&compact(5)), rejected(future));
+    assert_eq!(machine.apply(&compact(3)), KeysResult::Compact { revision: Revision(4) });
+    let compacted = KeysError::Compacted { requested: Revision(3), oldest: Revision(3) };
+    assert_eq!(machine.apply(&compact(3)), rejected(compacted));
     machine.compact_fully();
-    let old = machine.range(&at(RangeQuery::point(bytes("a")), 3));
+    let old = machine.range(&at_revision(RangeQuery::point(bytes("a")), 3));
     assert_eq!(load_value(&machine.store, &old.kvs[0].value), Ok(bytes("2")));
-    let gone = quorate_models::keys::range(&machine.store, &at(RangeQuery::point(bytes("a")), 2));
-    assert_eq!(gone, Err(KeysError::Compacted { asked: Revision(2), oldest: Revision(3) }));
+    let too_old = quorate_models::keys::range(&machine.store, &at_revision(RangeQuery::point(bytes("a")), 2));
+    assert_eq!(too_old, Err(KeysError::Compacted { requested: Revision(2), oldest: Revision(3) }));
 }
 
 fn value_compare(key: &str, end: RangeEnd, value: &str) -> Compare {
@@ -61,8 +61,8 @@ fn value_compare(key: &str, end: RangeEnd, value: &str) -> Compare {
 }
 
 #[test]
-fn a_compare_of_cold_values_loads_them_before_anything_changes() {
-    let mut machine = Machine::cold();
+fn comparison_loads_uncached_values_before_any_change() {
+    let mut machine = KeysMachine::cold();
     for key in ["a", "b", "c"] {
         machine.put(key, "same");
     }
@@ -72,29 +72,29 @@ fn a_compare_of_cold_values_loads_them_before_anything_changes() {
         success: vec![Op::Put(Put { ignore_value: true, value: Bytes::new(), ..put("b", "") })],
         failure: vec![],
     };
-    let Reply::Txn(reply) = machine.apply(&Command::Txn(txn(RangeEnd::Unbounded, "same"))) else {
-        panic!("a txn")
+    let KeysResult::Txn(result) = machine.apply(&Command::Txn(txn(RangeEnd::Unbounded, "same"))) else {
+        panic!("expected a transaction result")
     };
-    assert!(reply.succeeded);
-    assert_eq!(machine.loaded, 3, "each body once: that of b is compared and kept");
-    let kept = machine.range(&RangeQuery::point(bytes("b")));
-    assert_eq!(load_value(&machine.store, &kept.kvs[0].value), Ok(bytes("same")));
-    assert_eq!(kept.kvs[0].meta.version, 2);
-    let Reply::Txn(reply) = machine.apply(&Command::Txn(txn(RangeEnd::Unbounded, "other"))) else {
-        panic!("a txn")
+    assert!(result.succeeded);
+    assert_eq!(machine.loaded, 3, "each body is loaded once, although b's is both compared and reused");
+    let current = machine.range(&RangeQuery::point(bytes("b")));
+    assert_eq!(load_value(&machine.store, &current.kvs[0].value), Ok(bytes("same")));
+    assert_eq!(current.kvs[0].meta.version, 2);
+    let KeysResult::Txn(result) = machine.apply(&Command::Txn(txn(RangeEnd::Unbounded, "other"))) else {
+        panic!("expected a transaction result")
     };
-    assert!(!reply.succeeded);
+    assert!(!result.succeeded);
 }
 
 #[test]
-fn compares_with_missing_keys_are_false_for_values_and_compare_zeros_else() {
-    let mut machine = Machine::new();
+fn missing_keys_fail_value_comparisons_and_otherwise_compare_as_zero() {
+    let mut machine = KeysMachine::new();
     machine.put("a", "1");
     let mut succeeds = |end: RangeEnd, op, target| {
         let compare = Compare { key: bytes("missing"), end, op, target };
         let txn = Txn { compare: vec![compare], success: vec![], failure: vec![] };
         match machine.apply(&Command::Txn(txn)) {
-            Reply::Txn(reply) => reply.succeeded,
+            KeysResult::Txn(result) => result.succeeded,
             other => panic!("{other:?}"),
         }
     };
@@ -107,12 +107,12 @@ fn compares_with_missing_keys_are_false_for_values_and_compare_zeros_else() {
         assert!(succeeds(end.clone(), CompareOp::Greater, CompareTarget::Mod(-1)));
         assert!(!succeeds(end, CompareOp::NotEqual, CompareTarget::Lease(0)));
     }
-    assert_eq!(machine.keys.revision(), Revision(2), "a transaction that changes nothing makes no revision");
+    assert_eq!(machine.keys.revision(), Revision(2), "a transaction that changes nothing creates no revision");
 }
 
 #[test]
-fn a_refused_operation_refuses_the_whole_transaction_but_only_on_the_path_that_is_taken() {
-    let mut machine = Machine::new();
+fn invalid_operation_rejects_the_transaction_only_in_the_chosen_branch() {
+    let mut machine = KeysMachine::new();
     machine.put("a", "1");
     let bad = Op::Put(Put { lease: 77, ..put("b", "1") });
     let missing = Op::Put(Put { ignore_lease: true, ..put("missing", "1") });
@@ -120,30 +120,30 @@ fn a_refused_operation_refuses_the_whole_transaction_but_only_on_the_path_that_i
     for (op, error) in [
         (bad.clone(), KeysError::LeaseNotFound { id: 77 }),
         (missing, KeysError::KeyNotFound),
-        (future, KeysError::FutureRevision { asked: Revision(3), current: Revision(2) }),
+        (future, KeysError::FutureRevision { requested: Revision(3), current: Revision(2) }),
     ] {
         let nested = Txn { compare: vec![], success: vec![op], failure: vec![] };
         let success = vec![Op::Put(put("c", "1")), Op::Txn(Box::new(nested))];
         let txn = Txn { compare: vec![], success, failure: vec![] };
-        let refused = Reply::Refused { revision: Revision(2), error };
-        assert_eq!(machine.apply(&Command::Txn(txn)), refused);
+        let rejected = KeysResult::Rejected { revision: Revision(2), error };
+        assert_eq!(machine.apply(&Command::Txn(txn)), rejected);
     }
     assert_eq!(machine.range(&RangeQuery::new(Bytes::new(), RangeEnd::Unbounded)).count, 1);
     let txn = Txn { compare: vec![], success: vec![Op::Put(put("c", "1"))], failure: vec![bad] };
-    assert!(matches!(machine.apply(&Command::Txn(txn)), Reply::Txn(_)));
+    assert!(matches!(machine.apply(&Command::Txn(txn)), KeysResult::Txn(_)));
 }
 
 #[test]
-fn keys_and_values_beyond_what_a_record_holds_are_refused() {
-    let mut machine = Machine::new();
+fn oversized_keys_are_rejected() {
+    let mut machine = KeysMachine::new();
     let longest = "k".repeat(USER_KEY_BYTES_MAX);
-    assert!(matches!(machine.put(&longest, "v"), Reply::Put(_)));
+    assert!(matches!(machine.put(&longest, "v"), KeysResult::Put(_)));
     machine.put(&longest, "w");
     machine.delete(&longest, RangeEnd::Single);
-    assert_eq!(machine.range(&at(RangeQuery::point(bytes(&longest)), 3)).count, 1);
+    assert_eq!(machine.range(&at_revision(RangeQuery::point(bytes(&longest)), 3)).count, 1);
     let (len, max) = (USER_KEY_BYTES_MAX + 1, USER_KEY_BYTES_MAX);
-    let refused = Reply::Refused { revision: Revision(4), error: KeysError::KeyTooLong { len, max } };
-    assert_eq!(machine.put(&"k".repeat(len), "v"), refused);
+    let rejected = KeysResult::Rejected { revision: Revision(4), error: KeysError::KeyTooLong { len, max } };
+    assert_eq!(machine.put(&"k".repeat(len), "v"), rejected);
 }
 
 #[test]
@@ -161,9 +161,9 @@ fn a_transaction_nested_too_deep_does_not_decode() {
 
 #[test]
 fn a_key_of_the_longest_length_can_be_leased() {
-    let mut machine = Machine::new();
+    let mut machine = KeysMachine::new();
     machine.apply(&Command::LeaseGrant { id: 1, ttl_seconds: 60 });
     let longest = "k".repeat(USER_KEY_BYTES_MAX);
     machine.apply(&Command::Put(Put { lease: 1, ..put(&longest, "v") }));
-    assert_eq!(machine.apply(&Command::LeaseRevoke { id: 1 }), Reply::LeaseRevoke { revision: Revision(3) });
+    assert_eq!(machine.apply(&Command::LeaseRevoke { id: 1 }), KeysResult::LeaseRevoke { revision: Revision(3) });
 }

@@ -1,15 +1,15 @@
-//! Commands over more records than one slice may touch.
+//! Tests of commands and reads that touch more records than fit in one slice.
 
 use bytes::Bytes;
 use quorate_ids::{ClusterTime, LogIndex, Revision, Term, WallTime};
 use quorate_models::keys::{
-    self, Command, Compare, CompareOp, CompareTarget, DeleteRange, HistoryResume, Keys, Move, Op, Progress,
-    RangeEnd, RangeQuery, RangeResume, ReadStep, ReadTxn, Reply, Txn, history_slice, range_slice,
+    self, Command, Compare, CompareOp, CompareTarget, DeleteRange, HistoryResume, Keys, MovePrefix, Op, ScanProgress,
+    RangeEnd, RangeQuery, RangeResume, ReadStep, ReadTxn, KeysResult, Txn, history_slice, range_slice,
 };
-use quorate_models::{Cursor, SLICE_RECORDS_MAX, Stamps, Step};
+use quorate_models::{ApplyCursor, SLICE_RECORDS_MAX, EntryTimestamps, ApplyStep};
 use quorate_store::Store;
 
-use crate::machine::{Machine, at, bytes, put};
+use crate::machine::{KeysMachine, at_revision, bytes, put};
 
 const MANY: usize = 2 * SLICE_RECORDS_MAX + 100;
 
@@ -17,9 +17,9 @@ fn name(number: usize) -> String {
     format!("key/{number:06}")
 }
 
-/// `MANY` keys, at revisions 2 and up, in one lease each of two.
-fn crowd(leased: bool) -> Machine {
-    let mut machine = Machine::new();
+/// Creates `MANY` keys at revisions 2 and up. If `leased` is set, they alternate between two leases.
+fn machine_with_many_keys(leased: bool) -> KeysMachine {
+    let mut machine = KeysMachine::new();
     for id in [1, 2] {
         machine.apply(&Command::LeaseGrant { id, ttl_seconds: 60 });
     }
@@ -39,36 +39,36 @@ fn delete_all() -> DeleteRange {
 }
 
 #[test]
-fn a_large_delete_shows_nothing_before_it_is_done_and_is_one_revision() {
-    let mut machine = crowd(false);
+fn large_delete_is_invisible_until_done_and_creates_one_revision() {
+    let mut machine = machine_with_many_keys(false);
     let before = machine.keys.revision();
     let count = RangeQuery { count_only: true, ..all() };
     let few = RangeQuery { limit: 5, ..all() };
-    let mut looked = 0;
-    let reply = machine.apply_with(&Command::DeleteRange(delete_all()), &mut |store, _| {
-        looked += 1;
-        let counted = keys::range(store, &count).expect("a count");
+    let mut pauses = 0;
+    let result = machine.apply_with(&Command::DeleteRange(delete_all()), &mut |store, _| {
+        pauses += 1;
+        let counted = keys::range(store, &count).expect("the count succeeds");
         assert_eq!((counted.count, counted.revision), (MANY as u64, before));
-        let first = keys::range(store, &few).expect("a range");
+        let first = keys::range(store, &few).expect("the range is readable");
         assert_eq!((first.kvs.len(), first.count, first.more), (5, MANY as u64, true));
         assert_eq!(first.kvs[0].key, bytes(&name(0)));
-        let everything = keys::range(store, &all()).expect("a range");
+        let everything = keys::range(store, &all()).expect("the range is readable");
         assert_eq!((everything.kvs.len(), everything.count), (MANY, MANY as u64));
     });
-    assert!(looked >= 2, "it took {looked} pauses");
-    let Reply::DeleteRange(reply) = reply else { panic!("a delete's reply") };
-    assert_eq!((reply.revision, reply.deleted), (before.next(), MANY as u64));
+    assert!(pauses >= 2, "the command paused {pauses} times");
+    let KeysResult::DeleteRange(result) = result else { panic!("expected a delete result") };
+    assert_eq!((result.revision, result.deleted), (before.next(), MANY as u64));
     assert_eq!(machine.range(&count).count, 0);
-    assert_eq!(machine.range(&at(count, before.0)).count, MANY as u64);
+    assert_eq!(machine.range(&at_revision(count, before.0)).count, MANY as u64);
 }
 
-fn move_all() -> Move {
-    Move { from: bytes("key/"), to: bytes("in/"), replace: true, count: Some(MANY as u64) }
+fn move_all() -> MovePrefix {
+    MovePrefix { from: bytes("key/"), to: bytes("in/"), replace: true, count: Some(MANY as u64) }
 }
 
 #[test]
-fn a_large_move_shows_nothing_before_it_is_done_and_is_one_revision() {
-    let mut machine = Machine::cold();
+fn large_move_is_invisible_until_done_and_creates_one_revision() {
+    let mut machine = KeysMachine::cold();
     for number in 0..MANY {
         machine.put(&name(number), &format!("new {number}"));
     }
@@ -77,77 +77,78 @@ fn a_large_move_shows_nothing_before_it_is_done_and_is_one_revision() {
     }
     machine.checkpoint();
     let before = machine.keys.revision();
-    let under = |prefix: &str| RangeQuery::new(bytes(prefix), RangeEnd::of_prefix(prefix.as_bytes()));
-    let mut looked = 0;
-    let reply = machine.apply_with(&Command::Move(move_all()), &mut |store, keys| {
-        looked += 1;
-        let seen = |prefix| keys::range(store, &under(prefix)).expect("a range");
-        assert_eq!((seen("in/").count, seen("in/").revision), (2, before));
-        assert_eq!(seen("key/").count, MANY as u64);
-        // As after a restart.
+    let under = |prefix: &str| RangeQuery::new(bytes(prefix), RangeEnd::for_prefix(prefix.as_bytes()));
+    let mut pauses = 0;
+    let result = machine.apply_with(&Command::Move(move_all()), &mut |store, keys| {
+        pauses += 1;
+        let read_prefix = |prefix| keys::range(store, &under(prefix)).expect("the range is readable");
+        assert_eq!((read_prefix("in/").count, read_prefix("in/").revision), (2, before));
+        assert_eq!(read_prefix("key/").count, MANY as u64);
+        // Simulate a restart.
         *keys = Keys::open(&store.read());
     });
-    assert!(looked >= 2 && machine.loaded > 0, "{looked} pauses, {} bodies from disk", machine.loaded);
-    assert!(matches!(reply, Reply::Move { revision, .. } if revision == before.next()), "{reply:?}");
+    assert!(pauses >= 2 && machine.loaded > 0, "{pauses} pauses, {} bodies from disk", machine.loaded);
+    assert!(matches!(result, KeysResult::Move { revision, .. } if revision == before.next()), "{result:?}");
     let moved = machine.range(&under("in/"));
     assert_eq!((moved.count, machine.range(&under("key/")).count), (MANY as u64, 0));
     for (number, kv) in moved.kvs.iter().enumerate() {
-        let value = keys::load_value(&machine.store, &kv.value).expect("a value");
+        let value = keys::load_value(&machine.store, &kv.value).expect("the value is readable");
         assert_eq!((&kv.key, &value), (&bytes(&format!("in/{number:06}")), &bytes(&format!("new {number}"))));
         assert_eq!((kv.meta.create_revision, kv.meta.version, kv.meta.lease), (before.next(), 1, 0));
     }
-    assert_eq!(machine.range(&at(under("in/"), before.0)).count, 2, "the past is as it was");
+    assert_eq!(machine.range(&at_revision(under("in/"), before.0)).count, 2, "the earlier revision is unchanged");
     assert_eq!(machine.range(&RangeQuery::new(bytes("beside"), RangeEnd::Single)).count, 1);
 }
 
 #[test]
-fn a_move_that_is_not_whole_or_in_the_way_changes_nothing() {
-    let mut machine = Machine::new();
+fn incomplete_or_conflicting_move_changes_nothing() {
+    let mut machine = KeysMachine::new();
     for key in ["new/1", "new/2", "in/1"] {
         machine.put(key, "v");
     }
     let before = (machine.hashes(), machine.keys.revision());
     let moving =
-        |from: &str, to: &str, replace, count| Move { from: bytes(from), to: bytes(to), replace, count };
-    for (refused, error) in [
-        (moving("new/", "in/", true, Some(3)), keys::KeysError::MoveIncomplete { found: 2, wanted: 3 }),
+        |from: &str, to: &str, replace, count| MovePrefix { from: bytes(from), to: bytes(to), replace, count };
+    for (invalid, error) in [
+        (moving("new/", "in/", true, Some(3)), keys::KeysError::MoveIncomplete { actual: 2, expected: 3 }),
         (moving("new/", "in/", false, Some(2)), keys::KeysError::MoveOntoKeys { count: 1 }),
         (moving("new/", "new/in/", true, None), keys::KeysError::MoveIntoItself),
         (moving("new/", "longer/", true, None), keys::KeysError::MoveIntoItself),
         (moving("", "", true, None), keys::KeysError::MoveIntoItself),
     ] {
-        let reply = machine.apply(&Command::Move(refused.clone()));
-        assert_eq!(reply, Reply::Refused { revision: before.1, error }, "{refused:?}");
+        let result = machine.apply(&Command::Move(invalid.clone()));
+        assert_eq!(result, KeysResult::Rejected { revision: before.1, error }, "{invalid:?}");
         assert_eq!((machine.hashes(), machine.keys.revision()), before);
     }
-    // What lies under the prefix that it moves to is not cleared with the rest of it.
-    let reply = machine.apply(&Command::Move(moving("new/", "", true, Some(2))));
-    assert_eq!(reply, Reply::Move { revision: before.1.next(), moved: 2, replaced: 1 });
+    // The source keys are not cleared, although they lie under the destination prefix.
+    let result = machine.apply(&Command::Move(moving("new/", "", true, Some(2))));
+    assert_eq!(result, KeysResult::Move { revision: before.1.next(), moved: 2, replaced: 1 });
     let all: Vec<_> = machine.range(&all()).kvs.into_iter().map(|kv| kv.key).collect();
     assert_eq!(all, [bytes("1"), bytes("2")]);
 }
 
-/// Applies `command`, with a new model over the tables and an otherwise lost cursor after each slice.
-fn apply_with_restarts(machine: &mut Machine, command: &Command) -> Reply {
+/// Applies `command`, simulating a restart after each slice: the model is reopened and only the cursor's
+/// persisted state survives.
+fn apply_with_restarts(machine: &mut KeysMachine, command: &Command) -> KeysResult {
     machine.index += 1;
-    let stamps = Stamps {
+    let timestamps = EntryTimestamps {
         index: LogIndex(machine.index),
         term: Term(machine.term),
         cluster_time: ClusterTime(0),
         wall_time: WallTime(0),
     };
-    machine.store.write().begin(stamps.index);
+    machine.store.write().begin(timestamps.index);
     let mut state = Vec::new();
     loop {
-        let mut cursor = Cursor { state, ..Cursor::default() };
+        let mut cursor = ApplyCursor { state, ..ApplyCursor::default() };
         machine.keys = Keys::open(&machine.store.read());
-        match machine.keys.apply(&mut machine.store.write(), command, &stamps, &mut cursor) {
-            Step::Done(reply) => {
+        match machine.keys.apply(&mut machine.store.write(), command, &timestamps, &mut cursor) {
+            ApplyStep::Done(result) => {
                 machine.events.extend(machine.keys.take_events());
-                return reply;
+                return result;
             }
-            Step::More => state = cursor.state,
-            Step::Need(_) => panic!("all bodies are in memory"),
+            ApplyStep::More => state = cursor.state,
+            ApplyStep::NeedBodies(_) => panic!("all bodies are in memory"),
         }
     }
 }
@@ -160,7 +161,7 @@ fn mixed_txn() -> Txn {
         target: CompareTarget::Create(0),
     };
     let nested = Txn {
-        // Judged before the delete that stands in front of it.
+        // This is evaluated before the delete that precedes it.
         compare: vec![Compare {
             key: bytes(&name(0)),
             end: RangeEnd::Single,
@@ -187,7 +188,7 @@ fn mixed_txn() -> Txn {
 }
 
 #[test]
-fn restarts_between_slices_change_nothing_that_members_compare() {
+fn restarts_between_slices_do_not_change_hashes() {
     for command in [
         Command::DeleteRange(delete_all()),
         Command::LeaseRevoke { id: 1 },
@@ -195,25 +196,25 @@ fn restarts_between_slices_change_nothing_that_members_compare() {
         Command::Txn(mixed_txn()),
         Command::Move(move_all()),
     ] {
-        let mut steady = crowd(true);
-        let mut restarted = crowd(true);
+        let mut steady = machine_with_many_keys(true);
+        let mut restarted = machine_with_many_keys(true);
         steady.apply(&command);
-        assert!(steady.slices > 1, "{command:?} takes slices");
+        assert!(steady.slices > 1, "{command:?} must take several slices");
         apply_with_restarts(&mut restarted, &command);
         assert_eq!(steady.hashes(), restarted.hashes(), "{command:?}");
-        let hash = |machine: &Machine| keys::hash_kv(&machine.store, Revision(0), || ()).expect("a hash");
+        let hash = |machine: &KeysMachine| keys::hash_kv(&machine.store, Revision(0), || ()).expect("the hash can be computed");
         assert_eq!(hash(&steady), hash(&restarted));
-        let changes = |machine: &Machine| -> Vec<_> {
+        let changes = |machine: &KeysMachine| -> Vec<_> {
             let from = machine.keys.revision();
             history(&machine.store, from).into_iter().map(|event| (event.kind, event.kv.key)).collect()
         };
         assert_eq!(changes(&steady), changes(&restarted));
-        let lost = restarted.events.last().expect("a revision");
-        assert!(lost.events.is_none(), "events from before a restart are only in history");
+        let lost = restarted.events.last().expect("a revision was created");
+        assert!(lost.events.is_none(), "events from before a restart are available only from the history");
     }
 }
 
-fn history(store: &Store, from: Revision) -> Vec<keys::Event> {
+fn history(store: &Store, from: Revision) -> Vec<keys::KeyEvent> {
     let mut resume = HistoryResume::from(from);
     let mut events = Vec::new();
     loop {
@@ -222,26 +223,26 @@ fn history(store: &Store, from: Revision) -> Vec<keys::Event> {
             return events;
         }
         let last = slice.last().is_some_and(|part| part.complete);
-        assert!(last || slice.len() == 1, "only a revision that is alone comes in parts");
+        assert!(last || slice.len() == 1, "a revision is split only if it fills the slice by itself");
         slice.iter().for_each(|part| events.extend_from_slice(part.events()));
     }
 }
 
 #[test]
-fn a_large_transaction_reads_its_own_writes_and_judges_all_compares_first() {
-    let mut machine = crowd(true);
+fn large_transaction_reads_its_own_writes_and_evaluates_comparisons_first() {
+    let mut machine = machine_with_many_keys(true);
     let before = machine.keys.revision();
-    let reply = machine.apply(&Command::Txn(mixed_txn()));
-    let Reply::Txn(reply) = reply else { panic!("a transaction's reply") };
-    assert!(reply.succeeded);
-    assert_eq!(reply.revision, before.next());
-    let keys::OpReply::Range(range) = &reply.responses[1] else { panic!("a range's reply") };
+    let result = machine.apply(&Command::Txn(mixed_txn()));
+    let KeysResult::Txn(result) = result else { panic!("expected a transaction result") };
+    assert!(result.succeeded);
+    assert_eq!(result.revision, before.next());
+    let keys::OpResult::Range(range) = &result.responses[1] else { panic!("expected a range result") };
     assert_eq!((range.count, range.kvs.len()), (MANY as u64 + 1, MANY + 1));
-    let keys::OpReply::DeleteRange(delete) = &reply.responses[2] else { panic!("a delete's reply") };
+    let keys::OpResult::DeleteRange(delete) = &result.responses[2] else { panic!("expected a delete result") };
     assert_eq!((delete.deleted, delete.previous.len()), (MANY as u64, MANY));
-    let keys::OpReply::Txn(nested) = &reply.responses[3] else { panic!("a transaction's reply") };
+    let keys::OpResult::Txn(nested) = &result.responses[3] else { panic!("expected a transaction result") };
     assert!(nested.succeeded);
-    let keys::OpReply::Range(range) = &nested.responses[1] else { panic!("a range's reply") };
+    let keys::OpResult::Range(range) = &nested.responses[1] else { panic!("expected a range result") };
     assert_eq!(
         range.kvs.iter().map(|kv| kv.key.clone()).collect::<Vec<_>>(),
         [bytes("zz"), bytes("zz/nested")]
@@ -249,13 +250,13 @@ fn a_large_transaction_reads_its_own_writes_and_judges_all_compares_first() {
     let history = history(&machine.store, before.next());
     let tables = machine.store.read();
     assert_eq!(history.len(), MANY + 2);
-    assert!(keys::lease_keys(&tables, 1, None, 1).is_empty(), "deleted keys leave their lease");
+    assert!(keys::lease_keys(&tables, 1, None, 1).is_empty(), "deleted keys are detached from their lease");
 }
 
 #[test]
-fn a_pinned_read_sees_its_revision_whatever_is_written_between_its_slices() {
+fn pinned_read_ignores_writes_between_slices() {
     for backwards in [false, true] {
-        let mut machine = Machine::new();
+        let mut machine = KeysMachine::new();
         for number in 0..200 {
             machine.put(&name(number), "old");
         }
@@ -264,33 +265,33 @@ fn a_pinned_read_sees_its_revision_whatever_is_written_between_its_slices() {
         if backwards {
             query.sort_order = keys::SortOrder::Descend;
         }
-        let wanted = machine.range(&query);
+        let expected = machine.range(&query);
         let mut resume = RangeResume::default();
         let mut round = 0;
         loop {
             let progress =
                 range_slice(&machine.store.read(), &query, pinned, &mut resume, 7).expect("readable");
-            if progress == Progress::Done {
+            if progress == ScanProgress::Done {
                 break;
             }
             round += 1;
-            // Overwrites, deletes, recreates and creates keys on both sides of where the reader stands.
+            // Overwrite, delete, recreate and create keys on both sides of the reader's position.
             for number in [round * 5 % 200, (round * 31 + 7) % 200] {
                 machine.put(&name(number), "new");
                 machine.delete(&name((number + 3) % 200), RangeEnd::Single);
                 machine.put(&format!("{}/new", name(number)), "new");
             }
         }
-        let got: Vec<_> = resume.kvs.iter().map(|kv| (kv.key.clone(), kv.meta)).collect();
-        let wanted_kvs: Vec<_> = wanted.kvs.iter().map(|kv| (kv.key.clone(), kv.meta)).collect();
-        assert_eq!(got, wanted_kvs);
+        let actual: Vec<_> = resume.kvs.iter().map(|kv| (kv.key.clone(), kv.meta)).collect();
+        let expected_kvs: Vec<_> = expected.kvs.iter().map(|kv| (kv.key.clone(), kv.meta)).collect();
+        assert_eq!(actual, expected_kvs);
         assert_eq!((resume.count, resume.more), (200, true));
     }
 }
 
 #[test]
-fn a_read_only_transaction_sees_its_revision_whatever_is_written_between_its_slices() {
-    let mut machine = Machine::cold();
+fn read_only_transaction_ignores_writes_between_slices() {
+    let mut machine = KeysMachine::cold();
     for number in 0..200 {
         machine.put(&name(number), "old");
     }
@@ -316,17 +317,17 @@ fn a_read_only_transaction_sees_its_revision_whatever_is_written_between_its_sli
     let _pin = machine.store.pin();
     let (mut round, mut needed) = (0, 0);
     let mut reading = ReadTxn::start(&machine.store.read(), &txn);
-    let reply = loop {
+    let result = loop {
         let step = reading.step(&machine.store.read(), 7).expect("readable");
         match step {
-            ReadStep::Done(reply) => break reply,
+            ReadStep::Done(result) => break result,
             ReadStep::More => {}
-            ReadStep::Need(bodies) => {
-                // A slice visits seven rows of each of two tables: keys, and those deleted since.
+            ReadStep::NeedBodies(bodies) => {
+                // A slice visits seven rows in each of two tables: current keys and deleted keys.
                 assert!((1..=14).contains(&bodies.len()), "{} bodies for a slice of 7", bodies.len());
                 needed += bodies.len();
                 for at in bodies {
-                    reading.loaded(at, machine.store.load(at).expect("a body"));
+                    reading.loaded(at, machine.store.load(at).expect("the body is readable"));
                 }
             }
         }
@@ -334,13 +335,13 @@ fn a_read_only_transaction_sees_its_revision_whatever_is_written_between_its_sli
         machine.put(&name(round * 5 % 200), "new");
         machine.delete(&name((round * 31 + 7) % 200), RangeEnd::Single);
     };
-    assert!(needed >= 400, "values are compared and sorted from the disk: {needed}");
-    assert!(reply.succeeded);
-    assert_eq!(reply.revision, pinned);
-    let [keys::OpReply::Range(plain), keys::OpReply::Txn(nested)] = &reply.responses[..] else {
-        panic!("{reply:?}")
+    assert!(needed >= 400, "values must be loaded from disk for comparing and sorting, but only {needed} were");
+    assert!(result.succeeded);
+    assert_eq!(result.revision, pinned);
+    let [keys::OpResult::Range(plain), keys::OpResult::Txn(nested)] = &result.responses[..] else {
+        panic!("{result:?}")
     };
-    let [keys::OpReply::Range(sorted)] = &nested.responses[..] else { panic!("{nested:?}") };
+    let [keys::OpResult::Range(sorted)] = &nested.responses[..] else { panic!("{nested:?}") };
     for range in [plain, sorted] {
         assert_eq!((range.count, range.kvs.len()), (200, 200));
         assert!(range.kvs.iter().all(|kv| kv.meta.version == 1 && kv.meta.mod_revision <= pinned));
@@ -348,26 +349,26 @@ fn a_read_only_transaction_sees_its_revision_whatever_is_written_between_its_sli
 }
 
 #[test]
-fn a_read_whose_revision_is_compacted_between_its_slices_says_so() {
-    let mut machine = Machine::new();
+fn read_fails_if_compacted_between_slices() {
+    let mut machine = KeysMachine::new();
     for number in 0..20 {
         machine.put(&name(number), "value");
     }
     let pinned = machine.keys.revision();
     let mut resume = RangeResume::default();
-    let slice = |machine: &Machine, resume: &mut RangeResume| {
+    let slice = |machine: &KeysMachine, resume: &mut RangeResume| {
         range_slice(&machine.store.read(), &all(), pinned, resume, 7)
     };
-    assert_eq!(slice(&machine, &mut resume), Ok(Progress::More));
+    assert_eq!(slice(&machine, &mut resume), Ok(ScanProgress::More));
     machine.put("more", "value");
     machine.apply(&Command::Compact { revision: pinned.next() });
-    let compacted = keys::KeysError::Compacted { asked: pinned, oldest: pinned.next() };
+    let compacted = keys::KeysError::Compacted { requested: pinned, oldest: pinned.next() };
     assert_eq!(slice(&machine, &mut resume), Err(compacted));
 }
 
 #[test]
-fn one_key_overwritten_very_often_is_followed_back_in_slices() {
-    let mut machine = Machine::new();
+fn long_version_chain_is_followed_in_slices() {
+    let mut machine = KeysMachine::new();
     machine.put("a", "first");
     machine.put("b", "first");
     let pinned = machine.keys.revision();
@@ -377,18 +378,18 @@ fn one_key_overwritten_very_often_is_followed_back_in_slices() {
     let mut resume = RangeResume::default();
     let mut slices = 1;
     while range_slice(&machine.store.read(), &all(), pinned, &mut resume, 10).expect("readable")
-        == Progress::More
+        == ScanProgress::More
     {
         slices += 1;
         machine.put("a", "again");
     }
-    assert!(slices > 50, "500 links, 10 a slice");
+    assert!(slices > 50, "500 links at 10 per slice");
     assert_eq!(resume.kvs.iter().map(|kv| kv.meta.version).collect::<Vec<_>>(), [1, 1]);
 }
 
 #[test]
 fn compaction_of_everything_leaves_nothing_behind() {
-    let mut machine = crowd(false);
+    let mut machine = machine_with_many_keys(false);
     machine.delete("key/0000", RangeEnd::Before(bytes("key/0001")));
     let long = "x".repeat(2000);
     for value in ["1", "2", "3"] {
@@ -399,15 +400,15 @@ fn compaction_of_everything_leaves_nothing_behind() {
     machine.apply(&Command::Compact { revision: machine.keys.revision() });
     machine.compact_fully();
     let tables = machine.store.read();
-    // Changes of the compacted revision itself can still be watched.
+    // The changes at the compacted revision itself can still be watched.
     assert_eq!(tables.len(quorate_models::keys::tables::HISTORY), 1);
     assert_eq!(tables.len(quorate_models::keys::tables::GRAVEYARD), 0);
     assert_eq!(tables.len(quorate_models::keys::tables::HISTORY_KEYS), 0);
 }
 
 #[test]
-fn the_revision_does_not_go_back_where_a_deletion_was_last_and_all_of_it_is_compacted() {
-    let mut machine = Machine::cold();
+fn revision_survives_restart_after_final_delete_is_compacted() {
+    let mut machine = KeysMachine::cold();
     for key in ["a", "b"] {
         machine.put(key, "value");
     }
@@ -417,8 +418,8 @@ fn the_revision_does_not_go_back_where_a_deletion_was_last_and_all_of_it_is_comp
     machine.compact_fully();
     machine.checkpoint();
     let reopened = Keys::open(&machine.store.read());
-    assert_eq!(reopened.revision(), last, "as after a restart");
+    assert_eq!(reopened.revision(), last, "the revision survives a restart");
     machine.keys = reopened;
-    let Reply::Put(reply) = machine.put("c", "value") else { panic!("a put's reply") };
-    assert_eq!(reply.revision, last.next());
+    let KeysResult::Put(result) = machine.put("c", "value") else { panic!("expected a put result") };
+    assert_eq!(result.revision, last.next());
 }

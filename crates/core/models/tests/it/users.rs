@@ -1,15 +1,15 @@
-//! Users and roles of etcd v3's clients, and commands on somebody's behalf.
+//! Tests of etcd v3's users and roles, and of authorized commands.
 
 use bytes::Bytes;
 use quorate_ids::{Revision, Term};
 use quorate_models::accounts::{self, Access, Permission, Role, User, UsersChange, UsersState, users_state};
-use quorate_models::keys::{Command, DecodeError, Keys, Put, Reply, decode, encode};
-use quorate_models::{AuthRevision, Authority, table_hashes};
+use quorate_models::keys::{Command, DecodeError, Keys, Put, KeysResult, decode, encode};
+use quorate_models::{AuthRevision, Authorization, table_hashes};
 
-use crate::machine::Machine;
+use crate::machine::KeysMachine;
 
-fn change(at: u64, change: UsersChange) -> Command {
-    Command::ChangeUsers { at: AuthRevision(at), change }
+fn change(auth_revision: u64, change: UsersChange) -> Command {
+    Command::ChangeUsers { auth_revision: AuthRevision(auth_revision), change }
 }
 
 fn user(name: &str, roles: &[&str]) -> User {
@@ -28,9 +28,9 @@ fn put(value: &'static str) -> Command {
     })
 }
 
-fn on_behalf(at: u64, command: Command) -> Command {
-    let authority = Authority { revision: AuthRevision(at), user: Some("u".to_owned()) };
-    Command::Authorised { authority, command: Box::new(command) }
+fn authorized(auth_revision: u64, command: Command) -> Command {
+    let authority = Authorization { revision: AuthRevision(auth_revision), user: Some("u".to_owned()) };
+    Command::Authorized { authority, command: Box::new(command) }
 }
 
 fn enable() -> UsersChange {
@@ -38,43 +38,44 @@ fn enable() -> UsersChange {
 }
 
 #[test]
-fn a_command_that_older_records_allowed_or_nobody_is_refused_unchanged() {
-    let mut machine = Machine::new();
-    assert!(matches!(machine.apply(&put("1")), Reply::Put(_)), "nobody is asked");
-    let made = machine.apply(&change(1, UsersChange::PutUser(user("u", &["r"]))));
-    assert_eq!(made, Reply::UsersChanged { revision: Revision(2), current: AuthRevision(2) });
-    assert!(matches!(machine.apply(&put("2")), Reply::Put(_)), "nobody is asked yet");
-    assert!(matches!(machine.apply(&change(2, enable())), Reply::UsersChanged { .. }));
-    let outdated = Reply::Outdated { revision: Revision(3), current: AuthRevision(3) };
-    for refused in [put("3"), on_behalf(2, put("4")), change(2, UsersChange::Disable)] {
-        assert_eq!(machine.apply(&refused), outdated, "{refused:?}");
+fn stale_or_unauthenticated_command_is_rejected() {
+    let mut machine = KeysMachine::new();
+    assert!(matches!(machine.apply(&put("1")), KeysResult::Put(_)), "authentication is disabled");
+    let created = machine.apply(&change(1, UsersChange::PutUser(user("u", &["r"]))));
+    assert_eq!(created, KeysResult::UsersChanged { revision: Revision(2), current: AuthRevision(2) });
+    assert!(matches!(machine.apply(&put("2")), KeysResult::Put(_)), "authentication is still disabled");
+    assert!(matches!(machine.apply(&change(2, enable())), KeysResult::UsersChanged { .. }));
+    let stale = KeysResult::StaleAuth { revision: Revision(3), current: AuthRevision(3) };
+    for rejected in [put("3"), authorized(2, put("4")), change(2, UsersChange::Disable)] {
+        assert_eq!(machine.apply(&rejected), stale, "{rejected:?}");
     }
-    assert!(matches!(machine.apply(&on_behalf(3, put("5"))), Reply::Put(_)));
+    assert!(matches!(machine.apply(&authorized(3, put("5"))), KeysResult::Put(_)));
     let expire = Command::LeaseExpire { term: Term(1), ids: vec![7] };
-    assert!(matches!(machine.apply(&expire), Reply::LeaseExpire { .. }), "the leader's own go on");
-    // What is only in memory is the same after a start.
+    assert!(matches!(machine.apply(&expire), KeysResult::LeaseExpire { .. }), "the leader's own commands need no authorization");
+    // The cached authentication state is the same after a restart.
     machine.keys = Keys::open(&machine.store.read());
-    assert!(matches!(machine.apply(&put("6")), Reply::Outdated { .. }));
-    assert!(matches!(machine.apply(&change(3, UsersChange::Disable)), Reply::UsersChanged { .. }));
-    assert!(matches!(machine.apply(&put("7")), Reply::Put(_)));
+    assert!(matches!(machine.apply(&put("6")), KeysResult::StaleAuth { .. }));
+    assert!(matches!(machine.apply(&change(3, UsersChange::Disable)), KeysResult::UsersChanged { .. }));
+    assert!(matches!(machine.apply(&put("7")), KeysResult::Put(_)));
 }
 
-/// The number of tables that are compared even while they are empty: five of the keys model and eight of the tree model.
-const COMPARED_AT_FIRST: usize = 13;
+/// The number of tables that are compared even while they are empty: five of the keys model and eight of the
+/// tree model.
+const ORIGINAL_COMPARED_TABLES: usize = 13;
 
 #[test]
 fn the_users_table_is_compared_only_once_it_has_rows() {
-    let mut machine = Machine::new();
-    let compared = |machine: &Machine| table_hashes(&machine.store.read(), |_| true).count();
+    let mut machine = KeysMachine::new();
+    let compared = |machine: &KeysMachine| table_hashes(&machine.store.read(), |_| true).count();
     machine.apply(&put("1"));
-    assert_eq!(compared(&machine), COMPARED_AT_FIRST);
+    assert_eq!(compared(&machine), ORIGINAL_COMPARED_TABLES);
     machine.apply(&change(1, UsersChange::PutUser(user("u", &["r"]))));
-    assert_eq!(compared(&machine), COMPARED_AT_FIRST + 1);
+    assert_eq!(compared(&machine), ORIGINAL_COMPARED_TABLES + 1);
 }
 
 #[test]
-fn records_come_back_as_they_were_put_and_go_with_all_that_names_them() {
-    let mut machine = Machine::new();
+fn records_round_trip_and_are_removed_with_their_references() {
+    let mut machine = KeysMachine::new();
     let permission = |access, key: &'static str, end: &'static str| Permission {
         access,
         key: Bytes::from_static(key.as_bytes()),
@@ -89,15 +90,15 @@ fn records_come_back_as_they_were_put_and_go_with_all_that_names_them() {
         ],
     };
     let other = User { password: None, full_name: "Ann".to_owned(), is_disabled: true, ..user("u2", &["r"]) };
-    let mut at = 0;
-    for wanted in [
+    let mut auth_revision = 0;
+    for users_change in [
         UsersChange::PutRole(role.clone()),
         UsersChange::PutRole(Role { name: "rr".to_owned(), permissions: Vec::new() }),
         UsersChange::PutUser(user("u", &["r", "rr"])),
         UsersChange::PutUser(other.clone()),
     ] {
-        at += 1;
-        assert!(matches!(machine.apply(&change(at, wanted)), Reply::UsersChanged { .. }));
+        auth_revision += 1;
+        assert!(matches!(machine.apply(&change(auth_revision, users_change)), KeysResult::UsersChanged { .. }));
     }
     {
         let tables = machine.store.read();
@@ -119,11 +120,11 @@ fn records_come_back_as_they_were_put_and_go_with_all_that_names_them() {
 }
 
 #[test]
-fn commands_on_somebodys_behalf_do_not_nest_and_carry_no_change_of_users() {
+fn authorized_commands_cannot_nest_or_wrap_user_changes() {
     for inner in
-        [on_behalf(1, put("1")), change(1, enable()), Command::LeaseExpire { term: Term(1), ids: vec![] }]
+        [authorized(1, put("1")), change(1, enable()), Command::LeaseExpire { term: Term(1), ids: vec![] }]
     {
-        let nested = decode(&encode(&on_behalf(1, inner)));
-        assert!(matches!(nested, Err(DecodeError::Meaningless { .. })), "{nested:?}");
+        let nested = decode(&encode(&authorized(1, inner)));
+        assert!(matches!(nested, Err(DecodeError::InvalidValue { .. })), "{nested:?}");
     }
 }

@@ -2,15 +2,15 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, Term};
-use quorate_models::keys::{LeaseAnswer, LeaseQuestion};
-use quorate_models::{Answer, ModelId, Question};
+use quorate_models::keys::{LeaseStatus, LeaseQuery};
+use quorate_models::{QueryResult, ModelId, Query};
 
 use super::{
     FRAME_BYTES_MAX, FRAME_HEADER_BYTES, ForwardRefusal, Forwarded, ForwardedBody, Frame, FrameError, Hello,
     Lane, SnapshotPoint, Space,
 };
 use crate::fields::{FieldDecoder, Writer};
-use crate::kinds::Level;
+use crate::kinds::FeatureVersion;
 use crate::roster::Pass;
 
 const MAGIC: u32 = 0x5155_4f52; // "QUOR"
@@ -101,15 +101,15 @@ impl Frame {
             Self::Members { cluster, list } => w.frame(15).u64(cluster.0).bytes(list),
             // These two are of leases. Another model that can be asked gets frames of its own.
             Self::Questions { asked } => w.frame(16).list(asked, |w, &(start, seq, question)| {
-                let Question::Keys(LeaseQuestion { lease, renew }) = question;
+                let Query::Keys(LeaseQuery { lease, renew }) = question;
                 w.u64(start).u64(seq).u64(lease as u64).flag(renew)
             }),
             Self::Answers { start, answers } => {
                 w.frame(17).u64(*start).list(answers, |w, &(seq, answer)| match answer {
-                    Answer::Keys(LeaseAnswer::Alive { ttl_seconds, remaining_nanos }) => {
+                    QueryResult::Keys(LeaseStatus::Alive { ttl_seconds, remaining_nanos }) => {
                         w.u64(seq).flag(true).u64(ttl_seconds as u64).u64(remaining_nanos)
                     }
-                    Answer::Keys(LeaseAnswer::Missing) => w.u64(seq).flag(false).u64(0).u64(0),
+                    QueryResult::Keys(LeaseStatus::NotFound) => w.u64(seq).flag(false).u64(0).u64(0),
                 })
             }
             Self::JoinQuestion(question) => w.frame(18).raw(question),
@@ -209,8 +209,8 @@ impl Frame {
             16 => {
                 let asked = r.list(|r| {
                     let (start, seq) = (r.u64()?, r.u64()?);
-                    let question = LeaseQuestion { lease: r.u64()? as i64, renew: r.u8()? == 1 };
-                    Ok((start, seq, Question::Keys(question)))
+                    let question = LeaseQuery { lease: r.u64()? as i64, renew: r.u8()? == 1 };
+                    Ok((start, seq, Query::Keys(question)))
                 })?;
                 Self::Questions { asked }
             }
@@ -219,13 +219,13 @@ impl Frame {
                 let answers = r.list(|r| {
                     let (seq, is_alive) = (r.u64()?, r.u8()? == 1);
                     let alive =
-                        LeaseAnswer::Alive { ttl_seconds: r.u64()? as i64, remaining_nanos: r.u64()? };
-                    Ok((seq, Answer::Keys(if is_alive { alive } else { LeaseAnswer::Missing })))
+                        LeaseStatus::Alive { ttl_seconds: r.u64()? as i64, remaining_nanos: r.u64()? };
+                    Ok((seq, QueryResult::Keys(if is_alive { alive } else { LeaseStatus::NotFound })))
                 })?;
                 Self::Answers { start, answers }
             }
             20 => Self::Transfer { term: Term(r.u64()?), to: r.id()? },
-            21 => Self::Level(Level(r.u16()?)),
+            21 => Self::Level(FeatureVersion(r.u16()?)),
             22 => Self::Space(Space::from_byte(r.u8()?).ok_or(FrameError::Body(kind))?),
             23 => Self::Spared { term: Term(r.u64()?) },
             PASS => Self::Pass(Pass(r.u128()?)),

@@ -1,13 +1,13 @@
 //! Every kind of frame there and back, damaged and cut short.
 
-use quorate_models::keys::{LeaseAnswer, LeaseQuestion};
+use quorate_models::keys::{LeaseStatus, LeaseQuery};
 
 use super::*;
 
 fn samples() -> Vec<Frame> {
-    let about = |lease, renew| Question::Keys(LeaseQuestion { lease, renew });
-    let missing = Answer::Keys(LeaseAnswer::Missing);
-    let alive = Answer::Keys(LeaseAnswer::Alive { ttl_seconds: 10, remaining_nanos: 11 });
+    let about = |lease, renew| Query::Keys(LeaseQuery { lease, renew });
+    let missing = QueryResult::Keys(LeaseStatus::NotFound);
+    let alive = QueryResult::Keys(LeaseStatus::Alive { ttl_seconds: 10, remaining_nanos: 11 });
     let point = SnapshotPoint { index: LogIndex(5), term: Term(2) };
     vec![
         Frame::Hello(Hello {
@@ -54,7 +54,7 @@ fn samples() -> Vec<Frame> {
         Frame::JoinQuestion(Bytes::from_static(b"who")),
         Frame::JoinAnswer(Bytes::from_static(b"me")),
         Frame::Transfer { term: Term(3), to: MemberId(4) },
-        Frame::Level(Level(2)),
+        Frame::Level(FeatureVersion(2)),
         Frame::Space(Space::Short),
         Frame::Spared { term: Term(3) },
         Frame::Pass(Pass(1 << 100 | 7)),

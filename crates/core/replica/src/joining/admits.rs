@@ -1,6 +1,6 @@
 //! Whom a cluster takes in without having been told to by its member list.
 
-use quorate_models::asks_users;
+use quorate_models::is_auth_enabled;
 use quorate_store::Tables;
 
 use crate::mutants::planted;
@@ -34,6 +34,6 @@ impl Admits {
     /// member has all that they may not see.
     #[must_use]
     pub fn is_open(self, tables: &Tables) -> bool {
-        self >= Self::Proven || !asks_users(tables)
+        self >= Self::Proven || !is_auth_enabled(tables)
     }
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use quorate_consensus::{Consensus, Entry, HardState, Membership, RestoredState};
 use quorate_disk::Disk;
 use quorate_ids::{MemberIdentity, Incarnation, LogIndex, MemberId, Term};
-use quorate_models::{Feeds, tables_larger_than_memory};
+use quorate_models::{ChangeFeeds, tables_larger_than_memory};
 use quorate_store::{CheckpointMeta, Store, StoreConfig, Unpaced};
 use quorate_wal::{Record, Recovered, TailPlace, Wal};
 
@@ -179,7 +179,7 @@ pub fn open(
     disk: &Arc<dyn Disk>,
     mut config: OpenConfig,
     founding: Option<&Founding>,
-    feeds: Feeds,
+    feeds: ChangeFeeds,
     now: Now,
 ) -> Result<Stages, OpenError> {
     if let Some(reason) = crate::roster::amnesia::noted(disk.as_ref()).map_err(OpenError::AmnesiaFile)? {

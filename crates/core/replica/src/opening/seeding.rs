@@ -13,7 +13,7 @@ use bytes::Bytes;
 use quorate_consensus::{Entry, EntryKind};
 use quorate_disk::Disk;
 use quorate_ids::{ClusterTime, MemberIdentity, Incarnation, MemberId, RequestOrigin, WallTime};
-use quorate_models::{Feeds, ModelId, keys, tree};
+use quorate_models::{ChangeFeeds, ModelId, keys, tree};
 use quorate_store::{Backup, BackupError, CheckpointMeta, Unpaced};
 
 use super::{
@@ -103,7 +103,7 @@ impl Seeding {
         let point = SnapshotPoint { index: meta.applied_index, term: meta.applied_term };
         // What is asked in nobody's name is answered to this stage.
         let nobody = MemberIdentity { member: MemberId::ZERO, incarnation: Incarnation::ZERO, ..identity };
-        let feeds = Feeds::new(FEED_BYTES);
+        let feeds = ChangeFeeds::new(FEED_BYTES);
         let of_apply = ApplyConfig {
             identity: nobody,
             start: 0,
@@ -186,9 +186,9 @@ fn stops(output: &Output) -> bool {
 
 fn refusal(reply: &Reply) -> Result<(), SeedError> {
     let reason = match reply {
-        Reply::Model(quorate_models::Reply::Tree(tree::Reply::Refused { error, .. })) => error.to_string(),
-        Reply::Model(quorate_models::Reply::Keys(keys::Reply::Refused { error, .. })) => format!("{error:?}"),
-        Reply::Model(quorate_models::Reply::Keys(keys::Reply::Outdated { .. })) => {
+        Reply::Model(quorate_models::CommandResult::Tree(tree::TreeResult::Rejected { error, .. })) => error.to_string(),
+        Reply::Model(quorate_models::CommandResult::Keys(keys::KeysResult::Rejected { error, .. })) => format!("{error:?}"),
+        Reply::Model(quorate_models::CommandResult::Keys(keys::KeysResult::StaleAuth { .. })) => {
             "users and roles changed meanwhile".to_owned()
         }
         _ => return Ok(()),

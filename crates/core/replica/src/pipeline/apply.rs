@@ -13,7 +13,7 @@ use std::sync::Arc;
 use quorate_consensus::Membership;
 use quorate_ids::{MemberIdentity, LogIndex, MemberId, Monotonic, RequestOrigin, Revision, Term, WallTime};
 use quorate_models::keys::tables::HISTORY;
-use quorate_models::{Answer, Cursor, Feeds, Leaders, Models, Reply as ModelReply, Stamps, Step, staged};
+use quorate_models::{QueryResult, ApplyCursor, ChangeFeeds, LeaderStates, Models, CommandResult as ModelReply, EntryTimestamps, ApplyStep, staged};
 use quorate_store::{BodyError, CheckpointMeta, Location, Pin, Store, Tables};
 
 use super::divergence::COMPARE_EVERY;
@@ -92,7 +92,7 @@ struct Leading {
     term: Term,
     /// An entry of the term is applied.
     has_begun: bool,
-    of_models: Leaders,
+    of_models: LeaderStates,
 }
 
 /// The stage that applies committed commands.
@@ -129,7 +129,7 @@ impl ApplyStage {
     pub(crate) fn new(
         config: ApplyConfig,
         store: Store,
-        feeds: Feeds,
+        feeds: ChangeFeeds,
         snapshot_meta: SnapshotMeta,
         point: SnapshotPoint,
     ) -> Self {
@@ -265,7 +265,7 @@ impl ApplyStage {
         let mut tables = self.store.write();
         let before = tables.len(HISTORY);
         let records = std::mem::take(&mut self.bytes_since_background) / BYTES_PER_BACKGROUND_RECORD;
-        self.models.background(&mut tables, records.clamp(BACKGROUND_RECORDS_MIN, BACKGROUND_RECORDS_MAX));
+        self.models.run_background_work(&mut tables, records.clamp(BACKGROUND_RECORDS_MIN, BACKGROUND_RECORDS_MAX));
         before.saturating_sub(tables.len(HISTORY))
     }
 
@@ -385,7 +385,7 @@ impl ApplyStage {
             leading.term = term;
             return;
         }
-        self.leading = Some(Leading { term, has_begun: false, of_models: Leaders::default() });
+        self.leading = Some(Leading { term, has_begun: false, of_models: LeaderStates::default() });
         self.tell_leaders();
     }
 
@@ -395,7 +395,7 @@ impl ApplyStage {
             && leading.term == self.term
         {
             leading.has_begun = true;
-            leading.of_models.applied(&self.store, self.snapshot_meta.cluster_time, self.now);
+            leading.of_models.on_log_applied(&self.store, self.snapshot_meta.cluster_time, self.now);
         }
     }
 
@@ -404,7 +404,7 @@ impl ApplyStage {
         let mut answers = Vec::new();
         while let Some(first) = self.asked.first_entry().filter(|first| *first.key() <= self.applied) {
             for Asked { asker, question } in first.remove() {
-                let Some(answer) = leading.of_models.ask(asker, question, self.now) else { continue };
+                let Some(answer) = leading.of_models.query(asker, question, self.now) else { continue };
                 self.tally.answered(question, answer);
                 answers.push((asker, answer));
             }
@@ -414,7 +414,7 @@ impl ApplyStage {
 
     fn expire(&mut self, out: &mut Vec<Output>) {
         let Some(Leading { term, of_models, .. }) = &mut self.leading else { return };
-        while let Some((model, command)) = of_models.due(&self.models, *term, self.now, self.wall) {
+        while let Some((model, command)) = of_models.next_due_command(&self.models, *term, self.now, self.wall) {
             out.push(LogInput::Expire { term: *term, model, command }.into());
         }
     }
@@ -454,19 +454,19 @@ impl ApplyStage {
                     break;
                 }
                 match self.advance(&mut tables)? {
-                    Step::Done(Some(Reply::Model(ModelReply::Staged(staged::Reply::Whole(found))))) => {
+                    ApplyStep::Done(Some(Reply::Model(ModelReply::Staged(staged::StagedResult::Assembled(found))))) => {
                         whole = Some(found);
                         break;
                     }
-                    Step::Done(reply) => {
+                    ApplyStep::Done(reply) => {
                         self.finish(reply, &pin, &mut answers);
                         if self.applied.0.is_multiple_of(COMPARE_EVERY) {
                             let hash = hash_of(self.config.kinds, &tables, self.snapshot_meta.chain);
                             out.push(LogInput::Hashed { index: self.applied, hash }.into());
                         }
                     }
-                    Step::More => break,
-                    Step::Need(locations) => {
+                    ApplyStep::More => break,
+                    ApplyStep::NeedBodies(locations) => {
                         assert!(!locations.is_empty(), "a command that waits says for what");
                         needed = locations;
                         break;
@@ -497,16 +497,16 @@ impl ApplyStage {
         Ok(())
     }
 
-    fn advance(&mut self, tables: &mut quorate_store::Tables) -> Result<Step<Option<Reply>>, String> {
+    fn advance(&mut self, tables: &mut quorate_store::Tables) -> Result<ApplyStep<Option<Reply>>, String> {
         let running = self.running.as_mut().expect("a running command");
-        let Some(envelope) = &running.envelope else { return Ok(Step::Done(None)) };
+        let Some(envelope) = &running.envelope else { return Ok(ApplyStep::Done(None)) };
         let Some(command) = &running.command else {
             let verdict = running.committed.verdict.as_ref().expect("a membership request was judged");
             self.snapshot_meta.members = verdict.members.clone();
             self.snapshot_meta.membership = verdict.membership.clone();
-            return Ok(Step::Done(Some(Reply::Members(verdict.members.to_vec()))));
+            return Ok(ApplyStep::Done(Some(Reply::Members(verdict.members.to_vec()))));
         };
-        let stamps = Stamps {
+        let stamps = EntryTimestamps {
             index: running.committed.entry.index,
             term: running.committed.entry.term,
             cluster_time: envelope.cluster_time,
@@ -515,13 +515,13 @@ impl ApplyStage {
         let differs = planted!(ApplyDifferently) && self.config.identity.member == MemberId(2);
         let step = self.models.apply(tables, command, &stamps, &mut running.cursor);
         if (planted!(ApplyTwice) || differs)
-            && matches!(step, Step::Done(_))
+            && matches!(step, ApplyStep::Done(_))
             && stamps.index.0.is_multiple_of(64)
         {
-            let mut again = Cursor { loaded: running.cursor.loaded.clone(), ..Cursor::default() };
+            let mut again = ApplyCursor { loaded: running.cursor.loaded.clone(), ..ApplyCursor::default() };
             self.models.apply(tables, command, &stamps, &mut again);
         }
-        if let Step::Done(reply) = &step {
+        if let ApplyStep::Done(reply) = &step {
             self.models.publish(reply);
         }
         Ok(step.map(|reply| Some(Reply::Model(reply))))
@@ -542,7 +542,7 @@ impl ApplyStage {
         if let (Some(command), Some(Reply::Model(reply))) = (&command, &reply) {
             self.tally.count(command, reply);
             if let Some(Leading { term, of_models, .. }) = &mut self.leading {
-                let decided = of_models.saw(command, reply, (*term, envelope.cluster_time), self.now);
+                let decided = of_models.on_command_applied(command, reply, (*term, envelope.cluster_time), self.now);
                 answers.extend(to_askers(self.config.identity, self.config.start, decided));
             }
         }
@@ -697,7 +697,7 @@ fn may_read(seqs: Vec<u64>, index: LogIndex) -> impl Iterator<Item = Output> {
 }
 
 /// Answers on their way to the clients, or to the members that asked for their clients: one frame for each member.
-fn to_askers(identity: MemberIdentity, start: u64, answers: Vec<(RequestOrigin, Answer)>) -> impl Iterator<Item = Output> {
+fn to_askers(identity: MemberIdentity, start: u64, answers: Vec<(RequestOrigin, QueryResult)>) -> impl Iterator<Item = Output> {
     let mut own = Vec::new();
     let mut others: BTreeMap<(MemberId, u64), Vec<_>> = BTreeMap::new();
     for (RequestOrigin { member, start: asker_start, seq }, answer) in answers {

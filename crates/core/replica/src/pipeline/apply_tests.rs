@@ -8,9 +8,9 @@ use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_ids::{ClusterTime, LogIndex, MemberId, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_models::keys::tables::KEYS;
 use quorate_models::keys::{
-    self, Command, Compare, CompareOp, CompareTarget, LeaseAnswer, LeaseQuestion, Op, Put, RangeEnd, Txn,
+    self, Command, Compare, CompareOp, CompareTarget, LeaseStatus, LeaseQuery, Op, Put, RangeEnd, Txn,
 };
-use quorate_models::{Answer, Feeds, ModelId, Question};
+use quorate_models::{QueryResult, ChangeFeeds, ModelId, Query};
 use quorate_store::{Location, StoreConfig, Unpaced};
 
 use super::reserve::no_reserve;
@@ -69,7 +69,7 @@ impl Subject {
         let store = StoreConfig { body_cache_bytes: 0, ..StoreConfig::default() };
         let config = OpenConfig { store, ..config() };
         let stages =
-            open(&shared, &shared, config, Some(&founding(3)), Feeds::new(0), at(0)).expect("an open");
+            open(&shared, &shared, config, Some(&founding(3)), ChangeFeeds::new(0), at(0)).expect("an open");
         let mut subject = Self { disk, stages };
         subject.apply(vec![entry(2, &put("a")), entry(3, &put("b"))]);
         subject.checkpoint();
@@ -239,7 +239,7 @@ fn what_a_member_asks_about_many_leases_is_answered_by_one_frame() {
     let mut subject = Subject::new();
     let asks = [7, 8, 9].map(|seq| Asked {
         asker: RequestOrigin { member: MemberId(2), start: 5, seq },
-        question: Question::Keys(LeaseQuestion { lease: 404, renew: true }),
+        question: Query::Keys(LeaseQuery { lease: 404, renew: true }),
     });
     subject.stages.apply.step(ApplyInput::Lead { term: Term(1) });
     subject.stages.apply.step(ApplyInput::Questions {
@@ -252,7 +252,7 @@ fn what_a_member_asks_about_many_leases_is_answered_by_one_frame() {
         Output::Out(Effect::Send { to, lane: Lane::Control, frame }) => Some((*to, frame.clone())),
         _ => None,
     });
-    let answers = [7, 8, 9].map(|seq| (seq, Answer::Keys(LeaseAnswer::Missing))).to_vec();
+    let answers = [7, 8, 9].map(|seq| (seq, QueryResult::Keys(LeaseStatus::NotFound))).to_vec();
     let expected = Frame::Answers { start: 5, answers }.encode();
     assert_eq!(sent.collect::<Vec<_>>(), [(MemberId(2), expected)]);
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{MemberIdentity, LogIndex, MemberId};
-use quorate_models::{Feeds, ModelId};
+use quorate_models::{ChangeFeeds, ModelId};
 
 use super::tests::{TICK_NANOS, at, config, founding, identity, put};
 use super::{ApplyInput, Effect, Input, LogInput, Output};
@@ -38,7 +38,7 @@ impl Three {
             let (disk, mut config): (Arc<dyn Disk>, _) = (Arc::new(MemoryDisk::new()), config());
             config.log_loop.linger_nanos = LINGER_NANOS;
             config.log_loop.apply_lag_entries_max = u64::MAX;
-            three.members.push(open(&disk, &disk, config, Some(&founding), Feeds::new(0), at(0)).unwrap());
+            three.members.push(open(&disk, &disk, config, Some(&founding), ChangeFeeds::new(0), at(0)).unwrap());
         }
         (0..100).for_each(|_| three.pass(TICK_NANOS));
         let leader = three.members.iter().position(|member| member.log_loop.status().is_leader).unwrap();

@@ -1,28 +1,28 @@
 //! A cluster whose members do not all run the same version: what not all of them know is in no log.
 
 use bytes::Bytes;
-use quorate_models::{Kind, ModelId, keys};
+use quorate_models::{CommandKind, ModelId, keys};
 
 use super::leaving_tests::{IDS, Two};
 use super::tests::{TICK_NANOS, at};
 use crate::frame::Frame;
-use crate::kinds::{Kinds, Level};
+use crate::kinds::{Kinds, FeatureVersion};
 use crate::pipeline::LogInput;
 use crate::request::RequestError;
 use crate::roster::levels::TOO_OLD;
 
-const OLD: Level = Level::BASE;
-const NEW: Level = Level(2);
+const OLD: FeatureVersion = FeatureVersion::BASE;
+const NEW: FeatureVersion = FeatureVersion(2);
 
 /// As if the grant of a lease were a new kind.
-static TABLE: &[&[Kind]] = &[&[
-    Kind { model: ModelId::KEYS, first: 1, last: 4, version: 1, since: OLD },
-    Kind { model: ModelId::KEYS, first: 5, last: 5, version: 1, since: NEW },
-    Kind { model: ModelId::KEYS, first: 6, last: 10, version: 1, since: OLD },
-    Kind { model: ModelId::MEMBER, first: 1, last: 8, version: 1, since: OLD },
+static TABLE: &[&[CommandKind]] = &[&[
+    CommandKind { model: ModelId::KEYS, first: 1, last: 4, version: 1, since: OLD },
+    CommandKind { model: ModelId::KEYS, first: 5, last: 5, version: 1, since: NEW },
+    CommandKind { model: ModelId::KEYS, first: 6, last: 10, version: 1, since: OLD },
+    CommandKind { model: ModelId::MEMBER, first: 1, last: 8, version: 1, since: OLD },
 ]];
 
-fn two_of(levels: [Level; 2]) -> Two {
+fn two_of(levels: [FeatureVersion; 2]) -> Two {
     let mut two = Two::founded_with(|member, config| {
         let own = if member == IDS[0] { levels[0] } else { levels[1] };
         config.log_loop.kinds = Kinds { of_models: TABLE, own };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterId, MemberIdentity, Incarnation, MemberId};
-use quorate_models::Feeds;
+use quorate_models::ChangeFeeds;
 
 use super::tests::{TICK_NANOS, at, config};
 use crate::joining::{Question, Reply, Told};
@@ -44,7 +44,7 @@ impl Two {
             config.consensus.seed = member.0;
             config.log_loop.identity = identity;
             change(member, &mut config);
-            open(&disk, &disk, config, Some(&founding), Feeds::new(0), at(0)).expect("a founding")
+            open(&disk, &disk, config, Some(&founding), ChangeFeeds::new(0), at(0)).expect("a founding")
         });
         Self {
             members,

@@ -55,7 +55,7 @@ mod way;
 use bytes::Bytes;
 use quorate_consensus::{Entry, HardState, Membership};
 use quorate_ids::{ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, RequestOrigin, Term, WallTime};
-use quorate_models::{ModelId, Question};
+use quorate_models::{ModelId, Query};
 use quorate_store::{Location, TableId};
 
 use crate::frame::{SnapshotPoint, Space};
@@ -93,7 +93,7 @@ pub enum LogInput {
     /// A linearizable read of this member's clients.
     Read { seq: u64 },
     /// A client asks what only the leader knows.
-    Ask { seq: u64, question: Question },
+    Ask { seq: u64, question: Query },
     /// The apply stage saw something run out while this member led `term`: this command ends it.
     Expire { term: Term, model: ModelId, command: Bytes },
     /// Somebody wants `to` to lead.
@@ -203,7 +203,7 @@ pub enum ApplyInput {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
     pub asker: RequestOrigin,
-    pub question: Question,
+    pub question: Query,
 }
 
 /// A committed entry and, for a membership entry, what the log loop judged.

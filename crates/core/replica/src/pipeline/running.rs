@@ -1,8 +1,8 @@
 //! The entry that is being applied, from its bytes to its last slice.
 
 use bytes::Bytes;
-use quorate_models::staged::Whole;
-use quorate_models::{Command, Cursor, ModelId};
+use quorate_models::staged::AssembledCommand;
+use quorate_models::{Command, ApplyCursor, ModelId};
 
 use super::{Committed, envelope_of};
 use crate::envelope::Envelope;
@@ -12,7 +12,7 @@ pub(super) struct Running {
     pub envelope: Option<Envelope>,
     /// `None`: the member's own, or none at all.
     pub command: Option<Command>,
-    pub cursor: Cursor,
+    pub cursor: ApplyCursor,
     /// How often it waited for damaged records.
     pub mended: u32,
 }
@@ -27,7 +27,7 @@ impl Running {
             }
             Some(_) | None => None,
         };
-        Ok(Self { committed, envelope, command, cursor: Cursor::default(), mended: 0 })
+        Ok(Self { committed, envelope, command, cursor: ApplyCursor::default(), mended: 0 })
     }
 
     /// Whether it is about a command in pieces, which may be far longer than its entry.
@@ -37,12 +37,12 @@ impl Running {
 
     /// The entry was the commit of a staged command: from here on it is that command. Each piece is given free once it is
     /// copied, so that the command is in memory once and not twice.
-    pub fn goes_on_as(&mut self, whole: Whole) -> Result<(), String> {
-        let mut command = Vec::with_capacity(whole.pieces.iter().map(Bytes::len).sum());
-        whole.pieces.into_iter().for_each(|piece| command.extend_from_slice(&piece));
+    pub fn goes_on_as(&mut self, whole: AssembledCommand) -> Result<(), String> {
+        let mut command = Vec::with_capacity(whole.chunks.iter().map(Bytes::len).sum());
+        whole.chunks.into_iter().for_each(|piece| command.extend_from_slice(&piece));
         let decoded = Command::decode(whole.model, &command.into());
         self.command = Some(decoded.map_err(|error| unusable(&self.committed, &error))?);
-        self.cursor = Cursor::default();
+        self.cursor = ApplyCursor::default();
         Ok(())
     }
 }

@@ -1,8 +1,8 @@
 //! What the apply stage did, for the metrics: commands by kind, and the operations within them. Nothing depends on it.
 
 use quorate_models::accounts::UsersChange;
-use quorate_models::keys::{Command, LeaseAnswer, LeaseQuestion, Op, Reply, Txn, TxnReply};
-use quorate_models::{Answer, Question};
+use quorate_models::keys::{Command, LeaseStatus, LeaseQuery, Op, KeysResult, Txn, TxnResult};
+use quorate_models::{QueryResult, Query};
 
 /// What was applied in one turn of the stage.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -33,32 +33,32 @@ impl Tally {
     }
 
     /// A question was answered.
-    pub(crate) fn answered(&mut self, question: Question, answer: Answer) {
-        let renews = matches!(question, Question::Keys(LeaseQuestion { renew: true, .. }));
-        self.leases_renewed += u64::from(renews && matches!(answer, Answer::Keys(LeaseAnswer::Alive { .. })));
+    pub(crate) fn answered(&mut self, question: Query, answer: QueryResult) {
+        let renews = matches!(question, Query::Keys(LeaseQuery { renew: true, .. }));
+        self.leases_renewed += u64::from(renews && matches!(answer, QueryResult::Keys(LeaseStatus::Alive { .. })));
     }
 
     /// A command was applied. etcd's metrics are of keys alone.
-    pub(crate) fn count(&mut self, command: &quorate_models::Command, reply: &quorate_models::Reply) {
-        if let (quorate_models::Command::Keys(command), quorate_models::Reply::Keys(reply)) = (command, reply)
+    pub(crate) fn count(&mut self, command: &quorate_models::Command, reply: &quorate_models::CommandResult) {
+        if let (quorate_models::Command::Keys(command), quorate_models::CommandResult::Keys(reply)) = (command, reply)
         {
             self.count_keys(command, reply);
         }
     }
 
-    fn count_keys(&mut self, command: &Command, reply: &Reply) {
-        let command = command.bare();
-        let carried_out = !matches!(reply, Reply::Refused { .. } | Reply::Outdated { .. });
+    fn count_keys(&mut self, command: &Command, reply: &KeysResult) {
+        let command = command.without_auth();
+        let carried_out = !matches!(reply, KeysResult::Rejected { .. } | KeysResult::StaleAuth { .. });
         self.commands.push((kind_of(command), carried_out));
         let before = self.operations();
         match (command, reply) {
             _ if !carried_out => {}
             (Command::Put(put), _) => self.put(&put.key, &put.value),
             (Command::DeleteRange(_), _) => self.deletes += 1,
-            (Command::Txn(txn), Reply::Txn(reply)) => self.txn(txn, reply),
-            (_, Reply::LeaseGrant { ttl_seconds, .. }) => self.granted_seconds.push(*ttl_seconds),
-            (_, Reply::LeaseRevoke { .. }) => self.leases_revoked += 1,
-            (_, Reply::LeaseExpire { expired, .. }) => self.leases_expired += expired.len() as u64,
+            (Command::Txn(txn), KeysResult::Txn(reply)) => self.txn(txn, reply),
+            (_, KeysResult::LeaseGrant { ttl_seconds, .. }) => self.granted_seconds.push(*ttl_seconds),
+            (_, KeysResult::LeaseRevoke { .. }) => self.leases_revoked += 1,
+            (_, KeysResult::LeaseExpire { expired, .. }) => self.leases_expired += expired.len() as u64,
             _ => {}
         }
         self.txns += u64::from(self.operations() - before > 1);
@@ -74,14 +74,14 @@ impl Tally {
     }
 
     /// What was done is in the branch that was taken.
-    fn txn(&mut self, txn: &Txn, reply: &TxnReply) {
+    fn txn(&mut self, txn: &Txn, reply: &TxnResult) {
         let branch = if reply.succeeded { &txn.success } else { &txn.failure };
         for (op, reply) in branch.iter().zip(&reply.responses) {
             match (op, reply) {
                 (Op::Put(put), _) => self.put(&put.key, &put.value),
                 (Op::DeleteRange(_), _) => self.deletes += 1,
                 (Op::Range(_), _) => self.ranges += 1,
-                (Op::Txn(nested), quorate_models::keys::OpReply::Txn(reply)) => self.txn(nested, reply),
+                (Op::Txn(nested), quorate_models::keys::OpResult::Txn(reply)) => self.txn(nested, reply),
                 (Op::Txn(_), _) => {}
             }
         }
@@ -109,14 +109,14 @@ fn kind_of(command: &Command) -> &'static str {
         // Commands that etcd has not.
         Command::Move(_) => "Move",
         Command::Import(_) | Command::EndImport { .. } => "Import",
-        Command::Authorised { .. } => "Authorised",
+        Command::Authorized { .. } => "Authorised",
     }
 }
 
 #[cfg(test)]
 mod tests {
     use quorate_ids::Revision;
-    use quorate_models::keys::{DeleteReply, KeysError, OpReply, Put, PutReply, RangeEnd, RangeQuery};
+    use quorate_models::keys::{DeleteResult, KeysError, OpResult, Put, PutResult, RangeEnd, RangeQuery};
 
     use super::*;
 
@@ -134,24 +134,24 @@ mod tests {
     #[test]
     fn operations_count_where_their_branch_was_taken() {
         let revision = Revision(2);
-        let put_reply = || OpReply::Put(PutReply { revision, previous: None });
+        let put_reply = || OpResult::Put(PutResult { revision, previous: None });
         let nested = Txn { compare: vec![], success: vec![Op::Put(put("a", "12"))], failure: vec![] };
         let txn = Txn {
             compare: vec![],
             success: vec![Op::Range(RangeQuery::new("x".into(), RangeEnd::Single))],
             failure: vec![Op::Put(put("b", "3")), Op::Txn(Box::new(nested))],
         };
-        let inner = TxnReply { revision, succeeded: true, responses: vec![put_reply()] };
+        let inner = TxnResult { revision, succeeded: true, responses: vec![put_reply()] };
         let reply =
-            TxnReply { revision, succeeded: false, responses: vec![put_reply(), OpReply::Txn(inner)] };
+            TxnResult { revision, succeeded: false, responses: vec![put_reply(), OpResult::Txn(inner)] };
         let mut tally = Tally::default();
-        tally.count_keys(&Command::Txn(txn), &Reply::Txn(reply));
-        let refused = Reply::Refused { revision, error: KeysError::KeyNotFound };
+        tally.count_keys(&Command::Txn(txn), &KeysResult::Txn(reply));
+        let refused = KeysResult::Rejected { revision, error: KeysError::KeyNotFound };
         tally.count_keys(&Command::Put(put("c", "4")), &refused);
-        let deleted = DeleteReply { revision, deleted: 0, previous: vec![] };
+        let deleted = DeleteResult { revision, deleted: 0, previous: vec![] };
         let delete =
             quorate_models::keys::DeleteRange { key: "a".into(), end: RangeEnd::Single, prev_kv: false };
-        tally.count_keys(&Command::DeleteRange(delete), &Reply::DeleteRange(deleted));
+        tally.count_keys(&Command::DeleteRange(delete), &KeysResult::DeleteRange(deleted));
         let expected = Tally {
             commands: vec![("Txn", true), ("Put", false), ("DeleteRange", true)],
             puts: 2,

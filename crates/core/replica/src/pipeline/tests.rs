@@ -8,7 +8,7 @@ use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{
     ClusterId, ClusterTime, MemberIdentity, Incarnation, LogIndex, MemberId, Monotonic, Term, WallTime,
 };
-use quorate_models::{Feeds, keys};
+use quorate_models::{ChangeFeeds, keys};
 use quorate_store::StoreConfig;
 use quorate_wal::{Record, Wal};
 
@@ -95,7 +95,7 @@ pub(crate) fn at(nanos: u64) -> Now {
 }
 
 pub(crate) fn opened(disk: &Arc<dyn Disk>, founding: Option<&Founding>) -> Result<Stages, OpenError> {
-    open(disk, disk, config(), founding, Feeds::new(0), at(0))
+    open(disk, disk, config(), founding, ChangeFeeds::new(0), at(0))
 }
 
 #[test]

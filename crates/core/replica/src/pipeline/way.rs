@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_ids::{LogIndex, MemberId};
-use quorate_models::Answer;
+use quorate_models::QueryResult;
 use quorate_store::Location;
 
 use super::{ApplyInput, CheckpointInput, LogBatch, LogInput, Mended, TransferInput};
@@ -85,7 +85,7 @@ pub enum Effect {
     /// A linearizable read may go on: all up to this index is visible.
     AnswerRead { seq: u64, outcome: Result<LogIndex, RequestError> },
     /// The leader's answer to a question.
-    AnswerQuestion { seq: u64, outcome: Result<Answer, RequestError> },
+    AnswerQuestion { seq: u64, outcome: Result<QueryResult, RequestError> },
     /// To [`LogInput::ReadLog`].
     AnswerLog { seq: u64, view: LogView },
     /// To [`LogInput::Statistics`].

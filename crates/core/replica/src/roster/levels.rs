@@ -18,7 +18,7 @@ use std::io;
 use quorate_disk::Disk;
 use quorate_ids::MemberId;
 
-use crate::kinds::Level;
+use crate::kinds::FeatureVersion;
 use crate::mutants::planted;
 use crate::small_file;
 
@@ -30,7 +30,7 @@ const MAGIC: u32 = 0x5142_4c56;
 const VERSION: u16 = 1;
 
 /// What the members said of themselves, by id.
-pub type Told = BTreeMap<MemberId, Level>;
+pub type Told = BTreeMap<MemberId, FeatureVersion>;
 
 /// Whether a command of some level may go into the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub struct Levels {
     /// Who was heard since then, and has not.
     silent: BTreeSet<MemberId>,
     /// The greatest level of what the log held.
-    logged: Option<Level>,
+    logged: Option<FeatureVersion>,
     /// For whose sake something was refused since it last said its level.
     blamed: BTreeSet<MemberId>,
 }
@@ -59,7 +59,7 @@ pub struct Levels {
 impl Levels {
     /// As an earlier run noted them; `logged` is what the tables show that the log held.
     #[must_use]
-    pub fn new(told: Told, logged: Level) -> Self {
+    pub fn new(told: Told, logged: FeatureVersion) -> Self {
         Self { told, logged: Some(logged), ..Self::default() }
     }
 
@@ -70,7 +70,7 @@ impl Levels {
 
     /// A member says its level. True where that is news, to be kept.
     #[must_use]
-    pub fn told(&mut self, by: MemberId, level: Level) -> bool {
+    pub fn told(&mut self, by: MemberId, level: FeatureVersion) -> bool {
         self.silent.remove(&by);
         self.blamed.remove(&by);
         self.said.insert(by);
@@ -89,7 +89,7 @@ impl Levels {
         self.said.remove(&member);
         self.silent.remove(&member);
         if planted!(ForgetLevels) {
-            self.told.insert(member, Level::BASE);
+            self.told.insert(member, FeatureVersion::BASE);
         }
     }
 
@@ -110,7 +110,7 @@ impl Levels {
     }
 
     /// A command that needs this level is committed.
-    pub fn logged(&mut self, level: Level) {
+    pub fn logged(&mut self, level: FeatureVersion) {
         self.logged = self.logged.max(Some(level));
     }
 
@@ -122,9 +122,9 @@ impl Levels {
 
     /// Whether `others` know what needs `level`.
     #[must_use]
-    pub fn judge(&self, level: Level, others: impl Iterator<Item = MemberId>) -> Fitness {
-        let known_to_all = self.logged.unwrap_or(Level::BASE).max(Level::BASE);
-        if level <= known_to_all && !(planted!(ForgetLevels) && level > Level::BASE) {
+    pub fn judge(&self, level: FeatureVersion, others: impl Iterator<Item = MemberId>) -> Fitness {
+        let known_to_all = self.logged.unwrap_or(FeatureVersion::BASE).max(FeatureVersion::BASE);
+        if level <= known_to_all && !(planted!(ForgetLevels) && level > FeatureVersion::BASE) {
             return Fitness::Known;
         }
         let mut fitness = Fitness::Known;
@@ -179,7 +179,7 @@ fn decode(bytes: &[u8]) -> io::Result<Told> {
     }
     let item = |item: &[u8]| {
         let member = u64::from_le_bytes(item[..8].try_into().expect("eight bytes"));
-        (MemberId(member), Level(u16::from_le_bytes([item[8], item[9]])))
+        (MemberId(member), FeatureVersion(u16::from_le_bytes([item[8], item[9]])))
     };
     Ok(items.chunks_exact(ITEM_BYTES).map(item).collect())
 }
@@ -190,7 +190,7 @@ mod tests {
 
     use super::*;
 
-    const NEW: Level = Level(2);
+    const NEW: FeatureVersion = FeatureVersion(2);
     const OTHERS: [MemberId; 2] = [MemberId(2), MemberId(3)];
 
     fn judge(levels: &Levels) -> Fitness {
@@ -200,27 +200,27 @@ mod tests {
     #[test]
     fn what_a_member_said_counts_while_it_is_away_and_after_a_start() {
         let disk = MemoryDisk::new();
-        let mut levels = Levels::new(noted(&disk), Level::BASE);
+        let mut levels = Levels::new(noted(&disk), FeatureVersion::BASE);
         assert!(levels.told(OTHERS[0], NEW) && levels.told(OTHERS[1], NEW));
         assert!(!levels.told(OTHERS[1], NEW), "no news");
         levels.lost(OTHERS[1]);
         assert_eq!(judge(&levels), Fitness::Known);
         note(&disk, levels.told_by_all()).expect("a disk");
-        let mut levels = Levels::new(noted(&disk), Level::BASE);
+        let mut levels = Levels::new(noted(&disk), FeatureVersion::BASE);
         assert_eq!(levels.told_by_all().len(), 2);
         assert_eq!(judge(&levels), Fitness::Known);
-        assert!(levels.told(OTHERS[1], Level::BASE), "it came back older");
+        assert!(levels.told(OTHERS[1], FeatureVersion::BASE), "it came back older");
         assert_eq!(judge(&levels), Fitness::TooNewFor(OTHERS[1]));
     }
 
     #[test]
     fn one_that_never_came_stops_nothing_and_one_that_comes_is_waited_for() {
-        let mut levels = Levels::new(Told::new(), Level::BASE);
+        let mut levels = Levels::new(Told::new(), FeatureVersion::BASE);
         assert!(levels.told(OTHERS[0], NEW));
         assert_eq!(judge(&levels), Fitness::Known);
         levels.heard(OTHERS[1]);
         assert_eq!(judge(&levels), Fitness::NotYetTold);
-        assert!(levels.told(OTHERS[1], Level::BASE));
+        assert!(levels.told(OTHERS[1], FeatureVersion::BASE));
         assert_eq!(judge(&levels), Fitness::TooNewFor(OTHERS[1]));
         assert!(levels.keep_only(|member| member == OTHERS[0]), "it was removed");
         assert_eq!(judge(&levels), Fitness::Known);
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn one_that_stood_still_is_not_taken_for_older() {
-        let mut levels = Levels::new(Told::new(), Level::BASE);
+        let mut levels = Levels::new(Told::new(), FeatureVersion::BASE);
         assert!(levels.told(OTHERS[0], NEW) && levels.told(OTHERS[1], NEW));
         levels.lost(OTHERS[1]);
         levels.heard(OTHERS[1]);
@@ -237,8 +237,8 @@ mod tests {
 
     #[test]
     fn what_is_in_the_log_may_come_again_whoever_came_back_older() {
-        let mut levels = Levels::new(Told::new(), Level::BASE);
-        assert!(levels.told(OTHERS[0], Level::BASE));
+        let mut levels = Levels::new(Told::new(), FeatureVersion::BASE);
+        assert!(levels.told(OTHERS[0], FeatureVersion::BASE));
         assert_eq!(judge(&levels), Fitness::TooNewFor(OTHERS[0]));
         levels.logged(NEW);
         assert_eq!(judge(&levels), Fitness::Known);

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_models::Stamps;
-use quorate_models::jobs::import::{Batch, Thing};
+use quorate_models::EntryTimestamps;
+use quorate_models::jobs::import::{ImportBatch, ImportedObject};
 use quorate_models::jobs::{
-    Action, Attempt, Command, Denied, Ended, Identity, Job, Limits, Name, NewCron, Number, Outcome, Policy,
-    Refusal, Reply, State, What, Which,
+    JobsAction, AssignAttempt, Command, AccessDenied, HistoryItem, Identity, JobSpec, ProcessLimits, Name, NewCron, ObjectNumber, ProcessOutcome, JobsPolicy,
+    JobsRejection, JobsResult, ProcessState, ObjectKind, Selection,
 };
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
@@ -21,7 +21,7 @@ const SWEEP_SECS: i32 = 60;
 
 #[derive(Clone, Debug)]
 struct Executor {
-    number: Number,
+    number: ObjectNumber,
     id: Identity,
     kind: Name,
     approved: bool,
@@ -31,20 +31,20 @@ struct Executor {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Process {
-    pub state: State,
+    pub state: ProcessState,
     /// Who runs it, or did.
-    pub executor: Option<Number>,
+    pub executor: Option<ObjectNumber>,
     pub retries: u32,
     /// The attempt by which it was last assigned.
-    attempt: Option<Attempt>,
-    graph: Option<Number>,
-    parents: Vec<Number>,
+    attempt: Option<AssignAttempt>,
+    graph: Option<ObjectNumber>,
+    parents: Vec<ObjectNumber>,
     priority_time: i64,
     kind: Name,
     only_for: Vec<Name>,
     /// Wall time.
     started: u64,
-    limits: Limits,
+    limits: ProcessLimits,
     /// Cluster time; 0: none.
     deadline: u64,
 }
@@ -53,7 +53,7 @@ pub struct Process {
 struct Cron {
     new: NewCron,
     next: u64,
-    previous: Option<Number>,
+    previous: Option<ObjectNumber>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -80,11 +80,11 @@ pub struct JobsOracle {
     has_owner: bool,
     colony: Option<Identity>,
     executors: BTreeMap<Name, Executor>,
-    processes: BTreeMap<Number, Process>,
-    crons: BTreeMap<Number, Cron>,
-    policy: Policy,
+    processes: BTreeMap<ObjectNumber, Process>,
+    crons: BTreeMap<ObjectNumber, Cron>,
+    policy: JobsPolicy,
     /// All that ever was for the history, and how much of it waits no more.
-    history: Vec<Ended>,
+    history: Vec<HistoryItem>,
     written: usize,
     /// Records of the import that are done with.
     imported: u64,
@@ -93,185 +93,185 @@ pub struct JobsOracle {
     /// Cluster times.
     sweeps: BTreeSet<u64>,
     /// By their times.
-    nonces: BTreeMap<u64, Attempt>,
+    nonces: BTreeMap<u64, AssignAttempt>,
     /// Wall time of the command at hand; and when each process and workflow ended.
     now: u64,
-    ended: BTreeMap<Number, u64>,
+    ended: BTreeMap<ObjectNumber, u64>,
     pub counts: JobsCounts,
 }
 
 impl JobsOracle {
     /// The processes that there are.
     #[must_use]
-    pub fn processes(&self) -> &BTreeMap<Number, Process> {
+    pub fn processes(&self) -> &BTreeMap<ObjectNumber, Process> {
         &self.processes
     }
 
     /// What waits to be written to the history, and the position before it.
     #[must_use]
-    pub fn backlog(&self) -> (u64, &[Ended]) {
+    pub fn backlog(&self) -> (u64, &[HistoryItem]) {
         (self.written as u64, &self.history[self.written..])
     }
 
-    fn next(&mut self) -> Number {
+    fn next(&mut self) -> ObjectNumber {
         self.last = self.last.max(quorate_models::jobs::number_at(quorate_ids::WallTime(self.now)).0);
         self.last += 1;
-        Number(self.last)
+        ObjectNumber(self.last)
     }
 
-    pub fn apply(&mut self, command: &Command, stamps: &Stamps) -> Reply {
+    pub fn apply(&mut self, command: &Command, stamps: &EntryTimestamps) -> JobsResult {
         self.now = stamps.wall_time.0;
-        self.carry_out(command, stamps).unwrap_or_else(Reply::Refused)
+        self.carry_out(command, stamps).unwrap_or_else(JobsResult::Rejected)
     }
 
-    fn carry_out(&mut self, Command { by, action }: &Command, stamps: &Stamps) -> Result<Reply, Refusal> {
-        if let Action::Found { .. } = action {
+    fn carry_out(&mut self, Command { sender: caller, action }: &Command, stamps: &EntryTimestamps) -> Result<JobsResult, JobsRejection> {
+        if let JobsAction::Bootstrap { .. } = action {
             self.has_owner = true;
-            return Ok(Reply::Done);
+            return Ok(JobsResult::Done);
         }
         if !self.has_owner {
-            return Err(Refusal::NoOwner);
+            return Err(JobsRejection::NoOwner);
         }
         match action {
-            Action::AddColony { id, .. } => {
+            JobsAction::AddColony { id, .. } => {
                 if self.colony.is_some() {
-                    return Err(Refusal::Exists(What::Colony));
+                    return Err(JobsRejection::Exists(ObjectKind::Colony));
                 }
                 self.colony = Some(*id);
-                Ok(Reply::Made(self.next()))
+                Ok(JobsResult::Stored(self.next()))
             }
-            Action::AddExecutor { executor, .. } => {
+            JobsAction::AddExecutor { executor, .. } => {
                 self.owned(*by)?;
                 if self.executors.contains_key(&executor.name) {
-                    return Err(Refusal::Exists(What::Executor));
+                    return Err(JobsRejection::Exists(ObjectKind::Executor));
                 }
                 let number = self.next();
                 let (id, kind) = (executor.id, executor.kind.clone());
                 let executor =
                     (executor.name.clone(), Executor { number, id, kind, approved: false, lease: None });
                 self.executors.extend([executor]);
-                Ok(Reply::Made(number))
+                Ok(JobsResult::Stored(number))
             }
-            Action::JudgeExecutor { name, approved, .. } => {
+            JobsAction::SetExecutorApproval { name, approved, .. } => {
                 self.owned(*by)?;
-                let executor = self.executors.get_mut(name).ok_or(Refusal::Missing(What::Executor))?;
+                let executor = self.executors.get_mut(name).ok_or(JobsRejection::NotFound(ObjectKind::Executor))?;
                 executor.approved = *approved;
-                Ok(Reply::Done)
+                Ok(JobsResult::Done)
             }
-            Action::Submit { job, .. } => {
+            JobsAction::Submit { job, .. } => {
                 self.member(*by)?;
-                Ok(Reply::Made(self.add(job, None, Vec::new(), stamps)))
+                Ok(JobsResult::Stored(self.add(job, None, Vec::new(), stamps)))
             }
-            Action::SubmitGraph { jobs, .. } => {
+            JobsAction::SubmitGraph { jobs, .. } => {
                 self.member(*by)?;
-                Ok(Reply::Made(self.start(jobs, stamps)))
+                Ok(JobsResult::Stored(self.start(jobs, stamps)))
             }
-            Action::Assign { attempt, .. } => {
+            JobsAction::Assign { attempt, .. } => {
                 let executor = self.member(*by)?;
                 Ok(self.assign(&executor, *attempt, stamps))
             }
-            Action::Close { process, outcome } => self.close(*by, *process, outcome, stamps),
-            Action::Cancel { process: number } => {
+            JobsAction::Close { process, outcome } => self.close(*by, *process, outcome, stamps),
+            JobsAction::Cancel { process: number } => {
                 self.member_if_there(*number, *by)?;
                 let process = &self.processes[number];
                 if process.graph.is_some() {
-                    return Err(Refusal::InGraph);
+                    return Err(JobsRejection::InGraph);
                 }
                 if process.state.is_closed() {
-                    return Err(Refusal::Closed(process.state));
+                    return Err(JobsRejection::Closed(process.state));
                 }
-                self.end(*number, State::Cancelled);
-                Ok(Reply::Done)
+                self.end(*number, ProcessState::Cancelled);
+                Ok(JobsResult::Done)
             }
-            Action::RemoveProcesses(Which::One(number)) => {
+            JobsAction::RemoveProcesses(Selection::One(number)) => {
                 self.member_if_there(*number, *by)?;
                 let process = &self.processes[number];
                 if process.graph.is_some() {
-                    return Err(Refusal::InGraph);
+                    return Err(JobsRejection::InGraph);
                 }
-                if process.state == State::Running {
-                    return Err(Refusal::Running);
+                if process.state == ProcessState::Running {
+                    return Err(JobsRejection::Running);
                 }
                 self.processes.remove(number);
-                Ok(Reply::Done)
+                Ok(JobsResult::Done)
             }
-            Action::AddCron(new) => {
+            JobsAction::AddCron(new) => {
                 self.member(*by)?;
                 let number = self.next();
-                self.crons.insert(number, Cron { new: new.clone(), next: new.next, previous: None });
-                Ok(Reply::Made(number))
+                self.crons.insert(number, Cron { new: new.clone(), next: new.next_run_ns, previous: None });
+                Ok(JobsResult::Stored(number))
             }
-            Action::Fire { cron, planned, next } => {
+            JobsAction::FireCron { cron, planned, next } => {
                 self.fire(*cron, *planned, *next, stamps);
-                Ok(Reply::Done)
+                Ok(JobsResult::Done)
             }
-            Action::Expire { .. } => {
+            JobsAction::Expire { .. } => {
                 self.expire(stamps);
-                Ok(Reply::Done)
+                Ok(JobsResult::Done)
             }
             other => self.keep_up(*by, other, stamps),
         }
     }
 
-    fn keep_up(&mut self, by: Identity, action: &Action, stamps: &Stamps) -> Result<Reply, Refusal> {
+    fn keep_up(&mut self, by: Identity, action: &JobsAction, stamps: &EntryTimestamps) -> Result<JobsResult, JobsRejection> {
         match action {
-            Action::SetPolicy(policy) => {
+            JobsAction::SetPolicy(policy) => {
                 self.policy = *policy;
                 if policy.backlog_max == 0 {
                     self.written = self.history.len();
                 }
             }
-            Action::Written { through } => {
+            JobsAction::MarkWritten { through } => {
                 self.written = (*through as usize).clamp(self.written, self.history.len())
             }
-            Action::Renew => {
+            JobsAction::RenewLease => {
                 let is_busy =
                     |executor: &Executor| executor.id == by && !self.run_by(executor.number).is_empty();
                 if let Some((name, _)) = self.executors.iter().find(|(_, executor)| is_busy(executor)) {
                     self.renew(&name.clone(), stamps);
                 }
             }
-            Action::Import(batch) => self.import(batch, stamps)?,
-            Action::SetSpace { bytes_max } => {
+            JobsAction::Import(batch) => self.import(batch, stamps)?,
+            JobsAction::SetSpace { bytes_max } => {
                 if std::mem::replace(&mut self.space_max, *bytes_max) < *bytes_max {
                     self.sweeps.insert(stamps.cluster_time.0 + FIRST_SWEEP_NANOS);
                 }
             }
-            Action::UseNonce(nonce) => {
+            JobsAction::UseNonce(nonce) => {
                 if self.nonces.get(&nonce.issued).is_some_and(|attempt| *attempt != nonce.attempt) {
-                    return Err(Refusal::Replayed);
+                    return Err(JobsRejection::Replayed);
                 }
                 self.nonces.retain(|issued, _| *issued >= nonce.forget_before);
                 self.nonces.insert(nonce.issued, nonce.attempt);
             }
-            Action::GiveBack { process, attempt } => {
+            JobsAction::Unassign { process, attempt } => {
                 let name = self.member_if_there(*process, by)?;
                 if self.assigned_by(&self.executors[&name], *attempt) == Some(*process) {
                     let process = self.processes.get_mut(process).expect("it runs");
-                    (process.state, process.executor) = (State::Waiting, None);
+                    (process.state, process.executor) = (ProcessState::Waiting, None);
                     process.deadline = after(stamps, process.limits.wait_secs);
                 }
             }
             other => unreachable!("no client of the simulator asks for {other:?}"),
         }
-        Ok(Reply::Done)
+        Ok(JobsResult::Done)
     }
 
-    fn import(&mut self, batch: &Batch, stamps: &Stamps) -> Result<(), Refusal> {
+    fn import(&mut self, batch: &ImportBatch, stamps: &EntryTimestamps) -> Result<(), JobsRejection> {
         if batch.after != 0 && batch.after != self.imported {
-            return Err(Refusal::OutOfTurn);
+            return Err(JobsRejection::OutOfSequence);
         }
         self.imported = batch.after + batch.items.len() as u64;
         let has_colony = self.colony.is_some();
         for item in batch.items.iter().flatten().filter(|_| has_colony) {
-            let Thing::Process(run) = &item.thing else { unreachable!("clients bring processes alone") };
+            let ImportedObject::Process(run) = &item.object else { unreachable!("clients bring processes alone") };
             let number = self.add(&run.job, None, Vec::new(), stamps);
             let executor = self.executors.get(&run.executor).map(|executor| executor.number);
             let process = self.processes.get_mut(&number).expect("it was added");
             process.priority_time += run.times.submitted as i64 - stamps.wall_time.0 as i64;
             process.deadline = match (run.state, executor) {
-                (State::Waiting, _) | (State::Running, None) => continue,
-                (State::Running, _) => after(stamps, process.limits.run_secs),
+                (ProcessState::Waiting, _) | (ProcessState::Running, None) => continue,
+                (ProcessState::Running, _) => after(stamps, process.limits.run_secs),
                 _ => 0,
             };
             (process.state, process.executor, process.started) = (run.state, executor, run.times.started);
@@ -279,26 +279,26 @@ impl JobsOracle {
         Ok(())
     }
 
-    fn renew(&mut self, name: &Name, stamps: &Stamps) {
+    fn renew(&mut self, name: &Name, stamps: &EntryTimestamps) {
         let nanos = u64::from(self.policy.lease_secs) * NANOS_PER_SECOND * 5 / 4;
         self.executors.get_mut(name).expect("it is there").lease =
             (nanos > 0).then_some(stamps.cluster_time.0 + nanos);
     }
 
     /// In the order in which they were started.
-    fn run_by(&self, executor: Number) -> Vec<Number> {
+    fn run_by(&self, executor: ObjectNumber) -> Vec<ObjectNumber> {
         let mut numbers =
-            self.such(|process| process.state == State::Running && process.executor == Some(executor));
+            self.such(|process| process.state == ProcessState::Running && process.executor == Some(executor));
         numbers.sort_by_key(|number| self.processes[number].started);
         numbers
     }
 
-    fn such(&self, is: impl Fn(&Process) -> bool) -> Vec<Number> {
+    fn such(&self, is: impl Fn(&Process) -> bool) -> Vec<ObjectNumber> {
         self.processes.iter().filter(|(_, process)| is(process)).map(|(number, _)| *number).collect()
     }
 
-    fn note(&mut self, what: Ended) {
-        if let Ended::Process(number) | Ended::Graph(number) = what {
+    fn note(&mut self, what: HistoryItem) {
+        if let HistoryItem::Process(number) | HistoryItem::Graph(number) = what {
             self.ended.insert(number, self.now);
         }
         if self.policy.backlog_max > 0 {
@@ -308,41 +308,41 @@ impl JobsOracle {
         }
     }
 
-    fn end(&mut self, number: Number, state: State) {
+    fn end(&mut self, number: ObjectNumber, state: ProcessState) {
         let process = self.processes.get_mut(&number).expect("it is there");
         (process.state, process.deadline) = (state, 0);
-        self.note(Ended::Process(number));
+        self.note(HistoryItem::Process(number));
     }
 
-    fn owned(&self, by: Identity) -> Result<(), Refusal> {
+    fn owned(&self, by: Identity) -> Result<(), JobsRejection> {
         match self.colony {
-            None => Err(Denied::NoColony(Name::try_from("colony").expect("short")).into()),
+            None => Err(AccessDenied::NoColony(Name::try_from("colony").expect("short")).into()),
             Some(owner) if owner == by => Ok(()),
-            Some(_) => Err(Denied::NotColonyOwner.into()),
+            Some(_) => Err(AccessDenied::NotColonyOwner.into()),
         }
     }
 
-    fn member(&self, by: Identity) -> Result<Name, Refusal> {
+    fn member(&self, by: Identity) -> Result<Name, JobsRejection> {
         let colony = Name::try_from("colony").expect("short");
         if self.colony.is_none() {
-            return Err(Denied::NoColony(colony).into());
+            return Err(AccessDenied::NoColony(colony).into());
         }
         match self.executors.iter().find(|(_, executor)| executor.id == by) {
-            None => Err(Denied::NotMember(colony).into()),
-            Some((_, executor)) if !executor.approved => Err(Denied::NotApproved(by).into()),
+            None => Err(AccessDenied::NotMember(colony).into()),
+            Some((_, executor)) if !executor.approved => Err(AccessDenied::NotApproved(by).into()),
             Some((name, _)) => Ok(name.clone()),
         }
     }
 
-    fn member_if_there(&self, process: Number, by: Identity) -> Result<Name, Refusal> {
-        if self.processes.contains_key(&process) { self.member(by) } else { Err(Refusal::NoProcess) }
+    fn member_if_there(&self, process: ObjectNumber, by: Identity) -> Result<Name, JobsRejection> {
+        if self.processes.contains_key(&process) { self.member(by) } else { Err(JobsRejection::NoProcess) }
     }
 
-    fn add(&mut self, job: &Job, graph: Option<Number>, parents: Vec<Number>, stamps: &Stamps) -> Number {
+    fn add(&mut self, job: &JobSpec, graph: Option<ObjectNumber>, parents: Vec<ObjectNumber>, stamps: &EntryTimestamps) -> ObjectNumber {
         let number = self.next();
         let day = 86_400 * NANOS_PER_SECOND as i64;
         let process = Process {
-            state: State::Waiting,
+            state: ProcessState::Waiting,
             executor: None,
             retries: 0,
             attempt: None,
@@ -359,32 +359,32 @@ impl JobsOracle {
         number
     }
 
-    fn start(&mut self, jobs: &[Job], stamps: &Stamps) -> Number {
+    fn start(&mut self, jobs: &[JobSpec], stamps: &EntryTimestamps) -> ObjectNumber {
         let graph = self.next();
         let first = self.last + 1;
         for job in jobs {
-            let parents = job.parents.iter().map(|parent| Number(first + u64::from(*parent))).collect();
+            let parents = job.parents.iter().map(|parent| ObjectNumber(first + u64::from(*parent))).collect();
             self.add(job, Some(graph), parents, stamps);
         }
         graph
     }
 
     fn is_ready(&self, process: &Process) -> bool {
-        let succeeded = |parent: &Number| {
-            self.processes.get(parent).is_some_and(|parent| parent.state == State::Successful)
+        let succeeded = |parent: &ObjectNumber| {
+            self.processes.get(parent).is_some_and(|parent| parent.state == ProcessState::Successful)
         };
-        process.state == State::Waiting && process.parents.iter().all(succeeded)
+        process.state == ProcessState::Waiting && process.parents.iter().all(succeeded)
     }
 
-    fn assigned_by(&self, executor: &Executor, attempt: Attempt) -> Option<Number> {
-        let is_it = |number: &Number| self.processes[number].attempt == Some(attempt);
+    fn assigned_by(&self, executor: &Executor, attempt: AssignAttempt) -> Option<ObjectNumber> {
+        let is_it = |number: &ObjectNumber| self.processes[number].attempt == Some(attempt);
         self.run_by(executor.number).into_iter().find(is_it)
     }
 
-    fn assign(&mut self, name: &Name, attempt: Attempt, stamps: &Stamps) -> Reply {
+    fn assign(&mut self, name: &Name, attempt: AssignAttempt, stamps: &EntryTimestamps) -> JobsResult {
         let executor = self.executors[name].clone();
         if let Some(process) = self.assigned_by(&executor, attempt) {
-            return Reply::Assigned(process);
+            return JobsResult::Assigned(process);
         }
         self.renew(name, stamps);
         let fits = |process: &Process| {
@@ -394,76 +394,76 @@ impl JobsOracle {
         };
         let waiting = self.processes.iter().filter(|(_, process)| fits(process));
         let first = waiting.min_by_key(|(number, process)| (process.priority_time, **number));
-        let Some(number) = first.map(|(number, _)| *number) else { return Reply::NothingWaits };
+        let Some(number) = first.map(|(number, _)| *number) else { return JobsResult::NoWork };
         let process = self.processes.get_mut(&number).expect("it was found");
-        process.state = State::Running;
+        process.state = ProcessState::Running;
         process.attempt = Some(attempt);
         process.started = stamps.wall_time.0;
         process.executor = Some(executor.number);
         process.deadline = after(stamps, process.limits.run_secs);
         self.counts.assigned += 1;
-        Reply::Assigned(number)
+        JobsResult::Assigned(number)
     }
 
     fn close(
         &mut self,
         by: Identity,
-        number: Number,
-        outcome: &Outcome,
-        stamps: &Stamps,
-    ) -> Result<Reply, Refusal> {
+        number: ObjectNumber,
+        outcome: &ProcessOutcome,
+        stamps: &EntryTimestamps,
+    ) -> Result<JobsResult, JobsRejection> {
         let name = self.member_if_there(number, by)?;
         let process = &self.processes[&number];
-        let executor = process.executor.ok_or(Refusal::NotAssigned)?;
+        let executor = process.executor.ok_or(JobsRejection::NotAssigned)?;
         if executor != self.executors[&name].number {
-            return Err(Refusal::NotYours);
+            return Err(JobsRejection::NotOwner);
         }
-        let succeeds = matches!(outcome, Outcome::Success { .. });
+        let succeeds = matches!(outcome, ProcessOutcome::Success { .. });
         match process.state {
-            State::Running => {}
-            State::Successful if succeeds => return Ok(Reply::Done),
-            state => return Err(Refusal::Closed(state)),
+            ProcessState::Running => {}
+            ProcessState::Successful if succeeds => return Ok(JobsResult::Done),
+            state => return Err(JobsRejection::Closed(state)),
         }
         self.counts.closed += 1;
-        self.finish(number, if succeeds { State::Successful } else { State::Failed }, stamps);
-        Ok(Reply::Done)
+        self.finish(number, if succeeds { ProcessState::Successful } else { ProcessState::Failed }, stamps);
+        Ok(JobsResult::Done)
     }
 
-    fn finish(&mut self, number: Number, state: State, stamps: &Stamps) {
+    fn finish(&mut self, number: ObjectNumber, state: ProcessState, stamps: &EntryTimestamps) {
         self.end(number, state);
         let graph = self.processes[&number].graph;
         let has_children = self.processes.values().any(|process| process.parents.contains(&number));
-        if state == State::Failed && has_children {
-            for member in self.such(|process| process.graph == graph && process.state == State::Waiting) {
-                self.end(member, State::Failed);
+        if state == ProcessState::Failed && has_children {
+            for member in self.such(|process| process.graph == graph && process.state == ProcessState::Waiting) {
+                self.end(member, ProcessState::Failed);
             }
         }
         if let Some(graph) = graph.filter(|graph| self.is_over(*graph)) {
-            self.note(Ended::Graph(graph));
+            self.note(HistoryItem::Graph(graph));
             // A cron that waited for it is due at once.
             let waiting = |cron: &&mut Cron| cron.previous == Some(graph) && cron.next == 0;
             self.crons.values_mut().filter(waiting).for_each(|cron| cron.next = stamps.wall_time.0);
         }
     }
 
-    fn is_over(&self, graph: Number) -> bool {
+    fn is_over(&self, graph: ObjectNumber) -> bool {
         let mut members = self.processes.values().filter(|process| process.graph == Some(graph));
         members.all(|process| process.state.is_closed())
     }
 
-    fn fire(&mut self, number: Number, planned: u64, next: u64, stamps: &Stamps) {
+    fn fire(&mut self, number: ObjectNumber, planned: u64, next: u64, stamps: &EntryTimestamps) {
         let Some(cron) = self.crons.get(&number).filter(|cron| cron.next == planned).cloned() else { return };
         let waits = cron.new.waits_for_previous && cron.previous.is_some_and(|graph| !self.is_over(graph));
         let (next, previous) = if waits {
             (0, cron.previous)
         } else {
             self.counts.started_by_crons += 1;
-            (next, Some(self.start(&cron.new.starts.jobs, stamps)))
+            (next, Some(self.start(&cron.new.workflow.jobs, stamps)))
         };
         self.crons.insert(number, Cron { next, previous, ..cron });
     }
 
-    fn expire(&mut self, stamps: &Stamps) {
+    fn expire(&mut self, stamps: &EntryTimestamps) {
         for _ in 0..EXPIRED_MAX {
             let timed = self.processes.iter().filter(|(_, process)| process.deadline != 0);
             let processes = timed.map(|(number, process)| (process.deadline, Due::Process, *number));
@@ -471,7 +471,7 @@ impl JobsOracle {
                 .executors
                 .values()
                 .filter_map(|executor| Some((executor.lease?, Due::Lease, executor.number)));
-            let sweeps = self.sweeps.iter().map(|time| (*time, Due::Sweep, Number(0)));
+            let sweeps = self.sweeps.iter().map(|time| (*time, Due::Sweep, ObjectNumber(0)));
             match processes
                 .chain(leases)
                 .chain(sweeps)
@@ -495,14 +495,14 @@ impl JobsOracle {
     }
 
     /// Without room for a history all goes that has ended, with its whole workflow, and waits for no database.
-    fn sweep(&mut self, planned: u64, stamps: &Stamps) {
+    fn sweep(&mut self, planned: u64, stamps: &EntryTimestamps) {
         self.sweeps.remove(&planned);
         if self.space_max == 0 {
             return;
         }
         self.sweeps.insert(after(stamps, SWEEP_SECS));
         let unwritten = match self.history.get(self.written) {
-            Some(Ended::Process(number) | Ended::Graph(number)) => self.ended[number],
+            Some(HistoryItem::Process(number) | HistoryItem::Graph(number)) => self.ended[number],
             _ => u64::MAX,
         };
         for number in self.such(|process| process.state.is_closed()) {
@@ -515,21 +515,21 @@ impl JobsOracle {
         }
     }
 
-    fn run_out(&mut self, number: Number, stamps: &Stamps) {
+    fn run_out(&mut self, number: ObjectNumber, stamps: &EntryTimestamps) {
         self.counts.ran_out += 1;
         let process = self.processes.get_mut(&number).expect("it was found");
         let may_retry = process.limits.retries < 0 || process.retries < process.limits.retries as u32;
-        if process.state == State::Running && may_retry {
-            process.state = State::Waiting;
+        if process.state == ProcessState::Running && may_retry {
+            process.state = ProcessState::Waiting;
             process.executor = None;
             process.retries += 1;
             process.deadline = after(stamps, process.limits.wait_secs);
         } else {
-            self.finish(number, State::Failed, stamps);
+            self.finish(number, ProcessState::Failed, stamps);
         }
     }
 }
 
-fn after(stamps: &Stamps, secs: i32) -> u64 {
+fn after(stamps: &EntryTimestamps, secs: i32) -> u64 {
     if secs > 0 { stamps.cluster_time.0 + secs as u64 * NANOS_PER_SECOND } else { 0 }
 }

@@ -32,8 +32,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_consensus::{Entry, EntryKind, MembershipEntry};
 use quorate_ids::{LogIndex, RequestOrigin, Revision, Term};
-use quorate_models::keys::{self, Command, Event, KeysError, OpReply, RangeQuery, RangeReply, Reply};
-use quorate_models::{ModelId, Stamps};
+use quorate_models::keys::{self, Command, KeyEvent, KeysError, OpResult, RangeQuery, RangeResult, KeysResult};
+use quorate_models::{ModelId, EntryTimestamps};
 use quorate_replica::envelope::Envelope;
 use quorate_replica::{MemberList, MembershipRequest};
 
@@ -80,7 +80,7 @@ struct Asked {
     floor: Floor,
     fate: Fate,
     entered: bool,
-    expected: Option<(LogIndex, quorate_models::Reply)>,
+    expected: Option<(LogIndex, quorate_models::CommandResult)>,
 }
 
 #[derive(Clone, Copy)]
@@ -105,7 +105,7 @@ pub struct Oracle {
     pub tree: TreeOracle,
     pub jobs: JobsOracle,
     pub streams: streams_reference::Streams,
-    pub groups: group_reference::Groups,
+    pub groups: group_reference::ReferenceSubscriptions,
     pub staged: StagedReference,
     pub members: MembersOracle,
     pub counts: Counts,
@@ -214,7 +214,7 @@ impl Oracle {
         );
         self.stamps = stamps;
         self.commands += u64::from(envelope.model != ModelId::MEMBER);
-        let stamps = Stamps {
+        let stamps = EntryTimestamps {
             index: entry.index,
             term: entry.term,
             cluster_time: envelope.cluster_time,
@@ -253,9 +253,9 @@ impl Oracle {
         &mut self,
         model: ModelId,
         command: &Bytes,
-        stamps: &Stamps,
+        stamps: &EntryTimestamps,
         now: u64,
-    ) -> Checked<Option<quorate_models::Reply>> {
+    ) -> Checked<Option<quorate_models::CommandResult>> {
         let undecodable = |error: &dyn std::fmt::Display| {
             Violation(format!("entry {} was committed and can't be read: {error}", stamps.index))
         };
@@ -268,38 +268,38 @@ impl Oracle {
         Ok(Some(match command {
             quorate_models::Command::Keys(command) => {
                 let reply = self.reference.apply(&command, stamps.term);
-                if let Reply::LeaseExpire { expired, .. } = &reply {
+                if let KeysResult::LeaseExpire { expired, .. } = &reply {
                     self.expired(expired, now)?;
                 }
                 let imported =
-                    matches!((&command, &reply), (keys::Command::EndImport { .. }, Reply::Import { .. }));
+                    matches!((&command, &reply), (keys::Command::EndImport { .. }, KeysResult::Import { .. }));
                 self.counts.imports += u64::from(imported);
-                quorate_models::Reply::Keys(reply)
+                quorate_models::CommandResult::Keys(reply)
             }
             quorate_models::Command::Tree(command) => {
-                quorate_models::Reply::Tree(self.tree.apply(&command, stamps, now)?)
+                quorate_models::CommandResult::Tree(self.tree.apply(&command, stamps, now)?)
             }
             quorate_models::Command::Jobs(command) => {
-                quorate_models::Reply::Jobs(self.jobs.apply(&command, stamps))
+                quorate_models::CommandResult::Jobs(self.jobs.apply(&command, stamps))
             }
             quorate_models::Command::Streams(command) => {
-                use quorate_models::streams::{Command, Reply};
+                use quorate_models::streams::{Command, StreamsResult};
                 let current = self.reference.auth_revision();
-                quorate_models::Reply::Streams(match &command {
-                    Command::Authorised { authority, .. } if authority.revision != current => {
-                        Reply::Outdated { current }
+                quorate_models::CommandResult::Streams(match &command {
+                    Command::Authorized { authority, .. } if authority.revision != current => {
+                        StreamsResult::StaleAuth { current }
                     }
-                    command => match command.bare() {
-                        Command::Group(command) => {
+                    command => match command.without_auth() {
+                        Command::Subscription(command) => {
                             let end_of = |source: &str| self.streams.end_of(source);
-                            Reply::Group(self.groups.apply(command, stamps, end_of))
+                            StreamsResult::Subscription(self.groups.apply(command, stamps, end_of))
                         }
                         command => self.streams.apply(command, stamps),
                     },
                 })
             }
             quorate_models::Command::Staged(command) => match self.staged.apply(command, stamps) {
-                Staging::Told(reply) => quorate_models::Reply::Staged(reply),
+                Staging::Told(reply) => quorate_models::CommandResult::Staged(reply),
                 Staging::Whole(model, command) => return self.expected(model, &command, stamps, now),
             },
         }))
@@ -317,7 +317,7 @@ impl Oracle {
         &mut self,
         origin: RequestOrigin,
         index: LogIndex,
-        reply: Option<&quorate_models::Reply>,
+        reply: Option<&quorate_models::CommandResult>,
     ) -> Checked {
         self.counts.answers += 1;
         let Some(asked) = self.asked.get(&origin) else {
@@ -422,7 +422,7 @@ impl Oracle {
         member: usize,
         floor: Option<Floor>,
         query: &RangeQuery,
-        got: Result<RangeReply, KeysError>,
+        got: Result<RangeResult, KeysError>,
     ) -> Checked {
         match floor {
             Some(_) => self.counts.reads += 1,
@@ -430,8 +430,8 @@ impl Oracle {
         }
         let got = match got {
             Ok(got) => got,
-            Err(KeysError::Compacted { asked, .. }) if asked.0 < self.reference.compacted() => return Ok(()),
-            Err(KeysError::FutureRevision { asked, current }) if asked > current => {
+            Err(KeysError::Compacted { requested, .. }) if asked.0 < self.reference.compacted() => return Ok(()),
+            Err(KeysError::FutureRevision { requested, current }) if asked > current => {
                 let stale = floor.filter(|floor| current < floor.revision);
                 ensure!(stale.is_none(), "member {member} says {current} is newest after {stale:?} was seen");
                 return Ok(());
@@ -491,29 +491,29 @@ impl Oracle {
 
     /// What watchers of all keys see at `revision`.
     #[must_use]
-    pub fn events_at(&self, revision: u64) -> &[Event] {
+    pub fn events_at(&self, revision: u64) -> &[KeyEvent] {
         self.reference.events_at(revision)
     }
 }
 
 /// Inner answers carry no revision of their own that a client sees.
-fn plain(reply: quorate_models::Reply) -> quorate_models::Reply {
+fn plain(reply: quorate_models::CommandResult) -> quorate_models::CommandResult {
     match reply {
-        quorate_models::Reply::Keys(Reply::Txn(mut txn)) => {
+        quorate_models::CommandResult::Keys(KeysResult::Txn(mut txn)) => {
             plain_ops(&mut txn.responses);
-            quorate_models::Reply::Keys(Reply::Txn(txn))
+            quorate_models::CommandResult::Keys(KeysResult::Txn(txn))
         }
         other => other,
     }
 }
 
-fn plain_ops(ops: &mut [OpReply]) {
+fn plain_ops(ops: &mut [OpResult]) {
     for op in ops {
         match op {
-            OpReply::Range(range) => range.revision = Revision::ZERO,
-            OpReply::Put(put) => put.revision = Revision::ZERO,
-            OpReply::DeleteRange(delete) => delete.revision = Revision::ZERO,
-            OpReply::Txn(txn) => {
+            OpResult::Range(range) => range.revision = Revision::ZERO,
+            OpResult::Put(put) => put.revision = Revision::ZERO,
+            OpResult::DeleteRange(delete) => delete.revision = Revision::ZERO,
+            OpResult::Txn(txn) => {
                 txn.revision = Revision::ZERO;
                 plain_ops(&mut txn.responses);
             }

@@ -10,9 +10,9 @@ use quorate_ids::{Revision, Term};
 use quorate_models::AuthRevision;
 use quorate_models::accounts::UsersChange;
 use quorate_models::keys::{
-    Command, Compare, CompareOp, CompareTarget, DeleteRange, DeleteReply, Event, EventKind, ImportedChange,
-    KeyMeta, KeyValue, KeysError, Move, Op, OpReply, Put, PutReply, RangeEnd, RangeQuery, RangeReply, Reply,
-    SortOrder, SortTarget, Txn, TxnReply, Value,
+    Command, Compare, CompareOp, CompareTarget, DeleteRange, DeleteResult, KeyEvent, EventKind, ImportedChange,
+    KeyMeta, KeyValue, KeysError, MovePrefix, Op, OpResult, Put, PutResult, RangeEnd, RangeQuery, RangeResult, KeysResult,
+    SortOrder, SortTarget, Txn, TxnResult, Value,
 };
 
 #[derive(Clone)]
@@ -28,7 +28,7 @@ pub struct Reference {
     revision: u64,
     compacted: u64,
     leases: BTreeMap<i64, i64>,
-    events: BTreeMap<u64, Vec<Event>>,
+    events: BTreeMap<u64, Vec<KeyEvent>>,
     /// While another store is being imported: its last change.
     importing: Option<(u64, u32)>,
     /// The revision that the command being applied makes, if it changes anything.
@@ -94,7 +94,7 @@ impl Reference {
 
     /// The changes that made `revision`, in order.
     #[must_use]
-    pub fn events_at(&self, revision: u64) -> &[Event] {
+    pub fn events_at(&self, revision: u64) -> &[KeyEvent] {
         self.events.get(&revision).map_or(&[], Vec::as_slice)
     }
 
@@ -119,13 +119,13 @@ impl Reference {
     }
 
     /// A read, as a member whose store is at `current` must answer it; values are [`Value::Here`].
-    pub fn range(&self, query: &RangeQuery, current: u64) -> Result<RangeReply, KeysError> {
+    pub fn range(&self, query: &RangeQuery, current: u64) -> Result<RangeResult, KeysError> {
         let at = if query.revision.0 == 0 { current } else { query.revision.0 };
         if at > current {
-            return Err(KeysError::FutureRevision { asked: query.revision, current: Revision(current) });
+            return Err(KeysError::FutureRevision { requested: query.revision, current: Revision(current) });
         }
         if query.revision.0 != 0 && at < self.compacted {
-            return Err(KeysError::Compacted { asked: query.revision, oldest: Revision(self.compacted) });
+            return Err(KeysError::Compacted { requested: query.revision, oldest: Revision(self.compacted) });
         }
         let mut kvs: Vec<KeyValue> = self
             .live_keys(&query.key, &query.end, at)
@@ -160,9 +160,9 @@ impl Reference {
             kvs.truncate(query.limit as usize);
         }
         if query.count_only {
-            return Ok(RangeReply { revision: Revision(current), kvs: Vec::new(), more: false, count });
+            return Ok(RangeResult { revision: Revision(current), kvs: Vec::new(), more: false, count });
         }
-        Ok(RangeReply { revision: Revision(current), kvs, more, count })
+        Ok(RangeResult { revision: Revision(current), kvs, more, count })
     }
 
     fn kv(&self, key: &Bytes, at: u64, keys_only: bool) -> KeyValue {
@@ -170,29 +170,29 @@ impl Reference {
         let value = if keys_only {
             Value::Absent
         } else {
-            Value::Here(version.value.clone().expect("a live version"))
+            Value::Inline(version.value.clone().expect("a live version"))
         };
         KeyValue { key: key.clone(), meta: version.meta, value }
     }
 
     /// Applies a committed command and says what its client must hear.
-    pub fn apply(&mut self, command: &Command, term: Term) -> Reply {
+    pub fn apply(&mut self, command: &Command, term: Term) -> KeysResult {
         let judged_at = match command {
-            Command::Authorised { authority, .. } => Some(authority.revision),
-            Command::ChangeUsers { at, .. } => Some(*at),
+            Command::Authorized { authority, .. } => Some(authority.revision),
+            Command::ChangeUsers { auth_revision: version_at, .. } => Some(*at),
             Command::LeaseExpire { .. } => Some(self.auth_revision),
             _ => (!self.asks).then_some(self.auth_revision),
         };
         if judged_at != Some(self.auth_revision) {
-            return Reply::Outdated { revision: Revision(self.revision), current: self.auth_revision };
+            return KeysResult::StaleAuth { revision: Revision(self.revision), current: self.auth_revision };
         }
         if let Some(reply) = self.import(command) {
             return reply;
         }
         self.making = self.revision + 1;
-        let command = command.bare();
+        let command = command.without_auth();
         let reply = match self.refusal(command) {
-            Some(error) => Reply::Refused { revision: Revision(self.revision), error },
+            Some(error) => KeysResult::Rejected { revision: Revision(self.revision), error },
             None => self.change(command, term),
         };
         if self.events.contains_key(&self.making) {
@@ -200,19 +200,19 @@ impl Reference {
         }
         let revision = Revision(self.revision);
         match reply {
-            Reply::Put(reply) => Reply::Put(PutReply { revision, ..reply }),
-            Reply::DeleteRange(reply) => Reply::DeleteRange(DeleteReply { revision, ..reply }),
-            Reply::Txn(reply) => Reply::Txn(TxnReply { revision, ..reply }),
-            Reply::Move { moved, replaced, .. } => Reply::Move { revision, moved, replaced },
-            Reply::Compact { .. } => Reply::Compact { revision },
-            Reply::LeaseGrant { id, ttl_seconds, .. } => Reply::LeaseGrant { revision, id, ttl_seconds },
-            Reply::LeaseRevoke { .. } => Reply::LeaseRevoke { revision },
-            Reply::LeaseExpire { expired, .. } => Reply::LeaseExpire { revision, expired },
-            Reply::Alarm { .. } => Reply::Alarm { revision },
-            Reply::Import { .. } => unreachable!("answered before"),
-            Reply::UsersChanged { current, .. } => Reply::UsersChanged { revision, current },
-            Reply::Outdated { current, .. } => Reply::Outdated { revision, current },
-            Reply::Refused { error, .. } => Reply::Refused { revision, error },
+            KeysResult::Put(reply) => KeysResult::Put(PutResult { revision, ..reply }),
+            KeysResult::DeleteRange(reply) => KeysResult::DeleteRange(DeleteResult { revision, ..reply }),
+            KeysResult::Txn(reply) => KeysResult::Txn(TxnResult { revision, ..reply }),
+            KeysResult::Move { moved, replaced, .. } => KeysResult::Move { revision, moved, replaced },
+            KeysResult::Compact { .. } => KeysResult::Compact { revision },
+            KeysResult::LeaseGrant { id, ttl_seconds, .. } => KeysResult::LeaseGrant { revision, id, ttl_seconds },
+            KeysResult::LeaseRevoke { .. } => KeysResult::LeaseRevoke { revision },
+            KeysResult::LeaseExpire { expired, .. } => KeysResult::LeaseExpire { revision, expired },
+            KeysResult::Alarm { .. } => KeysResult::Alarm { revision },
+            KeysResult::Import { .. } => unreachable!("answered before"),
+            KeysResult::UsersChanged { current, .. } => KeysResult::UsersChanged { revision, current },
+            KeysResult::StaleAuth { current, .. } => KeysResult::StaleAuth { revision, current },
+            KeysResult::Rejected { error, .. } => KeysResult::Rejected { revision, error },
         }
     }
 
@@ -235,10 +235,10 @@ impl Reference {
             }
             Command::Move(moving) => self.move_refusal(moving),
             Command::Compact { revision } if revision.0 > self.revision => {
-                Some(KeysError::FutureRevision { asked: *revision, current: Revision(self.revision) })
+                Some(KeysError::FutureRevision { requested: *revision, current: Revision(self.revision) })
             }
             Command::Compact { revision } if revision.0 <= self.compacted => {
-                Some(KeysError::Compacted { asked: *revision, oldest: Revision(self.compacted) })
+                Some(KeysError::Compacted { requested: *revision, oldest: Revision(self.compacted) })
             }
             Command::LeaseGrant { id, .. } if self.leases.contains_key(id) => {
                 Some(KeysError::LeaseExists { id: *id })
@@ -258,31 +258,31 @@ impl Reference {
             .then_some(KeysError::LeaseNotFound { id: put.lease })
     }
 
-    fn change(&mut self, command: &Command, term: Term) -> Reply {
+    fn change(&mut self, command: &Command, term: Term) -> KeysResult {
         let revision = Revision::ZERO;
         match command {
-            Command::Put(put) => Reply::Put(self.put(put)),
-            Command::DeleteRange(delete) => Reply::DeleteRange(self.delete(delete)),
-            Command::Txn(txn) => Reply::Txn(self.txn(txn)),
+            Command::Put(put) => KeysResult::Put(self.put(put)),
+            Command::DeleteRange(delete) => KeysResult::DeleteRange(self.delete(delete)),
+            Command::Txn(txn) => KeysResult::Txn(self.txn(txn)),
             Command::Move(moving) => self.move_keys(moving),
             Command::Compact { revision: to } => {
                 self.compacted = to.0;
-                Reply::Compact { revision }
+                KeysResult::Compact { revision }
             }
             Command::LeaseGrant { id, ttl_seconds } => {
                 self.leases.insert(*id, *ttl_seconds);
-                Reply::LeaseGrant { revision, id: *id, ttl_seconds: *ttl_seconds }
+                KeysResult::LeaseGrant { revision, id: *id, ttl_seconds: *ttl_seconds }
             }
             Command::LeaseRevoke { id } => {
                 self.end_lease(*id);
-                Reply::LeaseRevoke { revision }
+                KeysResult::LeaseRevoke { revision }
             }
             Command::LeaseExpire { term: decided, ids } => {
                 let live = if *decided == term { ids.as_slice() } else { &[] };
                 let expired = live.iter().copied().filter(|id| self.end_lease(*id)).collect();
-                Reply::LeaseExpire { revision, expired }
+                KeysResult::LeaseExpire { revision, expired }
             }
-            Command::Alarm { .. } => Reply::Alarm { revision },
+            Command::Alarm { .. } => KeysResult::Alarm { revision },
             Command::Import(_) | Command::EndImport { .. } => unreachable!("answered before"),
             Command::ChangeUsers { change, .. } => {
                 self.auth_revision.0 += 1;
@@ -291,21 +291,21 @@ impl Reference {
                     UsersChange::Disable => self.asks = false,
                     _ => {}
                 }
-                Reply::UsersChanged { revision, current: self.auth_revision }
+                KeysResult::UsersChanged { revision, current: self.auth_revision }
             }
-            Command::Authorised { .. } => unreachable!("it is taken bare"),
+            Command::Authorized { .. } => unreachable!("it is taken bare"),
         }
     }
 
     /// The answer to a command of an import, or to any other while one is under way.
-    fn import(&mut self, command: &Command) -> Option<Reply> {
+    fn import(&mut self, command: &Command) -> Option<KeysResult> {
         let revision = Revision(self.revision);
-        let refused = |error| Some(Reply::Refused { revision, error });
+        let refused = |error| Some(KeysResult::Rejected { revision, error });
         let is_new = self.revision == 1 && self.compacted == 0;
         let (last, _) = self.importing.unwrap_or((1, u32::MAX));
         match command {
             Command::Import(_) | Command::EndImport { .. } if !is_new => {
-                refused(KeysError::ImportLate { revision })
+                refused(KeysError::ImportIntoUsedStore { revision })
             }
             Command::Import(import) => {
                 if let Some(lease) = import.leases.iter().find(|lease| self.leases.contains_key(&lease.id)) {
@@ -326,18 +326,18 @@ impl Reference {
                 import.changes.iter().for_each(|change| self.import_change(change));
                 self.importing =
                     Some(if import.changes.is_empty() { self.importing.unwrap_or((1, 0)) } else { last });
-                Some(Reply::Import { revision })
+                Some(KeysResult::Import { revision })
             }
             Command::EndImport { revision: to, compacted } if to.0 < last || compacted > to => {
                 refused(KeysError::ImportOrder { revision: *to, sub: 0 })
             }
             Command::EndImport { revision: to, compacted } => {
                 (self.revision, self.compacted, self.importing) = (to.0, compacted.0, None);
-                Some(Reply::Import { revision: *to })
+                Some(KeysResult::Import { revision: *to })
             }
             _ if self.importing.is_none() => None,
             Command::Alarm { .. } => None,
-            Command::LeaseExpire { .. } => Some(Reply::LeaseExpire { revision, expired: Vec::new() }),
+            Command::LeaseExpire { .. } => Some(KeysResult::LeaseExpire { revision, expired: Vec::new() }),
             _ => refused(KeysError::Importing),
         }
     }
@@ -347,7 +347,7 @@ impl Reference {
         let previous = self.at(key, main.0).is_some().then(|| self.kv(key, main.0, false));
         let put = change.put.as_ref();
         let meta = put.map_or(KeyMeta { mod_revision: main, ..KeyMeta::default() }, |put| KeyMeta {
-            create_revision: put.create,
+            create_revision: put.create_revision,
             mod_revision: main,
             version: put.version,
             lease: if self.leases.contains_key(&put.lease) { put.lease } else { 0 },
@@ -355,8 +355,8 @@ impl Reference {
         let value = put.map(|put| put.value.clone());
         self.keys.entry(key.clone()).or_default().push(Version { meta, value: value.clone() });
         let kind = if put.is_some() { EventKind::Put } else { EventKind::Delete };
-        let kv = KeyValue { key: key.clone(), meta, value: value.map_or(Value::Absent, Value::Here) };
-        self.events.entry(main.0).or_default().push(Event { kind, kv, previous });
+        let kv = KeyValue { key: key.clone(), meta, value: value.map_or(Value::Absent, Value::Inline) };
+        self.events.entry(main.0).or_default().push(KeyEvent { kind, kv, previous });
     }
 
     /// The keys that are live and begin with a prefix.
@@ -366,8 +366,8 @@ impl Reference {
         all
     }
 
-    fn move_refusal(&self, moving: &Move) -> Option<KeysError> {
-        let Move { from, to, replace, count } = moving;
+    fn move_refusal(&self, moving: &MovePrefix) -> Option<KeysError> {
+        let MovePrefix { from, to, replace, count } = moving;
         let keys = self.beginning(from);
         let again = |key: &Bytes| [&to[..], &key[from.len()..]].concat().starts_with(from);
         if to.starts_with(from) || to.len() > from.len() || keys.iter().any(again) {
@@ -375,14 +375,14 @@ impl Reference {
         }
         let found = keys.len() as u64;
         if let Some(wanted) = count.filter(|wanted| *wanted != found) {
-            return Some(KeysError::MoveIncomplete { found, wanted });
+            return Some(KeysError::MoveIncomplete { actual: actual_count, expected: expected_count });
         }
         let count = self.beginning(to).iter().filter(|key| !key.starts_with(from)).count() as u64;
         (!replace && count > 0).then_some(KeysError::MoveOntoKeys { count })
     }
 
-    fn move_keys(&mut self, moving: &Move) -> Reply {
-        let Move { from, to, .. } = moving;
+    fn move_keys(&mut self, moving: &MovePrefix) -> KeysResult {
+        let MovePrefix { from, to, .. } = moving;
         let mut replaced = self.beginning(to);
         replaced.retain(|key| !key.starts_with(from));
         replaced.iter().for_each(|key| self.delete_key(key));
@@ -400,7 +400,7 @@ impl Reference {
             self.delete_key(key);
         }
         let (moved, replaced) = (moved.len() as u64, replaced.len() as u64);
-        Reply::Move { revision: Revision::ZERO, moved, replaced }
+        KeysResult::Move { revision: Revision::ZERO, moved, replaced }
     }
 
     fn end_lease(&mut self, id: i64) -> bool {
@@ -423,8 +423,8 @@ impl Reference {
         (wanted && self.at(key, self.now()).is_some()).then(|| self.kv(key, self.now(), false))
     }
 
-    fn put(&mut self, put: &Put) -> PutReply {
-        let reply = PutReply { revision: Revision::ZERO, previous: self.previous(&put.key, put.prev_kv) };
+    fn put(&mut self, put: &Put) -> PutResult {
+        let reply = PutResult { revision: Revision::ZERO, previous: self.previous(&put.key, put.prev_kv) };
         let old = self.at(&put.key, self.now()).cloned();
         let meta = KeyMeta {
             create_revision: old.as_ref().map_or(Revision(self.now()), |old| old.meta.create_revision),
@@ -438,8 +438,8 @@ impl Reference {
         };
         let previous = self.previous(&put.key, true);
         self.keys.entry(put.key.clone()).or_default().push(Version { meta, value: Some(value.clone()) });
-        let kv = KeyValue { key: put.key.clone(), meta, value: Value::Here(value) };
-        self.events.entry(self.making).or_default().push(Event { kind: EventKind::Put, kv, previous });
+        let kv = KeyValue { key: put.key.clone(), meta, value: Value::Inline(value) };
+        self.events.entry(self.making).or_default().push(KeyEvent { kind: EventKind::Put, kv, previous });
         reply
     }
 
@@ -448,34 +448,34 @@ impl Reference {
         let meta = KeyMeta { mod_revision: Revision(self.now()), ..KeyMeta::default() };
         self.keys.entry(key.clone()).or_default().push(Version { meta, value: None });
         let kv = KeyValue { key: key.clone(), meta, value: Value::Absent };
-        self.events.entry(self.making).or_default().push(Event { kind: EventKind::Delete, kv, previous });
+        self.events.entry(self.making).or_default().push(KeyEvent { kind: EventKind::Delete, kv, previous });
     }
 
-    fn delete(&mut self, delete: &DeleteRange) -> DeleteReply {
+    fn delete(&mut self, delete: &DeleteRange) -> DeleteResult {
         let keys = self.live_keys(&delete.key, &delete.end, self.now());
         let previous = keys.iter().filter_map(|key| self.previous(key, delete.prev_kv)).collect();
         for key in &keys {
             self.delete_key(key);
         }
-        DeleteReply { revision: Revision::ZERO, deleted: keys.len() as u64, previous }
+        DeleteResult { revision: Revision::ZERO, deleted: keys.len() as u64, previous }
     }
 
-    fn txn(&mut self, txn: &Txn) -> TxnReply {
+    fn txn(&mut self, txn: &Txn) -> TxnResult {
         let succeeded = self.holds(&txn.compare);
         let branch = if succeeded { &txn.success } else { &txn.failure };
         let responses = branch
             .iter()
             .map(|op| match op {
-                Op::Put(put) => OpReply::Put(self.put(put)),
-                Op::DeleteRange(delete) => OpReply::DeleteRange(self.delete(delete)),
-                Op::Txn(txn) => OpReply::Txn(self.txn(txn)),
+                Op::Put(put) => OpResult::Put(self.put(put)),
+                Op::DeleteRange(delete) => OpResult::DeleteRange(self.delete(delete)),
+                Op::Txn(txn) => OpResult::Txn(self.txn(txn)),
                 Op::Range(query) => {
                     let reply = self.range(query, self.now()).expect("refused before anything changed");
-                    OpReply::Range(RangeReply { revision: Revision::ZERO, ..reply })
+                    OpResult::Range(RangeResult { revision: Revision::ZERO, ..reply })
                 }
             })
             .collect();
-        TxnReply { revision: Revision::ZERO, succeeded, responses }
+        TxnResult { revision: Revision::ZERO, succeeded, responses }
     }
 
     fn holds(&self, compares: &[Compare]) -> bool {
@@ -529,13 +529,13 @@ mod tests {
     fn revisions_versions_and_tombstones_count_as_in_etcd() {
         let mut reference = Reference::default();
         assert!(
-            matches!(reference.apply(&put("a", "1"), Term(1)), Reply::Put(p) if p.revision == Revision(2) && p.previous.is_none())
+            matches!(reference.apply(&put("a", "1"), Term(1)), KeysResult::Put(p) if p.revision == Revision(2) && p.previous.is_none())
         );
-        let Reply::Put(second) = reference.apply(&put("a", "2"), Term(1)) else {
+        let KeysResult::Put(second) = reference.apply(&put("a", "2"), Term(1)) else {
             panic!("a put answers as one")
         };
         assert_eq!(second.previous.unwrap().meta.version, 1);
-        let Reply::DeleteRange(gone) = reference.apply(&Command::DeleteRange(delete("b")), Term(1)) else {
+        let KeysResult::DeleteRange(gone) = reference.apply(&Command::DeleteRange(delete("b")), Term(1)) else {
             panic!()
         };
         assert_eq!((gone.revision, gone.deleted), (Revision(3), 0));
@@ -553,10 +553,10 @@ mod tests {
         reference.apply(&Command::LeaseGrant { id: 7, ttl_seconds: 5 }, Term(1));
         let expire = Command::LeaseExpire { term: Term(1), ids: vec![7] };
         assert!(
-            matches!(reference.apply(&expire, Term(2)), Reply::LeaseExpire { expired, .. } if expired.is_empty())
+            matches!(reference.apply(&expire, Term(2)), KeysResult::LeaseExpire { expired, .. } if expired.is_empty())
         );
         assert!(
-            matches!(reference.apply(&expire, Term(1)), Reply::LeaseExpire { expired, .. } if expired == [7])
+            matches!(reference.apply(&expire, Term(1)), KeysResult::LeaseExpire { expired, .. } if expired == [7])
         );
     }
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_ids::LogIndex;
 use quorate_models::staged::{
-    BLOBS_MAX, COMMAND_BYTES_MAX, Command, KEPT_NANOS, PIECES_MAX, Reply, STAGED_BYTES_MAX,
+    BLOBS_MAX, COMMAND_BYTES_MAX, Command, IDLE_TIMEOUT_NANOS, CHUNKS_MAX, StagedResult, STAGED_BYTES_MAX,
 };
-use quorate_models::{ModelId, Stamps};
+use quorate_models::{ModelId, EntryTimestamps};
 
 /// What an entry of this model comes to.
 pub enum Staging {
-    Told(Reply),
+    Told(StagedResult),
     /// This command takes effect.
     Whole(ModelId, Bytes),
 }
@@ -39,30 +39,30 @@ impl StagedReference {
         self.blobs.is_empty()
     }
 
-    pub fn apply(&mut self, command: Command, stamps: &Stamps) -> Staging {
+    pub fn apply(&mut self, command: Command, stamps: &EntryTimestamps) -> Staging {
         let now = stamps.cluster_time.0;
         Staging::Told(match command {
             Command::Begin { bytes } => {
                 let promised: u64 = self.blobs.values().map(|blob| blob.bytes).sum();
                 let is_short = bytes <= COMMAND_BYTES_MAX as u64;
                 if !is_short || self.blobs.len() == BLOBS_MAX || promised + bytes > STAGED_BYTES_MAX {
-                    Reply::Full
+                    StagedResult::Full
                 } else {
                     self.blobs.insert(stamps.index, Blob { bytes, pieces: BTreeMap::new(), touched: now });
-                    Reply::Begun
+                    StagedResult::Begun
                 }
             }
-            Command::Piece { blob, number, bytes } => match self.blobs.get_mut(&blob) {
-                None => Reply::Lost,
-                Some(blob) if blob.pieces.contains_key(&number) => Reply::Taken,
+            Command::Chunk { blob, number, bytes } => match self.blobs.get_mut(&blob) {
+                None => StagedResult::Lost,
+                Some(blob) if blob.pieces.contains_key(&number) => StagedResult::Stored,
                 Some(blob) => {
                     let there: usize = blob.pieces.values().map(Bytes::len).sum();
-                    if number >= PIECES_MAX || (there + bytes.len()) as u64 > blob.bytes {
-                        Reply::Lost
+                    if number >= CHUNKS_MAX || (there + bytes.len()) as u64 > blob.bytes {
+                        StagedResult::Lost
                     } else {
                         blob.pieces.insert(number, bytes);
                         blob.touched = now;
-                        Reply::Taken
+                        StagedResult::Stored
                     }
                 }
             },
@@ -74,15 +74,15 @@ impl StagedReference {
                     self.whole += 1;
                     return Staging::Whole(commit.model, whole.into());
                 }
-                Reply::Lost
+                StagedResult::Lost
             }
             Command::Expire => {
-                let left = self.blobs.iter().find(|(_, blob)| blob.touched + KEPT_NANOS <= now);
+                let left = self.blobs.iter().find(|(_, blob)| blob.touched + IDLE_TIMEOUT_NANOS <= now);
                 if let Some(name) = left.map(|(name, _)| *name) {
                     self.blobs.remove(&name);
                     self.expired += 1;
                 }
-                Reply::Expired
+                StagedResult::Expired
             }
         })
     }

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use quorate_ids::{LogIndex, TreeIndex};
-use quorate_models::Stamps;
-use quorate_models::tree::{Action, Command, Event, Get, Node, Reply, TreeError, Watch};
+use quorate_models::EntryTimestamps;
+use quorate_models::tree::{TreeAction, Command, TreeEvent, GetQuery, Node, TreeResult, TreeError, Watch};
 
 use super::tree_reference::Reference;
 use super::{Checked, Violation, ensure};
@@ -19,7 +19,7 @@ pub struct TreeOracle {
     reference: Reference,
     /// The tree after each change, by its index.
     states: BTreeMap<u64, Reference>,
-    events: BTreeMap<u64, Event>,
+    events: BTreeMap<u64, TreeEvent>,
     /// The tree's index after each log index.
     indexes: Vec<u64>,
     /// Until when a client knows that what this index wrote is there, unless somebody changes it.
@@ -54,17 +54,17 @@ impl TreeOracle {
     }
 
     /// A command of the tree is committed, at virtual time `now`.
-    pub fn apply(&mut self, command: &Command, stamps: &Stamps, now: u64) -> Checked<Reply> {
+    pub fn apply(&mut self, command: &Command, stamps: &EntryTimestamps, now: u64) -> Checked<TreeResult> {
         if self.states.is_empty() {
             self.states.insert(0, self.reference.clone());
         }
         let reply = self.reference.apply(command, stamps);
         let events = std::mem::take(&mut self.reference.events);
         self.counts.changes += events.len() as u64;
-        self.counts.refused += u64::from(matches!(reply, Reply::Refused { .. }));
-        self.counts.outdated += u64::from(matches!(reply, Reply::Outdated { .. }));
-        self.counts.auth_changes += u64::from(matches!(reply, Reply::AuthChanged { .. }));
-        for event in events.values().filter(|event| event.action == Action::Expire) {
+        self.counts.refused += u64::from(matches!(reply, TreeResult::Rejected { .. }));
+        self.counts.outdated += u64::from(matches!(reply, TreeResult::StaleAuth { .. }));
+        self.counts.auth_changes += u64::from(matches!(reply, TreeResult::AuthChanged { .. }));
+        for event in events.values().filter(|event| event.action == TreeAction::Expire) {
             self.counts.expired += 1;
             let ended = event.previous.as_ref().expect("a node that ended was there");
             // A directory that a write made on its way has the same index as the file, and may get a TTL of its own.
@@ -95,17 +95,17 @@ impl TreeOracle {
     }
 
     /// A client that asked at `since` was told of this change.
-    pub fn answered(&mut self, command: &Command, reply: &Reply, since: u64) {
+    pub fn answered(&mut self, command: &Command, reply: &TreeResult, since: u64) {
         let (Command::Set(write)
         | Command::Create(write)
         | Command::CreateInOrder { write, .. }
         | Command::Update(write)
-        | Command::CompareAndSwap { write, .. }) = command.bare()
+        | Command::CompareAndSwap { write, .. }) = command.without_auth()
         else {
             return;
         };
         // A directory's own index does not move with its TTL: it would not tell two TTLs apart.
-        if let (Reply::Changed(event), Some(seconds)) = (reply, write.ttl_seconds)
+        if let (TreeResult::Changed(event), Some(seconds)) = (reply, write.ttl_seconds)
             && !event.node.dir
         {
             // Members' clocks drift by less than half a percent.
@@ -118,7 +118,7 @@ impl TreeOracle {
         &mut self,
         member: usize,
         floor: Option<LogIndex>,
-        get: &Get,
+        get: &GetQuery,
         got: Result<(TreeIndex, Node, Vec<Node>), TreeError>,
     ) -> Checked {
         self.counts.reads += 1;
@@ -158,15 +158,15 @@ impl TreeOracle {
     }
 
     /// A watcher was given `events`, and has everything through `through` now.
-    pub fn given(&mut self, watched: &mut TreeWatched, events: &[Event], through: TreeIndex) -> Checked {
+    pub fn given(&mut self, watched: &mut TreeWatched, events: &[TreeEvent], through: TreeIndex) -> Checked {
         ensure!(
             through <= self.reference.index(),
             "a tree watch shows index {through}, which is not committed"
         );
         let due = self.events.range(watched.next.0..=through.0.max(watched.next.0));
         let due = due.map(|(_, event)| event).filter(|event| event.index <= through);
-        let expected: Vec<&Event> = due.filter(|event| watched.watch.wants(event)).collect();
-        let got: Vec<&Event> = events.iter().collect();
+        let expected: Vec<&TreeEvent> = due.filter(|event| watched.watch.matches(event)).collect();
+        let got: Vec<&TreeEvent> = events.iter().collect();
         ensure!(
             got == expected,
             "a tree watch of {:?} from {} was given\n  {got:?}\nwhere the log has\n  {expected:?}",

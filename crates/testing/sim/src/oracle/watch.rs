@@ -1,7 +1,7 @@
 //! What a watcher was given, against the history.
 
 use quorate_ids::Revision;
-use quorate_models::keys::{Event, RangeEnd};
+use quorate_models::keys::{KeyEvent, RangeEnd};
 
 use bytes::Bytes;
 
@@ -18,7 +18,7 @@ pub struct Watched {
 impl Watched {
     /// Whether this watch is about the event's key.
     #[must_use]
-    pub fn wants(&self, event: &Event) -> bool {
+    pub fn wants(&self, event: &KeyEvent) -> bool {
         let key = &event.kv.key;
         match &self.end {
             RangeEnd::Single => *key == self.key,
@@ -28,7 +28,7 @@ impl Watched {
     }
 
     /// The watcher was given `events`, and told that it now has everything through `through`.
-    pub fn given(&mut self, oracle: &mut Oracle, events: &[Event], through: Revision) -> Checked {
+    pub fn given(&mut self, oracle: &mut Oracle, events: &[KeyEvent], through: Revision) -> Checked {
         ensure!(
             through.0 <= oracle.reference().revision(),
             "a watch shows revision {through}, which is not committed"

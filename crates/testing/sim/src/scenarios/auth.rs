@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_models::accounts::{self, UsersChange, users_state};
 use quorate_models::keys;
 use quorate_models::tree::{
-    AuthChange, AuthRevision, Authority, Command, Path, Reply, Role, User, Write, auth_state,
+    AuthChange, AuthRevision, Authorization, Command, Path, TreeResult, Role, User, NodeWrite, auth_state,
 };
 
 use super::Scenario;
@@ -28,17 +28,17 @@ fn revision(s: &Script, member: usize) -> AuthRevision {
 /// Changes users and roles, as one that knows those of this member.
 fn change(s: &mut Script, member: usize, change: AuthChange) -> Checked {
     let at = revision(s, member);
-    let reply = s.tree(member, &Command::ChangeAuth { at, change })?;
-    ensure!(matches!(reply, Reply::AuthChanged { .. }), "{reply:?}");
+    let reply = s.tree(member, &Command::ChangeAuth { auth_revision: at, change })?;
+    ensure!(matches!(reply, TreeResult::AuthChanged { .. }), "{reply:?}");
     Ok(())
 }
 
-fn write(s: &mut Script, member: usize, revision: AuthRevision, value: &'static str) -> Checked<Reply> {
+fn write(s: &mut Script, member: usize, revision: AuthRevision, value: &'static str) -> Checked<TreeResult> {
     let path = Path::clean(b"/a/b").expect("a short path");
     let value = Bytes::from_static(value.as_bytes());
-    let write = Write { path, value, dir: false, ttl_seconds: None, refresh: false };
-    let authority = Authority { revision, user: Some("u".to_owned()) };
-    s.tree(member, &Command::Authorised { authority, command: Box::new(Command::Set(write)) })
+    let write = NodeWrite { path, value, dir: false, ttl_seconds: None, refresh: false };
+    let authority = Authorization { revision, user: Some("u".to_owned()) };
+    s.tree(member, &Command::Authorized { authority, command: Box::new(Command::Set(write)) })
 }
 
 fn role(patterns: &[&str]) -> Role {
@@ -62,13 +62,13 @@ fn outdated(s: &mut Script) -> Checked {
     s.until("all know", Script::all_applied)?;
     let known = revision(s, away);
     let reply = write(s, away, known, "allowed")?;
-    ensure!(matches!(reply, Reply::Changed(_)), "a command that users and roles allow: {reply:?}");
+    ensure!(matches!(reply, TreeResult::Changed(_)), "a command that users and roles allow: {reply:?}");
 
     s.cut_off(away);
     change(s, leader, AuthChange::PutRole(role(&["/nothing"])))?;
     s.heal();
     let reply = write(s, away, known, "no longer allowed")?;
-    ensure!(matches!(reply, Reply::Outdated { .. }), "a right was taken back, and used: {reply:?}");
+    ensure!(matches!(reply, TreeResult::StaleAuth { .. }), "a right was taken back, and used: {reply:?}");
 
     s.cut_off(away);
     change(s, leader, AuthChange::RemoveUser("u".to_owned()))?;
@@ -84,10 +84,10 @@ fn outdated(s: &mut Script) -> Checked {
     s.leader()?;
     for member in 0..s.members() {
         let reply = write(s, member, known, "long gone")?;
-        ensure!(matches!(reply, Reply::Outdated { .. }), "m{member}: {reply:?}");
+        ensure!(matches!(reply, TreeResult::StaleAuth { .. }), "m{member}: {reply:?}");
         let now = revision(s, member);
         let reply = write(s, member, now, "by those of now")?;
-        ensure!(matches!(reply, Reply::Changed(_)), "m{member}: {reply:?}");
+        ensure!(matches!(reply, TreeResult::Changed(_)), "m{member}: {reply:?}");
     }
     Ok(())
 }
@@ -98,8 +98,8 @@ pub(super) fn users_revision(s: &Script, member: usize) -> AuthRevision {
 
 pub(super) fn change_users(s: &mut Script, member: usize, change: UsersChange) -> Checked {
     let at = users_revision(s, member);
-    let reply = s.does(member, &keys::Command::ChangeUsers { at, change })?;
-    ensure!(matches!(reply, keys::Reply::UsersChanged { .. }), "{reply:?}");
+    let reply = s.does(member, &keys::Command::ChangeUsers { auth_revision: at, change })?;
+    ensure!(matches!(reply, keys::KeysResult::UsersChanged { .. }), "{reply:?}");
     Ok(())
 }
 
@@ -108,11 +108,11 @@ pub(super) fn put(
     member: usize,
     revision: Option<AuthRevision>,
     value: &'static str,
-) -> Checked<keys::Reply> {
+) -> Checked<keys::KeysResult> {
     let put = crate::world::script::put("a", value);
     let Some(revision) = revision else { return s.does(member, &put) };
-    let authority = Authority { revision, user: Some("u".to_owned()) };
-    s.does(member, &keys::Command::Authorised { authority, command: Box::new(put) })
+    let authority = Authorization { revision, user: Some("u".to_owned()) };
+    s.does(member, &keys::Command::Authorized { authority, command: Box::new(put) })
 }
 
 /// The same with users and roles of etcd v3; and who is on nobody's behalf gets nowhere once clients are asked, through a
@@ -134,23 +134,23 @@ fn outdated_keys(s: &mut Script) -> Checked {
     change_users(s, leader, UsersChange::PutUser(user()))?;
     s.until("all know", Script::all_applied)?;
     let reply = put(s, away, None, "nobody is asked")?;
-    ensure!(matches!(reply, keys::Reply::Put(_)), "{reply:?}");
+    ensure!(matches!(reply, keys::KeysResult::Put(_)), "{reply:?}");
 
     s.cut_off(away);
     change_users(s, leader, UsersChange::Enable { secret: Bytes::from_static(b"secret") })?;
     s.heal();
     let reply = put(s, away, None, "by nobody")?;
-    ensure!(matches!(reply, keys::Reply::Outdated { .. }), "a command of nobody's took effect: {reply:?}");
+    ensure!(matches!(reply, keys::KeysResult::StaleAuth { .. }), "a command of nobody's took effect: {reply:?}");
     s.until("all know", Script::all_applied)?;
     let known = users_revision(s, away);
     let reply = put(s, away, Some(known), "allowed")?;
-    ensure!(matches!(reply, keys::Reply::Put(_)), "a command that users and roles allow: {reply:?}");
+    ensure!(matches!(reply, keys::KeysResult::Put(_)), "a command that users and roles allow: {reply:?}");
 
     s.cut_off(away);
     change_users(s, leader, role("nothing"))?;
     s.heal();
     let reply = put(s, away, Some(known), "no longer allowed")?;
-    ensure!(matches!(reply, keys::Reply::Outdated { .. }), "a right was taken back, and used: {reply:?}");
+    ensure!(matches!(reply, keys::KeysResult::StaleAuth { .. }), "a right was taken back, and used: {reply:?}");
 
     (0..s.members()).for_each(|member| s.crash(member, CrashKind::Power));
     for member in 0..s.members() {
@@ -159,10 +159,10 @@ fn outdated_keys(s: &mut Script) -> Checked {
     s.leader()?;
     for member in 0..s.members() {
         let reply = put(s, member, Some(known), "long gone")?;
-        ensure!(matches!(reply, keys::Reply::Outdated { .. }), "m{member}: {reply:?}");
+        ensure!(matches!(reply, keys::KeysResult::StaleAuth { .. }), "m{member}: {reply:?}");
         let now = users_revision(s, member);
         let reply = put(s, member, Some(now), "by those of now")?;
-        ensure!(matches!(reply, keys::Reply::Put(_)), "m{member}: {reply:?}");
+        ensure!(matches!(reply, keys::KeysResult::Put(_)), "m{member}: {reply:?}");
     }
     Ok(())
 }

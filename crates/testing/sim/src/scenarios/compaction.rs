@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_ids::Revision;
 use quorate_models::keys::{
-    Command, DeleteRange, RangeEnd, RangeQuery, compacted_revision, current_revision, forgotten_revision,
+    Command, DeleteRange, RangeEnd, RangeQuery, compacted_revision, current_revision, physically_compacted_revision,
     hash_kv,
 };
 
@@ -112,7 +112,7 @@ fn cut_short(s: &mut Script) -> Checked {
 }
 
 fn forgotten(s: &Script, member: usize) -> Option<Revision> {
-    s.store(member).map(|store| forgotten_revision(&store.read()))
+    s.store(member).map(|store| physically_compacted_revision(&store.read()))
 }
 
 fn has_begun(s: &Script, member: usize) -> bool {

@@ -204,14 +204,14 @@ fn users_asked(s: &mut Script) -> Checked {
         for on in [true, false] {
             if round == 0 {
                 let change = if on { AuthChange::Enable { role: None } } else { AuthChange::Disable };
-                let reply = s.tree(host, &tree::Command::ChangeAuth { at: at(s), change })?;
-                ensure!(matches!(reply, tree::Reply::AuthChanged { .. }), "{reply:?}");
+                let reply = s.tree(host, &tree::Command::ChangeAuth { auth_revision: at(s), change })?;
+                ensure!(matches!(reply, tree::TreeResult::AuthChanged { .. }), "{reply:?}");
             } else {
                 let secret = Bytes::from_static(b"secret");
                 let change = if on { UsersChange::Enable { secret } } else { UsersChange::Disable };
                 let at = of_keys(s).unwrap_or_default();
-                let reply = s.does(host, &keys::Command::ChangeUsers { at, change })?;
-                ensure!(matches!(reply, keys::Reply::UsersChanged { .. }), "{reply:?}");
+                let reply = s.does(host, &keys::Command::ChangeUsers { auth_revision: at, change })?;
+                ensure!(matches!(reply, keys::KeysResult::UsersChanged { .. }), "{reply:?}");
             }
             if on {
                 // Another member, which may be behind.

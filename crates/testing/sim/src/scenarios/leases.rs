@@ -1,6 +1,6 @@
 //! Leases that leaders of the past ended.
 
-use quorate_models::keys::{Command, LeaseAnswer, Put, Reply};
+use quorate_models::keys::{Command, LeaseStatus, Put, KeysResult};
 
 use super::{Scenario, shows};
 use crate::oracle::{Checked, Violation, ensure};
@@ -22,7 +22,7 @@ fn grant(s: &mut Script, leader: usize, lease: i64) -> Checked {
     s.does(leader, &Command::LeaseGrant { id: lease, ttl_seconds: TTL_SECONDS })?;
     let Command::Put(put) = put("k", "leased") else { return Err(Violation("no put".to_owned())) };
     let reply = s.does(leader, &Command::Put(Put { lease, ..put }))?;
-    ensure!(matches!(reply, Reply::Put(_)), "{reply:?}");
+    ensure!(matches!(reply, KeysResult::Put(_)), "{reply:?}");
     Ok(())
 }
 
@@ -32,7 +32,7 @@ fn renew(s: &mut Script, member: usize, lease: i64) -> Checked<Told> {
 }
 
 fn is_alive(told: &Told) -> bool {
-    matches!(told, Told::Lease(LeaseAnswer::Alive { .. }))
+    matches!(told, Told::Lease(LeaseStatus::Alive { .. }))
 }
 
 /// The leader applies nothing from before a lease runs out until it has lost its leadership to another, at which the lease is

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use quorate_models::accounts::{Access, Permission, Role, User, UsersChange};
-use quorate_models::keys::Reply;
+use quorate_models::keys::KeysResult;
 use quorate_replica::MembershipRequest;
 use quorate_replica::pipeline::COMPARE_EVERY;
 
@@ -39,8 +39,8 @@ fn all_take(s: &mut Script, members: &[usize]) -> Checked {
     for &member in members {
         // One that was just started may not know the users of now yet; a face judges anew then, too.
         let mut reply = None;
-        while !matches!(reply, Some(Reply::Put(_))) {
-            ensure!(matches!(reply, None | Some(Reply::Outdated { .. })), "member {member}: {reply:?}");
+        while !matches!(reply, Some(KeysResult::Put(_))) {
+            ensure!(matches!(reply, None | Some(KeysResult::StaleAuth { .. })), "member {member}: {reply:?}");
             let at = users_revision(s, member);
             reply = Some(put(s, member, Some(at), "by a user")?);
         }

@@ -18,7 +18,7 @@ mod snapshots;
 mod survivor;
 mod watches;
 
-use quorate_models::keys::{RangeReply, Value};
+use quorate_models::keys::{RangeResult, Value};
 use quorate_replica::joining::Admits;
 
 use crate::nemesis::Plan;
@@ -147,9 +147,9 @@ pub fn all() -> impl Iterator<Item = Scenario> {
 }
 
 /// Whether a read of one key shows this value.
-fn shows(reply: &RangeReply, value: &str) -> bool {
+fn shows(reply: &RangeResult, value: &str) -> bool {
     let [kv] = &reply.kvs[..] else { return false };
-    matches!(&kv.value, Value::Here(bytes) if bytes == value.as_bytes())
+    matches!(&kv.value, Value::Inline(bytes) if bytes == value.as_bytes())
 }
 
 /// So many puts of values of so many bytes, one after the other, over a few keys.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quorate_ids::Revision;
-use quorate_models::keys::{Command, Import, ImportedChange, ImportedLease, ImportedPut, KeysError, Reply};
+use quorate_models::keys::{Command, Import, ImportedChange, ImportedLease, ImportedPut, KeysError, KeysResult};
 
 use crate::rng::Rng;
 
@@ -56,12 +56,12 @@ impl Importing {
 
     /// Takes an answer; true once it was the last one. What is refused because it is there already arrived when its answer
     /// got lost.
-    pub fn answered(&mut self, reply: &Reply) -> bool {
+    pub fn answered(&mut self, reply: &KeysResult) -> bool {
         let is_there = match reply {
-            Reply::Import { .. } => true,
-            Reply::Refused { error, .. } => matches!(
+            KeysResult::Import { .. } => true,
+            KeysResult::Rejected { error, .. } => matches!(
                 error,
-                KeysError::ImportOrder { .. } | KeysError::ImportLate { .. } | KeysError::LeaseExists { .. }
+                KeysError::ImportOrder { .. } | KeysError::ImportIntoUsedStore { .. } | KeysError::LeaseExists { .. }
             ),
             _ => false,
         };
@@ -89,7 +89,7 @@ fn history(rng: &mut Rng, keys: u64, last: u64) -> Vec<ImportedChange> {
                 *version += 1;
                 let lease = if rng.one_in(4) { FIRST_LEASE + rng.below(LEASES_MAX as u64) as i64 } else { 0 };
                 let value = Bytes::from(format!("imported.{revision}.{sub}"));
-                Some(ImportedPut { create: *create, version: *version, lease, value })
+                Some(ImportedPut { create_revision: *create, version: *version, lease, value })
             };
             changes.push(ImportedChange { revision, sub, key, put });
         }

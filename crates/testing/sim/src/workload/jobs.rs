@@ -1,9 +1,9 @@
 //! What executors and users ask of the jobs: few processes for few executors, so that they get in each other's way.
 
-use quorate_models::jobs::import::{Batch, Item, Run, Thing};
+use quorate_models::jobs::import::{ImportBatch, ImportItem, ImportedProcess, ImportedObject};
 use quorate_models::jobs::{
-    Action, Attempt, Command, Executor, Id, Identity, Job, Limits, Name, Needs, NewCron, Nonce, Number,
-    Outcome, Placement, Policy, Recurring, Reply, Salt, Schedule, State, Which,
+    JobsAction, AssignAttempt, Command, Executor, ObjectId, Identity, JobSpec, ProcessLimits, Name, Resources, NewCron, Nonce, ObjectNumber,
+    ProcessOutcome, Placement, JobsPolicy, WorkflowTemplate, JobsResult, Salt, Schedule, ProcessState, Selection,
 };
 
 use crate::rng::Rng;
@@ -61,9 +61,9 @@ pub struct JobsWishes {
     known: u8,
     attempts: u64,
     /// Asked again until it was answered.
-    unanswered: Option<Attempt>,
-    runs: Vec<Number>,
-    seen: Vec<Number>,
+    unanswered: Option<AssignAttempt>,
+    runs: Vec<ObjectNumber>,
+    seen: Vec<ObjectNumber>,
 }
 
 fn name(text: &str) -> Name {
@@ -97,10 +97,10 @@ impl JobsWishes {
         if self.mix.per_mille == 0 || self.rng.below(1000) >= self.mix.per_mille {
             return None;
         }
-        let by = |by, action| Some(Command { by, action });
+        let by = |by, action| Some(Command { sender: command_by, action });
         match self.known {
-            0 => by(SERVER, Action::Found { salt: Salt([7; 16]) }),
-            1 => by(SERVER, Action::AddColony { name: colony(), id: OWNER }),
+            0 => by(SERVER, JobsAction::Bootstrap { salt: Salt([7; 16]) }),
+            1 => by(SERVER, JobsAction::AddColony { name: colony(), id: OWNER }),
             2 => {
                 let executor = Executor {
                     name: self.name.clone(),
@@ -108,10 +108,10 @@ impl JobsWishes {
                     kind: self.kind.clone(),
                     ..Executor::default()
                 };
-                by(OWNER, Action::AddExecutor { colony: colony(), executor, document: Default::default() })
+                by(OWNER, JobsAction::AddExecutor { colony: colony(), executor, document: Default::default() })
             }
             3 => {
-                by(OWNER, Action::JudgeExecutor { colony: colony(), name: self.name.clone(), approved: true })
+                by(OWNER, JobsAction::SetExecutorApproval { colony: colony(), name: self.name.clone(), approved: true })
             }
             _ if self.mix.upkeep && self.mix.guards && self.rng.one_in(5) => by(self.own, self.guard()),
             _ if self.mix.upkeep && self.rng.one_in(5) => Some(self.upkeep()),
@@ -122,97 +122,97 @@ impl JobsWishes {
         }
     }
 
-    fn guard(&mut self) -> Action {
-        let attempt = Attempt(u128::from(self.attempts.saturating_sub(self.rng.below(4))).to_be_bytes());
+    fn guard(&mut self) -> JobsAction {
+        let attempt = AssignAttempt(u128::from(self.attempts.saturating_sub(self.rng.below(4))).to_be_bytes());
         match self.rng.below(5) {
-            0 => Action::SetSpace { bytes_max: *self.rng.pick(&[0, 1, 1]) },
+            0 => JobsAction::SetSpace { bytes_max: *self.rng.pick(&[0, 1, 1]) },
             1 => {
                 let (issued, forget_before) = (self.rng.below(8), self.rng.below(4));
-                Action::UseNonce(Nonce { issued, digest: [0; 16], attempt, forget_before })
+                JobsAction::UseNonce(Nonce { issued, digest: [0; 16], attempt, forget_before })
             }
-            2 => Action::GiveBack { process: self.runs.first().copied().unwrap_or_default(), attempt },
-            _ => Action::Assign { colony: colony(), attempt, offer: Needs::default() },
+            2 => JobsAction::Unassign { process: self.runs.first().copied().unwrap_or_default(), attempt },
+            _ => JobsAction::Assign { colony: colony(), attempt, offer: Resources::default() },
         }
     }
 
     fn upkeep(&mut self) -> Command {
         let action = match self.rng.below(5) {
-            0 => Action::SetPolicy(Policy {
+            0 => JobsAction::SetPolicy(JobsPolicy {
                 backlog_max: *self.rng.pick(&[0, 5, 1000, 1000, 1000]),
                 lease_secs: self.rng.below(4) as u32,
                 logs_max: 0,
             }),
-            1 => Action::Written { through: self.rng.below(40) },
-            2 => return Command { by: self.own, action: Action::Renew },
+            1 => JobsAction::MarkWritten { through: self.rng.below(40) },
+            2 => return Command { sender: self.own, action: JobsAction::RenewLease },
             // As a server does that has not heard what became of it.
             3 => {
-                let attempt = Attempt(u128::from(self.attempts).to_be_bytes());
+                let attempt = AssignAttempt(u128::from(self.attempts).to_be_bytes());
                 return Command {
-                    by: self.own,
-                    action: Action::Assign { colony: colony(), attempt, offer: Needs::default() },
+                    sender: self.own,
+                    action: JobsAction::Assign { colony: colony(), attempt, offer: Resources::default() },
                 };
             }
             _ => {
-                let run = Run {
+                let run = ImportedProcess {
                     job: self.job(),
-                    state: *self.rng.pick(&State::ALL),
+                    state: *self.rng.pick(&ProcessState::ALL),
                     executor: self.name.clone(),
-                    ..Run::default()
+                    ..ImportedProcess::default()
                 };
-                let id = Some(Id([self.rng.below(256) as u8; 32]));
-                let item = Item { colony: colony(), id, thing: Thing::Process(Box::new(run)) };
-                Action::Import(Batch {
+                let id = Some(ObjectId([self.rng.below(256) as u8; 32]));
+                let item = ImportItem { colony: colony(), id, object: ImportedObject::Process(Box::new(run)) };
+                JobsAction::Import(ImportBatch {
                     source: Name::default(),
                     after: self.rng.below(3),
                     items: vec![Some(item)],
                 })
             }
         };
-        Command { by: SERVER, action }
+        Command { sender: SERVER, action }
     }
 
-    fn job(&mut self) -> Job {
+    fn job(&mut self) -> JobSpec {
         let executor_type = name(&format!("t{}", self.rng.below(TYPES)));
         let hurried = self.rng.below(1000) < self.mix.hurried_per_mille;
         let mut seconds = |most| if hurried { self.rng.between(1, most) as i32 } else { -1 };
-        let limits = Limits { run_secs: seconds(3), wait_secs: seconds(20), retries: seconds(3) };
+        let limits = ProcessLimits { run_secs: seconds(3), wait_secs: seconds(20), retries: seconds(3) };
         let executors = if self.rng.one_in(6) { vec![self.name.clone()] } else { Vec::new() };
-        Job {
+        JobSpec {
             spec: "{}".to_owned(),
             placement: Placement { executor_type, ..Placement::default() },
             executors,
             priority: self.rng.below(3) as i32,
             limits,
-            ..Job::default()
+            ..JobSpec::default()
         }
     }
 
     /// Each process but the first may wait for one before it.
-    fn workflow(&mut self) -> Vec<Job> {
+    fn workflow(&mut self) -> Vec<JobSpec> {
         let count = self.rng.between(1, 5) as usize;
         let parents = |rng: &mut Rng, place: usize| match place {
             0 => Vec::new(),
             _ if rng.one_in(4) => Vec::new(),
             _ => vec![rng.below(place as u64) as u32],
         };
-        (0..count).map(|place| Job { parents: parents(&mut self.rng, place), ..self.job() }).collect()
+        (0..count).map(|place| JobSpec { parents: parents(&mut self.rng, place), ..self.job() }).collect()
     }
 
-    fn some(&mut self) -> Number {
-        if self.seen.is_empty() { Number(1) } else { *self.rng.pick(&self.seen) }
+    fn some(&mut self) -> ObjectNumber {
+        if self.seen.is_empty() { ObjectNumber(1) } else { *self.rng.pick(&self.seen) }
     }
 
-    fn action(&mut self) -> Action {
+    fn action(&mut self) -> JobsAction {
         match self.rng.below(100) {
-            0..25 => Action::Submit { colony: colony(), job: self.job() },
-            25..32 => Action::SubmitGraph { colony: colony(), jobs: self.workflow() },
+            0..25 => JobsAction::Submit { colony: colony(), job: self.job() },
+            25..32 => JobsAction::SubmitGraph { colony: colony(), jobs: self.workflow() },
             32..65 => {
                 let attempt = self.unanswered.unwrap_or_else(|| {
                     self.attempts += 1;
-                    Attempt(u128::from(self.attempts).to_be_bytes())
+                    AssignAttempt(u128::from(self.attempts).to_be_bytes())
                 });
                 self.unanswered = Some(attempt);
-                Action::Assign { colony: colony(), attempt, offer: Needs::default() }
+                JobsAction::Assign { colony: colony(), attempt, offer: Resources::default() }
             }
             65..92 => {
                 // Now and then one that it does not run, or not any more.
@@ -224,42 +224,42 @@ impl JobsWishes {
                     self.some()
                 };
                 let outcome = match self.rng.one_in(4) {
-                    true => Outcome::Failure { errors: "[\"broken\"]".to_owned() },
-                    false => Outcome::Success { out: "[1]".to_owned() },
+                    true => ProcessOutcome::Failure { errors: "[\"broken\"]".to_owned() },
+                    false => ProcessOutcome::Success { output: "[1]".to_owned() },
                 };
-                Action::Close { process, outcome }
+                JobsAction::Close { process, outcome }
             }
-            92..95 => Action::Cancel { process: self.some() },
-            95..98 => Action::RemoveProcesses(Which::One(self.some())),
+            92..95 => JobsAction::Cancel { process: self.some() },
+            95..98 => JobsAction::RemoveProcesses(Selection::One(self.some())),
             _ if self.mix.crons => self.cron(),
-            _ => Action::Submit { colony: colony(), job: self.job() },
+            _ => JobsAction::Submit { colony: colony(), job: self.job() },
         }
     }
 
-    fn cron(&mut self) -> Action {
+    fn cron(&mut self) -> JobsAction {
         let interval_secs = self.rng.between(5, 30) as u32;
-        Action::AddCron(NewCron {
+        JobsAction::AddCron(NewCron {
             colony: colony(),
             name: name("cron"),
             schedule: Schedule { interval_secs, ..Schedule::default() },
-            next: self.rng.between(1, 30) * 1_000_000_000,
+            next_run_ns: self.rng.between(1, 30) * 1_000_000_000,
             waits_for_previous: self.rng.one_in(2),
-            starts: Recurring { text: String::new(), jobs: self.workflow() },
+            workflow: WorkflowTemplate { spec: String::new(), jobs: self.workflow() },
         })
     }
 
     /// What was asked last was answered.
-    pub fn heard(&mut self, reply: &Reply) {
+    pub fn heard(&mut self, reply: &JobsResult) {
         self.unanswered = None;
         if self.known < 4 {
             self.known += 1;
         }
         match reply {
-            Reply::Assigned(process) => {
+            JobsResult::Assigned(process) => {
                 self.runs.push(*process);
                 self.seen.push(*process);
             }
-            Reply::Made(number) => self.seen.push(*number),
+            JobsResult::Stored(number) => self.seen.push(*number),
             _ => {}
         }
         let surplus = self.seen.len().saturating_sub(KNOWN_MAX);

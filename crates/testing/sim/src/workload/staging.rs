@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_ids::LogIndex;
 use quorate_models::ModelId;
-use quorate_models::staged::{COMMAND_BYTES_MAX, Command, Cut, KEPT_NANOS, Reply, encode};
+use quorate_models::staged::{COMMAND_BYTES_MAX, Command, ChunkedCommand, IDLE_TIMEOUT_NANOS, StagedResult, encode};
 
 use crate::rng::Rng;
 
@@ -21,7 +21,7 @@ pub struct Staging {
 }
 
 struct UnderWay {
-    cut: Cut,
+    cut: ChunkedCommand,
     /// It reserves all that one command may, and leaves it there.
     hoards: bool,
     blob: Option<LogIndex>,
@@ -62,8 +62,8 @@ impl Staging {
             return false;
         }
         let pieces = self.rng.between(1, PIECES_MAX) as usize;
-        let cut = Cut::into_pieces_of(command.len().div_ceil(pieces).max(1), model, command.clone());
-        let mut left: Vec<u32> = (0..cut.pieces()).rev().collect();
+        let cut = ChunkedCommand::with_chunk_size(command.len().div_ceil(pieces).max(1), model, command.clone());
+        let mut left: Vec<u32> = (0..cut.chunk_count()).rev().collect();
         if self.rng.one_in(3) {
             let (one, other) = (self.rng.below(left.len() as u64), self.rng.below(left.len() as u64));
             left.swap(one as usize, other as usize);
@@ -86,25 +86,25 @@ impl Staging {
         Some(match (blob, left.last()) {
             (None, _) if *hoards => encode(&Command::Begin { bytes: COMMAND_BYTES_MAX as u64 }),
             (None, _) => cut.begin(),
-            (Some(blob), Some(number)) => cut.piece(*blob, *number),
+            (Some(blob), Some(number)) => cut.chunk(*blob, *number),
             (Some(blob), None) => cut.commit(*blob),
         })
     }
 
     /// An entry of the staging was applied at `index`. False where the command must have taken effect and did not.
     #[must_use]
-    pub fn heard(&mut self, reply: &Reply, index: LogIndex, now: u64) -> bool {
+    pub fn heard(&mut self, reply: &StagedResult, index: LogIndex, now: u64) -> bool {
         let Some(under_way) = &mut self.under_way else { return false };
         match reply {
-            Reply::Begun if !under_way.hoards => under_way.blob = Some(index),
-            Reply::Taken => {
+            StagedResult::Begun if !under_way.hoards => under_way.blob = Some(index),
+            StagedResult::Stored => {
                 if under_way.left.pop().is_some_and(|number| under_way.taken.insert(number)) {
                     under_way.touched = under_way.since;
                 }
             }
             _ => {
-                let is_old = now - under_way.touched > KEPT_NANOS / 2;
-                let is_excused = *reply != Reply::Lost || under_way.lacks_one || is_old;
+                let is_old = now - under_way.touched > IDLE_TIMEOUT_NANOS / 2;
+                let is_excused = *reply != StagedResult::Lost || under_way.lacks_one || is_old;
                 self.under_way = None;
                 return is_excused;
             }

@@ -3,12 +3,12 @@
 
 use bytes::Bytes;
 use quorate_ids::LogIndex;
-use quorate_models::streams::groups::{
-    self, Begin, Deal, Given, GroupCommand, GroupName, GroupReply, Lane, Outcome, Place, Rules, Settled,
+use quorate_models::streams::subscriptions::{
+    self, SubscriptionStart, Dispatch, Delivery, SubscriptionCommand, SubscriptionName, SubscriptionResult, DeliverySource, DeliveryOutcome, DeliveryPosition, SubscriptionSettings, Settlement,
 };
 use quorate_models::streams::{
-    Append, Check, Command, DELETED, Event, Expected, Import, Imported, Limits, LimitsUpdate, Reply, Upload,
-    UploadReply, Write, import_progress,
+    AppendCommand, StreamCheck, Command, DELETED, NewEvent, ExpectedState, StreamsImport, ImportedEvent, StreamLimits, LimitsUpdate, StreamsResult, UploadCommand,
+    UploadResult, StreamWrite, import_progress,
 };
 use quorate_store::Tables;
 
@@ -35,9 +35,9 @@ pub struct StreamsWishes {
     imports: u64,
     consumer: Option<Consumer>,
     /// What it has asked for an upload for.
-    to_upload: Option<Append>,
+    to_upload: Option<AppendCommand>,
     /// What is left to say of an upload, from the last command back.
-    uploading: Vec<Upload>,
+    uploading: Vec<UploadCommand>,
 }
 
 /// A client as a consumer of the group that all of them are in. It deals for itself, by what a member's tables say.
@@ -45,9 +45,9 @@ struct Consumer {
     group: u64,
     number: u64,
     next: u64,
-    held: Vec<Place>,
+    held: Vec<DeliveryPosition>,
     /// What nobody holds any more.
-    waiting: Vec<Place>,
+    waiting: Vec<DeliveryPosition>,
 }
 
 impl StreamsWishes {
@@ -89,18 +89,18 @@ impl StreamsWishes {
         Some(command)
     }
 
-    pub fn heard(&mut self, reply: &Reply) {
-        if matches!(reply, Reply::Outdated { .. }) {
+    pub fn heard(&mut self, reply: &StreamsResult) {
+        if matches!(reply, StreamsResult::StaleAuth { .. }) {
             // It was not carried out: it is said again, by the accounts of then.
             return;
         }
         self.unanswered = None;
         match reply {
-            Reply::Done { revisions, .. } => self.heard = revisions.last().copied().flatten().unwrap_or(0),
-            Reply::Refused { .. } | Reply::Reclaimed { .. } | Reply::Outdated { .. } => {}
-            Reply::Upload(UploadReply::Begun(upload)) => self.plan_upload(*upload),
-            Reply::Upload(_) => {}
-            Reply::Group(reply) => self.heard_of_group(*reply),
+            StreamsResult::Done { revisions, .. } => self.heard = revisions.last().copied().flatten().unwrap_or(0),
+            StreamsResult::Rejected { .. } | StreamsResult::Reclaimed { .. } | StreamsResult::StaleAuth { .. } => {}
+            StreamsResult::Upload(UploadResult::Begun(upload)) => self.plan_upload(*upload),
+            StreamsResult::Upload(_) => {}
+            StreamsResult::Subscription(reply) => self.heard_of_group(*reply),
         }
     }
 
@@ -108,8 +108,8 @@ impl StreamsWishes {
     fn plan_upload(&mut self, upload: LogIndex) {
         let Some(mut append) = self.to_upload.take() else { return };
         let pieces =
-            append.take_pieces(PIECE_BYTES).into_iter().map(|pieces| Upload::Pieces { upload, pieces });
-        for command in std::iter::once(Upload::Append { upload, append }).chain(pieces) {
+            append.take_chunks(PIECE_BYTES).into_iter().map(|pieces| UploadCommand::Chunks { upload, chunks });
+        for command in std::iter::once(UploadCommand::Append { upload, append }).chain(pieces) {
             let times = *self.rng.pick(&[0, 1, 1, 1, 1, 1, 1, 1, 1, 2]);
             self.uploading.extend(std::iter::repeat_n(command, times));
         }
@@ -119,63 +119,63 @@ impl StreamsWishes {
         Bytes::from(format!("s-{}", self.rng.below(STREAMS)))
     }
 
-    fn event(&mut self) -> Event {
+    fn event(&mut self) -> NewEvent {
         self.events += 1;
         let id = (u128::from(self.client) << 64) | u128::from(self.events);
         let len = self.rng.below(RECORD_BYTES_MAX) as usize;
         let lists = vec![Bytes::from(format!("$et-t{}", self.rng.below(2))), Bytes::from_static(b"$ce-s")];
-        Event { id: id.to_be_bytes(), lists, record: Bytes::from(vec![self.events as u8; len]) }
+        NewEvent { id: id.to_be_bytes(), virtual_streams: lists, record: Bytes::from(vec![self.events as u8; len]) }
     }
 
-    fn expected(&mut self) -> Expected {
+    fn expected(&mut self) -> ExpectedState {
         match self.rng.below(8) {
-            0 => Expected::NoStream,
-            1 => Expected::StreamExists,
-            2 | 3 => Expected::Revision(self.heard),
-            _ => Expected::Any,
+            0 => ExpectedState::NoStream,
+            1 => ExpectedState::StreamExists,
+            2 | 3 => ExpectedState::Revision(self.heard),
+            _ => ExpectedState::Any,
         }
     }
 
-    fn write(&mut self) -> Write {
+    fn write(&mut self) -> StreamWrite {
         let count = self.rng.between(1, 4);
-        Write {
+        StreamWrite {
             stream: self.name(),
             expected: self.expected(),
             events: (0..count).map(|_| self.event()).collect(),
-            lists_when_new: vec![Bytes::from_static(b"$streams")],
-            governs: None,
+            virtual_streams_if_new: vec![Bytes::from_static(b"$streams")],
+            metadata_for: None,
         }
     }
 
     /// What is known of a stream changes: it is cut off somewhere, or deleted.
-    fn governing(&mut self) -> Write {
+    fn governing(&mut self) -> StreamWrite {
         let stream = self.name();
         let before = if self.rng.one_in(3) { DELETED } else { self.heard };
-        let limits = Limits { before, max_count: self.rng.below(3) * 10, max_age_secs: 0 };
-        Write {
+        let limits = StreamLimits { truncate_before: before, max_count: self.rng.below(3) * 10, max_age_secs: 0 };
+        StreamWrite {
             stream: [b"$$", &stream[..]].concat().into(),
-            expected: Expected::Any,
+            expected: ExpectedState::Any,
             events: vec![self.event()],
-            lists_when_new: Vec::new(),
-            governs: Some(LimitsUpdate { stream, limits }),
+            virtual_streams_if_new: Vec::new(),
+            metadata_for: Some(LimitsUpdate { stream, limits }),
         }
     }
 
     /// Events of another server, of streams that lack some there. Several clients bring them at once.
-    fn import(&mut self) -> Import {
+    fn import(&mut self) -> StreamsImport {
         let (number, stream) = (self.imports, Bytes::from(format!("i-{}", self.rng.below(2))));
         let first = 2 * number + self.rng.below(2);
-        let limits = Limits { max_count: self.rng.below(3), ..Limits::default() };
-        let events = (first..first + 2).map(|revision| Imported {
+        let limits = StreamLimits { max_count: self.rng.below(3), ..StreamLimits::default() };
+        let events = (first..first + 2).map(|revision| ImportedEvent {
             stream: stream.clone(),
             revision,
             created: revision,
             event: self.event(),
-            lists_when_new: vec![Bytes::from_static(b"$streams")],
-            governs: Some(LimitsUpdate { stream: stream.clone(), limits }),
+            virtual_streams_if_new: vec![Bytes::from_static(b"$streams")],
+            metadata_for: Some(LimitsUpdate { stream: stream.clone(), limits }),
         });
         let events = events.collect();
-        Import { number, bookmark: Bytes::new(), is_last: !self.rng.one_in(4), events }
+        StreamsImport { number, bookmark: Bytes::new(), is_last: !self.rng.one_in(4), events }
     }
 
     /// As the call of a consumer does, before it asks for anything.
@@ -183,52 +183,52 @@ impl StreamsWishes {
         self.imports = import_progress(tables).number;
         let Some(consumer) = &mut self.consumer else { return };
         let (Some(group), Some(row)) = (
-            groups::group(tables, consumer.group),
-            groups::consumer(tables, consumer.group, consumer.number),
+            subscriptions::get_subscription(tables, consumer.group),
+            subscriptions::consumer(tables, consumer.group, consumer.number),
         ) else {
             self.consumer = None;
             return;
         };
         consumer.next = group.next[0];
-        consumer.held = row.held.iter().map(|held| held.place).collect();
-        let waiting = groups::waiting(tables, consumer.group, 8).into_iter();
+        consumer.held = row.in_flight.iter().map(|held| held.position).collect();
+        let waiting = subscriptions::waiting(tables, consumer.group, 8).into_iter();
         consumer.waiting =
-            waiting.filter(|(_, waiting)| waiting.parks.is_none()).map(|(place, _)| place).collect();
+            waiting.filter(|(_, waiting)| waiting.park_reason.is_none()).map(|(place, _)| place).collect();
     }
 
-    fn heard_of_group(&mut self, reply: GroupReply) {
-        if let GroupReply::Connected { group, consumer: number } = reply {
+    fn heard_of_group(&mut self, reply: SubscriptionResult) {
+        if let SubscriptionResult::Connected { subscription: group, consumer: number } = reply {
             self.consumer = Some(Consumer { group, number, next: 0, held: Vec::new(), waiting: Vec::new() });
         }
     }
 
-    fn of_group(&mut self) -> GroupCommand {
-        let name = GroupName { source: "$ce-s".to_owned(), name: "workers".to_owned() };
+    fn of_group(&mut self) -> SubscriptionCommand {
+        let name = SubscriptionName { source: "$ce-s".to_owned(), name: "workers".to_owned() };
         let timeout_nanos = self.rng.below(3) * 2_000_000_000;
-        let rules = Rules { timeout_nanos, tries_max: 3, ..Rules::default() };
+        let rules = SubscriptionSettings { timeout_nanos, retries_max: 3, ..SubscriptionSettings::default() };
         let session = [self.client as u8; 16];
         let Some(consumer) = &mut self.consumer else {
             return match self.rng.below(3) {
-                0 => GroupCommand::Create { group: name, rules, begin: Begin::At(0) },
-                _ => GroupCommand::Connect { group: name, session, room: 3, about: String::new() },
+                0 => SubscriptionCommand::Create { subscription: name, settings: rules, start: SubscriptionStart::At(0) },
+                _ => SubscriptionCommand::Connect { subscription: name, session, capacity: 3, description: String::new() },
             };
         };
         let (group, number, next) = (consumer.group, consumer.number, consumer.next);
         let deal = |place, to| {
-            let given = vec![Given { place, consumer: number }];
-            GroupCommand::Deal(Deal { group, from: [next, 0], next: [to, 0], given })
+            let given = vec![Delivery { position, consumer: number }];
+            SubscriptionCommand::Dispatch(Dispatch { subscription: group, from: [next, 0], next: [to, 0], deliveries: assignments })
         };
         match self.rng.below(40) {
-            0 => GroupCommand::Update { group: name, rules, begin: Begin::At(0) },
-            1 => GroupCommand::Leave { consumers: vec![(group, number)] },
-            2..6 => GroupCommand::Renew { session },
+            0 => SubscriptionCommand::Update { subscription: name, settings: rules, start: SubscriptionStart::At(0) },
+            1 => SubscriptionCommand::Leave { consumers: vec![(group, number)] },
+            2..6 => SubscriptionCommand::Renew { session },
             6..26 if !consumer.held.is_empty() => {
                 let place = *self.rng.pick(&consumer.held);
-                let outcome = if self.rng.one_in(4) { Outcome::Again } else { Outcome::Done };
-                GroupCommand::Settle { group, consumer: number, settled: vec![Settled { place, outcome }] }
+                let outcome = if self.rng.one_in(4) { DeliveryOutcome::Retry } else { DeliveryOutcome::Ack };
+                SubscriptionCommand::Settle { subscription: group, consumer: number, settled: vec![Settlement { position, outcome }] }
             }
             26..32 if !consumer.waiting.is_empty() => deal(*self.rng.pick(&consumer.waiting), next),
-            _ => deal(Place { lane: Lane::Source, at: next }, next + 1),
+            _ => deal(DeliveryPosition { source: DeliverySource::Subscribed, offset: next }, next + 1),
         }
     }
 
@@ -237,26 +237,26 @@ impl StreamsWishes {
             return Command::Upload(next);
         }
         if self.rng.one_in(3) {
-            return Command::Group(self.of_group());
+            return Command::Subscription(self.of_group());
         }
-        let append = |writes, checks| Command::Append(Append { writes, checks });
+        let append = |writes, checks| Command::Append(AppendCommand { writes, checks });
         match self.rng.below(40) {
             0 => Command::Tombstone {
                 // One of many, or soon there would be none left to write to.
                 stream: Bytes::from(format!("t-{}", self.rng.below(50))),
-                expected: Expected::Any,
+                expected: ExpectedState::Any,
                 event: self.event(),
             },
             1..4 => append(vec![self.governing()], Vec::new()),
             4..8 => append(vec![self.write(), self.write()], Vec::new()),
             8..10 => {
-                let check = Check { stream: self.name(), expected: self.expected() };
+                let check = StreamCheck { stream: self.name(), expected: self.expected() };
                 append(vec![self.write()], vec![check])
             }
             10..13 => Command::Import(self.import()),
             13..17 => {
-                let append = Append { writes: vec![self.write()], checks: Vec::new() };
-                Command::Upload(Upload::Begin { bytes: self.to_upload.insert(append).record_bytes() as u64 })
+                let append = AppendCommand { writes: vec![self.write()], checks: Vec::new() };
+                Command::Upload(UploadCommand::Begin { bytes: self.to_upload.insert(append).record_bytes() as u64 })
             }
             _ => append(vec![self.write()], Vec::new()),
         }

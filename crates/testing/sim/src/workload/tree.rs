@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use quorate_ids::TreeIndex;
 use quorate_models::tree::{
-    AuthChange, AuthRevision, Authority, Command, Conditions, Get, ImportedNode, NameStyle, Node, Path, Role,
-    User, Value, Write,
+    AuthChange, AuthRevision, Authorization, Command, Conditions, GetQuery, ImportedNode, NameStyle, Node, Path, Role,
+    User, Value, NodeWrite,
 };
 
 use crate::rng::Rng;
@@ -18,7 +18,7 @@ const IMPORT_STEPS: u64 = 5;
 #[derive(Clone, Debug)]
 pub enum TreeWish {
     Command(Command),
-    Read { get: Get, linearizable: bool },
+    Read { get: GetQuery, linearizable: bool },
 }
 
 /// How much of what clients ask is for the tree. A seed has none, some or much of it.
@@ -104,7 +104,7 @@ impl TreeWishes {
     /// The client was shown these nodes.
     pub fn saw<'a>(&mut self, nodes: impl Iterator<Item = &'a Node>) {
         for node in nodes {
-            if let Value::Here(value) = &node.value
+            if let Value::Inline(value) = &node.value
                 && self.rng.one_in(3)
             {
                 self.last_read = Some((node.path.clone(), value.clone(), node.modified));
@@ -125,10 +125,10 @@ impl TreeWishes {
         }
         let revision = if self.auth_rng.one_in(12) { self.revision } else { current };
         if self.auth_rng.below(1000) < self.mix.auth_per_mille {
-            return Command::ChangeAuth { at: revision, change: self.auth_change() };
+            return Command::ChangeAuth { auth_revision: revision, change: self.auth_change() };
         }
         let user = self.auth_rng.one_in(2).then(|| format!("u{}", self.auth_rng.below(3)));
-        Command::Authorised { authority: Authority { revision, user }, command: Box::new(command) }
+        Command::Authorized { authority: Authorization { revision, user }, command: Box::new(command) }
     }
 
     fn auth_change(&mut self) -> AuthChange {
@@ -158,7 +158,7 @@ impl TreeWishes {
         Path::clean(names.join("/").as_bytes()).expect("a short path")
     }
 
-    fn write(&mut self, path: Path) -> Write {
+    fn write(&mut self, path: Path) -> NodeWrite {
         self.made += 1;
         let mut value = format!("{}.{}.", self.client, self.made).into_bytes();
         let len = if self.rng.one_in(6) { self.rng.below(3_000) } else { 0 };
@@ -168,7 +168,7 @@ impl TreeWishes {
         let dir = self.rng.one_in(8);
         let refresh = !dir && self.rng.one_in(12);
         let value = if dir || refresh { Bytes::new() } else { Bytes::from(value) };
-        Write { path, value, dir, ttl_seconds, refresh }
+        NodeWrite { path, value, dir, ttl_seconds, refresh }
     }
 
     /// Conditions that held when this client last looked, or one that never did.
@@ -188,7 +188,7 @@ impl TreeWishes {
             30..40 => Command::Create(self.write(path)),
             40..48 => {
                 let style = *self.rng.pick(&[NameStyle::Plain, NameStyle::Padded]);
-                Command::CreateInOrder { write: Write { refresh: false, ..self.write(path) }, style }
+                Command::CreateInOrder { write: NodeWrite { refresh: false, ..self.write(path) }, style }
             }
             48..58 => Command::Update(self.write(path)),
             58..76 => {
@@ -239,7 +239,7 @@ impl TreeWishes {
         }
         if self.rng.one_in(3) {
             let path = if self.rng.one_in(3) { Path::root() } else { self.path() };
-            let get = Get { path, recursive: self.rng.one_in(2), bytes_max: 64 << 20 };
+            let get = GetQuery { path, recursive: self.rng.one_in(2), bytes_max: 64 << 20 };
             return Some(TreeWish::Read { get, linearizable: !self.rng.one_in(3) });
         }
         Some(TreeWish::Command(self.command()))

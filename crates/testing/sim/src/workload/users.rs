@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_models::accounts::{Access, Permission, Role, User, UsersChange};
 use quorate_models::keys::Command;
-use quorate_models::{AuthRevision, Authority};
+use quorate_models::{AuthRevision, Authorization};
 
 use crate::rng::Rng;
 
@@ -36,10 +36,10 @@ impl UserWishes {
     pub fn carried(&mut self, command: Command, current: AuthRevision) -> Command {
         let revision = if self.rng.one_in(12) { self.told } else { current };
         if self.rng.below(1000) < self.changes_per_mille {
-            return Command::ChangeUsers { at: revision, change: self.change() };
+            return Command::ChangeUsers { auth_revision: revision, change: self.change() };
         }
         let user = self.rng.one_in(2).then(|| self.name());
-        Command::Authorised { authority: Authority { revision, user }, command: Box::new(command) }
+        Command::Authorized { authority: Authorization { revision, user }, command: Box::new(command) }
     }
 
     fn name(&mut self) -> String {

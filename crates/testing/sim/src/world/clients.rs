@@ -6,10 +6,10 @@ use bytes::Bytes;
 use quorate_ids::{LogIndex, RequestOrigin, Revision};
 use quorate_models::accounts::users_state;
 use quorate_models::keys::{
-    self, Command, KeysError, LeaseAnswer, LeaseQuestion, RangeEnd, RangeQuery, Reply,
+    self, Command, KeysError, LeaseStatus, LeaseQuery, RangeEnd, RangeQuery, KeysResult,
 };
-use quorate_models::tree::Get;
-use quorate_models::{Authority, ModelId, Question, Reply as ModelReply, streams};
+use quorate_models::tree::GetQuery;
+use quorate_models::{Authorization, ModelId, Query, CommandResult as ModelReply, streams};
 use quorate_replica::pipeline::{Input, LogInput};
 use quorate_replica::{Applied, Reply as Replied, RequestError};
 use quorate_store::Pin;
@@ -35,7 +35,7 @@ pub enum Delivery {
     ReadFrom {
         index: LogIndex,
     },
-    Lease(LeaseAnswer),
+    Lease(LeaseStatus),
     Refused(RequestError),
     /// The member died.
     Gone,
@@ -58,7 +58,7 @@ pub(super) enum Pending {
         floor: Floor,
     },
     TreeRead {
-        get: Get,
+        get: GetQuery,
         floor: Floor,
     },
 }
@@ -234,10 +234,10 @@ impl World {
         }
     }
 
-    fn hears_of_users(&mut self, client: usize, reply: &Reply) {
+    fn hears_of_users(&mut self, client: usize, reply: &KeysResult) {
         let (what, current) = match reply {
-            Reply::UsersChanged { current, .. } => ("users: changed", current),
-            Reply::Outdated { current, .. } => ("users: a command came too late for them", current),
+            KeysResult::UsersChanged { current, .. } => ("users: changed", current),
+            KeysResult::StaleAuth { current, .. } => ("users: a command came too late for them", current),
             _ => return,
         };
         self.count(what);
@@ -251,8 +251,8 @@ impl World {
             return command;
         };
         let revision = users_state(&running.stages.store.read()).revision;
-        let authority = Authority { revision, user: None };
-        streams::Command::Authorised { authority, command: Box::new(command) }
+        let authority = Authorization { revision, user: None };
+        streams::Command::Authorized { authority, command: Box::new(command) }
     }
 
     /// Until an import has ended nobody is asked who it is.
@@ -354,7 +354,7 @@ impl World {
             }
             (Pending::Lease { id, since }, Delivery::Lease(answer)) => {
                 self.oracle.counts.keep_alives += 1;
-                if let LeaseAnswer::Alive { ttl_seconds, .. } = answer {
+                if let LeaseStatus::Alive { ttl_seconds, .. } = answer {
                     self.oracle.lease_confirmed(id, since, ttl_seconds);
                 }
             }
@@ -452,11 +452,11 @@ impl World {
         let Some(running) = &self.machines[member].running else {
             return Err(Violation(format!("{origin:?} was answered by a member that does not run")));
         };
-        if let Reply::LeaseGrant { id, ttl_seconds, .. } = &reply {
+        if let KeysResult::LeaseGrant { id, ttl_seconds, .. } = &reply {
             self.oracle.lease_confirmed(*id, since, *ttl_seconds);
         }
         self.clients[client].wishes.heard(&reply);
-        let is_put = matches!(reply, Reply::Put(_));
+        let is_put = matches!(reply, KeysResult::Put(_));
         let loaded = load_reply(&running.stages.store, reply);
         if is_put {
             self.put_answered();
@@ -466,7 +466,7 @@ impl World {
         self.machines[member].served += u64::from(!self.storm);
         match loaded {
             Ok(reply) => {
-                self.oracle.answered(origin, applied.index, Some(&quorate_models::Reply::Keys(reply)))
+                self.oracle.answered(origin, applied.index, Some(&quorate_models::CommandResult::Keys(reply)))
             }
             Err(error) => {
                 let excused = self.machines[member].damaged || self.machines[member].errors;
@@ -613,6 +613,6 @@ impl World {
 }
 
 /// What a client asks to keep a lease alive.
-pub(super) fn keep_alive(lease: i64) -> Question {
-    Question::Keys(LeaseQuestion { lease, renew: true })
+pub(super) fn keep_alive(lease: i64) -> Query {
+    Query::Keys(LeaseQuery { lease, renew: true })
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_disk::Disk;
 use quorate_ids::LogIndex;
-use quorate_models::Feeds;
+use quorate_models::ChangeFeeds;
 use quorate_replica::Status;
 use quorate_replica::opening::{OpenConfig, OpenError, open};
 use quorate_replica::pipeline::{CheckpointRule, Input, LogLoopConfig, Stage};
@@ -104,7 +104,7 @@ impl World {
             Begins::Never => return Ok(()),
         };
         let work = memory::owner(member, memory::OPENING).works();
-        let feeds = Feeds::new(self.settings.feed_bytes_max);
+        let feeds = ChangeFeeds::new(self.settings.feed_bytes_max);
         let come_and_go = self.operator.is_some();
         let told_removed = self.is_told_that_it_was_removed(member);
         let machine = &mut self.machines[member];

@@ -1,7 +1,7 @@
 //! The clients' part in the jobs: what they ask, and what all members have in the end.
 
 use quorate_models::ModelId;
-use quorate_models::jobs::{self, Reply, State};
+use quorate_models::jobs::{self, JobsResult, ProcessState};
 
 use super::World;
 use crate::oracle::{Checked, ensure};
@@ -17,7 +17,7 @@ impl World {
         self.propose(client, operation, member, ModelId::JOBS, jobs::encode(command))
     }
 
-    pub(super) fn hears_of_jobs(&mut self, client: usize, reply: &Reply) {
+    pub(super) fn hears_of_jobs(&mut self, client: usize, reply: &JobsResult) {
         self.clients[client].jobs.heard(reply);
     }
 
@@ -37,7 +37,7 @@ impl World {
                 expected.len()
             );
             for (number, expected) in expected {
-                let found = jobs::process_of(&tables, *number);
+                let found = jobs::get_process(&tables, *number);
                 let found = found.map(|process| (process.state, process.executor, process.retries));
                 let expected = (expected.state, expected.executor, expected.retries);
                 ensure!(
@@ -46,12 +46,12 @@ impl World {
                 );
             }
             let backlog: Vec<_> =
-                jobs::backlog(&tables, 0, usize::MAX).iter().map(|entry| entry.what).collect();
+                jobs::backlog(&tables, 0, usize::MAX).iter().map(|entry| entry.item).collect();
             let (found, due) = ((jobs::written_position(&tables), &backlog[..]), self.oracle.jobs.backlog());
             ensure!(found == due, "member {member} has {found:?} for the history, but the log says {due:?}");
-            let running = expected.values().filter(|process| process.state == State::Running).count() as u64;
-            let listed = jobs::find::<jobs::Colony>(&tables, jobs::Number(0), b"\x06colony")
-                .map_or(0, |colony| jobs::counts(&tables, colony.number).processes[State::Running as usize]);
+            let running = expected.values().filter(|process| process.state == ProcessState::Running).count() as u64;
+            let listed = jobs::find::<jobs::Colony>(&tables, jobs::ObjectNumber(0), b"\x06colony")
+                .map_or(0, |colony| jobs::counts(&tables, colony.number).processes[ProcessState::Running as usize]);
             ensure!(listed == running, "member {member} lists {listed} running processes, and has {running}");
         }
         Ok(())

@@ -1,11 +1,11 @@
 //! Values that answers and events name by where they lie, read from a member's store.
 
-use quorate_models::keys::{self, Event as KeyEvent, KeyValue, KeysError, OpReply, RangeReply, Reply, Value};
+use quorate_models::keys::{self, KeyEvent as KeyEvent, KeyValue, KeysError, OpResult, RangeResult, KeysResult, Value};
 use quorate_store::Store;
 
 fn load_value(store: &Store, value: Value) -> Result<Value, KeysError> {
     match value {
-        at @ Value::At(_) => keys::load_value(store, &at).map(Value::Here),
+        at @ Value::Stored(_) => keys::load_value(store, &at).map(Value::Inline),
         other => Ok(other),
     }
 }
@@ -19,44 +19,44 @@ pub(super) fn load_event(store: &Store, event: KeyEvent) -> Result<KeyEvent, Key
     Ok(KeyEvent { kv: load_kv(store, event.kv)?, previous, ..event })
 }
 
-pub(super) fn load_range(store: &Store, reply: RangeReply) -> Result<RangeReply, KeysError> {
+pub(super) fn load_range(store: &Store, reply: RangeResult) -> Result<RangeResult, KeysError> {
     let kvs: Result<Vec<_>, _> = reply.kvs.into_iter().map(|kv| load_kv(store, kv)).collect();
-    Ok(RangeReply { kvs: kvs?, ..reply })
+    Ok(RangeResult { kvs: kvs?, ..reply })
 }
 
-fn load_op(store: &Store, reply: OpReply) -> Result<OpReply, KeysError> {
+fn load_op(store: &Store, reply: OpResult) -> Result<OpResult, KeysError> {
     Ok(match reply {
-        OpReply::Range(range) => OpReply::Range(load_range(store, range)?),
-        OpReply::Put(mut put) => {
+        OpResult::Range(range) => OpResult::Range(load_range(store, range)?),
+        OpResult::Put(mut put) => {
             put.previous = put.previous.map(|kv| load_kv(store, kv)).transpose()?;
-            OpReply::Put(put)
+            OpResult::Put(put)
         }
-        OpReply::DeleteRange(mut delete) => {
+        OpResult::DeleteRange(mut delete) => {
             delete.previous =
                 delete.previous.into_iter().map(|kv| load_kv(store, kv)).collect::<Result<_, _>>()?;
-            OpReply::DeleteRange(delete)
+            OpResult::DeleteRange(delete)
         }
-        OpReply::Txn(mut txn) => {
+        OpResult::Txn(mut txn) => {
             txn.responses =
                 txn.responses.into_iter().map(|op| load_op(store, op)).collect::<Result<_, _>>()?;
-            OpReply::Txn(txn)
+            OpResult::Txn(txn)
         }
     })
 }
 
 /// Loads every value that an answer carries.
-pub(super) fn load_reply(store: &Store, reply: Reply) -> Result<Reply, KeysError> {
+pub(super) fn load_reply(store: &Store, reply: KeysResult) -> Result<KeysResult, KeysError> {
     Ok(match reply {
-        Reply::Put(put) => match load_op(store, OpReply::Put(put))? {
-            OpReply::Put(put) => Reply::Put(put),
+        KeysResult::Put(put) => match load_op(store, OpResult::Put(put))? {
+            OpResult::Put(put) => KeysResult::Put(put),
             _ => unreachable!("a put stays one"),
         },
-        Reply::DeleteRange(delete) => match load_op(store, OpReply::DeleteRange(delete))? {
-            OpReply::DeleteRange(delete) => Reply::DeleteRange(delete),
+        KeysResult::DeleteRange(delete) => match load_op(store, OpResult::DeleteRange(delete))? {
+            OpResult::DeleteRange(delete) => KeysResult::DeleteRange(delete),
             _ => unreachable!("a delete stays one"),
         },
-        Reply::Txn(txn) => match load_op(store, OpReply::Txn(txn))? {
-            OpReply::Txn(txn) => Reply::Txn(txn),
+        KeysResult::Txn(txn) => match load_op(store, OpResult::Txn(txn))? {
+            OpResult::Txn(txn) => KeysResult::Txn(txn),
             _ => unreachable!("a transaction stays one"),
         },
         other => other,

@@ -8,10 +8,10 @@
 use bytes::Bytes;
 use quorate_ids::{RequestOrigin, Revision};
 use quorate_models::keys::{
-    self, Command, Compare, CompareOp, CompareTarget, DeleteRange, LeaseAnswer, Op, OpReply, Put, RangeEnd,
-    RangeQuery, Reply, Txn,
+    self, Command, Compare, CompareOp, CompareTarget, DeleteRange, LeaseStatus, Op, OpResult, Put, RangeEnd,
+    RangeQuery, KeysResult, Txn,
 };
-use quorate_models::{ModelId, Reply as ModelReply};
+use quorate_models::{ModelId, CommandResult as ModelReply};
 use quorate_replica::pipeline::{Input, LogInput};
 use quorate_replica::{Applied, Reply as Replied, RequestError};
 
@@ -280,12 +280,12 @@ impl World {
             Delivery::Lease(answer) => {
                 let this = &mut self.lockers.as_mut().expect("there are some").all[number];
                 match answer {
-                    LeaseAnswer::Alive { ttl_seconds, .. } => {
+                    LeaseStatus::Alive { ttl_seconds, .. } => {
                         this.alive_until = this.alive_until.max(certain(since, ttl_seconds));
                         let lease = this.lease;
                         self.oracle.lease_confirmed(lease, since, ttl_seconds);
                     }
-                    LeaseAnswer::Missing => this.start_over(),
+                    LeaseStatus::NotFound => this.start_over(),
                 }
                 Ok(())
             }
@@ -324,26 +324,26 @@ impl World {
         };
         let Some(running) = &self.machines[member].running else { return Ok(()) };
         let loaded = load_reply(&running.stages.store, reply.clone()).ok();
-        let checked = loaded.map(quorate_models::Reply::Keys);
+        let checked = loaded.map(quorate_models::CommandResult::Keys);
         self.oracle.answered(origin, applied.index, checked.as_ref())?;
         let storm = self.storm;
         let Some(lockers) = &mut self.lockers else { return Ok(()) };
         let this = &mut lockers.all[number];
         match (asked, reply) {
-            (Asked::Grant, Reply::LeaseGrant { id, ttl_seconds, .. }) => {
+            (Asked::Grant, KeysResult::LeaseGrant { id, ttl_seconds, .. }) => {
                 this.alive_until = certain(since, ttl_seconds);
                 self.oracle.lease_confirmed(id, since, ttl_seconds);
             }
-            (Asked::Enqueue, Reply::Txn(txn)) if txn.succeeded => this.place = Some(txn.revision.0 as i64),
-            (Asked::Enqueue, Reply::Txn(txn)) => {
+            (Asked::Enqueue, KeysResult::Txn(txn)) if txn.succeeded => this.place = Some(txn.revision.0 as i64),
+            (Asked::Enqueue, KeysResult::Txn(txn)) => {
                 // It was put already, by a request whose answer got lost.
                 let own = txn.responses.first().and_then(|response| match response {
-                    OpReply::Range(range) => range.kvs.first().map(|kv| kv.meta.create_revision.0 as i64),
+                    OpResult::Range(range) => range.kvs.first().map(|kv| kv.meta.create_revision.0 as i64),
                     _ => None,
                 });
                 this.place = own;
             }
-            (Asked::Fenced { token, newest }, Reply::Txn(txn)) => {
+            (Asked::Fenced { token, newest }, KeysResult::Txn(txn)) => {
                 if txn.succeeded {
                     return self.judge_fenced(number, txn.revision, token, newest);
                 }
@@ -354,13 +354,13 @@ impl World {
                     self.count("locks: a stale commit refused");
                 }
             }
-            (Asked::Release, Reply::Txn(_)) => {
+            (Asked::Release, KeysResult::Txn(_)) => {
                 this.start_over();
                 this.got += u64::from(!storm);
                 self.count("locks: freed");
             }
             // The lease is gone.
-            (_, Reply::Refused { .. }) => this.start_over(),
+            (_, KeysResult::Rejected { .. }) => this.start_over(),
             _ => {}
         }
         Ok(())

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use quorate_ids::{ClusterId, LogIndex, MemberId, Monotonic, WallTime};
-use quorate_models::Feeds;
+use quorate_models::ChangeFeeds;
 use quorate_replica::joining::{Asking, Offer};
 use quorate_replica::kinds::Kinds;
 use quorate_replica::opening::Stages;
@@ -33,7 +33,7 @@ pub struct Queue {
 /// The stages of a member that runs.
 pub struct Running {
     pub stages: Stages,
-    pub feeds: Feeds,
+    pub feeds: ChangeFeeds,
     pub start: u64,
     /// What its program knows.
     pub kinds: Kinds,

@@ -261,12 +261,12 @@ impl World {
         let (of_keys, of_tree) = (users_state(&tables), tree::auth_state(&tables));
         drop(tables);
         if of_keys.enabled {
-            let change = Command::ChangeUsers { at: of_keys.revision, change: UsersChange::Disable };
+            let change = Command::ChangeUsers { auth_revision: of_keys.revision, change: UsersChange::Disable };
             self.operator_asks(machine, ModelId::KEYS, keys::encode(&change))?;
         }
         if of_tree.enabled {
             let change =
-                tree::Command::ChangeAuth { at: of_tree.revision, change: tree::AuthChange::Disable };
+                tree::Command::ChangeAuth { auth_revision: of_tree.revision, change: tree::AuthChange::Disable };
             self.operator_asks(machine, ModelId::TREE, tree::encode(&change))?;
         }
         Ok(of_keys.enabled || of_tree.enabled)

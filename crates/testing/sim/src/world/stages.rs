@@ -1,7 +1,7 @@
 //! Stepping the stages, and carrying what they put out.
 
 use quorate_ids::LogIndex;
-use quorate_models::{Answer, table_hashes};
+use quorate_models::{QueryResult, table_hashes};
 use quorate_replica::Visible;
 use quorate_replica::pipeline::{ApplyInput, Effect, Input, LogInput, Mended, Output, Stage, TransferInput};
 use quorate_store::{Tables, Unpaced};
@@ -257,8 +257,8 @@ impl World {
             }
             Effect::AnswerQuestion { seq, outcome } => {
                 let delivery = match outcome {
-                    Ok(Answer::Keys(answer)) => Delivery::Lease(answer),
-                    Ok(Answer::Tree(nothing) | Answer::Staged(nothing)) => match nothing {},
+                    Ok(QueryResult::Keys(answer)) => Delivery::Lease(answer),
+                    Ok(QueryResult::Tree(nothing) | QueryResult::Staged(nothing)) => match nothing {},
                     Err(error) => Delivery::Refused(error),
                 };
                 self.tell(member, at, seq, delivery);

@@ -30,14 +30,14 @@ impl World {
             let expected = self.oracle.streams.position;
             ensure!(position == expected, "member {member} has {position} events, not {expected}");
             let (pieces, expected) =
-                (store.read().len(streams::tables::EVENTS_PIECES), self.oracle.streams.pieces());
+                (store.read().len(streams::tables::EVENTS_CHUNKS), self.oracle.streams.pieces());
             ensure!(pieces == expected, "member {member} keeps {pieces} pieces of events, not {expected}");
             for (name, expected) in &self.oracle.streams.streams {
                 let Some(row) = streams::stream(&store.read(), name) else {
                     ensure!(false, "member {member} has no stream {name:?}");
                     continue;
                 };
-                let found = read(store, |tables| streams::of_stream(tables, &row, 0, u64::MAX, false));
+                let found = read(store, |tables| streams::read_stream(tables, &row, 0, u64::MAX, false));
                 let Some(found) = found else {
                     ensure!(machine.damaged || machine.errors, "member {member} can't read stream {name:?}");
                     continue;
@@ -46,7 +46,7 @@ impl World {
                     let position = event.position;
                     let expected = self.oracle.streams.uploaded.get(&position).map_or(&[][..], Vec::as_slice);
                     let is_right =
-                        match event.pieces.iter().map(|at| store.load(*at)).collect::<Result<Vec<_>, _>>() {
+                        match event.chunks.iter().map(|at| store.load(*at)).collect::<Result<Vec<_>, _>>() {
                             Ok(pieces) => pieces == expected,
                             Err(_) => machine.damaged || machine.errors,
                         };

@@ -3,7 +3,7 @@
 use quorate_ids::TreeIndex;
 use quorate_models::ModelId;
 use quorate_models::tree::{
-    self, Command, Event as TreeEvent, Found, Get, Node, Path, Reply, TreeError, Value, Watch,
+    self, Command, TreeEvent as TreeEvent, HistorySearch, GetQuery, Node, Path, TreeResult, TreeError, Value, Watch,
 };
 use quorate_replica::pipeline::{Input, LogInput};
 use quorate_store::Store;
@@ -77,23 +77,23 @@ impl World {
         client: usize,
         member: usize,
         since: u64,
-        reply: Reply,
-    ) -> Checked<Option<quorate_models::Reply>> {
+        reply: TreeResult,
+    ) -> Checked<Option<quorate_models::CommandResult>> {
         let Some(running) = &self.machines[member].running else { return Ok(None) };
         if let Some(command) = self.clients[client].tree.asked.take() {
             self.oracle.tree.answered(&command, &reply, since);
         }
-        if let Reply::AuthChanged { revision, .. } | Reply::Outdated { revision, .. } = &reply {
+        if let TreeResult::AuthChanged { revision, .. } | TreeResult::StaleAuth { revision, .. } = &reply {
             self.clients[client].tree.wishes.saw_revision(*revision);
         }
         let loaded = match &reply {
-            Reply::Changed(event) => {
-                tree::load_event(&running.stages.store, event).map(|event| Reply::Changed(event.into()))
+            TreeResult::Changed(event) => {
+                tree::load_event(&running.stages.store, event).map(|event| TreeResult::Changed(event.into()))
             }
             _ => Ok(reply),
         };
         match loaded {
-            Ok(reply) => Ok(Some(quorate_models::Reply::Tree(reply))),
+            Ok(reply) => Ok(Some(quorate_models::CommandResult::Tree(reply))),
             Err(error) => {
                 self.excuse(member, &error)?;
                 Ok(None)
@@ -115,7 +115,7 @@ impl World {
         client: usize,
         member: usize,
         floor: Option<Floor>,
-        get: &Get,
+        get: &GetQuery,
     ) -> Checked {
         let Some(running) = &self.machines[member].running else { return Ok(()) };
         let store = &running.stages.store;
@@ -123,7 +123,7 @@ impl World {
             Err(error) => Err(error),
             Ok(reply) => {
                 let below: Result<Vec<_>, _> =
-                    reply.below.into_iter().map(|node| loaded(store, node)).collect();
+                    reply.descendants.into_iter().map(|node| loaded(store, node)).collect();
                 let read = loaded(store, reply.node).and_then(|node| Ok((reply.index, node, below?)));
                 match read {
                     Err(error) => return self.excuse(member, &error),
@@ -154,7 +154,7 @@ impl World {
             Ok(events) if events.is_empty() => return Ok(()),
             Ok(events) => {
                 let through = events.last().expect("not empty").event.index;
-                let wanted = events.iter().filter(|held| watched.watch.wants(&held.event));
+                let wanted = events.iter().filter(|held| watched.watch.matches(&held.event));
                 let loaded: Result<Vec<_>, _> =
                     wanted.map(|held| tree::load_event(store, &held.event)).collect();
                 loaded.map(|events| (events, through))
@@ -218,7 +218,7 @@ impl World {
             }
             self.compare_users(member)?;
             for path in [Path::root(), hidden.clone()] {
-                let get = Get { path, recursive: true, bytes_max: 64 << 20 };
+                let get = GetQuery { path, recursive: true, bytes_max: 64 << 20 };
                 self.read_tree(0, member, Some(self.oracle.floor()), &get)?;
             }
         }
@@ -252,15 +252,15 @@ fn from_history(store: &Store, watched: &TreeWatched) -> Result<(Vec<TreeEvent>,
     let before = |next: TreeIndex| TreeIndex(next.0 - 1);
     let found = tree::first_match(&store.read(), &watched.watch, watched.next, WATCH_EVENTS_MAX)?;
     match found {
-        Found::Event(event) => Ok((vec![tree::load_event(store, &event)?], event.index)),
-        Found::More(next) | Found::None(next) => Ok((Vec::new(), before(next))),
+        HistorySearch::Event(event) => Ok((vec![tree::load_event(store, &event)?], event.index)),
+        HistorySearch::More(next) | HistorySearch::NoMatch(next) => Ok((Vec::new(), before(next))),
     }
 }
 
 fn loaded(store: &Store, node: Node) -> Result<Node, TreeError> {
     let value = match &node.value {
         Value::Absent => Value::Absent,
-        value => Value::Here(tree::load_value(store, value)?),
+        value => Value::Inline(tree::load_value(store, value)?),
     };
     Ok(Node { value, ..node })
 }

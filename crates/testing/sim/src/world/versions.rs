@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 
 use quorate_consensus::Entry;
 use quorate_ids::MemberId;
-use quorate_models::{Kind, Level, ModelId};
+use quorate_models::{CommandKind, FeatureVersion, ModelId};
 use quorate_replica::kinds::Kinds;
 use quorate_replica::pipeline::{LogBatch, envelope_of};
 
@@ -21,8 +21,8 @@ use super::{Event, MILLI, SECOND, World};
 use crate::disk::CrashKind;
 use crate::oracle::{Checked, ensure};
 
-const OLD: Level = Level::BASE;
-const NEW: Level = Level(2);
+const OLD: FeatureVersion = FeatureVersion::BASE;
+const NEW: FeatureVersion = FeatureVersion(2);
 /// So long after the last older program has ended, everybody has heard of it.
 const KNOWN_NANOS: u64 = 30 * SECOND;
 /// So long after its clock goes on, a member has said its level again.
@@ -30,8 +30,8 @@ const TOLD_AGAIN_NANOS: u64 = 2 * SECOND;
 
 /// All command kinds, with a synthetic next feature version. Every real kind belongs to the baseline, so the simulator pretends
 /// that some were added later: whole models with their tables, authentication, and two kinds that every workload uses.
-static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
-    let since = |row: &Kind, kind| match (row.model, kind) {
+static KINDS: LazyLock<Vec<CommandKind>> = LazyLock::new(|| {
+    let since = |row: &CommandKind, kind| match (row.model, kind) {
         (ModelId::JOBS | ModelId::STREAMS | ModelId::STAGED, _) => NEW,
         // Authorized commands, and changes of users and roles.
         (ModelId::KEYS, 11 | 12) => NEW,
@@ -39,17 +39,17 @@ static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
         (ModelId::KEYS, 3) | (ModelId::TREE, 4) => NEW,
         _ => row.since.min(NEW),
     };
-    let each = |row: &'static Kind| {
-        (row.first..=row.last).map(move |kind| Kind {
+    let each = |row: &'static CommandKind| {
+        (row.first..=row.last).map(move |kind| CommandKind {
             first: kind,
             last: kind,
             since: since(row, kind),
             ..*row
         })
     };
-    quorate_models::KINDS.iter().copied().flatten().flat_map(each).collect()
+    quorate_models::COMMAND_KINDS.iter().copied().flatten().flat_map(each).collect()
 });
-static TABLE: LazyLock<[&[Kind]; 1]> = LazyLock::new(|| [&KINDS]);
+static TABLE: LazyLock<[&[CommandKind]; 1]> = LazyLock::new(|| [&KINDS]);
 
 impl World {
     /// What the program knows that a machine runs at its next start.

@@ -1,7 +1,7 @@
 //! Watches: each client has one over its whole life, which moves from member to member.
 
 use quorate_ids::Revision;
-use quorate_models::keys::{self, Event as KeyEvent, HistoryResume, KeysError};
+use quorate_models::keys::{self, KeyEvent as KeyEvent, HistoryResume, KeysError};
 use quorate_store::Store;
 
 use super::loading::load_event;
@@ -85,7 +85,7 @@ impl World {
                 self.clients[client].watched = watched;
                 Ok(())
             }
-            Err(KeysError::Compacted { asked, .. }) if asked.0 < self.oracle.reference().compacted() => {
+            Err(KeysError::Compacted { requested, .. }) if asked.0 < self.oracle.reference().compacted() => {
                 // The watch is cancelled; the client starts a new one where history begins.
                 watched.next = Revision(self.oracle.reference().compacted());
                 self.clients[client].watched = watched;

@@ -1,4 +1,4 @@
-//! The events of recent revisions, held once for all watchers. One that lags reads HISTORY instead.
+//! The events of recent revisions, buffered once for all watchers. A lagging watcher reads `HISTORY` instead.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -7,100 +7,107 @@ use bytes::Bytes;
 use quorate_ids::Revision;
 
 use crate::AuthRevision;
-use crate::accounts::Asked;
-use crate::feed::{self, TooOld};
-use crate::keys::reply::{Event, Value};
+use crate::accounts::AuthCheck;
+use crate::feed::{self, EventsEvicted};
+use crate::keys::result::{KeyEvent, Value};
 
-/// Events of one revision beyond this many bytes are not held in memory: watchers read them from HISTORY.
+/// If the events of one revision exceed this size, they are not buffered and watchers read them from
+/// `HISTORY`.
 pub const REVISION_EVENTS_BYTES_MAX: usize = 4 << 20;
 
-/// What one revision changed.
+/// The changes of one revision.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RevisionEvents {
     pub revision: Revision,
-    /// In the order of the changes. `None`: too many for memory; [`crate::keys::history_slice`] has them.
-    pub events: Option<Vec<Event>>,
-    /// False for a part of a revision, which [`crate::keys::history_slice`] goes on with.
+    /// The events in order. `None` if they are too large for memory; read them with
+    /// [`crate::keys::history_slice`].
+    pub events: Option<Vec<KeyEvent>>,
+    /// False if this is part of a revision whose remainder [`crate::keys::history_slice`] returns next.
     pub complete: bool,
     encoded: OnceLock<Vec<Bytes>>,
 }
 
 impl RevisionEvents {
-    pub(in crate::keys) fn new(revision: Revision, events: Option<Vec<Event>>) -> Self {
+    pub(in crate::keys) fn new(revision: Revision, events: Option<Vec<KeyEvent>>) -> Self {
         Self { revision, events, complete: true, encoded: OnceLock::new() }
     }
 
-    pub(in crate::keys) fn part(revision: Revision, events: Vec<Event>, complete: bool) -> Self {
+    pub(in crate::keys) fn partial(revision: Revision, events: Vec<KeyEvent>, complete: bool) -> Self {
         Self { complete, ..Self::new(revision, Some(events)) }
     }
 
-    /// The events, none where they are too many for memory.
+    /// Returns the events, or an empty slice if they were too large for memory.
     #[must_use]
-    pub fn events(&self) -> &[Event] {
+    pub fn events(&self) -> &[KeyEvent] {
         self.events.as_deref().unwrap_or_default()
     }
 
-    /// Each event in the form that goes on the wire, made by the first caller, for all. One process has one such form.
-    pub fn encoded(&self, encode: impl FnOnce(&[Event]) -> Vec<Bytes>) -> &[Bytes] {
+    /// Returns the wire encoding of each event. The first caller encodes them and all others share the
+    /// result, so a process must use only one encoding.
+    pub fn encoded(&self, encode: impl FnOnce(&[KeyEvent]) -> Vec<Bytes>) -> &[Bytes] {
         self.encoded.get_or_init(|| {
             let encoded = encode(self.events());
-            assert_eq!(encoded.len(), self.events().len(), "one encoding an event");
+            assert_eq!(encoded.len(), self.events().len(), "each event must have exactly one encoding");
             encoded
         })
     }
 }
 
-impl feed::Held for RevisionEvents {
-    type At = Revision;
+impl feed::FeedEvent for RevisionEvents {
+    type Position = Revision;
 
-    fn at(&self) -> Option<Revision> {
+    fn position(&self) -> Option<Revision> {
         Some(self.revision)
     }
 
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         size_of::<Self>() + self.events().iter().map(event_bytes).sum::<usize>()
     }
 }
 
-/// What an event holds in memory, about; key and value count twice, for their encoded form.
-pub(in crate::keys) fn event_bytes(event: &Event) -> usize {
-    let value = if let Value::Here(value) = &event.kv.value { value.len() } else { 0 };
-    size_of::<Event>() + size_of::<Bytes>() + 2 * (event.kv.key.len() + value)
+/// Returns the approximate size of an event in memory. The key and value count twice, to cover their encoded
+/// form.
+pub(in crate::keys) fn event_bytes(event: &KeyEvent) -> usize {
+    let value = if let Value::Inline(value) = &event.kv.value { value.len() } else { 0 };
+    size_of::<KeyEvent>() + size_of::<Bytes>() + 2 * (event.kv.key.len() + value)
 }
 
-/// The recent revisions, and since which revision of the accounts clients are asked who they are.
-pub struct Feed {
-    recent: feed::Feed<RevisionEvents>,
-    /// The auth revision, and in the lowest bit whether clients are asked: nobody sees half of a change.
-    accounts: AtomicU64,
+/// The change feed of the keys model: the recent revisions and the current authentication state.
+pub struct KeysFeed {
+    recent: feed::ChangeFeed<RevisionEvents>,
+    /// The auth revision, with the authentication switch in the lowest bit, so that both are read atomically.
+    auth_check: AtomicU64,
 }
 
-impl Feed {
-    /// An empty feed of a store whose newest revision is `current`.
+impl KeysFeed {
+    /// Creates an empty feed for a store at revision `current`.
     #[must_use]
     pub fn new(current: Revision, bytes_max: usize) -> Self {
-        let recent = feed::Feed::new(current.next(), usize::MAX, bytes_max);
-        Self { recent, accounts: AtomicU64::new(0) }
+        let recent = feed::ChangeFeed::new(current.next(), usize::MAX, bytes_max);
+        Self { recent, auth_check: AtomicU64::new(0) }
     }
 
-    /// The auth revision while clients are asked who they are; 0 while they are not. It is never behind the events: who
-    /// took an event and then looks here, sees every change of users and roles that came before it.
-    pub fn asks_at(&self) -> AuthRevision {
-        let accounts = self.accounts();
-        if accounts.enabled { accounts.revision } else { AuthRevision(0) }
+    /// Returns the auth revision if authentication is enabled, and 0 otherwise. It never lags behind the
+    /// events: a caller that reads an event and then calls this sees every change to users and roles that
+    /// preceded the event.
+    pub fn enforced_auth_revision(&self) -> AuthRevision {
+        let auth_check = self.auth_check();
+        if auth_check.enabled { auth_check.revision } else { AuthRevision(0) }
     }
 
-    /// The auth revision, and whether clients are asked who they are, as up to date as [`Self::asks_at`].
-    pub fn accounts(&self) -> Asked {
-        let accounts = self.accounts.load(Ordering::Acquire);
-        Asked { revision: AuthRevision(accounts >> 1), enabled: accounts & 1 != 0 }
+    /// Returns the auth revision and whether authentication is enabled, with the same ordering guarantee as
+    /// [`Self::enforced_auth_revision`].
+    pub fn auth_check(&self) -> AuthCheck {
+        let packed = self.auth_check.load(Ordering::Acquire);
+        AuthCheck { revision: AuthRevision(packed >> 1), enabled: packed & 1 != 0 }
     }
 
-    pub(in crate::keys) fn set_accounts(&self, asked: Asked) {
-        self.accounts.store(asked.revision.0 << 1 | u64::from(asked.enabled), Ordering::Release);
+    pub(in crate::keys) fn set_auth_check(&self, auth_check: AuthCheck) {
+        self.auth_check.store(auth_check.revision.0 << 1 | u64::from(auth_check.enabled), Ordering::Release);
     }
 
-    /// Adds the next revision. One whose events are too many for memory is passed over, with all before it.
+    /// Appends the next revision. If its events are too large for memory, it is skipped and all earlier
+    /// revisions are evicted.
     pub fn push(&self, events: Arc<RevisionEvents>) {
         if events.events.is_none() {
             return self.recent.restart(events.revision.next());
@@ -108,23 +115,24 @@ impl Feed {
         self.recent.push([events]);
     }
 
-    /// Starts over after the tables were replaced by those of a snapshot whose newest revision is `current`.
+    /// Clears the feed after the tables were replaced by a snapshot at revision `current`.
     pub fn restart(&self, current: Revision) {
         self.recent.restart(current.next());
     }
 
-    /// The next revision that will be pushed.
+    /// Returns the next revision that will be pushed.
     #[must_use]
     pub fn next_revision(&self) -> Revision {
         self.recent.next()
     }
 
-    /// Up to `revisions_max` revisions from `from` on, in order; empty if there is none yet.
+    /// Returns up to `revisions_max` revisions in order, starting at `from`. The result is empty if there are
+    /// none yet.
     pub fn since(
         &self,
         from: Revision,
         revisions_max: usize,
-    ) -> Result<Vec<Arc<RevisionEvents>>, TooOld<Revision>> {
+    ) -> Result<Vec<Arc<RevisionEvents>>, EventsEvicted<Revision>> {
         self.recent.since(from, revisions_max)
     }
 }

@@ -1,8 +1,13 @@
-//! Ranges of keys, and which of them a key lies in: a treap by (start, end) whose nodes know the greatest end below
-//! them.
+//! An interval tree that finds the watched ranges containing a key. It is a treap ordered by (start, end), in
+//! which each node stores the greatest end in its subtree.
 //!
-//! Invariants: by priority a heap, by (start, end) a search tree; a node's `max_end` is the greatest end in its
-//! subtree; a node holds at least one watcher. Priorities come from a counter, so equal histories give equal trees.
+//! Invariants:
+//!
+//! - The tree is a heap by priority and a search tree by (start, end).
+//! - A node's `max_end` is the greatest end in its subtree.
+//! - Every node has at least one watcher.
+//!
+//! Priorities are derived from a counter, so the same sequence of operations yields the same tree.
 
 use std::cmp::Ordering;
 
@@ -12,31 +17,31 @@ use super::set::WatchId;
 use crate::keys::command::RangeEnd;
 
 #[derive(Default)]
-pub(super) struct Intervals {
-    root: Tree,
+pub(super) struct IntervalTree {
+    root: Subtree,
     inserted: u64,
 }
 
-type Tree = Option<Box<Node>>;
+type Subtree = Option<Box<IntervalNode>>;
 
-struct Node {
-    range: (Bytes, End),
-    max_end: End,
+struct IntervalNode {
+    range: (Bytes, IntervalEnd),
+    max_end: IntervalEnd,
     priority: u64,
-    left: Tree,
-    right: Tree,
+    left: Subtree,
+    right: Subtree,
     watchers: Vec<WatchId>,
 }
 
-/// The end of a range, exclusive. They order as they lie.
+/// The exclusive end of a range. The derived ordering matches key order.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum End {
+enum IntervalEnd {
     Before(Bytes),
     Unbounded,
 }
 
-impl End {
-    fn of(end: &RangeEnd) -> Self {
+impl IntervalEnd {
+    fn from_range_end(end: &RangeEnd) -> Self {
         if let RangeEnd::Before(end) = end { Self::Before(end.clone()) } else { Self::Unbounded }
     }
 
@@ -45,7 +50,7 @@ impl End {
     }
 }
 
-/// Spreads a counter over 64 bits (splitmix64).
+/// Hashes a counter to a pseudorandom priority (splitmix64).
 fn priority(counter: u64) -> u64 {
     let mut mixed = counter.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -53,37 +58,37 @@ fn priority(counter: u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-impl Intervals {
+impl IntervalTree {
     pub(super) fn add(&mut self, start: &Bytes, end: &RangeEnd, id: WatchId) {
-        let range = (start.clone(), End::of(end));
-        let (below, found, above) = split(self.root.take(), &range);
-        let mut node = found.unwrap_or_else(|| {
+        let range = (start.clone(), IntervalEnd::from_range_end(end));
+        let (below, exact, above) = split(self.root.take(), &range);
+        let mut node = exact.unwrap_or_else(|| {
             self.inserted += 1;
             let (max_end, priority) = (range.1.clone(), priority(self.inserted));
-            Box::new(Node { range, max_end, priority, left: None, right: None, watchers: Vec::new() })
+            Box::new(IntervalNode { range, max_end, priority, left: None, right: None, watchers: Vec::new() })
         });
         node.watchers.push(id);
         self.root = join(join(below, Some(node)), above);
     }
 
-    /// Whether the watcher was there.
+    /// Removes a watcher and returns whether it was present.
     pub(super) fn remove(&mut self, start: &Bytes, end: &RangeEnd, id: WatchId) -> bool {
-        let (below, mut found, above) = split(self.root.take(), &(start.clone(), End::of(end)));
-        let removed = found.as_mut().and_then(|node| {
-            let place = node.watchers.iter().position(|watcher| *watcher == id)?;
-            Some(node.watchers.swap_remove(place))
+        let (below, mut exact, above) = split(self.root.take(), &(start.clone(), IntervalEnd::from_range_end(end)));
+        let removed = exact.as_mut().and_then(|node| {
+            let index = node.watchers.iter().position(|watcher| *watcher == id)?;
+            Some(node.watchers.swap_remove(index))
         });
-        self.root = join(join(below, found.filter(|node| !node.watchers.is_empty())), above);
+        self.root = join(join(below, exact.filter(|node| !node.watchers.is_empty())), above);
         removed.is_some()
     }
 
-    /// Calls `visit` with the watchers of each range that `key` lies in.
+    /// Calls `visit` with the watchers of each range that contains `key`.
     pub(super) fn covering(&self, key: &[u8], visit: &mut dyn FnMut(&[WatchId])) {
         covering(&self.root, key, visit);
     }
 }
 
-fn covering(tree: &Tree, key: &[u8], visit: &mut dyn FnMut(&[WatchId])) {
+fn covering(tree: &Subtree, key: &[u8], visit: &mut dyn FnMut(&[WatchId])) {
     let Some(node) = tree.as_ref().filter(|node| node.max_end.is_above(key)) else { return };
     covering(&node.left, key, visit);
     let (start, end) = &node.range;
@@ -95,42 +100,42 @@ fn covering(tree: &Tree, key: &[u8], visit: &mut dyn FnMut(&[WatchId])) {
     }
 }
 
-/// A node over these children, with the `max_end` that follows from them.
-fn over(mut node: Box<Node>, left: Tree, right: Tree) -> Tree {
+/// Sets the children of a node and recomputes its `max_end`.
+fn with_children(mut node: Box<IntervalNode>, left: Subtree, right: Subtree) -> Subtree {
     let children = [&left, &right].into_iter().flatten();
     node.max_end = children.map(|child| &child.max_end).fold(&node.range.1, Ord::max).clone();
     (node.left, node.right) = (left, right);
     Some(node)
 }
 
-/// Splits a tree into what is below `range`, the node of that range by itself, and what is above.
-fn split(tree: Tree, range: &(Bytes, End)) -> (Tree, Tree, Tree) {
+/// Splits a tree into the nodes before `range`, the node for `range` itself, and the nodes after it.
+fn split(tree: Subtree, range: &(Bytes, IntervalEnd)) -> (Subtree, Subtree, Subtree) {
     let Some(mut node) = tree else { return (None, None, None) };
     let (left, right) = (node.left.take(), node.right.take());
     match range.cmp(&node.range) {
-        Ordering::Equal => (left, over(node, None, None), right),
+        Ordering::Equal => (left, with_children(node, None, None), right),
         Ordering::Less => {
-            let (below, found, above) = split(left, range);
-            (below, found, over(node, above, right))
+            let (below, exact, above) = split(left, range);
+            (below, exact, with_children(node, above, right))
         }
         Ordering::Greater => {
-            let (below, found, above) = split(right, range);
-            (over(node, left, below), found, above)
+            let (below, exact, above) = split(right, range);
+            (with_children(node, left, below), exact, above)
         }
     }
 }
 
-/// Joins two trees; all of `below` is below all of `above`.
-fn join(below: Tree, above: Tree) -> Tree {
+/// Joins two trees. Every node of `below` must sort before every node of `above`.
+fn join(below: Subtree, above: Subtree) -> Subtree {
     match (below, above) {
         (None, tree) | (tree, None) => tree,
         (Some(mut top), Some(above)) if top.priority > above.priority => {
             let (left, right) = (top.left.take(), top.right.take());
-            over(top, left, join(right, Some(above)))
+            with_children(top, left, join(right, Some(above)))
         }
         (below, Some(mut top)) => {
             let (left, right) = (top.left.take(), top.right.take());
-            over(top, join(below, left), right)
+            with_children(top, join(below, left), right)
         }
     }
 }

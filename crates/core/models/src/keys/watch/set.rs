@@ -1,9 +1,13 @@
 //! The watchers of one thread.
 //!
-//! Invariants: a *synced* watcher was given everything that it watches below [`WatchSet::next_revision`]; an unsynced
-//! one below its own next revision, which is lower, and it is in `unsynced` under exactly that. Every watcher is in
-//! the index: one event finds its watchers without looking at the others. A watcher is given each event of its range
-//! once, in order, and a revision's events together (in parts only where history comes in parts).
+//! Invariants:
+//!
+//! - A *synced* watcher has received all of its events below [`WatchSet::next_revision`].
+//! - An *unsynced* watcher has received all of its events below its own, lower, next revision, and is listed
+//!   in `unsynced` under exactly that revision.
+//! - Every watcher is indexed by key, so matching an event does not visit unrelated watchers.
+//! - A watcher receives each event in its range once and in order. The events of a revision are delivered
+//!   together, unless the history returns that revision in parts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,30 +15,32 @@ use bytes::Bytes;
 use quorate_ids::Revision;
 
 use super::feed::RevisionEvents;
-use super::intervals::Intervals;
+use super::intervals::IntervalTree;
 use crate::keys::command::RangeEnd;
 use crate::keys::history::HistoryResume;
-use crate::keys::reply::{Event, EventKind};
+use crate::keys::result::{KeyEvent, EventKind};
 
-/// A watcher, within its [`WatchSet`]. Never used again.
+/// Identifies a watcher within its [`WatchSet`]. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WatchId(pub u64);
 
-/// What is watched, and from when on.
+/// The key range, filters and start revision of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Watcher {
     pub key: Bytes,
     pub end: RangeEnd,
     pub no_put: bool,
     pub no_delete: bool,
-    /// The watcher wants [`Event::previous`]. Events have it anyway; a face leaves it out where this is false.
+    /// Whether the watcher requested [`KeyEvent::previous`]. Events always include it, and the API layer
+    /// omits it if this is false.
     pub prev_kv: bool,
-    /// The first revision that the watcher has not been given. 0 when it is added: from now on.
+    /// The first revision that the watcher has not received. When a watcher is added, 0 means the next
+    /// revision.
     pub next_revision: Revision,
 }
 
 impl Watcher {
-    fn wants(&self, kind: EventKind) -> bool {
+    fn accepts(&self, kind: EventKind) -> bool {
         match kind {
             EventKind::Put => !self.no_put,
             EventKind::Delete => !self.no_delete,
@@ -42,39 +48,39 @@ impl Watcher {
     }
 }
 
-struct Watching {
+struct WatcherState {
     watcher: Watcher,
     synced: bool,
 }
 
-/// A revision that history gives in parts, and the watchers that were there for its first.
-struct Part {
+/// A revision that the history returns in parts, and the watchers that received its first part.
+struct PartialRevision {
     revision: Revision,
     watchers: BTreeSet<WatchId>,
-    /// Where its next part begins.
+    /// The start of the next part.
     resume: HistoryResume,
 }
 
-/// Many watchers, found by the keys that change.
+/// A set of watchers, indexed by the keys that they watch.
 pub struct WatchSet {
-    watchers: BTreeMap<WatchId, Watching>,
+    watchers: BTreeMap<WatchId, WatcherState>,
     exact: BTreeMap<Bytes, Vec<WatchId>>,
-    ranges: Intervals,
+    ranges: IntervalTree,
     unsynced: BTreeSet<(Revision, WatchId)>,
     next_revision: Revision,
     next_id: u64,
-    part: Option<Part>,
+    part: Option<PartialRevision>,
 }
 
-/// Which watchers a revision's events are for.
+/// The watchers to which each event of a revision must be delivered.
 #[derive(Debug, Default)]
-pub struct Matches {
-    /// Sorted: a watcher's events stand together, in order.
+pub struct WatchMatches {
+    /// Pairs of watcher and event index, sorted so that each watcher's events are adjacent and in order.
     pairs: Vec<(WatchId, u32)>,
 }
 
-impl Matches {
-    /// Each watcher once, with the places of its events in [`RevisionEvents::events`].
+impl WatchMatches {
+    /// Yields each watcher once, with the indexes of its events in [`RevisionEvents::events`].
     pub fn by_watcher(&self) -> impl Iterator<Item = (WatchId, impl Iterator<Item = usize> + '_)> {
         self.pairs
             .chunk_by(|(a, _), (b, _)| a == b)
@@ -88,13 +94,14 @@ impl Matches {
 }
 
 impl WatchSet {
-    /// No watchers. `next_revision`: the feed's, from which on the caller will deliver.
+    /// Creates an empty set. `next_revision` is the feed's next revision, the first that the caller will
+    /// deliver.
     #[must_use]
     pub fn new(next_revision: Revision) -> Self {
         Self {
             watchers: BTreeMap::new(),
             exact: BTreeMap::new(),
-            ranges: Intervals::default(),
+            ranges: IntervalTree::default(),
             unsynced: BTreeSet::new(),
             next_revision,
             next_id: 0,
@@ -102,7 +109,7 @@ impl WatchSet {
         }
     }
 
-    /// The next revision that [`Self::deliver`] takes.
+    /// Returns the revision that [`Self::deliver`] expects next.
     #[must_use]
     pub fn next_revision(&self) -> Revision {
         self.next_revision
@@ -118,7 +125,7 @@ impl WatchSet {
         self.watchers.is_empty()
     }
 
-    /// Adds a watcher: unsynced if it starts before [`Self::next_revision`].
+    /// Adds a watcher. It is unsynced if it starts before [`Self::next_revision`].
     pub fn add(&mut self, mut watcher: Watcher) -> WatchId {
         let id = WatchId(self.next_id);
         self.next_id += 1;
@@ -133,13 +140,13 @@ impl WatchSet {
         if !synced {
             self.unsynced.insert((watcher.next_revision, id));
         }
-        self.watchers.insert(id, Watching { watcher, synced });
+        self.watchers.insert(id, WatcherState { watcher, synced });
         id
     }
 
-    /// Removes a watcher; its `next_revision` is where it could go on.
+    /// Removes a watcher. Its `next_revision` is the revision from which it could resume.
     pub fn remove(&mut self, id: WatchId) -> Option<Watcher> {
-        let Watching { mut watcher, synced } = self.watchers.remove(&id)?;
+        let WatcherState { mut watcher, synced } = self.watchers.remove(&id)?;
         if synced {
             watcher.next_revision = watcher.next_revision.max(self.next_revision);
         } else {
@@ -152,7 +159,7 @@ impl WatchSet {
             }
         }
         let was_indexed = if watcher.end == RangeEnd::Single {
-            let ids = self.exact.get_mut(&watcher.key).expect("a watcher is in the index");
+            let ids = self.exact.get_mut(&watcher.key).expect("every watcher is indexed");
             ids.retain(|other| *other != id);
             if ids.is_empty() {
                 self.exact.remove(&watcher.key);
@@ -161,77 +168,79 @@ impl WatchSet {
         } else {
             self.ranges.remove(&watcher.key, &watcher.end, id)
         };
-        assert!(was_indexed, "a watcher is in the index");
+        assert!(was_indexed, "every watcher must be indexed");
         Some(watcher)
     }
 
     #[must_use]
     pub fn get(&self, id: WatchId) -> Option<&Watcher> {
-        self.watchers.get(&id).map(|watching| &watching.watcher)
+        self.watchers.get(&id).map(|state| &state.watcher)
     }
 
-    /// Whether a watcher was given everything below [`Self::next_revision`]: progress may be told.
+    /// Returns whether a watcher has received everything below [`Self::next_revision`], so that a progress
+    /// notification may be sent.
     #[must_use]
     pub fn is_synced(&self, id: WatchId) -> bool {
-        self.watchers.get(&id).is_some_and(|watching| watching.synced)
+        self.watchers.get(&id).is_some_and(|state| state.synced)
     }
 
-    /// Takes the next revision of the feed; says which synced watchers get which events.
-    pub fn deliver(&mut self, events: &RevisionEvents) -> Matches {
-        assert_eq!(events.revision, self.next_revision, "revisions are delivered one after the other");
-        assert!(events.events.is_some() && events.complete, "a feed holds whole revisions");
+    /// Accepts the feed's next revision, and returns which synced watchers get which events.
+    pub fn deliver(&mut self, events: &RevisionEvents) -> WatchMatches {
+        assert_eq!(events.revision, self.next_revision, "revisions must be delivered in sequence");
+        assert!(events.events.is_some() && events.complete, "the feed must contain only complete revisions");
         self.next_revision = events.revision.next();
-        self.find(events, |_, watching| watching.synced && watching.watcher.next_revision <= events.revision)
+        self.match_events(events, |_, state| state.synced && state.watcher.next_revision <= events.revision)
     }
 
-    /// The feed no longer has [`Self::next_revision`]: delivery goes on at `next`, and watchers that would miss what
-    /// lies between are unsynced.
+    /// Continues delivery at `next` because the feed has evicted [`Self::next_revision`]. Watchers that would
+    /// miss the skipped revisions become unsynced.
     pub fn skip_to(&mut self, next: Revision) {
-        assert!(next >= self.next_revision, "a feed does not go back");
-        for (id, watching) in &mut self.watchers {
-            let from = watching.watcher.next_revision.max(self.next_revision);
-            if watching.synced && from < next {
-                watching.synced = false;
-                watching.watcher.next_revision = from;
+        assert!(next >= self.next_revision, "the feed must not move backward");
+        for (id, state) in &mut self.watchers {
+            let from = state.watcher.next_revision.max(self.next_revision);
+            if state.synced && from < next {
+                state.synced = false;
+                state.watcher.next_revision = from;
                 self.unsynced.insert((from, *id));
             }
         }
         self.next_revision = next;
     }
 
-    /// Where to read history for the watchers that are furthest behind. `None`: all are synced.
+    /// Returns the history position of the watchers that are furthest behind, or `None` if all are synced.
     #[must_use]
-    pub fn behind(&self) -> Option<HistoryResume> {
+    pub fn oldest_unsynced_position(&self) -> Option<HistoryResume> {
         match &self.part {
             Some(part) => Some(part.resume),
             None => self.unsynced.first().map(|(revision, _)| HistoryResume::from(*revision)),
         }
     }
 
-    /// Takes what was read from `from` (which [`Self::behind`] said) up to `next`, from [`crate::keys::history_slice`]
-    /// or, whole revisions, from the feed. Says for each revision which watchers get which events.
+    /// Accepts the revisions read from `from` (as returned by [`Self::oldest_unsynced_position`]) up to
+    /// `next`. They come from [`crate::keys::history_slice`] or, as complete revisions, from the feed.
+    /// Returns which watchers get which events, for each revision.
     pub fn catch_up<'a>(
         &mut self,
         from: HistoryResume,
         revisions: impl IntoIterator<Item = &'a RevisionEvents>,
         next: HistoryResume,
-    ) -> Vec<Matches> {
+    ) -> Vec<WatchMatches> {
         let part = self.part.take();
-        // Whoever joined in the meantime further back, or after a revision's first part, is not meant: they get all
-        // of it another time.
-        let meant = |id: WatchId, watching: &Watching| {
-            let needs = watching.watcher.next_revision;
-            let late =
-                part.as_ref().is_some_and(|part| needs <= part.revision && !part.watchers.contains(&id));
-            !watching.synced && needs >= from.revision() && !late
+        // Skip watchers that were added in the meantime with an earlier start, or after the first part of a
+        // split revision. A later call delivers everything to them.
+        let is_eligible = |id: WatchId, state: &WatcherState| {
+            let needed_revision = state.watcher.next_revision;
+            let joined_late =
+                part.as_ref().is_some_and(|part| needed_revision <= part.revision && !part.watchers.contains(&id));
+            !state.synced && needed_revision >= from.revision() && !joined_late
         };
         let mut matches = Vec::new();
         let mut complete = true;
         for events in revisions {
-            let found = self.find(events, |id, watching| {
-                meant(id, watching) && watching.watcher.next_revision <= events.revision
+            let matched = self.match_events(events, |id, state| {
+                is_eligible(id, state) && state.watcher.next_revision <= events.revision
             });
-            matches.push(found);
+            matches.push(matched);
             complete = events.complete;
         }
         let until = if complete { next.revision() } else { next.revision().next() };
@@ -239,60 +248,61 @@ impl WatchSet {
             .unsynced
             .range((from.revision(), WatchId(0))..(until, WatchId(0)))
             .copied()
-            .filter(|(_, id)| meant(*id, &self.watchers[id]))
+            .filter(|(_, id)| is_eligible(*id, &self.watchers[id]))
             .collect();
         if complete {
             reached.into_iter().for_each(|(old, id)| self.advance(id, old, next.revision()));
         } else {
-            // They have all below this revision, and stay unsynced until they have the rest of it.
+            // These watchers have everything below this revision, and stay unsynced until they have the rest
+            // of it.
             let revision = next.revision();
             for (old, id) in &reached {
                 self.unsynced.remove(&(*old, *id));
                 self.unsynced.insert((revision, *id));
-                let watching = self.watchers.get_mut(id).expect("an unsynced watcher is a watcher");
-                watching.watcher.next_revision = revision;
+                let state = self.watchers.get_mut(id).expect("every unsynced watcher is registered");
+                state.watcher.next_revision = revision;
             }
             let watchers: BTreeSet<_> = reached.into_iter().map(|(_, id)| id).collect();
-            self.part = (!watchers.is_empty()).then_some(Part { revision, watchers, resume: next });
+            self.part = (!watchers.is_empty()).then_some(PartialRevision { revision, watchers, resume: next });
         }
         matches
     }
 
     fn advance(&mut self, id: WatchId, old: Revision, next: Revision) {
         self.unsynced.remove(&(old, id));
-        let watching = self.watchers.get_mut(&id).expect("an unsynced watcher is a watcher");
-        watching.watcher.next_revision = next;
-        watching.synced = next >= self.next_revision;
-        if !watching.synced {
+        let state = self.watchers.get_mut(&id).expect("every unsynced watcher is registered");
+        state.watcher.next_revision = next;
+        state.synced = next >= self.next_revision;
+        if !state.synced {
             self.unsynced.insert((next, id));
         }
     }
 
-    /// Removes the watchers that need what compaction took: those whose next revision is below `compacted`.
+    /// Removes and returns the watchers whose next revision is below `compacted`.
     pub fn cancel_compacted(&mut self, compacted: Revision) -> Vec<WatchId> {
-        let gone: Vec<_> = self.unsynced.range(..(compacted, WatchId(0))).map(|(_, id)| *id).collect();
-        for id in &gone {
+        let cancelled: Vec<_> = self.unsynced.range(..(compacted, WatchId(0))).map(|(_, id)| *id).collect();
+        for id in &cancelled {
             self.remove(*id);
         }
-        gone
+        cancelled
     }
 
-    fn find(&self, events: &RevisionEvents, takes: impl Fn(WatchId, &Watching) -> bool) -> Matches {
+    fn match_events(&self, events: &RevisionEvents, is_eligible: impl Fn(WatchId, &WatcherState) -> bool) -> WatchMatches {
         let mut pairs = Vec::new();
-        for (place, event) in events.events().iter().enumerate() {
-            let place = u32::try_from(place).expect("a revision has fewer than 2^32 changes");
+        for (index, event) in events.events().iter().enumerate() {
+            let index = u32::try_from(index).expect("a revision has fewer than 2^32 changes");
             self.watchers_of(event, &mut |id| {
-                let watching = &self.watchers[&id];
-                if watching.watcher.wants(event.kind) && takes(id, watching) {
-                    pairs.push((id, place));
+                let state = &self.watchers[&id];
+                if state.watcher.accepts(event.kind) && is_eligible(id, state) {
+                    pairs.push((id, index));
                 }
             });
         }
         pairs.sort_unstable();
-        Matches { pairs }
+        WatchMatches { pairs }
     }
 
-    fn watchers_of(&self, event: &Event, visit: &mut dyn FnMut(WatchId)) {
+    fn watchers_of(&self, event: &KeyEvent, visit: &mut dyn FnMut(WatchId)) {
         let key = &event.kv.key;
         if let Some(ids) = self.exact.get(key) {
             ids.iter().for_each(|id| visit(*id));

@@ -1,91 +1,94 @@
-//! Importing: events of another server keep their revisions and times, and how far it has come is kept with them.
+//! Imports events from another server, preserving their revisions and times. The import's progress is stored
+//! atomically with the events.
 //!
-//! Invariants: no event is imported twice, whoever tries how often; no space comes back while an import is under way, because what
-//! old metadata hide, newer ones may show again.
+//! Invariants:
+//!
+//! - No event is imported twice, regardless of retries or concurrent importers.
+//! - No space is reclaimed during an import, because later metadata may make hidden events readable again.
 
 use quorate_store::Tables;
 use serde::{Deserialize, Serialize};
 
-use super::{Appending, read, written};
+use super::{Appender, decode_row, encode_row};
 use crate::mutants::planted;
 use crate::streams::chain::absent_roots;
 use crate::streams::tables::{STREAMS_FREED, STREAMS_META};
-use crate::streams::{Import, Imported, Place, Refusal, Reply, TOMBSTONE};
+use crate::streams::{StreamsImport, ImportedEvent, AppendPart, AppendRejection, StreamsResult, TOMBSTONE};
 
 const KEY: &[u8] = b"import";
-/// An import that does not go on for a week is not waited for.
-pub const IMPORT_PATIENCE_NANOS: u64 = 7 * 24 * 3600 * 1_000_000_000;
+/// An import that makes no progress for a week no longer blocks the reclamation of space.
+pub const IMPORT_TIMEOUT_NANOS: u64 = 7 * 24 * 3600 * 1_000_000_000;
 
-/// How far importing has come.
+/// The progress of an import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportProgress {
-    /// The number that the next [`Import`] has.
+    /// The expected number of the next [`StreamsImport`].
     pub number: u64,
-    /// That of the last one.
+    /// The bookmark of the last batch.
     pub bookmark: Vec<u8>,
-    /// The wall time until which more is waited for; 0: it has ended.
+    /// The wall clock time until which more batches are expected, or 0 if the import is complete.
     pub awaited_until: u64,
 }
 
-/// All zero where nothing was ever imported.
+/// Returns the import progress, which is all zeros if nothing was ever imported.
 #[must_use]
 pub fn import_progress(tables: &Tables) -> ImportProgress {
-    tables.get(STREAMS_META, KEY).map(|entry| read(entry.row)).unwrap_or_default()
+    tables.get(STREAMS_META, KEY).map(|entry| decode_row(entry.row)).unwrap_or_default()
 }
 
-impl Appending<'_> {
-    pub fn import(mut self, import: &Import) -> Reply {
+impl Appender<'_> {
+    pub fn import(mut self, import: &StreamsImport) -> StreamsResult {
         let number = import_progress(self.tables).number;
         if import.number != number && !planted!(ImportOutOfTurn) {
-            return Reply::Refused { place: Place::Check(0), refusal: Refusal::Unexpected(Some(number)) };
+            return StreamsResult::Rejected { part: AppendPart::Check(0), rejection: AppendRejection::WrongExpectedState(Some(number)) };
         }
-        for (at, imported) in import.events.iter().enumerate() {
-            if let Err(refusal) = self.foresee_imported(imported) {
-                return Reply::Refused { place: Place::Write(at), refusal };
+        for (index, imported) in import.events.iter().enumerate() {
+            if let Err(rejection) = self.project_imported(imported) {
+                return StreamsResult::Rejected { part: AppendPart::Write(index), rejection };
             }
         }
         self.streams.clear();
         let awaited_until =
-            if import.is_last { 0 } else { self.created.saturating_add(IMPORT_PATIENCE_NANOS) };
+            if import.is_last { 0 } else { self.created.saturating_add(IMPORT_TIMEOUT_NANOS) };
         let progress =
             ImportProgress { number: number + 1, bookmark: import.bookmark.to_vec(), awaited_until };
-        self.tables.put(STREAMS_META, KEY, &written(&progress), None);
-        import.events.iter().for_each(|imported| self.take(imported));
-        self.keep();
-        Reply::Done { position: self.meta.position, revisions: Vec::new() }
+        self.tables.put(STREAMS_META, KEY, &encode_row(&progress), None);
+        import.events.iter().for_each(|imported| self.import_event(imported));
+        self.flush();
+        StreamsResult::Done { position: self.meta.position, revisions: Vec::new() }
     }
 
-    fn foresee_imported(&mut self, imported: &Imported) -> Result<(), Refusal> {
+    fn project_imported(&mut self, imported: &ImportedEvent) -> Result<(), AppendRejection> {
         let mut row = self.row(&imported.stream).unwrap_or_default();
         if row.is_tombstoned {
-            return Err(Refusal::Tombstoned);
+            return Err(AppendRejection::Tombstoned);
         }
         if imported.revision < row.count {
-            return Err(Refusal::Unexpected(Some(row.count - 1)));
+            return Err(AppendRejection::WrongExpectedState(Some(row.count - 1)));
         }
         (row.count, row.is_tombstoned) = (imported.revision + 1, imported.revision == TOMBSTONE);
         self.streams.insert(imported.stream.clone(), row);
         Ok(())
     }
 
-    fn take(&mut self, imported: &Imported) {
-        let Imported { stream, revision, event, .. } = imported;
+    fn import_event(&mut self, imported: &ImportedEvent) {
+        let ImportedEvent { stream, revision, event, .. } = imported;
         self.created = imported.created;
         if *revision == TOMBSTONE {
-            return self.end(stream, event);
+            return self.append_tombstone(stream, event);
         }
         let row = self.entry(stream);
         let is_first = row.count == 0;
         if row.is_deleted() {
-            // The metadata that say so follow the event there.
-            row.limits.before = *revision;
+            // On the source server, the metadata that undeletes the stream comes after this event.
+            row.limits.truncate_before = *revision;
         }
         if *revision > row.count {
             (row.count, row.roots) = (*revision, absent_roots(*revision));
-            row.limits.before = row.limits.before.max(*revision);
-            self.tables.put(STREAMS_FREED, stream, &written(revision), None);
+            row.limits.truncate_before = row.limits.truncate_before.max(*revision);
+            self.tables.put(STREAMS_FREED, stream, &encode_row(revision), None);
         }
-        self.push(stream, event, if is_first { &imported.lists_when_new } else { &[] });
-        self.govern(imported.governs.as_ref());
+        self.push(stream, event, if is_first { &imported.virtual_streams_if_new } else { &[] });
+        self.apply_metadata(imported.metadata_for.as_ref());
     }
 }

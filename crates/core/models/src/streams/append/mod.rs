@@ -1,4 +1,5 @@
-//! Appending: what is expected of the streams is judged first, for all of them; then everything is written.
+//! Applies appends. The expected states of all streams are validated first, and only then is anything
+//! written.
 
 pub(super) mod import;
 
@@ -9,22 +10,22 @@ use quorate_codec::put_varint;
 use quorate_ids::LogIndex;
 use quorate_store::{Cold, Owners, Tables};
 
-use super::command::{Append, Event, Expected, Limits, LimitsUpdate, Place, Refusal, Reply, Write};
-use super::query::{last_of, numbered};
-use super::reclaim::freed;
-use super::rows::{EventRow, Meta, Recent, Stands, StreamRow};
+use super::command::{AppendCommand, NewEvent, ExpectedState, StreamLimits, LimitsUpdate, AppendPart, AppendRejection, StreamsResult, StreamWrite};
+use super::query::{last_revision, find_by_revision};
+use super::reclaim::reclaimed_before;
+use super::rows::{EventRow, StreamsMeta, RecentEvent, StreamLink, StreamRow};
 use super::tables::{EVENTS, EVENTS_RECENT, STREAMS, STREAMS_META};
-use super::uploads::Uploaded;
+use super::uploads::UploadRef;
 use super::{RECENT_EVENTS, TOMBSTONE};
-use crate::Stamps;
+use crate::EntryTimestamps;
 use crate::mutants::planted;
 
-/// What a write comes to.
-enum Verdict {
+/// The outcome of validating one write.
+enum WriteValidation {
     New,
     /// An earlier command has already written the events.
-    Again(DuplicateWrite),
-    No(Refusal),
+    Duplicate(DuplicateWrite),
+    Rejected(AppendRejection),
 }
 
 /// The revision and position that an earlier command gave to the last event of a retried write.
@@ -34,22 +35,22 @@ struct DuplicateWrite {
     position: u64,
 }
 
-/// How far an append is judged.
+/// The progress of validating an append, preserved while a leaf is loaded.
 #[derive(Debug, Default)]
-pub(super) struct Judged {
+pub(super) struct AppendValidation {
     checks: usize,
     writes: usize,
-    /// Of those writes, the ones that were there already.
-    again: Vec<DuplicateWrite>,
-    /// The rows as the others will leave them.
-    foreseen: BTreeMap<Bytes, StreamRow>,
-    /// Of the next write.
-    found: FoundAgain,
+    /// The revision and position of each validated write that turned out to be a duplicate.
+    duplicates: Vec<DuplicateWrite>,
+    /// The stream rows as they will be after the other validated writes.
+    projected: BTreeMap<Bytes, StreamRow>,
+    /// The progress of duplicate detection for the next write.
+    duplicate_prefix: DuplicatePrefix,
 }
 
-/// So many first events of a write are there already; the position of the last of them.
+/// The number of leading events of a write that are already stored, and the position of the last of them.
 #[derive(Debug, Default)]
-struct FoundAgain {
+struct DuplicatePrefix {
     events: usize,
     position: u64,
 }
@@ -64,109 +65,110 @@ fn recent_key(stream: u64, id: &[u8; 16]) -> [u8; 25] {
     key
 }
 
-fn place_key(position: u64) -> [u8; 9] {
+fn position_key(position: u64) -> [u8; 9] {
     let mut key = [BY_POSITION; 9];
     key[1..].copy_from_slice(&position.to_be_bytes());
     key
 }
 
-pub(super) fn read<T: serde::de::DeserializeOwned>(row: &[u8]) -> T {
-    postcard::from_bytes(row).expect("the model wrote it, and the store checked it")
+pub(super) fn decode_row<T: serde::de::DeserializeOwned>(row: &[u8]) -> T {
+    postcard::from_bytes(row).expect("the model encoded this value and the store verified it")
 }
 
-pub(super) fn written<T: serde::Serialize>(value: &T) -> Vec<u8> {
-    /// Most rows are shorter.
-    const ROOM_BYTES: usize = 120;
-    postcard::to_extend(value, Vec::with_capacity(ROOM_BYTES)).expect("the model's rows can be written")
+pub(super) fn encode_row<T: serde::Serialize>(value: &T) -> Vec<u8> {
+    /// An initial capacity that is enough for most rows.
+    const CAPACITY_BYTES: usize = 120;
+    postcard::to_extend(value, Vec::with_capacity(CAPACITY_BYTES)).expect("the model's rows are serializable")
 }
 
-pub(super) fn meta(tables: &Tables) -> Meta {
-    tables.get(STREAMS_META, b"").map(|entry| read(entry.row)).unwrap_or_default()
+pub(super) fn meta(tables: &Tables) -> StreamsMeta {
+    tables.get(STREAMS_META, b"").map(|entry| decode_row(entry.row)).unwrap_or_default()
 }
 
-/// What the body of an event begins with.
-pub(super) fn head(stream: &[u8]) -> Vec<u8> {
-    let mut head = Vec::with_capacity(stream.len() + 2);
-    put_varint(&mut head, stream.len() as u64);
-    head.extend_from_slice(stream);
-    head
+/// Returns the prefix of an event's body: the stream name and its length.
+pub(super) fn body_prefix(stream: &[u8]) -> Vec<u8> {
+    let mut prefix = Vec::with_capacity(stream.len() + 2);
+    put_varint(&mut prefix, stream.len() as u64);
+    prefix.extend_from_slice(stream);
+    prefix
 }
 
-pub(super) fn put_meta(tables: &mut Tables, meta: &Meta) {
-    tables.put(STREAMS_META, b"", &written(meta), None);
+pub(super) fn put_meta(tables: &mut Tables, meta: &StreamsMeta) {
+    tables.put(STREAMS_META, b"", &encode_row(meta), None);
 }
 
 pub(super) fn stream(tables: &Tables, name: &[u8]) -> Option<StreamRow> {
-    tables.get(STREAMS, name).map(|entry| read(entry.row))
+    tables.get(STREAMS, name).map(|entry| decode_row(entry.row))
 }
 
-/// One command on its way: the rows as they will be.
-pub(super) struct Appending<'a> {
+/// The state of one append while it is applied, including the updated stream rows.
+pub(super) struct Appender<'a> {
     tables: &'a mut Tables,
-    /// The time of the events that are written.
+    /// The creation time of the events being written.
     created: u64,
-    meta: Meta,
+    meta: StreamsMeta,
     streams: BTreeMap<Bytes, StreamRow>,
-    /// What the next event that is written was uploaded as.
-    uploaded: Option<Uploaded>,
+    /// The upload reference of the next event to be written.
+    uploaded: Option<UploadRef>,
 }
 
-impl<'a> Appending<'a> {
-    pub fn new(tables: &'a mut Tables, stamps: &Stamps) -> Self {
+impl<'a> Appender<'a> {
+    pub fn new(tables: &'a mut Tables, timestamps: &EntryTimestamps) -> Self {
         let meta = meta(tables);
-        Self { tables, created: stamps.wall_time.0, meta, streams: BTreeMap::new(), uploaded: None }
+        Self { tables, created: timestamps.wall_time.0, meta, streams: BTreeMap::new(), uploaded: None }
     }
 
-    pub fn of_upload(self, name: LogIndex) -> Self {
-        Self { uploaded: Some(Uploaded { upload: name.0, event: 0 }), ..self }
+    pub fn with_upload(self, upload_id: LogIndex) -> Self {
+        Self { uploaded: Some(UploadRef { upload: upload_id.0, event: 0 }), ..self }
     }
 
-    /// Nothing is changed where a leaf has to be loaded first, and the next try goes on with `judged`.
-    pub fn append(mut self, append: &Append, judged: &mut Judged) -> Result<Reply, Cold> {
+    /// Validates and applies an append. If a leaf must be loaded first, nothing is changed and the next
+    /// attempt resumes from `validated`.
+    pub fn append(mut self, append: &AppendCommand, validated: &mut AppendValidation) -> Result<StreamsResult, Cold> {
         let unchanged = self.meta;
-        self.streams = std::mem::take(&mut judged.foreseen);
-        let ended = self.judge_all(append, judged);
-        // What was foreseen has no events yet.
-        (judged.foreseen, self.meta) = (std::mem::take(&mut self.streams), unchanged);
-        if let Some(reply) = ended? {
-            return Ok(reply);
+        self.streams = std::mem::take(&mut validated.projected);
+        let early_result = self.validate_all(append, validated);
+        // The projected rows refer to events that do not exist yet, so they must not be used for writing.
+        (validated.projected, self.meta) = (std::mem::take(&mut self.streams), unchanged);
+        if let Some(result) = early_result? {
+            return Ok(result);
         }
         let revisions = append.writes.iter().map(|write| self.write(write)).collect();
         let position = self.meta.position;
-        self.keep();
-        Ok(Reply::Done { position, revisions })
+        self.flush();
+        Ok(StreamsResult::Done { position, revisions })
     }
 
-    /// The reply, where nothing is to be written.
-    fn judge_all(&mut self, append: &Append, judged: &mut Judged) -> Result<Option<Reply>, Cold> {
-        for (at, check) in append.checks.iter().enumerate().skip(judged.checks) {
+    /// Validates all checks and writes. Returns the final result if nothing is to be written.
+    fn validate_all(&mut self, append: &AppendCommand, validated: &mut AppendValidation) -> Result<Option<StreamsResult>, Cold> {
+        for (index, check) in append.checks.iter().enumerate().skip(validated.checks) {
             let row = stream(self.tables, &check.stream);
-            if let Some(refusal) = unmet(row.as_ref(), check.expected) {
-                return Ok(Some(Reply::Refused { place: Place::Check(at), refusal }));
+            if let Some(rejection) = check_expected_state(row.as_ref(), check.expected) {
+                return Ok(Some(StreamsResult::Rejected { part: AppendPart::Check(index), rejection }));
             }
-            judged.checks += 1;
+            validated.checks += 1;
         }
-        for (at, write) in append.writes.iter().enumerate().skip(judged.writes) {
-            match self.judge(write, &mut judged.found)? {
-                Verdict::No(refusal) => return Ok(Some(Reply::Refused { place: Place::Write(at), refusal })),
-                Verdict::Again(duplicate) => judged.again.push(duplicate),
-                Verdict::New if append.writes.len() == 1 => {}
-                Verdict::New => self.foresee(write),
+        for (index, write) in append.writes.iter().enumerate().skip(validated.writes) {
+            match self.validate_write(write, &mut validated.duplicate_prefix)? {
+                WriteValidation::Rejected(rejection) => return Ok(Some(StreamsResult::Rejected { part: AppendPart::Write(index), rejection })),
+                WriteValidation::Duplicate(duplicate) => validated.duplicates.push(duplicate),
+                WriteValidation::New if append.writes.len() == 1 => {}
+                WriteValidation::New => self.project(write),
             }
-            (judged.writes, judged.found) = (at + 1, FoundAgain::default());
+            (validated.writes, validated.duplicate_prefix) = (index + 1, DuplicatePrefix::default());
         }
-        let Some(position) = judged.again.iter().map(|duplicate| duplicate.position).max() else {
+        let Some(position) = validated.duplicates.iter().map(|duplicate| duplicate.position).max() else {
             return Ok(None);
         };
-        // All of it, or none of it, was there before: commands are applied whole.
-        if judged.again.len() < append.writes.len() {
-            let at = append.writes.len() - 1;
-            let refusal = Refusal::Unexpected(self.last_revision(&append.writes[at].stream));
-            return Ok(Some(Reply::Refused { place: Place::Write(at), refusal }));
+        // Appends are atomic, so a true retry duplicates either all writes or none.
+        if validated.duplicates.len() < append.writes.len() {
+            let index = append.writes.len() - 1;
+            let rejection = AppendRejection::WrongExpectedState(self.last_revision(&append.writes[index].stream));
+            return Ok(Some(StreamsResult::Rejected { part: AppendPart::Write(index), rejection }));
         }
-        Ok(Some(Reply::Done {
+        Ok(Some(StreamsResult::Done {
             position,
-            revisions: judged.again.iter().map(|duplicate| Some(duplicate.revision)).collect(),
+            revisions: validated.duplicates.iter().map(|duplicate| Some(duplicate.revision)).collect(),
         }))
     }
 
@@ -178,192 +180,192 @@ impl<'a> Appending<'a> {
         self.row(name)?.count.checked_sub(1)
     }
 
-    /// What later writes of the command have to reckon with.
-    fn foresee(&mut self, write: &Write) {
+    /// Projects the effect of a write, so that later writes of the command are validated against it.
+    fn project(&mut self, write: &StreamWrite) {
         let mut row = self.row(&write.stream).unwrap_or_default();
         row.count += write.events.len() as u64;
         self.streams.insert(write.stream.clone(), row);
-        self.govern(write.governs.as_ref());
+        self.apply_metadata(write.metadata_for.as_ref());
     }
 
-    fn govern(&mut self, governs: Option<&LimitsUpdate>) {
-        let Some(LimitsUpdate { stream: governed, limits }) = governs else { return };
-        // What was given up does not come back.
-        let before = limits.before.max(freed(self.tables, governed));
-        self.entry(governed).limits = Limits { before, ..*limits };
+    fn apply_metadata(&mut self, metadata_for: Option<&LimitsUpdate>) {
+        let Some(LimitsUpdate { stream: target, limits }) = metadata_for else { return };
+        // Reclaimed events must not become readable again.
+        let truncate_before = limits.truncate_before.max(reclaimed_before(self.tables, target));
+        self.entry(target).limits = StreamLimits { truncate_before, ..*limits };
     }
 
-    /// The row of a stream or list that is written to; it gets a number where it has none.
+    /// Returns the row of a stream or virtual stream for writing, allocating a number if it is new.
     fn entry(&mut self, name: &Bytes) -> &mut StreamRow {
         if !self.streams.contains_key(name) {
             let row = stream(self.tables, name).unwrap_or_else(|| {
-                self.meta.number += 1;
-                StreamRow { number: self.meta.number, ..StreamRow::default() }
+                self.meta.last_stream_number += 1;
+                StreamRow { number: self.meta.last_stream_number, ..StreamRow::default() }
             });
             self.streams.insert(name.clone(), row);
         }
-        self.streams.get_mut(name).expect("it was put there")
+        self.streams.get_mut(name).expect("the row was just inserted")
     }
 
-    fn judge(&self, write: &Write, found: &mut FoundAgain) -> Result<Verdict, Cold> {
+    fn validate_write(&self, write: &StreamWrite, duplicate_prefix: &mut DuplicatePrefix) -> Result<WriteValidation, Cold> {
         let row = self.row(&write.stream);
         let row = row.as_ref();
         if row.is_some_and(|row| row.is_tombstoned) {
-            return Ok(Verdict::No(Refusal::Tombstoned));
+            return Ok(WriteValidation::Rejected(AppendRejection::Tombstoned));
         }
         if let Some(row) = row
             && !write.events.is_empty()
-            && let Some(verdict) = self.found_again(row, write, found)?
+            && let Some(validation) = self.detect_duplicate(row, write, duplicate_prefix)?
         {
-            return Ok(verdict);
+            return Ok(validation);
         }
-        if let Some(refusal) = unmet(row, write.expected) {
-            return Ok(Verdict::No(refusal));
+        if let Some(rejection) = check_expected_state(row, write.expected) {
+            return Ok(WriteValidation::Rejected(rejection));
         }
-        let is_buried = row.is_some_and(StreamRow::is_deleted);
-        Ok(if is_buried { Verdict::No(Refusal::Buried(last_of(row))) } else { Verdict::New })
+        let is_soft_deleted = row.is_some_and(StreamRow::is_deleted);
+        Ok(if is_soft_deleted { WriteValidation::Rejected(AppendRejection::NeedsUndelete(last_revision(row))) } else { WriteValidation::New })
     }
 
-    /// Events that a client sends again, since it did not hear what became of them.
-    fn found_again(
+    /// Detects events that a client resends because it did not receive the result of an earlier attempt.
+    fn detect_duplicate(
         &self,
         row: &StreamRow,
-        write: &Write,
-        found: &mut FoundAgain,
-    ) -> Result<Option<Verdict>, Cold> {
+        write: &StreamWrite,
+        duplicate_prefix: &mut DuplicatePrefix,
+    ) -> Result<Option<WriteValidation>, Cold> {
         let first = match write.expected {
-            Expected::Revision(revision) => Some(revision.saturating_add(1)),
-            Expected::NoStream => Some(0),
-            Expected::Any | Expected::StreamExists | Expected::Known => {
+            ExpectedState::Revision(revision) => Some(revision.saturating_add(1)),
+            ExpectedState::NoStream => Some(0),
+            ExpectedState::Any | ExpectedState::StreamExists | ExpectedState::EverExisted => {
                 self.recent(row, &write.events[0]).map(|recent| recent.revision)
             }
         };
         let Some(first) = first.filter(|first| *first < row.count && !planted!(AppendTwice)) else {
             return Ok(None);
         };
-        for (event, revision) in write.events[found.events..].iter().zip(first + found.events as u64..) {
+        for (event, revision) in write.events[duplicate_prefix.events..].iter().zip(first + duplicate_prefix.events as u64..) {
             let position = match self.recent(row, event) {
                 Some(recent) if recent.revision == revision => Some(recent.position),
-                _ => numbered(self.tables, row, revision)?
-                    .filter(|(_, found)| found.id == event.id)
+                _ => find_by_revision(self.tables, row, revision)?
+                    .filter(|(_, duplicate_prefix)| duplicate_prefix.id == event.id)
                     .map(|(position, _)| position),
             };
             match position {
-                Some(position) => *found = FoundAgain { events: found.events + 1, position },
-                // The first one is another: the client does not say it again.
-                None if found.events == 0 => return Ok(None),
-                None => return Ok(Some(Verdict::No(Refusal::Unexpected(row.count.checked_sub(1))))),
+                Some(position) => *duplicate_prefix = DuplicatePrefix { events: duplicate_prefix.events + 1, position },
+                // The first event differs, so this is not a retry.
+                None if duplicate_prefix.events == 0 => return Ok(None),
+                None => return Ok(Some(WriteValidation::Rejected(AppendRejection::WrongExpectedState(row.count.checked_sub(1))))),
             }
         }
-        let revision = first + found.events as u64 - 1;
-        Ok(Some(Verdict::Again(DuplicateWrite { revision, position: found.position })))
+        let revision = first + duplicate_prefix.events as u64 - 1;
+        Ok(Some(WriteValidation::Duplicate(DuplicateWrite { revision, position: duplicate_prefix.position })))
     }
 
-    fn recent(&self, row: &StreamRow, event: &Event) -> Option<Recent> {
-        self.tables.get(EVENTS_RECENT, &recent_key(row.number, &event.id)).map(|entry| read(entry.row))
+    fn recent(&self, row: &StreamRow, event: &NewEvent) -> Option<RecentEvent> {
+        self.tables.get(EVENTS_RECENT, &recent_key(row.number, &event.id)).map(|entry| decode_row(entry.row))
     }
 
-    fn write(&mut self, write: &Write) -> Option<u64> {
+    fn write(&mut self, write: &StreamWrite) -> Option<u64> {
         for event in &write.events {
             let is_first = self.entry(&write.stream).count == 0;
-            self.push(&write.stream, event, if is_first { &write.lists_when_new } else { &[] });
+            self.push(&write.stream, event, if is_first { &write.virtual_streams_if_new } else { &[] });
         }
-        self.govern(write.governs.as_ref());
+        self.apply_metadata(write.metadata_for.as_ref());
         self.last_revision(&write.stream)
     }
 
-    /// Puts an event at the end of its stream, of its own lists, and of `further` ones.
-    fn push(&mut self, stream: &Bytes, event: &Event, further: &[Bytes]) {
+    /// Appends an event to its stream, to its virtual streams, and to the `extra_streams` virtual streams.
+    fn push(&mut self, stream: &Bytes, event: &NewEvent, extra_streams: &[Bytes]) {
         self.meta.position += 1;
         let position = self.meta.position;
-        let mut stands = Vec::with_capacity(1 + event.lists.len() + further.len());
-        stands.push(self.entry(stream).push(position));
-        for list in event.lists.iter().chain(further) {
-            let list = self.entry(list);
-            list.is_list = true;
-            stands.push(list.push(position));
+        let mut links = Vec::with_capacity(1 + event.virtual_streams.len() + extra_streams.len());
+        links.push(self.entry(stream).push(position));
+        for virtual_stream in event.virtual_streams.iter().chain(extra_streams) {
+            let virtual_stream = self.entry(virtual_stream);
+            virtual_stream.is_virtual = true;
+            links.push(virtual_stream.push(position));
         }
-        self.put(stream, event, stands);
+        self.put(stream, event, links);
     }
 
-    /// Ends a stream for good.
-    fn end(&mut self, name: &Bytes, event: &Event) {
+    /// Permanently deletes a stream by appending its tombstone.
+    fn append_tombstone(&mut self, name: &Bytes, event: &NewEvent) {
         self.meta.position += 1;
         let own = self.entry(name);
         own.is_tombstoned = true;
-        let stands = Stands { stream: own.number, revision: TOMBSTONE, ..Stands::default() };
-        self.put(name, event, vec![stands]);
+        let links = StreamLink { stream: own.number, revision: TOMBSTONE, ..StreamLink::default() };
+        self.put(name, event, vec![links]);
     }
 
-    fn put(&mut self, stream: &Bytes, event: &Event, stands: Vec<Stands>) {
+    fn put(&mut self, stream: &Bytes, event: &NewEvent, links: Vec<StreamLink>) {
         let position = self.meta.position;
         let key = position.to_be_bytes();
         let owners = Owners { first: (EVENTS, &key), second: None };
-        let body = self.tables.append(owners, &[&head(stream), &event.record]);
-        let Stands { stream: number, revision, .. } = stands[0];
-        let row = EventRow { id: event.id, created: self.created, stands, uploaded: self.uploaded };
-        self.tables.put(EVENTS, &key, &written(&row), Some(body));
+        let body = self.tables.append(owners, &[&body_prefix(stream), &event.record]);
+        let StreamLink { stream: number, revision, .. } = links[0];
+        let row = EventRow { id: event.id, created: self.created, links, uploaded: self.uploaded };
+        self.tables.put(EVENTS, &key, &encode_row(&row), Some(body));
         if let Some(uploaded) = &mut self.uploaded {
             uploaded.event += 1;
         }
         let recent = recent_key(number, &event.id);
-        self.tables.put(EVENTS_RECENT, &recent, &written(&Recent { revision, position }), None);
-        self.tables.put(EVENTS_RECENT, &place_key(position), &recent, None);
-        self.forget_recent(position.saturating_sub(RECENT_EVENTS));
+        self.tables.put(EVENTS_RECENT, &recent, &encode_row(&RecentEvent { revision, position }), None);
+        self.tables.put(EVENTS_RECENT, &position_key(position), &recent, None);
+        self.evict_recent(position.saturating_sub(RECENT_EVENTS));
     }
 
-    fn forget_recent(&mut self, position: u64) {
-        let key = place_key(position);
+    fn evict_recent(&mut self, position: u64) {
+        let key = position_key(position);
         let Some(recent) = self.tables.get(EVENTS_RECENT, &key).map(|entry| entry.row.to_vec()) else {
             return;
         };
         self.tables.remove(EVENTS_RECENT, &key);
-        // An event of the same id may have come later.
-        let is_its = self.tables.get(EVENTS_RECENT, &recent).map(|entry| read::<Recent>(entry.row).position);
-        if is_its == Some(position) {
+        // A later event may have the same ID.
+        let indexed_position = self.tables.get(EVENTS_RECENT, &recent).map(|entry| decode_row::<RecentEvent>(entry.row).position);
+        if indexed_position == Some(position) {
             self.tables.remove(EVENTS_RECENT, &recent);
         }
     }
 
-    fn keep(&mut self) {
+    fn flush(&mut self) {
         put_meta(self.tables, &self.meta);
         for (name, row) in std::mem::take(&mut self.streams) {
-            self.tables.put(STREAMS, &name, &written(&row), None);
+            self.tables.put(STREAMS, &name, &encode_row(&row), None);
         }
     }
 
-    pub fn tombstone(mut self, name: &Bytes, expected: Expected, event: &Event) -> Reply {
-        let refused = |refusal| Reply::Refused { place: Place::Write(0), refusal };
+    pub fn tombstone(mut self, name: &Bytes, expected: ExpectedState, event: &NewEvent) -> StreamsResult {
+        let reject = |rejection| StreamsResult::Rejected { part: AppendPart::Write(0), rejection };
         let row = self.row(name);
         if row.as_ref().is_some_and(|row| row.is_tombstoned) {
-            return refused(Refusal::Tombstoned);
+            return reject(AppendRejection::Tombstoned);
         }
-        if let Some(refusal) = unmet(row.as_ref(), expected) {
-            return refused(refusal);
+        if let Some(rejection) = check_expected_state(row.as_ref(), expected) {
+            return reject(rejection);
         }
-        self.end(name, event);
+        self.append_tombstone(name, event);
         let position = self.meta.position;
-        self.keep();
-        Reply::Done { position, revisions: vec![Some(TOMBSTONE)] }
+        self.flush();
+        StreamsResult::Done { position, revisions: vec![Some(TOMBSTONE)] }
     }
 }
 
-/// Why a stream is not what it is taken to be.
+/// Returns the rejection if a stream is not in the expected state.
 #[must_use]
-pub fn unmet(row: Option<&StreamRow>, expected: Expected) -> Option<Refusal> {
+pub fn check_expected_state(row: Option<&StreamRow>, expected: ExpectedState) -> Option<AppendRejection> {
     if row.is_some_and(|row| row.is_tombstoned) {
-        return Some(Refusal::Tombstoned);
+        return Some(AppendRejection::Tombstoned);
     }
-    let last = last_of(row);
+    let last = last_revision(row);
     let is_deleted = row.is_some_and(StreamRow::is_deleted);
     match expected {
-        Expected::Any => None,
-        Expected::NoStream if last.is_none() || is_deleted => None,
-        Expected::StreamExists if is_deleted => Some(Refusal::Deleted),
-        // Something is known of it, if nothing else.
-        Expected::StreamExists if row.is_some() => None,
-        Expected::Known if last.is_some() => None,
-        Expected::Revision(revision) if last == Some(revision) => None,
-        _ => Some(Refusal::Unexpected(last)),
+        ExpectedState::Any => None,
+        ExpectedState::NoStream if last.is_none() || is_deleted => None,
+        ExpectedState::StreamExists if is_deleted => Some(AppendRejection::Deleted),
+        // A stream that has only metadata also exists.
+        ExpectedState::StreamExists if row.is_some() => None,
+        ExpectedState::EverExisted if last.is_some() => None,
+        ExpectedState::Revision(revision) if last == Some(revision) => None,
+        _ => Some(AppendRejection::WrongExpectedState(last)),
     }
 }

@@ -1,19 +1,19 @@
-//! Walks through a tree that changes between their slices.
+//! Tests of reads while the tree changes between slices.
 
 use proptest::prelude::*;
 use quorate_ids::{ClusterTime, LogIndex, Term, WallTime};
 
-use super::super::{Command, Tree, Write};
+use super::super::{Command, Tree, NodeWrite};
 use super::*;
-use crate::{Cursor, Stamps, Step};
+use crate::{ApplyCursor, EntryTimestamps, ApplyStep};
 
-struct Member {
+struct TestTree {
     store: Store,
     tree: Tree,
     log_index: u64,
 }
 
-impl Member {
+impl TestTree {
     fn new() -> Self {
         let store = Store::in_memory();
         let tree = Tree::open(&store.read());
@@ -22,29 +22,29 @@ impl Member {
 
     fn apply(&mut self, command: &Command) {
         self.log_index += 1;
-        let stamps = Stamps {
+        let timestamps = EntryTimestamps {
             index: LogIndex(self.log_index),
             term: Term(1),
             cluster_time: ClusterTime(self.log_index * 1_000_000_000),
             wall_time: WallTime(self.log_index * 1_000_000_000),
         };
         let mut tables = self.store.write();
-        tables.begin(stamps.index);
-        let mut cursor = Cursor::default();
-        while self.tree.apply(&mut tables, command, &stamps, &mut cursor) == Step::More {}
+        tables.begin(timestamps.index);
+        let mut cursor = ApplyCursor::default();
+        while self.tree.apply(&mut tables, command, &timestamps, &mut cursor) == ApplyStep::More {}
     }
 }
 
 fn path(text: &str) -> Path {
-    Path::clean(text.as_bytes()).expect("a path")
+    Path::clean(text.as_bytes()).expect("the path is valid")
 }
 
-fn all(at: &str, recursive: bool) -> Get {
-    Get { path: path(at), recursive, bytes_max: usize::MAX }
+fn unlimited_get(root: &str, recursive: bool) -> GetQuery {
+    GetQuery { path: path(root), recursive, bytes_max: usize::MAX }
 }
 
-fn finished(walk: Walk<'_>) -> (u64, Option<Node>, Vec<Node>, usize) {
-    (walk.index, walk.node, walk.below.into_values().collect(), walk.bytes)
+fn finished(walk: TreeWalk<'_>) -> (u64, Option<Node>, Vec<Node>, usize) {
+    (walk.index, walk.node, walk.descendants.into_values().collect(), walk.bytes)
 }
 
 fn some_path() -> impl Strategy<Value = Path> {
@@ -52,11 +52,11 @@ fn some_path() -> impl Strategy<Value = Path> {
     prop::collection::vec(name, 1..5).prop_map(|names| path(&names.join("/")))
 }
 
-fn write() -> impl Strategy<Value = Write> {
+fn write() -> impl Strategy<Value = NodeWrite> {
     (some_path(), "[xyz]{0,3}", prop::bool::weighted(0.3), prop::option::of(0..40u64)).prop_map(
         |(path, value, dir, ttl_seconds)| {
             let value = if dir { Bytes::new() } else { value.into() };
-            Write { path, value, dir, ttl_seconds, refresh: false }
+            NodeWrite { path, value, dir, ttl_seconds, refresh: false }
         },
     )
 }
@@ -74,70 +74,70 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 384, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_walk_ends_with_what_one_look_at_the_end_shows(
+    fn sliced_walk_equals_a_single_read_at_its_final_index(
         before in prop::collection::vec(command(), 0..40),
         between in prop::collection::vec(prop::collection::vec(command(), 0..4), 0..60),
         slice in 1..4usize,
-        at in prop_oneof![3 => Just("/"), 1 => Just("/a"), 1 => Just("/a/b")],
+        root in prop_oneof![3 => Just("/"), 1 => Just("/a"), 1 => Just("/a/b")],
         recursive in prop::bool::weighted(0.8),
     ) {
-        let mut member = Member::new();
-        before.iter().for_each(|command| member.apply(command));
-        let get = all(at, recursive);
-        let mut walk = Walk { slice, ..Walk::new(&get) };
+        let mut harness = TestTree::new();
+        before.iter().for_each(|command| harness.apply(command));
+        let get = unlimited_get(root, recursive);
+        let mut walk = TreeWalk { slice, ..TreeWalk::new(&get) };
         let mut between = between.into_iter();
         loop {
-            let progress = walk.slice(&member.store.read());
+            let progress = walk.slice(&harness.store.read());
             match progress {
-                Ok(Progress::More) => {}
-                // It starts over: what was asked for is another node now.
-                Ok(Progress::Behind) => walk = Walk { slice, ..Walk::new(&get) },
-                Ok(Progress::Done) => {
-                    let mut whole = Walk { slice: usize::MAX, ..Walk::new(&get) };
-                    prop_assert!(matches!(whole.slice(&member.store.read()), Ok(Progress::Done)));
-                    prop_assert_eq!(finished(walk), finished(whole));
+                Ok(WalkProgress::More) => {}
+                // The requested node was replaced, so the walk starts over.
+                Ok(WalkProgress::Behind) => walk = TreeWalk { slice, ..TreeWalk::new(&get) },
+                Ok(WalkProgress::Done) => {
+                    let mut single_slice = TreeWalk { slice: usize::MAX, ..TreeWalk::new(&get) };
+                    prop_assert!(matches!(single_slice.slice(&harness.store.read()), Ok(WalkProgress::Done)));
+                    prop_assert_eq!(finished(walk), finished(single_slice));
                     break;
                 }
                 Err(error) => {
-                    let mut whole = Walk { slice: usize::MAX, ..Walk::new(&get) };
-                    prop_assert_eq!(whole.slice(&member.store.read()).err(), Some(error));
+                    let mut single_slice = TreeWalk { slice: usize::MAX, ..TreeWalk::new(&get) };
+                    prop_assert_eq!(single_slice.slice(&harness.store.read()).err(), Some(error));
                     break;
                 }
             }
-            between.next().into_iter().flatten().for_each(|command| member.apply(&command));
+            between.next().into_iter().flatten().for_each(|command| harness.apply(&command));
         }
     }
 }
 
 #[test]
-fn a_walk_that_history_left_behind_starts_over() {
-    let mut member = Member::new();
+fn walk_that_falls_behind_the_history_starts_over() {
+    let mut harness = TestTree::new();
     for name in 0..20 {
-        member.apply(&Command::Set(Write::file(path(&format!("/{name}")), "x".into())));
+        harness.apply(&Command::Set(NodeWrite::file(path(&format!("/{name}")), "x".into())));
     }
-    member.apply(&Command::SetHistoryWindow { events: 2 });
-    let get = all("/", true);
-    let mut walk = Walk { slice: 5, ..Walk::new(&get) };
-    assert!(matches!(walk.slice(&member.store.read()), Ok(Progress::More)));
+    harness.apply(&Command::SetHistoryWindow { events: 2 });
+    let get = unlimited_get("/", true);
+    let mut walk = TreeWalk { slice: 5, ..TreeWalk::new(&get) };
+    assert!(matches!(walk.slice(&harness.store.read()), Ok(WalkProgress::More)));
     for round in 0..3 {
-        member.apply(&Command::Set(Write::file(path("/3"), format!("{round}").into())));
+        harness.apply(&Command::Set(NodeWrite::file(path("/3"), format!("{round}").into())));
     }
-    assert!(matches!(walk.slice(&member.store.read()), Ok(Progress::Behind)));
+    assert!(matches!(walk.slice(&harness.store.read()), Ok(WalkProgress::Behind)));
 }
 
 #[test]
-fn a_directorys_new_ttl_in_the_middle_of_a_walk_keeps_what_is_in_it() {
-    let mut member = Member::new();
+fn directory_ttl_update_during_a_walk_keeps_its_contents() {
+    let mut harness = TestTree::new();
     for name in ["/a/1", "/a/2", "/b"] {
-        member.apply(&Command::Set(Write::file(path(name), "x".into())));
+        harness.apply(&Command::Set(NodeWrite::file(path(name), "x".into())));
     }
-    let get = all("/", true);
-    let mut walk = Walk { slice: 3, ..Walk::new(&get) };
-    assert!(matches!(walk.slice(&member.store.read()), Ok(Progress::More)));
-    let renewed = Write { ttl_seconds: Some(60), ..Write::file(path("/a"), Bytes::new()) };
-    member.apply(&Command::Update(renewed));
-    assert!(matches!(walk.slice(&member.store.read()), Ok(Progress::Done)));
-    let mut whole = Walk::new(&get);
-    assert!(matches!(whole.slice(&member.store.read()), Ok(Progress::Done)));
-    assert_eq!(finished(walk), finished(whole));
+    let get = unlimited_get("/", true);
+    let mut walk = TreeWalk { slice: 3, ..TreeWalk::new(&get) };
+    assert!(matches!(walk.slice(&harness.store.read()), Ok(WalkProgress::More)));
+    let renewed = NodeWrite { ttl_seconds: Some(60), ..NodeWrite::file(path("/a"), Bytes::new()) };
+    harness.apply(&Command::Update(renewed));
+    assert!(matches!(walk.slice(&harness.store.read()), Ok(WalkProgress::Done)));
+    let mut single_slice = TreeWalk::new(&get);
+    assert!(matches!(single_slice.slice(&harness.store.read()), Ok(WalkProgress::Done)));
+    assert_eq!(finished(walk), finished(single_slice));
 }

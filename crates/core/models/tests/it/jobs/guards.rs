@@ -1,126 +1,126 @@
-//! The space of the history, attempts that come again, and nonces.
+//! Tests of history space limits, retried assignment attempts and nonces.
 
 use quorate_models::SLICE_RECORDS_MAX;
 use quorate_models::jobs::tables::{JOBS_ATTEMPTS, JOBS_GRAPHS, JOBS_LOGS, JOBS_NONCES, JOBS_PROCESSES};
 use quorate_models::jobs::{
-    self, Action, Attempt, Needs, Nonce, Number, Policy, Refusal, Reply, State, Which,
+    self, JobsAction, AssignAttempt, Resources, Nonce, ObjectNumber, JobsPolicy, JobsRejection, JobsResult, ProcessState, Selection,
 };
 
-use super::machine::{COLONY, Machine, OWNER, SERVER, USER, executor, job, name};
+use super::machine::{COLONY, JobsMachine, OWNER, SERVER, USER, executor, job, name};
 
-/// Sets the bound, and lets sweeps go by; the bytes that the colony then has.
-fn bound(machine: &mut Machine, bytes_max: u64) -> u64 {
-    machine.done(SERVER, Action::SetSpace { bytes_max });
-    machine.pass(70);
+/// Sets the space limit, lets the sweeps run, and returns the colony's usage in bytes.
+fn set_space_limit(machine: &mut JobsMachine, bytes_max: u64) -> u64 {
+    machine.apply_ok(SERVER, JobsAction::SetSpace { bytes_max });
+    machine.advance_secs(70);
     let tables = machine.store.read();
-    jobs::space_of(
+    jobs::space_used(
         &tables,
-        jobs::colony_owner(&tables, &name(COLONY), OWNER).expect("the colony exists").number,
+        jobs::check_colony_owner(&tables, &name(COLONY), OWNER).expect("the colony exists").number,
     )
 }
 
-/// Runs what waits first; it leaves 10,000 bytes in an attribute, and as many in its outcome.
-fn run(machine: &mut Machine, logs: usize) -> Number {
-    let (process, text) = (machine.assign(0).expect("one waits"), "x".repeat(10_000));
-    (0..logs).for_each(|_| machine.done(executor(0), Action::AddLog { process, message: "m".into() }));
-    machine.done(executor(0), Action::AddAttribute { process, kind: 1, key: name("k"), value: text.clone() });
+/// Runs the first waiting process, which leaves 10,000 bytes in an attribute and 10,000 in its outcome.
+fn run(machine: &mut JobsMachine, logs: usize) -> ObjectNumber {
+    let (process, text) = (machine.assign(0).expect("a process is waiting"), "x".repeat(10_000));
+    (0..logs).for_each(|_| machine.apply_ok(executor(0), JobsAction::AddLog { process, message: "m".into() }));
+    machine.apply_ok(executor(0), JobsAction::AddAttribute { process, kind: 1, key: name("k"), value: text.clone() });
     machine.succeed(0, process, &text);
     process
 }
 
-fn closed(machine: &mut Machine, logs: usize) -> Number {
+fn closed(machine: &mut JobsMachine, logs: usize) -> ObjectNumber {
     machine.submit(job("worker"));
     run(machine, logs)
 }
 
-fn kept<const N: usize>(machine: &Machine, processes: [Number; N]) -> [bool; N] {
-    processes.map(|number| jobs::process_of(&machine.store.read(), number).is_some())
+fn exist<const N: usize>(machine: &JobsMachine, processes: [ObjectNumber; N]) -> [bool; N] {
+    processes.map(|number| jobs::get_process(&machine.store.read(), number).is_some())
 }
 
 #[test]
-fn the_oldest_history_goes_until_the_rest_fits() {
-    let mut machine = Machine::new(1);
+fn oldest_history_is_removed_until_the_rest_fits() {
+    let mut machine = JobsMachine::new(1);
     let [waiting, cancelled] = [(); 2].map(|()| machine.submit(job("other")));
     let first = closed(&mut machine, SLICE_RECORDS_MAX + 1);
     machine.checkpoint();
-    assert!(bound(&mut machine, u64::MAX) > 500_000, "what was there before is weighed");
-    machine.done(USER, Action::Cancel { process: cancelled });
+    assert!(set_space_limit(&mut machine, u64::MAX) > 500_000, "existing history is counted");
+    machine.apply_ok(USER, JobsAction::Cancel { process: cancelled });
     let [second, third, fourth] = [(); 3].map(|()| closed(&mut machine, 1));
-    let bytes = bound(&mut machine, 50_000);
+    let bytes = set_space_limit(&mut machine, 50_000);
     assert!((40_000..50_000).contains(&bytes), "{bytes}");
-    assert_eq!(kept(&machine, [first, cancelled, second]), [false; 3]);
-    assert_eq!(kept(&machine, [waiting, third, fourth]), [true; 3]);
+    assert_eq!(exist(&machine, [first, cancelled, second]), [false; 3]);
+    assert_eq!(exist(&machine, [waiting, third, fourth]), [true; 3]);
     assert_eq!(machine.store.read().len(JOBS_LOGS), 2 * 2);
-    assert_eq!([0, 50_000].map(|max| bound(&mut machine, max)), [0, bytes], "weighed anew it is the same");
-    machine.done(OWNER, Action::RemoveProcesses(Which::All { colony: name(COLONY), state: None }));
-    assert_eq!(bound(&mut machine, 50_000), 0);
+    assert_eq!([0, 50_000].map(|max| set_space_limit(&mut machine, max)), [0, bytes], "recounting gives the same total");
+    machine.apply_ok(OWNER, JobsAction::RemoveProcesses(Selection::All { colony: name(COLONY), state: None }));
+    assert_eq!(set_space_limit(&mut machine, 50_000), 0);
 }
 
 #[test]
-fn no_room_is_made_by_what_a_workflow_or_a_database_still_needs() {
-    let mut machine = Machine::new(1);
-    machine.made(USER, Action::SubmitGraph { colony: name(COLONY), jobs: vec![job("worker"), job("other")] });
+fn space_limit_spares_open_workflows_and_unwritten_history() {
+    let mut machine = JobsMachine::new(1);
+    machine.apply_stored(USER, JobsAction::SubmitGraph { colony: name(COLONY), jobs: vec![job("worker"), job("other")] });
     let needed = run(&mut machine, 0);
-    machine.done(SERVER, Action::SetPolicy(Policy { backlog_max: 10, ..Policy::default() }));
+    machine.apply_ok(SERVER, JobsAction::SetPolicy(JobsPolicy { backlog_max: 10, ..JobsPolicy::default() }));
     let unwritten = closed(&mut machine, 1);
-    bound(&mut machine, 1);
-    assert_eq!((kept(&machine, [needed, unwritten]), machine.store.read().len(JOBS_LOGS)), ([true; 2], 2));
-    machine.done(SERVER, Action::Written { through: u64::MAX });
-    bound(&mut machine, 1);
-    assert_eq!(kept(&machine, [needed, unwritten]), [true, false]);
+    set_space_limit(&mut machine, 1);
+    assert_eq!((exist(&machine, [needed, unwritten]), machine.store.read().len(JOBS_LOGS)), ([true; 2], 2));
+    machine.apply_ok(SERVER, JobsAction::MarkWritten { through: u64::MAX });
+    set_space_limit(&mut machine, 1);
+    assert_eq!(exist(&machine, [needed, unwritten]), [true, false]);
 }
 
 #[test]
-fn a_workflow_goes_whole_though_a_slice_of_it_made_room() {
-    let mut machine = Machine::new(1);
-    machine.made(USER, Action::SubmitGraph { colony: name(COLONY), jobs: vec![job("worker"); 2] });
+fn workflow_is_removed_completely_even_if_part_frees_enough() {
+    let mut machine = JobsMachine::new(1);
+    machine.apply_stored(USER, JobsAction::SubmitGraph { colony: name(COLONY), jobs: vec![job("worker"); 2] });
     run(&mut machine, 0);
     run(&mut machine, SLICE_RECORDS_MAX + 1);
-    let bytes = bound(&mut machine, u64::MAX);
-    assert_eq!(bound(&mut machine, bytes - 1), 0);
+    let bytes = set_space_limit(&mut machine, u64::MAX);
+    assert_eq!(set_space_limit(&mut machine, bytes - 1), 0);
     assert_eq!([JOBS_PROCESSES, JOBS_GRAPHS].map(|table| machine.store.read().len(table)), [0, 0]);
 }
 
 #[test]
-fn an_attempt_that_comes_again_behind_another_strands_no_process() {
-    let mut machine = Machine::new(1);
+fn attempt_retried_after_another_strands_no_process() {
+    let mut machine = JobsMachine::new(1);
     let [first, second, _] = [(); 3].map(|()| machine.submit(job("worker")));
     let assigned = [1, 2, 1].map(|attempt| {
-        let (attempt, offer) = (Attempt([attempt; 16]), Needs::default());
-        machine.apply(executor(0), Action::Assign { colony: name(COLONY), attempt, offer })
+        let (attempt, offer) = (AssignAttempt([attempt; 16]), Resources::default());
+        machine.apply(executor(0), JobsAction::Assign { colony: name(COLONY), attempt, offer })
     });
-    assert_eq!(assigned, [first, second, first].map(Reply::Assigned));
-    machine.done(executor(0), Action::GiveBack { process: first, attempt: Attempt([1; 16]) });
-    assert_eq!(machine.state(first), State::Waiting);
+    assert_eq!(assigned, [first, second, first].map(JobsResult::Assigned));
+    machine.apply_ok(executor(0), JobsAction::Unassign { process: first, attempt: AssignAttempt([1; 16]) });
+    assert_eq!(machine.state(first), ProcessState::Waiting);
     machine.succeed(0, second, "[]");
     assert_eq!(machine.store.read().len(JOBS_ATTEMPTS), 0);
 }
 
 #[test]
-fn a_nonce_is_used_once_and_kept_no_longer_than_needed() {
-    let mut machine = Machine::new(0);
-    let replies = [(10, 1), (10, 1), (15, 2), (10, 3), (30, 4)].map(|(issued, attempt)| {
+fn nonce_is_accepted_once_and_evicted_when_old() {
+    let mut machine = JobsMachine::new(0);
+    let results = [(10, 1), (10, 1), (15, 2), (10, 3), (30, 4)].map(|(issued, attempt)| {
         let nonce =
-            Nonce { issued, digest: [1; 16], attempt: Attempt([attempt; 16]), forget_before: issued - 5 };
-        machine.apply(USER, Action::UseNonce(nonce))
+            Nonce { issued, digest: [1; 16], attempt: AssignAttempt([attempt; 16]), forget_before: issued - 5 };
+        machine.apply(USER, JobsAction::UseNonce(nonce))
     });
     assert_eq!(
-        replies,
-        [Reply::Done, Reply::Done, Reply::Done, Reply::Refused(Refusal::Replayed), Reply::Done]
+        results,
+        [JobsResult::Done, JobsResult::Done, JobsResult::Done, JobsResult::Rejected(JobsRejection::Replayed), JobsResult::Done]
     );
     let tables = machine.store.read();
     assert_eq!(tables.len(JOBS_NONCES), 1);
     assert_eq!(
-        [SERVER, OWNER, USER, executor(0)].map(|who| jobs::is_known(&tables, who)),
+        [SERVER, OWNER, USER, executor(0)].map(|identity| jobs::is_known_identity(&tables, identity)),
         [true, true, true, false]
     );
 }
 
 #[test]
-fn a_cluster_that_lost_its_last_commands_gives_none_of_their_numbers_out_again() {
-    let [mut whole, mut restored] = [Machine::new(1), Machine::new(1)];
-    let lost = [(); 3].map(|()| whole.submit(job("worker")));
-    assert!(lost.is_sorted_by(|one, next| one < next));
-    restored.pass(1);
+fn restored_cluster_does_not_reuse_object_numbers() {
+    let [mut original, mut restored] = [JobsMachine::new(1), JobsMachine::new(1)];
+    let lost = [(); 3].map(|()| original.submit(job("worker")));
+    assert!(lost.is_sorted_by(|previous, next| previous < next));
+    restored.advance_secs(1);
     assert!(restored.submit(job("worker")) > lost[2]);
 }

@@ -1,4 +1,4 @@
-//! One member's tables and jobs, driven command by command.
+//! A test state machine: one member's tables and jobs model, driven one command at a time.
 
 use std::sync::Arc;
 
@@ -7,10 +7,10 @@ use quorate_ids::{
     ClusterId, ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, RequestOrigin, Term, WallTime,
 };
 use quorate_models::jobs::{
-    self, Action, Command, Event, Identity, Job, Jobs, Limits, Name, Needs, Number, Placement, Process,
-    Reply, Salt, State, Timer,
+    self, JobsAction, Command, JobsEvent, Identity, JobSpec, Jobs, ProcessLimits, Name, Resources, ObjectNumber, Placement, Process,
+    JobsResult, Salt, ProcessState, JobsTimer,
 };
-use quorate_models::{Cursor, Leader as _, Model as _, Stamps, Step};
+use quorate_models::{ApplyCursor, LeaderState as _, Model as _, EntryTimestamps, ApplyStep};
 use quorate_store::{CheckpointMeta, Store, StoreConfig, Unpaced};
 
 const IDENTITY: quorate_store::MemberIdentity =
@@ -21,65 +21,65 @@ pub const OWNER: Identity = Identity([2; 32]);
 pub const USER: Identity = Identity([3; 32]);
 pub const COLONY: &str = "mine";
 
-pub struct Machine {
+pub struct JobsMachine {
     pub store: Store,
     pub jobs: Jobs,
     pub log_index: u64,
     pub seconds: u64,
-    /// The leader's, which proposes what it finds due.
-    timer: Timer,
+    /// The leader's timer, which proposes commands when they are due.
+    timer: JobsTimer,
     feed: jobs::Feed,
 }
 
 pub fn name(text: &str) -> Name {
-    text.try_into().expect("a short name")
+    text.try_into().expect("the name is short enough")
 }
 
-/// Who signs as executor number `which`.
-pub fn executor(which: u8) -> Identity {
-    Identity([100 + which; 32])
+/// Returns the identity of the executor with this index.
+pub fn executor(index: u8) -> Identity {
+    Identity([100 + index; 32])
 }
 
-pub fn job(executor_type: &str) -> Job {
+pub fn job(executor_type: &str) -> JobSpec {
     let placement =
         Placement { executor_type: name(executor_type), function: name("f"), ..Placement::default() };
-    let limits = Limits { wait_secs: -1, run_secs: -1, retries: -1 };
-    Job { spec: "{}".to_owned(), placement, limits, ..Job::default() }
+    let limits = ProcessLimits { wait_secs: -1, run_secs: -1, retries: -1 };
+    JobSpec { spec: "{}".to_owned(), placement, limits, ..JobSpec::default() }
 }
 
-impl Machine {
-    /// A cluster with a colony, a user, and executors e0, e1, … of the type `worker`.
+impl JobsMachine {
+    /// Creates a cluster with a colony, a user, and executors e0, e1, … of type `worker`.
     pub fn new(executors: u8) -> Self {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-        // Bodies leave memory with each checkpoint.
+        // Without a cache, each checkpoint evicts all bodies from memory.
         let config = StoreConfig { body_cache_bytes: 0, ..StoreConfig::default() };
-        let store = Store::create(disk, config, IDENTITY, 0).expect("a store");
+        let store = Store::create(disk, config, IDENTITY, 0).expect("the store can be created");
         let jobs = Jobs::open(&store.read());
-        let feed = Jobs::feed(1 << 20);
-        let mut machine = Self { store, jobs, log_index: 0, seconds: 0, timer: Timer::default(), feed };
-        machine.done(SERVER, Action::Found { salt: Salt([9; 16]) });
-        machine.made(SERVER, Action::AddColony { name: name(COLONY), id: OWNER });
+        let feed = Jobs::new_feed(1 << 20);
+        let mut machine = Self { store, jobs, log_index: 0, seconds: 0, timer: JobsTimer::default(), feed };
+        machine.apply_ok(SERVER, JobsAction::Bootstrap { salt: Salt([9; 16]) });
+        machine.apply_stored(SERVER, JobsAction::AddColony { name: name(COLONY), id: OWNER });
         let user = jobs::User { name: name("u"), id: USER, ..jobs::User::default() };
-        machine.made(OWNER, Action::AddUser { colony: name(COLONY), user, document: Default::default() });
-        for which in 0..executors {
-            machine.add_executor(&format!("e{which}"), executor(which), "worker");
+        machine.apply_stored(OWNER, JobsAction::AddUser { colony: name(COLONY), user, document: Default::default() });
+        for index in 0..executors {
+            machine.add_executor(&format!("e{index}"), executor(index), "worker");
         }
         machine
     }
 
-    pub fn add_executor(&mut self, called: &str, id: Identity, kind: &str) {
+    pub fn add_executor(&mut self, executor_name: &str, id: Identity, kind: &str) {
         let executor =
-            jobs::Executor { name: name(called), id, kind: name(kind), ..jobs::Executor::default() };
+            jobs::Executor { name: name(executor_name), id, kind: name(kind), ..jobs::Executor::default() };
         let colony = name(COLONY);
-        self.made(
+        self.apply_stored(
             OWNER,
-            Action::AddExecutor { colony: colony.clone(), executor, document: Default::default() },
+            JobsAction::AddExecutor { colony: colony.clone(), executor, document: Default::default() },
         );
-        self.done(OWNER, Action::JudgeExecutor { colony, name: name(called), approved: true });
+        self.apply_ok(OWNER, JobsAction::SetExecutorApproval { colony, name: name(executor_name), approved: true });
     }
 
-    fn stamps(&self) -> Stamps {
-        Stamps {
+    fn timestamps(&self) -> EntryTimestamps {
+        EntryTimestamps {
             index: LogIndex(self.log_index),
             term: Term(1),
             cluster_time: ClusterTime(self.seconds * 1_000_000_000 + self.log_index),
@@ -87,114 +87,114 @@ impl Machine {
         }
     }
 
-    pub fn apply(&mut self, by: Identity, action: Action) -> Reply {
-        let command = Box::new(Command { by, action });
+    pub fn apply(&mut self, sender: Identity, action: JobsAction) -> JobsResult {
+        let command = Box::new(Command { sender, action });
         let encoded = jobs::encode(&command);
-        assert_eq!(jobs::decode(&encoded).as_ref(), Ok(&*command), "a command comes back from its bytes");
+        assert_eq!(jobs::decode(&encoded).as_ref(), Ok(&*command), "a command must round-trip through its encoding");
         self.log_index += 1;
-        let stamps = self.stamps();
-        let mut cursor = Cursor::default();
-        self.store.write().begin(stamps.index);
-        let reply = loop {
-            let step = self.jobs.apply(&mut self.store.write(), &command, &stamps, &mut cursor);
+        let timestamps = self.timestamps();
+        let mut cursor = ApplyCursor::default();
+        self.store.write().begin(timestamps.index);
+        let result = loop {
+            let step = self.jobs.apply(&mut self.store.write(), &command, &timestamps, &mut cursor);
             match step {
-                Step::Done(reply) => break reply,
-                Step::More => {}
-                Step::Need(bodies) => {
-                    assert!(!bodies.is_empty(), "a need names bodies");
-                    for at in bodies {
-                        cursor.loaded.insert(at, self.store.load(at).expect("a body"));
+                ApplyStep::Done(result) => break result,
+                ApplyStep::More => {}
+                ApplyStep::NeedBodies(bodies) => {
+                    assert!(!bodies.is_empty(), "a request for bodies must not be empty");
+                    for location in bodies {
+                        cursor.loaded.insert(location, self.store.load(location).expect("the body is readable"));
                     }
                 }
             }
         };
-        self.jobs.publish(&reply, &self.feed);
-        let now = Monotonic(stamps.cluster_time.0);
-        self.timer.applied(&self.store, stamps.cluster_time, now);
-        self.timer.saw(&command, &reply, (Term(1), stamps.cluster_time), now, &mut Vec::<(RequestOrigin, _)>::new());
-        reply
+        self.jobs.publish(&result, &self.feed);
+        let now = Monotonic(timestamps.cluster_time.0);
+        self.timer.on_log_applied(&self.store, timestamps.cluster_time, now);
+        self.timer.on_command_applied(&command, &result, (Term(1), timestamps.cluster_time), now, &mut Vec::<(RequestOrigin, _)>::new());
+        result
     }
 
-    pub fn done(&mut self, by: Identity, action: Action) {
-        assert_eq!(self.apply(by, action), Reply::Done);
+    pub fn apply_ok(&mut self, sender: Identity, action: JobsAction) {
+        assert_eq!(self.apply(sender, action), JobsResult::Done);
     }
 
-    pub fn made(&mut self, by: Identity, action: Action) -> Number {
-        match self.apply(by, action) {
-            Reply::Made(number) => number,
+    pub fn apply_stored(&mut self, sender: Identity, action: JobsAction) -> ObjectNumber {
+        match self.apply(sender, action) {
+            JobsResult::Stored(number) => number,
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn submit(&mut self, job: Job) -> Number {
-        self.made(USER, Action::Submit { colony: name(COLONY), job })
+    pub fn submit(&mut self, job: JobSpec) -> ObjectNumber {
+        self.apply_stored(USER, JobsAction::Submit { colony: name(COLONY), job })
     }
 
-    /// Time passes, and the leader does what is due.
-    pub fn pass(&mut self, seconds: u64) {
+    /// Advances time and applies the commands that the leader proposes.
+    pub fn advance_secs(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.seconds += 1;
-            let stamps = self.stamps();
-            let now = Monotonic(stamps.cluster_time.0);
-            while let Some(command) = self.timer.due(&self.jobs, Term(1), now, stamps.wall_time) {
-                let command = jobs::decode(&command).expect("the leader's own");
-                self.apply(command.by, command.action);
+            let timestamps = self.timestamps();
+            let now = Monotonic(timestamps.cluster_time.0);
+            while let Some(command) = self.timer.next_due_command(&self.jobs, Term(1), now, timestamps.wall_time) {
+                let command = jobs::decode(&command).expect("the leader's command decodes");
+                self.apply(command.sender, command.action);
             }
         }
     }
 
-    /// The executor asks for work; each try is another.
-    pub fn assign(&mut self, which: u8) -> Option<Number> {
-        let attempt = jobs::Attempt(u128::from(self.log_index).to_be_bytes());
-        let offer = Needs::default();
-        match self.apply(executor(which), Action::Assign { colony: name(COLONY), attempt, offer }) {
-            Reply::Assigned(number) => Some(number),
-            Reply::NothingWaits => None,
+    /// Requests work for an executor, with a new attempt each time.
+    pub fn assign(&mut self, index: u8) -> Option<ObjectNumber> {
+        let attempt = jobs::AssignAttempt(u128::from(self.log_index).to_be_bytes());
+        let offer = Resources::default();
+        match self.apply(executor(index), JobsAction::Assign { colony: name(COLONY), attempt, offer }) {
+            JobsResult::Assigned(number) => Some(number),
+            JobsResult::NoWork => None,
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn succeed(&mut self, which: u8, process: Number, out: &str) {
-        let outcome = jobs::Outcome::Success { out: out.to_owned() };
-        self.done(executor(which), Action::Close { process, outcome });
+    pub fn succeed(&mut self, index: u8, process: ObjectNumber, output: &str) {
+        let outcome = jobs::ProcessOutcome::Success { output: output.to_owned() };
+        self.apply_ok(executor(index), JobsAction::Close { process, outcome });
     }
 
-    pub fn fail(&mut self, which: u8, process: Number) {
-        let outcome = jobs::Outcome::Failure { errors: "[\"broken\"]".to_owned() };
-        self.done(executor(which), Action::Close { process, outcome });
+    pub fn fail(&mut self, index: u8, process: ObjectNumber) {
+        let outcome = jobs::ProcessOutcome::Failure { errors: "[\"broken\"]".to_owned() };
+        self.apply_ok(executor(index), JobsAction::Close { process, outcome });
     }
 
-    pub fn process(&self, number: Number) -> Process {
-        jobs::process_of(&self.store.read(), number).expect("it is there")
+    pub fn process(&self, number: ObjectNumber) -> Process {
+        jobs::get_process(&self.store.read(), number).expect("the process exists")
     }
 
-    pub fn state(&self, number: Number) -> State {
+    pub fn state(&self, number: ObjectNumber) -> ProcessState {
         self.process(number).state
     }
 
-    pub fn events(&self, from: u64) -> Vec<Arc<Event>> {
-        self.feed.since(from, usize::MAX).expect("not too old")
+    pub fn events(&self, from: u64) -> Vec<Arc<JobsEvent>> {
+        self.feed.since(from, usize::MAX).expect("the events are still buffered")
     }
 
     pub fn next_event(&self) -> u64 {
         self.feed.next()
     }
 
-    /// Bodies leave memory.
+    /// Writes a checkpoint, which evicts bodies from memory.
     pub fn checkpoint(&mut self) {
         let meta = CheckpointMeta { applied_index: LogIndex(self.log_index), ..CheckpointMeta::default() };
-        let frozen = self.store.write().freeze(meta).expect("no front is frozen yet");
-        self.store.checkpoint(&frozen, &mut Unpaced).expect("a checkpoint");
+        let frozen = self.store.write().freeze(meta).expect("no memtable is frozen yet");
+        self.store.checkpoint(&frozen, &mut Unpaced).expect("the checkpoint succeeds");
     }
 
-    /// Rows in all tables but that of the cluster itself.
+    /// Returns the number of rows in all tables except `JOBS_META`.
     pub fn rows(&self) -> u64 {
         let tables = self.store.read();
         let others = Jobs::TABLES.iter().filter(|table| table.id != jobs::tables::JOBS_META);
         others.map(|table| tables.len(table.id)).sum()
     }
 
-    /// Bytes of bodies that something still needs.
+    /// Returns the total size of the live bodies.
     pub fn live_bytes(&self) -> u64 {
         self.store.read().record_bytes().1
     }

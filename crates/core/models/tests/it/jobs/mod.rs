@@ -1,9 +1,9 @@
-//! The jobs model as faces see it.
+//! Tests of the jobs model as the API layer uses it.
 
 mod guards;
 mod machine;
 mod processes;
 mod random;
 mod recurring;
-mod upkeep;
+mod maintenance;
 mod workflows;

@@ -1,122 +1,123 @@
-//! Random histories: after each command the indexes are what the rows say, and no process is with two executors.
+//! Random histories. After each command, the indexes must match the rows and no process may be assigned to
+//! two executors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use proptest::prelude::*;
-use quorate_models::jobs::tables::{JOBS_DEADLINES, JOBS_LANES, JOBS_LISTS, JOBS_PROCESSES};
-use quorate_models::jobs::{Action, Job, Limits, Number, Process, Reply, State, Which};
+use quorate_models::jobs::tables::{JOBS_DEADLINES, JOBS_QUEUES, JOBS_LISTS, JOBS_PROCESSES};
+use quorate_models::jobs::{JobsAction, JobSpec, ProcessLimits, ObjectNumber, Process, JobsResult, ProcessState, Selection};
 
-use super::machine::{COLONY, Machine, OWNER, USER, executor, job, name};
+use super::machine::{COLONY, JobsMachine, OWNER, USER, executor, job, name};
 
 const EXECUTORS: u8 = 3;
 
 #[derive(Clone, Debug)]
-enum Step {
+enum TestStep {
     Submit { named: bool, run_secs: i32 },
     SubmitGraph(Vec<bool>),
     Assign(u8),
-    Close { which: usize, fails: bool },
+    Close { choice: usize, fails: bool },
     Cancel(usize),
     Remove(usize),
     Pass(u64),
     RemoveExecutor(u8),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = TestStep> {
     prop_oneof![
-        4 => (any::<bool>(), -1..4i32).prop_map(|(named, run_secs)| Step::Submit { named, run_secs }),
-        2 => proptest::collection::vec(any::<bool>(), 1..6).prop_map(Step::SubmitGraph),
-        8 => (0..EXECUTORS).prop_map(Step::Assign),
-        6 => (any::<usize>(), any::<bool>()).prop_map(|(which, fails)| Step::Close { which, fails }),
-        1 => any::<usize>().prop_map(Step::Cancel),
-        1 => any::<usize>().prop_map(Step::Remove),
-        3 => (1..5u64).prop_map(Step::Pass),
-        1 => (0..EXECUTORS).prop_map(Step::RemoveExecutor),
+        4 => (any::<bool>(), -1..4i32).prop_map(|(named, run_secs)| TestStep::Submit { named, run_secs }),
+        2 => proptest::collection::vec(any::<bool>(), 1..6).prop_map(TestStep::SubmitGraph),
+        8 => (0..EXECUTORS).prop_map(TestStep::Assign),
+        6 => (any::<usize>(), any::<bool>()).prop_map(|(choice, fails)| TestStep::Close { choice, fails }),
+        1 => any::<usize>().prop_map(TestStep::Cancel),
+        1 => any::<usize>().prop_map(TestStep::Remove),
+        3 => (1..5u64).prop_map(TestStep::Pass),
+        1 => (0..EXECUTORS).prop_map(TestStep::RemoveExecutor),
     ]
 }
 
-/// All processes that there are.
-fn processes(machine: &Machine) -> BTreeMap<Number, Process> {
+/// Returns all processes.
+fn processes(machine: &JobsMachine) -> BTreeMap<ObjectNumber, Process> {
     let tables = machine.store.read();
     let mut numbers = Vec::new();
     tables.scan(JOBS_PROCESSES, b"", None, &mut |key, _| {
-        numbers.push(Number(u64::from_be_bytes(key.try_into().expect("eight bytes"))));
+        numbers.push(ObjectNumber(u64::from_be_bytes(key.try_into().expect("the key has eight bytes"))));
         ControlFlow::Continue(())
     });
     drop(tables);
     numbers.into_iter().map(|number| (number, machine.process(number))).collect()
 }
 
-fn take(machine: &mut Machine, step: &Step, holds: &mut BTreeMap<Number, u8>) {
+fn apply_step(machine: &mut JobsMachine, step: &TestStep, assigned: &mut BTreeMap<ObjectNumber, u8>) {
     let all = processes(machine);
-    let some = |which: usize| all.keys().nth(which % all.len().max(1)).copied().unwrap_or(Number(9999));
+    let pick = |choice: usize| all.keys().nth(choice % all.len().max(1)).copied().unwrap_or(ObjectNumber(9999));
     match step {
-        Step::Submit { named, run_secs } => {
+        TestStep::Submit { named, run_secs } => {
             let executors = if *named { vec![name("e0"), name("e1")] } else { Vec::new() };
-            let limits = Limits { run_secs: *run_secs, wait_secs: 8, retries: 1 };
-            machine.submit(Job { executors, limits, ..job("worker") });
+            let limits = ProcessLimits { run_secs: *run_secs, wait_secs: 8, retries: 1 };
+            machine.submit(JobSpec { executors, limits, ..job("worker") });
         }
-        Step::SubmitGraph(chained) => {
-            let jobs = chained.iter().enumerate().map(|(place, chained)| {
-                let parents = if *chained && place > 0 { vec![place as u32 - 1] } else { Vec::new() };
-                Job { parents, ..job("worker") }
+        TestStep::SubmitGraph(chained) => {
+            let jobs = chained.iter().enumerate().map(|(index, chained)| {
+                let parents = if *chained && index > 0 { vec![index as u32 - 1] } else { Vec::new() };
+                JobSpec { parents, ..job("worker") }
             });
-            machine.made(USER, Action::SubmitGraph { colony: name(COLONY), jobs: jobs.collect() });
+            machine.apply_stored(USER, JobsAction::SubmitGraph { colony: name(COLONY), jobs: jobs.collect() });
         }
-        Step::Assign(which) => {
-            let attempt = quorate_models::jobs::Attempt(u128::from(machine.log_index).to_le_bytes());
-            let ask = Action::Assign { colony: name(COLONY), attempt, offer: Default::default() };
-            if let Reply::Assigned(process) = machine.apply(executor(*which), ask) {
-                assert_eq!(all[&process].state, State::Waiting, "what is given out was waiting");
-                assert_eq!(holds.insert(process, *which), None, "it was with nobody else");
+        TestStep::Assign(choice) => {
+            let attempt = quorate_models::jobs::AssignAttempt(u128::from(machine.log_index).to_le_bytes());
+            let assign = JobsAction::Assign { colony: name(COLONY), attempt, offer: Default::default() };
+            if let JobsResult::Assigned(process) = machine.apply(executor(*choice), assign) {
+                assert_eq!(all[&process].state, ProcessState::Waiting, "an assigned process must have been waiting");
+                assert_eq!(assigned.insert(process, *choice), None, "a process must not be assigned twice");
             }
         }
-        Step::Close { which, fails } => {
-            let running: Vec<_> = holds.iter().map(|(process, which)| (*process, *which)).collect();
-            if let Some((process, which)) = running.get(which % running.len().max(1)) {
-                if *fails { machine.fail(*which, *process) } else { machine.succeed(*which, *process, "[7]") }
+        TestStep::Close { choice, fails } => {
+            let running: Vec<_> = assigned.iter().map(|(process, choice)| (*process, *choice)).collect();
+            if let Some((process, choice)) = running.get(choice % running.len().max(1)) {
+                if *fails { machine.fail(*choice, *process) } else { machine.succeed(*choice, *process, "[7]") }
             }
         }
-        Step::Cancel(which) => drop(machine.apply(USER, Action::Cancel { process: some(*which) })),
-        Step::Remove(which) => {
-            drop(machine.apply(USER, Action::RemoveProcesses(Which::One(some(*which)))));
+        TestStep::Cancel(choice) => drop(machine.apply(USER, JobsAction::Cancel { process: pick(*choice) })),
+        TestStep::Remove(choice) => {
+            drop(machine.apply(USER, JobsAction::RemoveProcesses(Selection::One(pick(*choice)))));
         }
-        Step::Pass(seconds) => machine.pass(*seconds),
-        Step::RemoveExecutor(which) => {
+        TestStep::Pass(seconds) => machine.advance_secs(*seconds),
+        TestStep::RemoveExecutor(choice) => {
             drop(machine.apply(
                 OWNER,
-                Action::RemoveExecutor { colony: name(COLONY), name: name(&format!("e{which}")) },
+                JobsAction::RemoveExecutor { colony: name(COLONY), name: name(&format!("e{choice}")) },
             ));
         }
     }
-    // Deadlines, cancellations and removals take processes from their executors.
+    // Timeouts, cancellations and removals take processes away from their executors.
     let all = processes(machine);
-    holds.retain(|process, _| all.get(process).is_some_and(|process| process.state == State::Running));
+    assigned.retain(|process, _| all.get(process).is_some_and(|process| process.state == ProcessState::Running));
 }
 
-fn check(machine: &Machine, holds: &BTreeMap<Number, u8>) {
+fn check(machine: &JobsMachine, assigned: &BTreeMap<ObjectNumber, u8>) {
     let all = processes(machine);
     let tables = machine.store.read();
-    let running: BTreeSet<Number> = all
+    let running: BTreeSet<ObjectNumber> = all
         .iter()
-        .filter(|(_, process)| process.state == State::Running)
+        .filter(|(_, process)| process.state == ProcessState::Running)
         .map(|(number, _)| *number)
         .collect();
-    assert_eq!(running, holds.keys().copied().collect(), "what runs is with an executor");
+    assert_eq!(running, assigned.keys().copied().collect(), "every running process must have an executor");
     let graphs = tables.len(quorate_models::jobs::tables::JOBS_GRAPHS);
-    assert_eq!(tables.len(JOBS_LISTS), all.len() as u64 + graphs, "each process is in one list");
+    assert_eq!(tables.len(JOBS_LISTS), all.len() as u64 + graphs, "each process and workflow must be in exactly one list");
     let ready = all.values().filter(|process| process.is_ready()).count();
     let mut waiting = BTreeSet::new();
-    tables.scan(JOBS_LANES, b"", None, &mut |key, _| {
-        let number = Number(u64::from_be_bytes(key[key.len() - 8..].try_into().expect("eight bytes")));
-        assert!(all[&number].is_ready(), "only what can be taken stands in a lane");
+    tables.scan(JOBS_QUEUES, b"", None, &mut |key, _| {
+        let number = ObjectNumber(u64::from_be_bytes(key[key.len() - 8..].try_into().expect("the number has eight bytes")));
+        assert!(all[&number].is_ready(), "only ready processes may be queued");
         waiting.insert(number);
         ControlFlow::Continue(())
     });
-    assert_eq!(waiting.len(), ready, "all that can be taken does");
+    assert_eq!(waiting.len(), ready, "every ready process must be queued");
     let due = all.values().filter(|process| process.deadline != 0).count();
-    assert_eq!(tables.len(JOBS_DEADLINES), due as u64, "deadlines are those of the processes");
+    assert_eq!(tables.len(JOBS_DEADLINES), due as u64, "the deadlines must match those of the processes");
     for table in <quorate_models::jobs::Jobs as quorate_models::Model>::TABLES {
         assert_eq!(tables.hash(table.id), tables.rehash(table.id));
     }
@@ -125,13 +126,13 @@ fn check(machine: &Machine, holds: &BTreeMap<Number, u8>) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
     #[test]
-    fn indexes_follow_from_the_rows_whatever_happens(steps in proptest::collection::vec(step(), 1..80)) {
-        let mut machine = Machine::new(EXECUTORS);
-        let mut holds = BTreeMap::new();
-        for (at, step) in steps.iter().enumerate() {
-            take(&mut machine, step, &mut holds);
-            check(&machine, &holds);
-            if at % 16 == 15 {
+    fn indexes_always_match_the_rows(steps in proptest::collection::vec(step(), 1..80)) {
+        let mut machine = JobsMachine::new(EXECUTORS);
+        let mut assigned = BTreeMap::new();
+        for (step_index, step) in steps.iter().enumerate() {
+            apply_step(&mut machine, step, &mut assigned);
+            check(&machine, &assigned);
+            if step_index % 16 == 15 {
                 machine.checkpoint();
             }
         }

@@ -1,30 +1,30 @@
-//! Crons and generators.
+//! Tests of crons and generators.
 
 use quorate_models::jobs::{
-    Action, Command, ListOf, NewCron, NewGenerator, Number, Recurring, Schedule, State, Submitted, find,
-    graphs_of, members_of_graph, process_and_body,
+    JobsAction, Command, ListFilter, NewCron, NewGenerator, ObjectNumber, WorkflowTemplate, Schedule, ProcessState, ProcessBody, find,
+    visit_graphs, members_of_graph, process_and_body,
 };
 
-use super::machine::{COLONY, Machine, OWNER, USER, job, name};
+use super::machine::{COLONY, JobsMachine, OWNER, USER, job, name};
 
 fn cron(every_secs: u32, waits_for_previous: bool) -> NewCron {
     NewCron {
         colony: name(COLONY),
         name: name("tick"),
         schedule: Schedule { interval_secs: every_secs, ..Schedule::default() },
-        next: (1_700_000_000 + u64::from(every_secs)) * 1_000_000_000,
+        next_run_ns: (1_700_000_000 + u64::from(every_secs)) * 1_000_000_000,
         waits_for_previous,
-        starts: Recurring { text: "{}".to_owned(), jobs: vec![job("worker")] },
+        workflow: WorkflowTemplate { spec: "{}".to_owned(), jobs: vec![job("worker")] },
     }
 }
 
-fn graphs(machine: &Machine) -> Vec<Number> {
+fn graphs(machine: &JobsMachine) -> Vec<ObjectNumber> {
     let tables = machine.store.read();
     let colony =
-        find::<quorate_models::jobs::Colony>(&tables, Number(0), b"\x04mine").expect("it is there").number;
+        find::<quorate_models::jobs::Colony>(&tables, ObjectNumber(0), b"\x04mine").expect("the colony exists").number;
     let mut all = Vec::new();
-    for state in State::ALL {
-        graphs_of(&tables, &ListOf::all(colony, state), |graph| {
+    for state in ProcessState::ALL {
+        visit_graphs(&tables, &ListFilter::all(colony, state), |graph| {
             all.push(graph);
             std::ops::ControlFlow::Continue(())
         });
@@ -33,103 +33,103 @@ fn graphs(machine: &Machine) -> Vec<Number> {
     all
 }
 
-fn submitted(machine: &Machine, process: Number) -> Submitted {
-    let at = process_and_body(&machine.store.read(), process).expect("it is there").1;
-    Submitted::read(&machine.store.load(at).expect("a body"))
+fn process_body(machine: &JobsMachine, process: ObjectNumber) -> ProcessBody {
+    let location = process_and_body(&machine.store.read(), process).expect("the process exists").1;
+    ProcessBody::decode(&machine.store.load(location).expect("the body is readable"))
 }
 
 #[test]
-fn a_cron_starts_its_workflow_at_each_time_once() {
-    let mut machine = Machine::new(1);
-    let number = machine.made(USER, Action::AddCron(cron(10, false)));
-    machine.pass(9);
+fn cron_fires_once_per_scheduled_time() {
+    let mut machine = JobsMachine::new(1);
+    let number = machine.apply_stored(USER, JobsAction::AddCron(cron(10, false)));
+    machine.advance_secs(9);
     assert_eq!(graphs(&machine).len(), 0);
-    machine.pass(31);
+    machine.advance_secs(31);
     assert_eq!(graphs(&machine).len(), 4);
-    // A leader before this one said the same, and is heard late.
+    // A previous leader proposed the same run, and its command arrives late.
     let planned = 1_700_000_010 * 1_000_000_000;
-    let late = Action::Fire { cron: number, planned, next: planned + 5 };
-    machine.done(Command { by: Default::default(), action: late.clone() }.by, late);
+    let late = JobsAction::FireCron { cron: number, planned, next: planned + 5 };
+    machine.apply_ok(Command { sender: Default::default(), action: late.clone() }.sender, late);
     assert_eq!(graphs(&machine).len(), 4);
-    machine.done(USER, Action::RemoveCron { cron: number });
-    machine.pass(20);
+    machine.apply_ok(USER, JobsAction::RemoveCron { cron: number });
+    machine.advance_secs(20);
     assert_eq!(graphs(&machine).len(), 4);
 }
 
 #[test]
-fn a_cron_waits_for_the_workflow_before_and_hands_its_output_on() {
-    let mut machine = Machine::new(1);
-    machine.made(USER, Action::AddCron(cron(10, true)));
-    machine.pass(35);
+fn cron_waits_for_previous_workflow_and_passes_its_output() {
+    let mut machine = JobsMachine::new(1);
+    machine.apply_stored(USER, JobsAction::AddCron(cron(10, true)));
+    machine.advance_secs(35);
     assert_eq!(graphs(&machine).len(), 1);
-    let first = machine.assign(0).expect("it waits");
+    let first = machine.assign(0).expect("a process is waiting");
     machine.checkpoint();
     machine.succeed(0, first, "[\"x\",2]");
     machine.checkpoint();
-    machine.pass(1);
+    machine.advance_secs(1);
     let graphs = graphs(&machine);
     assert_eq!(graphs.len(), 2);
     let second = members_of_graph(&machine.store.read(), graphs[1])[0];
-    assert_eq!(submitted(&machine, second).input, "[\"x\",2]");
-    // One that was cancelled does not hold it up for ever.
-    machine.done(USER, Action::CancelGraph { graph: graphs[1] });
-    machine.pass(11);
+    assert_eq!(process_body(&machine, second).input, "[\"x\",2]");
+    // A cancelled workflow does not block the cron forever.
+    machine.apply_ok(USER, JobsAction::CancelGraph { graph: graphs[1] });
+    machine.advance_secs(11);
     assert_eq!(self::graphs(&machine).len(), 3);
 }
 
 #[test]
-fn a_cron_hands_on_no_more_than_all_its_roots_together_may_hold() {
-    let mut machine = Machine::new(1);
-    let starts = Recurring { text: "{}".to_owned(), jobs: vec![job("worker"); 1000] };
-    machine.made(USER, Action::AddCron(NewCron { starts, ..cron(10, false) }));
-    machine.pass(11);
-    for out in ["[1]".to_owned(), format!("[\"{}\"]", "x".repeat(1 << 20))] {
-        let process = machine.assign(0).expect("it waits");
-        machine.succeed(0, process, &out);
+fn cron_input_is_limited_across_all_roots() {
+    let mut machine = JobsMachine::new(1);
+    let workflow = WorkflowTemplate { spec: "{}".to_owned(), jobs: vec![job("worker"); 1000] };
+    machine.apply_stored(USER, JobsAction::AddCron(NewCron { workflow, ..cron(10, false) }));
+    machine.advance_secs(11);
+    for output in ["[1]".to_owned(), format!("[\"{}\"]", "x".repeat(1 << 20))] {
+        let process = machine.assign(0).expect("a process is waiting");
+        machine.succeed(0, process, &output);
     }
     machine.checkpoint();
-    machine.pass(10);
+    machine.advance_secs(10);
     let graph = graphs(&machine)[1];
     let next = members_of_graph(&machine.store.read(), graph)[0];
-    assert_eq!(submitted(&machine, next).input, "[1]");
+    assert_eq!(process_body(&machine, next).input, "[1]");
 }
 
 #[test]
-fn a_generator_starts_with_what_was_packed() {
-    let mut machine = Machine::new(1);
-    let starts = Recurring { text: "{}".to_owned(), jobs: vec![job("worker")] };
-    let new = NewGenerator { colony: name(COLONY), name: name("g"), trigger: 3, timeout_secs: 10, starts };
-    let generator = machine.made(USER, Action::AddGenerator(new));
+fn generator_starts_with_the_packed_arguments() {
+    let mut machine = JobsMachine::new(1);
+    let workflow = WorkflowTemplate { spec: "{}".to_owned(), jobs: vec![job("worker")] };
+    let new = NewGenerator { colony: name(COLONY), name: name("g"), trigger: 3, timeout_secs: 10, workflow };
+    let generator = machine.apply_stored(USER, JobsAction::AddGenerator(new));
     for argument in ["\"a\"", "\"b\"", "\"c\"", "\"d\""] {
-        machine.done(USER, Action::Pack { generator, argument: argument.to_owned() });
+        machine.apply_ok(USER, JobsAction::Pack { generator, argument: argument.to_owned() });
         machine.checkpoint();
     }
-    let first = machine.assign(0).expect("three were packed");
-    assert_eq!(submitted(&machine, first).arguments, "[\"a\",\"b\",\"c\"]");
+    let first = machine.assign(0).expect("three arguments trigger the generator");
+    assert_eq!(process_body(&machine, first).arguments, "[\"a\",\"b\",\"c\"]");
     assert_eq!(machine.assign(0), None);
-    machine.pass(11);
-    let second = machine.assign(0).expect("it waited for ten seconds");
-    assert_eq!(submitted(&machine, second).arguments, "[\"d\"]");
-    machine.pass(30);
+    machine.advance_secs(11);
+    let second = machine.assign(0).expect("the timeout triggers the generator");
+    assert_eq!(process_body(&machine, second).arguments, "[\"d\"]");
+    machine.advance_secs(30);
     assert_eq!(machine.assign(0), None);
-    machine.done(
+    machine.apply_ok(
         OWNER,
-        Action::RemoveGraphs(quorate_models::jobs::Which::All { colony: name(COLONY), state: None }),
+        JobsAction::RemoveGraphs(quorate_models::jobs::Selection::All { colony: name(COLONY), state: None }),
     );
 }
 
 #[test]
-fn what_is_too_large_to_be_copied_to_each_first_process_is_not_handed_on() {
-    let mut machine = Machine::new(1);
-    let starts = Recurring { text: "{}".to_owned(), jobs: vec![job("worker"); 1000] };
-    let cron = machine.made(USER, Action::AddCron(NewCron { starts, ..cron(10, false) }));
-    machine.made(USER, Action::RunCron { cron });
-    for out in ["[1]".to_owned(), format!("[\"{}\"]", "x".repeat(140_000))] {
-        let process = machine.assign(0).expect("one waits");
-        machine.succeed(0, process, &out);
+fn output_too_large_to_copy_to_every_root_is_omitted() {
+    let mut machine = JobsMachine::new(1);
+    let workflow = WorkflowTemplate { spec: "{}".to_owned(), jobs: vec![job("worker"); 1000] };
+    let cron = machine.apply_stored(USER, JobsAction::AddCron(NewCron { workflow, ..cron(10, false) }));
+    machine.apply_stored(USER, JobsAction::RunCron { cron });
+    for output in ["[1]".to_owned(), format!("[\"{}\"]", "x".repeat(140_000))] {
+        let process = machine.assign(0).expect("a process is waiting");
+        machine.succeed(0, process, &output);
     }
-    machine.made(USER, Action::RunCron { cron });
+    machine.apply_stored(USER, JobsAction::RunCron { cron });
     let graph = graphs(&machine)[1];
     let first = members_of_graph(&machine.store.read(), graph)[0];
-    assert!(submitted(&machine, first).input == "[1]");
+    assert!(process_body(&machine, first).input == "[1]");
 }

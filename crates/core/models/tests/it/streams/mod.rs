@@ -1,6 +1,6 @@
-//! Streams of events: what is expected of them, what is found again, and that a table larger than memory gives back what it got.
+//! Tests of the streams model: expected states, duplicate detection, and reads from the paged events table.
 
-mod group_reference;
+mod subscription_reference;
 mod importing;
 mod reference;
 mod uploading;
@@ -11,51 +11,51 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterId, ClusterTime, Incarnation, LogIndex, MemberId, Term, WallTime};
-use quorate_models::streams::groups::{
-    self, Begin, Deal, Given, GroupCommand, GroupName, GroupReply, Lane, Outcome, Place as Slot, Rules,
-    Settled,
+use quorate_models::streams::subscriptions::{
+    self, SubscriptionStart, Dispatch, Delivery, SubscriptionCommand, SubscriptionName, SubscriptionResult, DeliverySource, DeliveryOutcome, DeliveryPosition as Slot, SubscriptionSettings,
+    Settlement,
 };
 use quorate_models::streams::{
-    Append, Check, Command, DELETED, Event, Expected, Limits, LimitsUpdate, Place, Record, Refusal, Reply,
-    Streams, Write, all, decode, encode, of_stream, stream,
+    AppendCommand, StreamCheck, Command, DELETED, NewEvent, ExpectedState, StreamLimits, LimitsUpdate, AppendPart, EventBody, AppendRejection, StreamsResult,
+    Streams, StreamWrite, read_all, decode, encode, read_stream, stream,
 };
-use quorate_models::{Cursor, Model as _, Stamps, Step, tables_larger_than_memory};
+use quorate_models::{ApplyCursor, Model as _, EntryTimestamps, ApplyStep, tables_larger_than_memory};
 use quorate_store::{CheckpointMeta, Cold, FoldStep, Store, StoreConfig, Tables, Unpaced};
 
 const IDENTITY: quorate_store::MemberIdentity =
     quorate_store::MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
 
-struct Machine {
+struct StreamsMachine {
     store: Store,
     streams: Streams,
     index: u64,
-    reference: reference::Streams,
-    groups: group_reference::Groups,
+    reference: reference::ReferenceStreams,
+    subscriptions: subscription_reference::ReferenceSubscriptions,
     now: u64,
-    /// After so many leaves the store lets go of those that it holds for a command.
-    held_max: usize,
+    /// The store releases the leaves cached for a command after this many loads.
+    cached_leaves_max: usize,
 }
 
 fn name(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-fn event(id: u64) -> Event {
+fn event(id: u64) -> NewEvent {
     let id = u128::from(id).to_be_bytes();
-    Event { id, lists: vec![name("$et-t")], record: Bytes::copy_from_slice(&id) }
+    NewEvent { id, virtual_streams: vec![name("$et-t")], record: Bytes::copy_from_slice(&id) }
 }
 
-fn write(stream: &str, expected: Expected, ids: impl IntoIterator<Item = u64>) -> Write {
-    Write {
+fn write(stream: &str, expected: ExpectedState, ids: impl IntoIterator<Item = u64>) -> StreamWrite {
+    StreamWrite {
         stream: name(stream),
         expected,
         events: ids.into_iter().map(event).collect(),
-        lists_when_new: vec![name("$streams")],
-        governs: None,
+        virtual_streams_if_new: vec![name("$streams")],
+        metadata_for: None,
     }
 }
 
-impl Machine {
+impl StreamsMachine {
     fn new() -> Self {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
         let config = StoreConfig {
@@ -64,95 +64,95 @@ impl Machine {
             body_cache_bytes: 0,
             ..StoreConfig::default()
         };
-        let store = Store::create(disk, config, IDENTITY, 0).expect("a store");
+        let store = Store::create(disk, config, IDENTITY, 0).expect("the store can be created");
         let streams = Streams::open(&store.read());
         Self {
             store,
             streams,
             index: 0,
-            reference: reference::Streams::default(),
-            groups: Default::default(),
+            reference: reference::ReferenceStreams::default(),
+            subscriptions: Default::default(),
             now: 0,
-            held_max: usize::MAX,
+            cached_leaves_max: usize::MAX,
         }
     }
 
-    fn apply(&mut self, command: &Command) -> Reply {
+    fn apply(&mut self, command: &Command) -> StreamsResult {
         assert_eq!(decode(&encode(command)).as_ref(), Ok(command));
         self.index += 1;
-        let stamps = Stamps {
+        let timestamps = EntryTimestamps {
             index: LogIndex(self.index),
             wall_time: WallTime(self.index * 1_000_000_000),
             cluster_time: ClusterTime(self.now),
-            ..Stamps::default()
+            ..EntryTimestamps::default()
         };
-        self.store.write().begin(stamps.index);
-        let (mut cursor, mut loads) = (Cursor::default(), 0);
-        let reply = loop {
-            let step = self.streams.apply(&mut self.store.write(), command, &stamps, &mut cursor);
+        self.store.write().begin(timestamps.index);
+        let (mut cursor, mut loads) = (ApplyCursor::default(), 0);
+        let result = loop {
+            let step = self.streams.apply(&mut self.store.write(), command, &timestamps, &mut cursor);
             match step {
-                Step::Done(reply) => break reply,
-                Step::More => {}
-                Step::Need(leaves) => {
+                ApplyStep::Done(result) => break result,
+                ApplyStep::More => {}
+                ApplyStep::NeedBodies(leaves) => {
                     loads += 1;
-                    assert!(loads < 10_000, "it does not come to its end");
-                    if loads % self.held_max == 0 {
-                        self.store.write().begin(stamps.index);
+                    assert!(loads < 10_000, "the command does not terminate");
+                    if loads % self.cached_leaves_max == 0 {
+                        self.store.write().begin(timestamps.index);
                     }
-                    for at in leaves {
-                        self.store.load(at).expect("a leaf");
+                    for location in leaves {
+                        self.store.load(location).expect("the leaf is readable");
                     }
                 }
             }
         };
         let expected = match command {
-            Command::Group(command) => {
-                Reply::Group(self.groups.apply(command, &stamps, |source| self.reference.end_of(source)))
+            Command::Subscription(command) => {
+                StreamsResult::Subscription(self.subscriptions.apply(command, &timestamps, |source| self.reference.end_of(source)))
             }
-            command => self.reference.apply(command, &stamps),
+            command => self.reference.apply(command, &timestamps),
         };
-        assert_eq!(reply, expected, "{command:?}");
-        reply
+        assert_eq!(result, expected, "{command:?}");
+        result
     }
 
-    fn append(&mut self, writes: Vec<Write>) -> Reply {
-        self.apply(&Command::Append(Append { writes, checks: Vec::new() }))
+    fn append(&mut self, writes: Vec<StreamWrite>) -> StreamsResult {
+        self.apply(&Command::Append(AppendCommand { writes, checks: Vec::new() }))
     }
 
-    /// Everything leaves memory.
+    /// Writes checkpoints until everything is evicted from memory.
     fn checkpoint(&mut self) {
         for _ in 0..2 {
             let meta = CheckpointMeta { applied_index: LogIndex(self.index), ..CheckpointMeta::default() };
-            let frozen = self.store.write().freeze(meta).expect("no front is frozen");
-            self.store.checkpoint(&frozen, &mut Unpaced).expect("a checkpoint");
-            while self.store.fold_step().expect("a step") == FoldStep::More {}
+            let frozen = self.store.write().freeze(meta).expect("no memtable is frozen");
+            self.store.checkpoint(&frozen, &mut Unpaced).expect("the checkpoint succeeds");
+            while self.store.fold_step().expect("the merge step succeeds") == FoldStep::More {}
         }
     }
 
-    /// Asks until all leaves are there.
-    fn read<T>(&self, ask: impl Fn(&Tables) -> Result<T, Cold>) -> T {
+    /// Retries a read until all the leaves that it needs are loaded.
+    fn read<T>(&self, query: impl Fn(&Tables) -> Result<T, Cold>) -> T {
         loop {
-            let asked = ask(&self.store.read());
-            match asked {
-                Ok(answer) => return answer,
-                Err(Cold(at)) => drop(self.store.load(at).expect("a leaf")),
+            let attempt = query(&self.store.read());
+            match attempt {
+                Ok(value) => return value,
+                Err(Cold(location)) => drop(self.store.load(location).expect("the leaf is readable")),
             }
         }
     }
 
-    /// All streams and lists, from both ends, are what the reference has.
-    fn agrees(&self) {
-        let of_streams = self.reference.streams.values();
-        let gone: BTreeSet<u64> = of_streams
+    /// Checks that all streams and virtual streams match the reference, in both directions.
+    fn assert_matches_reference(&self) {
+        let reference_streams = self.reference.streams.values();
+        let removed: BTreeSet<u64> = reference_streams
             .flat_map(|stream| {
-                stream.events.iter().take(stream.freed as usize).map(|(_, position)| *position)
+                stream.events.iter().take(stream.reclaimed_before as usize).map(|(_, position)| *position)
             })
             .collect();
         let streams = self.reference.streams.iter().map(|(name, stream)| {
             (name, stream.events.iter().map(|(_, position)| *position).collect::<Vec<_>>())
         });
-        let lists = self.reference.lists.iter().map(|(name, positions)| (name, positions.clone()));
-        // Lists keep the name of each stream.
+        let virtual_streams = self.reference.virtual_streams.iter().map(|(name, positions)| (name, positions.clone()));
+        // Virtual streams retain the first event of each stream, for its name.
         let firsts: BTreeSet<u64> = self
             .reference
             .streams
@@ -160,104 +160,104 @@ impl Machine {
             .filter_map(|stream| stream.events.first())
             .map(|(_, position)| *position)
             .collect();
-        let of_lists: BTreeSet<u64> = gone.difference(&firsts).copied().collect();
-        let streams = streams.map(|(name, positions)| (name, positions, &gone));
-        let lists = lists.map(|(name, positions)| (name, positions, &of_lists));
-        for (name, positions, gone) in streams.chain(lists) {
-            let row = stream(&self.store.read(), name).expect("it is there");
+        let removed_from_virtual: BTreeSet<u64> = removed.difference(&firsts).copied().collect();
+        let streams = streams.map(|(name, positions)| (name, positions, &removed));
+        let virtual_streams = virtual_streams.map(|(name, positions)| (name, positions, &removed_from_virtual));
+        for (name, positions, removed) in streams.chain(virtual_streams) {
+            let row = stream(&self.store.read(), name).expect("the stream exists");
             assert_eq!(row.count, positions.len() as u64);
             let positions_of = |from, max, backwards| -> Vec<u64> {
-                let found = self.read(|tables| of_stream(tables, &row, from, max, backwards));
-                found.iter().map(|found| found.position).collect()
+                let stored = self.read(|tables| read_stream(tables, &row, from, max, backwards));
+                stored.iter().map(|stored| stored.position).collect()
             };
-            let there = |positions: &mut dyn Iterator<Item = &u64>| -> Vec<u64> {
-                positions.filter(|position| !gone.contains(position)).copied().collect()
+            let readable = |positions: &mut dyn Iterator<Item = &u64>| -> Vec<u64> {
+                positions.filter(|position| !removed.contains(position)).copied().collect()
             };
-            assert_eq!(positions_of(0, u64::MAX, false), there(&mut positions.iter()), "{name:?}");
+            assert_eq!(positions_of(0, u64::MAX, false), readable(&mut positions.iter()), "{name:?}");
             let middle = row.count / 2;
             assert_eq!(
                 positions_of(middle, 3, false),
-                there(&mut positions.iter().skip(middle as usize).take(3))
+                readable(&mut positions.iter().skip(middle as usize).take(3))
             );
             if row.count > 0 {
                 let mut back = positions.iter().take(middle as usize + 1).rev().take(3);
-                assert_eq!(positions_of(middle, 3, true), there(&mut back));
+                assert_eq!(positions_of(middle, 3, true), readable(&mut back));
             }
         }
-        let (mut found, mut next) = (0, Some(0));
+        let (mut stored, mut next) = (0, Some(0));
         while let Some(from) = next {
-            let page = self.read(|tables| all(tables, from, usize::MAX, false));
-            (found, next) = (found + page.events.len(), page.next);
+            let page = self.read(|tables| read_all(tables, from, usize::MAX, false));
+            (stored, next) = (stored + page.events.len(), page.next);
         }
-        assert_eq!(found + gone.len(), self.reference.position as usize);
+        assert_eq!(stored + removed.len(), self.reference.position as usize);
     }
 }
 
 #[test]
-fn what_a_stream_is_taken_to_be_is_judged_before_anything_is_written() {
-    let mut machine = Machine::new();
-    let refused = |at, refusal| Reply::Refused { place: Place::Write(at), refusal };
+fn expected_state_is_validated_before_anything_is_written() {
+    let mut machine = StreamsMachine::new();
+    let rejected = |at, rejection| StreamsResult::Rejected { part: AppendPart::Write(at), rejection };
     assert_eq!(
-        machine.append(vec![write("a", Expected::StreamExists, [1])]),
-        refused(0, Refusal::Unexpected(None))
+        machine.append(vec![write("a", ExpectedState::StreamExists, [1])]),
+        rejected(0, AppendRejection::WrongExpectedState(None))
     );
-    let done = Reply::Done { position: 3, revisions: vec![Some(2)] };
-    assert_eq!(machine.append(vec![write("a", Expected::NoStream, 1..=3)]), done);
-    // It is said again, whatever is known of the stream now.
-    for expected in [Expected::NoStream, Expected::Any, Expected::StreamExists] {
+    let done = StreamsResult::Done { position: 3, revisions: vec![Some(2)] };
+    assert_eq!(machine.append(vec![write("a", ExpectedState::NoStream, 1..=3)]), done);
+    // A retry is recognized regardless of the stream's current state.
+    for expected in [ExpectedState::NoStream, ExpectedState::Any, ExpectedState::StreamExists] {
         assert_eq!(machine.append(vec![write("a", expected, 1..=3)]), done);
     }
     assert_eq!(
-        machine.append(vec![write("a", Expected::Revision(0), [2])]),
-        Reply::Done { position: 2, revisions: vec![Some(1)] }
+        machine.append(vec![write("a", ExpectedState::Revision(0), [2])]),
+        StreamsResult::Done { position: 2, revisions: vec![Some(1)] }
     );
     assert_eq!(
-        machine.append(vec![write("a", Expected::Revision(0), [2, 9])]),
-        refused(0, Refusal::Unexpected(Some(2)))
+        machine.append(vec![write("a", ExpectedState::Revision(0), [2, 9])]),
+        rejected(0, AppendRejection::WrongExpectedState(Some(2)))
     );
-    // All streams or none.
-    let two = |expected| vec![write("b", Expected::NoStream, [4]), write("a", expected, [5])];
-    assert_eq!(machine.append(two(Expected::Revision(7))), refused(1, Refusal::Unexpected(Some(2))));
+    // An append writes to all of its streams or to none.
+    let two = |expected| vec![write("b", ExpectedState::NoStream, [4]), write("a", expected, [5])];
+    assert_eq!(machine.append(two(ExpectedState::Revision(7))), rejected(1, AppendRejection::WrongExpectedState(Some(2))));
     assert!(stream(&machine.store.read(), b"b").is_none());
     assert_eq!(
-        machine.append(two(Expected::Revision(2))),
-        Reply::Done { position: 5, revisions: vec![Some(0), Some(3)] }
+        machine.append(two(ExpectedState::Revision(2))),
+        StreamsResult::Done { position: 5, revisions: vec![Some(0), Some(3)] }
     );
-    let checked = Append {
-        writes: vec![write("c", Expected::Any, [6])],
-        checks: vec![Check { stream: name("a"), expected: Expected::Revision(2) }],
+    let checked = AppendCommand {
+        writes: vec![write("c", ExpectedState::Any, [6])],
+        checks: vec![StreamCheck { stream: name("a"), expected: ExpectedState::Revision(2) }],
     };
     assert_eq!(
         machine.apply(&Command::Append(checked)),
-        Reply::Refused { place: Place::Check(0), refusal: Refusal::Unexpected(Some(3)) }
+        StreamsResult::Rejected { part: AppendPart::Check(0), rejection: AppendRejection::WrongExpectedState(Some(3)) }
     );
-    machine.agrees();
+    machine.assert_matches_reference();
 }
 
 #[test]
-fn a_deleted_stream_goes_on_where_it_was_and_a_tombstoned_one_never() {
-    let mut machine = Machine::new();
-    machine.append(vec![write("a", Expected::Any, 1..=2)]);
-    let govern = |id, before| Write {
-        governs: Some(LimitsUpdate { stream: name("a"), limits: Limits { before, ..Limits::default() } }),
-        ..write("$$a", Expected::Any, [id])
+fn soft_deleted_stream_can_continue_but_tombstoned_one_cannot() {
+    let mut machine = StreamsMachine::new();
+    machine.append(vec![write("a", ExpectedState::Any, 1..=2)]);
+    let metadata = |id, before| StreamWrite {
+        metadata_for: Some(LimitsUpdate { stream: name("a"), limits: StreamLimits { truncate_before: before, ..StreamLimits::default() } }),
+        ..write("$$a", ExpectedState::Any, [id])
     };
-    machine.append(vec![govern(3, DELETED)]);
-    assert!(stream(&machine.store.read(), b"a").expect("it is known").visible().is_empty());
-    let buried = Reply::Refused { place: Place::Write(0), refusal: Refusal::Buried(Some(1)) };
-    assert_eq!(machine.append(vec![write("a", Expected::Any, [4])]), buried);
-    let done = machine.append(vec![govern(5, 2), write("a", Expected::Revision(1), [4])]);
-    assert_eq!(done, Reply::Done { position: 5, revisions: vec![Some(1), Some(2)] });
-    assert_eq!(stream(&machine.store.read(), b"a").expect("it is there").visible(), 2..3);
-    let end = Command::Tombstone { stream: name("a"), expected: Expected::Any, event: event(6) };
-    assert!(matches!(machine.apply(&end), Reply::Done { .. }));
-    let gone = Reply::Refused { place: Place::Write(0), refusal: Refusal::Tombstoned };
-    assert_eq!(machine.append(vec![write("a", Expected::Any, [7])]), gone);
+    machine.append(vec![metadata(3, DELETED)]);
+    assert!(stream(&machine.store.read(), b"a").expect("the stream has a row").visible().is_empty());
+    let needs_undelete = StreamsResult::Rejected { part: AppendPart::Write(0), rejection: AppendRejection::NeedsUndelete(Some(1)) };
+    assert_eq!(machine.append(vec![write("a", ExpectedState::Any, [4])]), needs_undelete);
+    let done = machine.append(vec![metadata(5, 2), write("a", ExpectedState::Revision(1), [4])]);
+    assert_eq!(done, StreamsResult::Done { position: 5, revisions: vec![Some(1), Some(2)] });
+    assert_eq!(stream(&machine.store.read(), b"a").expect("the stream exists").visible(), 2..3);
+    let end = Command::Tombstone { stream: name("a"), expected: ExpectedState::Any, event: event(6) };
+    assert!(matches!(machine.apply(&end), StreamsResult::Done { .. }));
+    let removed = StreamsResult::Rejected { part: AppendPart::Write(0), rejection: AppendRejection::Tombstoned };
+    assert_eq!(machine.append(vec![write("a", ExpectedState::Any, [7])]), removed);
 }
 
 #[test]
-fn events_are_what_they_were_however_they_came_and_wherever_they_lie() {
-    let mut machine = Machine::new();
+fn random_appends_match_the_reference_in_memory_and_on_disk() {
+    let mut machine = StreamsMachine::new();
     let mut random = 7_u64;
     let mut draw = |below: u64| {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -266,22 +266,22 @@ fn events_are_what_they_were_however_they_came_and_wherever_they_lie() {
     for round in 0..3000 {
         let stream = format!("s-{}", draw(5));
         let expected = match draw(5) {
-            0 => Expected::NoStream,
-            1 => Expected::StreamExists,
-            2 => Expected::Revision(draw(40)),
-            _ => Expected::Any,
+            0 => ExpectedState::NoStream,
+            1 => ExpectedState::StreamExists,
+            2 => ExpectedState::Revision(draw(40)),
+            _ => ExpectedState::Any,
         };
         let first = draw(2000);
         let mut writes = vec![write(&stream, expected, first..first + draw(4))];
         if draw(4) == 0 {
-            writes.push(write(&format!("s-{}", draw(5)), Expected::Any, [draw(2000)]));
+            writes.push(write(&format!("s-{}", draw(5)), ExpectedState::Any, [draw(2000)]));
         }
         if round % 50 == 49 {
             let before = machine.reference.end_of(&stream).saturating_sub(draw(20));
-            let limits = Limits { before, max_count: draw(3) * 10, max_age_secs: draw(2) * 1000 };
-            writes = vec![Write {
-                governs: Some(LimitsUpdate { stream: name(&stream), limits }),
-                ..write("$$s", Expected::Any, [])
+            let limits = StreamLimits { truncate_before: before, max_count: draw(3) * 10, max_age_secs: draw(2) * 1000 };
+            writes = vec![StreamWrite {
+                metadata_for: Some(LimitsUpdate { stream: name(&stream), limits }),
+                ..write("$$s", ExpectedState::Any, [])
             }];
         }
         machine.append(writes);
@@ -290,242 +290,243 @@ fn events_are_what_they_were_however_they_came_and_wherever_they_lie() {
         }
         if round % 700 == 699 {
             machine.checkpoint();
-            machine.agrees();
+            machine.assert_matches_reference();
         }
     }
-    let found = machine.read(|tables| all(tables, 1, 1, false)).events;
-    let body = machine.store.load(found[0].body).expect("what it says");
-    let record = Record::read(&body).expect("an event");
-    assert_eq!(record.record[..], found[0].row.id[..]);
+    let stored = machine.read(|tables| read_all(tables, 1, 1, false)).events;
+    let body = machine.store.load(stored[0].body).expect("the body is readable");
+    let record = EventBody::decode(&body).expect("the body is well formed");
+    assert_eq!(record.record[..], stored[0].row.id[..]);
 }
 
 #[test]
-fn what_nobody_can_read_any_more_gives_its_space_back_and_stays_away() {
-    let mut machine = Machine::new();
-    machine.append(vec![write("a", Expected::Any, 1..=100), write("b", Expected::Any, 201..=203)]);
-    let govern = |id, limits| Write {
-        governs: Some(LimitsUpdate { stream: name("a"), limits }),
-        ..write("$$a", Expected::Any, [id])
+fn unreadable_events_are_reclaimed_permanently() {
+    let mut machine = StreamsMachine::new();
+    machine.append(vec![write("a", ExpectedState::Any, 1..=100), write("b", ExpectedState::Any, 201..=203)]);
+    let metadata = |id, limits| StreamWrite {
+        metadata_for: Some(LimitsUpdate { stream: name("a"), limits }),
+        ..write("$$a", ExpectedState::Any, [id])
     };
-    machine.append(vec![govern(301, Limits { max_count: 10, ..Limits::default() })]);
+    machine.append(vec![metadata(301, StreamLimits { max_count: 10, ..StreamLimits::default() })]);
     let mut from = Some(name(""));
-    let mut given_up = 0;
+    let mut reclaimed_count = 0;
     while let Some(next) = from {
         match machine.apply(&Command::Reclaim { term: Term(0), from: next }) {
-            Reply::Reclaimed { next, events, .. } => (from, given_up) = (next, given_up + events),
+            StreamsResult::Reclaimed { next, events, .. } => (from, reclaimed_count) = (next, reclaimed_count + events),
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!(given_up, 90);
-    // Who lists the streams finds it, though nothing is left of its first event but the name.
-    let streams = stream(&machine.store.read(), b"$streams").expect("it is there");
-    let first = machine.read(|tables| of_stream(tables, &streams, 0, 1, false)).remove(0);
-    let body = machine.store.load(first.body).expect("a name");
-    let record = Record::read(&body).expect("an event");
+    assert_eq!(reclaimed_count, 90);
+    // The stream is still listed in `$streams`, although only the name remains of its first event.
+    let streams = stream(&machine.store.read(), b"$streams").expect("the stream exists");
+    let first = machine.read(|tables| read_stream(tables, &streams, 0, 1, false)).remove(0);
+    let body = machine.store.load(first.body).expect("the body is readable");
+    let record = EventBody::decode(&body).expect("the body is well formed");
     assert_eq!((&record.stream[..], &record.record[..]), (&b"a"[..], &b""[..]));
-    assert_eq!(machine.read(|tables| all(tables, 1, 1, false)).events[0].position, 91);
-    // Nothing of it comes back, whatever is said of the stream.
-    machine.append(vec![govern(302, Limits::default())]);
-    assert_eq!(stream(&machine.store.read(), b"a").expect("it is there").visible(), 90..100);
-    // Events are found again by their ids, whether they are there or not.
-    let again = machine.append(vec![write("a", Expected::Any, 1..=2)]);
-    assert_eq!(again, Reply::Done { position: 2, revisions: vec![Some(1)] });
+    assert_eq!(machine.read(|tables| read_all(tables, 1, 1, false)).events[0].position, 91);
+    // Reclaimed events stay unreadable, whatever the metadata is changed to.
+    machine.append(vec![metadata(302, StreamLimits::default())]);
+    assert_eq!(stream(&machine.store.read(), b"a").expect("the stream exists").visible(), 90..100);
+    // Duplicates are detected by ID even for reclaimed events.
+    let again = machine.append(vec![write("a", ExpectedState::Any, 1..=2)]);
+    assert_eq!(again, StreamsResult::Done { position: 2, revisions: vec![Some(1)] });
     machine.checkpoint();
-    machine.agrees();
+    machine.assert_matches_reference();
 }
 
-fn place(at: u64) -> Slot {
-    Slot { lane: Lane::Source, at }
+fn source_position(at: u64) -> Slot {
+    Slot { source: DeliverySource::Subscribed, offset: at }
 }
 
-fn group(name: &str) -> GroupName {
-    GroupName { source: "a".to_owned(), name: name.to_owned() }
+fn subscription(name: &str) -> SubscriptionName {
+    SubscriptionName { source: "a".to_owned(), name: name.to_owned() }
 }
 
 #[test]
-fn an_event_of_a_group_is_with_one_consumer_until_it_is_settled() {
-    let mut machine = Machine::new();
-    let mut ask = |command: GroupCommand| match machine.apply(&Command::Group(command)) {
-        Reply::Group(reply) => reply,
+fn event_stays_with_one_consumer_until_settled() {
+    let mut machine = StreamsMachine::new();
+    let mut send = |command: SubscriptionCommand| match machine.apply(&Command::Subscription(command)) {
+        StreamsResult::Subscription(result) => result,
         other => panic!("{other:?}"),
     };
-    let rules = Rules { tries_max: 1, ..Rules::default() };
-    let create = GroupCommand::Create { group: group("g"), rules, begin: Begin::At(0) };
-    assert_eq!(ask(create.clone()), GroupReply::Done);
-    assert_eq!(ask(create), GroupReply::Exists);
+    let settings = SubscriptionSettings { retries_max: 1, ..SubscriptionSettings::default() };
+    let create = SubscriptionCommand::Create { subscription: subscription("g"), settings, start: SubscriptionStart::At(0) };
+    assert_eq!(send(create.clone()), SubscriptionResult::Done);
+    assert_eq!(send(create), SubscriptionResult::Exists);
     let mut connect = || {
         let connect =
-            GroupCommand::Connect { group: group("g"), session: [1; 16], room: 2, about: String::new() };
-        match ask(connect) {
-            GroupReply::Connected { group, consumer } => (group, consumer),
+            SubscriptionCommand::Connect { subscription: subscription("g"), session: [1; 16], capacity: 2, description: String::new() };
+        match send(connect) {
+            SubscriptionResult::Connected { subscription, consumer } => (subscription, consumer),
             other => panic!("{other:?}"),
         }
     };
     let ((number, first), (_, second)) = (connect(), connect());
-    let deal = |from, next, given: &[(u64, u64)]| {
-        let given =
-            given.iter().map(|(at, consumer)| Given { place: place(*at), consumer: *consumer }).collect();
-        GroupCommand::Deal(Deal { group: number, from: [from, 0], next: [next, 0], given })
+    let dispatch = |from, next, deliveries: &[(u64, u64)]| {
+        let deliveries =
+            deliveries.iter().map(|(at, consumer)| Delivery { position: source_position(*at), consumer: *consumer }).collect();
+        SubscriptionCommand::Dispatch(Dispatch { subscription: number, from: [from, 0], next: [next, 0], deliveries })
     };
-    assert_eq!(ask(deal(0, 3, &[(0, first), (1, second), (2, first)])), GroupReply::Done);
-    // Another one was quicker; nobody has room for a third one; what is held is not given again.
-    for stale in [deal(0, 1, &[]), deal(3, 4, &[(3, first)]), deal(3, 3, &[(1, second)])] {
-        assert_eq!(ask(stale), GroupReply::Stale);
+    assert_eq!(send(dispatch(0, 3, &[(0, first), (1, second), (2, first)])), SubscriptionResult::Done);
+    // These are stale: another dispatch came first, the consumer has no capacity for a third event, and an
+    // in-flight event is not redelivered.
+    for stale in [dispatch(0, 1, &[]), dispatch(3, 4, &[(3, first)]), dispatch(3, 3, &[(1, second)])] {
+        assert_eq!(send(stale), SubscriptionResult::Stale);
     }
-    let settle = |consumer, at, outcome| GroupCommand::Settle {
-        group: number,
+    let settle = |consumer, at, outcome| SubscriptionCommand::Settle {
+        subscription: number,
         consumer,
-        settled: vec![Settled { place: place(at), outcome }],
+        settled: vec![Settlement { position: source_position(at), outcome }],
     };
-    ask(settle(first, 0, Outcome::Done));
-    ask(settle(second, 1, Outcome::Again));
-    assert_eq!(ask(deal(3, 3, &[(1, first)])), GroupReply::Done);
-    // Tried once more than it may be: it is to be parked.
-    ask(settle(first, 1, Outcome::Again));
-    assert_eq!(ask(deal(3, 3, &[(1, first)])), GroupReply::Stale);
-    assert_eq!(ask(deal(3, 3, &[(0, first)])), GroupReply::Stale, "it is settled");
-    assert_eq!(ask(GroupCommand::Leave { consumers: vec![(number, first)] }), GroupReply::Done);
-    assert_eq!(ask(deal(3, 3, &[(2, second)])), GroupReply::Done, "others get what it held");
+    send(settle(first, 0, DeliveryOutcome::Ack));
+    send(settle(second, 1, DeliveryOutcome::Retry));
+    assert_eq!(send(dispatch(3, 3, &[(1, first)])), SubscriptionResult::Done);
+    // The event has exceeded its retry limit, so it is to be parked.
+    send(settle(first, 1, DeliveryOutcome::Retry));
+    assert_eq!(send(dispatch(3, 3, &[(1, first)])), SubscriptionResult::Stale);
+    assert_eq!(send(dispatch(3, 3, &[(0, first)])), SubscriptionResult::Stale, "the event is settled");
+    assert_eq!(send(SubscriptionCommand::Leave { consumers: vec![(number, first)] }), SubscriptionResult::Done);
+    assert_eq!(send(dispatch(3, 3, &[(2, second)])), SubscriptionResult::Done, "other consumers receive its in-flight events");
 }
 
 #[test]
-fn a_consumer_may_hold_thousands_and_a_group_have_a_long_name() {
-    let mut machine = Machine::new();
-    let mut ask = |command: GroupCommand| match machine.apply(&Command::Group(command)) {
-        Reply::Group(reply) => reply,
+fn large_consumers_and_subscriptions_span_several_rows() {
+    let mut machine = StreamsMachine::new();
+    let mut send = |command: SubscriptionCommand| match machine.apply(&Command::Subscription(command)) {
+        StreamsResult::Subscription(result) => result,
         other => panic!("{other:?}"),
     };
-    let long = GroupName { source: "s".repeat(1024), name: "g".repeat(3000) };
-    let rules = Rules { document: vec![7; 10_000], ..Rules::default() };
-    let create = |document| GroupCommand::Create {
-        group: long.clone(),
-        rules: Rules { document, ..rules.clone() },
-        begin: Begin::At(0),
+    let long = SubscriptionName { source: "s".repeat(1024), name: "g".repeat(3000) };
+    let settings = SubscriptionSettings { document: vec![7; 10_000], ..SubscriptionSettings::default() };
+    let create = |document| SubscriptionCommand::Create {
+        subscription: long.clone(),
+        settings: SubscriptionSettings { document, ..settings.clone() },
+        start: SubscriptionStart::At(0),
     };
-    assert_eq!(ask(create(vec![0; groups::GROUP_BYTES_MAX])), GroupReply::Stale);
+    assert_eq!(send(create(vec![0; subscriptions::SUBSCRIPTION_BYTES_MAX])), SubscriptionResult::Stale);
     assert_eq!(
-        (ask(create(vec![7; 10_000])), ask(create(Vec::new()))),
-        (GroupReply::Done, GroupReply::Exists)
+        (send(create(vec![7; 10_000])), send(create(Vec::new()))),
+        (SubscriptionResult::Done, SubscriptionResult::Exists)
     );
     let connect =
-        GroupCommand::Connect { group: long.clone(), session: [1; 16], room: 4000, about: String::new() };
-    let GroupReply::Connected { group: number, consumer } = ask(connect) else { panic!("it is there") };
-    let given = (0..4000).map(|at| Given { place: place(at), consumer }).collect();
-    let deal = Deal { group: number, from: [0, 0], next: [4000, 0], given };
-    assert_eq!(ask(GroupCommand::Deal(deal)), GroupReply::Done);
-    let settled = |range: std::ops::Range<u64>| GroupCommand::Settle {
-        group: number,
+        SubscriptionCommand::Connect { subscription: long.clone(), session: [1; 16], capacity: 4000, description: String::new() };
+    let SubscriptionResult::Connected { subscription: number, consumer } = send(connect) else { panic!("expected the consumer to connect") };
+    let deliveries = (0..4000).map(|at| Delivery { position: source_position(at), consumer }).collect();
+    let dispatch = Dispatch { subscription: number, from: [0, 0], next: [4000, 0], deliveries };
+    assert_eq!(send(SubscriptionCommand::Dispatch(dispatch)), SubscriptionResult::Done);
+    let settled = |range: std::ops::Range<u64>| SubscriptionCommand::Settle {
+        subscription: number,
         consumer,
-        settled: range.map(|at| Settled { place: place(at), outcome: Outcome::Done }).collect(),
+        settled: range.map(|at| Settlement { position: source_position(at), outcome: DeliveryOutcome::Ack }).collect(),
     };
-    assert_eq!(ask(settled(0..3999)), GroupReply::Done);
-    let held = |machine: &Machine| groups::consumers(&machine.store.read(), number)[0].1.held.len();
-    assert_eq!(held(&machine), 1);
+    assert_eq!(send(settled(0..3999)), SubscriptionResult::Done);
+    let in_flight = |machine: &StreamsMachine| subscriptions::consumers(&machine.store.read(), number)[0].1.in_flight.len();
+    assert_eq!(in_flight(&machine), 1);
     machine.streams = Streams::open(&machine.store.read());
     assert_eq!(
-        machine.apply(&Command::Group(GroupCommand::Delete { group: long })),
-        Reply::Group(GroupReply::Done)
+        machine.apply(&Command::Subscription(SubscriptionCommand::Delete { subscription: long })),
+        StreamsResult::Subscription(SubscriptionResult::Done)
     );
     let tables = machine.store.read();
     assert!(
-        groups::groups(&tables).is_empty()
-            && tables.len(quorate_models::streams::tables::GROUPS_CONSUMERS) == 0
+        subscriptions::list_subscriptions(&tables).is_empty()
+            && tables.len(quorate_models::streams::tables::SUBSCRIPTIONS_CONSUMERS) == 0
     );
 }
 
 #[test]
-fn groups_are_what_they_should_be_whatever_is_asked() {
-    let mut machine = Machine::new();
+fn random_subscription_commands_match_the_reference() {
+    let mut machine = StreamsMachine::new();
     let mut random = 11_u64;
     let mut draw = |below: u64| {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (random >> 33) % below
     };
-    // Those that came last; of others there is nothing to be heard any more.
-    let mut known = vec![(1, 1)];
+    // Only the most recently connected consumers are used. The others fall silent.
+    let mut recent_consumers = vec![(1, 1)];
     for _ in 0..20_000 {
         machine.now += draw(300_000_000);
-        let (number, consumer) = known[draw(known.len() as u64) as usize];
-        let name = group(["g", "h"][draw(2) as usize]);
-        let rules = Rules {
+        let (number, consumer) = recent_consumers[draw(recent_consumers.len() as u64) as usize];
+        let name = subscription(["g", "h"][draw(2) as usize]);
+        let settings = SubscriptionSettings {
             timeout_nanos: draw(3) * 1_000_000_000,
-            tries_max: 2,
+            retries_max: 2,
             consumers_max: 5,
-            ..Rules::default()
+            ..SubscriptionSettings::default()
         };
-        let next = |machine: &Machine| machine.groups.groups.get(&number).map_or([0, 0], |group| group.next);
+        let next = |machine: &StreamsMachine| machine.subscriptions.subscriptions.get(&number).map_or([0, 0], |subscription| subscription.next);
         let command = match draw(40) {
-            0 => GroupCommand::Create { group: name, rules, begin: Begin::At(draw(3)) },
-            1 if draw(4) == 0 => GroupCommand::Update { group: name, rules, begin: Begin::At(draw(3)) },
-            2 if draw(9) == 0 => GroupCommand::Delete { group: name },
+            0 => SubscriptionCommand::Create { subscription: name, settings, start: SubscriptionStart::At(draw(3)) },
+            1 if draw(4) == 0 => SubscriptionCommand::Update { subscription: name, settings, start: SubscriptionStart::At(draw(3)) },
+            2 if draw(9) == 0 => SubscriptionCommand::Delete { subscription: name },
             3..6 => {
-                let (session, room) = ([draw(3) as u8; 16], 1 + draw(4) as u32);
-                GroupCommand::Connect { group: name, session, room, about: String::new() }
+                let (session, capacity) = ([draw(3) as u8; 16], 1 + draw(4) as u32);
+                SubscriptionCommand::Connect { subscription: name, session, capacity, description: String::new() }
             }
-            6 => GroupCommand::Leave { consumers: vec![(number, consumer)] },
-            7..9 => GroupCommand::Renew { session: [draw(3) as u8; 16] },
+            6 => SubscriptionCommand::Leave { consumers: vec![(number, consumer)] },
+            7..9 => SubscriptionCommand::Renew { session: [draw(3) as u8; 16] },
             9..24 => {
                 let from = next(&machine);
                 let to = from[0] + draw(3);
-                let given =
-                    (0..draw(3)).map(|_| Given { place: place(to.saturating_sub(draw(5))), consumer });
-                let given = given.collect();
-                GroupCommand::Deal(Deal { group: number, from, next: [to, from[1]], given })
+                let deliveries =
+                    (0..draw(3)).map(|_| Delivery { position: source_position(to.saturating_sub(draw(5))), consumer });
+                let deliveries = deliveries.collect();
+                SubscriptionCommand::Dispatch(Dispatch { subscription: number, from, next: [to, from[1]], deliveries })
             }
             24..36 => {
                 let outcome = match draw(4) {
-                    0 => Outcome::Again,
-                    1 => Outcome::Park("bad".to_owned()),
-                    _ => Outcome::Done,
+                    0 => DeliveryOutcome::Retry,
+                    1 => DeliveryOutcome::Park("bad".to_owned()),
+                    _ => DeliveryOutcome::Ack,
                 };
                 let settled =
-                    vec![Settled { place: place(next(&machine)[0].saturating_sub(draw(6))), outcome }];
-                GroupCommand::Settle { group: number, consumer, settled }
+                    vec![Settlement { position: source_position(next(&machine)[0].saturating_sub(draw(6))), outcome }];
+                SubscriptionCommand::Settle { subscription: number, consumer, settled }
             }
-            36 => GroupCommand::Parked { group: number, places: vec![place(draw(20))] },
-            _ => GroupCommand::Expire { term: 0 },
+            36 => SubscriptionCommand::Parked { subscription: number, positions: vec![source_position(draw(20))] },
+            _ => SubscriptionCommand::Expire { term: 0 },
         };
-        if let Reply::Group(GroupReply::Connected { group, consumer }) =
-            machine.apply(&Command::Group(command))
+        if let StreamsResult::Subscription(SubscriptionResult::Connected { subscription, consumer }) =
+            machine.apply(&Command::Subscription(command))
         {
-            known.push((group, consumer));
-            known.drain(..known.len().saturating_sub(6));
+            recent_consumers.push((subscription, consumer));
+            recent_consumers.drain(..recent_consumers.len().saturating_sub(6));
         }
     }
-    assert!(machine.groups.settled > 50, "{}", machine.groups.settled);
-    // What the tables say of each event, however it is found.
+    assert!(machine.subscriptions.settled > 50, "{}", machine.subscriptions.settled);
+    // Check that the tables account for every unsettled event.
     let tables = machine.store.read();
-    for (number, group) in &machine.groups.groups {
-        let held = groups::consumers(&tables, *number).into_iter().map(|(_, consumer)| consumer.held.len());
-        let waiting = groups::waiting(&tables, *number, usize::MAX).len();
-        assert_eq!(held.sum::<usize>() + waiting, group.events.len());
+    for (number, subscription) in &machine.subscriptions.subscriptions {
+        let in_flight = subscriptions::consumers(&tables, *number).into_iter().map(|(_, consumer)| consumer.in_flight.len());
+        let waiting = subscriptions::waiting(&tables, *number, usize::MAX).len();
+        assert_eq!(in_flight.sum::<usize>() + waiting, subscription.events.len());
     }
 }
 
 #[test]
-fn a_command_that_looks_at_more_leaves_than_are_held_for_it_comes_to_its_end() {
-    let (mut machine, mut ids) = (Machine::new(), 1..);
-    for one in 0..100 {
-        let own = format!("s{one}");
-        // The first stream's event is too old in the end; no other is.
-        let limits = Limits { max_age_secs: if one == 0 { 1 } else { 1000 }, ..Limits::default() };
-        let governing = Write {
-            governs: Some(LimitsUpdate { stream: name(&own), limits }),
-            ..write(&own, Expected::Any, [0])
+fn command_that_reads_more_leaves_than_are_cached_terminates() {
+    let (mut machine, mut ids) = (StreamsMachine::new(), 1..);
+    for index in 0..100 {
+        let stream_name = format!("s{index}");
+        // By the end, only the first stream's event has exceeded its maximum age.
+        let limits = StreamLimits { max_age_secs: if index == 0 { 1 } else { 1000 }, ..StreamLimits::default() };
+        let metadata = StreamWrite {
+            metadata_for: Some(LimitsUpdate { stream: name(&stream_name), limits }),
+            ..write(&stream_name, ExpectedState::Any, [0])
         };
-        // With one id for all, what is recent tells nothing of them.
+        // All these events have the same ID, so the index of recent events cannot locate them.
         let again =
-            write("again", if one == 0 { Expected::NoStream } else { Expected::Revision(one - 1) }, [0]);
-        machine.append(vec![governing, again, write("between", Expected::Any, ids.by_ref().take(200))]);
+            write("again", if index == 0 { ExpectedState::NoStream } else { ExpectedState::Revision(index - 1) }, [0]);
+        machine.append(vec![metadata, again, write("between", ExpectedState::Any, ids.by_ref().take(200))]);
     }
     machine.checkpoint();
-    machine.held_max = 30;
+    machine.cached_leaves_max = 30;
     let reclaimed = machine.apply(&Command::Reclaim { term: Term(0), from: Bytes::new() });
-    assert_eq!(reclaimed, Reply::Reclaimed { next: None, events: 1, expires: true });
-    let at_once = vec![write("again", Expected::NoStream, [0; 100])];
-    let singly = (0..99).map(|after| write("again", Expected::Revision(after), [0])).collect();
-    for writes in [at_once, singly] {
-        let Reply::Done { revisions, .. } = machine.append(writes) else { panic!("they are there") };
+    assert_eq!(reclaimed, StreamsResult::Reclaimed { next: None, events: 1, expires: true });
+    let batched = vec![write("again", ExpectedState::NoStream, [0; 100])];
+    let singly = (0..99).map(|after| write("again", ExpectedState::Revision(after), [0])).collect();
+    for writes in [batched, singly] {
+        let StreamsResult::Done { revisions, .. } = machine.append(writes) else { panic!("expected the events to be recognized as duplicates") };
         assert_eq!(revisions.last(), Some(&Some(99)));
     }
 }

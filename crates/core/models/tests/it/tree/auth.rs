@@ -1,15 +1,15 @@
-//! Users and roles, and commands on somebody's behalf.
+//! Tests of users, roles and authorized commands.
 
 use bytes::Bytes;
 use quorate_ids::TreeIndex;
 use quorate_models::tree::{
-    self, AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AuthChange, AuthRevision, Authority, Command, Reply, Role, User,
+    self, AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AuthChange, AuthRevision, Authorization, Command, TreeResult, Role, User,
 };
 
-use super::machine::{Machine, file};
+use super::machine::{TreeMachine, file};
 
-fn change(at: u64, change: AuthChange) -> Command {
-    Command::ChangeAuth { at: AuthRevision(at), change }
+fn change(auth_revision: u64, change: AuthChange) -> Command {
+    Command::ChangeAuth { auth_revision: AuthRevision(auth_revision), change }
 }
 
 fn user(name: &str, roles: &[&str]) -> AuthChange {
@@ -17,39 +17,39 @@ fn user(name: &str, roles: &[&str]) -> AuthChange {
     AuthChange::PutUser(User { name: name.to_owned(), password: "$2b$10$x".to_owned(), roles })
 }
 
-fn on_behalf(revision: u64, user: Option<&str>, command: Command) -> Command {
-    let authority = Authority { revision: AuthRevision(revision), user: user.map(str::to_owned) };
-    Command::Authorised { authority, command: Box::new(command) }
+fn authorized(revision: u64, user: Option<&str>, command: Command) -> Command {
+    let authority = Authorization { revision: AuthRevision(revision), user: user.map(str::to_owned) };
+    Command::Authorized { authority, command: Box::new(command) }
 }
 
 #[test]
-fn a_command_that_older_records_allowed_is_refused_unchanged_and_counts_as_nothing() {
-    let mut machine = Machine::new();
+fn command_with_stale_auth_revision_is_rejected_and_not_counted() {
+    let mut machine = TreeMachine::new();
     let set = |value| Command::Set(file("/a", value));
-    let first = machine.apply(&on_behalf(0, None, set("1")));
-    assert!(matches!(first, Reply::Changed(_)), "{first:?}");
-    let made = machine.apply(&change(0, user("u", &["r"])));
+    let first = machine.apply(&authorized(0, None, set("1")));
+    assert!(matches!(first, TreeResult::Changed(_)), "{first:?}");
+    let created = machine.apply(&change(0, user("u", &["r"])));
     assert_eq!(
-        made,
-        Reply::AuthChanged { index: TreeIndex(1), revision: AuthRevision(1) },
-        "it takes no index"
+        created,
+        TreeResult::AuthChanged { index: TreeIndex(1), revision: AuthRevision(1) },
+        "an auth change does not advance the index"
     );
     let before = machine.reference.statistics;
-    for old in
-        [on_behalf(0, None, set("2")), on_behalf(0, Some("u"), set("3")), change(0, AuthChange::Disable)]
+    for stale in
+        [authorized(0, None, set("2")), authorized(0, Some("u"), set("3")), change(0, AuthChange::Disable)]
     {
-        let refused = machine.apply(&old);
-        assert_eq!(refused, Reply::Outdated { index: TreeIndex(1), revision: AuthRevision(1) });
+        let result = machine.apply(&stale);
+        assert_eq!(result, TreeResult::StaleAuth { index: TreeIndex(1), revision: AuthRevision(1) });
     }
     assert_eq!(machine.reference.statistics, before);
-    let anew = machine.apply(&on_behalf(1, Some("u"), set("4")));
-    assert!(matches!(anew, Reply::Changed(_)), "{anew:?}");
+    let reauthorized = machine.apply(&authorized(1, Some("u"), set("4")));
+    assert!(matches!(reauthorized, TreeResult::Changed(_)), "{reauthorized:?}");
     machine.compare();
 }
 
 #[test]
-fn records_outlive_a_restart_and_are_replaced_as_wholes() {
-    let mut machine = Machine::new();
+fn records_survive_a_restart_and_are_replaced_entirely() {
+    let mut machine = TreeMachine::new();
     let patterns = |items: &[&str]| Some(items.iter().map(|&item| item.to_owned()).collect::<Vec<_>>());
     let role = |read, write| AuthChange::PutRole(Role { name: "r".to_owned(), read, write });
     machine.apply(&change(0, user("u", &["b", "a", "b"])));
@@ -59,8 +59,8 @@ fn records_outlive_a_restart_and_are_replaced_as_wholes() {
     machine.restart();
     machine.compare();
     let tables = machine.store.read();
-    let read = tree::user(&tables, "u").expect("the user").roles.expect("roles");
-    assert_eq!(read, ["b", "a", "b"], "in their order");
+    let read = tree::user(&tables, "u").expect("the user exists").roles.expect("roles");
+    assert_eq!(read, ["b", "a", "b"], "the order of roles is preserved");
     drop(tables);
     machine.apply(&change(3, role(patterns(&[]), patterns(&["/w"]))));
     machine.apply(&change(4, AuthChange::RemoveUser("u".to_owned())));
@@ -70,23 +70,23 @@ fn records_outlive_a_restart_and_are_replaced_as_wholes() {
     assert_eq!(
         tables.len(quorate_models::tree::tables::TREE_AUTH),
         3,
-        "the state, a role and its one pattern"
+        "only the state, one role and its pattern remain"
     );
 }
 
 #[test]
 fn records_have_no_path_in_the_tree() {
-    let mut machine = Machine::new();
+    let mut machine = TreeMachine::new();
     machine.apply(&change(0, user("u", &[])));
-    let (index, _, below) = machine.get("/", true).expect("the root");
-    assert_eq!((index, below.len()), (TreeIndex(0), 0));
+    let (index, _, descendants) = machine.get("/", true).expect("the root exists");
+    assert_eq!((index, descendants.len()), (TreeIndex(0), 0));
 }
 
 #[test]
-fn what_is_beyond_a_bound_or_within_itself_is_no_command() {
+fn oversized_or_nested_commands_do_not_decode() {
     let set = Command::Set(file("/a", "1"));
-    let nested = on_behalf(0, None, on_behalf(0, None, set.clone()));
-    let expiry = on_behalf(0, None, Command::Begin { index: TreeIndex(1) });
+    let nested = authorized(0, None, authorized(0, None, set.clone()));
+    let expiry = authorized(0, None, Command::Begin { index: TreeIndex(1) });
     let long = change(0, AuthChange::RemoveUser("n".repeat(AUTH_NAME_BYTES_MAX + 1)));
     let many = change(0, user("u", &vec!["r"; AUTH_LIST_MAX + 1]));
     for command in [nested, expiry, long, many] {

@@ -1,4 +1,5 @@
-//! One member's tables and tree, driven command by command, beside the reference.
+//! A test state machine: one member's tables and tree model, driven one command at a time alongside the
+//! reference.
 
 use std::sync::Arc;
 
@@ -6,48 +7,48 @@ use bytes::Bytes;
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterId, ClusterTime, Incarnation, LogIndex, MemberId, Term, TreeIndex, WallTime};
 use quorate_models::tree::{
-    self, Command, Event, Get, Node, Path, Reply, Tree, TreeError, Value, Write, load_event, load_value,
+    self, Command, TreeEvent, GetQuery, Node, Path, TreeResult, Tree, TreeError, Value, NodeWrite, load_event, load_value,
 };
-use quorate_models::{Cursor, Model as _, Stamps, Step};
+use quorate_models::{ApplyCursor, Model as _, EntryTimestamps, ApplyStep};
 use quorate_store::{CheckpointMeta, MemberIdentity, RewriteStep, Store, StoreConfig, Unpaced};
 
-use super::reference::Reference;
+use super::reference::ReferenceTree;
 
 const IDENTITY: MemberIdentity =
     MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
 
-pub struct Machine {
+pub struct TreeMachine {
     disk: Arc<dyn Disk>,
     pub store: Store,
     pub tree: Tree,
-    pub reference: Reference,
+    pub reference: ReferenceTree,
     pub log_index: u64,
     pub term: u64,
     pub seconds: u64,
-    pub events: Vec<Arc<Event>>,
-    /// Records that a slice may touch.
+    pub events: Vec<Arc<TreeEvent>>,
+    /// The maximum number of records that a slice may touch.
     pub slice_records: usize,
-    /// Slices of the last command.
+    /// The number of slices that the last command took.
     pub slices: usize,
-    /// The member starts anew between any two slices.
+    /// Whether to simulate a restart between every two slices.
     pub restarts: bool,
 }
 
-/// Bodies leave memory with each checkpoint.
+/// Returns a configuration in which each checkpoint evicts all bodies from memory.
 fn config() -> StoreConfig {
     StoreConfig { body_cache_bytes: 0, segment_bytes_max: 16 << 10, ..StoreConfig::default() }
 }
 
-impl Machine {
+impl TreeMachine {
     pub fn new() -> Self {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-        let store = Store::create(disk.clone(), config(), IDENTITY, 0).expect("a store");
+        let store = Store::create(disk.clone(), config(), IDENTITY, 0).expect("the store can be created");
         let tree = Tree::open(&store.read());
         Self {
             disk,
             store,
             tree,
-            reference: Reference::default(),
+            reference: ReferenceTree::default(),
             log_index: 0,
             term: 1,
             seconds: 0,
@@ -58,8 +59,8 @@ impl Machine {
         }
     }
 
-    pub fn stamps(&self) -> Stamps {
-        Stamps {
+    pub fn timestamps(&self) -> EntryTimestamps {
+        EntryTimestamps {
             index: LogIndex(self.log_index),
             term: Term(self.term),
             cluster_time: ClusterTime(self.seconds * 1_000_000_000),
@@ -67,28 +68,28 @@ impl Machine {
         }
     }
 
-    /// Applies a command here and to the reference, and compares all there is to compare.
-    pub fn apply(&mut self, command: &Command) -> Reply {
+    /// Applies a command to the model and to the reference, and checks that the results match.
+    pub fn apply(&mut self, command: &Command) -> TreeResult {
         self.apply_with(command, &mut |_, _| {})
     }
 
-    /// As [`Self::apply`]; `between` runs between slices.
-    pub fn apply_with(&mut self, command: &Command, between: &mut dyn FnMut(&Store, &Reference)) -> Reply {
+    /// Like [`Self::apply`], but calls `between` between slices.
+    pub fn apply_with(&mut self, command: &Command, between: &mut dyn FnMut(&Store, &ReferenceTree)) -> TreeResult {
         let encoded = tree::encode(command);
-        assert_eq!(tree::decode(&encoded).as_ref(), Ok(command), "a command comes back from its bytes");
+        assert_eq!(tree::decode(&encoded).as_ref(), Ok(command), "a command must round-trip through its encoding");
         self.log_index += 1;
-        let stamps = self.stamps();
-        let expected = self.reference.apply(command, &stamps);
-        let mut cursor = Cursor::default();
-        self.store.write().begin(stamps.index);
+        let timestamps = self.timestamps();
+        let expected = self.reference.apply(command, &timestamps);
+        let mut cursor = ApplyCursor::default();
+        self.store.write().begin(timestamps.index);
         self.slices = 0;
         self.tree.slice_records(self.slice_records);
-        let reply = loop {
-            let step = self.tree.apply(&mut self.store.write(), command, &stamps, &mut cursor);
+        let result = loop {
+            let step = self.tree.apply(&mut self.store.write(), command, &timestamps, &mut cursor);
             self.slices += 1;
             match step {
-                Step::Done(reply) => break reply,
-                Step::More => {
+                ApplyStep::Done(result) => break result,
+                ApplyStep::More => {
                     between(&self.store, &self.reference);
                     if self.restarts {
                         self.events.extend(self.tree.take_events());
@@ -96,24 +97,24 @@ impl Machine {
                         self.tree.slice_records(self.slice_records);
                     }
                 }
-                Step::Need(bodies) => {
-                    assert!(!bodies.is_empty(), "a need names bodies");
-                    for at in bodies {
-                        cursor.loaded.insert(at, self.store.load(at).expect("a body"));
+                ApplyStep::NeedBodies(bodies) => {
+                    assert!(!bodies.is_empty(), "a request for bodies must not be empty");
+                    for location in bodies {
+                        cursor.loaded.insert(location, self.store.load(location).expect("the body is readable"));
                     }
                 }
             }
         };
         self.events.extend(self.tree.take_events());
-        let reply = self.loaded(reply);
-        assert_eq!(reply, expected, "{command:?}");
-        reply
+        let result = self.with_loaded_values(result);
+        assert_eq!(result, expected, "{command:?}");
+        result
     }
 
-    fn loaded(&self, reply: Reply) -> Reply {
-        match reply {
-            Reply::Changed(event) => {
-                Reply::Changed(Arc::new(load_event(&self.store, &event).expect("values")))
+    fn with_loaded_values(&self, result: TreeResult) -> TreeResult {
+        match result {
+            TreeResult::Changed(event) => {
+                TreeResult::Changed(Arc::new(load_event(&self.store, &event).expect("values")))
             }
             other => other,
         }
@@ -123,14 +124,14 @@ impl Machine {
         read(&self.store, &path_of(path), recursive)
     }
 
-    /// Everything that clients can see equals what the reference has.
+    /// Checks that everything visible to clients matches the reference.
     pub fn compare(&self) {
         compare(&self.store, &self.reference);
         let tables = self.store.read();
         assert_eq!(
             tables.len(quorate_models::tree::tables::TREE_ORPHANS),
             0,
-            "nothing that was cut off is left"
+            "no detached nodes may remain"
         );
         for table in tree::Tree::TABLES {
             assert_eq!(tables.hash(table.id), tables.rehash(table.id));
@@ -139,23 +140,23 @@ impl Machine {
 
     pub fn checkpoint(&mut self) {
         let meta = CheckpointMeta { applied_index: LogIndex(self.log_index), ..CheckpointMeta::default() };
-        let frozen = self.store.write().freeze(meta).expect("no front is frozen yet");
-        self.store.checkpoint(&frozen, &mut Unpaced).expect("a checkpoint");
+        let frozen = self.store.write().freeze(meta).expect("no memtable is frozen yet");
+        self.store.checkpoint(&frozen, &mut Unpaced).expect("the checkpoint succeeds");
     }
 
-    /// The member stops and starts again from its last checkpoint, which the caller has just made.
+    /// Restarts the member from its last checkpoint, which the caller must have just written.
     pub fn restart(&mut self) {
         let (store, _) = Store::open(self.disk.clone(), config(), IDENTITY, 0).expect("the store opens");
         self.store = store;
         self.tree = Tree::open(&self.store.read());
     }
 
-    /// Moves the live records out of segments that are mostly dead, and gives those up.
+    /// Moves the live records out of mostly dead segments, and deletes those segments.
     pub fn rewrite(&mut self) {
         for _ in 0..20 {
             match self.store.rewrite_step(8 << 10).expect("rewriting") {
                 RewriteStep::Idle => break,
-                RewriteStep::Damaged { .. } => panic!("nothing is damaged"),
+                RewriteStep::Damaged { .. } => panic!("unexpected corruption"),
                 RewriteStep::Full | RewriteStep::More | RewriteStep::Vacated { .. } => self.checkpoint(),
             }
         }
@@ -164,38 +165,38 @@ impl Machine {
 }
 
 pub fn read(store: &Store, path: &Path, recursive: bool) -> Result<(TreeIndex, Node, Vec<Node>), TreeError> {
-    let get = Get { path: path.clone(), recursive, bytes_max: 64 << 20 };
-    let reply = tree::get(store, &get)?;
+    let get = GetQuery { path: path.clone(), recursive, bytes_max: 64 << 20 };
+    let result = tree::get(store, &get)?;
     let load = |node: Node| {
         let value = match &node.value {
             Value::Absent => Value::Absent,
-            value => Value::Here(load_value(store, value).expect("a value")),
+            value => Value::Inline(load_value(store, value).expect("the value is readable")),
         };
         Node { value, ..node }
     };
-    Ok((reply.index, load(reply.node), reply.below.into_iter().map(load).collect()))
+    Ok((result.index, load(result.node), result.descendants.into_iter().map(load).collect()))
 }
 
-/// What readers of `store` see is what the reference has.
-pub fn compare(store: &Store, reference: &Reference) {
-    let (index, node, below) = read(store, &Path::root(), true).expect("the root");
+/// Checks that readers of `store` see the same as the reference.
+pub fn compare(store: &Store, reference: &ReferenceTree) {
+    let (index, node, descendants) = read(store, &Path::root(), true).expect("the root exists");
     assert_eq!(index, reference.index());
-    assert_eq!((node, below), reference.get(&Path::root(), true).expect("the root"));
+    assert_eq!((node, descendants), reference.get(&Path::root(), true).expect("the root exists"));
     let (start, events) = {
         let tables = store.read();
         assert_eq!(tree::statistics(&tables), reference.statistics);
         assert_eq!(tree::current_index(&tables), reference.index());
         let start = tree::history_start(&tables);
-        (start, tree::events(&tables, start, usize::MAX).expect("history from its start"))
+        (start, tree::events(&tables, start, usize::MAX).expect("the history is readable from its start"))
     };
     assert_eq!(start, reference.history_start());
     compare_users(store, reference);
-    let events: Vec<Event> = events.iter().map(|event| load_event(store, event).expect("values")).collect();
-    let expected: Vec<Event> = reference.events.range(start.0..).map(|(_, event)| event.clone()).collect();
+    let events: Vec<TreeEvent> = events.iter().map(|event| load_event(store, event).expect("values")).collect();
+    let expected: Vec<TreeEvent> = reference.events.range(start.0..).map(|(_, event)| event.clone()).collect();
     assert_eq!(events, expected);
 }
 
-fn compare_users(store: &Store, reference: &Reference) {
+fn compare_users(store: &Store, reference: &ReferenceTree) {
     let tables = store.read();
     let state = tree::auth_state(&tables);
     let auth = &reference.auth;
@@ -213,13 +214,13 @@ fn compare_users(store: &Store, reference: &Reference) {
 }
 
 pub fn path_of(text: &str) -> Path {
-    Path::clean(text.as_bytes()).expect("a path")
+    Path::clean(text.as_bytes()).expect("the path is valid")
 }
 
-pub fn file(path: &str, value: &str) -> Write {
-    Write::file(path_of(path), Bytes::copy_from_slice(value.as_bytes()))
+pub fn file(path: &str, value: &str) -> NodeWrite {
+    NodeWrite::file(path_of(path), Bytes::copy_from_slice(value.as_bytes()))
 }
 
-pub fn directory(path: &str) -> Write {
-    Write { dir: true, ..file(path, "") }
+pub fn directory(path: &str) -> NodeWrite {
+    NodeWrite { dir: true, ..file(path, "") }
 }

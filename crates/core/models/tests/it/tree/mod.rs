@@ -1,10 +1,10 @@
-//! The tree model as its users see it.
+//! Tests of the tree model through its public API.
 
 mod auth;
 mod importing;
 mod machine;
 mod model;
-mod past;
+mod history;
 mod reference;
 mod scenarios;
 mod slices;

@@ -1,24 +1,26 @@
-//! Random commands, with restarts, checkpoints, moved records and slices of all sizes, against the reference.
+//! Checks random commands against the reference, with restarts, checkpoints, moved records and slices of all
+//! sizes.
 
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_ids::{Term, TreeIndex, WallTime};
 use quorate_models::tree::{
-    self, AuthChange, AuthRevision, Authority, Command, Conditions, ImportedNode, NameStyle, Path, Role,
-    User, Write,
+    self, AuthChange, AuthRevision, Authorization, Command, Conditions, ImportedNode, NameStyle, Path, Role,
+    User, NodeWrite,
 };
 
-use super::machine::{Machine, compare, read};
+use super::machine::{TreeMachine, compare, read};
 
 #[derive(Clone, Debug)]
-enum Doing {
+enum TestAction {
     Command(Command),
-    /// The conditions of a command that may hold: those of the node as it is, with one of them spoilt or none.
-    Fitting {
+    /// A conditional command whose conditions are taken from the node's current state, optionally with a
+    /// wrong index.
+    Conditional {
         path: Path,
         value: bool,
         index: bool,
-        spoilt: bool,
+        wrong_index: bool,
         delete: bool,
     },
     Time(u64),
@@ -31,7 +33,7 @@ enum Doing {
 fn path() -> impl Strategy<Value = Path> {
     let name = prop::sample::select(vec!["a", "b", "c", "_h", "a!"]);
     prop::collection::vec(name, 0..4)
-        .prop_map(|names| Path::clean(names.join("/").as_bytes()).expect("a path"))
+        .prop_map(|names| Path::clean(names.join("/").as_bytes()).expect("the path is valid"))
 }
 
 fn value() -> impl Strategy<Value = Bytes> {
@@ -42,12 +44,12 @@ fn value() -> impl Strategy<Value = Bytes> {
     ]
 }
 
-fn write() -> impl Strategy<Value = Write> {
+fn write() -> impl Strategy<Value = NodeWrite> {
     let ttl = prop_oneof![4 => Just(None), 2 => (0..20u64).prop_map(Some), 1 => Just(Some(u64::MAX))];
     (path(), value(), prop::bool::weighted(0.2), ttl, prop::bool::weighted(0.1)).prop_map(
         |(path, value, dir, ttl_seconds, refresh)| {
             let value = if dir || refresh { Bytes::new() } else { value };
-            Write { path, value, dir, ttl_seconds, refresh }
+            NodeWrite { path, value, dir, ttl_seconds, refresh }
         },
     )
 }
@@ -57,7 +59,7 @@ fn conditions() -> impl Strategy<Value = Conditions> {
         .prop_map(|(value, index)| Conditions { value, index })
 }
 
-/// Some fit together, some do not.
+/// Generates imported nodes, of which some are consistent with each other and some are not.
 fn imported() -> impl Strategy<Value = ImportedNode> {
     let expiration =
         prop::option::weighted(0.2, prop::sample::select(vec![1u64, 1_700_000_005_000_000_000, u64::MAX]));
@@ -75,8 +77,8 @@ fn imported() -> impl Strategy<Value = ImportedNode> {
 fn import() -> impl Strategy<Value = Command> {
     (prop::collection::vec(imported(), 0..6), any::<bool>()).prop_map(|(mut nodes, sorted)| {
         if sorted {
-            nodes.sort_by(|one, other| one.path.cmp(&other.path));
-            nodes.dedup_by(|one, other| one.path == other.path);
+            nodes.sort_by(|left, right| left.path.cmp(&right.path));
+            nodes.dedup_by(|left, right| left.path == right.path);
         }
         Command::Import { nodes }
     })
@@ -86,8 +88,8 @@ fn end_import() -> impl Strategy<Value = Command> {
     (0..30u64).prop_map(|index| Command::EndImport { index: TreeIndex(index) })
 }
 
-fn names(one: &'static str) -> impl Strategy<Value = Option<Vec<String>>> {
-    prop::option::of(prop::collection::vec(one, 0..4))
+fn names(pattern: &'static str) -> impl Strategy<Value = Option<Vec<String>>> {
+    prop::option::of(prop::collection::vec(pattern, 0..4))
 }
 
 fn auth_change() -> impl Strategy<Value = AuthChange> {
@@ -110,14 +112,14 @@ fn auth_change() -> impl Strategy<Value = AuthChange> {
     ]
 }
 
-/// Commands that name an auth revision. Few fit: the first ones at least.
-fn on_behalf() -> impl Strategy<Value = Command> {
+/// Generates commands with an auth revision. Few match the current one, mostly the early ones.
+fn with_auth_revision() -> impl Strategy<Value = Command> {
     let revision = || (0..4u64).prop_map(AuthRevision);
     prop_oneof![
-        (revision(), auth_change()).prop_map(|(at, change)| Command::ChangeAuth { at, change }),
+        (revision(), auth_change()).prop_map(|(auth_revision, change)| Command::ChangeAuth { auth_revision, change }),
         (revision(), prop::option::of("[a-c]{1,2}"), write()).prop_map(|(revision, user, write)| {
             let command = Box::new(Command::Set(write));
-            Command::Authorised { authority: Authority { revision, user }, command }
+            Command::Authorized { authority: Authorization { revision, user }, command }
         }),
     ]
 }
@@ -141,72 +143,72 @@ fn command() -> impl Strategy<Value = Command> {
         1 => (0..12u64).prop_map(|events| Command::SetHistoryWindow { events }),
         1 => import(),
         1 => end_import(),
-        4 => on_behalf(),
+        4 => with_auth_revision(),
     ]
 }
 
-fn doing() -> impl Strategy<Value = Doing> {
+fn action() -> impl Strategy<Value = TestAction> {
     prop_oneof![
-        20 => command().prop_map(Doing::Command),
+        20 => command().prop_map(TestAction::Command),
         3 => (path(), any::<bool>(), any::<bool>(), any::<bool>(), any::<bool>()).prop_map(
-            |(path, value, index, spoilt, delete)| Doing::Fitting { path, value, index, spoilt, delete }
+            |(path, value, index, wrong_index, delete)| TestAction::Conditional { path, value, index, wrong_index, delete }
         ),
-        3 => (0..8u64).prop_map(Doing::Time),
-        1 => Just(Doing::NextTerm),
-        2 => Just(Doing::Checkpoint),
-        1 => Just(Doing::Restart),
-        1 => Just(Doing::Rewrite),
+        3 => (0..8u64).prop_map(TestAction::Time),
+        1 => Just(TestAction::NextTerm),
+        2 => Just(TestAction::Checkpoint),
+        1 => Just(TestAction::Restart),
+        1 => Just(TestAction::Rewrite),
     ]
 }
 
-/// A compare-and-swap or -delete with the node's own value and index.
-fn fitting(machine: &Machine, doing: &Doing) -> Option<Command> {
-    let Doing::Fitting { path, value, index, spoilt, delete } = doing else { return None };
+/// Builds a compare-and-swap or compare-and-delete from the node's current value and index.
+fn conditional_command(machine: &TreeMachine, action: &TestAction) -> Option<Command> {
+    let TestAction::Conditional { path, value, index, wrong_index, delete } = action else { return None };
     let (node, _) = machine.reference.get(path, false).ok()?;
-    let tree::Value::Here(actual) = node.value else { return None };
-    let off = u64::from(*spoilt);
+    let tree::Value::Inline(actual) = node.value else { return None };
+    let index_error = u64::from(*wrong_index);
     let conditions = Conditions {
         value: value.then_some(actual),
-        index: index.then_some(TreeIndex(node.modified.0 + off)),
+        index: index.then_some(TreeIndex(node.modified.0 + index_error)),
     };
     Some(if *delete {
         Command::CompareAndDelete { path: path.clone(), conditions }
     } else {
-        let write = Write::file(path.clone(), Bytes::from_static(b"swapped"));
+        let write = NodeWrite::file(path.clone(), Bytes::from_static(b"swapped"));
         Command::CompareAndSwap { write, conditions }
     })
 }
 
-fn check(doings: Vec<Doing>, slice_records: usize, restarts: bool) {
-    let mut machine = Machine::new();
+fn check(actions: Vec<TestAction>, slice_records: usize, restarts: bool) {
+    let mut machine = TreeMachine::new();
     machine.slice_records = slice_records;
     machine.restarts = restarts;
-    for doing in doings {
-        match &doing {
-            Doing::Command(command) => {
+    for action in actions {
+        match &action {
+            TestAction::Command(command) => {
                 let expires = matches!(command, Command::Expire { .. } | Command::EndImport { .. });
                 machine.apply_with(command, &mut |store, reference| {
-                    // Every change but the ends of several nodes is whole with its first slice.
+                    // Every change is complete after its first slice, except for the expiry of several nodes.
                     if !expires && !matches!(command, Command::SetHistoryWindow { .. }) {
-                        let (_, _, below) = read(store, &Path::root(), true).expect("the root");
-                        let (_, expected) = reference.get(&Path::root(), true).expect("the root");
-                        assert_eq!(below, expected, "a reader between slices");
+                        let (_, _, descendants) = read(store, &Path::root(), true).expect("the root exists");
+                        let (_, expected) = reference.get(&Path::root(), true).expect("the root exists");
+                        assert_eq!(descendants, expected, "a reader between slices must see the complete change");
                     }
                 });
             }
-            Doing::Fitting { .. } => {
-                if let Some(command) = fitting(&machine, &doing) {
+            TestAction::Conditional { .. } => {
+                if let Some(command) = conditional_command(&machine, &action) {
                     machine.apply(&command);
                 }
             }
-            Doing::Time(seconds) => machine.seconds += seconds,
-            Doing::NextTerm => machine.term += 1,
-            Doing::Checkpoint => machine.checkpoint(),
-            Doing::Restart => {
+            TestAction::Time(seconds) => machine.seconds += seconds,
+            TestAction::NextTerm => machine.term += 1,
+            TestAction::Checkpoint => machine.checkpoint(),
+            TestAction::Restart => {
                 machine.checkpoint();
                 machine.restart();
             }
-            Doing::Rewrite => machine.rewrite(),
+            TestAction::Rewrite => machine.rewrite(),
         }
         compare(&machine.store, &machine.reference);
     }
@@ -223,19 +225,19 @@ proptest! {
 
     #[test]
     fn random_commands_agree_with_the_reference(
-        doings in prop::collection::vec(doing(), 1..60), slice_records in 1..6usize, restarts in any::<bool>()
+        actions in prop::collection::vec(action(), 1..60), slice_records in 1..6usize, restarts in any::<bool>()
     ) {
-        check(doings, slice_records, restarts);
+        check(actions, slice_records, restarts);
     }
 
     #[test]
     fn commands_after_an_import_agree_with_the_reference(
         imports in prop::collection::vec(import(), 1..8), index in 10..40u64,
-        doings in prop::collection::vec(doing(), 1..30), slice_records in 1..6usize, restarts in any::<bool>()
+        actions in prop::collection::vec(action(), 1..30), slice_records in 1..6usize, restarts in any::<bool>()
     ) {
         let end = Command::EndImport { index: TreeIndex(index) };
-        let before = imports.into_iter().chain([end]).map(Doing::Command);
-        check(before.chain(doings).collect(), slice_records, restarts);
+        let before = imports.into_iter().chain([end]).map(TestAction::Command);
+        check(before.chain(actions).collect(), slice_records, restarts);
     }
 
     #[test]
@@ -247,15 +249,15 @@ proptest! {
     }
 
     #[test]
-    fn a_command_with_damaged_bytes_never_panics_the_decoder(
+    fn corrupt_command_never_panics_the_decoder(
         command in command(), cut in any::<prop::sample::Index>(), flip in any::<prop::sample::Index>(), bit in 0..8u8
     ) {
-        let whole = tree::encode(&command);
-        prop_assert_eq!(tree::decode(&whole), Ok(command));
-        let short = whole.slice(..cut.index(whole.len()));
-        prop_assert!(tree::decode(&short).is_err(), "a command cut short is no command");
-        let mut flipped = whole.to_vec();
-        flipped[flip.index(whole.len())] ^= 1 << bit;
+        let encoded = tree::encode(&command);
+        prop_assert_eq!(tree::decode(&encoded), Ok(command));
+        let short = encoded.slice(..cut.index(encoded.len()));
+        prop_assert!(tree::decode(&short).is_err(), "a truncated command must not decode");
+        let mut flipped = encoded.to_vec();
+        flipped[flip.index(encoded.len())] ^= 1 << bit;
         if let Ok(command) = tree::decode(&Bytes::from(flipped)) {
             prop_assert_eq!(tree::decode(&tree::encode(&command)), Ok(command));
         }

@@ -1,58 +1,59 @@
-//! A second, plain implementation of the tree model: one map from paths to nodes. The models' tests and the simulator
-//! compare the real one with it.
+//! A simple reference implementation of the tree model: one map from paths to nodes. The model's tests and
+//! the simulator compare the real implementation with it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_ids::{TreeIndex, WallTime};
-use quorate_models::Stamps;
+use quorate_models::EntryTimestamps;
 use quorate_models::tree::{
-    Action, AuthChange, AuthRevision, Command, CompareFailure, Conditions, Event, HISTORY_EVENTS_DEFAULT,
-    HISTORY_EVENTS_MAX, ImportFault, ImportedNode, NameStyle, Node, Path, Reply, Role, Statistics, TreeError,
-    User, Value, Write,
+    TreeAction, AuthChange, AuthRevision, Command, CompareFailure, Conditions, TreeEvent, HISTORY_EVENTS_DEFAULT,
+    HISTORY_EVENTS_MAX, TreeImportError, ImportedNode, NameStyle, Node, Path, TreeResult, Role, TreeStatistics, TreeError,
+    User, Value, NodeWrite,
 };
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 #[derive(Clone, Debug)]
-struct Known {
+struct ReferenceNode {
     dir: bool,
     value: Bytes,
     created: u64,
     modified: u64,
-    /// When it ends, in cluster time and as it is shown.
-    ends: Option<(u64, u64)>,
-    /// Directories are numbered as they are made: nodes that end at the same time do so in that order.
+    /// The expiry, in cluster time and in the wall clock time shown to clients.
+    expiry: Option<(u64, u64)>,
+    /// Directories are numbered in creation order, which decides the order of nodes that expire at the same
+    /// time.
     number: u64,
 }
 
 /// The reference implementation of the tree model.
 #[derive(Clone, Debug)]
-pub struct Reference {
-    nodes: BTreeMap<Path, Known>,
+pub struct ReferenceTree {
+    nodes: BTreeMap<Path, ReferenceNode>,
     index: u64,
-    first: u64,
+    first_index: u64,
     window: u64,
-    made: u64,
-    /// The last index of a node that was imported, while an import goes on.
+    dirs_created: u64,
+    /// During an import, the highest modified index among the imported nodes.
     importing: Option<u64>,
-    /// Every event that ever was.
-    pub events: BTreeMap<u64, Event>,
-    pub statistics: Statistics,
-    pub auth: Auth,
+    /// Every event so far, including those outside the history window.
+    pub events: BTreeMap<u64, TreeEvent>,
+    pub statistics: TreeStatistics,
+    pub auth: ReferenceAuth,
 }
 
 /// Users and roles.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Auth {
+pub struct ReferenceAuth {
     pub revision: u64,
     pub enabled: bool,
     pub users: BTreeMap<String, User>,
     pub roles: BTreeMap<String, Role>,
 }
 
-impl Auth {
+impl ReferenceAuth {
     fn apply(&mut self, change: &AuthChange) {
         self.revision += 1;
         match change.clone() {
@@ -71,58 +72,58 @@ impl Auth {
     }
 }
 
-impl Default for Reference {
+impl Default for ReferenceTree {
     fn default() -> Self {
-        let root = Known { dir: true, value: Bytes::new(), created: 0, modified: 0, ends: None, number: 0 };
+        let root = ReferenceNode { dir: true, value: Bytes::new(), created: 0, modified: 0, expiry: None, number: 0 };
         Self {
             nodes: BTreeMap::from([(Path::root(), root)]),
             index: 0,
-            first: 1,
+            first_index: 1,
             window: HISTORY_EVENTS_DEFAULT,
-            made: 0,
+            dirs_created: 0,
             importing: None,
             events: BTreeMap::new(),
-            statistics: Statistics::default(),
-            auth: Auth::default(),
+            statistics: TreeStatistics::default(),
+            auth: ReferenceAuth::default(),
         }
     }
 }
 
-fn shown(path: &Path, known: &Known) -> Node {
+fn to_node(path: &Path, stored: &ReferenceNode) -> Node {
     Node {
         path: path.clone(),
-        dir: known.dir,
-        value: if known.dir { Value::Absent } else { Value::Here(known.value.clone()) },
-        created: TreeIndex(known.created),
-        modified: TreeIndex(known.modified),
-        expiration: known.ends.map(|(_, shown)| WallTime(shown)),
+        dir: stored.dir,
+        value: if stored.dir { Value::Absent } else { Value::Inline(stored.value.clone()) },
+        created: TreeIndex(stored.created),
+        modified: TreeIndex(stored.modified),
+        expiration: stored.expiry.map(|(_, wall)| WallTime(wall)),
     }
 }
 
-impl Reference {
+impl ReferenceTree {
     pub fn index(&self) -> TreeIndex {
         TreeIndex(self.index)
     }
 
     pub fn history_start(&self) -> TreeIndex {
-        TreeIndex(self.first)
+        TreeIndex(self.first_index)
     }
 
-    /// When the next node ends, in cluster time.
-    #[allow(dead_code, reason = "the simulator asks")]
+    /// Returns the cluster time at which the next node expires.
+    #[allow(dead_code, reason = "used only by the simulator")]
     pub fn next_deadline(&self) -> Option<u64> {
-        let ends = self.nodes.values().filter_map(|known| known.ends).map(|(deadline, _)| deadline);
-        if self.importing.is_some() { None } else { ends.min() }
+        let expiry = self.nodes.values().filter_map(|stored| stored.expiry).map(|(deadline, _)| deadline);
+        if self.importing.is_some() { None } else { expiry.min() }
     }
 
-    fn find(&self, path: &Path) -> Result<&Known, TreeError> {
+    fn find(&self, path: &Path) -> Result<&ReferenceNode, TreeError> {
         let depth = path.depth();
         for parts in 1..=depth {
-            let at = path.prefix(parts);
-            match self.nodes.get(&at) {
-                None => return Err(TreeError::NotFound { path: at }),
-                Some(known) if parts < depth && !known.dir => {
-                    return Err(TreeError::NotDirectory { path: at });
+            let node_path = path.prefix(parts);
+            match self.nodes.get(&node_path) {
+                None => return Err(TreeError::NotFound { path: node_path }),
+                Some(stored) if parts < depth && !stored.dir => {
+                    return Err(TreeError::NotDirectory { path: node_path });
                 }
                 Some(_) => {}
             }
@@ -130,33 +131,33 @@ impl Reference {
         Ok(&self.nodes[path])
     }
 
-    /// The node and, of a directory, what is in it and not hidden.
+    /// Returns the node and, for a directory, its visible contents.
     pub fn get(&self, path: &Path, recursive: bool) -> Result<(Node, Vec<Node>), TreeError> {
         if self.importing.is_some() && !path.is_root() {
             return Err(TreeError::NotFound { path: path.prefix(1) });
         }
-        let node = shown(path, self.find(path)?);
+        let node = to_node(path, self.find(path)?);
         if self.importing.is_some() {
             return Ok((node, Vec::new()));
         }
         let depth = path.depth();
-        let below = self.nodes.iter().filter(|(at, _)| {
-            at.is_below(path) && !at.is_hidden_from(path) && (recursive || at.depth() == depth + 1)
+        let descendants = self.nodes.iter().filter(|(node_path, _)| {
+            node_path.is_below(path) && !node_path.is_hidden_from(path) && (recursive || node_path.depth() == depth + 1)
         });
-        Ok((node, below.map(|(at, known)| shown(at, known)).collect()))
+        Ok((node, descendants.map(|(node_path, stored)| to_node(node_path, stored)).collect()))
     }
 
-    pub fn apply(&mut self, command: &Command, stamps: &Stamps) -> Reply {
-        let named = match command {
-            Command::Authorised { authority, .. } => Some(authority.revision),
-            Command::ChangeAuth { at, .. } => Some(*at),
+    pub fn apply(&mut self, command: &Command, timestamps: &EntryTimestamps) -> TreeResult {
+        let authorized_at = match command {
+            Command::Authorized { authority, .. } => Some(authority.revision),
+            Command::ChangeAuth { auth_revision, .. } => Some(*auth_revision),
             _ => None,
         };
         let revision = AuthRevision(self.auth.revision);
-        if named.is_some_and(|named| named != revision) {
-            return Reply::Outdated { index: self.index(), revision };
+        if authorized_at.is_some_and(|authorized_at| authorized_at != revision) {
+            return TreeResult::StaleAuth { index: self.index(), revision };
         }
-        let command = command.bare();
+        let command = command.without_auth();
         let changes = !matches!(
             command,
             Command::Expire { .. }
@@ -168,51 +169,51 @@ impl Reference {
         );
         if changes && self.importing.is_some() {
             self.count(command, false);
-            return Reply::Refused { index: self.index(), error: TreeError::Importing };
+            return TreeResult::Rejected { index: self.index(), error: TreeError::Importing };
         }
         let outcome = match command {
-            Command::Set(write) => self.write(Action::Set, write, None, stamps),
-            Command::Create(write) => self.write(Action::Create, write, None, stamps),
+            Command::Set(write) => self.write(TreeAction::Set, write, None, timestamps),
+            Command::Create(write) => self.write(TreeAction::Create, write, None, timestamps),
             Command::CreateInOrder { write, style } => {
                 let name = match style {
                     NameStyle::Plain => format!("{}", self.index + 1),
                     NameStyle::Padded => format!("{:020}", self.index + 1),
                 };
                 match write.path.child(name.as_bytes()) {
-                    Ok(path) => self.write(Action::Create, &Write { path, ..write.clone() }, None, stamps),
+                    Ok(path) => self.write(TreeAction::Create, &NodeWrite { path, ..write.clone() }, None, timestamps),
                     Err(error) => Err(error.into()),
                 }
             }
-            Command::Update(write) => self.write(Action::Update, write, None, stamps),
+            Command::Update(write) => self.write(TreeAction::Update, write, None, timestamps),
             Command::CompareAndSwap { write, conditions } => {
-                self.write(Action::CompareAndSwap, write, Some(conditions), stamps)
+                self.write(TreeAction::CompareAndSwap, write, Some(conditions), timestamps)
             }
-            Command::Delete { path, dir, recursive } => self.delete(path, *dir, *recursive, stamps),
+            Command::Delete { path, dir, recursive } => self.delete(path, *dir, *recursive, timestamps),
             Command::CompareAndDelete { path, conditions } => {
-                self.compare_and_delete(path, conditions, stamps)
+                self.compare_and_delete(path, conditions, timestamps)
             }
             Command::Expire { term, nodes_max } => {
-                let is_due = *term == stamps.term && self.importing.is_none();
-                return self.expire(if is_due { *nodes_max } else { 0 }, stamps);
+                let is_due = *term == timestamps.term && self.importing.is_none();
+                return self.expire(if is_due { *nodes_max } else { 0 }, timestamps);
             }
             Command::Begin { index } => {
                 if self.index == 0 && self.importing.is_none() {
                     self.index = index.0;
-                    self.first = (index.0 + 1).saturating_sub(self.window).max(1);
+                    self.first_index = (index.0 + 1).saturating_sub(self.window).max(1);
                 }
-                return Reply::Began { index: self.index() };
+                return TreeResult::Began { index: self.index() };
             }
             Command::SetHistoryWindow { events } => {
                 if *events == 0 || *events > HISTORY_EVENTS_MAX {
                     let error = TreeError::HistoryWindow { events: *events, max: HISTORY_EVENTS_MAX };
-                    return Reply::Refused { index: self.index(), error };
+                    return TreeResult::Rejected { index: self.index(), error };
                 }
                 self.window = *events;
-                self.forget();
-                return Reply::HistoryWindow { index: self.index(), events: *events };
+                self.trim_history();
+                return TreeResult::HistoryWindow { index: self.index(), events: *events };
             }
             Command::Import { nodes } => {
-                let imported = self.import(nodes, stamps);
+                let imported = self.import(nodes, timestamps);
                 return self.imported(imported);
             }
             Command::EndImport { index } => {
@@ -221,58 +222,58 @@ impl Reference {
             }
             Command::ChangeAuth { change, .. } => {
                 self.auth.apply(change);
-                return Reply::AuthChanged {
+                return TreeResult::AuthChanged {
                     index: self.index(),
                     revision: AuthRevision(self.auth.revision),
                 };
             }
-            Command::Authorised { .. } => unreachable!("a command on somebody's behalf is no other such"),
+            Command::Authorized { .. } => unreachable!("an authorized command never wraps another one"),
         };
         self.count(command, outcome.is_ok());
         match outcome {
-            Ok(event) => Reply::Changed(Arc::new(event)),
-            Err(error) => Reply::Refused { index: self.index(), error },
+            Ok(event) => TreeResult::Changed(Arc::new(event)),
+            Err(error) => TreeResult::Rejected { index: self.index(), error },
         }
     }
 
-    fn imported(&self, outcome: Result<(), ImportFault>) -> Reply {
+    fn imported(&self, outcome: Result<(), TreeImportError>) -> TreeResult {
         match outcome {
-            Ok(()) => Reply::Imported { index: self.index() },
-            Err(fault) => Reply::Refused { index: self.index(), error: fault.into() },
+            Ok(()) => TreeResult::Imported { index: self.index() },
+            Err(error) => TreeResult::Rejected { index: self.index(), error: error.into() },
         }
     }
 
-    fn import(&mut self, nodes: &[ImportedNode], stamps: &Stamps) -> Result<(), ImportFault> {
+    fn import(&mut self, nodes: &[ImportedNode], timestamps: &EntryTimestamps) -> Result<(), TreeImportError> {
         if self.index != 0 {
-            return Err(ImportFault::Changed);
+            return Err(TreeImportError::Changed);
         }
         let mut after = self.clone();
         for node in nodes {
             let path = node.path.clone();
             let (created, modified) = (node.created, node.modified);
             if after.nodes.contains_key(&path) {
-                return Err(ImportFault::Exists { path });
+                return Err(TreeImportError::Exists { path });
             }
             if !path.parent().and_then(|parent| after.nodes.get(&parent)).is_some_and(|parent| parent.dir) {
-                return Err(ImportFault::NoDirectory { path });
+                return Err(TreeImportError::NoDirectory { path });
             }
             if created > modified {
-                return Err(ImportFault::Indexes { path, created, modified });
+                return Err(TreeImportError::Indexes { path, created, modified });
             }
             let value = node.value.clone().unwrap_or_default();
-            let taken = |known: &Known| known.modified == modified.0 && !known.value.is_empty();
-            if !value.is_empty() && after.nodes.values().any(taken) {
-                return Err(ImportFault::IndexTaken { path, index: modified });
+            let has_same_index = |stored: &ReferenceNode| stored.modified == modified.0 && !stored.value.is_empty();
+            if !value.is_empty() && after.nodes.values().any(has_same_index) {
+                return Err(TreeImportError::IndexTaken { path, index: modified });
             }
             let dir = node.value.is_none();
-            after.made += u64::from(dir);
-            let ends = node.expiration.map(|shown| {
-                let left = shown.0.saturating_sub(stamps.wall_time.0);
-                (stamps.cluster_time.0.saturating_add(left), shown.0)
+            after.dirs_created += u64::from(dir);
+            let expiry = node.expiration.map(|wall| {
+                let remaining = wall.0.saturating_sub(timestamps.wall_time.0);
+                (timestamps.cluster_time.0.saturating_add(remaining), wall.0)
             });
-            let number = if dir { after.made } else { 0 };
-            let known = Known { dir, value, created: created.0, modified: modified.0, ends, number };
-            after.nodes.insert(path, known);
+            let number = if dir { after.dirs_created } else { 0 };
+            let stored = ReferenceNode { dir, value, created: created.0, modified: modified.0, expiry, number };
+            after.nodes.insert(path, stored);
             after.importing = after.importing.max(Some(modified.0));
         }
         after.importing = after.importing.max(Some(0));
@@ -280,23 +281,23 @@ impl Reference {
         Ok(())
     }
 
-    fn end_import(&mut self, index: TreeIndex) -> Result<(), ImportFault> {
+    fn end_import(&mut self, index: TreeIndex) -> Result<(), TreeImportError> {
         if self.index != 0 {
-            return Err(ImportFault::Changed);
+            return Err(TreeImportError::Changed);
         }
         let modified = TreeIndex(self.importing.unwrap_or(0));
         if modified > index {
-            return Err(ImportFault::EndsBefore { index, modified });
+            return Err(TreeImportError::EndsBefore { index, modified });
         }
         self.importing = None;
         self.index = index.0;
-        self.first = index.0 + 1;
+        self.first_index = index.0 + 1;
         Ok(())
     }
 
     fn count(&mut self, command: &Command, success: bool) {
         let counts = &mut self.statistics;
-        let (good, bad) = match command {
+        let (successes, failures) = match command {
             Command::Set(_) => (&mut counts.set_success, &mut counts.set_fail),
             Command::Create(_) | Command::CreateInOrder { .. } => {
                 (&mut counts.create_success, &mut counts.create_fail)
@@ -308,115 +309,115 @@ impl Reference {
             Command::Delete { .. } => (&mut counts.delete_success, &mut counts.delete_fail),
             _ => (&mut counts.compare_and_delete_success, &mut counts.compare_and_delete_fail),
         };
-        *if success { good } else { bad } += 1;
+        *if success { successes } else { failures } += 1;
     }
 
-    fn forget(&mut self) {
-        self.first = self.first.max((self.index + 1).saturating_sub(self.window));
+    fn trim_history(&mut self) {
+        self.first_index = self.first_index.max((self.index + 1).saturating_sub(self.window));
     }
 
     fn record(
         &mut self,
-        action: Action,
+        action: TreeAction,
         refresh: bool,
         node: Node,
         previous: Option<Node>,
-        stamps: &Stamps,
-    ) -> Event {
+        timestamps: &EntryTimestamps,
+    ) -> TreeEvent {
         self.index += 1;
         let node = Node { modified: self.index(), ..node };
         let event =
-            Event { action, index: self.index(), node, previous, wall_time: stamps.wall_time, refresh };
+            TreeEvent { action, index: self.index(), node, previous, wall_time: timestamps.wall_time, refresh };
         self.events.insert(self.index, event.clone());
-        self.forget();
+        self.trim_history();
         event
     }
 
-    fn make_dir(&mut self, path: &Path, ends: Option<(u64, u64)>) {
-        self.made += 1;
+    fn make_dir(&mut self, path: &Path, expiry: Option<(u64, u64)>) {
+        self.dirs_created += 1;
         let index = self.index + 1;
-        let known = Known {
+        let stored = ReferenceNode {
             dir: true,
             value: Bytes::new(),
             created: index,
             modified: index,
-            ends,
-            number: self.made,
+            expiry,
+            number: self.dirs_created,
         };
-        self.nodes.insert(path.clone(), known);
+        self.nodes.insert(path.clone(), stored);
     }
 
     fn write(
         &mut self,
-        action: Action,
-        write: &Write,
+        action: TreeAction,
+        write: &NodeWrite,
         conditions: Option<&Conditions>,
-        stamps: &Stamps,
-    ) -> Result<Event, TreeError> {
+        timestamps: &EntryTimestamps,
+    ) -> Result<TreeEvent, TreeError> {
         let path = &write.path;
         if path.is_root() {
             return Err(TreeError::RootReadOnly);
         }
-        let ends = match write.ttl_seconds {
+        let expiry = match write.ttl_seconds {
             None => None,
             Some(seconds) => {
-                let ends = seconds.checked_mul(NANOS_PER_SECOND).and_then(|nanos| {
-                    Some((stamps.cluster_time.0.checked_add(nanos)?, stamps.wall_time.0.checked_add(nanos)?))
+                let expiry = seconds.checked_mul(NANOS_PER_SECOND).and_then(|nanos| {
+                    Some((timestamps.cluster_time.0.checked_add(nanos)?, timestamps.wall_time.0.checked_add(nanos)?))
                 });
-                Some(ends.ok_or(TreeError::TtlTooLong { seconds })?)
+                Some(expiry.ok_or(TreeError::TtlTooLong { seconds })?)
             }
         };
-        let makes = action == Action::Set || action == Action::Create;
+        let creates = action == TreeAction::Set || action == TreeAction::Create;
         let old = match self.find(path) {
             Ok(old) => Some(old.clone()),
-            Err(TreeError::NotFound { .. }) if makes && !write.refresh => None,
+            Err(TreeError::NotFound { .. }) if creates && !write.refresh => None,
             Err(error) => return Err(error),
         };
         if let Some(old) = &old {
-            if action == Action::Create {
+            if action == TreeAction::Create {
                 return Err(TreeError::Exists { path: path.clone() });
             }
-            if old.dir && (action != Action::Update || !write.value.is_empty()) {
+            if old.dir && (action != TreeAction::Update || !write.value.is_empty()) {
                 return Err(TreeError::NotFile { path: path.clone() });
             }
             if let Some(conditions) = conditions {
                 check(conditions, old)?;
             }
         }
-        let previous = old.as_ref().map(|old| shown(path, old));
+        let previous = old.as_ref().map(|old| to_node(path, old));
         let index = self.index + 1;
         match &old {
             Some(old) if old.dir => {
-                self.nodes.get_mut(path).expect("found").ends = ends;
+                self.nodes.get_mut(path).expect("found").expiry = expiry;
             }
             _ => {
                 for parts in 1..path.depth() {
-                    let at = path.prefix(parts);
-                    if !self.nodes.contains_key(&at) {
-                        self.make_dir(&at, None);
+                    let node_path = path.prefix(parts);
+                    if !self.nodes.contains_key(&node_path) {
+                        self.make_dir(&node_path, None);
                     }
                 }
-                if write.dir && makes {
-                    self.make_dir(path, ends);
+                if write.dir && creates {
+                    self.make_dir(path, expiry);
                 } else {
-                    let goes_on = old.as_ref().filter(|_| !makes);
-                    let created = goes_on.map_or(index, |old| old.created);
-                    let kept = old.as_ref().filter(|_| write.refresh).map(|old| old.value.clone());
-                    let value = kept.unwrap_or_else(|| write.value.clone());
-                    let known = Known { dir: false, value, created, modified: index, ends, number: 0 };
-                    self.nodes.insert(path.clone(), known);
+                    let updated = old.as_ref().filter(|_| !creates);
+                    let created = updated.map_or(index, |old| old.created);
+                    let refreshed = old.as_ref().filter(|_| write.refresh).map(|old| old.value.clone());
+                    let value = refreshed.unwrap_or_else(|| write.value.clone());
+                    let stored = ReferenceNode { dir: false, value, created, modified: index, expiry, number: 0 };
+                    self.nodes.insert(path.clone(), stored);
                 }
             }
         }
-        let node = shown(path, &self.nodes[path]);
-        Ok(self.record(action, write.refresh, node, previous, stamps))
+        let node = to_node(path, &self.nodes[path]);
+        Ok(self.record(action, write.refresh, node, previous, timestamps))
     }
 
-    fn remove(&mut self, action: Action, path: &Path, stamps: &Stamps) -> Event {
+    fn remove(&mut self, action: TreeAction, path: &Path, timestamps: &EntryTimestamps) -> TreeEvent {
         let old = self.nodes[path].clone();
-        self.nodes.retain(|at, _| at != path && !at.is_below(path));
-        let gone = Node { value: Value::Absent, expiration: None, ..shown(path, &old) };
-        self.record(action, false, gone, Some(shown(path, &old)), stamps)
+        self.nodes.retain(|node_path, _| node_path != path && !node_path.is_below(path));
+        let removed = Node { value: Value::Absent, expiration: None, ..to_node(path, &old) };
+        self.record(action, false, removed, Some(to_node(path, &old)), timestamps)
     }
 
     fn delete(
@@ -424,8 +425,8 @@ impl Reference {
         path: &Path,
         dir: bool,
         recursive: bool,
-        stamps: &Stamps,
-    ) -> Result<Event, TreeError> {
+        timestamps: &EntryTimestamps,
+    ) -> Result<TreeEvent, TreeError> {
         if path.is_root() {
             return Err(TreeError::RootReadOnly);
         }
@@ -433,19 +434,19 @@ impl Reference {
             if !dir && !recursive {
                 return Err(TreeError::NotFile { path: path.clone() });
             }
-            if !recursive && self.nodes.keys().any(|at| at.is_below(path)) {
+            if !recursive && self.nodes.keys().any(|node_path| node_path.is_below(path)) {
                 return Err(TreeError::NotEmpty { path: path.clone() });
             }
         }
-        Ok(self.remove(Action::Delete, path, stamps))
+        Ok(self.remove(TreeAction::Delete, path, timestamps))
     }
 
     fn compare_and_delete(
         &mut self,
         path: &Path,
         conditions: &Conditions,
-        stamps: &Stamps,
-    ) -> Result<Event, TreeError> {
+        timestamps: &EntryTimestamps,
+    ) -> Result<TreeEvent, TreeError> {
         if path.is_root() {
             return Err(TreeError::RootReadOnly);
         }
@@ -454,36 +455,36 @@ impl Reference {
             return Err(TreeError::NotFile { path: path.clone() });
         }
         check(conditions, old)?;
-        Ok(self.remove(Action::CompareAndDelete, path, stamps))
+        Ok(self.remove(TreeAction::CompareAndDelete, path, timestamps))
     }
 
-    fn expire(&mut self, nodes_max: u32, stamps: &Stamps) -> Reply {
+    fn expire(&mut self, nodes_max: u32, timestamps: &EntryTimestamps) -> TreeResult {
         let mut nodes = 0;
         while nodes < u64::from(nodes_max) {
-            let ending = self.nodes.iter().filter_map(|(path, known)| {
+            let ending = self.nodes.iter().filter_map(|(path, stored)| {
                 let parent = &self.nodes[&path.parent()?];
                 let name = path.name().to_vec();
-                Some((known.ends?.0, parent.number, name, path.clone()))
+                Some((stored.expiry?.0, parent.number, name, path.clone()))
             });
             let Some((deadline, _, _, path)) = ending.min() else { break };
-            if deadline > stamps.cluster_time.0 {
+            if deadline > timestamps.cluster_time.0 {
                 break;
             }
-            self.remove(Action::Expire, &path, stamps);
+            self.remove(TreeAction::Expire, &path, timestamps);
             self.statistics.expire_count += 1;
             nodes += 1;
         }
-        Reply::Expired { index: self.index(), nodes }
+        TreeResult::Expired { index: self.index(), nodes }
     }
 }
 
-fn check(conditions: &Conditions, old: &Known) -> Result<(), TreeError> {
+fn check(conditions: &Conditions, old: &ReferenceNode) -> Result<(), TreeError> {
     let mut failure = CompareFailure::default();
-    if let Some(given) = conditions.value.as_ref().filter(|given| **given != old.value) {
-        failure.value = Some((given.clone(), old.value.clone()));
+    if let Some(expected) = conditions.value.as_ref().filter(|expected| **expected != old.value) {
+        failure.value = Some((expected.clone(), old.value.clone()));
     }
-    if let Some(given) = conditions.index.filter(|given| given.0 != old.modified) {
-        failure.index = Some((given, TreeIndex(old.modified)));
+    if let Some(expected) = conditions.index.filter(|expected| expected.0 != old.modified) {
+        failure.index = Some((expected, TreeIndex(old.modified)));
     }
     if failure == CompareFailure::default() { Ok(()) } else { Err(TreeError::CompareFailed(failure)) }
 }

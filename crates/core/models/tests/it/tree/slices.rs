@@ -1,12 +1,12 @@
-//! Huge changes, a slice at a time.
+//! Tests of large changes that are applied in slices.
 
-use quorate_models::tree::{Command, Get, Reply, get};
+use quorate_models::tree::{Command, GetQuery, TreeResult, get};
 use quorate_models::{Model as _, SLICE_RECORDS_MAX};
 
-use super::machine::{Machine, file, path_of, read};
+use super::machine::{TreeMachine, file, path_of, read};
 
-fn filled(nodes: usize) -> Machine {
-    let mut machine = Machine::new();
+fn filled(nodes: usize) -> TreeMachine {
+    let mut machine = TreeMachine::new();
     for number in 0..nodes {
         machine.apply(&Command::Set(file(&format!("/big/{}/{number}", number % 7), "value")));
     }
@@ -14,23 +14,23 @@ fn filled(nodes: usize) -> Machine {
 }
 
 #[test]
-fn a_large_directory_goes_at_once_for_readers_and_in_slices_for_the_tables() {
+fn large_directory_disappears_atomically_and_is_removed_in_slices() {
     let mut machine = filled(SLICE_RECORDS_MAX + 500);
     machine.apply(&Command::Set(file("/other", "stays")));
     let delete = Command::Delete { path: path_of("/big"), dir: false, recursive: true };
-    let mut looked = 0;
+    let mut pauses = 0;
     machine.apply_with(&delete, &mut |store, _| {
-        looked += 1;
-        let (_, _, below) = read(store, &path_of("/"), true).expect("the root");
-        assert_eq!(below.len(), 1, "no part of what goes is seen");
+        pauses += 1;
+        let (_, _, descendants) = read(store, &path_of("/"), true).expect("the root exists");
+        assert_eq!(descendants.len(), 1, "no part of the deleted directory is visible");
         assert!(read(store, &path_of("/big/3"), true).is_err());
     });
-    assert!(looked >= 1, "it took more than one slice");
+    assert!(pauses >= 1, "the delete must take more than one slice");
     machine.compare();
 }
 
 #[test]
-fn a_restart_between_slices_goes_on_and_comes_to_the_same() {
+fn restarts_between_slices_do_not_change_the_result() {
     let (mut straight, mut restarted) = (filled(300), filled(300));
     restarted.restarts = true;
     restarted.slice_records = 13;
@@ -43,30 +43,30 @@ fn a_restart_between_slices_goes_on_and_comes_to_the_same() {
 }
 
 #[test]
-fn a_directory_made_again_under_the_same_name_has_nothing_of_the_old_one() {
+fn recreated_directory_has_none_of_the_old_contents() {
     let mut machine = filled(50);
     machine.apply(&Command::Delete { path: path_of("/big"), dir: true, recursive: true });
     machine.apply(&Command::Set(file("/big/3/new", "x")));
-    let reply = get(&machine.store, &Get { path: path_of("/big"), recursive: true, bytes_max: 1 << 20 });
-    assert_eq!(reply.expect("there").below.len(), 2);
+    let result = get(&machine.store, &GetQuery { path: path_of("/big"), recursive: true, bytes_max: 1 << 20 });
+    assert_eq!(result.expect("there").descendants.len(), 2);
     machine.compare();
 }
 
 #[test]
-fn a_window_made_small_forgets_in_slices() {
+fn shrinking_the_window_trims_history_in_slices() {
     let mut machine = filled(200);
     machine.slice_records = 7;
-    let reply = machine.apply(&Command::SetHistoryWindow { events: 3 });
-    assert!(matches!(reply, Reply::HistoryWindow { events: 3, .. }));
+    let result = machine.apply(&Command::SetHistoryWindow { events: 3 });
+    assert!(matches!(result, TreeResult::HistoryWindow { events: 3, .. }));
     assert!(machine.slices > 20, "{} slices", machine.slices);
     machine.compare();
 }
 
 #[test]
-fn what_was_deleted_gives_its_space_back_once_history_forgot_it() {
-    let mut machine = Machine::new();
+fn deleted_values_are_freed_once_they_leave_the_history() {
+    let mut machine = TreeMachine::new();
     machine.apply(&Command::SetHistoryWindow { events: 5 });
-    let live = |machine: &Machine| machine.store.read().record_bytes().1;
+    let live = |machine: &TreeMachine| machine.store.read().record_bytes().1;
     let empty = live(&machine);
     for round in 0..3 {
         for number in 0..20 {
@@ -77,5 +77,5 @@ fn what_was_deleted_gives_its_space_back_once_history_forgot_it() {
     for _ in 0..5 {
         machine.apply(&Command::Set(file("/empty", "")));
     }
-    assert_eq!(live(&machine), empty, "no record is kept for nobody");
+    assert_eq!(live(&machine), empty, "no unreferenced record remains");
 }

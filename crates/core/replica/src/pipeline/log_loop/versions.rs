@@ -9,7 +9,7 @@ use super::LogLoopConfig;
 use super::outbox::Outbox;
 use crate::envelope::Envelope;
 use crate::frame::{ForwardRefusal, Frame, Lane};
-use crate::kinds::{Kinds, Level};
+use crate::kinds::{Kinds, FeatureVersion};
 use crate::membership::MemberList;
 use crate::mutants::planted;
 use crate::pipeline::TransferInput;
@@ -57,7 +57,7 @@ impl FeatureVersions {
         out.send(peer, Lane::Control, &Frame::Level(self.supported.own));
     }
 
-    pub fn record_announcement(&mut self, peer: MemberId, version: Level, out: &mut Outbox) {
+    pub fn record_announcement(&mut self, peer: MemberId, version: FeatureVersion, out: &mut Outbox) {
         if self.cluster.told(peer, version) {
             self.persist(out);
         }

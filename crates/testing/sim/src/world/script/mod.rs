@@ -16,7 +16,7 @@ mod survivor;
 use bytes::Bytes;
 use quorate_ids::{LogIndex, Revision, Term};
 use quorate_models::keys::{
-    self, Command, KeysError, LeaseAnswer, Put, RangeEnd, RangeQuery, RangeReply, Reply,
+    self, Command, KeysError, LeaseStatus, Put, RangeEnd, RangeQuery, RangeResult, KeysResult,
 };
 use quorate_models::{ModelId, tree};
 use quorate_replica::joining::Admits;
@@ -70,9 +70,9 @@ pub enum Told {
         index: LogIndex,
         reply: Replied,
     },
-    Read(RangeReply),
+    Read(RangeResult),
     ReadRefused(KeysError),
-    Lease(LeaseAnswer),
+    Lease(LeaseStatus),
     Refused(RequestError),
     /// The member died, or nothing came.
     Nothing,

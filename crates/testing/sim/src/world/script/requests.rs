@@ -1,6 +1,6 @@
 //! What a script asks members for, and hears of it.
 
-use quorate_models::Reply as ModelReply;
+use quorate_models::CommandResult as ModelReply;
 
 use super::*;
 use crate::world::clients::keep_alive;
@@ -86,7 +86,7 @@ impl Script {
     }
 
     /// Has a command done, through this member, asking as often as it takes.
-    pub fn does(&mut self, member: usize, command: &Command) -> Checked<Reply> {
+    pub fn does(&mut self, member: usize, command: &Command) -> Checked<KeysResult> {
         let deadline = self.now() + WAIT_NANOS_MAX;
         while self.now() < deadline {
             self.until("the member runs", |script| script.world.serving_clients(member).is_some())?;
@@ -101,13 +101,13 @@ impl Script {
 
     pub fn put(&mut self, member: usize, key: &str, value: &str) -> Checked<Revision> {
         match self.does(member, &put(key, value))? {
-            Reply::Put(put) => Ok(put.revision),
+            KeysResult::Put(put) => Ok(put.revision),
             other => Err(Violation(format!("a put was answered with {other:?}"))),
         }
     }
 
     /// Reads through this member, asking as often as it takes: the value, if there is one.
-    pub fn read(&mut self, member: usize, key: &str) -> Checked<RangeReply> {
+    pub fn read(&mut self, member: usize, key: &str) -> Checked<RangeResult> {
         let deadline = self.now() + WAIT_NANOS_MAX;
         while self.now() < deadline {
             self.until("the member runs", |script| script.world.serving_clients(member).is_some())?;
@@ -136,7 +136,7 @@ impl Script {
     }
 
     /// Has a command of the tree done, through this member, asking as often as it takes.
-    pub fn tree(&mut self, member: usize, command: &tree::Command) -> Checked<tree::Reply> {
+    pub fn tree(&mut self, member: usize, command: &tree::Command) -> Checked<tree::TreeResult> {
         let deadline = self.now() + WAIT_NANOS_MAX;
         while self.now() < deadline {
             self.until("the member runs", |script| script.world.serving_clients(member).is_some())?;

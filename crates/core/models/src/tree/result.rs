@@ -1,4 +1,4 @@
-//! What the tree model answers, and the events that its watchers see.
+//! The results of the tree model, and the events that its watchers receive.
 
 use std::sync::Arc;
 
@@ -9,17 +9,18 @@ use quorate_store::Location;
 use super::auth::AuthRevision;
 use super::path::{Path, PathError};
 
-/// A value, or where to read it: what an answer carries besides the command's own is read after `apply`.
+/// A value, or the location from which to read it. Values other than the command's own are read after
+/// `apply`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    Here(Bytes),
-    /// The record's body is the value; [`super::load_value`] reads it.
-    At(Location),
-    /// A directory has none, nor has the node of an event that deletes.
+    Inline(Bytes),
+    /// The location of a record whose body is the value. [`super::load_value`] reads it.
+    Stored(Location),
+    /// Directories, and the nodes of delete events, have no value.
     Absent,
 }
 
-/// A node as an answer, a listing or an event shows it.
+/// A node as it appears in a result, listing or event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     pub path: Path,
@@ -27,13 +28,14 @@ pub struct Node {
     pub value: Value,
     pub created: TreeIndex,
     pub modified: TreeIndex,
-    /// When it expires, by the wall clock that entries carry. What counts is cluster time; this is what is shown.
+    /// The expiry time shown to clients, based on the wall clock in log entries. Cluster time decides when
+    /// the node actually expires.
     pub expiration: Option<WallTime>,
 }
 
-/// What an event did.
+/// The kind of change that an event records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Action {
+pub enum TreeAction {
     Set,
     Create,
     Update,
@@ -43,7 +45,7 @@ pub enum Action {
     Expire,
 }
 
-impl Action {
+impl TreeAction {
     pub(super) const ALL: [Self; 7] = [
         Self::Set,
         Self::Create,
@@ -54,7 +56,7 @@ impl Action {
         Self::Expire,
     ];
 
-    /// The name that clients know.
+    /// Returns the action's name in the etcd API.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -68,36 +70,35 @@ impl Action {
         }
     }
 
-    /// Whether the node is gone after it.
+    /// Returns whether the action removes the node.
     #[must_use]
     pub fn deletes(self) -> bool {
         matches!(self, Self::Delete | Self::CompareAndDelete | Self::Expire)
     }
 }
 
-/// One change.
+/// One change to the tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
-    pub action: Action,
-    /// The index that the change took.
+pub struct TreeEvent {
+    pub action: TreeAction,
+    /// The index of the change.
     pub index: TreeIndex,
-    /// The node after it. Its `modified` is `index`, also for the update of a directory, whose own does not move. Of a
-    /// node that is gone: its path, kind and `created`.
+    /// The node after the change. Its `modified` equals `index`, even for a directory update, which does not
+    /// change the stored index. For a removed node, only the path, kind and `created` are retained.
     pub node: Node,
-    /// What was there before.
+    /// The node before the change.
     pub previous: Option<Node>,
-    /// When it happened, by the wall clock that entries carry: what is left of a TTL at that moment is
-    /// `node.expiration` less this.
+    /// The wall clock time of the log entry. The remaining TTL at that time is `node.expiration` minus this.
     pub wall_time: WallTime,
-    /// Only a TTL was renewed: watchers are not told.
+    /// Whether only the TTL was refreshed, in which case watchers are not notified.
     pub refresh: bool,
 }
 
-/// What became of a command. `index` is the tree's after it.
+/// The result of a command. `index` is the tree's index after it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
-    /// Set, create, update, compare-and-swap, delete, compare-and-delete.
-    Changed(Arc<Event>),
+pub enum TreeResult {
+    /// The result of a set, create, update, compare-and-swap, delete or compare-and-delete.
+    Changed(Arc<TreeEvent>),
     Expired {
         index: TreeIndex,
         nodes: u64,
@@ -109,7 +110,7 @@ pub enum Reply {
         index: TreeIndex,
         events: u64,
     },
-    /// Import, which leaves the index as it is, and the end of one.
+    /// The result of an import batch, which leaves the index unchanged, or of the end of an import.
     Imported {
         index: TreeIndex,
     },
@@ -117,19 +118,19 @@ pub enum Reply {
         index: TreeIndex,
         revision: AuthRevision,
     },
-    /// Nothing was changed: the records of users and roles are no longer those that allowed the command.
-    Outdated {
+    /// Nothing was changed, because users or roles have changed since the command was authorized.
+    StaleAuth {
         index: TreeIndex,
         revision: AuthRevision,
     },
-    Refused {
+    Rejected {
         index: TreeIndex,
         error: TreeError,
     },
 }
 
-impl Reply {
-    /// The tree's index after the command.
+impl TreeResult {
+    /// Returns the tree's index after the command.
     #[must_use]
     pub fn index(&self) -> TreeIndex {
         match self {
@@ -139,86 +140,87 @@ impl Reply {
             | Self::HistoryWindow { index, .. }
             | Self::Imported { index }
             | Self::AuthChanged { index, .. }
-            | Self::Outdated { index, .. }
-            | Self::Refused { index, .. } => *index,
+            | Self::StaleAuth { index, .. }
+            | Self::Rejected { index, .. } => *index,
         }
     }
 }
 
-/// What a compare found: for each condition that does not hold, what was asked for and what is there.
+/// The expected and actual value for each condition that failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CompareFailure {
     pub value: Option<(Bytes, Bytes)>,
     pub index: Option<(TreeIndex, TreeIndex)>,
 }
 
-/// Why nodes of another tree were not imported: none of the command was.
+/// The reason why an import command was rejected. None of its nodes were imported.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ImportFault {
-    #[error("the tree has changed already; only one that never did can import another")]
+pub enum TreeImportError {
+    #[error("cannot import into a tree that has already been changed")]
     Changed,
-    #[error("{path} is there already")]
+    #[error("{path} already exists")]
     Exists { path: Path },
-    #[error("the directory of {path} is not there, or is a file")]
+    #[error("the parent directory of {path} does not exist or is a file")]
     NoDirectory { path: Path },
-    #[error("{path} was created at index {created} and modified at {modified}, which is no order")]
+    #[error("{path} has created index {created}, which is after its modified index {modified}")]
     Indexes { path: Path, created: TreeIndex, modified: TreeIndex },
-    #[error("{path} was modified at index {index}, as another file was")]
+    #[error("{path} has the same modified index {index} as another file")]
     IndexTaken { path: Path, index: TreeIndex },
-    #[error("the value of {path} has {len} bytes; at most {max} are possible")]
+    #[error("the value of {path} is {len} bytes long; the limit is {max}")]
     ValueTooLong { path: Path, len: usize, max: usize },
-    #[error("a node was modified at index {modified}, after {index}, which is to be the last")]
+    #[error("a node has modified index {modified}, which is after the import's final index {index}")]
     EndsBefore { index: TreeIndex, modified: TreeIndex },
 }
 
-/// Why a command or a read was refused. Nothing but a counter was changed.
+/// The reason why a command or read was rejected. Nothing was changed except a failure counter.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TreeError {
-    /// The first part of the path that does not exist.
+    /// `path` ends at the first part that does not exist.
     #[error("key not found: {path}")]
     NotFound { path: Path },
-    #[error("the conditions do not hold")]
+    #[error("the comparison failed")]
     CompareFailed(CompareFailure),
     #[error("not a file: {path}")]
     NotFile { path: Path },
-    /// The part of the path that is a file.
+    /// `path` ends at the part that is a file.
     #[error("not a directory: {path}")]
     NotDirectory { path: Path },
-    #[error("key exists already: {path}")]
+    #[error("key already exists: {path}")]
     Exists { path: Path },
     #[error("the root is read only")]
     RootReadOnly,
     #[error("directory not empty: {path}")]
     NotEmpty { path: Path },
-    /// Events from `asked` on are no longer all kept; `oldest` is the first that is.
-    #[error("the requested history has been cleared [{oldest}/{asked}]")]
-    HistoryCleared { oldest: TreeIndex, asked: TreeIndex },
+    /// The history no longer reaches back to `requested`. `oldest` is the first index that it contains.
+    #[error("the requested history has been cleared [{oldest}/{requested}]")]
+    HistoryCleared { oldest: TreeIndex, requested: TreeIndex },
     #[error(transparent)]
     Path(#[from] PathError),
-    #[error("the value has {len} bytes; at most {max} are possible")]
+    #[error("the value is {len} bytes long; the limit is {max}")]
     ValueTooLong { len: usize, max: usize },
-    #[error("the TTL of {seconds} seconds lies beyond what a clock can show")]
+    #[error("the TTL of {seconds} seconds is too large")]
     TtlTooLong { seconds: u64 },
-    #[error("a history of {events} events is not possible; 1 to {max} are")]
+    #[error("invalid history window of {events} events; it must be between 1 and {max}")]
     HistoryWindow { events: u64, max: u64 },
     #[error(transparent)]
-    Import(#[from] ImportFault),
-    #[error("nodes of another tree are being imported; nothing else changes until that is done")]
+    Import(#[from] TreeImportError),
+    #[error("an import from another tree is in progress; other writes are rejected until it completes")]
     Importing,
-    #[error("there are {max} users or roles already, which is as many as may be")]
+    #[error("the limit of {max} users or roles has been reached")]
     TooManyAuthRecords { max: u64 },
-    #[error("the listing has more than {bytes_max} bytes; read it in parts, directory by directory")]
+    #[error("the listing exceeds {bytes_max} bytes; read it in parts, one directory at a time")]
     ListingTooLarge { bytes_max: usize },
     #[error("the directory changes faster than it can be read; read it in parts")]
-    Overtaken,
-    #[error("a value can't be read: {reason}")]
+    ChangedTooFast,
+    #[error("cannot read a stored value: {reason}")]
     Unreadable { reason: String },
 }
 
-/// What commands came to since the tree began: part of the replicated state, so it outlives restarts and is equal on
-/// all members. Reads and watchers are no commands: each member counts its own. The order of the fields is part of the format.
+/// Counts of command outcomes since the tree was created. They are replicated, so they survive restarts and
+/// are equal on all members. Reads and watchers are not commands, and each member counts those itself. The
+/// field order is part of the on-disk format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Statistics {
+pub struct TreeStatistics {
     pub set_success: u64,
     pub set_fail: u64,
     pub create_success: u64,

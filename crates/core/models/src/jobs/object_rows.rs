@@ -1,18 +1,19 @@
-//! The rows of all that has a name. Times are nanoseconds of wall time since 1970, 0 where there was none.
+//! The row types of all named objects. Times are wall clock nanoseconds since the Unix epoch, or 0 if the
+//! event has not happened.
 
 use serde::{Deserialize, Serialize};
 
-use super::ids::{Identity, Number};
-use super::objects::{Object, What};
+use super::ids::{Identity, ObjectNumber};
+use super::objects::{NamedObject, ObjectKind};
 use super::rows::{self, Name};
 use super::schedule::Schedule;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Colony {
     pub name: Name,
-    /// Its owner.
+    /// The identity of the colony's owner.
     pub id: Identity,
-    /// It gives out no work.
+    /// A paused colony assigns no work.
     pub paused: bool,
 }
 
@@ -27,127 +28,127 @@ pub enum ExecutorState {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Executor {
-    pub colony: Number,
+    pub colony: ObjectNumber,
     pub name: Name,
     pub id: Identity,
-    /// Which processes it may take.
+    /// The executor type, which determines the processes that it may run.
     pub kind: Name,
     pub location: Name,
     pub state: ExecutorState,
     pub commissioned: u64,
-    pub heard: u64,
-    /// Processes that it runs.
+    pub last_seen: u64,
+    /// The number of processes that the executor is running.
     pub running: u32,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
-    pub colony: Number,
+    pub colony: ObjectNumber,
     pub name: Name,
     pub id: Identity,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Location {
-    pub colony: Number,
+    pub colony: ObjectNumber,
     pub name: Name,
 }
 
-/// A function that an executor says it can run, and how long that took so far, in nanoseconds.
+/// A function that an executor has registered, with statistics on its wait and run times in nanoseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Function {
-    pub colony: Number,
+    pub colony: ObjectNumber,
     pub executor: Name,
     pub name: Name,
     pub calls: u64,
-    pub waited: Spread,
-    pub ran: Spread,
+    pub wait_time: DurationStats,
+    pub run_time: DurationStats,
 }
 
-/// The least, the greatest and the sum of some durations.
+/// The minimum, maximum and sum of a set of durations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Spread {
-    pub least: u64,
-    pub greatest: u64,
+pub struct DurationStats {
+    pub min: u64,
+    pub max: u64,
     pub sum: u64,
 }
 
-impl Spread {
+impl DurationStats {
     pub(super) fn add(&mut self, nanos: u64, is_first: bool) {
-        self.least = if is_first { nanos } else { self.least.min(nanos) };
-        self.greatest = self.greatest.max(nanos);
+        self.min = if is_first { nanos } else { self.min.min(nanos) };
+        self.max = self.max.max(nanos);
         self.sum = self.sum.saturating_add(nanos);
     }
 }
 
-/// Its body is what it starts.
+/// A cron. Its body is the workflow that it starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cron {
-    pub colony: Number,
+    pub colony: ObjectNumber,
     pub name: Name,
-    pub by: Identity,
-    pub by_name: Name,
+    pub creator: Identity,
+    pub creator_name: Name,
     pub schedule: Schedule,
-    /// When it is due; 0: once the workflow before is closed.
-    pub next: u64,
-    pub last: u64,
-    pub previous: Option<Number>,
+    /// The time of the next run. 0 means as soon as the previous workflow finishes.
+    pub next_run: u64,
+    pub last_run: u64,
+    pub previous: Option<ObjectNumber>,
     pub waits_for_previous: bool,
 }
 
-/// Its body is what it starts.
+/// A generator. Its body is the workflow that it starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generator {
-    pub colony: Number,
+    pub colony: ObjectNumber,
     pub name: Name,
-    pub by: Identity,
-    pub by_name: Name,
+    pub creator: Identity,
+    pub creator_name: Name,
     pub trigger: u32,
     pub timeout_secs: u32,
     pub packed: u32,
     pub first_pack: u64,
     pub last_run: u64,
-    /// Cluster time at which what is packed is due; 0: it is not.
+    /// The cluster time at which the packed arguments time out, or 0 for none.
     pub deadline: u64,
 }
 
-/// One revision of a file: the greatest number is the newest.
+/// One revision of a file. The revision with the highest object number is the latest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct File {
-    pub colony: Number,
+    pub colony: ObjectNumber,
     pub label: Name,
     pub name: Name,
     pub added: u64,
 }
 
-/// Its body is the numbers of its files.
+/// A snapshot of files. Its body lists their object numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    pub colony: Number,
+    pub colony: ObjectNumber,
     pub label: Name,
     pub name: Name,
     pub added: u64,
 }
 
 impl Snapshot {
-    /// The files of a snapshot, from its body.
+    /// Decodes the list of files from a snapshot's body.
     #[must_use]
-    pub fn files(body: &[u8]) -> Vec<Number> {
-        rows::read(body)
+    pub fn files(body: &[u8]) -> Vec<ObjectNumber> {
+        rows::decode(body)
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Definition {
-    pub colony: Number,
+pub struct BlueprintDefinition {
+    pub colony: ObjectNumber,
     pub name: Name,
-    /// Of the blueprints that it defines.
+    /// The kind of the blueprints that this definition describes.
     pub kind: Name,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Blueprint {
-    pub colony: Number,
+    pub colony: ObjectNumber,
     pub name: Name,
     pub kind: Name,
     pub location: Name,
@@ -158,24 +159,24 @@ pub struct Blueprint {
 
 /// An entry of a blueprint's history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
-    pub colony: Number,
-    pub blueprint: Number,
+pub struct BlueprintChange {
+    pub colony: ObjectNumber,
+    pub blueprint: ObjectNumber,
     pub generation: u64,
-    pub at: u64,
-    pub by: Identity,
+    pub time_ns: u64,
+    pub author: Identity,
 }
 
 macro_rules! objects {
     ($($object:ident: |$one:ident, $number:ident| $key:expr;)+) => {
-        $(impl Object for $object {
-            const WHAT: What = What::$object;
+        $(impl NamedObject for $object {
+            const KIND: ObjectKind = ObjectKind::$object;
 
-            fn colony(&self) -> Number {
+            fn colony(&self) -> ObjectNumber {
                 self.colony
             }
 
-            fn key(&self, $number: Number) -> Vec<u8> {
+            fn key(&self, $number: ObjectNumber) -> Vec<u8> {
                 let $one = self;
                 $key
             }
@@ -183,14 +184,14 @@ macro_rules! objects {
     };
 }
 
-impl Object for Colony {
-    const WHAT: What = What::Colony;
+impl NamedObject for Colony {
+    const KIND: ObjectKind = ObjectKind::Colony;
 
-    fn colony(&self) -> Number {
-        Number(0)
+    fn colony(&self) -> ObjectNumber {
+        ObjectNumber(0)
     }
 
-    fn key(&self, _: Number) -> Vec<u8> {
+    fn key(&self, _: ObjectNumber) -> Vec<u8> {
         Name::keys(&[&self.name])
     }
 }
@@ -204,46 +205,46 @@ objects! {
     Generator: |one, number| [Name::keys(&[&one.name]), number.key().to_vec()].concat();
     File: |one, number| [Name::keys(&[&one.label, &one.name]), number.key().to_vec()].concat();
     Snapshot: |one, _number| Name::keys(&[&one.name]);
-    Definition: |one, _number| Name::keys(&[&one.name]);
+    BlueprintDefinition: |one, _number| Name::keys(&[&one.name]);
     Blueprint: |one, _number| Name::keys(&[&one.name]);
-    Change: |one, number| [one.blueprint.key(), number.key()].concat();
+    BlueprintChange: |one, number| [one.blueprint.key(), number.key()].concat();
 }
 
 #[cfg(test)]
 mod tests {
     use quorate_store::ROW_BYTES_MAX;
 
-    use super::super::process::{Limits, Process, Tags};
+    use super::super::process::{ProcessLimits, Process, ProcessTags};
     use super::*;
     use crate::jobs::{NAME_BYTES_MAX, Placement};
 
-    /// A row that did not fit would stop every member, at each start again.
+    /// An oversized row would crash every member, and again after each restart.
     #[test]
-    fn rows_of_the_longest_names_and_greatest_numbers_fit() {
-        let name = || Name::try_from("n".repeat(NAME_BYTES_MAX)).expect("just short enough");
-        let (colony, by, most) = (Number(u64::MAX), Identity([u8::MAX; 32]), u64::MAX);
+    fn largest_possible_rows_fit_the_row_limit() {
+        let name = || Name::try_from("n".repeat(NAME_BYTES_MAX)).expect("the name has exactly the maximum length");
+        let (colony, identity, largest) = (ObjectNumber(u64::MAX), Identity([u8::MAX; 32]), u64::MAX);
         let executor = Executor {
             colony,
             name: name(),
-            id: by,
+            id: identity,
             kind: name(),
             location: name(),
             state: ExecutorState::Unregistered,
-            commissioned: most,
-            heard: most,
+            commissioned: largest,
+            last_seen: largest,
             running: u32::MAX,
         };
-        // The longest name of a time zone has 32 letters.
+        // The longest time zone name has 32 characters.
         let timezone = Name::try_from("t".repeat(64)).expect("short");
         let schedule = Schedule { interval_secs: u32::MAX, random: true, expression: name(), timezone };
         let cron = Cron {
             colony,
             name: name(),
-            by,
-            by_name: name(),
+            creator: identity,
+            creator_name: name(),
             schedule,
-            next: most,
-            last: most,
+            next_run: largest,
+            last_run: largest,
             previous: Some(colony),
             waits_for_previous: true,
         };
@@ -252,43 +253,43 @@ mod tests {
             name: name(),
             kind: name(),
             location: name(),
-            generation: most,
-            created: most,
-            updated: most,
+            generation: largest,
+            created: largest,
+            updated: largest,
         };
-        let limits = Limits { wait_secs: i32::MIN, run_secs: i32::MIN, retries: i32::MIN };
+        let limits = ProcessLimits { wait_secs: i32::MIN, run_secs: i32::MIN, retries: i32::MIN };
         let process = Process {
             colony,
             graph: Some(colony),
             priority_time: i64::MIN,
-            submitted: most,
-            queued: most,
-            started: most,
-            ended: most,
-            deadline: most,
+            submitted: largest,
+            queued: largest,
+            started: largest,
+            ended: largest,
+            deadline: largest,
             executor: Some(colony),
             retries: u32::MAX,
             limits,
-            tags: Tags { executor_type: u32::MAX, initiator: u32::MAX, label: u32::MAX },
+            tags: ProcessTags { executor_type: u32::MAX, initiator: u32::MAX, label: u32::MAX },
             placement: Some(Placement {
                 executor_type: name(),
                 location: name(),
                 function: name(),
-                needs: super::super::lanes::Needs {
-                    cpu_millis: most,
-                    memory_bytes: most,
-                    storage_bytes: most,
+                needs: super::super::queues::Resources {
+                    cpu_millis: largest,
+                    memory_bytes: largest,
+                    storage_bytes: largest,
                 },
             }),
             ..Process::default()
         };
         let lens = [
-            rows::write(&executor).len(),
-            rows::write(&cron).len(),
-            rows::write(&blueprint).len(),
-            rows::write(&process).len(),
+            rows::encode(&executor).len(),
+            rows::encode(&cron).len(),
+            rows::encode(&blueprint).len(),
+            rows::encode(&process).len(),
         ];
-        // One byte says what a thing is.
+        // The comparison is strict because one more byte stores the object kind.
         assert!(lens.iter().all(|len| *len < ROW_BYTES_MAX), "{lens:?}");
     }
 }

@@ -1,0 +1,362 @@
+//! The lifecycle of a process, from submission to its final state.
+
+use quorate_store::Tables;
+
+use super::access::{self, ColonyMember};
+use super::backlog::{self, HistoryItem};
+use super::command::{AssignAttempt, JobSpec, ProcessOutcome, JobsSettings};
+use super::feed::{JobsEvent, JobsEventKind};
+use super::ids::{Identity, ObjectNumber};
+use super::indexes::{self, DeadlineClock, DeadlineKind, parse_deadline};
+use super::queues::{self, Resources};
+use super::object_rows::{Executor, ExecutorState, Function};
+use super::process::{NANOS_PER_SECOND, Process, ProcessState, ProcessBody, ProcessTags, deadline, priority_time};
+use super::query::{count_processes, get_process};
+use super::result::{JobsRejection, JobsResult};
+use super::rows::{self, Name};
+use super::space::{self, SpaceChange};
+use super::tables::{JOBS_DEADLINES, JOBS_OUTCOMES, JOBS_PROCESSES};
+use super::apply_context::{ApplyContext, ActionResult, ActionStop};
+use super::{
+    attempts, channels, colonies, executors, leases, numbering, objects, policy, removal, workflows,
+};
+use crate::mutants::planted;
+
+/// How long the channels of a process remain readable after it is closed.
+const CHANNELS_AFTER_END_SECS: i32 = 600;
+/// The maximum number of deadlines that one command expires.
+const EXPIRED_PER_COMMAND_MAX: usize = 256;
+
+/// The identity on whose behalf a process runs.
+pub(super) struct Initiator {
+    pub id: Identity,
+    pub name: Name,
+}
+
+/// The workflow and the inputs with which a new process is created.
+#[derive(Default)]
+pub(super) struct ProcessOrigin<'a> {
+    pub graph: Option<ObjectNumber>,
+    pub waits_for_parents: bool,
+    /// A JSON array of outputs from the previous run. Empty if there is none.
+    pub input: &'a str,
+    /// A JSON array that overrides the specification's arguments. Empty if there is no override.
+    pub arguments: &'a str,
+}
+
+pub(super) fn submit(context: &mut ApplyContext<'_>, colony: &Name, job: &JobSpec) -> ActionResult {
+    let (colony, member) = access::member(context.tables, colony, context.sender, true)?;
+    check_capacity(context, colony.number, 1)?;
+    let initiator = Initiator { id: context.sender, name: member.name().clone() };
+    Ok(JobsResult::Stored(create(context, colony.number, job, &initiator, &ProcessOrigin::default())))
+}
+
+/// Rejects the command if `additional` additional processes would exceed the colony's limit of open
+/// processes.
+pub(super) fn check_capacity(context: &ApplyContext<'_>, colony: ObjectNumber, additional: usize) -> Result<(), JobsRejection> {
+    let open_max = context.meta.settings.open_max;
+    let open = || {
+        count_processes(context.tables, colony, ProcessState::Waiting) + count_processes(context.tables, colony, ProcessState::Running)
+    };
+    let is_full = open_max > 0 && open() + additional as u64 > u64::from(open_max);
+    if is_full { Err(JobsRejection::ColonyFull(open_max)) } else { Ok(()) }
+}
+
+pub(super) fn create(
+    context: &mut ApplyContext<'_>,
+    colony: ObjectNumber,
+    job: &JobSpec,
+    initiator: &Initiator,
+    origin: &ProcessOrigin<'_>,
+) -> ObjectNumber {
+    create_as(context, colony, job, initiator, origin, |new| new)
+}
+
+/// Creates a process. `adjust` can adjust the new row before it is stored.
+pub(super) fn create_as(
+    context: &mut ApplyContext<'_>,
+    colony: ObjectNumber,
+    job: &JobSpec,
+    initiator: &Initiator,
+    origin: &ProcessOrigin<'_>,
+    adjust: impl FnOnce(Process) -> Process,
+) -> ObjectNumber {
+    let (number, now) = (numbering::next_number(context), context.now());
+    let process = Process {
+        colony,
+        graph: origin.graph,
+        waits_for_parents: origin.waits_for_parents,
+        priority_time: priority_time(now, job.priority),
+        submitted: now,
+        queued: now,
+        deadline: deadline(context.timestamps.cluster_time.0, job.limits.wait_secs),
+        limits: job.limits,
+        tags: ProcessTags {
+            executor_type: ProcessTags::hash(job.placement.executor_type.as_str()),
+            initiator: ProcessTags::hash(initiator.name.as_str()),
+            label: ProcessTags::hash(job.label.as_str()),
+        },
+        placement: Some(job.placement.clone()),
+        ..Process::default()
+    };
+    let process = adjust(process);
+    let body = ProcessBody {
+        initiator: initiator.id,
+        initiator_name: initiator.name.clone(),
+        spec: job.spec.clone(),
+        input: origin.input.to_owned(),
+        arguments: origin.arguments.to_owned(),
+        channels: job.channels.clone(),
+    };
+    queues::put_targets(context.tables, number, &job.executors);
+    let (key, row) = (number.key(), rows::encode(&process));
+    rows::put_with_body(context.tables, JOBS_PROCESSES, &key, &row, &rows::encode(&body));
+    indexes::update_process(context, number, None, Some(&process));
+    number
+}
+
+pub(super) fn assign(context: &mut ApplyContext<'_>, colony: &Name, attempt: AssignAttempt, offer: Resources) -> ActionResult {
+    let (colony, member) = access::member(context.tables, colony, context.sender, true)?;
+    let ColonyMember::Executor(executor) = member else { return Err(JobsRejection::NotAnExecutor.into()) };
+    if let Some(process) = attempts::assigned_by(context.tables, &executor, attempt)
+        && !planted!(AssignTwice)
+    {
+        return Ok(JobsResult::Assigned(process));
+    }
+    let first = queues::first_assignable(context.tables, &executor.value, offer).filter(|_| !colony.value.paused);
+    if let Some(number) = first {
+        start(context, number, executor.number);
+        attempts::record_attempt(context.tables, executor.number, attempt, number);
+    }
+    // Reread the executor, because starting the process changed its running count.
+    let executor: objects::StoredObject<Executor> =
+        objects::get(context.tables, executor.number).expect("the executor was just looked up");
+    objects::update(context.tables, executor.number, &Executor { last_seen: context.now(), ..executor.value });
+    leases::extend_lease(context, executor.number);
+    Ok(match first {
+        Some(process) => JobsResult::Assigned(process),
+        None if colony.value.paused => JobsResult::Paused,
+        None => JobsResult::NoWork,
+    })
+}
+
+pub(super) fn is_running_on(tables: &Tables, process: ObjectNumber, executor: ObjectNumber) -> bool {
+    get_process(tables, process)
+        .is_some_and(|process| process.state == ProcessState::Running && process.executor == Some(executor))
+}
+
+fn start(context: &mut ApplyContext<'_>, number: ObjectNumber, executor: ObjectNumber) {
+    let before = get_process(context.tables, number).expect("a queued process exists");
+    assert!(before.is_ready(), "a queued process must be ready");
+    let started = Process {
+        state: ProcessState::Running,
+        started: context.now(),
+        deadline: if planted!(RunForEver) {
+            0
+        } else {
+            deadline(context.timestamps.cluster_time.0, before.limits.run_secs)
+        },
+        executor: Some(executor),
+        ..before.clone()
+    };
+    indexes::update_process(context, number, Some(&before), Some(&started));
+}
+
+/// Moves a running process back to the waiting state.
+fn requeue(context: &mut ApplyContext<'_>, number: ObjectNumber, before: &Process, retries: u32) {
+    let waiting = Process {
+        state: ProcessState::Waiting,
+        queued: context.now(),
+        started: 0,
+        deadline: deadline(context.timestamps.cluster_time.0, before.limits.wait_secs),
+        executor: None,
+        retries,
+        ..before.clone()
+    };
+    indexes::update_process(context, number, Some(before), Some(&waiting));
+}
+
+pub(super) fn unassign(context: &mut ApplyContext<'_>, process: ObjectNumber, attempt: AssignAttempt) -> ActionResult {
+    let (before, member) = context.process_and_member(process)?;
+    let ColonyMember::Executor(executor) = member else { return Err(JobsRejection::NotAnExecutor.into()) };
+    if attempts::assigned_by(context.tables, &executor, attempt) == Some(process) {
+        requeue(context, process, &before, before.retries);
+    }
+    Ok(JobsResult::Done)
+}
+
+/// Returns the process if the sender runs or ran it.
+fn own_process(context: &ApplyContext<'_>, number: ObjectNumber) -> Result<Process, ActionStop> {
+    let (process, member) = context.process_and_member(number)?;
+    let Some(executor) = process.executor else { return Err(JobsRejection::NotAssigned.into()) };
+    match member {
+        ColonyMember::Executor(member) if member.number == executor => Ok(process),
+        _ => Err(JobsRejection::NotOwner.into()),
+    }
+}
+
+/// Returns the process if the sender is running it.
+pub(super) fn running_process(context: &ApplyContext<'_>, number: ObjectNumber) -> Result<Process, ActionStop> {
+    let process = own_process(context, number)?;
+    if process.state == ProcessState::Running { Ok(process) } else { Err(JobsRejection::NotRunning.into()) }
+}
+
+pub(super) fn set_output(context: &mut ApplyContext<'_>, number: ObjectNumber, output: &str) -> ActionResult {
+    running_process(context, number)?;
+    put_outcome(context.tables, number, &ProcessOutcome::Success { output: output.to_owned() });
+    Ok(JobsResult::Done)
+}
+
+/// Stores the outcome of a process, replacing any previous one.
+pub(super) fn put_outcome(tables: &mut Tables, number: ObjectNumber, outcome: &ProcessOutcome) {
+    let (ProcessOutcome::Success { output: text } | ProcessOutcome::Failure { errors: text }) = outcome;
+    if !text.is_empty() {
+        let key = number.key();
+        rows::put_with_body(tables, JOBS_OUTCOMES, &key, &[], &rows::encode(outcome));
+    }
+}
+
+pub(super) fn close(context: &mut ApplyContext<'_>, number: ObjectNumber, outcome: &ProcessOutcome) -> ActionResult {
+    let before = own_process(context, number)?;
+    match (before.state, outcome) {
+        (ProcessState::Running, _) => {}
+        // A retry by an executor that did not receive the response.
+        (ProcessState::Successful, ProcessOutcome::Success { .. }) => return Ok(JobsResult::Done),
+        _ if planted!(CloseTwice) => {}
+        (state, _) => return Err(JobsRejection::Closed(state).into()),
+    }
+    finish(context, number, &before, outcome);
+    Ok(JobsResult::Done)
+}
+
+/// Closes a process with an outcome, and propagates the effects through its workflow.
+fn finish(context: &mut ApplyContext<'_>, number: ObjectNumber, before: &Process, outcome: &ProcessOutcome) {
+    let state = match outcome {
+        ProcessOutcome::Success { .. } => ProcessState::Successful,
+        ProcessOutcome::Failure { .. } => ProcessState::Failed,
+    };
+    put_outcome(context.tables, number, outcome);
+    record_call(context, before, state);
+    end(context, number, before, state);
+    if before.graph.is_some() {
+        workflows::advance_graph(context, number, before, state);
+    }
+}
+
+/// Moves a process to the given final state.
+pub(super) fn end(context: &mut ApplyContext<'_>, number: ObjectNumber, before: &Process, state: ProcessState) {
+    let ended = Process { state, ended: context.now(), deadline: 0, placement: None, ..before.clone() };
+    if !(planted!(LeaveOutOfHistory) && state == ProcessState::Failed) {
+        backlog::add_to_backlog(context, HistoryItem::Process(number));
+    }
+    indexes::update_process(context, number, Some(before), Some(&ended));
+    space::account_process(context.tables, number, SpaceChange::Add);
+    if super::channels::has_entries(context.tables, number) {
+        let at = deadline(context.timestamps.cluster_time.0, CHANNELS_AFTER_END_SECS);
+        indexes::set_deadline(context.tables, DeadlineClock::Cluster, DeadlineKind::Channels, number, 0, at);
+    }
+}
+
+/// Updates the wait and run time statistics of the function, if the executor has registered it.
+fn record_call(context: &mut ApplyContext<'_>, process: &Process, state: ProcessState) {
+    let executor = process.executor.and_then(|number| objects::get::<Executor>(context.tables, number));
+    let (Some(executor), Some(placement)) = (executor, &process.placement) else { return };
+    let key = Name::keys(&[&executor.value.name, &placement.function]);
+    let function = objects::find::<Function>(context.tables, process.colony, &key);
+    let Some(mut function) = function.filter(|_| state == ProcessState::Successful) else { return };
+    let is_first = function.value.calls == 0;
+    function.value.calls += 1;
+    function.value.wait_time.add(process.started.saturating_sub(process.queued), is_first);
+    function.value.run_time.add(context.now().saturating_sub(process.started), is_first);
+    objects::update(context.tables, function.number, &function.value);
+}
+
+pub(super) fn cancel(context: &mut ApplyContext<'_>, number: ObjectNumber) -> ActionResult {
+    let (before, _) = context.process_and_member(number)?;
+    if before.graph.is_some() {
+        return Err(JobsRejection::InGraph.into());
+    }
+    if before.state.is_closed() {
+        return Err(JobsRejection::Closed(before.state).into());
+    }
+    end(context, number, &before, ProcessState::Cancelled);
+    Ok(JobsResult::Done)
+}
+
+pub(super) fn configure(context: &mut ApplyContext<'_>, settings: JobsSettings) -> ActionResult {
+    let was_enabled = policy::needs_sweeps(context);
+    context.meta.settings = settings;
+    if policy::needs_sweeps(context) && !was_enabled {
+        removal::schedule_sweep(context);
+    }
+    Ok(JobsResult::Done)
+}
+
+/// Expires everything whose deadline has passed at this entry's cluster time.
+pub(super) fn expire(context: &mut ApplyContext<'_>) -> ActionResult {
+    for _ in 0..EXPIRED_PER_COMMAND_MAX {
+        let Some((time, kind, number)) = first_deadline(context.tables, DeadlineClock::Cluster) else { break };
+        if time > context.timestamps.cluster_time.0 {
+            break;
+        }
+        match kind {
+            DeadlineKind::Process => time_out(context, number, "Maximum execution time limit exceeded"),
+            DeadlineKind::Lease => leases::expire_lease(context, number),
+            DeadlineKind::Channels => {
+                indexes::set_deadline(context.tables, DeadlineClock::Cluster, kind, number, time, 0);
+                channels::remove_channels(context.tables, number);
+            }
+            DeadlineKind::Sweep => {
+                indexes::set_deadline(context.tables, DeadlineClock::Cluster, kind, number, time, 0);
+                removal::sweep(context);
+            }
+            // These are started by their own commands, which may need to load bodies.
+            DeadlineKind::Generator | DeadlineKind::Cron => break,
+        }
+    }
+    Ok(JobsResult::Done)
+}
+
+fn first_deadline(tables: &Tables, clock: DeadlineClock) -> Option<(u64, DeadlineKind, ObjectNumber)> {
+    let keys = rows::keys_with_prefix(tables, JOBS_DEADLINES, &[clock as u8], 1);
+    keys.first().and_then(|key| parse_deadline(key))
+}
+
+/// Handles a process that waited or ran for too long. `reason` is the error recorded if it was running.
+pub(super) fn time_out(context: &mut ApplyContext<'_>, number: ObjectNumber, reason: &str) {
+    let before = get_process(context.tables, number).expect("a process with a deadline exists");
+    let failure = |message: &str| ProcessOutcome::Failure { errors: format!("[\"{message}\"]") };
+    let may_retry = u32::try_from(before.limits.retries).map_or(true, |retries| before.retries < retries);
+    match before.state {
+        ProcessState::Running if may_retry => requeue(context, number, &before, before.retries.saturating_add(1)),
+        ProcessState::Running => finish(context, number, &before, &failure(reason)),
+        _ => finish(context, number, &before, &failure("Maximum waiting time limit exceeded")),
+    }
+}
+
+/// Requeues an executor's running processes and removes the executor from its colony.
+pub(super) fn unregister(context: &mut ApplyContext<'_>, executor: &objects::StoredObject<Executor>) {
+    for number in executors::processes_run_by(context.tables, executor) {
+        let before = get_process(context.tables, number).expect("the process was just looked up");
+        requeue(context, number, &before, before.retries);
+    }
+    colonies::remove_functions(context.tables, executor.value.colony, &executor.value.name);
+    let identity = access::identity_key(executor.value.id, executor.value.colony);
+    context.tables.remove(super::tables::JOBS_IDENTITIES, &identity);
+    let unregistered = Executor { state: ExecutorState::Unregistered, running: 0, ..executor.value.clone() };
+    objects::update(context.tables, executor.number, &unregistered);
+}
+
+pub(super) fn pause(context: &mut ApplyContext<'_>, colony: &Name, paused: bool) -> ActionResult {
+    let result = colonies::change_colony(context, colony, |colony| colony.paused = paused)?;
+    if let (JobsResult::Stored(colony), false) = (&result, paused) {
+        context.events.push(JobsEvent { colony: *colony, kind: JobsEventKind::Resumed });
+    }
+    Ok(result)
+}
+
+/// Returns the cutoff time: an executor last seen before it is stale.
+pub(super) fn stale_before(context: &ApplyContext<'_>) -> Option<u64> {
+    let secs = u64::from(context.meta.settings.stale_after_secs);
+    (secs > 0).then(|| context.now().saturating_sub(secs * NANOS_PER_SECOND))
+}

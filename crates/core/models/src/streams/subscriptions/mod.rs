@@ -1,0 +1,33 @@
+//! Persistent subscriptions: consumers that share the events of a stream. Each event is delivered to one
+//! consumer at a time, until it is settled.
+//!
+//! All state is in the log: the consumers, the deliveries and their outcomes. A leader change therefore loses
+//! and repeats nothing. The model does not choose consumers. The API layer, which knows the filters and
+//! strategies, proposes a *dispatch* that assigns events to consumers. A dispatch that conflicts with an
+//! earlier one has no effect.
+//!
+//! Invariants:
+//!
+//! - Each event of a subscription is either settled, in flight to one consumer, waiting for redelivery, or
+//!   not yet delivered.
+//! - A settled event is never delivered again.
+//! - A consumer whose node's session has expired holds no events.
+
+mod apply;
+mod command;
+mod deadlines;
+mod query;
+mod rows;
+
+pub(super) use apply::SubscriptionContext;
+pub use command::{
+    SubscriptionStart, Dispatch, Delivery, SubscriptionCommand, SubscriptionName, SubscriptionResult, DeliverySource, DeliveryOutcome, DeliveryPosition, SubscriptionSettings, NodeSession, Settlement,
+};
+pub(super) use deadlines::SubscriptionDeadlines;
+pub use query::{checkpoint, consumer, consumers, find, first_consumer, get_subscription, list_subscriptions, waiting};
+pub use rows::{Consumer, SUBSCRIPTION_BYTES_MAX, PersistentSubscription, InFlightEvent, WaitingEvent};
+
+/// How long a node's session lasts after it was renewed, in nanoseconds of cluster time.
+pub const SESSION_NANOS: u64 = 15_000_000_000;
+/// The maximum number of events in flight to one consumer.
+pub const IN_FLIGHT_MAX: u32 = 5000;
