@@ -77,7 +77,7 @@ pub use quorate_ids::{ClusterId, MemberId};
 pub use quorate_member::{MemberHandle, InitialState, JoinConfig, ListenAddress};
 pub use quorate_net::listener::WebRules;
 pub use quorate_replica::RequestError;
-pub use quorate_replica::joining::{Admits, Admitted, JoinError, JoinRefusal};
+pub use quorate_replica::joining::{JoinPolicy, AdmittedMember, JoinError, JoinRejection};
 pub use quorate_server::cluster::{ClusterError, Founder};
 pub use quorate_server::data_dir::DataDirError;
 pub use quorate_server::marker::MarkerError;

@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use jiff::Timestamp;
 use quorate_member::EventReceiver;
-use quorate_replica::Event;
-use quorate_replica::event::{MembershipChange, Observation, Peer};
+use quorate_replica::MemberEvent;
+use quorate_replica::event::{MembershipChange, Observation, PeerInfo};
 
 /// Where lines go.
 pub trait Sink: Send + Sync + 'static {
@@ -63,11 +63,11 @@ impl Console {
         while let Some(event) = events.wait() {
             // A node that is joined begins anew in another cluster, and for people it is still the same one.
             match &event {
-                Event::InitialConfiguration { .. } => {
+                MemberEvent::InitialConfiguration { .. } => {
                     again = begun;
                     begun = true;
                 }
-                Event::Consensus(Observation::Follower { leader: None }) => {}
+                MemberEvent::Consensus(Observation::Follower { leader: None }) => {}
                 _ => again = false,
             }
             if again {
@@ -84,79 +84,79 @@ impl Console {
     }
 
     /// An event's line: how much it matters, and what it says.
-    fn line(&self, event: &Event) -> (&'static str, String) {
+    fn line(&self, event: &MemberEvent) -> (&'static str, String) {
         let address =
-            |peer: &Option<Peer>| peer.as_ref().map(|peer| field(&peer.address)).unwrap_or_default();
+            |peer: &Option<PeerInfo>| peer.as_ref().map(|peer| field(&peer.address)).unwrap_or_default();
         match event {
-            Event::InitialConfiguration { index, servers } => {
+            MemberEvent::InitialConfiguration { index, servers } => {
                 ("INFO", format!("initial configuration: index={index} servers={}", field(&list(servers))))
             }
-            Event::Consensus(Observation::Follower { leader }) => {
+            MemberEvent::Consensus(Observation::Follower { leader }) => {
                 let (node, leader) = (self.node("Follower"), address(leader));
                 ("INFO", format!("entering follower state: follower={node} leader={leader}"))
             }
-            Event::Consensus(Observation::ElectionTimeout { again: true, .. }) => {
+            MemberEvent::Consensus(Observation::ElectionTimeout { again: true, .. }) => {
                 ("WARN", "Election timeout reached, restarting election".to_owned())
             }
-            Event::Consensus(Observation::ElectionTimeout { last_leader, again: false }) => {
+            MemberEvent::Consensus(Observation::ElectionTimeout { last_leader, again: false }) => {
                 let last = address(last_leader);
                 ("WARN", format!("heartbeat timeout reached, starting election: last-leader={last}"))
             }
-            Event::Consensus(Observation::Candidate { term }) => {
+            MemberEvent::Consensus(Observation::Candidate { term }) => {
                 ("INFO", format!("entering candidate state: node={} term={term}", self.node("Candidate")))
             }
-            Event::Consensus(Observation::VotesNeeded { needed }) => {
+            MemberEvent::Consensus(Observation::VotesNeeded { needed }) => {
                 ("DEBUG", format!("votes: needed={needed}"))
             }
-            Event::Consensus(Observation::VoteGranted { from, term, tally }) => {
+            MemberEvent::Consensus(Observation::VoteGranted { from, term, tally }) => {
                 ("DEBUG", format!("vote granted: from={} term={term} tally={tally}", name(from)))
             }
-            Event::Consensus(Observation::VoteRejected { from, term }) => {
+            MemberEvent::Consensus(Observation::VoteRejected { from, term }) => {
                 ("DEBUG", format!("vote refused: from={} term={term}", name(from)))
             }
-            Event::Consensus(Observation::ElectionWon { tally }) => {
+            MemberEvent::Consensus(Observation::ElectionWon { tally }) => {
                 ("INFO", format!("election won: tally={tally}"))
             }
-            Event::Consensus(Observation::Leader { .. }) => {
+            MemberEvent::Consensus(Observation::Leader { .. }) => {
                 ("INFO", format!("entering leader state: leader={}", self.node("Leader")))
             }
-            Event::UpdatingConfiguration { change, server, servers } => {
+            MemberEvent::UpdatingConfiguration { change, server, servers } => {
                 ("INFO", updating(*change, server, servers))
             }
-            Event::AddedPeer { peer } => {
+            MemberEvent::AddedPeer { peer } => {
                 ("INFO", format!("added peer, starting replication: peer={}", name(peer)))
             }
-            Event::RemovedPeer { peer, last } => {
+            MemberEvent::RemovedPeer { peer, last } => {
                 let name = name(peer);
                 ("INFO", format!("removed peer, stopping replication: peer={name} last-index={last}"))
             }
-            Event::Consensus(Observation::AppendRejected { peer, next }) => {
+            MemberEvent::Consensus(Observation::AppendRejected { peer, next }) => {
                 let peer = server(peer);
                 ("WARN", format!("appendEntries rejected, sending older logs: peer={peer} next={next}"))
             }
-            Event::Consensus(Observation::Pipelining { peer }) => {
+            MemberEvent::Consensus(Observation::Pipelining { peer }) => {
                 ("INFO", format!("pipelining replication: peer={}", server(peer)))
             }
-            Event::Consensus(Observation::PreviousMissing { previous, last }) => (
+            MemberEvent::Consensus(Observation::PreviousMissing { previous, last }) => (
                 "WARN",
                 format!(
                     "failed to get previous log: previous-index={previous} last-index={last} error=\"log not found\""
                 ),
             ),
-            Event::Consensus(Observation::PreviousDiffers { local_term: ours, leader_term: theirs, .. }) => {
+            MemberEvent::Consensus(Observation::PreviousDiffers { local_term: ours, leader_term: theirs, .. }) => {
                 ("WARN", format!("previous log term mis-match: ours={ours} remote={theirs}"))
             }
-            Event::Lost { count } | Event::Consensus(Observation::Lost { count }) => {
+            MemberEvent::Lost { count } | MemberEvent::Consensus(Observation::Lost { count }) => {
                 ("WARN", format!("events came too fast to be shown: count={count}"))
             }
         }
     }
 }
 
-fn updating(change: MembershipChange, server: &Peer, servers: &[Peer]) -> String {
+fn updating(change: MembershipChange, server: &PeerInfo, servers: &[PeerInfo]) -> String {
     let (command, address) = match change {
         // Whoever is to vote is brought up to date first.
-        MembershipChange::AddLearner(_) if server.wants_vote => ("AddStaging", field(&server.address)),
+        MembershipChange::AddLearner(_) if server.auto_promote => ("AddStaging", field(&server.address)),
         MembershipChange::AddLearner(_) => ("AddNonvoter", field(&server.address)),
         MembershipChange::AddVoter(_) => ("AddStaging", field(&server.address)),
         MembershipChange::Promote(_) => ("Promote", field(&server.address)),
@@ -186,20 +186,20 @@ pub(super) fn servers<'a>(all: impl Iterator<Item = (bool, &'a str, &'a str)>) -
 }
 
 /// Whether a node votes, or will as soon as it is up to date.
-fn votes(peer: &Peer) -> bool {
-    !peer.is_learner || peer.wants_vote
+fn votes(peer: &PeerInfo) -> bool {
+    !peer.is_learner || peer.auto_promote
 }
 
-fn list(peers: &[Peer]) -> String {
+fn list(peers: &[PeerInfo]) -> String {
     servers(peers.iter().map(|peer| (votes(peer), &*peer.name, &*peer.address)))
 }
 
-fn server(peer: &Peer) -> String {
+fn server(peer: &PeerInfo) -> String {
     field(&format!("{{{} {} {}}}", suffrage(votes(peer)), peer.name, peer.address))
 }
 
 /// The name of a node; its id as long as it has none.
-fn name(peer: &Peer) -> String {
+fn name(peer: &PeerInfo) -> String {
     if peer.name.is_empty() { peer.id.to_string() } else { field(&peer.name) }
 }
 
@@ -224,13 +224,13 @@ mod tests {
 
     use super::*;
 
-    fn peer(number: u64, is_learner: bool) -> Peer {
+    fn peer(number: u64, is_learner: bool) -> PeerInfo {
         let address = format!("127.0.0.1:{}", 8999 + number);
         let name = format!("n{number}");
-        Peer { id: MemberId(number), name, address, is_learner, wants_vote: false }
+        PeerInfo { id: MemberId(number), name, address, is_learner, auto_promote: false }
     }
 
-    fn shown(event: &Event) -> String {
+    fn shown(event: &MemberEvent) -> String {
         let console = Console::new(Arc::new(Quiet), "127.0.0.1:9000".to_owned());
         let (level, text) = console.line(event);
         format!("[{level}] raft: {text}")
@@ -239,41 +239,41 @@ mod tests {
     #[test]
     fn raft_tells_in_the_words_that_people_know() {
         let n2 = peer(2, false);
-        let staged = Peer { wants_vote: true, ..peer(2, true) };
+        let staged = PeerInfo { auto_promote: true, ..peer(2, true) };
         for (event, expected) in [
             (
-                Event::InitialConfiguration { index: LogIndex(0), servers: vec![] },
+                MemberEvent::InitialConfiguration { index: LogIndex(0), servers: vec![] },
                 "[INFO] raft: initial configuration: index=0 servers=[]",
             ),
             (
-                Event::Consensus(Observation::Follower { leader: None }),
+                MemberEvent::Consensus(Observation::Follower { leader: None }),
                 "[INFO] raft: entering follower state: follower=\"Node at 127.0.0.1:9000 [Follower]\" leader=",
             ),
             (
-                Event::Consensus(Observation::Follower { leader: Some(n2.clone()) }),
+                MemberEvent::Consensus(Observation::Follower { leader: Some(n2.clone()) }),
                 "[INFO] raft: entering follower state: follower=\"Node at 127.0.0.1:9000 [Follower]\" \
                  leader=127.0.0.1:9001",
             ),
             (
-                Event::Consensus(Observation::ElectionTimeout { last_leader: None, again: false }),
+                MemberEvent::Consensus(Observation::ElectionTimeout { last_leader: None, again: false }),
                 "[WARN] raft: heartbeat timeout reached, starting election: last-leader=",
             ),
             (
-                Event::Consensus(Observation::Candidate { term: Term(2) }),
+                MemberEvent::Consensus(Observation::Candidate { term: Term(2) }),
                 "[INFO] raft: entering candidate state: node=\"Node at 127.0.0.1:9000 [Candidate]\" term=2",
             ),
-            (Event::Consensus(Observation::VotesNeeded { needed: 1 }), "[DEBUG] raft: votes: needed=1"),
+            (MemberEvent::Consensus(Observation::VotesNeeded { needed: 1 }), "[DEBUG] raft: votes: needed=1"),
             (
-                Event::Consensus(Observation::VoteGranted { from: peer(1, false), term: Term(2), tally: 1 }),
+                MemberEvent::Consensus(Observation::VoteGranted { from: peer(1, false), term: Term(2), tally: 1 }),
                 "[DEBUG] raft: vote granted: from=n1 term=2 tally=1",
             ),
-            (Event::Consensus(Observation::ElectionWon { tally: 1 }), "[INFO] raft: election won: tally=1"),
+            (MemberEvent::Consensus(Observation::ElectionWon { tally: 1 }), "[INFO] raft: election won: tally=1"),
             (
-                Event::Consensus(Observation::Leader { term: Term(2) }),
+                MemberEvent::Consensus(Observation::Leader { term: Term(2) }),
                 "[INFO] raft: entering leader state: leader=\"Node at 127.0.0.1:9000 [Leader]\"",
             ),
             (
-                Event::UpdatingConfiguration {
+                MemberEvent::UpdatingConfiguration {
                     change: MembershipChange::AddLearner(n2.id),
                     server: staged.clone(),
                     servers: vec![peer(1, false), staged.clone()],
@@ -283,7 +283,7 @@ mod tests {
                  Address:127.0.0.1:9001}]\"",
             ),
             (
-                Event::UpdatingConfiguration {
+                MemberEvent::UpdatingConfiguration {
                     change: MembershipChange::AddLearner(n2.id),
                     server: peer(2, true),
                     servers: vec![peer(1, false), peer(2, true)],
@@ -292,17 +292,17 @@ mod tests {
                  servers=\"[{Suffrage:Voter ID:n1 Address:127.0.0.1:9000} {Suffrage:Nonvoter ID:n2 \
                  Address:127.0.0.1:9001}]\"",
             ),
-            (Event::AddedPeer { peer: n2.clone() }, "[INFO] raft: added peer, starting replication: peer=n2"),
+            (MemberEvent::AddedPeer { peer: n2.clone() }, "[INFO] raft: added peer, starting replication: peer=n2"),
             (
-                Event::Consensus(Observation::AppendRejected { peer: staged, next: LogIndex(3) }),
+                MemberEvent::Consensus(Observation::AppendRejected { peer: staged, next: LogIndex(3) }),
                 "[WARN] raft: appendEntries rejected, sending older logs: peer=\"{Voter n2 127.0.0.1:9001}\" next=3",
             ),
             (
-                Event::Consensus(Observation::Pipelining { peer: n2 }),
+                MemberEvent::Consensus(Observation::Pipelining { peer: n2 }),
                 "[INFO] raft: pipelining replication: peer=\"{Voter n2 127.0.0.1:9001}\"",
             ),
             (
-                Event::Consensus(Observation::PreviousMissing { previous: LogIndex(3), last: LogIndex(2) }),
+                MemberEvent::Consensus(Observation::PreviousMissing { previous: LogIndex(3), last: LogIndex(2) }),
                 "[WARN] raft: failed to get previous log: previous-index=3 last-index=2 error=\"log not found\"",
             ),
         ] {
@@ -327,16 +327,16 @@ mod tests {
     #[test]
     fn a_node_that_is_joined_does_not_begin_a_second_time() {
         let (observer, events) = quorate_member::observer(16);
-        let initial = |servers| Event::InitialConfiguration { index: LogIndex(0), servers };
+        let initial = |servers| MemberEvent::InitialConfiguration { index: LogIndex(0), servers };
         for event in [
             initial(vec![]),
-            Event::Consensus(Observation::Follower { leader: None }),
-            Event::Consensus(Observation::Leader { term: Term(2) }),
+            MemberEvent::Consensus(Observation::Follower { leader: None }),
+            MemberEvent::Consensus(Observation::Leader { term: Term(2) }),
             initial(vec![peer(1, false)]),
-            Event::Consensus(Observation::Follower { leader: None }),
-            Event::Consensus(Observation::PreviousMissing { previous: LogIndex(3), last: LogIndex(0) }),
-            Event::Consensus(Observation::Follower { leader: Some(peer(1, false)) }),
-            Event::Consensus(Observation::Follower { leader: None }),
+            MemberEvent::Consensus(Observation::Follower { leader: None }),
+            MemberEvent::Consensus(Observation::PreviousMissing { previous: LogIndex(3), last: LogIndex(0) }),
+            MemberEvent::Consensus(Observation::Follower { leader: Some(peer(1, false)) }),
+            MemberEvent::Consensus(Observation::Follower { leader: None }),
         ] {
             observer.notify(event);
         }
@@ -361,14 +361,14 @@ mod tests {
 
     #[test]
     fn a_name_cannot_pass_for_a_line_or_a_field() {
-        let forged = Peer { name: "n2\nfrom=n9 tally=5".to_owned(), ..peer(2, true) };
-        let line = shown(&Event::Consensus(Observation::VoteGranted {
+        let forged = PeerInfo { name: "n2\nfrom=n9 tally=5".to_owned(), ..peer(2, true) };
+        let line = shown(&MemberEvent::Consensus(Observation::VoteGranted {
             from: forged.clone(),
             term: Term(2),
             tally: 1,
         }));
         assert_eq!(line, "[DEBUG] raft: vote granted: from=\"n2\\nfrom=n9 tally=5\" term=2 tally=1");
-        assert!(!shown(&Event::Consensus(Observation::Pipelining { peer: forged })).contains('\n'));
+        assert!(!shown(&MemberEvent::Consensus(Observation::Pipelining { peer: forged })).contains('\n'));
         assert_eq!(one_line("a\r\nb"), "a\u{fffd}\u{fffd}b");
     }
 

@@ -11,7 +11,7 @@ use quorate_models::keys::{
     self, Command, DeleteRange, Keys, KeysError, ScanProgress, Put, RANGE_SLICE_KEYS, RangeEnd, RangeQuery,
     RangeResume, KeysResult, range_slice, resolve_revision,
 };
-use quorate_replica::Applied;
+use quorate_replica::AppliedResult;
 use serde_json::json;
 
 use super::members::http_address;
@@ -69,7 +69,7 @@ impl Shared {
     }
 
     /// Has a command carried out; a refusal of the model is an error.
-    pub(super) async fn propose(&self, command: &Command) -> Result<Applied<KeysResult>, Answer> {
+    pub(super) async fn propose(&self, command: &Command) -> Result<AppliedResult<KeysResult>, Answer> {
         let command = keys::encode(command);
         let bytes_max = self.config.request_bytes_max;
         if command.len() > bytes_max {

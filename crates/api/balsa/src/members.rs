@@ -6,8 +6,8 @@ use http::StatusCode;
 use quorate_api_etcd3::ETCD_VERSION;
 use quorate_ids::MemberId;
 use quorate_models::keys;
-use quorate_replica::joining::{JoinError, JoinRefusal};
-use quorate_replica::{Member, MembershipRefusal, MembershipRequest, RequestError};
+use quorate_replica::joining::{JoinError, JoinRejection};
+use quorate_replica::{Member, MembershipRejection, MembershipRequest, RequestError};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -94,15 +94,15 @@ pub(super) fn http_address(member: &Member) -> String {
 fn join_failed(error: JoinError) -> Answer {
     match error {
         JoinError::Unreachable { .. } => Answer::error(StatusCode::BAD_GATEWAY, error),
-        JoinError::Refused(JoinRefusal::Nameless) => Answer::bad_request(&error.to_string()),
-        JoinError::Refused(
-            refusal @ JoinRefusal::Cluster(
-                MembershipRefusal::InProgress
-                | MembershipRefusal::TooManyJoining
-                | MembershipRefusal::Unhealthy,
+        JoinError::Rejected(JoinRejection::MissingNameOrUrl) => Answer::bad_request(&error.to_string()),
+        JoinError::Rejected(
+            refusal @ JoinRejection::Cluster(
+                MembershipRejection::InProgress
+                | MembershipRejection::TooManyJoining
+                | MembershipRejection::Unhealthy,
             ),
         ) => Answer::error(StatusCode::SERVICE_UNAVAILABLE, format!("{refusal}; try again")),
-        JoinError::Refused(refusal) => Answer::conflict(refusal),
+        JoinError::Rejected(refusal) => Answer::conflict(refusal),
         JoinError::Request(error) => error.into(),
     }
 }
@@ -189,11 +189,11 @@ impl Shared {
         };
         match self.remove(id).await {
             Ok(()) => Ok(Answer::ok(&json!({ "removed": id.to_string(), "members": self.all_shown() }))),
-            Err(RequestError::Refused { reason: MembershipRefusal::NotFound }) => {
+            Err(RequestError::Rejected { reason: MembershipRejection::NotFound }) => {
                 Err(Answer::error(StatusCode::NOT_FOUND, "there is no such node in this cluster any more"))
             }
-            Err(RequestError::Refused {
-                reason: reason @ (MembershipRefusal::InProgress | MembershipRefusal::Unhealthy),
+            Err(RequestError::Rejected {
+                reason: reason @ (MembershipRejection::InProgress | MembershipRejection::Unhealthy),
             }) => Err(Answer::error(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}; try again"))),
             Err(error) => Err(error.into()),
         }
@@ -209,10 +209,10 @@ impl Shared {
             };
             let passes = matches!(
                 refusal,
-                RequestError::Refused {
-                    reason: MembershipRefusal::NotEnoughStarted
-                        | MembershipRefusal::Unhealthy
-                        | MembershipRefusal::InProgress
+                RequestError::Rejected {
+                    reason: MembershipRejection::NotEnoughStarted
+                        | MembershipRejection::Unhealthy
+                        | MembershipRejection::InProgress
                 }
             );
             if !passes || Instant::now() > deadline {

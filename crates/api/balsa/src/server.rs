@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_api_etcd3::server::default_apis;
 use quorate_member::{MemberHandle, JoinConfig, Observer, RunningMember, observer};
 use quorate_net::listener::{Face, Faces};
-use quorate_replica::joining::Admits;
+use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
 use quorate_server::data_dir::refuse;
 use quorate_server::plan::{ConfigError, Plan};
@@ -112,9 +112,9 @@ impl Settings {
         config.member.checkpoint_entries = self.snapshot_entries;
         config.member.learners_max = LEARNERS_MAX;
         config.member.join_policy = match self.closed {
-            false => Admits::Anyone,
-            true if self.token.is_some() => Admits::Named,
-            true => Admits::Added,
+            false => JoinPolicy::Anyone,
+            true if self.token.is_some() => JoinPolicy::Named,
+            true => JoinPolicy::AddedOnly,
         };
         config
     }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use quorate_models::jobs::{self, JobsEvent, Executor, JobsEventKind, Name, Resources, ObjectNumber, Process};
-use quorate_replica::Visible;
+use quorate_replica::VisibleState;
 use tokio::sync::{Notify, broadcast, watch};
 
 use super::Shared;
@@ -191,7 +191,7 @@ impl State {
 }
 
 /// Hands out what happens until the face is gone.
-pub(super) async fn run(shared: Weak<Shared>, mut visible: watch::Receiver<Visible>) {
+pub(super) async fn run(shared: Weak<Shared>, mut visible: watch::Receiver<VisibleState>) {
     let Some(waited_in) = shared.upgrade().map(|shared| Arc::clone(&shared.lobby.waited_in)) else { return };
     let hand_out = |shared: Arc<Shared>| {
         shared.lobby.hand_out(&shared);

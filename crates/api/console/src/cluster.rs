@@ -14,7 +14,7 @@ use quorate_member::MemberHandle;
 use quorate_models::keys;
 use quorate_net::listener::{Body, outgoing};
 use quorate_replica::Member;
-use quorate_replica::joining::Vitals;
+use quorate_replica::joining::PeerStatus;
 use serde_json::{Value, json};
 
 /// Between two samples; the first ones follow each other sooner.
@@ -56,10 +56,10 @@ async fn ask_all(handle: &MemberHandle) -> Value {
     Value::Object(peers.chain([own]).collect())
 }
 
-fn shown(id: MemberId, vitals: &Vitals, committed: u64) -> (String, Value) {
+fn shown(id: MemberId, vitals: &PeerStatus, committed: u64) -> (String, Value) {
     let figures = json!({
         "version": vitals.version,
-        "trouble": vitals.trouble,
+        "trouble": vitals.problem,
         "applied": vitals.applied,
         "lag": committed.saturating_sub(vitals.applied),
         "data": vitals.data_bytes,

@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, request};
 use quorate_ids::{LogIndex, Term, TreeIndex};
 use quorate_models::tree::{self, Tree};
 use quorate_net::listener::{Body, JSON};
-use quorate_replica::Applied;
+use quorate_replica::AppliedResult;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::auth::{self, Need};
@@ -286,7 +286,7 @@ impl Thread {
     }
 
     /// Carries a command out: answered once it is committed and applied here.
-    pub(super) async fn propose(&self, command: &tree::Command) -> Result<Applied<tree::TreeResult>, Error> {
+    pub(super) async fn propose(&self, command: &tree::Command) -> Result<AppliedResult<tree::TreeResult>, Error> {
         // Before the first change, not beside it: the task that does so at the start may be slower.
         if let Some(begin) = self.shared.beginning() {
             let begun = self.handle().propose::<Tree>(tree::encode(&begin)).await;
@@ -297,17 +297,17 @@ impl Thread {
     }
 
     /// The same for a command that changes a node: the event, with its values.
-    pub(super) async fn change(&self, command: &tree::Command) -> Result<Applied<tree::TreeEvent>, Error> {
+    pub(super) async fn change(&self, command: &tree::Command) -> Result<AppliedResult<tree::TreeEvent>, Error> {
         let applied = self.propose(command).await?;
         self.changed(applied).await
     }
 
-    async fn changed(&self, applied: Applied<tree::TreeResult>) -> Result<Applied<tree::TreeEvent>, Error> {
-        let Applied { index, term, reply, pin } = applied;
+    async fn changed(&self, applied: AppliedResult<tree::TreeResult>) -> Result<AppliedResult<tree::TreeEvent>, Error> {
+        let AppliedResult { index, term, reply, pin } = applied;
         match reply {
             tree::TreeResult::Changed(event) => {
                 let reply = self.loaded(&event).await?;
-                Ok(Applied { index, term, reply, pin })
+                Ok(AppliedResult { index, term, reply, pin })
             }
             tree::TreeResult::Rejected { index, error } => Err(Error::from(error).at(index.0)),
             other => Err(Error::new(RAFT_INTERNAL, "the answer is not one of a change").at(other.index().0)),
@@ -344,7 +344,7 @@ impl Thread {
         head: &request::Parts,
         need: &Need,
         command: tree::Command,
-    ) -> Result<Applied<tree::TreeEvent>, Error> {
+    ) -> Result<AppliedResult<tree::TreeEvent>, Error> {
         let mut command = Box::new(command);
         for _ in 0..auth::TRIES_MAX {
             let authority = self.authorise(head, need).await?;
@@ -378,7 +378,7 @@ impl Thread {
         let no_file = if self.dialect() == Dialect::V04 { "/" } else { "" };
         let command = command(self.dialect(), path, write.change);
         let changed = self.change_for(head, need, command).await;
-        let Applied { index, term, reply: event, .. } = changed.map_err(|error| match error.code {
+        let AppliedResult { index, term, reply: event, .. } = changed.map_err(|error| match error.code {
             ROOT_READ_ONLY if compares_root => Error::new(NOT_A_FILE, no_file).at(error.index),
             _ => error,
         })?;

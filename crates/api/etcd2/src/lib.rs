@@ -44,7 +44,7 @@ use quorate_net::listener::{
     Answering, Api, Body, BodyBudget, Face, RequestBody, Stopping, TEXT, ThreadFace, reply,
 };
 use quorate_net::passwords::{COST_DEFAULT, Passwords};
-use quorate_replica::{RequestError, Visible};
+use quorate_replica::{RequestError, VisibleState};
 use tokio::sync::Semaphore;
 
 use self::errors::Error;
@@ -228,7 +228,7 @@ impl Face for Etcd2 {
 /// What one net thread has.
 struct Thread {
     shared: Arc<Shared>,
-    visible: tokio::sync::watch::Receiver<Visible>,
+    visible: tokio::sync::watch::Receiver<VisibleState>,
     watchers: Arc<watch::Watchers>,
     stopping: Stopping,
 }

@@ -8,7 +8,7 @@ use quorate_net::HttpStatus as _;
 use quorate_net::forms::media_type;
 use quorate_net::listener::{Body, JSON, RequestBody, Share, not_allowed, reply};
 use quorate_replica::membership::member_id;
-use quorate_replica::{Member, MembershipRefusal, MembershipRequest, RequestError};
+use quorate_replica::{Member, MembershipRejection, MembershipRequest, RequestError};
 
 use super::auth::{Need, Refused};
 use super::json::{array, quoted};
@@ -21,10 +21,10 @@ const REQUEST_BYTES_MAX: usize = 64 * 1024;
 impl From<RequestError> for Refused {
     fn from(error: RequestError) -> Self {
         let (status, message) = match &error {
-            RequestError::Refused { reason } => match reason {
-                MembershipRefusal::NotFound => (StatusCode::NOT_FOUND, error.to_string()),
-                MembershipRefusal::IdExists => (StatusCode::CONFLICT, "membership: ID exists".into()),
-                MembershipRefusal::PeerUrlExists => {
+            RequestError::Rejected { reason } => match reason {
+                MembershipRejection::NotFound => (StatusCode::NOT_FOUND, error.to_string()),
+                MembershipRejection::IdExists => (StatusCode::CONFLICT, "membership: ID exists".into()),
+                MembershipRejection::PeerUrlExists => {
                     (StatusCode::CONFLICT, "membership: peerURL exists".into())
                 }
                 _ => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
@@ -116,12 +116,12 @@ impl Thread {
                 *response.status_mut() = StatusCode::NO_CONTENT;
                 Ok(response)
             }
-            Err(RequestError::Refused { reason: MembershipRefusal::NotFound })
+            Err(RequestError::Rejected { reason: MembershipRejection::NotFound })
                 if self.handle().was_removed(id) =>
             {
                 Err(Refused(StatusCode::GONE, format!("Member permanently removed: {id}")))
             }
-            Err(RequestError::Refused { reason: MembershipRefusal::NotFound }) => Err(unknown()),
+            Err(RequestError::Rejected { reason: MembershipRejection::NotFound }) => Err(unknown()),
             Err(error) => Err(error.into()),
         }
     }

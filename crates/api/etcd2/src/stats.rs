@@ -6,7 +6,7 @@ use http::{Response, StatusCode, request};
 use quorate_ids::MemberId;
 use quorate_models::tree;
 use quorate_net::listener::{Body, JSON, TEXT, reply};
-use quorate_replica::{AppendStatistics, Flow, FollowerStatistics};
+use quorate_replica::{AppendStatistics, MessageFlow, FollowerStatistics};
 
 use super::errors::{Error, RAFT_INTERNAL};
 use super::json::quoted;
@@ -18,7 +18,7 @@ pub(super) fn unix_nanos(time: SystemTime) -> u64 {
 }
 
 /// The fields of one direction. As theirs, a rate is left out where there is none.
-fn flow(direction: &str, flow: &Flow) -> String {
+fn flow(direction: &str, flow: &MessageFlow) -> String {
     let mut fields = format!(",\"{direction}AppendRequestCnt\":{}", flow.count);
     if let Some(rate) = &flow.rate {
         let (messages, bytes) = (rate.messages_per_second, rate.bytes_per_second);

@@ -13,7 +13,7 @@ use quorate_ids::TreeIndex;
 use quorate_member::MemberHandle;
 use quorate_models::tree::{self, FeedEvent, HistorySearch, WatchId, WatchSet};
 use quorate_net::listener::{Body, Outgoing, outgoing};
-use quorate_replica::Visible;
+use quorate_replica::VisibleState;
 use tokio::sync::Notify;
 
 use super::errors::{DURING_ELECTION, Error, RAFT_INTERNAL};
@@ -75,7 +75,7 @@ impl Watchers {
     pub(super) async fn run(
         self: Arc<Self>,
         handle: MemberHandle,
-        mut visible: tokio::sync::watch::Receiver<Visible>,
+        mut visible: tokio::sync::watch::Receiver<VisibleState>,
     ) {
         loop {
             while self.hand_out(&handle) {

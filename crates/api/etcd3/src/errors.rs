@@ -5,7 +5,7 @@ use std::ops::Deref;
 use quorate_models::keys::KeysError;
 use quorate_net::grpc;
 use quorate_net::listener::NoRoom;
-use quorate_replica::{MembershipRefusal, RequestError};
+use quorate_replica::{MembershipRejection, RequestError};
 
 pub use quorate_net::grpc::Code;
 
@@ -121,16 +121,16 @@ pub const WATCH_EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 impl From<RequestError> for Status {
     fn from(error: RequestError) -> Self {
         match error {
-            RequestError::NoLeader | RequestError::Moving => NO_LEADER,
+            RequestError::NoLeader | RequestError::JoiningOtherCluster => NO_LEADER,
             RequestError::LeaderChanged => LEADER_CHANGED,
             RequestError::TimedOut | RequestError::Replaying => TIMED_OUT,
             RequestError::Overloaded => TOO_MANY_REQUESTS,
             RequestError::TooLarge { .. } => REQUEST_TOO_LARGE,
-            RequestError::PieceLost => PIECE_LOST,
+            RequestError::ChunkLost => PIECE_LOST,
             RequestError::NoSpace => NO_SPACE,
             RequestError::Stopped { .. } => STOPPED,
-            RequestError::TooNew => TOO_NEW,
-            RequestError::Refused { reason } => reason.into(),
+            RequestError::UnsupportedCommand => TOO_NEW,
+            RequestError::Rejected { reason } => reason.into(),
         }
     }
 }
@@ -142,28 +142,28 @@ impl From<NoRoom> for Status {
     }
 }
 
-impl From<MembershipRefusal> for Status {
-    fn from(refusal: MembershipRefusal) -> Self {
+impl From<MembershipRejection> for Status {
+    fn from(refusal: MembershipRejection) -> Self {
         match refusal {
-            MembershipRefusal::NotFound => MEMBER_NOT_FOUND,
-            MembershipRefusal::IdExists => MEMBER_EXISTS,
-            MembershipRefusal::PeerUrlExists => PEER_URL_EXISTS,
-            MembershipRefusal::NotLearner => NOT_LEARNER,
-            MembershipRefusal::LearnerNotReady => LEARNER_NOT_READY,
-            MembershipRefusal::TooManyLearners => TOO_MANY_LEARNERS,
-            MembershipRefusal::NotEnoughStarted | MembershipRefusal::LastVoter => NOT_ENOUGH_STARTED,
-            MembershipRefusal::Unhealthy => UNHEALTHY,
-            MembershipRefusal::NotLeader => NOT_LEADER,
-            MembershipRefusal::BadTransferee => BAD_TRANSFEREE,
-            MembershipRefusal::InProgress => TOO_MANY_REQUESTS,
-            MembershipRefusal::NameExists
-            | MembershipRefusal::NameAnswers
-            | MembershipRefusal::AlreadyJoined
-            | MembershipRefusal::TooManyJoining
-            | MembershipRefusal::NotVoter
-            | MembershipRefusal::StillAnswers
-            | MembershipRefusal::Leads
-            | MembershipRefusal::Closed => Self::with(Code::FailedPrecondition, refusal.to_string()),
+            MembershipRejection::NotFound => MEMBER_NOT_FOUND,
+            MembershipRejection::IdExists => MEMBER_EXISTS,
+            MembershipRejection::PeerUrlExists => PEER_URL_EXISTS,
+            MembershipRejection::NotLearner => NOT_LEARNER,
+            MembershipRejection::LearnerNotReady => LEARNER_NOT_READY,
+            MembershipRejection::TooManyLearners => TOO_MANY_LEARNERS,
+            MembershipRejection::NotEnoughStarted | MembershipRejection::LastVoter => NOT_ENOUGH_STARTED,
+            MembershipRejection::Unhealthy => UNHEALTHY,
+            MembershipRejection::NotLeader => NOT_LEADER,
+            MembershipRejection::BadTransferee => BAD_TRANSFEREE,
+            MembershipRejection::InProgress => TOO_MANY_REQUESTS,
+            MembershipRejection::NameExists
+            | MembershipRejection::NameHolderIsAlive
+            | MembershipRejection::AlreadyJoined
+            | MembershipRejection::TooManyJoining
+            | MembershipRejection::NotVoter
+            | MembershipRejection::StillResponding
+            | MembershipRejection::IsLeader
+            | MembershipRejection::JoinNotAllowed => Self::with(Code::FailedPrecondition, refusal.to_string()),
         }
     }
 }

@@ -60,7 +60,7 @@ use quorate_ids::{Revision, Term};
 use quorate_member::{CLUSTER_TOKEN_DEFAULT, MemberHandle};
 use quorate_net::grpc;
 use quorate_net::listener::{Answering, Api, BodyBudget, Budget, Face, RequestBody, Stopping, ThreadFace};
-use quorate_replica::Visible;
+use quorate_replica::VisibleState;
 
 pub use access::{Config as AccessConfig, Jwt, JwtAlgorithm, JwtError, JwtSettings};
 pub use auto_compaction::AutoCompaction;
@@ -231,7 +231,7 @@ impl Face for Etcd3 {
 /// What one net thread has.
 struct Thread {
     shared: Arc<Shared>,
-    visible: tokio::sync::watch::Receiver<Visible>,
+    visible: tokio::sync::watch::Receiver<VisibleState>,
     hub: Arc<watch::Hub>,
     waits: Arc<waits::Waits>,
     stopping: Stopping,

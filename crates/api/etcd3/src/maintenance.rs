@@ -8,7 +8,7 @@ use quorate_etcd3_wire::etcdserverpb::alarm_request::AlarmAction;
 use quorate_etcd3_wire::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_ids::{MemberId, Revision};
 use quorate_models::keys::{self, Command, KeysHash, KeysResult};
-use quorate_replica::MembershipRefusal;
+use quorate_replica::MembershipRejection;
 
 use super::access::{Call, Need};
 use super::call::Answer;
@@ -130,7 +130,7 @@ impl Call<'_> {
     pub(super) async fn move_leader(&self, request: &pb::MoveLeaderRequest) -> Result<Answer, Status> {
         // etcd's clients ask the leader alone, and look for it first.
         if !self.handle().status().is_leader {
-            return Err(MembershipRefusal::NotLeader.into());
+            return Err(MembershipRejection::NotLeader.into());
         }
         self.handle().transfer_leadership(MemberId(request.target_id)).await?;
         Ok(Answer::message(&pb::MoveLeaderResponse { header: None }))

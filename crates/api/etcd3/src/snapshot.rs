@@ -26,7 +26,7 @@ use quorate_models::keys::{
     value_of_body,
 };
 use quorate_net::grpc;
-use quorate_replica::Visible;
+use quorate_replica::VisibleState;
 use quorate_store::{Store, Tables};
 use sha2::{Digest, Sha256};
 
@@ -179,7 +179,7 @@ impl Entries for Changes {
     }
 }
 
-fn buckets(copy: &Arc<KeysCopy>, mut rows: Named, at: Visible) -> Vec<Bucket> {
+fn buckets(copy: &Arc<KeysCopy>, mut rows: Named, at: VisibleState) -> Vec<Bucket> {
     let leases = copy.leases.iter().map(|lease| {
         let value = Lease { id: lease.id, ttl: lease.ttl_seconds };
         (lease.id.to_be_bytes().to_vec(), value.encode_to_vec())

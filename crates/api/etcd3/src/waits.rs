@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use bytes::Bytes;
 use quorate_member::MemberHandle;
 use quorate_models::keys::watch::KeysFeed;
-use quorate_replica::Visible;
+use quorate_replica::VisibleState;
 use tokio::sync::Notify;
 
 /// Revisions taken from the feed at once.
@@ -81,7 +81,7 @@ impl Waits {
         }
     }
 
-    async fn run(self: Arc<Self>, feed: Arc<KeysFeed>, mut visible: tokio::sync::watch::Receiver<Visible>) {
+    async fn run(self: Arc<Self>, feed: Arc<KeysFeed>, mut visible: tokio::sync::watch::Receiver<VisibleState>) {
         let mut next = feed.next_revision();
         loop {
             let was_idle = self.lock().is_empty();

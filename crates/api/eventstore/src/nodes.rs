@@ -77,7 +77,7 @@ impl Shared {
             let peers = member.peer_urls.first().and_then(|url| place(url)).unwrap_or_default();
             let state = match () {
                 () if status.leader == Some(member.id) => VNodeState::Leader,
-                () if member.is_learner && member.wants_vote => VNodeState::CatchingUp,
+                () if member.is_learner && member.auto_promote => VNodeState::CatchingUp,
                 () if member.is_learner => VNodeState::ReadOnlyReplica,
                 () if status.leader.is_some() => VNodeState::Follower,
                 () => VNodeState::Unknown,

@@ -33,7 +33,7 @@ impl Shared {
             _ => self.send_encoded(checked(encode_for(authority, command))?).await?,
         };
         match reply {
-            StreamsResult::Upload(_) => Err(RequestError::PieceLost.into()),
+            StreamsResult::Upload(_) => Err(RequestError::ChunkLost.into()),
             reply => Ok(reply),
         }
     }

@@ -41,17 +41,17 @@ impl From<RequestError> for Refused {
     fn from(error: RequestError) -> Self {
         let (code, message): (Code, Cow<'static, str>) = match &error {
             RequestError::NoLeader
-            | RequestError::Moving
+            | RequestError::JoiningOtherCluster
             | RequestError::Replaying
             | RequestError::Stopped { .. } => (Code::Unavailable, "Server Is Not Ready".into()),
             RequestError::Overloaded => (Code::Unavailable, "Server Is Too Busy".into()),
             // It can't be told whether it happened; sent again, it happens once.
-            RequestError::TimedOut | RequestError::LeaderChanged | RequestError::PieceLost => {
+            RequestError::TimedOut | RequestError::LeaderChanged | RequestError::ChunkLost => {
                 (Code::Aborted, format!("Operation timed out: {error}").into())
             }
             RequestError::TooLarge { .. } => (Code::InvalidArgument, error.to_string().into()),
             RequestError::NoSpace => (Code::ResourceExhausted, error.to_string().into()),
-            RequestError::Refused { .. } | RequestError::TooNew => {
+            RequestError::Rejected { .. } | RequestError::UnsupportedCommand => {
                 (Code::FailedPrecondition, error.to_string().into())
             }
         };

@@ -16,14 +16,14 @@ impl HttpStatus for RequestError {
             // It can't be told whether it happened.
             Self::LeaderChanged | Self::TimedOut => StatusCode::GATEWAY_TIMEOUT,
             Self::NoLeader
-            | Self::Moving
+            | Self::JoiningOtherCluster
             | Self::Overloaded
-            | Self::PieceLost
+            | Self::ChunkLost
             | Self::Replaying
             | Self::Stopped { .. } => StatusCode::SERVICE_UNAVAILABLE,
             Self::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::NoSpace => StatusCode::INSUFFICIENT_STORAGE,
-            Self::Refused { .. } | Self::TooNew => StatusCode::CONFLICT,
+            Self::Rejected { .. } | Self::UnsupportedCommand => StatusCode::CONFLICT,
         }
     }
 }

@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_ids::MemberId;
-use quorate_replica::joining::{Admission, Admitted, Came, JoinError, Newcomer, Patience, View, Wanted};
+use quorate_replica::joining::{Admission, AdmittedMember, AdmissionInput, JoinError, JoiningMember, AdmissionTimeouts, HostView, AdmissionAction};
 use quorate_replica::membership::{Member, MembershipRequest};
-use quorate_replica::{MembershipRefusal, RequestError};
+use quorate_replica::{MembershipRejection, RequestError};
 
 use crate::handle::{MemberHandle, SharedMemberState};
 use crate::shell::{Clock, send_request, nanos};
@@ -36,10 +36,10 @@ impl MemberHandle {
     ///
     /// The call takes at most the request timeout plus the time needed to detect that an earlier incarnation
     /// has just failed.
-    pub async fn join(&self, joining_member: &Newcomer) -> Result<Admitted, JoinError> {
+    pub async fn join(&self, joining_member: &JoiningMember) -> Result<AdmittedMember, JoinError> {
         let clock = Clock::start();
         let members = self.members();
-        let (admission, action) = Admission::of(joining_member, self.admission_timeouts(), self.host_view(&members, clock));
+        let (admission, action) = Admission::for_request(joining_member, self.admission_timeouts(), self.host_view(&members, clock));
         self.run_admission(admission, action, clock).await
     }
 
@@ -52,49 +52,49 @@ impl MemberHandle {
     ///
     /// Returns once the joining member has durably switched clusters. Use [`Self::has_finished_joining`] to
     /// find out when it has become a voter.
-    pub async fn merge(&self, name: &str, peer_url: &str, auto_promote: bool) -> Result<Admitted, JoinError> {
+    pub async fn merge(&self, name: &str, peer_url: &str, auto_promote: bool) -> Result<AdmittedMember, JoinError> {
         let clock = Clock::start();
         let (admission, action) =
-            Admission::absorbing(name, peer_url, auto_promote, self.admission_timeouts(), clock.now());
+            Admission::for_merge(name, peer_url, auto_promote, self.admission_timeouts(), clock.now());
         self.run_admission(admission, action, clock).await
     }
 
     async fn run_admission(
         &self,
         mut admission: Admission,
-        mut action: Wanted,
+        mut action: AdmissionAction,
         clock: Clock,
-    ) -> Result<Admitted, JoinError> {
+    ) -> Result<AdmittedMember, JoinError> {
         let _guard = AdmissionGuard::begin(&self.shared);
         loop {
             let input = match action {
-                Wanted::Confirm => Came::Confirmed(self.read_index().await.map(|_| ())),
-                Wanted::Change(request) => Came::Changed(self.change_membership(request).await.map(|_| ())),
-                Wanted::Ask { url, question } => {
+                AdmissionAction::Confirm => AdmissionInput::Confirmed(self.read_index().await.map(|_| ())),
+                AdmissionAction::Change(request) => AdmissionInput::Changed(self.change_membership(request).await.map(|_| ())),
+                AdmissionAction::Send { url, request: join_request } => {
                     let response = send_request(&url, self.shared.connector.as_deref(), &join_request).await;
-                    Came::Answered(response.map_err(|error| error.to_string()))
+                    AdmissionInput::Response(response.map_err(|error| error.to_string()))
                 }
-                Wanted::Pause { nanos } => {
+                AdmissionAction::Pause { nanos } => {
                     tokio::time::sleep(Duration::from_nanos(nanos)).await;
-                    Came::Paused
+                    AdmissionInput::Paused
                 }
-                Wanted::Done(outcome) => return outcome,
+                AdmissionAction::Done(outcome) => return outcome,
             };
             let members = self.members();
-            action = admission.came(input, self.host_view(&members, clock));
+            action = admission.step(input, self.host_view(&members, clock));
         }
     }
 
-    fn admission_timeouts(&self) -> Patience {
-        Patience {
+    fn admission_timeouts(&self) -> AdmissionTimeouts {
+        AdmissionTimeouts {
             request_timeout_nanos: nanos(self.shared.request_timeout),
             election_timeout_nanos: nanos(self.shared.election_timeout),
         }
     }
 
-    fn host_view<'a>(&self, members: &'a [Member], clock: Clock) -> View<'a> {
+    fn host_view<'a>(&self, members: &'a [Member], clock: Clock) -> HostView<'a> {
         let is_open = self.shared.join_policy.is_open(&self.store().read());
-        View { me: self.identity(), members, now: clock.now(), admits: self.shared.join_policy, is_open }
+        HostView { identity: self.identity(), members, now: clock.now(), join_policy: self.shared.join_policy, is_open }
     }
 
     /// Removes the member called `name`. Returns the same results as [`Self::change_membership`], and
@@ -102,7 +102,7 @@ impl MemberHandle {
     pub async fn remove_named(&self, name: &str) -> Result<Vec<Member>, RequestError> {
         self.read_index().await?;
         let id = self.members().iter().find(|member| !name.is_empty() && member.name == name).map(|m| m.id);
-        let id = id.ok_or(RequestError::Refused { reason: MembershipRefusal::NotFound })?;
+        let id = id.ok_or(RequestError::Rejected { reason: MembershipRejection::NotFound })?;
         self.change_membership(MembershipRequest::Remove { id }).await
     }
 
@@ -111,6 +111,6 @@ impl MemberHandle {
     #[must_use]
     pub fn has_finished_joining(&self, id: MemberId) -> bool {
         let members = self.members();
-        members.iter().any(|member| member.id == id && !member.wants_vote && !member.is_joining)
+        members.iter().any(|member| member.id == id && !member.auto_promote && !member.is_joining)
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_disk::MemoryDisk;
-use quorate_replica::joining::Admits;
+use quorate_replica::joining::JoinPolicy;
 use quorate_store::StoreConfig;
 use quorate_tls::{Acceptor, Connector};
 
@@ -94,7 +94,7 @@ pub struct Config {
     pub initial_state: InitialState,
     /// The policy for which members this member helps to admit, and whose offers to join another cluster it
     /// accepts.
-    pub join_policy: Admits,
+    pub join_policy: JoinPolicy,
     /// Makes a member without data ask a running cluster for admission instead of bootstrapping one.
     pub join: Option<JoinConfig>,
     pub heartbeat_interval: Duration,
@@ -157,7 +157,7 @@ impl Config {
             initial_cluster: Vec::new(),
             initial_cluster_token: CLUSTER_TOKEN_DEFAULT.to_owned(),
             initial_state: InitialState::New,
-            join_policy: Admits::Added,
+            join_policy: JoinPolicy::AddedOnly,
             join: None,
             heartbeat_interval: Duration::from_millis(100),
             election_timeout: Duration::from_millis(1000),

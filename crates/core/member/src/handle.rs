@@ -16,11 +16,11 @@ use bytes::Bytes;
 use quorate_ids::{LogIndex, MemberId};
 use quorate_models::{ChangeFeeds, LeaderState, RegisteredModel, Model, keys, tree};
 use quorate_replica::envelope::COMMAND_BYTES_MAX;
-use quorate_replica::joining::Admits;
+use quorate_replica::joining::JoinPolicy;
 use quorate_replica::membership::{Member, MemberList, MembershipRequest};
-use quorate_replica::pipeline::{LogInput, Mended, TransferInput};
+use quorate_replica::pipeline::{LogInput, RepairOutcome, TransferInput};
 use quorate_replica::{
-    Applied, MemberIdentity, LogView, MembershipRefusal, Reply, RequestError, Statistics, Status, Visible,
+    AppliedResult, MemberIdentity, LogView, MembershipRejection, ProposalResult, RequestError, ReplicationStatistics, ReplicaStatus, VisibleState,
 };
 use quorate_store::{BodyError, Location, Store};
 use quorate_tls::Connector;
@@ -53,16 +53,16 @@ pub(crate) struct SharedMemberState {
     pub transfer: Arc<Inbox<TransferInput>>,
     pub sequence: AtomicU64,
     pub pending: Mutex<PendingRequests>,
-    pub status: RwLock<Status>,
+    pub status: RwLock<ReplicaStatus>,
     pub members: RwLock<Arc<Vec<Member>>>,
     /// The same list as `members`, including the record of removed members.
     pub member_list: RwLock<Arc<MemberList>>,
-    pub visible: watch::Sender<Visible>,
+    pub visible: watch::Sender<VisibleState>,
     pub is_leader: watch::Sender<bool>,
     /// Whether everything that may have been visible before the last restart is visible again.
     pub replayed: watch::Sender<bool>,
     /// Broadcasts the outcome of each repair of a corrupt record.
-    pub repair_outcomes: broadcast::Sender<(Location, Mended)>,
+    pub repair_outcomes: broadcast::Sender<(Location, RepairOutcome)>,
     pub request_timeout: Duration,
     pub request_bytes_max: usize,
     /// The concurrency limits for commands that are too large for one log entry.
@@ -70,13 +70,13 @@ pub(crate) struct SharedMemberState {
     /// Chunks of large commands wait while the memtables have fewer free bytes than this.
     pub chunk_memtable_free_bytes_min: u64,
     pub election_timeout: Duration,
-    pub join_policy: Admits,
+    pub join_policy: JoinPolicy,
     /// The connector for peers that use TLS.
     pub connector: Option<Arc<Connector>>,
     /// The number of admissions of joining members that this member is currently running.
     pub active_admissions: AtomicUsize,
     /// The tokens that authenticate this member to its peers.
-    pub peer_tokens: Arc<Mutex<quorate_replica::roster::Passes>>,
+    pub peer_tokens: Arc<Mutex<quorate_replica::peering::PeerTokens>>,
     /// The disk that holds the data directory, or `None` if the data is in memory.
     pub data_disk: Option<Arc<dyn quorate_disk::Disk>>,
 }
@@ -139,12 +139,12 @@ impl MemberHandle {
 
     /// Returns a receiver that tracks the state visible to reads.
     #[must_use]
-    pub fn visible(&self) -> watch::Receiver<Visible> {
+    pub fn visible(&self) -> watch::Receiver<VisibleState> {
         self.shared.visible.subscribe()
     }
 
     #[must_use]
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> ReplicaStatus {
         let mut status = self.shared.status.read().unwrap_or_else(PoisonError::into_inner).clone();
         // The log loop learns the applied index with a delay, but a client that already has its response
         // expects the status to include its write.
@@ -175,7 +175,7 @@ impl MemberHandle {
     ///
     /// Any member accepts proposals; a follower forwards them to the leader. `command` must use the encoding
     /// of the model `M`. A command that is too large for one log entry is sent in chunks.
-    pub async fn propose<M: RegisteredModel>(&self, command: Bytes) -> Result<Applied<M::CommandResult>, RequestError> {
+    pub async fn propose<M: RegisteredModel>(&self, command: Bytes) -> Result<AppliedResult<M::CommandResult>, RequestError> {
         check_size(command.len(), self.shared.request_bytes_max)?;
         let applied = if command.len() > COMMAND_BYTES_MAX {
             // Boxed so that the future for small commands stays small.
@@ -203,8 +203,8 @@ impl MemberHandle {
         check_size(request.encode().len(), COMMAND_BYTES_MAX)?;
         let applied = self.submit_proposal(|seq| LogInput::ChangeMembership { seq, request }).await?;
         match applied.reply {
-            Reply::Members(members) => Ok(members),
-            Reply::Model(_) => unreachable!("a membership entry returns a member list"),
+            ProposalResult::Members(members) => Ok(members),
+            ProposalResult::Model(_) => unreachable!("a membership entry returns a member list"),
         }
     }
 
@@ -223,7 +223,7 @@ impl MemberHandle {
         self.change_membership(request).await.map(|_| ())
     }
 
-    pub(crate) async fn submit_proposal(&self, input: impl FnOnce(u64) -> LogInput) -> Result<Applied, RequestError> {
+    pub(crate) async fn submit_proposal(&self, input: impl FnOnce(u64) -> LogInput) -> Result<AppliedResult, RequestError> {
         self.send_and_wait(|pending| &mut pending.proposals, input, self.shared.request_timeout).await
     }
 
@@ -305,7 +305,7 @@ impl MemberHandle {
         const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
         let deadline = tokio::time::Instant::now() + self.shared.request_timeout;
         loop {
-            let input = |seq| LogInput::Ask { seq, question: M::wrap_query(query) };
+            let input = |seq| LogInput::Query { seq, query: M::wrap_query(query) };
             match self.send_and_wait(|pending| &mut pending.queries, input, ATTEMPT_TIMEOUT).await {
                 Err(RequestError::TimedOut) if tokio::time::Instant::now() < deadline => {}
                 outcome => {
@@ -322,12 +322,12 @@ impl MemberHandle {
     pub async fn transfer_leadership(&self, to: MemberId) -> Result<(), RequestError> {
         let is_voter = self.members().iter().any(|member| member.id == to && !member.is_learner);
         if !is_voter {
-            return Err(RequestError::Refused { reason: MembershipRefusal::BadTransferee });
+            return Err(RequestError::Rejected { reason: MembershipRejection::BadTransferee });
         }
         let deadline = tokio::time::Instant::now() + self.shared.request_timeout;
         let mut next_request_at = tokio::time::Instant::now();
         loop {
-            let Status { leader, failed, .. } = self.status();
+            let ReplicaStatus { leader, failed, .. } = self.status();
             let now = tokio::time::Instant::now();
             match failed {
                 Some(reason) => return Err(RequestError::Stopped { reason }),
@@ -354,7 +354,7 @@ impl MemberHandle {
     }
 
     /// Returns the append statistics that this member has collected since it started.
-    pub async fn statistics(&self) -> Result<Statistics, RequestError> {
+    pub async fn statistics(&self) -> Result<ReplicationStatistics, RequestError> {
         let input = |seq| LogInput::Statistics { seq };
         self.send_and_wait(|pending| &mut pending.statistics, input, self.shared.request_timeout).await
     }
@@ -420,15 +420,15 @@ impl MemberHandle {
     async fn request_repair(&self, location: Location, deadline: tokio::time::Instant) -> bool {
         const BUSY_RETRY_DELAY: Duration = Duration::from_millis(200);
         let mut outcomes = self.shared.repair_outcomes.subscribe();
-        self.shared.transfer.force_push(TransferInput::Mend(location));
+        self.shared.transfer.force_push(TransferInput::Repair(location));
         loop {
             match tokio::time::timeout_at(deadline, outcomes.recv()).await {
                 Ok(Ok((repaired_location, outcome))) if repaired_location == location => match outcome {
-                    Mended::Done => return true,
-                    Mended::Lost => return false,
-                    Mended::Busy => {
+                    RepairOutcome::Done => return true,
+                    RepairOutcome::Lost => return false,
+                    RepairOutcome::Busy => {
                         tokio::time::sleep(BUSY_RETRY_DELAY).await;
-                        self.shared.transfer.force_push(TransferInput::Mend(location));
+                        self.shared.transfer.force_push(TransferInput::Repair(location));
                     }
                 },
                 Ok(Ok(_)) => {}
@@ -445,9 +445,9 @@ fn check_size(bytes: usize, bytes_max: usize) -> Result<(), RequestError> {
     if bytes > bytes_max { Err(RequestError::TooLarge { bytes, bytes_max }) } else { Ok(()) }
 }
 
-pub(crate) fn into_model_result<M: RegisteredModel>(applied: Applied) -> Applied<M::CommandResult> {
-    let extract = |reply| if let Reply::Model(reply) = reply { M::unwrap_result(reply) } else { None };
-    applied.of(extract).expect("a command result belongs to the model of the command")
+pub(crate) fn into_model_result<M: RegisteredModel>(applied: AppliedResult) -> AppliedResult<M::CommandResult> {
+    let extract = |reply| if let ProposalResult::Model(reply) = reply { M::unwrap_result(reply) } else { None };
+    applied.try_map(extract).expect("a command result belongs to the model of the command")
 }
 
 /// Removes a request's waiter when the caller cancels or times out, so that waiters do not accumulate.

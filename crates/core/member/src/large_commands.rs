@@ -19,7 +19,7 @@ use bytes::Bytes;
 use quorate_models::staged::{self, COMMAND_BYTES_MAX, ChunkedCommand, Staged};
 use quorate_models::{RegisteredModel, ModelId, CommandResult as ModelReply};
 use quorate_replica::pipeline::LogInput;
-use quorate_replica::{Applied, Reply, RequestError};
+use quorate_replica::{AppliedResult, ProposalResult, RequestError};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::handle::{MemberHandle, into_model_result};
@@ -93,9 +93,9 @@ impl ChunkPermit<'_> {
 
     /// Proposes an entry that changes only staged data. If this fails for any reason, the staged command has
     /// not taken effect.
-    pub async fn propose<M: RegisteredModel>(&self, command: Bytes) -> Result<Applied<M::CommandResult>, RequestError> {
+    pub async fn propose<M: RegisteredModel>(&self, command: Bytes) -> Result<AppliedResult<M::CommandResult>, RequestError> {
         match self.handle.submit_proposal(|seq| LogInput::Propose { seq, model: M::ID, command }).await {
-            Err(RequestError::TimedOut | RequestError::LeaderChanged) => Err(RequestError::PieceLost),
+            Err(RequestError::TimedOut | RequestError::LeaderChanged) => Err(RequestError::ChunkLost),
             outcome => outcome.map(into_model_result::<M>),
         }
     }
@@ -115,7 +115,7 @@ impl ChunkPermit<'_> {
                 let Some(chunk) = next() else { return Ok(()) };
                 self.handle.wait_for_memtable_capacity().await?;
                 if self.propose::<M>(chunk).await?.reply != *expected {
-                    return Err(RequestError::PieceLost);
+                    return Err(RequestError::ChunkLost);
                 }
             }
         };
@@ -130,7 +130,7 @@ impl MemberHandle {
         &self,
         model: ModelId,
         command: Bytes,
-    ) -> Result<Applied, RequestError> {
+    ) -> Result<AppliedResult, RequestError> {
         let timeout = self.shared.request_timeout;
         let mut permit = self.acquire_chunk_permit(command.len()).await?;
         let seconds = command.len() as u64 / BYTES_PER_SECOND_MIN;
@@ -147,13 +147,13 @@ impl MemberHandle {
         // chunks are in the log by now, and freeing the buffer avoids holding a second copy while the command
         // is applied.
         let commit = tokio::task::spawn_blocking(move || chunked.commit(blob)).await;
-        let commit = commit.map_err(|_| RequestError::PieceLost)?;
+        let commit = commit.map_err(|_| RequestError::ChunkLost)?;
         let input = |seq| LogInput::Propose { seq, model: ModelId::STAGED, command: commit };
         let timeout = timeout + Duration::from_secs(seconds);
         let applied = self.send_and_wait(|waiting| &mut waiting.proposals, input, timeout).await?;
         permit.finish();
         match applied.reply {
-            Reply::Model(ModelReply::Staged(_)) => Err(RequestError::PieceLost),
+            ProposalResult::Model(ModelReply::Staged(_)) => Err(RequestError::ChunkLost),
             _ => Ok(applied),
         }
     }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_models::keys;
-use quorate_replica::joining::{Question, Reply, Vitals};
+use quorate_replica::joining::{JoinRequest, JoinResponse, PeerStatus};
 use quorate_replica::membership::Member;
-use quorate_replica::roster::Pass;
+use quorate_replica::peering::PeerToken;
 
 use crate::handle::MemberHandle;
 use crate::locks::locked;
@@ -19,14 +19,14 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl MemberHandle {
     /// Returns the status report of this member.
-    pub async fn status_report(&self) -> Vitals {
+    pub async fn status_report(&self) -> PeerStatus {
         let disk = self.shared.data_disk.as_ref().map(Arc::clone);
         let free = tokio::time::timeout(DISK_TIMEOUT, self.blocking(move |_| disk?.free_bytes().ok())).await;
         let (status, (syncs, sync_time)) = (self.status(), self.metrics().log_syncs());
         let full = || status.no_space.then(|| "the disk is full".to_owned());
-        Vitals {
+        PeerStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            trouble: status.failed.clone().or_else(full).unwrap_or_default(),
+            problem: status.failed.clone().or_else(full).unwrap_or_default(),
             committed: status.committed.0,
             applied: status.applied.0,
             free_bytes: free.ok().flatten().flatten().unwrap_or(u64::MAX),
@@ -39,13 +39,13 @@ impl MemberHandle {
 
     /// Requests the status report of another member. Returns `None` if it does not respond or its version
     /// does not support the request.
-    pub async fn peer_status_report(&self, peer: &Member) -> Option<Vitals> {
-        let generate = || Pass(quorate_tls::random());
-        let pass = locked(&self.shared.peer_tokens).shown_to(peer.id, generate);
-        let request = Question::HowAreYou { by: self.identity().member, pass };
+    pub async fn peer_status_report(&self, peer: &Member) -> Option<PeerStatus> {
+        let generate = || PeerToken(quorate_tls::random());
+        let pass = locked(&self.shared.peer_tokens).issued_for(peer.id, generate);
+        let request = JoinRequest::Status { by: self.identity().member, token: pass };
         for url in &peer.peer_urls {
             let response = send_request(url, self.shared.connector.as_deref(), &request);
-            if let Ok(Ok(Reply::Vitals(report))) = tokio::time::timeout(PEER_TIMEOUT, response).await {
+            if let Ok(Ok(JoinResponse::Status(report))) = tokio::time::timeout(PEER_TIMEOUT, response).await {
                 return Some(report);
             }
         }

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use quorate_ids::LogIndex;
 use quorate_models::QueryResult;
-use quorate_replica::{Applied, LogView, RequestError, Statistics};
+use quorate_replica::{AppliedResult, LogView, RequestError, ReplicationStatistics};
 use tokio::runtime;
 use tokio::sync::{Notify, oneshot};
 
@@ -27,11 +27,11 @@ pub(crate) type WaiterSelector<T> = fn(&mut PendingRequests) -> &mut Waiters<T>;
 
 #[derive(Default)]
 pub(crate) struct PendingRequests {
-    pub proposals: Waiters<Applied>,
+    pub proposals: Waiters<AppliedResult>,
     pub reads: Waiters<LogIndex>,
     pub queries: Waiters<QueryResult>,
     pub logs: Waiters<LogView>,
-    pub statistics: Waiters<Statistics>,
+    pub statistics: Waiters<ReplicationStatistics>,
 }
 
 pub(crate) struct RequestWaiter<T> {

@@ -1,24 +1,24 @@
-//! What surrounds a command in the log: which model it is for, who asked, and when.
+//! The envelope around a command in the log, which records its model, origin and timestamps.
 //!
-//! Layout, little-endian (see `docs/formats/entry.md`):
-//! version u8 = 1 | flags u8 = 0 | model u16 | origin member u64 | origin start u64 | origin sequence u64 |
-//! cluster time u64 | wall time u64 | command bytes.
+//! The layout is little-endian (see `docs/formats/entry.md`): version u8 = 1 | flags u8 = 0 | model u16 |
+//! origin member u64 | origin start u64 | origin sequence u64 | cluster time u64 | wall time u64 | command
+//! bytes.
 //!
-//! `flags` is reserved for the principal and its auth revision. A member that meets a version or flag that it does not
-//! know stops applying and says so; it never skips an entry.
+//! `flags` is reserved for the principal and its auth revision. A member that encounters an unknown version
+//! or flag stops applying and reports an error; it never skips an entry.
 
 use bytes::{Bytes, BytesMut};
 use quorate_ids::{ClusterTime, MemberId, RequestOrigin, WallTime};
 use quorate_models::ModelId;
 
-use crate::fields::Writer;
+use crate::fields::FieldWriter;
 
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 1 + 1 + 2 + 5 * 8;
-/// The longest command that an entry of the log has room for.
+/// The maximum size of a command that fits in one log entry.
 pub const COMMAND_BYTES_MAX: usize = quorate_consensus::MembershipEntry::CONTEXT_BYTES_MAX - HEADER_BYTES;
 
-/// A decoded entry.
+/// A decoded log entry: a command and its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     pub model: ModelId,
@@ -28,30 +28,31 @@ pub struct Envelope {
     pub command: Bytes,
 }
 
-/// Why an entry can't be understood.
+/// An error from decoding an entry's envelope.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EnvelopeError {
-    #[error("the entry has {0} bytes, fewer than its header")]
-    Short(usize),
-    #[error("the entry has version {0}; this program knows {VERSION}: run a newer version of Quorate")]
+    #[error("the entry has {0} bytes, which is shorter than its header")]
+    Truncated(usize),
+    #[error("the entry has version {0}, but this binary supports version {VERSION}; run a newer version of \
+         Quorate")]
     Version(u8),
-    #[error("the entry has flags {0:#x} that this program does not know: run a newer version of Quorate")]
+    #[error("the entry has flags {0:#x}, which this binary does not support; run a newer version of Quorate")]
     Flags(u8),
 }
 
 impl Envelope {
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut w = Writer(BytesMut::with_capacity(HEADER_BYTES + self.command.len()));
+        let mut w = FieldWriter(BytesMut::with_capacity(HEADER_BYTES + self.command.len()));
         w.u8(VERSION).u8(0).u16(self.model.0);
         w.u64(self.origin.member.0).u64(self.origin.start).u64(self.origin.seq);
-        w.u64(self.cluster_time.0).u64(self.wall_time.0).raw(&self.command).end()
+        w.u64(self.cluster_time.0).u64(self.wall_time.0).raw(&self.command).finish()
     }
 
-    /// Reads an entry; the command is a slice of `entry`.
+    /// Decodes an entry. The command shares memory with `entry`.
     pub fn decode(entry: &Bytes) -> Result<Self, EnvelopeError> {
         if entry.len() < HEADER_BYTES {
-            return Err(EnvelopeError::Short(entry.len()));
+            return Err(EnvelopeError::Truncated(entry.len()));
         }
         if entry[0] != VERSION {
             return Err(EnvelopeError::Version(entry[0]));
@@ -59,7 +60,7 @@ impl Envelope {
         if entry[1] != 0 {
             return Err(EnvelopeError::Flags(entry[1]));
         }
-        let word = |at: usize| u64::from_le_bytes(entry[at..at + 8].try_into().expect("eight bytes"));
+        let word = |at: usize| u64::from_le_bytes(entry[at..at + 8].try_into().expect("the slice has eight bytes"));
         Ok(Self {
             model: ModelId(u16::from_le_bytes([entry[2], entry[3]])),
             origin: RequestOrigin { member: MemberId(word(4)), start: word(12), seq: word(20) },
@@ -85,18 +86,18 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_reads_back_as_written() {
+    fn envelope_round_trips() {
         assert_eq!(Envelope::decode(&sample().encode()), Ok(sample()));
     }
 
     #[test]
-    fn a_newer_version_and_an_unknown_flag_are_refused_by_name() {
+    fn newer_version_and_unknown_flag_are_rejected() {
         let mut bytes = sample().encode().to_vec();
         bytes[0] = 2;
         assert_eq!(Envelope::decode(&Bytes::from(bytes.clone())), Err(EnvelopeError::Version(2)));
         bytes[0] = 1;
         bytes[1] = 4;
         assert_eq!(Envelope::decode(&Bytes::from(bytes)), Err(EnvelopeError::Flags(4)));
-        assert_eq!(Envelope::decode(&Bytes::from_static(b"x")), Err(EnvelopeError::Short(1)));
+        assert_eq!(Envelope::decode(&Bytes::from_static(b"x")), Err(EnvelopeError::Truncated(1)));
     }
 }

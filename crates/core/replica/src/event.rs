@@ -1,28 +1,28 @@
-//! What happens in a member, for people who follow it: elections, changes of the configuration, replication.
+//! Events for observers of a member: elections, configuration changes and replication.
 //!
-//! Invariants: only what happened is told; a member that nobody observes makes no events.
+//! Invariants: events report only what actually happened, and a member without an observer produces none.
 
 pub use quorate_consensus::{MembershipChange, Observation};
 use quorate_ids::{LogIndex, MemberId};
 
 use crate::membership::Member;
 
-/// A member of the cluster, as an event names it.
+/// The description of a cluster member in an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Peer {
+pub struct PeerInfo {
     pub id: MemberId,
-    /// Empty until it is known.
+    /// The member's name, or empty if it is not known yet.
     pub name: String,
-    /// `host:port` of its first peer URL; empty where it has none.
+    /// The `host:port` of the member's first peer URL, or empty if it has none.
     pub address: String,
     pub is_learner: bool,
-    /// A learner that will be a voter once it has caught up.
-    pub wants_vote: bool,
+    /// Whether the member is a learner that will be promoted once it has caught up.
+    pub auto_promote: bool,
 }
 
-impl Peer {
+impl PeerInfo {
     #[must_use]
-    pub fn of(member: &Member) -> Self {
+    pub fn from_member(member: &Member) -> Self {
         let url = member.peer_urls.first().map_or("", String::as_str);
         let address = url.split_once("://").map_or(url, |(_, address)| address);
         Self {
@@ -30,24 +30,26 @@ impl Peer {
             name: member.name.clone(),
             address: address.to_owned(),
             is_learner: member.is_learner,
-            wants_vote: member.wants_vote,
+            auto_promote: member.auto_promote,
         }
     }
 }
 
-/// Something that happened.
+/// An event in the life of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
-    /// What the member's data held when it was opened. Nobody: it was new.
-    InitialConfiguration { index: LogIndex, servers: Vec<Peer> },
-    /// Of elections and replication.
-    Consensus(Observation<Peer>),
-    /// As leader: a change entered the log, and the servers once it counts.
-    UpdatingConfiguration { change: MembershipChange, server: Peer, servers: Vec<Peer> },
-    /// As leader: from now on entries are sent to this member.
-    AddedPeer { peer: Peer },
-    /// As leader: no entries are sent to this member any more.
-    RemovedPeer { peer: Peer, last: LogIndex },
-    /// So many events were left out here.
+pub enum MemberEvent {
+    /// The configuration stored in the data directory when it was opened. `servers` is empty for a new
+    /// directory.
+    InitialConfiguration { index: LogIndex, servers: Vec<PeerInfo> },
+    /// An election or replication event.
+    Consensus(Observation<PeerInfo>),
+    /// On a leader: a membership change was appended to the log. `servers` is the configuration once it takes
+    /// effect.
+    UpdatingConfiguration { change: MembershipChange, server: PeerInfo, servers: Vec<PeerInfo> },
+    /// On a leader: replication to this member has started.
+    AddedPeer { peer: PeerInfo },
+    /// On a leader: replication to this member has stopped.
+    RemovedPeer { peer: PeerInfo, last: LogIndex },
+    /// `count` events were dropped.
     Lost { count: u64 },
 }

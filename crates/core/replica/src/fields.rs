@@ -1,19 +1,19 @@
-//! The fields of frames, member lists, questions about joining and checkpoints' records: little-endian numbers, and bytes
-//! and lists behind their length.
+//! Field encoding for frames, member lists, join requests and checkpoint metadata: little-endian integers,
+//! and length-prefixed byte strings and lists.
 //!
-//! Invariants: reading never goes beyond the end and never panics; a count reserves no memory; bytes that are read from
-//! [`Bytes`] are a slice of it, not a copy.
+//! Invariants: reading never goes past the end and never panics; a decoded count does not preallocate memory;
+//! byte strings read from [`Bytes`] share its memory.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_codec::ByteReader;
 use quorate_ids::MemberId;
 
-/// Writes fields one behind the other.
+/// Appends fields to a buffer.
 #[derive(Default)]
-pub struct Writer(pub BytesMut);
+pub struct FieldWriter(pub BytesMut);
 
-impl Writer {
-    /// Bytes as they are, without their length.
+impl FieldWriter {
+    /// Writes bytes without a length prefix.
     pub fn raw(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.put_slice(bytes);
         self
@@ -43,10 +43,10 @@ impl Writer {
         self.raw(&number.to_le_bytes())
     }
 
-    /// Bytes, or a string.
+    /// Writes a length-prefixed byte string or string.
     pub fn bytes(&mut self, bytes: impl AsRef<[u8]>) -> &mut Self {
         let bytes = bytes.as_ref();
-        self.u32(u32::try_from(bytes.len()).expect("a field below the frame limit")).raw(bytes)
+        self.u32(u32::try_from(bytes.len()).expect("a field is smaller than the frame limit")).raw(bytes)
     }
 
     pub fn list<T>(
@@ -55,7 +55,7 @@ impl Writer {
         item: impl Fn(&mut Self, T) -> &mut Self,
     ) -> &mut Self {
         let items = items.into_iter();
-        self.u32(u32::try_from(items.len()).expect("a bounded batch"));
+        self.u32(u32::try_from(items.len()).expect("a list has fewer than 2^32 items"));
         items.fold(self, item)
     }
 
@@ -63,13 +63,14 @@ impl Writer {
         self.list(texts, Self::bytes)
     }
 
-    /// All that was written.
-    pub fn end(&mut self) -> Bytes {
+    /// Returns everything written.
+    pub fn finish(&mut self) -> Bytes {
         std::mem::take(&mut self.0).freeze()
     }
 }
 
-/// Reads fields with a [`ByteReader`], and reports every failure as the same error of the format that is being decoded.
+/// Reads fields with a [`ByteReader`], and reports every failure as the same error of the format that is
+/// being decoded.
 pub struct FieldDecoder<'a, E> {
     fields: ByteReader<'a>,
     /// The input, if it is reference-counted. Byte fields then share its memory.
@@ -137,8 +138,8 @@ impl<'a, E: Copy> FieldDecoder<'a, E> {
         self.list(Self::string)
     }
 
-    /// What was read, if nothing follows it.
-    pub fn end<T>(self, read: T) -> Result<T, E> {
-        if self.fields.rest().is_empty() { Ok(read) } else { Err(self.error) }
+    /// Returns `value` if all input has been consumed, and the error otherwise.
+    pub fn finish<T>(self, value: T) -> Result<T, E> {
+        if self.fields.rest().is_empty() { Ok(value) } else { Err(self.error) }
     }
 }

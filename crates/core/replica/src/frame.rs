@@ -1,8 +1,8 @@
-//! What members say to each other, as bytes.
+//! The frames of the peer protocol.
 //!
-//! A frame is: length u32 (of all that follows) | CRC32C u32 (of all that follows it) | kind u8 | group u8 = 0 | body.
-//! Layouts are in `docs/formats/peer-frames.md`. Every length is checked before anything is allocated; a frame that
-//! makes no sense is a typed error and ends its connection.
+//! A frame consists of: length u32 (of everything after it) | CRC32C u32 (of everything after it) | kind u8 |
+//! group u8 = 0 | body. `docs/formats/peer-frames.md` describes the bodies. Every length is checked before
+//! anything is allocated. A malformed frame produces a typed error and closes its connection.
 
 mod codec;
 #[cfg(test)]
@@ -13,117 +13,121 @@ use quorate_ids::{ClusterId, MemberIdentity, Incarnation, LogIndex, MemberId, Te
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_models::{QueryResult, ModelId, Query};
 
-use crate::kinds::FeatureVersion;
-use crate::request::MembershipRefusal;
-use crate::roster::Pass;
+use crate::command_kinds::FeatureVersion;
+use crate::request::MembershipRejection;
+use crate::peering::PeerToken;
 
-/// The longest frame, in bytes: the record of the longest command, for a peer that lost it, with room to spare.
+/// The maximum size of a frame. It leaves ample space for sending the record of the largest command to a peer
+/// that lost it.
 pub const FRAME_BYTES_MAX: usize = COMMAND_BYTES_MAX + 16 * 1024 * 1024;
-/// The protocol of this file; a peer with another is refused at the handshake.
+/// The version of the peer protocol. A peer with a different version is rejected during the handshake.
 pub const PROTOCOL_VERSION: u16 = 2;
-/// Length, CRC, kind and group.
+/// The size of the length, CRC, kind and group fields.
 pub const FRAME_HEADER_BYTES: usize = 4 + 4 + 1 + 1;
-/// A snapshot chunk carries at most this many bytes of a file.
+/// The maximum amount of file data in one snapshot chunk.
 pub const CHUNK_BYTES_MAX: usize = 256 * 1024;
 
-/// Which of a peer's connections a frame takes: what must not wait behind data has its own.
+/// The traffic class of a frame. Each class has its own connection to a peer, so that urgent frames never
+/// wait behind bulk data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Lane {
-    /// Votes, heartbeats, acks, read rounds.
+pub enum Priority {
+    /// Votes, heartbeats, acknowledgements and read rounds.
     Control,
     /// Appends and forwarded requests.
     Entries,
-    /// Snapshot files and mended records.
+    /// Snapshot files and records for repair.
     Bulk,
 }
 
-impl Lane {
+impl Priority {
     pub const ALL: [Self; 3] = [Self::Control, Self::Entries, Self::Bulk];
 
     fn from_byte(byte: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|lane| *lane as u8 == byte)
+        Self::ALL.into_iter().find(|priority| *priority as u8 == byte)
     }
 }
 
-/// The first frame of a connection, from each side.
+/// The handshake, which each side sends as the first frame of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     pub version: u16,
     pub cluster: ClusterId,
     pub member: MemberId,
     pub incarnation: Incarnation,
-    pub lane: Lane,
-    /// Whom the caller means to talk to.
+    pub priority: Priority,
+    /// The member that the sender intends to reach.
     pub to: MemberId,
 }
 
 impl Hello {
-    /// What `me` says to `to`, in the protocol of this program.
+    /// Builds the handshake from `identity` to `to`, with this binary's protocol version.
     #[must_use]
-    pub fn new(me: MemberIdentity, lane: Lane, to: MemberId) -> Self {
-        let MemberIdentity { cluster, member, incarnation } = me;
-        Self { version: PROTOCOL_VERSION, cluster, member, incarnation, lane, to }
+    pub fn new(identity: MemberIdentity, priority: Priority, to: MemberId) -> Self {
+        let MemberIdentity { cluster, member, incarnation } = identity;
+        Self { version: PROTOCOL_VERSION, cluster, member, incarnation, priority, to }
     }
 }
 
-/// A command on its way to the leader.
+/// A request that a follower forwards to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Forwarded {
+pub struct ForwardedRequest {
     pub start: u64,
     pub seq: u64,
     pub body: ForwardedBody,
 }
 
+/// The payload of a forwarded request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForwardedBody {
     Command { model: ModelId, command: Bytes },
     Membership { request: Bytes },
 }
 
-/// How much space a member's disk has. Each one is worse than the one before.
+/// The free disk space of a member, ordered from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Space {
+pub enum DiskSpace {
     #[default]
     Enough,
-    /// The reserve is whole, and not much is free beside it.
-    Nearly,
-    /// The disk is full: a part of the reserve is given free, or there never was one.
-    Short,
-    /// And less than half of the reserve is left, or there is no next segment for the log.
-    Last,
+    /// The reserve is intact, but little space is free beyond it.
+    Low,
+    /// The disk is full: part of the reserve has been released, or it could never be created.
+    Full,
+    /// The disk is full, and less than half of the reserve is left or the WAL has no spare segment.
+    Critical,
 }
 
-impl Space {
+impl DiskSpace {
     pub(crate) fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Enough, Self::Nearly, Self::Short, Self::Last].into_iter().find(|space| *space as u8 == byte)
+        [Self::Enough, Self::Low, Self::Full, Self::Critical].into_iter().find(|space| *space as u8 == byte)
     }
 
-    /// Nothing may be put.
+    /// Returns whether writes that add data must be rejected.
     #[must_use]
     pub fn is_full(self) -> bool {
-        self >= Self::Short
+        self >= Self::Full
     }
 }
 
-/// Why a leader did not take a forwarded command. In each case it is certain that it was not proposed.
+/// The reason why a leader rejected a forwarded request. In every case the request was definitely not
+/// proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ForwardRefusal {
+pub enum ForwardRejection {
     NotLeader,
     Overloaded,
     NoSpace,
-    /// Not every member knows commands of this kind.
-    TooNew,
-    Membership(MembershipRefusal),
+    /// Not all members support commands of this kind.
+    UnsupportedCommand,
+    Membership(MembershipRejection),
 }
 
-impl ForwardRefusal {
+impl ForwardRejection {
     fn code(self) -> u8 {
         match self {
             Self::NotLeader => 0,
             Self::Overloaded => 1,
             Self::NoSpace => 2,
-            Self::TooNew => 3,
-            Self::Membership(refusal) => 16 + refusal.code(),
+            Self::UnsupportedCommand => 3,
+            Self::Membership(rejection) => 16 + rejection.code(),
         }
     }
 
@@ -132,88 +136,91 @@ impl ForwardRefusal {
             0 => Some(Self::NotLeader),
             1 => Some(Self::Overloaded),
             2 => Some(Self::NoSpace),
-            3 => Some(Self::TooNew),
-            code => MembershipRefusal::from_code(code.checked_sub(16)?).map(Self::Membership),
+            3 => Some(Self::UnsupportedCommand),
+            code => MembershipRejection::from_code(code.checked_sub(16)?).map(Self::Membership),
         }
     }
 }
 
-/// The point in the log that a snapshot stands for.
+/// Identifies a snapshot by its log index and term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SnapshotPoint {
+pub struct SnapshotId {
     pub index: LogIndex,
     pub term: Term,
 }
 
+/// A message of the peer protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
     /// The handshake.
     Hello(Hello),
-    /// The handshake failed; the connection ends after this.
-    Refused { reason: String },
-    /// A message of consensus, in its own encoding.
+    /// The handshake was rejected. The connection closes after this frame.
+    Rejected { reason: String },
+    /// An encoded Raft message.
     Raft(Bytes),
-    /// Requests for the leader of `term`, which alone may propose them.
-    Forward { term: Term, requests: Vec<Forwarded> },
-    /// These requests of the run `start` were not proposed in `term`.
-    ForwardRefused { start: u64, term: Term, seqs: Vec<u64>, reason: ForwardRefusal },
-    /// Asks for the manifest of a snapshot that was offered.
-    SnapshotOpen { point: SnapshotPoint },
-    /// Says which files the snapshot has.
-    SnapshotManifest { point: SnapshotPoint, manifest: Bytes },
-    /// The sender does not have that snapshot any more.
-    SnapshotGone { point: SnapshotPoint },
-    /// Asks for a part of one of its files.
-    ChunkRequest { point: SnapshotPoint, file: String, offset: u64, len: u32 },
-    /// That part: at most [`CHUNK_BYTES_MAX`].
-    Chunk { point: SnapshotPoint, file: String, offset: u64, bytes: Bytes },
-    /// The receiver is done with a transfer.
-    SnapshotStatus { point: SnapshotPoint, installed: bool },
-    /// Asks for a record by table, key and stamp, to mend a damaged one.
-    RecordRequest { request: u64, table: u8, key: Bytes, index: LogIndex, place: u32 },
-    /// The record that was asked for; `None`: the sender has none that it can read.
+    /// Forwarded requests, which only the leader of `term` may propose.
+    Forward { term: Term, requests: Vec<ForwardedRequest> },
+    /// The requests `seqs` of the process start `start` were not proposed in `term`.
+    ForwardRejected { start: u64, term: Term, seqs: Vec<u64>, reason: ForwardRejection },
+    /// Requests the manifest of an offered snapshot.
+    SnapshotOpen { point: SnapshotId },
+    /// The manifest of a snapshot, which lists its files.
+    SnapshotManifest { point: SnapshotId, manifest: Bytes },
+    /// The sender no longer has that snapshot.
+    SnapshotGone { point: SnapshotId },
+    /// Requests a chunk of a snapshot file.
+    ChunkRequest { point: SnapshotId, file: String, offset: u64, len: u32 },
+    /// A chunk of a snapshot file, of at most [`CHUNK_BYTES_MAX`].
+    Chunk { point: SnapshotId, file: String, offset: u64, bytes: Bytes },
+    /// The receiver has completed or abandoned a transfer.
+    SnapshotStatus { point: SnapshotId, installed: bool },
+    /// Requests a record by table, key and stamp, to repair a corrupt one.
+    RecordRequest { request: u64, table: u8, key: Bytes, index: LogIndex, ordinal: u32 },
+    /// The requested record, or `None` if the sender has no readable copy.
     Record { request: u64, record: Option<Bytes> },
-    /// Table hashes at an applied index, to find divergence.
+    /// The hash of the tables at an applied index, used to detect divergence.
     Hashes { index: LogIndex, hash: u64 },
-    /// Questions for the leader: run, sequence, and what is asked.
-    Questions { asked: Vec<(u64, u64, Query)> },
-    /// Answers to a run's questions, by sequence.
-    Answers { start: u64, answers: Vec<(u64, QueryResult)> },
-    /// The answer to a joiner that has no cluster yet.
+    /// Queries for the leader, each with its process start and sequence number.
+    Queries { queries: Vec<(u64, u64, Query)> },
+    /// The results of the queries from process start `start`, by sequence number.
+    QueryResults { start: u64, results: Vec<(u64, QueryResult)> },
+    /// The member list, sent to a joining member that has no cluster yet.
     Members { cluster: ClusterId, list: Bytes },
-    /// A question about joining, in its own encoding. With its answer and the one above, the only frames that
-    /// go between members of different clusters.
-    JoinQuestion(Bytes),
-    /// The answer to it.
-    JoinAnswer(Bytes),
-    /// Asks the leader of `term` to hand leadership to `to`.
+    /// An encoded join request. This frame, its response and `Members` are the only frames exchanged between
+    /// members of different clusters.
+    JoinRequest(Bytes),
+    /// An encoded join response.
+    JoinResponse(Bytes),
+    /// Asks the leader of `term` to transfer leadership to `to`.
     Transfer { term: Term, to: MemberId },
-    /// How much of what may stand in the log the sender knows; see [`crate::kinds`].
-    Level(FeatureVersion),
-    /// Shown behind the hello of whoever dials. See [`crate::roster::Passes`].
-    Pass(Pass),
-    /// Tells the leader how much space the sender's disk has.
-    Space(Space),
-    /// The leader of `term` goes on without a member whose disk is full: it need not take what takes space.
-    Spared { term: Term },
+    /// How much of what may stand in the log the sender knows; see [`crate::command_kinds`].
+    FeatureVersion(FeatureVersion),
+    /// A token that the dialing side sends after its handshake. See [`crate::peering::PeerTokens`].
+    Pass(PeerToken),
+    /// Reports the sender's free disk space to the leader.
+    DiskSpace(DiskSpace),
+    /// The leader of `term` can commit without the receiver, whose disk is full, so the receiver need not
+    /// accept entries that use space.
+    NotNeededForQuorum { term: Term },
 }
 
+/// An error from decoding a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    #[error("a frame of {0} bytes; at most {FRAME_BYTES_MAX} are allowed")]
-    Long(usize),
-    #[error("a first frame of {0} bytes: no hello or question is so long")]
-    LongFirst(usize),
-    #[error("a frame of {0} bytes is shorter than its header")]
-    Short(usize),
-    #[error("a frame's checksum does not match")]
+    #[error("frame of {0} bytes exceeds the limit of {FRAME_BYTES_MAX} bytes")]
+    TooLong(usize),
+    #[error("first frame of {0} bytes is too long for a handshake or a join request")]
+    FirstFrameTooLong(usize),
+    #[error("frame of {0} bytes is shorter than its header")]
+    TooShort(usize),
+    #[error("frame checksum mismatch")]
     Checksum,
-    #[error("a frame of kind {0} that this program does not know")]
+    #[error("frame has kind {0}, which this binary does not support")]
     Kind(u8),
-    #[error("a frame for group {0}; there is only group 0")]
+    #[error("frame is for group {0}, but only group 0 exists")]
     Group(u8),
-    #[error("a frame of kind {0} ends early or holds a value that makes no sense")]
+    #[error("frame of kind {0} is truncated or contains an invalid value")]
     Body(u8),
-    #[error("this is not a Quorate peer")]
+    #[error("the remote end is not a Quorate peer")]
     Magic,
 }

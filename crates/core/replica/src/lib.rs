@@ -1,7 +1,8 @@
-//! One member of a cluster, without threads, sockets, clocks or a runtime.
+//! The logic of one cluster member, without threads, sockets, clocks or a runtime.
 //!
-//! [`pipeline`] has the stages that a write passes, [`roster`] what decides who belongs to the cluster. Whoever drives them
-//! (the threads of a member, or the simulator on one) carries inputs in and outputs out, and says what time it is.
+//! [`pipeline`] contains the stages that a write passes through, and [`peering`] decides which peers belong
+//! to the cluster. A driver (the threads of a real member, or the single-threaded simulator) delivers inputs,
+//! carries out effects and supplies the time.
 
 #![forbid(unsafe_code)]
 
@@ -10,20 +11,20 @@ pub mod event;
 mod fields;
 pub mod frame;
 pub mod joining;
-pub mod kinds;
+pub mod command_kinds;
 mod log_view;
 pub mod membership;
 pub mod mutants;
 pub mod opening;
 pub mod pipeline;
 mod request;
-pub mod roster;
+pub mod peering;
 mod small_file;
 mod statistics;
 
-pub use event::Event;
+pub use event::MemberEvent;
 pub use log_view::{LogContent, LogEntry, LogView};
 pub use membership::{Member, MemberList, MembershipRequest};
 pub use quorate_ids::MemberIdentity;
-pub use request::{Applied, MembershipRefusal, Reply, RequestError, Status, Visible};
-pub use statistics::{AppendStatistics, Flow, FollowerStatistics, Latency, Rate, Statistics};
+pub use request::{AppliedResult, MembershipRejection, ProposalResult, RequestError, ReplicaStatus, VisibleState};
+pub use statistics::{AppendStatistics, MessageFlow, FollowerStatistics, LatencyStatistics, MessageRate, ReplicationStatistics};

@@ -1,4 +1,4 @@
-//! A look into the log, for people.
+//! A read-only view of the log, for operators.
 
 use bytes::Bytes;
 use quorate_ids::{LogIndex, Term};
@@ -6,15 +6,16 @@ use quorate_models::ModelId;
 
 use crate::membership::MembershipRequest;
 
-/// A part of the log, and where the log begins and ends. What a checkpoint took the place of is gone.
+/// A range of log entries, with the bounds of the log. Entries that a checkpoint has replaced are not
+/// available.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogView {
-    /// The first index that is still there.
+    /// The first index that is still available.
     pub first: LogIndex,
-    /// The last one, durable or not.
+    /// The last index, whether durable or not.
     pub last: LogIndex,
     pub committed: LogIndex,
-    /// In order; the first is at the index that was asked for, or the first that is still there.
+    /// The entries in order, starting at the requested index or else at the first available one.
     pub entries: Vec<LogEntry>,
 }
 
@@ -25,18 +26,18 @@ pub struct LogEntry {
     pub content: LogContent,
 }
 
-/// What an entry is for.
+/// The decoded content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogContent {
     /// A new leader's first entry.
     NewTerm,
     Membership(MembershipRequest),
-    /// A model's command, in its own encoding.
+    /// A model's command, in that model's encoding.
     Command {
         model: ModelId,
         command: Bytes,
     },
-    /// This program can't read it.
+    /// An entry that this binary cannot decode.
     Unknown {
         reason: String,
     },

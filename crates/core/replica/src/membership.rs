@@ -1,8 +1,11 @@
-//! The cluster's members, and how their list changes.
+//! The cluster's member list and the requests that change it. `docs/formats/entry.md` describes the
+//! encodings.
 //!
-//! Invariants: an id is never used again once removed; no two members share a peer URL; every member judges the same
-//! committed requests in the same order from the same list, so all come to the same verdicts. Layouts are in
-//! `docs/formats/entry.md`.
+//! Invariants:
+//! - A member ID is never reused after removal.
+//! - No two members share a peer URL.
+//! - Every member applies the same committed requests in the same order to the same list, so all of them
+//!   accept and reject the same requests.
 
 mod codec;
 
@@ -12,64 +15,68 @@ use quorate_ids::{ClusterId, Incarnation, MemberId};
 use sha1::{Digest, Sha1};
 
 use crate::mutants::planted;
-use crate::request::MembershipRefusal;
+use crate::request::MembershipRejection;
 
-/// A member as the log knows it.
+/// A member as recorded in the replicated member list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
     pub id: MemberId,
-    /// Empty until the member has started once and published it.
+    /// The member's name. Empty until the member has started and published it.
     pub name: String,
     pub peer_urls: Vec<String>,
-    /// Empty until the member has started once and published them.
+    /// The member's client URLs. Empty until the member has started and published them.
     pub client_urls: Vec<String>,
     pub is_learner: bool,
-    /// The first data folder behind the member. Known from the start of members that joined by request or founded alone,
-    /// and of others once a leader met them ([`MembershipRequest::Meet`]).
+    /// The incarnation of the member's first data directory. It is known from the start for a member that
+    /// joined by request or bootstrapped alone, and for others once a leader has seen them
+    /// ([`MembershipRequest::RecordIncarnation`]).
     pub incarnation: Incarnation,
-    /// A learner that the cluster makes a voter once it has caught up.
-    pub wants_vote: bool,
-    /// Admitted by request, and not known to have started yet: the leader finishes or undoes the admission.
+    /// Whether this is a learner that the cluster promotes once it has caught up.
+    pub auto_promote: bool,
+    /// Whether the member was admitted by a join request and is not known to have started yet. The leader
+    /// either completes or reverts the admission.
     pub is_joining: bool,
 }
 
-/// A wish to change the member list.
+/// A request to change the member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipRequest {
-    /// A new member with these peer URLs; its id is made by [`member_id`].
+    /// Adds a member with these peer URLs. [`member_id`] computes its ID.
     Add { id: MemberId, name: String, peer_urls: Vec<String>, is_learner: bool },
-    /// A member leaves for good: its id is never used again.
+    /// Removes a member permanently. Its ID is never reused.
     Remove { id: MemberId },
-    /// New peer URLs for a member.
+    /// Replaces a member's peer URLs.
     Update { id: MemberId, peer_urls: Vec<String> },
-    /// A learner becomes a voter.
+    /// Turns a learner into a voter.
     Promote { id: MemberId },
-    /// A voter becomes a learner. With a silence, the leader proposes it only where nothing was heard of the voter for
-    /// so long and a learner that has caught up can take its place.
+    /// Turns a voter into a learner. If `silent_nanos` is nonzero, the leader proposes this only if the voter
+    /// has been unresponsive for that long and a caught-up learner can replace it.
     Demote { id: MemberId, silent_nanos: u64 },
-    /// A member says its name and client URLs once it has started.
+    /// Publishes a member's name and client URLs after it has started.
     Publish { id: MemberId, name: String, client_urls: Vec<String> },
-    /// A newcomer that asked to join: it becomes a learner, and a voter later where it wants to be one. A leader that
-    /// finds the name held by another incarnation, which does not answer any more, removes that one in its place.
+    /// Admits a member that requested to join. It becomes a learner, and is promoted later if `auto_promote`
+    /// is set. If the name belongs to another incarnation that no longer responds, the leader removes that
+    /// member instead.
     Join {
         id: MemberId,
         name: String,
         incarnation: Incarnation,
         peer_urls: Vec<String>,
         client_urls: Vec<String>,
-        wants_vote: bool,
+        auto_promote: bool,
     },
-    /// The leader met a member that was added or founded before it was started: this is its first incarnation.
-    Meet { id: MemberId, incarnation: Incarnation },
+    /// Records the first incarnation of a member that was added, or was an initial member, before it first
+    /// started.
+    RecordIncarnation { id: MemberId, incarnation: Incarnation },
 }
 
-/// Bytes that are no member list or request.
+/// An error from decoding a member list or membership request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("these bytes are no member list or membership request of a known version")]
+#[error("invalid member list or membership request, or one of an unknown version")]
 pub struct MembershipDecodeError;
 
-/// The id of the member with these peer URLs, as etcd makes it: the first 8 bytes of the SHA-1 of the sorted URLs, the
-/// cluster's token and, for a member added later, the time in seconds since 1970. Never 0.
+/// Computes a member ID as etcd does: the first 8 bytes of the SHA-1 of the sorted peer URLs, the cluster
+/// token and, for a member added later, the Unix time in seconds. The result is never 0.
 #[must_use]
 pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<u64>) -> MemberId {
     let mut urls = peer_urls.to_vec();
@@ -81,7 +88,7 @@ pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<u64>) -
     MemberId(first_eight_bytes(text.as_bytes()).max(1))
 }
 
-/// The id of the cluster that these members found, as etcd makes it. Never 0.
+/// Computes the ID of the cluster with these initial members, as etcd does. The result is never 0.
 #[must_use]
 pub fn cluster_id(members: impl IntoIterator<Item = MemberId>) -> ClusterId {
     let ids: BTreeSet<MemberId> = members.into_iter().collect();
@@ -89,8 +96,9 @@ pub fn cluster_id(members: impl IntoIterator<Item = MemberId>) -> ClusterId {
     ClusterId(first_eight_bytes(&bytes).max(1))
 }
 
-/// The id of a cluster that these members found with data, of which this is a digest: so two foundings with different data,
-/// or one without any, are two clusters, whatever their settings say. Never 0.
+/// Computes the ID of a cluster that is bootstrapped with initial data, of which `digest` is a hash.
+/// Bootstraps with different data, or with none, thus produce different clusters even if their settings are
+/// equal. The result is never 0.
 #[must_use]
 pub fn cluster_id_with_data(members: impl IntoIterator<Item = MemberId>, digest: &[u8]) -> ClusterId {
     let mut bytes = cluster_id(members).0.to_be_bytes().to_vec();
@@ -100,10 +108,10 @@ pub fn cluster_id_with_data(members: impl IntoIterator<Item = MemberId>, digest:
 
 fn first_eight_bytes(text: &[u8]) -> u64 {
     let digest = Sha1::digest(text);
-    u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 has 20 bytes"))
+    u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 digest has 20 bytes"))
 }
 
-/// The list as of some place in the log.
+/// The member list as of some log index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberList {
     members: BTreeMap<MemberId, Member>,
@@ -112,7 +120,7 @@ pub struct MemberList {
 
 impl MemberList {
     #[must_use]
-    pub fn founded_by(members: impl IntoIterator<Item = Member>) -> Self {
+    pub fn from_initial_members(members: impl IntoIterator<Item = Member>) -> Self {
         Self {
             members: members.into_iter().map(|member| (member.id, member)).collect(),
             removed: BTreeSet::new(),
@@ -133,19 +141,19 @@ impl MemberList {
         self.members.values().cloned().collect()
     }
 
-    /// True for a member that once was in the list and is not any more.
+    /// Returns whether `id` was once a member and has been removed.
     #[must_use]
     pub fn was_removed(&self, id: MemberId) -> bool {
         self.removed.contains(&id)
     }
 
-    /// The member that has this name.
+    /// Returns the member with this name.
     #[must_use]
-    pub fn named(&self, name: &str) -> Option<&Member> {
+    pub fn find_by_name(&self, name: &str) -> Option<&Member> {
         self.members.values().find(|member| member.name == name)
     }
 
-    /// This list, with incarnations that it does not know taken from `known`.
+    /// Returns a copy of the list in which missing incarnations are filled in from `known`.
     #[must_use]
     pub fn with_incarnations(&self, known: impl Fn(MemberId) -> Option<Incarnation>) -> Self {
         let mut list = self.clone();
@@ -155,97 +163,99 @@ impl MemberList {
         list
     }
 
-    /// A member that both lists name, with different data folders. No log has room for both.
+    /// Returns a member that has different incarnations in the two lists, if any. Such lists cannot come from
+    /// the same log.
     #[must_use]
-    pub fn contradicts(&self, other: &Self) -> Option<MemberId> {
-        let folder = |member: &Member| Some(member.incarnation).filter(|folder| *folder != Incarnation::ZERO);
+    pub fn find_incarnation_conflict(&self, other: &Self) -> Option<MemberId> {
+        let incarnation_of = |member: &Member| Some(member.incarnation).filter(|incarnation_of| *incarnation_of != Incarnation::ZERO);
         let differs = |member: &&Member| {
-            let theirs = other.get(member.id).and_then(folder);
-            theirs.zip(folder(member)).is_some_and(|(theirs, mine)| theirs != mine)
+            let other_incarnation = other.get(member.id).and_then(incarnation_of);
+            other_incarnation.zip(incarnation_of(member)).is_some_and(|(other_incarnation, own_incarnation)| other_incarnation != own_incarnation)
         };
         self.iter().find(differs).map(|member| member.id)
     }
 
-    /// True for a list that came after `earlier` in the log, or stands for the same members.
+    /// Returns whether this list is at least as recent as `earlier`, judging by the numbers of additions and
+    /// removals.
     #[must_use]
     pub fn is_no_older_than(&self, earlier: &Self) -> bool {
-        // Ids are never used again, so neither count ever goes back.
-        let ever = |list: &Self| list.members.len() + list.removed.len();
-        self.removed.len() >= earlier.removed.len() && ever(self) >= ever(earlier)
+        // IDs are never reused, so neither count can decrease.
+        let total_ever = |list: &Self| list.members.len() + list.removed.len();
+        self.removed.len() >= earlier.removed.len() && total_ever(self) >= total_ever(earlier)
     }
 
-    /// True where this list has, and ever had, nobody but `id`.
+    /// Returns whether `id` is the only member that this list has ever had.
     #[must_use]
-    pub fn is_only(&self, id: MemberId) -> bool {
+    pub fn has_only_ever_had(&self, id: MemberId) -> bool {
         self.removed.is_empty() && self.members.keys().eq([&id])
     }
 
-    fn peer_url_taken(&self, urls: &[String], but_by: MemberId) -> bool {
+    fn peer_url_taken(&self, urls: &[String], except: MemberId) -> bool {
         self.members
             .values()
-            .any(|member| member.id != but_by && member.peer_urls.iter().any(|u| urls.contains(u)))
+            .any(|member| member.id != except && member.peer_urls.iter().any(|u| urls.contains(u)))
     }
 
-    /// Whether `request` may be carried out on this list; says nothing of the cluster's health.
-    pub fn check(&self, request: &MembershipRequest) -> Result<(), MembershipRefusal> {
-        let known = |id: &MemberId| self.members.get(id).ok_or(MembershipRefusal::NotFound);
+    /// Checks whether `request` is valid for this list. Does not consider the cluster's health.
+    pub fn validate(&self, request: &MembershipRequest) -> Result<(), MembershipRejection> {
+        let existing = |id: &MemberId| self.members.get(id).ok_or(MembershipRejection::NotFound);
         match request {
             MembershipRequest::Add { id, peer_urls, .. } | MembershipRequest::Join { id, peer_urls, .. } => {
                 if self.members.contains_key(id) || self.removed.contains(id) {
-                    return Err(MembershipRefusal::IdExists);
+                    return Err(MembershipRejection::IdExists);
                 }
                 if let MembershipRequest::Join { name, incarnation, .. } = request {
-                    match self.named(name).map(|held| held.incarnation == *incarnation) {
-                        Some(true) => return Err(MembershipRefusal::AlreadyJoined),
-                        Some(false) => return Err(MembershipRefusal::NameExists),
+                    match self.find_by_name(name).map(|holder| holder.incarnation == *incarnation) {
+                        Some(true) => return Err(MembershipRejection::AlreadyJoined),
+                        Some(false) => return Err(MembershipRejection::NameExists),
                         None => {}
                     }
                 }
                 if self.peer_url_taken(peer_urls, MemberId::ZERO) {
-                    return Err(MembershipRefusal::PeerUrlExists);
+                    return Err(MembershipRejection::PeerUrlExists);
                 }
             }
             MembershipRequest::Remove { id } | MembershipRequest::Publish { id, .. } => {
-                known(id)?;
+                existing(id)?;
             }
-            MembershipRequest::Meet { id, incarnation } => {
-                let first = known(id)?.incarnation;
+            MembershipRequest::RecordIncarnation { id, incarnation } => {
+                let first = existing(id)?.incarnation;
                 if first != Incarnation::ZERO && first != *incarnation {
-                    return Err(MembershipRefusal::IdExists);
+                    return Err(MembershipRejection::IdExists);
                 }
             }
             MembershipRequest::Update { id, peer_urls } => {
-                known(id)?;
+                existing(id)?;
                 if self.peer_url_taken(peer_urls, *id) {
-                    return Err(MembershipRefusal::PeerUrlExists);
+                    return Err(MembershipRejection::PeerUrlExists);
                 }
             }
             MembershipRequest::Promote { id } => {
-                if !known(id)?.is_learner {
-                    return Err(MembershipRefusal::NotLearner);
+                if !existing(id)?.is_learner {
+                    return Err(MembershipRejection::NotLearner);
                 }
             }
             MembershipRequest::Demote { id, .. } => {
-                if known(id)?.is_learner {
-                    return Err(MembershipRefusal::NotVoter);
+                if existing(id)?.is_learner {
+                    return Err(MembershipRejection::NotVoter);
                 }
                 if self.members.values().filter(|member| !member.is_learner).count() == 1 {
-                    return Err(MembershipRefusal::LastVoter);
+                    return Err(MembershipRejection::LastVoter);
                 }
             }
         }
         Ok(())
     }
 
-    /// Judges a committed request: carries it out, or refuses it and changes nothing.
-    pub fn judge(&mut self, request: &MembershipRequest) -> Result<(), MembershipRefusal> {
-        self.check(request)?;
+    /// Applies a committed request, or rejects it and changes nothing.
+    pub fn apply(&mut self, request: &MembershipRequest) -> Result<(), MembershipRejection> {
+        self.validate(request)?;
         match request.clone() {
             MembershipRequest::Add { id, name, peer_urls, is_learner } => {
                 let member = Member { id, name, peer_urls, is_learner, ..Member::default() };
                 self.members.insert(id, member);
             }
-            MembershipRequest::Join { id, name, incarnation, peer_urls, client_urls, wants_vote } => {
+            MembershipRequest::Join { id, name, incarnation, peer_urls, client_urls, auto_promote } => {
                 let member = Member {
                     id,
                     name,
@@ -253,7 +263,7 @@ impl MemberList {
                     client_urls,
                     is_learner: true,
                     incarnation,
-                    wants_vote,
+                    auto_promote,
                     is_joining: true,
                 };
                 self.members.insert(id, member);
@@ -264,19 +274,19 @@ impl MemberList {
                     self.removed.insert(id);
                 }
             }
-            MembershipRequest::Meet { id, incarnation } => {
-                self.change(id, |member| member.incarnation = incarnation)
+            MembershipRequest::RecordIncarnation { id, incarnation } => {
+                self.update_member(id, |member| member.incarnation = incarnation)
             }
             MembershipRequest::Update { id, peer_urls } => {
-                self.change(id, |member| member.peer_urls = peer_urls)
+                self.update_member(id, |member| member.peer_urls = peer_urls)
             }
-            MembershipRequest::Promote { id } => self.change(id, |member| {
+            MembershipRequest::Promote { id } => self.update_member(id, |member| {
                 member.is_learner = false;
-                member.wants_vote = false;
+                member.auto_promote = false;
                 member.is_joining = false;
             }),
-            MembershipRequest::Demote { id, .. } => self.change(id, |member| member.is_learner = true),
-            MembershipRequest::Publish { id, name, client_urls } => self.change(id, |member| {
+            MembershipRequest::Demote { id, .. } => self.update_member(id, |member| member.is_learner = true),
+            MembershipRequest::Publish { id, name, client_urls } => self.update_member(id, |member| {
                 member.name = name;
                 member.client_urls = client_urls;
                 member.is_joining = false;
@@ -285,8 +295,8 @@ impl MemberList {
         Ok(())
     }
 
-    fn change(&mut self, id: MemberId, change: impl FnOnce(&mut Member)) {
-        change(self.members.get_mut(&id).expect("the request was checked"));
+    fn update_member(&mut self, id: MemberId, update: impl FnOnce(&mut Member)) {
+        update(self.members.get_mut(&id).expect("the request was validated"));
     }
 }
 
@@ -308,48 +318,48 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_those_that_etcd_makes() {
-        // What etcd 3.4 prints for --initial-cluster a=http://127.0.0.1:2380 with the default token.
+    fn ids_match_etcd() {
+        // These are the IDs that etcd 3.4 prints for a default single-member cluster.
         let id = member_id(&["http://localhost:2380".to_owned()], "etcd-cluster", None);
         assert_eq!(id.to_string(), "8e9e05c52164694d");
         assert_eq!(cluster_id([id]).to_string(), "cdf818194e3a8c32");
     }
 
     #[test]
-    fn a_removed_id_is_never_taken_again() {
-        let mut list = MemberList::founded_by([member(1, "http://a"), member(2, "http://b")]);
-        assert_eq!(list.judge(&MembershipRequest::Remove { id: MemberId(2) }), Ok(()));
-        assert_eq!(list.judge(&add(2, "http://c", false)), Err(MembershipRefusal::IdExists));
+    fn removed_id_is_never_reused() {
+        let mut list = MemberList::from_initial_members([member(1, "http://a"), member(2, "http://b")]);
+        assert_eq!(list.apply(&MembershipRequest::Remove { id: MemberId(2) }), Ok(()));
+        assert_eq!(list.apply(&add(2, "http://c", false)), Err(MembershipRejection::IdExists));
         assert!(list.was_removed(MemberId(2)));
     }
 
     #[test]
     fn two_members_never_share_a_peer_url() {
-        let mut list = MemberList::founded_by([member(1, "http://a"), member(2, "http://b")]);
-        assert_eq!(list.judge(&add(3, "http://b", true)), Err(MembershipRefusal::PeerUrlExists));
+        let mut list = MemberList::from_initial_members([member(1, "http://a"), member(2, "http://b")]);
+        assert_eq!(list.apply(&add(3, "http://b", true)), Err(MembershipRejection::PeerUrlExists));
         let update = MembershipRequest::Update { id: MemberId(1), peer_urls: vec!["http://b".to_owned()] };
-        assert_eq!(list.judge(&update), Err(MembershipRefusal::PeerUrlExists));
+        assert_eq!(list.apply(&update), Err(MembershipRejection::PeerUrlExists));
     }
 
     #[test]
     fn only_a_learner_is_promoted() {
-        let mut list = MemberList::founded_by([member(1, "http://a")]);
-        assert_eq!(list.judge(&add(3, "http://c", true)), Ok(()));
-        assert_eq!(list.judge(&MembershipRequest::Promote { id: MemberId(3) }), Ok(()));
-        let again = list.judge(&MembershipRequest::Promote { id: MemberId(3) });
-        assert_eq!(again, Err(MembershipRefusal::NotLearner));
+        let mut list = MemberList::from_initial_members([member(1, "http://a")]);
+        assert_eq!(list.apply(&add(3, "http://c", true)), Ok(()));
+        assert_eq!(list.apply(&MembershipRequest::Promote { id: MemberId(3) }), Ok(()));
+        let again = list.apply(&MembershipRequest::Promote { id: MemberId(3) });
+        assert_eq!(again, Err(MembershipRejection::NotLearner));
     }
 
     #[test]
     fn a_voter_is_demoted_and_may_be_promoted_again_but_never_the_last() {
         let demote = |id| MembershipRequest::Demote { id: MemberId(id), silent_nanos: 0 };
-        let mut list = MemberList::founded_by([member(1, "http://a"), member(2, "http://b")]);
-        assert_eq!(list.judge(&demote(3)), Err(MembershipRefusal::NotFound));
-        assert_eq!(list.judge(&demote(2)), Ok(()));
-        assert!(list.get(MemberId(2)).expect("still a member").is_learner);
-        assert_eq!(list.judge(&demote(2)), Err(MembershipRefusal::NotVoter));
-        assert_eq!(list.judge(&demote(1)), Err(MembershipRefusal::LastVoter));
-        assert_eq!(list.judge(&MembershipRequest::Promote { id: MemberId(2) }), Ok(()));
+        let mut list = MemberList::from_initial_members([member(1, "http://a"), member(2, "http://b")]);
+        assert_eq!(list.apply(&demote(3)), Err(MembershipRejection::NotFound));
+        assert_eq!(list.apply(&demote(2)), Ok(()));
+        assert!(list.get(MemberId(2)).expect("a demoted voter is still a member").is_learner);
+        assert_eq!(list.apply(&demote(2)), Err(MembershipRejection::NotVoter));
+        assert_eq!(list.apply(&demote(1)), Err(MembershipRejection::LastVoter));
+        assert_eq!(list.apply(&MembershipRequest::Promote { id: MemberId(2) }), Ok(()));
     }
 
     fn join(id: u64, name: &str, incarnation: u64) -> MembershipRequest {
@@ -359,40 +369,40 @@ mod tests {
             incarnation: Incarnation(incarnation),
             peer_urls: vec![format!("http://{name}:{incarnation}")],
             client_urls: vec!["http://c".to_owned()],
-            wants_vote: true,
+            auto_promote: true,
         }
     }
 
     #[test]
-    fn a_newcomer_is_a_learner_until_it_is_promoted_and_joins_once() {
-        let mut list = MemberList::founded_by([member(1, "http://a")]);
-        assert_eq!(list.judge(&join(5, "n2", 7)), Ok(()));
-        let newcomer = list.named("n2").expect("admitted");
-        assert!(newcomer.is_learner && newcomer.wants_vote && newcomer.is_joining);
+    fn joining_member_is_learner_until_promoted_and_joins_once() {
+        let mut list = MemberList::from_initial_members([member(1, "http://a")]);
+        assert_eq!(list.apply(&join(5, "n2", 7)), Ok(()));
+        let joining_member = list.find_by_name("n2").expect("admitted");
+        assert!(joining_member.is_learner && joining_member.auto_promote && joining_member.is_joining);
         assert_eq!(MemberList::decode(&list.encode()), Ok(list.clone()));
-        assert_eq!(list.judge(&join(6, "n2", 7)), Err(MembershipRefusal::AlreadyJoined));
-        assert_eq!(list.judge(&join(6, "n2", 8)), Err(MembershipRefusal::NameExists));
-        assert_eq!(list.judge(&MembershipRequest::Promote { id: MemberId(5) }), Ok(()));
+        assert_eq!(list.apply(&join(6, "n2", 7)), Err(MembershipRejection::AlreadyJoined));
+        assert_eq!(list.apply(&join(6, "n2", 8)), Err(MembershipRejection::NameExists));
+        assert_eq!(list.apply(&MembershipRequest::Promote { id: MemberId(5) }), Ok(()));
         let voter = list.get(MemberId(5)).expect("there");
-        assert!(!voter.is_learner && !voter.wants_vote && !voter.is_joining);
+        assert!(!voter.is_learner && !voter.auto_promote && !voter.is_joining);
         assert_eq!(voter.incarnation, Incarnation(7));
     }
 
     #[test]
-    fn the_first_incarnation_of_a_member_stays() {
-        let mut list = MemberList::founded_by([member(1, "http://a")]);
-        let meet =
-            |incarnation| MembershipRequest::Meet { id: MemberId(1), incarnation: Incarnation(incarnation) };
-        assert_eq!(list.judge(&meet(7)), Ok(()));
-        assert_eq!(list.judge(&meet(7)), Ok(()), "met again");
-        assert_eq!(list.judge(&meet(8)), Err(MembershipRefusal::IdExists));
+    fn first_incarnation_cannot_be_replaced() {
+        let mut list = MemberList::from_initial_members([member(1, "http://a")]);
+        let record =
+            |incarnation| MembershipRequest::RecordIncarnation { id: MemberId(1), incarnation: Incarnation(incarnation) };
+        assert_eq!(list.apply(&record(7)), Ok(()));
+        assert_eq!(list.apply(&record(7)), Ok(()), "recording the same incarnation again succeeds");
+        assert_eq!(list.apply(&record(8)), Err(MembershipRejection::IdExists));
         assert_eq!(list.get(MemberId(1)).map(|member| member.incarnation), Some(Incarnation(7)));
     }
 
     #[test]
-    fn lists_and_requests_read_back_as_written() {
-        let mut list = MemberList::founded_by([member(1, "http://a"), member(2, "http://b")]);
-        list.judge(&MembershipRequest::Remove { id: MemberId(2) }).expect("known");
+    fn lists_and_requests_round_trip() {
+        let mut list = MemberList::from_initial_members([member(1, "http://a"), member(2, "http://b")]);
+        list.apply(&MembershipRequest::Remove { id: MemberId(2) }).expect("known");
         assert_eq!(MemberList::decode(&list.encode()), Ok(list.clone()));
         let requests = [
             add(5, "http://e", true),
@@ -402,7 +412,7 @@ mod tests {
             MembershipRequest::Publish { id: MemberId(1), name: "n".to_owned(), client_urls: vec![] },
             join(6, "f", 7),
             MembershipRequest::Demote { id: MemberId(1), silent_nanos: 1 << 40 },
-            MembershipRequest::Meet { id: MemberId(1), incarnation: Incarnation(9) },
+            MembershipRequest::RecordIncarnation { id: MemberId(1), incarnation: Incarnation(9) },
         ];
         for request in requests {
             let bytes = request.encode();

@@ -1,63 +1,65 @@
-//! Deliberate mistakes, to prove that the simulator's oracles catch them. A normal build has none: `planted!` is false.
+//! Planted bugs, which prove that the simulator's oracles detect them. In a normal build, `planted!` is
+//! always false.
 
-/// A deliberate mistake.
+/// A bug that the simulator can plant.
 #[cfg(feature = "mutants")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     /// Some commands are applied twice.
     ApplyTwice,
-    /// Some commands are applied twice by member 2 alone.
+    /// Some commands are applied twice, but only on member 2.
     ApplyDifferently,
-    /// A linearizable read asks no quorum.
+    /// A linearizable read skips the quorum round.
     SkipReadRound,
     /// A linearizable read does not wait until its index is applied.
     ReadBeforeApply,
-    /// Answers leave before readers may see what they tell of.
-    AnswerBeforeVisible,
-    /// A member that was started again answers at once whoever asks only it.
-    ShowBeforeReplay,
-    /// Votes and acknowledgements leave before what they promise is durable.
+    /// Responses are sent before their effects are visible to readers.
+    RespondBeforeVisible,
+    /// A restarted member serves serializable reads before it has replayed its log.
+    ServeBeforeReplay,
+    /// Votes and acknowledgements are sent before the state that they promise is durable.
     PromiseBeforeWrite,
     /// Some requests are forwarded twice in one term.
     ForwardTwice,
-    /// A request whose outcome is unknown is refused as if it had not happened.
-    RefuseTheUnknown,
-    /// The log is freed up to what is applied, not up to what a checkpoint holds.
+    /// A request with an unknown outcome is rejected as if it had definitely not happened.
+    RejectUnknownOutcome,
+    /// The log is released up to the applied index instead of the checkpoint's index.
     FreeLogEarly,
-    /// A leader stamps entries with its wall clock, whatever the last stamp was.
+    /// A leader timestamps entries with its wall clock, even if that is before the previous timestamp.
     FollowWallClock,
-    /// A leader goes on with the lease clock of an earlier term.
+    /// A leader continues with the lease clock of an earlier term.
     KeepLeaseClock,
-    /// What ran out in an earlier term is proposed as if it had run out in this one.
+    /// A lease that expired in an earlier term is revoked as if it had expired in the current one.
     RevokeInALaterTerm,
-    /// A leader answers for leases without a quorum.
+    /// A leader responds to lease queries without confirming its leadership with a quorum.
     ConfirmLeaseAlone,
-    /// The member list does not remember who was removed.
+    /// The member list does not record removed members.
     ForgetRemoved,
-    /// A member that comes back with an empty folder is let in as if it were the one that it was.
+    /// A member that returns with an empty data directory is admitted as its previous incarnation.
     CountAWipedVote,
-    /// A learner becomes a voter whatever it has of the log.
+    /// A learner is promoted regardless of how much of the log it has.
     PromoteTooEarly,
-    /// A member that was removed ends at once, whatever the others know.
+    /// A removed member exits immediately, whether or not the others know of its removal.
     LeaveAtOnce,
-    /// A vote is told once it was written, before anything proves that it was.
+    /// A vote is sent as soon as it is written, before a later record proves that write.
     TrustOneVoteWrite,
-    /// Members of two foundings speak consensus with each other.
-    OverlookFounding,
-    /// A member that has forgotten what it acknowledged goes on.
-    OverlookAmnesia,
-    /// A command is proposed whatever versions the members run, and none of them stops at what it does not know.
-    IgnoreLevels,
-    /// What a member said that it knows is forgotten with its connection.
-    ForgetLevels,
-    /// Requests that are given up while nobody leads stay in a queue.
-    KeepGivenUp,
-    /// What makes a cluster of one is committed before it is in the log.
+    /// Members from two different bootstraps exchange Raft messages.
+    IgnoreBootstrapMismatch,
+    /// A member that has lost acknowledged entries keeps running.
+    IgnoreLostLog,
+    /// Commands are proposed regardless of the members' feature versions, and members do not stop at unknown
+    /// commands.
+    IgnoreFeatureVersions,
+    /// A peer's feature version is forgotten when its connection closes.
+    ForgetFeatureVersions,
+    /// Requests that are abandoned while there is no leader stay queued.
+    KeepAbandonedRequests,
+    /// The entries of a force-new-cluster recovery are committed before they are in the log.
     CommitBeforeEntries,
-    /// That a cluster of one is to be made is not noted.
-    ForgetTheSurvivor,
-    /// Whoever asks is admitted, whatever the settings and the users say.
-    AdmitUnasked,
+    /// A pending force-new-cluster recovery is not recorded on disk.
+    ForgetForceNewCluster,
+    /// Every join request is admitted, regardless of the settings and of authentication.
+    AdmitEveryJoin,
 }
 
 quorate_ids::planting!();

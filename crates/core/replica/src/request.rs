@@ -1,4 +1,5 @@
-//! What becomes of a request, and how a member stands: the words that the stages and whoever asks them share.
+//! The results and errors of requests, and the member's status. These types are shared by the pipeline stages
+//! and their callers.
 
 use std::sync::Arc;
 
@@ -7,129 +8,133 @@ use quorate_store::Pin;
 
 use crate::membership::Member;
 
-/// What a request is answered with.
+/// The result of an applied proposal.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Reply {
+pub enum ProposalResult {
     Model(quorate_models::CommandResult),
     Members(Vec<Member>),
 }
 
-/// A request's place in the log and its answer.
+/// The result of a request, with the log index and term at which it was applied.
 #[derive(Clone, Debug)]
-pub struct Applied<R = Reply> {
+pub struct AppliedResult<R = ProposalResult> {
     pub index: LogIndex,
     pub term: Term,
     pub reply: R,
-    /// Keeps the bodies that the reply names; drop it once they are loaded.
+    /// Retains the bodies that the result refers to. Drop it once they are loaded.
     pub pin: Arc<Pin>,
 }
 
-impl<R> Applied<R> {
-    /// The same with the reply in the words of whoever asked; `None` where it has none.
-    pub fn of<T>(self, words: impl FnOnce(R) -> Option<T>) -> Option<Applied<T>> {
+impl<R> AppliedResult<R> {
+    /// Converts the result with `convert`. Returns `None` if the conversion does.
+    pub fn try_map<T>(self, convert: impl FnOnce(R) -> Option<T>) -> Option<AppliedResult<T>> {
         let Self { index, term, reply, pin } = self;
-        words(reply).map(|reply| Applied { index, term, reply, pin })
+        convert(reply).map(|reply| AppliedResult { index, term, reply, pin })
     }
 }
 
-/// Why a request has no answer.
+/// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// Nothing happened: no leader is known.
-    #[error("no leader is known; the cluster may have lost its majority, or is electing")]
+    /// No leader is known. The request had no effect.
+    #[error("no leader is known; an election is in progress or the cluster has lost its quorum")]
     NoLeader,
-    /// Outcome unknown: the leader changed while the request was on its way.
-    #[error("the leader changed while the request was on its way; its outcome is unknown")]
+    /// The leader changed while the request was in flight. The outcome is unknown.
+    #[error("the leader changed while the request was in flight; its outcome is unknown")]
     LeaderChanged,
-    /// Outcome unknown.
+    /// The request timed out. The outcome is unknown.
     #[error("the request timed out; its outcome is unknown")]
     TimedOut,
-    /// Nothing happened: a queue is full.
+    /// A queue is full. The request had no effect.
     #[error("too many requests are in flight")]
     Overloaded,
-    /// Nothing happened.
-    #[error("the request has {bytes} bytes; at most {bytes_max} are allowed")]
+    /// The request exceeds the size limit and had no effect.
+    #[error("request of {bytes} bytes exceeds the limit of {bytes_max} bytes")]
     TooLarge { bytes: usize, bytes_max: usize },
-    /// Nothing happened: a command goes into the log in pieces where it is too long for one, and not all of them came there.
+    /// A large command is staged in chunks, and not all of them reached the log. The request had no effect.
     #[error(
-        "a part of the request got lost on its way into the log, as may happen while leaders change; nothing was done, send \
-         it again"
+        "a chunk of the request did not reach the log, which can happen during a leader change; the \
+         request had no effect, retry it"
     )]
-    PieceLost,
-    /// Nothing happened: the disk of this member or of the leader is full.
+    ChunkLost,
+    /// The disk of this member or of the leader is full. The request had no effect.
     #[error(
-        "no space is left on the disk; deletes and compaction still work, and writes will once space is back"
+        "no space is left on the disk; deletes and compaction still work, and writes resume once space \
+         is available"
     )]
     NoSpace,
-    /// Nothing happened: the command is of a kind that not every member knows.
+    /// Not all members support this kind of command. The request had no effect.
     #[error(
-        "some members run an older version of Quorate, which does not know this kind of command: upgrade or remove them \
-         first; nothing was done"
+        "some members run an older version of Quorate that does not support this command; upgrade or \
+         remove them first. The request had no effect"
     )]
-    TooNew,
-    /// Nothing happened: a member that was just started again answers only for the cluster, not yet for itself.
-    #[error("this member applies its log again after a start, and does not know yet how far it once was")]
+    UnsupportedCommand,
+    /// The member has just restarted and cannot serve reads from its local state yet. The request had no
+    /// effect.
+    #[error("this member is replaying its log after a restart and cannot serve serializable reads yet")]
     Replaying,
-    /// The member is stopping or has failed; the reason says why.
-    #[error("this member does not serve: {reason}")]
+    /// The member is stopping or has failed, for the given reason.
+    #[error("this member is not serving requests: {reason}")]
     Stopped { reason: String },
-    /// Nothing happened: this member gives up the cluster that it founded alone, to join another. Ask again.
+    /// The member is abandoning the cluster that it bootstrapped alone, to join another. The request had no
+    /// effect and may be retried.
     #[error("this member is joining another cluster")]
-    Moving,
-    /// Nothing happened: the command was refused before it entered the log.
+    JoiningOtherCluster,
+    /// The membership request was rejected before it entered the log, and had no effect.
     #[error("{reason}")]
-    Refused { reason: MembershipRefusal },
+    Rejected { reason: MembershipRejection },
 }
 
-/// Why a membership change was refused. Texts for people; faces map the variants to their protocol's own.
+/// The reason why a membership change was rejected. The messages are for operators; each API maps the
+/// variants to its protocol's own errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MembershipRefusal {
+pub enum MembershipRejection {
     #[error("no such member")]
     NotFound,
-    #[error("the member exists already")]
+    #[error("the member already exists")]
     IdExists,
-    #[error("a member with one of these peer URLs exists already")]
+    #[error("a member with one of these peer URLs already exists")]
     PeerUrlExists,
-    #[error("a member with this name exists already: remove it first, or take another name")]
+    #[error("a member with this name already exists; remove it first, or choose another name")]
     NameExists,
     #[error("only a learner can be promoted")]
     NotLearner,
     #[error("the learner has not caught up with the leader yet")]
     LearnerNotReady,
-    #[error("the cluster has as many learners as it may have")]
+    #[error("the cluster already has the maximum number of learners")]
     TooManyLearners,
-    #[error("too few started members would be left for a majority")]
+    #[error("too few started members would remain to form a quorum")]
     NotEnoughStarted,
-    #[error("the cluster's majority does not answer")]
+    #[error("a quorum of the cluster is not responding")]
     Unhealthy,
     #[error("this member is not the leader")]
     NotLeader,
-    #[error("leadership can't be moved to this member")]
+    #[error("leadership cannot be transferred to this member")]
     BadTransferee,
     #[error("another membership change is in progress")]
     InProgress,
-    #[error("the last voter can't be removed")]
+    #[error("the last voter cannot be removed")]
     LastVoter,
-    #[error("the member that has this name still answers: stop or remove it first, or take another name")]
-    NameAnswers,
-    #[error("this newcomer has joined already")]
+    #[error("the member with this name is still responding; stop or remove it first, or choose another name")]
+    NameHolderIsAlive,
+    #[error("this member has already joined")]
     AlreadyJoined,
-    #[error("as many newcomers as may are joining at this moment")]
+    #[error("too many members are joining at the same time")]
     TooManyJoining,
     #[error("only a voter can be demoted")]
     NotVoter,
-    #[error("the member still answers")]
-    StillAnswers,
-    #[error("the leader can't be demoted: hand leadership on first")]
-    Leads,
+    #[error("the member is still responding")]
+    StillResponding,
+    #[error("the leader cannot be demoted; transfer leadership first")]
+    IsLeader,
     #[error(
-        "this cluster takes in nobody who was not added to it: add the member first (member add, as root where clients are \
-         asked who they are), then start it with initial-cluster-state existing"
+        "this cluster admits only members that were added to it: add the member first (member add, as \
+         root if authentication is enabled), then start it with initial-cluster-state existing"
     )]
-    Closed,
+    JoinNotAllowed,
 }
 
-impl MembershipRefusal {
+impl MembershipRejection {
     const ALL: [Self; 20] = [
         Self::NotFound,
         Self::IdExists,
@@ -144,16 +149,16 @@ impl MembershipRefusal {
         Self::BadTransferee,
         Self::InProgress,
         Self::LastVoter,
-        Self::NameAnswers,
+        Self::NameHolderIsAlive,
         Self::AlreadyJoined,
         Self::TooManyJoining,
         Self::NotVoter,
-        Self::StillAnswers,
-        Self::Leads,
-        Self::Closed,
+        Self::StillResponding,
+        Self::IsLeader,
+        Self::JoinNotAllowed,
     ];
 
-    /// The byte that stands for this refusal between peers.
+    /// Returns the byte that encodes this rejection in peer frames.
     #[must_use]
     pub fn code(self) -> u8 {
         self as u8
@@ -165,9 +170,9 @@ impl MembershipRefusal {
     }
 }
 
-/// A moment's view of the member, for status calls, metrics and health.
+/// A point-in-time view of the member, for status calls, metrics and health checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Status {
+pub struct ReplicaStatus {
     pub leader: Option<MemberId>,
     pub is_leader: bool,
     pub is_learner: bool,
@@ -175,17 +180,17 @@ pub struct Status {
     pub committed: LogIndex,
     pub applied: LogIndex,
     pub last_index: LogIndex,
-    /// Set when the member no longer serves: why.
+    /// The reason why the member has stopped serving, if it has.
     pub failed: Option<String>,
-    /// True while this member's disk is full, or has no room for a snapshot that it needs.
+    /// Whether this member's disk is full, or has too little space for a snapshot that it needs.
     pub no_space: bool,
-    /// Whether reads that ask nobody else may be answered: see `Handle::replayed` of the member.
+    /// Whether serializable reads may be served; see `MemberHandle::replayed` in the member crate.
     pub replayed: bool,
 }
 
-/// What readers may see.
+/// The applied state that is visible to readers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Visible {
+pub struct VisibleState {
     pub index: LogIndex,
     pub revision: Revision,
     pub term: Term,

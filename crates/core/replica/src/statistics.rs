@@ -1,52 +1,53 @@
-//! What a member counts of its appends, for people and for etcd's statistics.
+//! Replication statistics, for operators and for etcd's statistics endpoints.
 
 use std::collections::BTreeMap;
 
 use quorate_ids::MemberId;
 
-/// What a member did. All since the member's start.
+/// The replication statistics of a member since it started.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Statistics {
-    /// Appends alone: entries, and word of what is committed.
+pub struct ReplicationStatistics {
+    /// Statistics of appends only, which carry entries or commit notifications.
     pub appends: AppendStatistics,
-    /// Heartbeats counted as appends without entries, which they are in older implementations of Raft.
+    /// Statistics that also count heartbeats as empty appends, as older Raft implementations do.
     pub with_heartbeats: AppendStatistics,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AppendStatistics {
-    pub sent: Flow,
-    pub received: Flow,
-    /// Those that this member sent appends to while it led.
+    pub sent: MessageFlow,
+    pub received: MessageFlow,
+    /// The statistics of each member to which this member sent appends while it was the leader.
     pub followers: BTreeMap<MemberId, FollowerStatistics>,
 }
 
-/// Messages in one direction.
+/// The count and rate of messages in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Flow {
+pub struct MessageFlow {
     pub count: u64,
-    /// Over the last 200 of them; `None` where the last is more than a second old.
-    pub rate: Option<Rate>,
+    /// The rate over the last 200 messages, or `None` if the last one is more than a second old.
+    pub rate: Option<MessageRate>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Rate {
+pub struct MessageRate {
     pub messages_per_second: f64,
     pub bytes_per_second: f64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct FollowerStatistics {
-    /// What was sent and acknowledged.
+    /// The number of appends that were acknowledged.
     pub success: u64,
-    /// What was refused, lost with a connection, or had to be sent again.
+    /// The number of appends that were rejected, lost with a connection or sent again.
     pub fail: u64,
-    /// From sending to the acknowledgement, which comes once the follower has it on disk. `None` before the first.
-    pub latency: Option<Latency>,
+    /// The time from sending an append to its acknowledgement, which includes the follower's disk sync.
+    /// `None` before the first acknowledgement.
+    pub latency: Option<LatencyStatistics>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Latency {
+pub struct LatencyStatistics {
     pub current_ms: f64,
     pub average_ms: f64,
     pub standard_deviation_ms: f64,

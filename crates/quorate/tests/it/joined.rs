@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use quorate::{Admits, Config, Server};
+use quorate::{JoinPolicy, Config, Server};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn founder(name: &str) -> Server {
     let config = Config::new(name)
         .memory_only()
-        .admits(Admits::Anyone)
+        .admits(JoinPolicy::Anyone)
         .listen_client_urls(["http://127.0.0.1:0"])
         .listen_peer_urls(["http://127.0.0.1:0"]);
     let server = Server::start(config).expect("a member");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::api::{Answering, Body, Face, RequestBody, Stopping, ThreadFace};
-use quorate::{Admits, Client, ClientLimits, Config, FacePort, Server, TlsSettings, WebRules};
+use quorate::{JoinPolicy, Client, ClientLimits, Config, FacePort, Server, TlsSettings, WebRules};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -109,7 +109,7 @@ async fn a_face_on_a_port_of_its_own_has_paths_that_others_have() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_ports_show_the_member_that_moved() {
     let [host, joined] =
-        ["n1", "n2"].map(|name| config(name).admits(Admits::Anyone).face_port(Which::port()));
+        ["n1", "n2"].map(|name| config(name).admits(JoinPolicy::Anyone).face_port(Which::port()));
     let (host, joined) = (started(host).await, started(joined).await);
     assert_ne!(which(&joined), which(&host));
     let url = format!("http://{}", joined.peer_addrs()[0]);

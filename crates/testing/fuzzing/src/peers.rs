@@ -9,10 +9,10 @@ use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
 use quorate_models::keys::{LeaseStatus, LeaseQuery};
 use quorate_models::{QueryResult, ModelId};
 use quorate_replica::frame::{
-    FRAME_HEADER_BYTES, ForwardRefusal, Forwarded, ForwardedBody, Frame, Hello, Lane, SnapshotPoint,
+    FRAME_HEADER_BYTES, ForwardRejection, ForwardedRequest, ForwardedBody, Frame, Hello, Priority, SnapshotId,
 };
-use quorate_replica::joining::{JoinRefusal, Newcomer, Offer, Question, Reply};
-use quorate_replica::{Member, MemberList, MembershipRefusal, MembershipRequest};
+use quorate_replica::joining::{JoinRejection, JoiningMember, MembershipOffer, JoinRequest, JoinResponse};
+use quorate_replica::{Member, MemberList, MembershipRejection, MembershipRequest};
 
 use crate::{Outcome, entries};
 
@@ -40,17 +40,17 @@ fn look_into(frame: &Frame) {
         Frame::Raft(message) => {
             raft_message(message);
         }
-        Frame::JoinQuestion(bytes) => {
-            if let Ok(question) = Question::decode(bytes) {
-                assert_eq!(Question::decode(&question.encode()), Ok(question));
+        Frame::JoinRequest(bytes) => {
+            if let Ok(question) = JoinRequest::decode(bytes) {
+                assert_eq!(JoinRequest::decode(&question.encode()), Ok(question));
             }
         }
-        Frame::JoinAnswer(bytes) => {
-            if let Ok(reply) = Reply::decode(bytes) {
-                assert_eq!(Reply::decode(&reply.encode()), Ok(reply));
+        Frame::JoinResponse(bytes) => {
+            if let Ok(reply) = JoinResponse::decode(bytes) {
+                assert_eq!(JoinResponse::decode(&reply.encode()), Ok(reply));
             }
-            if let Ok(offer) = Offer::decode(bytes) {
-                assert_eq!(Offer::decode(&offer.encode()), Ok(offer));
+            if let Ok(offer) = MembershipOffer::decode(bytes) {
+                assert_eq!(MembershipOffer::decode(&offer.encode()), Ok(offer));
             }
         }
         Frame::Members { list, .. } => {
@@ -72,7 +72,7 @@ fn look_into(frame: &Frame) {
 fn membership_request(bytes: &[u8]) {
     let Ok(request) = MembershipRequest::decode(bytes) else { return };
     assert_eq!(MembershipRequest::decode(&request.encode()).as_ref(), Ok(&request));
-    let _ = sample_list().check(&request);
+    let _ = sample_list().validate(&request);
 }
 
 /// Decodes a message of consensus and steps it into a voter, a sole voter and a joiner: none of them may do worse than
@@ -171,13 +171,13 @@ fn sample_member(id: u64) -> Member {
         client_urls: vec![format!("http://127.0.0.1:{}", 2379 + id)],
         incarnation: Incarnation(id + 100),
         is_learner: id == 3,
-        wants_vote: id == 3,
+        auto_promote: id == 3,
         ..Member::default()
     }
 }
 
 fn sample_list() -> MemberList {
-    MemberList::founded_by((1..=3).map(sample_member))
+    MemberList::from_initial_members((1..=3).map(sample_member))
 }
 
 fn sample_requests() -> Vec<MembershipRequest> {
@@ -200,40 +200,40 @@ fn sample_requests() -> Vec<MembershipRequest> {
             incarnation: Incarnation(5),
             peer_urls: urls(),
             client_urls: Vec::new(),
-            wants_vote: true,
+            auto_promote: true,
         },
     ]
 }
 
 fn sample_joining() -> Vec<Frame> {
-    let newcomer = Newcomer {
+    let newcomer = JoiningMember {
         name: "m9".to_owned(),
         incarnation: Incarnation(5),
         peer_urls: vec!["http://127.0.0.1:9".to_owned()],
         client_urls: Vec::new(),
-        wants_vote: true,
+        auto_promote: true,
     };
-    let offer = Offer {
+    let offer = MembershipOffer {
         cluster: ClusterId(1),
         member: MemberId(9),
         incarnation: Incarnation(5),
         members: sample_list(),
     };
-    let admitted = Reply::Admitted { cluster: ClusterId(1), member: MemberId(9), members: sample_list() };
-    let refused = Reply::Refused(JoinRefusal::Cluster(MembershipRefusal::NameExists));
-    let questions = [Question::Who, Question::Admit(newcomer), Question::Absorb(offer.clone())];
+    let admitted = JoinResponse::Admitted { cluster: ClusterId(1), member: MemberId(9), members: sample_list() };
+    let refused = JoinResponse::Rejected(JoinRejection::Cluster(MembershipRejection::NameExists));
+    let questions = [JoinRequest::Identify, JoinRequest::Admit(newcomer), JoinRequest::Merge(offer.clone())];
     let answers = [admitted.encode(), refused.encode(), offer.encode()];
-    let questions = questions.iter().map(|question| Frame::JoinQuestion(question.encode()));
-    questions.chain(answers.into_iter().map(Frame::JoinAnswer)).collect()
+    let questions = questions.iter().map(|question| Frame::JoinRequest(question.encode()));
+    questions.chain(answers.into_iter().map(Frame::JoinResponse)).collect()
 }
 
 fn sample_frames() -> Vec<Frame> {
     let about = |lease, renew| quorate_models::Query::Keys(LeaseQuery { lease, renew });
     let missing = QueryResult::Keys(LeaseStatus::NotFound);
     let alive = QueryResult::Keys(LeaseStatus::Alive { ttl_seconds: 60, remaining_nanos: 1_000 });
-    let point = SnapshotPoint { index: LogIndex(9), term: Term(2) };
+    let point = SnapshotId { index: LogIndex(9), term: Term(2) };
     let bytes = || Bytes::from_static(b"some bytes");
-    let forwarded = |seq, body| Forwarded { start: 3, seq, body };
+    let forwarded = |seq, body| ForwardedRequest { start: 3, seq, body };
     let put = entries::sample_txn();
     let command = quorate_models::keys::encode(&quorate_models::keys::Command::Txn(put));
     let mut requests = vec![forwarded(1, ForwardedBody::Command { model: ModelId::KEYS, command })];
@@ -247,30 +247,30 @@ fn sample_frames() -> Vec<Frame> {
         cluster: ClusterId(1),
         member: MemberId(2),
         incarnation: Incarnation(3),
-        lane: Lane::Bulk,
+        priority: Priority::Bulk,
         to: MemberId(4),
     };
-    let reason = ForwardRefusal::Membership(MembershipRefusal::NotFound);
+    let reason = ForwardRejection::Membership(MembershipRejection::NotFound);
     let (file, key) = ("run-0000000000000001".to_owned(), bytes());
     let (_, append) = raft_seeds().into_iter().find(|(name, _)| name == "append-with-data").expect("one");
     let mut frames = vec![
         Frame::Hello(hello),
-        Frame::Refused { reason: "another cluster".to_owned() },
+        Frame::Rejected { reason: "another cluster".to_owned() },
         Frame::Raft(append.into()),
         Frame::Forward { term: Term(4), requests },
-        Frame::ForwardRefused { start: 1, term: Term(2), seqs: vec![3, 4], reason },
+        Frame::ForwardRejected { start: 1, term: Term(2), seqs: vec![3, 4], reason },
         Frame::SnapshotOpen { point },
         Frame::SnapshotManifest { point, manifest: bytes() },
         Frame::SnapshotGone { point },
         Frame::ChunkRequest { point, file: file.clone(), offset: 4096, len: 100 },
         Frame::Chunk { point, file, offset: 4096, bytes: bytes() },
         Frame::SnapshotStatus { point, installed: true },
-        Frame::RecordRequest { request: 1, table: 0x10, key, index: LogIndex(3), place: 1 },
+        Frame::RecordRequest { request: 1, table: 0x10, key, index: LogIndex(3), ordinal: 1 },
         Frame::Record { request: 1, record: Some(bytes()) },
         Frame::Record { request: 2, record: None },
         Frame::Hashes { index: LogIndex(7), hash: 8 },
-        Frame::Questions { asked: vec![(1, 2, about(-3, true)), (1, 3, about(4, false))] },
-        Frame::Answers { start: 1, answers: vec![(2, alive), (3, missing)] },
+        Frame::Queries { queries: vec![(1, 2, about(-3, true)), (1, 3, about(4, false))] },
+        Frame::QueryResults { start: 1, results: vec![(2, alive), (3, missing)] },
         Frame::Members { cluster: ClusterId(1), list: sample_list().encode() },
         Frame::Transfer { term: Term(4), to: MemberId(2) },
     ];

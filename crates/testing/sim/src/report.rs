@@ -42,12 +42,12 @@ mod planted {
         ("apply-differently", Mutant::Member(Member::ApplyDifferently)),
         ("skip-read-round", Mutant::Member(Member::SkipReadRound)),
         ("read-before-apply", Mutant::Member(Member::ReadBeforeApply)),
-        ("answer-before-visible", Mutant::Member(Member::AnswerBeforeVisible)),
-        ("show-before-replay", Mutant::Member(Member::ShowBeforeReplay)),
+        ("answer-before-visible", Mutant::Member(Member::RespondBeforeVisible)),
+        ("show-before-replay", Mutant::Member(Member::ServeBeforeReplay)),
         ("drop-watch-event", Mutant::Models(Models::DropWatchEvent)),
         ("keep-watch-events", Mutant::Models(Models::KeepWatchEvents)),
         ("forward-twice", Mutant::Member(Member::ForwardTwice)),
-        ("refuse-the-unknown", Mutant::Member(Member::RefuseTheUnknown)),
+        ("refuse-the-unknown", Mutant::Member(Member::RejectUnknownOutcome)),
         ("free-log-early", Mutant::Member(Member::FreeLogEarly)),
         ("follow-wall-clock", Mutant::Member(Member::FollowWallClock)),
         ("keep-lease-clock", Mutant::Member(Member::KeepLeaseClock)),
@@ -82,14 +82,14 @@ mod planted {
         ("promote-too-early", Mutant::Member(Member::PromoteTooEarly)),
         ("leave-at-once", Mutant::Member(Member::LeaveAtOnce)),
         ("trust-one-vote-write", Mutant::Member(Member::TrustOneVoteWrite)),
-        ("overlook-founding", Mutant::Member(Member::OverlookFounding)),
-        ("overlook-amnesia", Mutant::Member(Member::OverlookAmnesia)),
-        ("ignore-levels", Mutant::Member(Member::IgnoreLevels)),
-        ("forget-levels", Mutant::Member(Member::ForgetLevels)),
-        ("admit-unasked", Mutant::Member(Member::AdmitUnasked)),
-        ("keep-given-up", Mutant::Member(Member::KeepGivenUp)),
+        ("overlook-founding", Mutant::Member(Member::IgnoreBootstrapMismatch)),
+        ("overlook-amnesia", Mutant::Member(Member::IgnoreLostLog)),
+        ("ignore-levels", Mutant::Member(Member::IgnoreFeatureVersions)),
+        ("forget-levels", Mutant::Member(Member::ForgetFeatureVersions)),
+        ("admit-unasked", Mutant::Member(Member::AdmitEveryJoin)),
+        ("keep-given-up", Mutant::Member(Member::KeepAbandonedRequests)),
         ("commit-before-entries", Mutant::Member(Member::CommitBeforeEntries)),
-        ("forget-the-survivor", Mutant::Member(Member::ForgetTheSurvivor)),
+        ("forget-the-survivor", Mutant::Member(Member::ForgetForceNewCluster)),
         ("count-empty-tables", Mutant::Models(Models::CountEmptyTables)),
         ("keep-all-events", Mutant::Models(Models::KeepAllEvents)),
         ("keep-whole-pieces", Mutant::Store(Store::KeepWholePieces)),
@@ -169,13 +169,13 @@ impl Mutant {
                 Self::Member(
                     Member::RevokeInALaterTerm
                         | Member::ConfirmLeaseAlone
-                        | Member::AdmitUnasked
-                        | Member::OverlookAmnesia
+                        | Member::AdmitEveryJoin
+                        | Member::IgnoreLostLog
                         | Member::TrustOneVoteWrite
-                        | Member::OverlookFounding
-                        | Member::KeepGivenUp
+                        | Member::IgnoreBootstrapMismatch
+                        | Member::KeepAbandonedRequests
                         | Member::CommitBeforeEntries
-                        | Member::ForgetTheSurvivor
+                        | Member::ForgetForceNewCluster
                         | Member::LeaveAtOnce
                 ) | Self::Consensus(quorate_consensus::mutants::Mutant::IgnoreKnownCommit)
                     | Self::Models(quorate_models::mutants::Mutant::CountEmptyTables)

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use quorate::{Admits, Config, FacePort, Server, colonies, etcd2, eventstore};
+use quorate::{JoinPolicy, Config, FacePort, Server, colonies, etcd2, eventstore};
 use quorate_colonies_cli::Trial;
 use quorate_command::logging::{self, Format};
 use quorate_command::print;
@@ -188,7 +188,7 @@ fn configs(options: &Options, table: &[Ports]) -> Vec<Config> {
             .face_port(eventstore_port(table, ports))
             .console(ports.console.to_string())
             // Nodes of balsa may be joined to it.
-            .admits(Admits::Named)
+            .admits(JoinPolicy::Named)
     };
     table.iter().enumerate().map(config).collect()
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_member::MemberHandle;
-use quorate_replica::roster::votes;
+use quorate_replica::peering::votes;
 use quorate_replica::{Member, MembershipRequest, RequestError};
 
 use super::registry::{Entry, MACHINES, Registry, RegistryError, STANDBYS, is_ours, value_of};
@@ -98,7 +98,7 @@ async fn reconcile(
     let room_for_votes = usize::try_from(settings.active_size).unwrap_or(usize::MAX);
     let votes = members.iter().filter(|member| !member.is_learner).count();
     let me = registry.handle.identity().member;
-    let changes = votes::towards(members, me, room_for_votes);
+    let changes = votes::changes_towards(members, me, room_for_votes);
     let mut done = changes.is_empty();
     // One that is refused has not caught up yet, or does not answer.
     if let Some(changed) = change_one(registry, changes).await? {
@@ -153,7 +153,7 @@ async fn change_one(
     for request in changes {
         match registry.handle.change_membership(request.clone()).await {
             Ok(_) => return Ok(Some(request)),
-            Err(RequestError::Refused { .. }) => {}
+            Err(RequestError::Rejected { .. }) => {}
             Err(error) => return Err(error.into()),
         }
     }
@@ -172,7 +172,7 @@ async fn replace_silent(
     }
     let delay = Duration::from_secs_f64(registry.settings(founded).await?.promote_delay_seconds);
     let silent_nanos = u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX);
-    let changes = votes::of_silent(members, registry.handle.identity().member, silent_nanos);
+    let changes = votes::demotions_of_unresponsive(members, registry.handle.identity().member, silent_nanos);
     if let Some(changed) = change_one(registry, changes).await? {
         tracing::warn!(
             ?changed,

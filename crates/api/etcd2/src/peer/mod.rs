@@ -15,7 +15,7 @@ use quorate_member::MemberHandle;
 use quorate_net::listener::{
     Answering, Body, BodyBudget, Face, JSON, RequestBody, Stopping, TEXT, ThreadFace, not_found, reply,
 };
-use quorate_replica::{Member, MembershipRefusal, MembershipRequest, RequestError};
+use quorate_replica::{Member, MembershipRejection, MembershipRequest, RequestError};
 use serde_json::Value;
 
 use self::registry::{MACHINES, STANDBYS};
@@ -200,7 +200,7 @@ impl Shared {
         tracing::info!(name, member = %member.id, "removing a machine, as asked on the peer port");
         match self.handle.change_membership(MembershipRequest::Remove { id: member.id }).await {
             // Somebody else was faster.
-            Ok(_) | Err(RequestError::Refused { reason: MembershipRefusal::NotFound }) => {}
+            Ok(_) | Err(RequestError::Rejected { reason: MembershipRejection::NotFound }) => {}
             Err(error) => return Err(internal(error)),
         }
         for directory in [MACHINES, STANDBYS] {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_models::tree::HISTORY_EVENTS_MAX;
-use quorate_replica::joining::Admits;
+use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
 use quorate_server::plan;
 use quorate_tls::Settings as TlsSettings;
@@ -214,7 +214,7 @@ impl Config {
         config.member.election_timeout = self.election_timeout;
         config.member.checkpoint_entries = self.checkpoint_entries;
         config.member.learners_max = STANDBYS_MAX;
-        config.member.join_policy = if self.closed { Admits::Added } else { Admits::Anyone };
+        config.member.join_policy = if self.closed { JoinPolicy::AddedOnly } else { JoinPolicy::Anyone };
         config.member.initial_cluster_token = random_token();
         config
     }

@@ -103,7 +103,7 @@ async fn heartbeats_count_in_04_only() {
             own["sendAppendRequestCnt"].as_u64().expect("a count")
         };
         let before = handle.statistics().await.expect("it runs");
-        let heartbeats = |statistics: &quorate_replica::Statistics| {
+        let heartbeats = |statistics: &quorate_replica::ReplicationStatistics| {
             statistics.with_heartbeats.sent.count - statistics.appends.sent.count
         };
         let heartbeats_before = heartbeats(&before);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_member::{InitialState, JoinConfig};
 use quorate_net::listener::WebRules;
-use quorate_replica::joining::Admits;
+use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::{ConnectionLimits, ServerConfig};
 use quorate_server::ports::FacePort;
 use quorate_server::traces::TraceSettings;
@@ -233,7 +233,7 @@ impl Config {
 
     /// Whom this member has a part in admitting besides those that were added to the member list, and whether another
     /// cluster's word moves it: nobody, and none, if not set.
-    pub fn admits(mut self, admits: Admits) -> Self {
+    pub fn admits(mut self, admits: JoinPolicy) -> Self {
         self.base.member.join_policy = admits;
         self
     }

@@ -20,7 +20,7 @@ use quorate_models::keys::watch::{WatchMatches, RevisionEvents, WatchId, WatchSe
 use quorate_models::keys::{KeysError, RangeEnd, history_slice};
 use quorate_net::grpc;
 use quorate_net::listener::Outgoing;
-use quorate_replica::Visible;
+use quorate_replica::VisibleState;
 use tokio::sync::Notify;
 
 use super::batch::{Batch, Share};
@@ -297,7 +297,7 @@ impl Hub {
         self.wake.notify_one();
     }
 
-    async fn run(self: Arc<Self>, mut visible: tokio::sync::watch::Receiver<Visible>) {
+    async fn run(self: Arc<Self>, mut visible: tokio::sync::watch::Receiver<VisibleState>) {
         let mut progress = tokio::time::interval(self.shared.config.watch_progress_interval);
         progress.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         progress.reset();

@@ -15,7 +15,7 @@ use quorate_admin::backup::{self, Backups};
 use quorate_member::{InitialState, JoinConfig, RunningMember};
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_net::listener::{ByOwnNames, Face, Faces, ListenPort, Spoken};
-use quorate_replica::joining::Admits;
+use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
 use quorate_server::plan::{ConfigError, Plan};
 use quorate_server::ports::{FacePort, listen_config};
@@ -256,7 +256,7 @@ impl Settings {
         config.member.force_new_cluster = self.force_new_cluster;
         config.member.request_bytes_max =
             self.append_bytes_max.saturating_add(BESIDE_EVENTS_BYTES).min(COMMAND_BYTES_MAX);
-        config.member.join_policy = if self.certificates.is_some() { Admits::Proven } else { Admits::Anyone };
+        config.member.join_policy = if self.certificates.is_some() { JoinPolicy::Authenticated } else { JoinPolicy::Anyone };
         let advertised = self.external.host.iter().chain(&self.internal.host);
         config.clients.web.hosts = advertised.chain(&self.hosts).cloned().collect();
         // Ports that the system chooses are told once they are known.

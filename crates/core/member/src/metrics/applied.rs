@@ -4,7 +4,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use prometheus::{Histogram, HistogramVec, IntCounter, IntGauge, Registry};
-use quorate_replica::pipeline::Tally;
+use quorate_replica::pipeline::ApplyCounters;
 
 use super::{Metrics, doubling_buckets, histograms, register};
 
@@ -86,7 +86,7 @@ impl ApplyMetrics {
 
 impl Metrics {
     /// Records one iteration of the apply stage, whose commands took `duration` in total.
-    pub(crate) fn applied(&self, counters: &Tally, duration: Duration) {
+    pub(crate) fn applied(&self, counters: &ApplyCounters, duration: Duration) {
         let applied = &self.applied;
         let per_command = duration / u32::try_from(counters.commands.len()).unwrap_or(u32::MAX).max(1);
         for group in counters.commands.chunk_by(|a, b| a == b) {

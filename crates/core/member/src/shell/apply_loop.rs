@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_replica::pipeline::{ApplyInput, ApplyStage, Now, Output};
+use quorate_replica::pipeline::{ApplyInput, ApplyStage, CurrentTime, StageOutput};
 
 use super::slow_apply::SlowApplyDetector;
 use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, ThreadContext, IDLE_INTERVAL};
@@ -91,7 +91,7 @@ impl ApplyLoop {
             Duration::ZERO
         } else if self.stage.has_background_work() {
             BACKGROUND_STEP_PAUSE
-        } else if self.stage.lacks_room() {
+        } else if self.stage.lacks_memtable_capacity() {
             FREE_SPACE_POLL_INTERVAL
         } else {
             let until = |at| links.clock.until(at).clamp(BACKGROUND_STEP_PAUSE, BACKGROUND_PAUSE);
@@ -99,7 +99,7 @@ impl ApplyLoop {
         }
     }
 
-    fn work(&mut self, links: &ThreadContext, work: fn(&mut ApplyStage, Now) -> Vec<Output>) {
+    fn work(&mut self, links: &ThreadContext, work: fn(&mut ApplyStage, CurrentTime) -> Vec<StageOutput>) {
         let Self { stage, slow, spent, .. } = self;
         let (started, before) = (Instant::now(), stage.applied_index());
         let was_idle = !stage.has_work();
@@ -111,8 +111,8 @@ impl ApplyLoop {
         if !was_idle {
             *spent += ended - started;
         }
-        links.shared.metrics.applied(stage.tally(), *spent);
-        if was_idle || !stage.tally().commands.is_empty() {
+        links.shared.metrics.applied(stage.counters(), *spent);
+        if was_idle || !stage.counters().commands.is_empty() {
             *spent = Duration::ZERO;
         }
         links.route_outputs(outputs);

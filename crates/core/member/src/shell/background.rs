@@ -10,7 +10,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate_replica::pipeline::{CheckpointInput, CheckpointStage, Input, LogInput, Output};
+use quorate_replica::pipeline::{CheckpointInput, CheckpointStage, StageInput, LogInput, StageOutput};
 use quorate_store::Pace;
 
 use super::pressure::MemtablePressure;
@@ -68,7 +68,7 @@ pub fn lower_thread_priority() {
 /// The stage and the memtable that it should write. `None` retries the one that failed for lack of space.
 type CheckpointJob = (CheckpointStage, Option<CheckpointInput>);
 /// The stage, returned together with its outputs.
-type CheckpointJobResult = (CheckpointStage, Vec<Output>);
+type CheckpointJobResult = (CheckpointStage, Vec<StageOutput>);
 
 /// A thread that writes urgent checkpoints at the process's normal priority.
 struct UrgentWriter {
@@ -111,7 +111,7 @@ impl Drop for UrgentWriter {
 }
 
 /// Writes a memtable, or retries the one that failed for lack of space.
-fn write(stage: &mut CheckpointStage, memtable: Option<CheckpointInput>, pacer: &mut RateLimitedPacer) -> Vec<Output> {
+fn write(stage: &mut CheckpointStage, memtable: Option<CheckpointInput>, pacer: &mut RateLimitedPacer) -> Vec<StageOutput> {
     let mut outputs = Vec::new();
     match memtable {
         Some(memtable) => stage.step(memtable, pacer, &mut outputs),
@@ -171,13 +171,13 @@ pub fn run_checkpoints(links: &Arc<ThreadContext>, mut stage: CheckpointStage) {
     }
 }
 
-fn report_outputs(links: &ThreadContext, outputs: &[Output], started: Instant, was_stuck: bool) {
+fn report_outputs(links: &ThreadContext, outputs: &[StageOutput], started: Instant, was_stuck: bool) {
     for output in outputs {
         match output {
-            Output::Hand(Input::Log(LogInput::Checkpointed { .. })) => {
+            StageOutput::ToStage(StageInput::Log(LogInput::Checkpointed { .. })) => {
                 links.shared.metrics.checkpoint_seconds.observe(started.elapsed().as_secs_f64());
             }
-            Output::Hand(Input::Log(LogInput::StoreNoSpace(true))) if !was_stuck => {
+            StageOutput::ToStage(StageInput::Log(LogInput::StoreNoSpace(true))) if !was_stuck => {
                 tracing::warn!(
                     "not enough disk space for a checkpoint; writes continue until the memtables are full"
                 );

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use quorate_ids::{Incarnation, Monotonic};
 use quorate_replica::MemberIdentity;
 use quorate_replica::joining::{
-    Asking, AskingWants, Newcomer, NotAdmitted, Offer, Question, Reply, Told, believed,
+    JoinAttempt, JoinAction, JoiningMember, JoinAttemptError, MembershipOffer, JoinRequest, JoinResponse, MemberListReport, select_trusted_report,
 };
 use quorate_replica::membership::MemberList;
 use tokio::task::JoinSet;
@@ -44,35 +44,35 @@ pub fn request_join(
     config: &Config,
     join: &JoinConfig,
     incarnation: Incarnation,
-) -> Result<Offer, StartError> {
-    let joining_member = Newcomer {
+) -> Result<MembershipOffer, StartError> {
+    let joining_member = JoiningMember {
         name: config.name.clone(),
         incarnation,
         peer_urls: config.advertise_peer_urls.clone(),
         client_urls: config.advertise_client_urls.clone(),
-        wants_vote: join.auto_promote,
+        auto_promote: join.auto_promote,
     };
     block_on_new_thread(try_peers(config, join, joining_member))?
 }
 
-async fn try_peers(config: &Config, join: &JoinConfig, joining_member: Newcomer) -> Result<Offer, StartError> {
+async fn try_peers(config: &Config, join: &JoinConfig, joining_member: JoiningMember) -> Result<MembershipOffer, StartError> {
     let started = Instant::now();
     let monotonic = |duration: Duration| Monotonic(super::nanos(duration));
-    let (mut attempt, mut action) = Asking::begin(joining_member, &join.peers, monotonic(join.timeout));
+    let (mut attempt, mut action) = JoinAttempt::begin(joining_member, &join.peers, monotonic(join.timeout));
     loop {
         action = match action {
-            AskingWants::Ask { url, question } => {
+            JoinAction::Send { url, request } => {
                 let response = transport::send_request(&url, config.peer_tls.connector.as_deref(), &request).await;
-                attempt.answered(response.map_err(|error| error.to_string()), monotonic(started.elapsed()))
+                attempt.on_response(response.map_err(|error| error.to_string()), monotonic(started.elapsed()))
             }
-            AskingWants::Pause { nanos } => {
+            JoinAction::Pause { nanos } => {
                 tokio::time::sleep(Duration::from_nanos(nanos)).await;
-                attempt.paused()
+                attempt.on_pause_elapsed()
             }
-            AskingWants::Done(outcome) => {
+            JoinAction::Done(outcome) => {
                 return outcome.map_err(|failure| match failure {
-                    NotAdmitted::Refused { url, refusal } => StartError::JoinRejected { url, rejection },
-                    NotAdmitted::NoPeers { last } => StartError::NoPeers { last_error },
+                    JoinAttemptError::Rejected { url, rejection } => StartError::JoinRejected { url, rejection },
+                    JoinAttemptError::NoPeers { last_error } => StartError::NoPeers { last_error },
                 });
             }
         };
@@ -97,27 +97,27 @@ pub fn peers_report_removal(config: &Config, join: &JoinConfig, me: MemberIdenti
 
 /// Requests the member list from all addresses in `members` and in the initial cluster, and returns the
 /// responses that arrive in time.
-pub fn fetch_member_lists(config: &Config, members: &MemberList) -> Result<Vec<Told>, StartError> {
+pub fn fetch_member_lists(config: &Config, members: &MemberList) -> Result<Vec<MemberListReport>, StartError> {
     let listed = members.iter().flat_map(|member| &member.peer_urls);
     let urls: BTreeSet<_> = listed.chain(config.initial_cluster.iter().map(|(_, url)| url)).collect();
     let fetch = |url: &String| {
         let (url, tls) = (url.clone(), config.peer_tls.connector.clone());
         tokio::time::timeout(RESPONSE_TIMEOUT, async move {
-            transport::send_request(&url, tls.as_deref(), &Question::Members).await
+            transport::send_request(&url, tls.as_deref(), &JoinRequest::Members).await
         })
     };
     let others = urls.into_iter().filter(|url| !config.advertise_peer_urls.contains(url));
     let replies = block_on_new_thread(async { others.map(fetch).collect::<JoinSet<_>>().join_all().await })?;
-    let report = |reply| if let Ok(Ok(Reply::Members(report))) = reply { Some(report) } else { None };
+    let report = |reply| if let Ok(Ok(JoinResponse::Members(report))) = reply { Some(report) } else { None };
     Ok(replies.into_iter().filter_map(report).collect())
 }
 
 /// Asks the running cluster for this member's identity.
-pub fn discover_identity(config: &Config, incarnation: Incarnation) -> Result<Offer, StartError> {
+pub fn discover_identity(config: &Config, incarnation: Incarnation) -> Result<MembershipOffer, StartError> {
     block_on_new_thread(poll_for_identity(config, incarnation))?
 }
 
-async fn poll_for_identity(config: &Config, incarnation: Incarnation) -> Result<Offer, StartError> {
+async fn poll_for_identity(config: &Config, incarnation: Incarnation) -> Result<MembershipOffer, StartError> {
     let own_urls = &config.advertise_peer_urls;
     let configured = config.initial_cluster.iter().map(|(_, url)| url);
     let mut peers: Vec<String> = configured.filter(|url| !own_urls.contains(url)).cloned().collect();
@@ -127,13 +127,13 @@ async fn poll_for_identity(config: &Config, incarnation: Incarnation) -> Result<
     while Instant::now() < deadline {
         let mut reports = Vec::new();
         for url in &peers {
-            let pending = transport::send_request(url, config.peer_tls.connector.as_deref(), &Question::Members);
+            let pending = transport::send_request(url, config.peer_tls.connector.as_deref(), &JoinRequest::Members);
             match pending.await {
-                Ok(Reply::Members(report)) => reports.push(report),
+                Ok(JoinResponse::Members(report)) => reports.push(report),
                 Ok(_) => last_error = format!("{url}: unexpected response"),
                 Err(error) => last_error = format!("{url}: {error}"),
             }
-            if let Some(Told { cluster, members, .. }) = believed(&reports, own_urls) {
+            if let Some(MemberListReport { cluster, members, .. }) = select_trusted_report(&reports, own_urls) {
                 let me = members.iter().find(|member| member.peer_urls.iter().any(|url| own_urls.contains(url)));
                 match me {
                     Some(me) if me.incarnation != Incarnation::ZERO => {
@@ -141,7 +141,7 @@ async fn poll_for_identity(config: &Config, incarnation: Incarnation) -> Result<
                     }
                     Some(me) => {
                         let (cluster, member, members) = (*cluster, me.id, members.clone());
-                        return Ok(Offer { cluster, member, incarnation, members });
+                        return Ok(MembershipOffer { cluster, member, incarnation, members });
                     }
                     None if Instant::now() >= added_until => {
                         return Err(StartError::NotAdded { urls: own_urls.join(",") });

@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 
 use quorate_ids::LogIndex;
 use quorate_models::QueryResult;
-use quorate_replica::joining::Offer;
-use quorate_replica::opening::{move_to, reply_to_offer};
-use quorate_replica::pipeline::{ApplyInput, Effect, Input, LogInput, Mended, Output, TransferInput};
-use quorate_replica::{Applied, RequestError, Status};
+use quorate_replica::joining::MembershipOffer;
+use quorate_replica::opening::{record_merge, respond_to_offer};
+use quorate_replica::pipeline::{ApplyInput, Effect, StageInput, LogInput, RepairOutcome, StageOutput, TransferInput};
+use quorate_replica::{AppliedResult, RequestError, ReplicaStatus};
 use quorate_store::Location;
 
 use super::StopReason;
@@ -18,19 +18,19 @@ use crate::waiters::RequestResult;
 /// The results collected from one iteration.
 #[derive(Default)]
 struct CompletedRequests {
-    requests: Vec<(u64, RequestResult<Applied>)>,
+    requests: Vec<(u64, RequestResult<AppliedResult>)>,
     reads: Vec<(u64, RequestResult<LogIndex>)>,
     queries: Vec<(u64, RequestResult<QueryResult>)>,
 }
 
 impl ThreadContext {
     /// Routes the outputs of one iteration of a stage.
-    pub fn route_outputs(&self, outputs: Vec<Output>) {
+    pub fn route_outputs(&self, outputs: Vec<StageOutput>) {
         let mut completed = CompletedRequests::default();
         for output in outputs {
             match output {
-                Output::Hand(input) => self.route_input(input),
-                Output::Out(effect) => self.execute_effect(effect, &mut completed),
+                StageOutput::ToStage(input) => self.route_input(input),
+                StageOutput::Effect(effect) => self.execute_effect(effect, &mut completed),
             }
         }
         self.shared.complete_requests(|pending| &mut pending.proposals, completed.requests);
@@ -39,15 +39,15 @@ impl ThreadContext {
     }
 
     /// Queues an input for its stage.
-    pub fn route_input(&self, input: Input) {
+    pub fn route_input(&self, input: StageInput) {
         match input {
-            Input::Log(input) => self.route_to_log(input),
-            Input::Writer(batch) => self.writer.force_push(batch),
+            StageInput::Log(input) => self.route_to_log(input),
+            StageInput::Writer(batch) => self.writer.force_push(batch),
             // These come from the log loop, and the thread that ran it also runs or wakes the apply stage.
-            Input::Apply(
-                input @ (ApplyInput::Entries(_) | ApplyInput::Reads { .. } | ApplyInput::Questions { .. }),
+            StageInput::Apply(
+                input @ (ApplyInput::Entries(_) | ApplyInput::Reads { .. } | ApplyInput::Queries { .. }),
             ) => self.apply.force_push_without_wake(input),
-            Input::Apply(input) => {
+            StageInput::Apply(input) => {
                 if matches!(input, ApplyInput::Install { .. }) {
                     self.shared.metrics.snapshots_installing.set(1);
                 }
@@ -56,14 +56,14 @@ impl ThreadContext {
                 self.apply.force_push_without_wake(input);
                 self.apply.wake();
             }
-            Input::Checkpoint(input) => self.checkpoint.force_push(input),
-            Input::Transfer(input @ TransferInput::Frame { .. }) => {
+            StageInput::Checkpoint(input) => self.checkpoint.force_push(input),
+            StageInput::Transfer(input @ TransferInput::Frame { .. }) => {
                 // A dropped frame is requested or sent again.
                 if self.shared.transfer.push(input).is_err() {
                     tracing::debug!("dropped a frame because the transfer stage is busy");
                 }
             }
-            Input::Transfer(input) => self.shared.transfer.force_push(input),
+            StageInput::Transfer(input) => self.shared.transfer.force_push(input),
         }
     }
 
@@ -89,18 +89,18 @@ impl ThreadContext {
     fn execute_effect(&self, effect: Effect, completed: &mut CompletedRequests) {
         let shared = &self.shared;
         match effect {
-            Effect::Send { to, lane, frame } => self.transport.send(to, priority, frame),
-            Effect::Answer { seq, outcome } => {
+            Effect::Send { to, priority, frame } => self.transport.send(to, priority, frame),
+            Effect::Respond { seq, outcome } => {
                 // Count the failure even if the caller has already timed out.
-                if matches!(&outcome, Err(error) if !matches!(error, RequestError::Refused { .. })) {
+                if matches!(&outcome, Err(error) if !matches!(error, RequestError::Rejected { .. })) {
                     shared.metrics.proposals_failed.inc();
                 }
                 completed.requests.push((seq, outcome));
             }
-            Effect::AnswerRead { seq, outcome } => completed.reads.push((seq, outcome)),
-            Effect::AnswerQuestion { seq, outcome } => completed.queries.push((seq, outcome)),
-            Effect::AnswerLog { seq, view } => shared.complete_requests(|pending| &mut pending.logs, vec![(seq, Ok(view))]),
-            Effect::AnswerStatistics { seq, statistics } => {
+            Effect::RespondRead { seq, outcome } => completed.reads.push((seq, outcome)),
+            Effect::RespondQuery { seq, outcome } => completed.queries.push((seq, outcome)),
+            Effect::RespondLog { seq, view } => shared.complete_requests(|pending| &mut pending.logs, vec![(seq, Ok(view))]),
+            Effect::RespondStatistics { seq, statistics } => {
                 shared.complete_requests(|pending| &mut pending.statistics, vec![(seq, Ok(statistics))]);
             }
             Effect::Visible(visible) => {
@@ -111,18 +111,18 @@ impl ThreadContext {
                 shared.publish_members(&list);
                 self.transport.set_members(&list);
             }
-            Effect::MembersKept(list) => self.transport.record_members(list),
-            Effect::AskMembers(members) => self.transport.request_member_lists(members),
-            Effect::Guests(provisional_peers) => self.transport.set_provisional_peers(provisional_peers),
-            Effect::JoinReply { ask, reply } => self.transport.respond(request_id, reply),
-            Effect::Invite { urls, offer } => self.transport.invite(urls, offer),
+            Effect::MembersDurable(list) => self.transport.record_members(list),
+            Effect::RequestMembers(members) => self.transport.request_member_lists(members),
+            Effect::ProvisionalPeers(provisional_peers) => self.transport.set_provisional_peers(provisional_peers),
+            Effect::JoinResponse { request_id, response: reply } => self.transport.respond(request_id, reply),
+            Effect::SendOffer { urls, offer } => self.transport.invite(urls, offer),
             Effect::Event(event) => {
                 if let Some(observer) = &self.observer {
                     observer.notify(event);
                 }
             }
-            Effect::Mended { at: location, outcome } => self.report_repair(location, outcome),
-            Effect::Condemned { file } => {
+            Effect::Repaired { at: location, outcome } => self.report_repair(location, outcome),
+            Effect::CorruptFile { file } => {
                 tracing::warn!(file, "a store file is corrupt; rewriting its contents");
                 shared.metrics.corrupt_files.inc();
             }
@@ -130,16 +130,16 @@ impl ThreadContext {
             Effect::Removed => {
                 let _ = self.stopped.send(Some(StopReason::Removed));
             }
-            Effect::Amnesia(detector) => {
-                if let Err(error) = detector.note(self.disk.as_ref()) {
+            Effect::LostLog(detector) => {
+                if let Err(error) = detector.persist(self.disk.as_ref()) {
                     tracing::error!(%error, "cannot persist that this member must no longer vote; do not restart it");
                 }
             }
-            Effect::GiveUp { ask, offer } => self.accept_merge_offer(request_id, &offer),
+            Effect::Merge { request_id, offer } => self.accept_merge_offer(request_id, &offer),
         }
     }
 
-    fn publish_status(&self, status: Status) {
+    fn publish_status(&self, status: ReplicaStatus) {
         let (shared, metrics) = (&self.shared, &self.shared.metrics);
         let pending = locked(&shared.pending).proposals.len();
         metrics.proposals_pending.set(i64::try_from(pending).unwrap_or(i64::MAX));
@@ -160,18 +160,18 @@ impl ThreadContext {
         shared.is_leader.send_if_modified(|is_leader| std::mem::replace(is_leader, current.is_leader) != current.is_leader);
     }
 
-    fn report_repair(&self, location: Location, outcome: Mended) {
+    fn report_repair(&self, location: Location, outcome: RepairOutcome) {
         let (segment, offset) = (format!("{:08x}", location.segment), location.offset);
         match outcome {
-            Mended::Done => {
+            RepairOutcome::Done => {
                 tracing::info!(segment, offset, "repaired a corrupt record");
                 self.shared.metrics.records_repaired.inc();
             }
-            Mended::Lost => {
+            RepairOutcome::Lost => {
                 tracing::error!(segment, offset, "a corrupt record is lost because no other member has a copy");
                 self.shared.metrics.records_lost.inc();
             }
-            Mended::Busy => {}
+            RepairOutcome::Busy => {}
         }
         // There is no receiver unless a caller is waiting for the repair.
         let _ = self.shared.repair_outcomes.send((location, outcome));
@@ -179,9 +179,9 @@ impl ThreadContext {
 
     /// Moves this member to the other cluster. The move takes effect when it is durable, and only then is the
     /// offer answered.
-    fn accept_merge_offer(&self, request_id: u64, offer: &Offer) {
-        let persisted = move_to(self.disk.as_ref(), offer);
-        self.transport.respond(request_id, reply_to_offer(&persisted));
+    fn accept_merge_offer(&self, request_id: u64, offer: &MembershipOffer) {
+        let persisted = record_merge(self.disk.as_ref(), offer);
+        self.transport.respond(request_id, respond_to_offer(&persisted));
         match persisted {
             Ok(()) => {
                 let _ = self.stopped.send(Some(StopReason::Merged));

@@ -5,7 +5,7 @@ use quorate_ids::{ClusterId, Incarnation, MemberId};
 use quorate_models::ModelId;
 use quorate_replica::MemberIdentity;
 use quorate_replica::membership::{Member, MemberList};
-use quorate_replica::opening::{Founding, SeedError, seed, seed_from};
+use quorate_replica::opening::{BootstrapSpec, SeedError, seed, seed_from};
 use quorate_store::Backup;
 
 use super::start::{Disks, StartError, disks, holds_data, open_config, random_u64};
@@ -21,7 +21,7 @@ pub struct InitialMembers {
 }
 
 impl InitialMembers {
-    pub(super) fn bootstrap_spec(self) -> Founding {
+    pub(super) fn bootstrap_spec(self) -> BootstrapSpec {
         let Self { cluster, me, mut members } = self;
         let incarnation = Incarnation(random_u64());
         if let [only] = &mut members[..] {
@@ -30,7 +30,7 @@ impl InitialMembers {
             only.incarnation = incarnation;
         }
         let identity = MemberIdentity { cluster, member: me, incarnation };
-        Founding::Found { identity, members: MemberList::founded_by(members) }
+        BootstrapSpec::NewCluster { identity, members: MemberList::from_initial_members(members) }
     }
 }
 
@@ -83,7 +83,7 @@ mod tests {
 
     use super::*;
     use quorate_replica::opening::open;
-    use quorate_replica::pipeline::Now;
+    use quorate_replica::pipeline::CurrentTime;
 
     /// Returns `count` puts, large enough to need several checkpoints. With `refused`, the model rejects
     /// them.
@@ -123,7 +123,7 @@ mod tests {
             let config = config();
             bootstrap_from_commands(&config, initial_members(me), &mut commands(300, false)).expect("the bootstrap succeeds");
             let disks = disks(&config).expect("in-memory disks open");
-            let (feeds, now) = (ChangeFeeds::new(1 << 20), Now::default());
+            let (feeds, now) = (ChangeFeeds::new(1 << 20), CurrentTime::default());
             let stages =
                 open(&disks.wal, &disks.data, open_config(&config), None, feeds, now).expect("the member opens");
             assert_eq!(stages.identity.member, MemberId(me));
@@ -134,6 +134,6 @@ mod tests {
         assert_eq!((states[0].0.0, states[0].1.0), (301, 301));
         assert!(states.iter().all(|other| *other == states[0]));
         let result = bootstrap_from_commands(&config(), initial_members(1), &mut commands(1, true));
-        assert!(matches!(result, Err(BootstrapError::Seed(SeedError::Refused { .. }))), "{result:?}");
+        assert!(matches!(result, Err(BootstrapError::Seed(SeedError::Rejected { .. }))), "{result:?}");
     }
 }

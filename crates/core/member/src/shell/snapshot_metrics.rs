@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use quorate_ids::MemberId;
-use quorate_replica::pipeline::{Input, LogInput, Output, TransferInput, TransferStage};
+use quorate_replica::pipeline::{StageInput, LogInput, StageOutput, TransferInput, TransferStage};
 
 use crate::metrics::Metrics;
 
@@ -25,8 +25,8 @@ impl SnapshotTracker {
         }
     }
 
-    pub fn observe_output(&mut self, output: &Output) {
-        if let Output::Hand(Input::Log(LogInput::SnapshotFetched { from, .. })) = output {
+    pub fn observe_output(&mut self, output: &StageOutput) {
+        if let StageOutput::ToStage(StageInput::Log(LogInput::SnapshotFetched { from, .. })) = output {
             self.fetched.insert(*from);
         }
     }

@@ -10,15 +10,15 @@ use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, UnsupportedFormat}
 use quorate_models::ChangeFeeds;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::envelope;
-use quorate_replica::event::{Event, Peer};
-use quorate_replica::joining::{JoinRefusal, is_expected_by_a_majority};
+use quorate_replica::event::{MemberEvent, PeerInfo};
+use quorate_replica::joining::{JoinRejection, is_expected_by_a_majority};
 use quorate_replica::membership::{Member, MemberList, cluster_id, member_id};
 use quorate_replica::opening::{
-    Founding, OpenConfig, OpenError, Stages, complete_move, move_to, open, pending_move,
+    BootstrapSpec, OpenConfig, OpenError, ReplicaStages, complete_move, record_merge, open, pending_move,
 };
-use quorate_replica::pipeline::{CheckpointRule, INBOX_MAX, LogInput, LogLoopConfig};
-use quorate_replica::roster::{PeerBook, amnesia};
-use quorate_replica::{MemberIdentity, Status};
+use quorate_replica::pipeline::{CheckpointThresholds, INBOX_MAX, LogInput, LogLoopConfig};
+use quorate_replica::peering::{PeerRegistry, lost_log};
+use quorate_replica::{MemberIdentity, ReplicaStatus};
 use quorate_wal::Wal;
 use tokio::sync::watch;
 
@@ -80,7 +80,7 @@ pub enum StartError {
     Wiped { member: MemberId },
     /// The cluster at `url` rejected this member's join request.
     #[error("the cluster at {url} does not admit this member: {rejection}")]
-    JoinRejected { url: String, rejection: JoinRefusal },
+    JoinRejected { url: String, rejection: JoinRejection },
     #[error("this data directory is in use by another process")]
     InUse,
     #[error("force-new-cluster requires existing member data, but this data directory has none")]
@@ -151,7 +151,7 @@ pub fn start_with(resources: StartResources) -> Result<RunningMember, StartError
     check_owner(config, &stages)?;
     report_initial_configuration(config, existed, &stages);
     log_tail_recovery(&stages);
-    let registry = PeerBook::open(disk.clone()).map_err(StartError::io("cannot open the peer registry"))?;
+    let registry = PeerRegistry::open(disk.clone()).map_err(StartError::io("cannot open the peer registry"))?;
     run(resources, stages, registry, feeds, clock, metrics)
 }
 
@@ -165,7 +165,7 @@ pub fn has_data(config: &Config) -> Result<bool, StartError> {
 pub(super) fn holds_data(config: &Config, disks: &Disks) -> Result<bool, StartError> {
     let log = Wal::exists(disks.wal.as_ref(), &open_config(config).wal)
         .map_err(StartError::io("cannot read the log directory"))?;
-    Ok(log || pending_move(disks.data.as_ref()).map_err(OpenError::Joining)?.is_some())
+    Ok(log || pending_move(disks.data.as_ref()).map_err(OpenError::MergeRecord)?.is_some())
 }
 
 /// Requests admission for a member without data, and persists the offer before doing anything else. If
@@ -180,7 +180,7 @@ fn join_by_request(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<
         discard_data(config, disks)?;
     }
     let offer = joiner::request_join(config, join, Incarnation(random_u64()))?;
-    move_to(disks.data.as_ref(), &offer).map_err(StartError::io("cannot record the cluster to join"))
+    record_merge(disks.data.as_ref(), &offer).map_err(StartError::io("cannot record the cluster to join"))
 }
 
 /// Returns the identity stored in the data directory and the member list of its last checkpoint.
@@ -262,7 +262,7 @@ pub(super) fn open_config(config: &Config) -> OpenConfig {
             election_timeout_nanos: nanos(config.election_timeout),
             linger_nanos: nanos(LINGER.min(tick / 10)),
             linger_after_batches: 16,
-            rest_after_ticks: 20,
+            idle_after_ticks: 20,
             proposals_max: 16 * 1024,
             proposal_bytes_max: 64 * 1024 * 1024,
             reads_max: 64 * 1024,
@@ -270,19 +270,19 @@ pub(super) fn open_config(config: &Config) -> OpenConfig {
             apply_lag_entries_max: 5000,
             apply_lag_bytes_max: 64 * 1024 * 1024,
             log_retained_bytes: config.log_retained_bytes,
-            admits: config.join_policy,
+            join_policy: config.join_policy,
             learners_max: config.learners_max,
             promote_learners: config.promote_learners,
-            hasten_start: config.pre_vote && config.early_first_election,
+            early_first_election: config.pre_vote && config.early_first_election,
             strict_membership: config.strict_membership,
-            checks_founding: true,
-            kinds: quorate_replica::kinds::Kinds::default(),
+            verify_bootstrap: true,
+            kinds: quorate_replica::command_kinds::CommandKinds::default(),
         },
-        checkpoint: CheckpointRule {
-            front_bytes: config.store.front_bytes_max / 2,
+        checkpoint: CheckpointThresholds {
+            memtable_bytes: config.store.front_bytes_max / 2,
             entries: config.checkpoint_entries,
             log_bytes: 2 * config.store.front_bytes_max,
-            front_room_min: memtable_free_bytes_min(config),
+            memtable_free_bytes_min: memtable_free_bytes_min(config),
         },
         reserve_bytes: reserve_bytes(config),
         force_new_cluster: config.force_new_cluster,
@@ -324,8 +324,8 @@ fn memtable_free_bytes_for_chunks(config: &Config) -> u64 {
 /// Removes the log and every generation of the store. The peer registry is kept.
 fn discard_data(config: &Config, disks: &Disks) -> Result<(), StartError> {
     Wal::remove(disks.wal.clone(), open_config(config).wal).map_err(OpenError::from)?;
-    complete_move(disks.data.as_ref()).map_err(OpenError::Joining)?;
-    amnesia::forget(disks.data.as_ref()).map_err(OpenError::AmnesiaFile)?;
+    complete_move(disks.data.as_ref()).map_err(OpenError::MergeRecord)?;
+    lost_log::clear(disks.data.as_ref()).map_err(OpenError::LostLogFile)?;
     let Some(data_dir) = &config.data_dir else { return Ok(()) };
     let failed = |source| StartError::Io { context: format!("cannot discard the data in {}", data_dir.display()), source };
     for entry in std::fs::read_dir(data_dir).map_err(failed)? {
@@ -339,15 +339,15 @@ fn discard_data(config: &Config, disks: &Disks) -> Result<(), StartError> {
 }
 
 /// Logs a warning if recovery found an incomplete or corrupt log tail.
-fn log_tail_recovery(stages: &Stages) {
-    if let Some(at) = &stages.mended_tail {
+fn log_tail_recovery(stages: &ReplicaStages) {
+    if let Some(at) = &stages.repaired_tail {
         tracing::warn!(
             %at,
             "the last log records were corrupt or partially written and have been repaired from their \
              tail copy"
         );
     }
-    if let Some(at) = &stages.cut_tail {
+    if let Some(at) = &stages.truncated_tail {
         tracing::warn!(
             %at,
             "the last log write was incomplete and has been truncated. If the member was killed or lost \
@@ -359,24 +359,24 @@ fn log_tail_recovery(stages: &Stages) {
 }
 
 /// Reports the initial configuration to the observer. The member list is empty if the data directory is new.
-fn report_initial_configuration(config: &Config, existed: bool, stages: &Stages) {
+fn report_initial_configuration(config: &Config, existed: bool, stages: &ReplicaStages) {
     let Some(observer) = &config.observer else { return };
     let (index, servers) = match existed {
-        true => (stages.store.durable_index(), stages.members.iter().map(Peer::of).collect()),
+        true => (stages.store.durable_index(), stages.members.iter().map(PeerInfo::from_member).collect()),
         false => (LogIndex::ZERO, Vec::new()),
     };
-    observer.notify(Event::InitialConfiguration { index, servers });
+    observer.notify(MemberEvent::InitialConfiguration { index, servers });
 }
 
 /// Returns how an empty data directory is bootstrapped. Returns `None` if the member joins an existing
 /// cluster, or if it has data and is not in the configured initial cluster.
-fn bootstrap_config(config: &Config, disks: &Disks) -> Result<Option<Founding>, StartError> {
+fn bootstrap_config(config: &Config, disks: &Disks) -> Result<Option<BootstrapSpec>, StartError> {
     let exists = holds_data(config, disks)?;
     if config.initial_state == InitialState::Existing {
         if !exists {
             // Persist the offer before creating anything, so that the join resumes after a crash.
             let offer = joiner::discover_identity(config, Incarnation(random_u64()))?;
-            move_to(disks.data.as_ref(), &offer).map_err(StartError::io("cannot record the cluster to join"))?;
+            record_merge(disks.data.as_ref(), &offer).map_err(StartError::io("cannot record the cluster to join"))?;
         }
         return Ok(None);
     }
@@ -405,7 +405,7 @@ fn bootstrap_config(config: &Config, disks: &Disks) -> Result<Option<Founding>, 
 }
 
 /// Rejects a data directory that belongs to another member, of this or of another cluster.
-fn check_owner(config: &Config, stages: &Stages) -> Result<(), StartError> {
+fn check_owner(config: &Config, stages: &ReplicaStages) -> Result<(), StartError> {
     let Some(owner) = stages.members.get(stages.identity.member) else { return Ok(()) };
     let is_name_taken = stages.members.iter().any(|member| member.id != owner.id && member.name == config.name);
     let shares_url = owner.peer_urls.iter().any(|url| config.advertise_peer_urls.contains(url));
@@ -427,8 +427,8 @@ fn check_owner(config: &Config, stages: &Stages) -> Result<(), StartError> {
 
 fn run(
     mut resources: StartResources,
-    stages: Stages,
-    registry: PeerBook,
+    stages: ReplicaStages,
+    registry: PeerRegistry,
     feeds: ChangeFeeds,
     clock: Clock,
     metrics: Arc<Metrics>,
@@ -442,7 +442,7 @@ fn run(
     let transport = Transport::start(config, &stages, registry, listeners, log.clone(), metrics.clone())
         .map_err(StartError::io("cannot start the peer thread"))?;
     for (member, incarnation) in known_peers {
-        log.inbox.force_push(LogInput::Met { member, incarnation });
+        log.inbox.force_push(LogInput::PeerSeen { member, incarnation });
     }
     transport.set_members(&stages.members);
     let shared = Arc::new(SharedMemberState {
@@ -456,7 +456,7 @@ fn run(
         transfer: Arc::new(Inbox::new(INBOX_MAX)),
         sequence: AtomicU64::new(1),
         pending: Mutex::default(),
-        status: RwLock::new(Status::default()),
+        status: RwLock::new(ReplicaStatus::default()),
         members: RwLock::new(Arc::new(stages.members.to_vec())),
         member_list: RwLock::new(Arc::new(stages.members.clone())),
         visible: watch::Sender::new(stages.apply.visible()),
@@ -494,7 +494,7 @@ fn run(
         disk: resources.disks.data.clone(),
         observer: config.observer.clone(),
     });
-    let Stages { log_loop, log_writer, apply, checkpoint, transfer, .. } = stages;
+    let ReplicaStages { log_loop, log_writer, apply, checkpoint, transfer, .. } = stages;
     let mut running = RunningMember {
         handle: MemberHandle { shared },
         links: Some(links.clone()),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use quorate_disk::Disk;
 use quorate_ids::{Monotonic, WallTime};
 use quorate_replica::pipeline::{
-    ApplyInput, CheckpointInput, LogBatch, LogInput, LogLoop, LogWriter, Now, TransferStage,
+    ApplyInput, CheckpointInput, LogBatch, LogInput, LogLoop, LogWriter, CurrentTime, TransferStage,
 };
 
 use super::apply_loop::ApplyLoop;
@@ -74,10 +74,10 @@ impl Clock {
     }
 
     #[must_use]
-    pub fn now(&self) -> Now {
+    pub fn now(&self) -> CurrentTime {
         let elapsed = self.zero.elapsed() + Duration::from_secs(1);
         let wall = UNIX_EPOCH.elapsed().unwrap_or_default();
-        Now { monotonic: Monotonic(nanos(elapsed)), wall: WallTime(nanos(wall)) }
+        CurrentTime { monotonic: Monotonic(nanos(elapsed)), wall: WallTime(nanos(wall)) }
     }
 
     /// Returns the time remaining until `at`.
@@ -152,8 +152,8 @@ impl LogLoopRunner {
         if self.stage.missed_heartbeat(now) {
             context.shared.metrics.heartbeats_late.inc();
         }
-        context.route_outputs(self.stage.turn(now));
-        let due = self.stage.next_turn();
+        context.route_outputs(self.stage.run_iteration(now));
+        let due = self.stage.next_iteration_at();
         if std::mem::replace(&mut self.due, due) != due {
             context.shared.log.inbox.timer().set(context.clock.until(due));
         }
@@ -182,9 +182,9 @@ pub fn run_writer(context: &Arc<ThreadContext>, mut writer: LogWriter) {
     loop {
         let timeout = if writer.is_stuck() {
             SPACE_RETRY_PAUSE
-        } else if writer.is_exposed() {
+        } else if writer.has_unprotected_batch() {
             EXPOSED_MARK_DELAY
-        } else if writer.rests() {
+        } else if writer.is_idle() {
             IDLE_INTERVAL
         } else {
             IDLE_MARK_DELAY
@@ -202,7 +202,7 @@ pub fn run_writer(context: &Arc<ThreadContext>, mut writer: LogWriter) {
             reports.push(writer.step(batch));
             context.shared.metrics.log_written(started.elapsed(), writer.end_bytes() - start_bytes);
         }
-        for report in reports.into_iter().chain(writer.space_news()) {
+        for report in reports.into_iter().chain(writer.poll_space_change()) {
             context.shared.log.inbox.force_push_without_wake(report);
         }
         context.run_log_loop_inline();
@@ -224,7 +224,7 @@ pub fn run_transfers(context: &Arc<ThreadContext>, mut stage: TransferStage) {
     let mut inputs = Vec::new();
     let mut watch = SnapshotTracker::default();
     while !context.is_stopping() {
-        context.shared.transfer.take(&mut inputs, if stage.rests() { IDLE_INTERVAL } else { TRANSFER_TICK });
+        context.shared.transfer.take(&mut inputs, if stage.is_idle() { IDLE_INTERVAL } else { TRANSFER_TICK });
         let mut outputs = stage.tick(context.clock.now());
         for input in inputs.drain(..) {
             watch.observe_input(&input);

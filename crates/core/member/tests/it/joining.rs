@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use quorate_interop::free_port;
 use quorate_member::{Config, MemberHandle, JoinConfig, ListenAddress, RunningMember, StartError, StopReason, start};
-use quorate_replica::joining::{AbsorbRefusal, Admits, JoinError, JoinRefusal, Newcomer};
-use quorate_replica::{Member, MembershipRefusal, MembershipRequest, RequestError};
+use quorate_replica::joining::{MergeRejection, JoinPolicy, JoinError, JoinRejection, JoiningMember};
+use quorate_replica::{Member, MembershipRejection, MembershipRequest, RequestError};
 
 use crate::membership::change_with_retry;
 use crate::{TIMEOUT, read, run, write_with_retry};
@@ -25,7 +25,7 @@ pub fn bootstrap_config(name: &str, port: u16, dir: Option<&Path>) -> Config {
     config.election_timeout = Duration::from_millis(500);
     config.data_dir = dir.map(|dir| dir.join(name));
     config.wal_segment_bytes = 8 * 1024 * 1024;
-    config.join_policy = Admits::Anyone;
+    config.join_policy = JoinPolicy::Anyone;
     config
 }
 
@@ -51,7 +51,7 @@ pub async fn wait_for_members(handle: &MemberHandle, description: &str, conditio
 
 /// Waits until exactly these members are in the cluster and all of them are voters.
 async fn wait_for_voters(handle: &MemberHandle, names: &[&str]) {
-    let votes = |member: &Member| !member.is_learner && !member.wants_vote && !member.is_joining;
+    let votes = |member: &Member| !member.is_learner && !member.auto_promote && !member.is_joining;
     wait_for_members(handle, &format!("{names:?} are voters"), |members| {
         let voting = |name: &&str| members.iter().any(|member| member.name == *name && votes(member));
         members.len() == names.len() && names.iter().all(voting)
@@ -140,12 +140,12 @@ fn member_with_data_or_past_peers_is_not_merged() {
         write_first_key(&host.handle()).await;
         wait_for_voters(&with_members.handle(), &["n2", "n3"]).await;
         let result = host.handle().merge("n2", &url(b), true).await;
-        assert_eq!(result, Err(JoinRefusal::Newcomer(AbsorbRefusal::HadMembers).into()));
+        assert_eq!(result, Err(JoinRejection::Merge(MergeRejection::HadOtherMembers).into()));
         let alone = start(bootstrap_config("n4", free_port(), None)).expect("started");
         let peer_url = url(alone.peer_addrs()[0].port());
         write_first_key(&alone.handle()).await;
         let error = host.handle().merge("n4", &peer_url, true).await.expect_err("the node has a key");
-        assert_eq!(error, JoinRefusal::Newcomer(AbsorbRefusal::HoldsCommands).into());
+        assert_eq!(error, JoinRejection::Merge(MergeRejection::HasUserData).into());
         assert!(error.to_string().contains("remove its data directory"), "{error}");
         assert_eq!(read(&alone.handle(), "first").await.as_deref(), Some("v"));
         assert_eq!(host.handle().members().len(), 1, "no member was admitted");
@@ -161,22 +161,22 @@ fn invalid_merges_are_rejected_with_a_reason() {
     run(async {
         write_first_key(&host.handle()).await;
         let handle = host.handle();
-        assert_eq!(handle.merge("n1", &url(a), true).await, Err(JoinRefusal::Itself.into()));
-        let wrong = JoinRefusal::WrongName { expected: "n9".to_owned(), found: "n2".to_owned() };
+        assert_eq!(handle.merge("n1", &url(a), true).await, Err(JoinRejection::SelfJoin.into()));
+        let wrong = JoinRejection::WrongName { expected: "n9".to_owned(), found: "n2".to_owned() };
         assert_eq!(handle.merge("n9", &url(b), true).await, Err(wrong.into()));
         let unreachable = handle.merge("n2", &url(free_port()), true).await.expect_err("nothing listens on that port");
         assert!(matches!(unreachable, JoinError::Unreachable { .. }), "{unreachable}");
-        let nameless = Newcomer {
+        let nameless = JoiningMember {
             name: String::new(),
             incarnation: quorate_ids::Incarnation(1),
             peer_urls: vec![url(b)],
             client_urls: Vec::new(),
-            wants_vote: true,
+            auto_promote: true,
         };
-        assert_eq!(handle.join(&nameless).await, Err(JoinRefusal::Nameless.into()));
+        assert_eq!(handle.join(&nameless).await, Err(JoinRejection::MissingNameOrUrl.into()));
         assert_eq!(handle.members().len(), 1);
         let unknown = handle.remove_named("n2").await;
-        assert_eq!(unknown, Err(RequestError::Refused { reason: MembershipRefusal::NotFound }));
+        assert_eq!(unknown, Err(RequestError::Rejected { reason: MembershipRejection::NotFound }));
     });
     drop((host, node));
 }
@@ -196,7 +196,7 @@ fn wiped_node_replaces_the_inactive_member_with_its_name() {
         // A second node with the same name is rejected, whether or not the existing member is running.
         let assert_duplicate_is_rejected = || {
             let duplicate = start(join_config("n2", free_port(), a, None)).err();
-            let exists = JoinRefusal::Cluster(MembershipRefusal::NameExists);
+            let exists = JoinRejection::Cluster(MembershipRejection::NameExists);
             assert!(
                 matches!(&duplicate, Some(StartError::JoinRejected { rejection, .. }) if *rejection == exists),
                 "{duplicate:?}"
@@ -259,7 +259,7 @@ fn admission(id: u64, joiner: &RunningMember, name: &str) -> MembershipRequest {
         incarnation: joiner.handle().identity().incarnation,
         peer_urls: vec![url(joiner.peer_addrs()[0].port())],
         client_urls: Vec::new(),
-        wants_vote: true,
+        auto_promote: true,
     }
 }
 

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_interop::free_port;
 use quorate_member::{Config, MemberHandle, InitialState, RunningMember, StartError, StopReason, start};
-use quorate_replica::frame::{Frame, Hello, Lane, PROTOCOL_VERSION};
-use quorate_replica::{MemberIdentity, Member, MembershipRefusal, MembershipRequest, RequestError};
+use quorate_replica::frame::{Frame, Hello, Priority, PROTOCOL_VERSION};
+use quorate_replica::{MemberIdentity, Member, MembershipRejection, MembershipRequest, RequestError};
 
 use crate::joining::{bootstrap_config, url};
 use crate::{TIMEOUT, put, read, run, write, write_with_retry};
@@ -23,7 +23,7 @@ pub(crate) async fn change_with_retry(handle: &MemberHandle, request: Membership
     loop {
         match handle.change_membership(request.clone()).await {
             Ok(members) => return members,
-            Err(RequestError::Refused { reason: MembershipRefusal::NotFound })
+            Err(RequestError::Rejected { reason: MembershipRejection::NotFound })
                 if is_unknown && is_removal =>
             {
                 return handle.members().to_vec();
@@ -178,10 +178,10 @@ fn hello(port: u16, version: u16, identity: MemberIdentity, to: MemberIdentity) 
         cluster: identity.cluster,
         member: identity.member,
         incarnation: identity.incarnation,
-        lane: Lane::Control,
+        priority: Priority::Control,
         to: to.member,
     });
-    let pass = Frame::Pass(quorate_replica::roster::Pass(1));
+    let pass = Frame::Pass(quorate_replica::peering::PeerToken(1));
     stream.write_all(&[hello.encode(), pass.encode()].concat()).expect("written");
     let mut response = Vec::new();
     let mut byte = [0];
@@ -202,7 +202,7 @@ fn impostors_and_wiped_members_are_rejected_with_a_reason() {
     });
     let (me, peer) = (members[0].handle().identity(), members[1].handle().identity());
     let rejection_reason = |identity: MemberIdentity| match hello(ports[0].1, PROTOCOL_VERSION, identity, me) {
-        Frame::Refused { reason } => reason,
+        Frame::Rejected { reason } => reason,
         other => panic!("the hello of {identity:?} got the response {other:?}"),
     };
     // Anyone who can list the members knows every field of a hello. The receiver therefore calls the claimed
@@ -222,7 +222,7 @@ fn impostors_and_wiped_members_are_rejected_with_a_reason() {
     for (version, identity) in
         [(PROTOCOL_VERSION - 1, peer), (PROTOCOL_VERSION + 1, peer), (PROTOCOL_VERSION - 1, joining)]
     {
-        let Frame::Refused { reason } = hello(ports[0].1, version, identity, me) else {
+        let Frame::Rejected { reason } = hello(ports[0].1, version, identity, me) else {
             panic!("protocol version {version} was accepted")
         };
         assert!(reason.contains(&format!("protocol version {version}")), "{reason}");
@@ -313,22 +313,22 @@ fn invalid_membership_changes_are_rejected_with_a_reason() {
         let unknown = quorate_ids::MemberId(99);
         change_with_retry(&handle, add(5, 1, true)).await;
         for (request, expected) in [
-            (MembershipRequest::Promote { id: me }, MembershipRefusal::NotLearner),
-            (MembershipRequest::Promote { id: quorate_ids::MemberId(5) }, MembershipRefusal::LearnerNotReady),
-            (MembershipRequest::Promote { id: unknown }, MembershipRefusal::NotFound),
-            (add(6, 2, true), MembershipRefusal::TooManyLearners),
-            (add(5, 2, false), MembershipRefusal::IdExists),
-            (add(6, port, false), MembershipRefusal::PeerUrlExists),
-            (MembershipRequest::Remove { id: unknown }, MembershipRefusal::NotFound),
-            (MembershipRequest::Remove { id: me }, MembershipRefusal::LastVoter),
-            (MembershipRequest::Demote { id: me, silent_nanos: 0 }, MembershipRefusal::Leads),
+            (MembershipRequest::Promote { id: me }, MembershipRejection::NotLearner),
+            (MembershipRequest::Promote { id: quorate_ids::MemberId(5) }, MembershipRejection::LearnerNotReady),
+            (MembershipRequest::Promote { id: unknown }, MembershipRejection::NotFound),
+            (add(6, 2, true), MembershipRejection::TooManyLearners),
+            (add(5, 2, false), MembershipRejection::IdExists),
+            (add(6, port, false), MembershipRejection::PeerUrlExists),
+            (MembershipRequest::Remove { id: unknown }, MembershipRejection::NotFound),
+            (MembershipRequest::Remove { id: me }, MembershipRejection::LastVoter),
+            (MembershipRequest::Demote { id: me, silent_nanos: 0 }, MembershipRejection::IsLeader),
             (
                 MembershipRequest::Demote { id: quorate_ids::MemberId(5), silent_nanos: 0 },
-                MembershipRefusal::NotVoter,
+                MembershipRejection::NotVoter,
             ),
         ] {
             let result = handle.change_membership(request.clone()).await;
-            assert_eq!(result, Err(RequestError::Refused { reason: expected }), "{request:?}");
+            assert_eq!(result, Err(RequestError::Rejected { reason: expected }), "{request:?}");
         }
     });
     member.stop();

@@ -11,9 +11,9 @@ use quorate_member::{Config, MemberHandle, StartError, start};
 use quorate_models::accounts::{UsersChange, users_state};
 use quorate_models::keys;
 use quorate_models::tree::{self, AuthChange, auth_state};
-use quorate_replica::MembershipRefusal;
+use quorate_replica::MembershipRejection;
 use quorate_replica::frame::{FRAME_BYTES_MAX, Frame};
-use quorate_replica::joining::{AbsorbRefusal, Admits, JoinRefusal, Question, Reply};
+use quorate_replica::joining::{MergeRejection, JoinPolicy, JoinRejection, JoinRequest, JoinResponse};
 
 use crate::joining::{bootstrap_config, join_config, url};
 use crate::{TIMEOUT, run, write_with_retry};
@@ -22,7 +22,7 @@ use crate::{TIMEOUT, run, write_with_retry};
 fn is_join_rejected(name: &str, peer: u16) -> bool {
     match start(join_config(name, free_port(), peer, None)) {
         Err(StartError::JoinRejected { rejection, .. }) => {
-            assert_eq!(rejection, JoinRefusal::Cluster(MembershipRefusal::Closed));
+            assert_eq!(rejection, JoinRejection::Cluster(MembershipRejection::JoinNotAllowed));
             true
         }
         Err(other) => panic!("{other}"),
@@ -33,7 +33,7 @@ fn is_join_rejected(name: &str, peer: u16) -> bool {
 #[test]
 fn closed_cluster_rejects_join_requests_and_merges() {
     let (a, b) = (free_port(), free_port());
-    let closed = |name, port| Config { join_policy: Admits::Added, ..bootstrap_config(name, port, None) };
+    let closed = |name, port| Config { join_policy: JoinPolicy::AddedOnly, ..bootstrap_config(name, port, None) };
     let host = start(closed("a", a)).expect("started");
     let other = start(bootstrap_config("c", free_port(), None)).expect("started");
     let fresh = start(closed("b", b)).expect("started");
@@ -44,7 +44,7 @@ fn closed_cluster_rejects_join_requests_and_merges() {
         assert!(is_join_rejected("n", a));
         // A member of a closed cluster cannot be merged into another cluster either, even if it has no data.
         let result = other.handle().merge("b", &url(b), true).await;
-        assert_eq!(result, Err(JoinRefusal::Newcomer(AbsorbRefusal::Closed).into()));
+        assert_eq!(result, Err(JoinRejection::Merge(MergeRejection::JoinNotAllowed).into()));
         for cluster in [&host, &other, &fresh] {
             assert_eq!(cluster.handle().members().len(), 1);
         }
@@ -113,11 +113,11 @@ fn unauthenticated_connections_are_limited_and_do_not_block_others() {
     // Open more idle connections than there are slots for unauthenticated ones.
     let mut silent: Vec<TcpStream> = (0..300).map(|_| connect(port)).collect();
     let mut requester = connect(port);
-    requester.write_all(&Frame::JoinQuestion(Question::Who.encode()).encode()).expect("sent");
+    requester.write_all(&Frame::JoinRequest(JoinRequest::Identify.encode()).encode()).expect("sent");
     let mut response = Vec::new();
     requester.read_to_end(&mut response).expect("the response can be read");
-    let Ok(Frame::JoinAnswer(reply)) = Frame::decode(response.into()) else { panic!("the response is not a join response") };
-    assert!(matches!(Reply::decode(&reply), Ok(Reply::Me(_))));
+    let Ok(Frame::JoinResponse(reply)) = Frame::decode(response.into()) else { panic!("the response is not a join response") };
+    assert!(matches!(JoinResponse::decode(&reply), Ok(JoinResponse::Identity(_))));
     assert!(is_closed(&mut silent[0]), "the oldest connection was evicted");
     silent[299].set_read_timeout(Some(Duration::from_millis(1))).expect("the timeout can be set");
     assert!(!is_closed(&mut silent[299]), "the newest connections stay open");

@@ -1,4 +1,4 @@
-//! Frames as bytes and back. What follows the header of each kind is in `docs/formats/peer-frames.md`.
+//! Encodes and decodes frames. `docs/formats/peer-frames.md` describes the body of each kind.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, Term};
@@ -6,44 +6,44 @@ use quorate_models::keys::{LeaseStatus, LeaseQuery};
 use quorate_models::{QueryResult, ModelId, Query};
 
 use super::{
-    FRAME_BYTES_MAX, FRAME_HEADER_BYTES, ForwardRefusal, Forwarded, ForwardedBody, Frame, FrameError, Hello,
-    Lane, SnapshotPoint, Space,
+    FRAME_BYTES_MAX, FRAME_HEADER_BYTES, ForwardRejection, ForwardedRequest, ForwardedBody, Frame, FrameError, Hello,
+    Priority, SnapshotId, DiskSpace,
 };
-use crate::fields::{FieldDecoder, Writer};
-use crate::kinds::FeatureVersion;
-use crate::roster::Pass;
+use crate::fields::{FieldDecoder, FieldWriter};
+use crate::command_kinds::FeatureVersion;
+use crate::peering::PeerToken;
 
 const MAGIC: u32 = 0x5155_4f52; // "QUOR"
 const RAFT: u8 = 3;
 const PASS: u8 = 25;
 
 impl FieldDecoder<'_, FrameError> {
-    fn point(&mut self) -> Result<SnapshotPoint, FrameError> {
-        Ok(SnapshotPoint { index: LogIndex(self.u64()?), term: Term(self.u64()?) })
+    fn point(&mut self) -> Result<SnapshotId, FrameError> {
+        Ok(SnapshotId { index: LogIndex(self.u64()?), term: Term(self.u64()?) })
     }
 }
 
-impl Writer {
-    /// The header, with room for length and checksum.
-    fn frame(&mut self, kind: u8) -> &mut Self {
+impl FieldWriter {
+    /// Writes the header, with placeholders for the length and checksum.
+    fn header(&mut self, kind: u8) -> &mut Self {
         self.u64(0).u8(kind).u8(0)
     }
 
-    fn point(&mut self, point: &SnapshotPoint) -> &mut Self {
+    fn point(&mut self, point: &SnapshotId) -> &mut Self {
         self.u64(point.index.0).u64(point.term.0)
     }
 }
 
 impl Frame {
-    /// The whole frame, header included.
+    /// Encodes the frame, including its header.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut w = Writer(BytesMut::with_capacity(64));
-        Self::seal(&mut self.write(&mut w).0);
-        w.end()
+        let mut w = FieldWriter(BytesMut::with_capacity(64));
+        Self::finish_header(&mut self.write(&mut w).0);
+        w.finish()
     }
 
-    /// What [`Self::Raft`] with the bytes of `message` encodes to, with one copy of its entries.
+    /// Encodes `message` as a [`Self::Raft`] frame, copying its entries only once.
     #[must_use]
     pub fn encode_raft(message: &quorate_consensus::Message) -> Bytes {
         let mut out = Vec::with_capacity(96 + 16 * message.entries_count() + message.entries_bytes());
@@ -51,96 +51,98 @@ impl Frame {
         out.put_u8(RAFT);
         out.put_u8(0);
         message.encode(&mut out);
-        Self::seal(&mut out);
+        Self::finish_header(&mut out);
         out.into()
     }
 
-    /// Fills in length and checksum.
-    fn seal(frame: &mut [u8]) {
-        let rest = u32::try_from(frame.len() - 4).expect("a frame below the limit");
+    /// Fills in the length and checksum.
+    fn finish_header(frame: &mut [u8]) {
+        let rest = u32::try_from(frame.len() - 4).expect("a frame is smaller than the limit");
         let crc = crc32c::crc32c(&frame[8..]);
         frame[0..4].copy_from_slice(&rest.to_le_bytes());
         frame[4..8].copy_from_slice(&crc.to_le_bytes());
     }
 
-    fn write<'a>(&self, w: &'a mut Writer) -> &'a mut Writer {
+    fn write<'a>(&self, w: &'a mut FieldWriter) -> &'a mut FieldWriter {
         match self {
-            Self::Hello(Hello { version, cluster, member, incarnation, lane, to }) => {
-                w.frame(1).u32(MAGIC).u16(*version);
-                w.u64(cluster.0).u64(member.0).u64(incarnation.0).u8(*lane as u8).u64(to.0)
+            Self::Hello(Hello { version, cluster, member, incarnation, priority, to }) => {
+                w.header(1).u32(MAGIC).u16(*version);
+                w.u64(cluster.0).u64(member.0).u64(incarnation.0).u8(*priority as u8).u64(to.0)
             }
-            Self::Refused { reason } => w.frame(2).bytes(reason),
-            Self::Raft(message) => w.frame(RAFT).raw(message),
-            Self::Forward { term, requests } => w.frame(4).u64(term.0).list(requests, |w, request| {
+            Self::Rejected { reason } => w.header(2).bytes(reason),
+            Self::Raft(message) => w.header(RAFT).raw(message),
+            Self::Forward { term, requests } => w.header(4).u64(term.0).list(requests, |w, request| {
                 w.u64(request.start).u64(request.seq);
                 match &request.body {
                     ForwardedBody::Command { model, command } => w.u8(0).u16(model.0).bytes(command),
                     ForwardedBody::Membership { request } => w.u8(1).bytes(request),
                 }
             }),
-            Self::ForwardRefused { start, term, seqs, reason } => {
-                w.frame(5).u64(*start).u64(term.0).u8(reason.code()).list(seqs, |w, seq| w.u64(*seq))
+            Self::ForwardRejected { start, term, seqs, reason } => {
+                w.header(5).u64(*start).u64(term.0).u8(reason.code()).list(seqs, |w, seq| w.u64(*seq))
             }
-            Self::SnapshotOpen { point } => w.frame(6).point(point),
-            Self::SnapshotManifest { point, manifest } => w.frame(7).point(point).bytes(manifest),
-            Self::SnapshotGone { point } => w.frame(8).point(point),
+            Self::SnapshotOpen { point } => w.header(6).point(point),
+            Self::SnapshotManifest { point, manifest } => w.header(7).point(point).bytes(manifest),
+            Self::SnapshotGone { point } => w.header(8).point(point),
             Self::ChunkRequest { point, file, offset, len } => {
-                w.frame(9).point(point).bytes(file).u64(*offset).u32(*len)
+                w.header(9).point(point).bytes(file).u64(*offset).u32(*len)
             }
             Self::Chunk { point, file, offset, bytes } => {
-                w.frame(10).point(point).bytes(file).u64(*offset).bytes(bytes)
+                w.header(10).point(point).bytes(file).u64(*offset).bytes(bytes)
             }
-            Self::SnapshotStatus { point, installed } => w.frame(11).point(point).flag(*installed),
-            Self::RecordRequest { request, table, key, index, place } => {
-                w.frame(12).u64(*request).u8(*table).bytes(key).u64(index.0).u32(*place)
+            Self::SnapshotStatus { point, installed } => w.header(11).point(point).flag(*installed),
+            Self::RecordRequest { request, table, key, index, ordinal } => {
+                w.header(12).u64(*request).u8(*table).bytes(key).u64(index.0).u32(*ordinal)
             }
             Self::Record { request, record } => {
-                w.frame(13).u64(*request).flag(record.is_some()).bytes(record.as_deref().unwrap_or_default())
+                w.header(13).u64(*request).flag(record.is_some()).bytes(record.as_deref().unwrap_or_default())
             }
-            Self::Hashes { index, hash } => w.frame(14).u64(index.0).u64(*hash),
-            Self::Members { cluster, list } => w.frame(15).u64(cluster.0).bytes(list),
-            // These two are of leases. Another model that can be asked gets frames of its own.
-            Self::Questions { asked } => w.frame(16).list(asked, |w, &(start, seq, question)| {
-                let Query::Keys(LeaseQuery { lease, renew }) = question;
+            Self::Hashes { index, hash } => w.header(14).u64(index.0).u64(*hash),
+            Self::Members { cluster, list } => w.header(15).u64(cluster.0).bytes(list),
+            // These two frames carry only lease queries. Another model with queries would need its own
+            // frames.
+            Self::Queries { queries } => w.header(16).list(queries, |w, &(start, seq, query)| {
+                let Query::Keys(LeaseQuery { lease, renew }) = query;
                 w.u64(start).u64(seq).u64(lease as u64).flag(renew)
             }),
-            Self::Answers { start, answers } => {
-                w.frame(17).u64(*start).list(answers, |w, &(seq, answer)| match answer {
+            Self::QueryResults { start, results } => {
+                w.header(17).u64(*start).list(results, |w, &(seq, result)| match result {
                     QueryResult::Keys(LeaseStatus::Alive { ttl_seconds, remaining_nanos }) => {
                         w.u64(seq).flag(true).u64(ttl_seconds as u64).u64(remaining_nanos)
                     }
                     QueryResult::Keys(LeaseStatus::NotFound) => w.u64(seq).flag(false).u64(0).u64(0),
                 })
             }
-            Self::JoinQuestion(question) => w.frame(18).raw(question),
-            Self::JoinAnswer(answer) => w.frame(19).raw(answer),
-            Self::Transfer { term, to } => w.frame(20).u64(term.0).u64(to.0),
-            Self::Level(level) => w.frame(21).u16(level.0),
-            Self::Space(space) => w.frame(22).u8(*space as u8),
-            Self::Spared { term } => w.frame(23).u64(term.0),
-            Self::Pass(pass) => w.frame(PASS).u128(pass.0),
+            Self::JoinRequest(query) => w.header(18).raw(query),
+            Self::JoinResponse(result) => w.header(19).raw(result),
+            Self::Transfer { term, to } => w.header(20).u64(term.0).u64(to.0),
+            Self::FeatureVersion(level) => w.header(21).u16(level.0),
+            Self::DiskSpace(space) => w.header(22).u8(*space as u8),
+            Self::NotNeededForQuorum { term } => w.header(23).u64(term.0),
+            Self::Pass(pass) => w.header(PASS).u128(pass.0),
         }
     }
 
-    /// How long the frame is whose first bytes are `header`; `None` if the length itself is not there yet.
+    /// Returns the length of the frame that starts with `header`, or `None` if the length field is
+    /// incomplete.
     pub fn len_of(header: &[u8]) -> Result<Option<usize>, FrameError> {
         let Some(len) = header.get(0..4) else { return Ok(None) };
-        let len = u32::from_le_bytes(len.try_into().expect("four bytes")) as usize + 4;
+        let len = u32::from_le_bytes(len.try_into().expect("the slice has four bytes")) as usize + 4;
         if len > FRAME_BYTES_MAX {
-            return Err(FrameError::Long(len));
+            return Err(FrameError::TooLong(len));
         }
         if len < FRAME_HEADER_BYTES {
-            return Err(FrameError::Short(len));
+            return Err(FrameError::TooShort(len));
         }
         Ok(Some(len))
     }
 
-    /// Reads one whole frame, header included.
+    /// Decodes one complete frame, including its header.
     pub fn decode(mut frame: Bytes) -> Result<Self, FrameError> {
         if Self::len_of(&frame)? != Some(frame.len()) || frame.len() < FRAME_HEADER_BYTES {
-            return Err(FrameError::Short(frame.len()));
+            return Err(FrameError::TooShort(frame.len()));
         }
-        let crc = u32::from_le_bytes(frame[4..8].try_into().expect("four bytes"));
+        let crc = u32::from_le_bytes(frame[4..8].try_into().expect("the slice has four bytes"));
         if crc32c::crc32c(&frame[8..]) != crc {
             return Err(FrameError::Checksum);
         }
@@ -160,14 +162,14 @@ impl Frame {
                     cluster: ClusterId(r.u64()?),
                     member: r.id()?,
                     incarnation: Incarnation(r.u64()?),
-                    lane: Lane::from_byte(r.u8()?).ok_or(FrameError::Body(kind))?,
+                    priority: Priority::from_byte(r.u8()?).ok_or(FrameError::Body(kind))?,
                     to: r.id()?,
                 })
             }
-            2 => Self::Refused { reason: r.string()? },
+            2 => Self::Rejected { reason: r.string()? },
             RAFT => return Ok(Self::Raft(r.rest())),
-            18 => return Ok(Self::JoinQuestion(r.rest())),
-            19 => return Ok(Self::JoinAnswer(r.rest())),
+            18 => return Ok(Self::JoinRequest(r.rest())),
+            19 => return Ok(Self::JoinResponse(r.rest())),
             4 => {
                 let term = Term(r.u64()?);
                 let requests = r.list(|r| {
@@ -177,14 +179,14 @@ impl Frame {
                         1 => ForwardedBody::Membership { request: r.bytes()? },
                         _ => return Err(FrameError::Body(kind)),
                     };
-                    Ok(Forwarded { start, seq, body })
+                    Ok(ForwardedRequest { start, seq, body })
                 })?;
                 Self::Forward { term, requests }
             }
             5 => {
                 let (start, term) = (r.u64()?, Term(r.u64()?));
-                let reason = ForwardRefusal::from_code(r.u8()?).ok_or(FrameError::Body(kind))?;
-                Self::ForwardRefused { start, term, seqs: r.list(FieldDecoder::u64)?, reason }
+                let reason = ForwardRejection::from_code(r.u8()?).ok_or(FrameError::Body(kind))?;
+                Self::ForwardRejected { start, term, seqs: r.list(FieldDecoder::u64)?, reason }
             }
             6 => Self::SnapshotOpen { point: r.point()? },
             7 => Self::SnapshotManifest { point: r.point()?, manifest: r.bytes()? },
@@ -197,7 +199,7 @@ impl Frame {
                 table: r.u8()?,
                 key: r.bytes()?,
                 index: LogIndex(r.u64()?),
-                place: r.u32()?,
+                ordinal: r.u32()?,
             },
             13 => {
                 let (request, present) = (r.u64()?, r.u8()? == 1);
@@ -207,30 +209,30 @@ impl Frame {
             14 => Self::Hashes { index: LogIndex(r.u64()?), hash: r.u64()? },
             15 => Self::Members { cluster: ClusterId(r.u64()?), list: r.bytes()? },
             16 => {
-                let asked = r.list(|r| {
+                let queries = r.list(|r| {
                     let (start, seq) = (r.u64()?, r.u64()?);
-                    let question = LeaseQuery { lease: r.u64()? as i64, renew: r.u8()? == 1 };
-                    Ok((start, seq, Query::Keys(question)))
+                    let query = LeaseQuery { lease: r.u64()? as i64, renew: r.u8()? == 1 };
+                    Ok((start, seq, Query::Keys(query)))
                 })?;
-                Self::Questions { asked }
+                Self::Queries { queries }
             }
             17 => {
                 let start = r.u64()?;
-                let answers = r.list(|r| {
+                let results = r.list(|r| {
                     let (seq, is_alive) = (r.u64()?, r.u8()? == 1);
                     let alive =
                         LeaseStatus::Alive { ttl_seconds: r.u64()? as i64, remaining_nanos: r.u64()? };
                     Ok((seq, QueryResult::Keys(if is_alive { alive } else { LeaseStatus::NotFound })))
                 })?;
-                Self::Answers { start, answers }
+                Self::QueryResults { start, results }
             }
             20 => Self::Transfer { term: Term(r.u64()?), to: r.id()? },
-            21 => Self::Level(FeatureVersion(r.u16()?)),
-            22 => Self::Space(Space::from_byte(r.u8()?).ok_or(FrameError::Body(kind))?),
-            23 => Self::Spared { term: Term(r.u64()?) },
-            PASS => Self::Pass(Pass(r.u128()?)),
+            21 => Self::FeatureVersion(FeatureVersion(r.u16()?)),
+            22 => Self::DiskSpace(DiskSpace::from_byte(r.u8()?).ok_or(FrameError::Body(kind))?),
+            23 => Self::NotNeededForQuorum { term: Term(r.u64()?) },
+            PASS => Self::Pass(PeerToken(r.u128()?)),
             _ => return Err(FrameError::Kind(kind)),
         };
-        r.end(decoded)
+        r.finish(decoded)
     }
 }

@@ -1,323 +1,330 @@
-//! How a member of a running cluster admits a newcomer, as a plain struct: from what came of the last thing that was
-//! done it says what is to be done next. No input, output or clock of its own; the member carries it out over sockets,
-//! the simulator over its own network.
+//! The state machine with which a member of a running cluster (the host) admits a joining member. Given the
+//! result of the previous action, it returns the next one. It has no I/O and no clock; a real member performs
+//! the actions over sockets, and the simulator over its own network.
 //!
-//! Invariants: nobody is admitted whom the host's settings shut out, or while clients are asked who they are, as of a moment
-//! after the admission began; the newcomer is told that it is a member only after that is committed; whatever cuts an admission short,
-//! whoever leads finishes or undoes it.
+//! Invariants:
+//! - No member is admitted against the host's join policy, or while authentication forbids it, as of some
+//!   point after the admission began.
+//! - The joining member is notified of its membership only after that is committed.
+//! - If an admission is interrupted, the current leader completes or reverts it.
 
 use quorate_ids::{MemberIdentity, Incarnation, MemberId, Monotonic};
 
 use super::{
-    AbsorbRefusal, Admits, Admitted, Introduction, JoinError, JoinRefusal, Newcomer, Offer, Question, Reply,
+    MergeRejection, JoinPolicy, AdmittedMember, MemberDescription, JoinError, JoinRejection, JoiningMember, MembershipOffer, JoinRequest, JoinResponse,
 };
 use crate::membership::{Member, MemberList, MembershipRequest, member_id};
 use crate::mutants::planted;
-use crate::pipeline::Now;
-use crate::request::{MembershipRefusal, RequestError};
+use crate::pipeline::CurrentTime;
+use crate::request::{MembershipRejection, RequestError};
 
-/// Between two tries of something that may work in a moment.
+/// The delay between retries after a transient failure.
 const RETRY_NANOS: u64 = 50_000_000;
-/// A member that was admitted is told so for so long; after that the leader goes on with it.
+/// How long the host keeps sending the offer to an admitted member. After that, the leader takes over.
 const OFFER_NANOS_MAX: u64 = 10_000_000_000;
-/// A holder of the name that died is known as dead two election timeouts after its death, or after the election of a leader
-/// where it led. So it is waited for so long since it was first said to answer, for only a leader says that.
-const ANSWERS_TIMEOUTS: u64 = 3;
+/// How many election timeouts to keep retrying while the name's previous holder is reported alive. A dead
+/// holder is detected two election timeouts after it dies or, if it was the leader, after a new leader is
+/// elected. The wait therefore starts at the first such rejection, which only a leader can issue.
+const NAME_HOLDER_WAIT_TIMEOUTS: u64 = 3;
 
-/// What is to be done next.
+/// The next action that the driver must perform.
 #[derive(Debug)]
-pub enum Wanted {
-    /// Wait until all that was acknowledged anywhere is in the list of this member.
+pub enum AdmissionAction {
+    /// Wait until the local member list reflects all acknowledged changes, as for a linearizable read.
     Confirm,
-    /// Have the list changed, and wait until this member has applied it.
+    /// Propose this membership change, and wait until it is applied locally.
     Change(MembershipRequest),
-    /// Put this question to the peer port at `url`.
-    Ask { url: String, question: Question },
-    /// Wait for so long.
+    /// Send this request to the peer port at `url`.
+    Send { url: String, request: JoinRequest },
+    /// Wait for `nanos`.
     Pause { nanos: u64 },
-    /// Nothing: this is the outcome.
-    Done(Result<Admitted, JoinError>),
+    /// The admission has ended with this outcome.
+    Done(Result<AdmittedMember, JoinError>),
 }
 
-/// What came of it.
+/// The result of an action.
 #[derive(Debug)]
-pub enum Came {
+pub enum AdmissionInput {
     Confirmed(Result<(), RequestError>),
     Changed(Result<(), RequestError>),
-    /// The reply, or why there is none.
-    Answered(Result<Reply, String>),
+    /// The response, or the reason why there is none.
+    Response(Result<JoinResponse, String>),
     Paused,
 }
 
-/// The host as it is when something came.
+/// The host's state at the time of a result.
 #[derive(Clone, Copy, Debug)]
-pub struct View<'a> {
-    pub me: MemberIdentity,
+pub struct HostView<'a> {
+    pub identity: MemberIdentity,
     pub members: &'a [Member],
-    pub now: Now,
-    /// The host's setting.
-    pub admits: Admits,
-    /// See [`Admits::is_open`].
+    pub now: CurrentTime,
+    /// The host's join policy.
+    pub join_policy: JoinPolicy,
+    /// See [`JoinPolicy::is_open`].
     pub is_open: bool,
 }
 
-/// The times of the host.
+/// The host's timeouts.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct AdmissionTimeouts {
     pub request_timeout_nanos: u64,
     pub election_timeout_nanos: u64,
 }
 
-enum Step {
-    /// The member at this URL says who it is; it must be called so.
-    Introduction { name: String, wants_vote: bool },
-    /// It says that it is of this cluster already.
-    OfThisCluster { name: String, incarnation: Incarnation },
-    /// The list is changed until the newcomer is in it.
+enum AdmissionPhase {
+    /// Waiting for the member at the URL to identify itself. It must have this name.
+    Identifying { name: String, auto_promote: bool },
+    /// The member reports that it already belongs to this cluster.
+    AlreadyInCluster { name: String, incarnation: Incarnation },
+    /// Changing the member list until it contains the joining member.
     Admitting,
-    /// It is a member, and is told so.
-    Offering { admitted: Admitted, until: Monotonic },
-    /// It refuses to be one.
-    Undoing { refusal: JoinRefusal },
+    /// The member has been admitted, and is being sent the offer.
+    Offering { admitted: AdmittedMember, until: Monotonic },
+    /// The member rejected the offer, and is being removed again.
+    Reverting { rejection: JoinRejection },
 }
 
 /// The state machine of one admission.
 pub struct Admission {
-    patience: Patience,
-    step: Step,
-    /// Where a newcomer runs that has to be told that it is a member; `None` for one that asks itself.
+    timeouts: AdmissionTimeouts,
+    phase: AdmissionPhase,
+    /// The URL of a running member that must be sent an offer, or `None` if the member itself requested to
+    /// join.
     url: Option<String>,
-    newcomer: Option<(Newcomer, MembershipRequest)>,
-    begun: Monotonic,
-    /// Since when the leader says that the holder of the name answers.
-    answers_since: Option<Monotonic>,
+    joining_member: Option<(JoiningMember, MembershipRequest)>,
+    started_at: Monotonic,
+    /// When the leader first reported that the name's holder is alive.
+    holder_alive_since: Option<Monotonic>,
 }
 
 impl Admission {
-    /// A newcomer without a cluster asks to be admitted.
+    /// Starts admitting a member that has no cluster and requested to join.
     #[must_use]
-    pub fn of(newcomer: &Newcomer, patience: Patience, view: View<'_>) -> (Self, Wanted) {
-        let mut this = Self::new(patience, Step::Admitting, None, view.now);
-        let wanted = this.admit(newcomer.clone(), view);
-        (this, wanted)
+    pub fn for_request(joining_member: &JoiningMember, timeouts: AdmissionTimeouts, view: HostView<'_>) -> (Self, AdmissionAction) {
+        let mut this = Self::new(timeouts, AdmissionPhase::Admitting, None, view.now);
+        let action = this.admit(joining_member.clone(), view);
+        (this, action)
     }
 
-    /// The member that runs at `url` under this name, and leads a cluster of its own, is to give that up.
+    /// Starts merging the member `name` at `url`, which must abandon the cluster that it leads.
     #[must_use]
-    pub fn absorbing(
+    pub fn for_merge(
         name: &str,
         url: &str,
-        wants_vote: bool,
-        patience: Patience,
-        now: Now,
-    ) -> (Self, Wanted) {
-        let step = Step::Introduction { name: name.to_owned(), wants_vote };
-        let this = Self::new(patience, step, Some(url.to_owned()), now);
-        let wanted = Wanted::Ask { url: url.to_owned(), question: Question::Who };
-        (this, wanted)
+        auto_promote: bool,
+        timeouts: AdmissionTimeouts,
+        now: CurrentTime,
+    ) -> (Self, AdmissionAction) {
+        let phase = AdmissionPhase::Identifying { name: name.to_owned(), auto_promote };
+        let this = Self::new(timeouts, phase, Some(url.to_owned()), now);
+        let action = AdmissionAction::Send { url: url.to_owned(), request: JoinRequest::Identify };
+        (this, action)
     }
 
-    fn new(patience: Patience, step: Step, url: Option<String>, now: Now) -> Self {
-        Self { patience, step, url, newcomer: None, begun: now.monotonic, answers_since: None }
+    fn new(timeouts: AdmissionTimeouts, phase: AdmissionPhase, url: Option<String>, now: CurrentTime) -> Self {
+        Self { timeouts, phase, url, joining_member: None, started_at: now.monotonic, holder_alive_since: None }
     }
 
-    /// What is to be done now that this came of what was wanted last.
-    pub fn came(&mut self, came: Came, view: View<'_>) -> Wanted {
-        match (&self.step, came) {
-            (Step::Introduction { .. }, Came::Answered(answer)) => self.introduced(answer, view),
-            (Step::OfThisCluster { name, incarnation }, Came::Confirmed(outcome)) => {
-                Wanted::Done(match (outcome, holder(view.members, name, *incarnation)) {
+    /// Processes the result of the previous action and returns the next one.
+    pub fn step(&mut self, input: AdmissionInput, view: HostView<'_>) -> AdmissionAction {
+        match (&self.phase, input) {
+            (AdmissionPhase::Identifying { .. }, AdmissionInput::Response(response)) => self.on_identity(response, view),
+            (AdmissionPhase::AlreadyInCluster { name, incarnation }, AdmissionInput::Confirmed(outcome)) => {
+                AdmissionAction::Done(match (outcome, find_member_id(view.members, name, *incarnation)) {
                     (Err(error), _) => Err(error.into()),
                     (Ok(()), Some(member)) => Ok(admitted(member, view)),
-                    (Ok(()), None) => Err(JoinRefusal::Newcomer(AbsorbRefusal::NotServing).into()),
+                    (Ok(()), None) => Err(JoinRejection::Merge(MergeRejection::NotServing).into()),
                 })
             }
-            (Step::Admitting, Came::Confirmed(outcome)) => self.confirmed(outcome, view),
-            (Step::Admitting, Came::Changed(Err(error))) => self.refused(error, view),
-            (Step::Admitting, Came::Changed(Ok(()))) => match self.admitted_as(view) {
+            (AdmissionPhase::Admitting, AdmissionInput::Confirmed(outcome)) => self.on_confirmed(outcome, view),
+            (AdmissionPhase::Admitting, AdmissionInput::Changed(Err(error))) => self.on_error(error, view),
+            (AdmissionPhase::Admitting, AdmissionInput::Changed(Ok(()))) => match self.admitted_as(view) {
                 Some(member) => self.offer(member, view),
-                None => Wanted::Confirm,
+                None => AdmissionAction::Confirm,
             },
-            (Step::Admitting, Came::Paused) => Wanted::Confirm,
-            (Step::Offering { .. }, Came::Paused) => self.ask_again(),
-            (Step::Offering { .. }, Came::Answered(answer)) => self.offered(answer, view),
-            (Step::Undoing { refusal }, Came::Changed(outcome)) => {
+            (AdmissionPhase::Admitting, AdmissionInput::Paused) => AdmissionAction::Confirm,
+            (AdmissionPhase::Offering { .. }, AdmissionInput::Paused) => self.send_offer(),
+            (AdmissionPhase::Offering { .. }, AdmissionInput::Response(response)) => self.on_offer_response(response, view),
+            (AdmissionPhase::Reverting { rejection }, AdmissionInput::Changed(outcome)) => {
                 if let Err(error) = outcome {
-                    // The leader removes a member that refuses, when it asks it itself.
-                    tracing::warn!(%error, "an admission is not undone yet");
+                    // The leader removes a member that rejects the offer when it repeats the offer itself.
+                    tracing::warn!(%error, "could not revert an admission; the leader will do so later");
                 }
-                Wanted::Done(Err(refusal.clone().into()))
+                AdmissionAction::Done(Err(rejection.clone().into()))
             }
-            (_, came) => unreachable!("{came:?} is no answer to what was wanted"),
+            (_, input) => unreachable!("{input:?} is not a result of the pending action"),
         }
     }
 
-    fn introduced(&mut self, answer: Result<Reply, String>, view: View<'_>) -> Wanted {
-        let found = match answer {
-            Ok(Reply::Me(me)) => me,
-            Ok(_) => return self.unreachable("it answered something else"),
+    fn on_identity(&mut self, response: Result<JoinResponse, String>, view: HostView<'_>) -> AdmissionAction {
+        let description = match response {
+            Ok(JoinResponse::Identity(identified)) => identified,
+            Ok(_) => return self.unreachable("unexpected response"),
             Err(reason) => return self.unreachable(&reason),
         };
-        let Step::Introduction { name, wants_vote } = &self.step else { unreachable!("it was asked") };
-        let (name, wants_vote) = (name.clone(), *wants_vote);
-        if found.incarnation == view.me.incarnation {
-            return Wanted::Done(Err(JoinRefusal::Itself.into()));
+        let AdmissionPhase::Identifying { name, auto_promote } = &self.phase else { unreachable!("an identity request is pending") };
+        let (name, auto_promote) = (name.clone(), *auto_promote);
+        if description.incarnation == view.identity.incarnation {
+            return AdmissionAction::Done(Err(JoinRejection::SelfJoin.into()));
         }
-        if found.name != name {
-            let refusal = JoinRefusal::WrongName { expected: name, found: found.name };
-            return Wanted::Done(Err(refusal.into()));
+        if description.name != name {
+            let rejection = JoinRejection::WrongName { expected: name, found: description.name };
+            return AdmissionAction::Done(Err(rejection.into()));
         }
-        if found.cluster == view.me.cluster {
-            self.step = Step::OfThisCluster { name, incarnation: found.incarnation };
-            return Wanted::Confirm;
+        if description.cluster == view.identity.cluster {
+            self.phase = AdmissionPhase::AlreadyInCluster { name, incarnation: description.incarnation };
+            return AdmissionAction::Confirm;
         }
-        if let Some(refusal) = found.refuses {
-            return Wanted::Done(Err(JoinRefusal::Newcomer(refusal).into()));
+        if let Some(rejection) = description.merge_rejection {
+            return AdmissionAction::Done(Err(JoinRejection::Merge(rejection).into()));
         }
-        let newcomer = self.newcomer_of(found, wants_vote);
-        self.admit(newcomer, view)
+        let joining_member = self.joining_member_from(description, auto_promote);
+        self.admit(joining_member, view)
     }
 
-    /// Where it was reached is where the others reach it.
-    fn newcomer_of(&self, found: Introduction, wants_vote: bool) -> Newcomer {
+    /// Describes the joining member. The URL at which the host reached it is the one that the other members
+    /// will use.
+    fn joining_member_from(&self, description: MemberDescription, auto_promote: bool) -> JoiningMember {
         let url = self.url.clone().unwrap_or_default();
-        let reached = found.peer_urls.contains(&url);
-        let peer_urls = if reached { found.peer_urls } else { vec![url] };
-        let (name, incarnation, client_urls) = (found.name, found.incarnation, found.client_urls);
-        Newcomer { name, incarnation, peer_urls, client_urls, wants_vote }
+        let reached = description.peer_urls.contains(&url);
+        let peer_urls = if reached { description.peer_urls } else { vec![url] };
+        let (name, incarnation, client_urls) = (description.name, description.incarnation, description.client_urls);
+        JoiningMember { name, incarnation, peer_urls, client_urls, auto_promote }
     }
 
-    /// From now on until the newcomer is in the list or somebody says why not. Each step is judged by the leader.
-    fn admit(&mut self, newcomer: Newcomer, view: View<'_>) -> Wanted {
-        if newcomer.name.is_empty() || newcomer.peer_urls.is_empty() {
-            return Wanted::Done(Err(JoinRefusal::Nameless.into()));
+    /// Starts changing the member list, and continues until the member is in it or is rejected. The leader
+    /// validates each change.
+    fn admit(&mut self, joining_member: JoiningMember, view: HostView<'_>) -> AdmissionAction {
+        if joining_member.name.is_empty() || joining_member.peer_urls.is_empty() {
+            return AdmissionAction::Done(Err(JoinRejection::MissingNameOrUrl.into()));
         }
-        // One that asks itself was named by nobody.
-        let least = if self.url.is_some() { Admits::Named } else { Admits::Anyone };
-        if let Err(refusal) = view.admits.allows(least) {
-            return Wanted::Done(Err(JoinRefusal::Cluster(refusal).into()));
+        // A member that asks on its own behalf was not named by a client, so it needs the more permissive
+        // policy.
+        let required_policy = if self.url.is_some() { JoinPolicy::Named } else { JoinPolicy::Anyone };
+        if let Err(rejection) = view.join_policy.allows(required_policy) {
+            return AdmissionAction::Done(Err(JoinRejection::Cluster(rejection).into()));
         }
-        let request = join_request(&newcomer, view.now);
-        self.newcomer = Some((newcomer, request));
-        self.begun = view.now.monotonic;
-        self.step = Step::Admitting;
-        Wanted::Confirm
+        let request = join_request(&joining_member, view.now);
+        self.joining_member = Some((joining_member, request));
+        self.started_at = view.now.monotonic;
+        self.phase = AdmissionPhase::Admitting;
+        AdmissionAction::Confirm
     }
 
-    fn admitted_as(&self, view: View<'_>) -> Option<MemberId> {
-        let (newcomer, _) = self.newcomer.as_ref()?;
-        holder(view.members, &newcomer.name, newcomer.incarnation)
+    fn admitted_as(&self, view: HostView<'_>) -> Option<MemberId> {
+        let (joining_member, _) = self.joining_member.as_ref()?;
+        find_member_id(view.members, &joining_member.name, joining_member.incarnation)
     }
 
-    /// The list is new enough: one change of it, unless the newcomer is in it. That is its admission, or the removal of
-    /// whom it replaces.
-    fn confirmed(&mut self, outcome: Result<(), RequestError>, view: View<'_>) -> Wanted {
+    /// Proposes one change once the local list is up to date, unless the list already contains the joining
+    /// member. The change either admits the member or removes the one that it replaces.
+    fn on_confirmed(&mut self, outcome: Result<(), RequestError>, view: HostView<'_>) -> AdmissionAction {
         if let Err(error) = outcome {
-            return self.refused(error, view);
+            return self.on_error(error, view);
         }
-        if !view.is_open && !planted!(AdmitUnasked) {
-            return Wanted::Done(Err(JoinRefusal::Cluster(MembershipRefusal::Closed).into()));
+        if !view.is_open && !planted!(AdmitEveryJoin) {
+            return AdmissionAction::Done(Err(JoinRejection::Cluster(MembershipRejection::JoinNotAllowed).into()));
         }
-        match (self.admitted_as(view), &self.newcomer) {
+        match (self.admitted_as(view), &self.joining_member) {
             (Some(member), _) => self.offer(member, view),
-            (None, Some((_, request))) => Wanted::Change(request.clone()),
-            (None, None) => unreachable!("whoever is admitted is known"),
+            (None, Some((_, request))) => AdmissionAction::Change(request.clone()),
+            (None, None) => unreachable!("the joining member is known in this phase"),
         }
     }
 
-    fn refused(&mut self, refusal: RequestError, view: View<'_>) -> Wanted {
-        let until = match &refusal {
-            RequestError::Refused { reason: MembershipRefusal::NameAnswers } => {
-                let since = *self.answers_since.get_or_insert(view.now.monotonic);
-                since.plus(ANSWERS_TIMEOUTS * self.patience.election_timeout_nanos)
+    fn on_error(&mut self, rejection: RequestError, view: HostView<'_>) -> AdmissionAction {
+        let until = match &rejection {
+            RequestError::Rejected { reason: MembershipRejection::NameHolderIsAlive } => {
+                let since = *self.holder_alive_since.get_or_insert(view.now.monotonic);
+                since.plus(NAME_HOLDER_WAIT_TIMEOUTS * self.timeouts.election_timeout_nanos)
             }
-            RequestError::Refused {
-                reason: MembershipRefusal::InProgress | MembershipRefusal::AlreadyJoined,
+            RequestError::Rejected {
+                reason: MembershipRejection::InProgress | MembershipRejection::AlreadyJoined,
             }
             | RequestError::NoLeader
             | RequestError::LeaderChanged
-            | RequestError::Overloaded => self.begun.plus(self.patience.request_timeout_nanos),
+            | RequestError::Overloaded => self.started_at.plus(self.timeouts.request_timeout_nanos),
             _ => view.now.monotonic,
         };
         if view.now.monotonic < until {
-            return Wanted::Pause { nanos: RETRY_NANOS };
+            return AdmissionAction::Pause { nanos: RETRY_NANOS };
         }
-        Wanted::Done(Err(match refusal {
-            RequestError::Refused { reason } => JoinRefusal::Cluster(reason).into(),
+        AdmissionAction::Done(Err(match rejection {
+            RequestError::Rejected { reason } => JoinRejection::Cluster(reason).into(),
             other => other.into(),
         }))
     }
 
-    /// The newcomer is a member now: one that runs in a cluster of its own is told so.
-    fn offer(&mut self, member: MemberId, view: View<'_>) -> Wanted {
+    /// Completes the admission. A member that runs its own cluster is first sent an offer.
+    fn offer(&mut self, member: MemberId, view: HostView<'_>) -> AdmissionAction {
         let admitted = admitted(member, view);
         if self.url.is_none() {
-            return Wanted::Done(Ok(admitted));
+            return AdmissionAction::Done(Ok(admitted));
         }
         let until = view.now.monotonic.plus(OFFER_NANOS_MAX);
-        self.step = Step::Offering { admitted, until };
-        self.ask_again()
+        self.phase = AdmissionPhase::Offering { admitted, until };
+        self.send_offer()
     }
 
-    fn ask_again(&self) -> Wanted {
-        let (Step::Offering { admitted, .. }, Some((newcomer, _)), Some(url)) =
-            (&self.step, &self.newcomer, &self.url)
+    fn send_offer(&self) -> AdmissionAction {
+        let (AdmissionPhase::Offering { admitted, .. }, Some((joining_member, _)), Some(url)) =
+            (&self.phase, &self.joining_member, &self.url)
         else {
-            unreachable!("it is being offered its membership")
+            unreachable!("an offer is pending")
         };
-        let offer = Offer {
+        let offer = MembershipOffer {
             cluster: admitted.cluster,
             member: admitted.member,
-            incarnation: newcomer.incarnation,
-            members: MemberList::founded_by(admitted.members.iter().cloned()),
+            incarnation: joining_member.incarnation,
+            members: MemberList::from_initial_members(admitted.members.iter().cloned()),
         };
-        Wanted::Ask { url: url.clone(), question: Question::Absorb(offer) }
+        AdmissionAction::Send { url: url.clone(), request: JoinRequest::Merge(offer) }
     }
 
-    fn offered(&mut self, answer: Result<Reply, String>, view: View<'_>) -> Wanted {
-        let Step::Offering { admitted, until } = &self.step else { unreachable!("it was asked") };
-        let reason = match answer {
-            Ok(Reply::Absorbed) => return Wanted::Done(Ok(admitted.clone())),
-            Ok(Reply::Refused(refusal)) => {
+    fn on_offer_response(&mut self, response: Result<JoinResponse, String>, view: HostView<'_>) -> AdmissionAction {
+        let AdmissionPhase::Offering { admitted, until } = &self.phase else { unreachable!("an offer is pending") };
+        let reason = match response {
+            Ok(JoinResponse::Merged) => return AdmissionAction::Done(Ok(admitted.clone())),
+            Ok(JoinResponse::Rejected(rejection)) => {
                 let remove = MembershipRequest::Remove { id: admitted.member };
-                self.step = Step::Undoing { refusal };
-                return Wanted::Change(remove);
+                self.phase = AdmissionPhase::Reverting { rejection };
+                return AdmissionAction::Change(remove);
             }
-            Ok(Reply::Later { reason }) | Err(reason) => reason,
-            Ok(_) => "it answered something else".to_owned(),
+            Ok(JoinResponse::RetryLater { reason }) | Err(reason) => reason,
+            Ok(_) => "unexpected response".to_owned(),
         };
         if view.now.monotonic < *until {
-            return Wanted::Pause { nanos: RETRY_NANOS };
+            return AdmissionAction::Pause { nanos: RETRY_NANOS };
         }
         self.unreachable(&reason)
     }
 
-    fn unreachable(&self, reason: &str) -> Wanted {
+    fn unreachable(&self, reason: &str) -> AdmissionAction {
         let url = self.url.clone().unwrap_or_default();
-        Wanted::Done(Err(JoinError::Unreachable { url, reason: reason.to_owned() }))
+        AdmissionAction::Done(Err(JoinError::Unreachable { url, reason: reason.to_owned() }))
     }
 }
 
-fn holder(members: &[Member], name: &str, incarnation: Incarnation) -> Option<MemberId> {
-    let held = members.iter().find(|member| member.name == name && member.incarnation == incarnation);
-    held.map(|member| member.id)
+fn find_member_id(members: &[Member], name: &str, incarnation: Incarnation) -> Option<MemberId> {
+    let matching = members.iter().find(|member| member.name == name && member.incarnation == incarnation);
+    matching.map(|member| member.id)
 }
 
-fn admitted(member: MemberId, view: View<'_>) -> Admitted {
-    Admitted { cluster: view.me.cluster, member, members: view.members.to_vec() }
+fn admitted(member: MemberId, view: HostView<'_>) -> AdmittedMember {
+    AdmittedMember { cluster: view.identity.cluster, member, members: view.members.to_vec() }
 }
 
-fn join_request(newcomer: &Newcomer, now: Now) -> MembershipRequest {
+fn join_request(joining_member: &JoiningMember, now: CurrentTime) -> MembershipRequest {
     let (seconds, nanos) = (now.wall.0 / 1_000_000_000, now.wall.0 % 1_000_000_000);
-    // The id is new even where this incarnation was a member before and was removed.
-    let salt = format!("{}-{nanos}", newcomer.incarnation);
+    // The salt makes the ID unique even if this incarnation was a member before and was removed.
+    let salt = format!("{}-{nanos}", joining_member.incarnation);
     MembershipRequest::Join {
-        id: member_id(&newcomer.peer_urls, &salt, Some(seconds)),
-        name: newcomer.name.clone(),
-        incarnation: newcomer.incarnation,
-        peer_urls: newcomer.peer_urls.clone(),
-        client_urls: newcomer.client_urls.clone(),
-        wants_vote: newcomer.wants_vote,
+        id: member_id(&joining_member.peer_urls, &salt, Some(seconds)),
+        name: joining_member.name.clone(),
+        incarnation: joining_member.incarnation,
+        peer_urls: joining_member.peer_urls.clone(),
+        client_urls: joining_member.client_urls.clone(),
+        auto_promote: joining_member.auto_promote,
     }
 }
 
@@ -330,38 +337,38 @@ mod tests {
     const TIMEOUT: u64 = 1_000;
 
     #[test]
-    fn a_holder_that_led_may_take_an_election_longer_to_be_known_as_dead() {
-        let me = MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
-        let view = |timeouts: u64| View {
-            me,
+    fn wait_for_dead_name_holder_starts_after_election() {
+        let identity = MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
+        let view = |elapsed_timeouts: u64| HostView {
+            identity,
             members: &[],
-            now: Now { monotonic: Monotonic(timeouts * TIMEOUT), wall: WallTime::default() },
-            admits: Admits::Anyone,
+            now: CurrentTime { monotonic: Monotonic(elapsed_timeouts * TIMEOUT), wall: WallTime::default() },
+            join_policy: JoinPolicy::Anyone,
             is_open: true,
         };
-        let newcomer = Newcomer {
+        let joining_member = JoiningMember {
             name: "n".to_owned(),
             incarnation: Incarnation(2),
             peer_urls: vec!["http://n:1".to_owned()],
             client_urls: Vec::new(),
-            wants_vote: true,
+            auto_promote: true,
         };
-        let patience = Patience { request_timeout_nanos: 10 * TIMEOUT, election_timeout_nanos: TIMEOUT };
-        let (mut admission, wanted) = Admission::of(&newcomer, patience, view(0));
-        assert!(matches!(wanted, Wanted::Confirm), "{wanted:?}");
-        // There was no leader for so long.
+        let timeouts = AdmissionTimeouts { request_timeout_nanos: 10 * TIMEOUT, election_timeout_nanos: TIMEOUT };
+        let (mut admission, action) = Admission::for_request(&joining_member, timeouts, view(0));
+        assert!(matches!(action, AdmissionAction::Confirm), "{action:?}");
+        // The cluster had no leader for this many election timeouts.
         let elected = 4;
-        let mut told_at = |timeouts| {
-            let wanted = admission.came(Came::Confirmed(Ok(())), view(timeouts));
-            assert!(matches!(wanted, Wanted::Change(_)), "{wanted:?}");
-            let refusal = RequestError::Refused { reason: MembershipRefusal::NameAnswers };
-            match admission.came(Came::Changed(Err(refusal)), view(timeouts)) {
-                Wanted::Pause { .. } => true,
-                Wanted::Done(Err(_)) => false,
+        let mut retries_at = |elapsed_timeouts| {
+            let action = admission.step(AdmissionInput::Confirmed(Ok(())), view(elapsed_timeouts));
+            assert!(matches!(action, AdmissionAction::Change(_)), "{action:?}");
+            let rejection = RequestError::Rejected { reason: MembershipRejection::NameHolderIsAlive };
+            match admission.step(AdmissionInput::Changed(Err(rejection)), view(elapsed_timeouts)) {
+                AdmissionAction::Pause { .. } => true,
+                AdmissionAction::Done(Err(_)) => false,
                 other => panic!("{other:?}"),
             }
         };
-        assert!(told_at(elected) && told_at(elected + 2));
-        assert!(!told_at(elected + ANSWERS_TIMEOUTS));
+        assert!(retries_at(elected) && retries_at(elected + 2));
+        assert!(!retries_at(elected + NAME_HOLDER_WAIT_TIMEOUTS));
     }
 }

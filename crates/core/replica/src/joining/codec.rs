@@ -1,29 +1,29 @@
-//! Questions and answers about joining, as bytes; `docs/formats/peer-frames.md` has the layouts.
+//! Encodes and decodes join requests and responses. `docs/formats/peer-frames.md` describes the layouts.
 
 use bytes::Bytes;
 use quorate_ids::{ClusterId, Incarnation};
 
 use super::{
-    AbsorbRefusal, Introduction, JoinDecodeError, JoinRefusal, Newcomer, Offer, Question, Reply, Told, Vitals,
+    MergeRejection, MemberDescription, JoinDecodeError, JoinRejection, JoiningMember, MembershipOffer, JoinRequest, JoinResponse, MemberListReport, PeerStatus,
 };
-use crate::fields::{self, Writer};
+use crate::fields::{self, FieldWriter};
 use crate::membership::MemberList;
-use crate::request::MembershipRefusal;
-use crate::roster::Pass;
+use crate::request::MembershipRejection;
+use crate::peering::PeerToken;
 
 const MAGIC: u32 = 0x514a_4f49;
 const VERSION: u8 = 2;
 
 pub(super) type FieldDecoder<'a> = fields::FieldDecoder<'a, JoinDecodeError>;
-type Decoded<T> = Result<T, JoinDecodeError>;
+type DecodeResult<T> = Result<T, JoinDecodeError>;
 
-fn begin(kind: u8) -> Writer {
-    let mut w = Writer::default();
+fn write_header(kind: u8) -> FieldWriter {
+    let mut w = FieldWriter::default();
     w.u32(MAGIC).u8(VERSION).u8(kind);
     w
 }
 
-fn open<'a>(bytes: &'a [u8]) -> Decoded<(FieldDecoder<'a>, u8)> {
+fn read_header<'a>(bytes: &'a [u8]) -> DecodeResult<(FieldDecoder<'a>, u8)> {
     let mut r = FieldDecoder::new(bytes, JoinDecodeError);
     if r.u32()? != MAGIC || r.u8()? != VERSION {
         return Err(JoinDecodeError);
@@ -32,137 +32,137 @@ fn open<'a>(bytes: &'a [u8]) -> Decoded<(FieldDecoder<'a>, u8)> {
     Ok((r, kind))
 }
 
-fn list(r: &mut FieldDecoder<'_>) -> Decoded<MemberList> {
+fn read_member_list(r: &mut FieldDecoder<'_>) -> DecodeResult<MemberList> {
     MemberList::decode(&r.bytes()?).map_err(|_| JoinDecodeError)
 }
 
-impl Offer {
+impl MembershipOffer {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let Self { cluster, member, incarnation, members } = self;
-        Writer::default().u64(cluster.0).u64(member.0).u64(incarnation.0).bytes(members.encode()).end()
+        FieldWriter::default().u64(cluster.0).u64(member.0).u64(incarnation.0).bytes(members.encode()).finish()
     }
 
-    pub fn decode(bytes: &[u8]) -> Decoded<Self> {
+    pub fn decode(bytes: &[u8]) -> DecodeResult<Self> {
         let mut r = FieldDecoder::new(bytes, JoinDecodeError);
         let (cluster, member, incarnation) = (ClusterId(r.u64()?), r.id()?, Incarnation(r.u64()?));
-        let members = list(&mut r)?;
-        r.end(Self { cluster, member, incarnation, members })
+        let members = read_member_list(&mut r)?;
+        r.finish(Self { cluster, member, incarnation, members })
     }
 }
 
-impl Question {
+impl JoinRequest {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
-            Self::Who => begin(1).end(),
-            Self::Admit(Newcomer { name, incarnation, peer_urls, client_urls, wants_vote }) => {
-                let mut w = begin(2);
+            Self::Identify => write_header(1).finish(),
+            Self::Admit(JoiningMember { name, incarnation, peer_urls, client_urls, auto_promote }) => {
+                let mut w = write_header(2);
                 w.bytes(name)
                     .u64(incarnation.0)
                     .strings(peer_urls)
                     .strings(client_urls)
-                    .flag(*wants_vote)
-                    .end()
+                    .flag(*auto_promote)
+                    .finish()
             }
-            Self::Absorb(offer) => begin(3).raw(&offer.encode()).end(),
-            Self::Members => begin(4).end(),
-            Self::IsItYou { by, pass } => begin(5).u64(by.0).u128(pass.0).end(),
-            Self::HowAreYou { by, pass } => begin(6).u64(by.0).u128(pass.0).end(),
+            Self::Merge(offer) => write_header(3).raw(&offer.encode()).finish(),
+            Self::Members => write_header(4).finish(),
+            Self::VerifyToken { by, token } => write_header(5).u64(by.0).u128(token.0).finish(),
+            Self::Status { by, token } => write_header(6).u64(by.0).u128(token.0).finish(),
         }
     }
 
-    pub fn decode(bytes: &[u8]) -> Decoded<Self> {
-        let (mut r, kind) = open(bytes)?;
-        let question = match kind {
-            1 => Self::Who,
-            2 => Self::Admit(Newcomer {
+    pub fn decode(bytes: &[u8]) -> DecodeResult<Self> {
+        let (mut r, kind) = read_header(bytes)?;
+        let request = match kind {
+            1 => Self::Identify,
+            2 => Self::Admit(JoiningMember {
                 name: r.string()?,
                 incarnation: Incarnation(r.u64()?),
                 peer_urls: r.strings()?,
                 client_urls: r.strings()?,
-                wants_vote: r.u8()? != 0,
+                auto_promote: r.u8()? != 0,
             }),
-            3 => return Offer::decode(&r.rest()).map(Self::Absorb),
+            3 => return MembershipOffer::decode(&r.rest()).map(Self::Merge),
             4 => Self::Members,
-            5 => Self::IsItYou { by: r.id()?, pass: Pass(r.u128()?) },
-            6 => Self::HowAreYou { by: r.id()?, pass: Pass(r.u128()?) },
+            5 => Self::VerifyToken { by: r.id()?, token: PeerToken(r.u128()?) },
+            6 => Self::Status { by: r.id()?, token: PeerToken(r.u128()?) },
             _ => return Err(JoinDecodeError),
         };
-        r.end(question)
+        r.finish(request)
     }
 }
 
-fn put_refusal<'a>(w: &'a mut Writer, refusal: &JoinRefusal) -> &'a mut Writer {
-    match refusal {
-        JoinRefusal::Nameless => w.u8(1),
-        JoinRefusal::WrongName { expected, found } => w.u8(2).bytes(expected).bytes(found),
-        JoinRefusal::Itself => w.u8(3),
-        JoinRefusal::Cluster(refusal) => w.u8(4).u8(refusal.code()),
-        JoinRefusal::Newcomer(refusal) => w.u8(5).u8(*refusal as u8),
+fn write_rejection<'a>(w: &'a mut FieldWriter, rejection: &JoinRejection) -> &'a mut FieldWriter {
+    match rejection {
+        JoinRejection::MissingNameOrUrl => w.u8(1),
+        JoinRejection::WrongName { expected, found } => w.u8(2).bytes(expected).bytes(found),
+        JoinRejection::SelfJoin => w.u8(3),
+        JoinRejection::Cluster(rejection) => w.u8(4).u8(rejection.code()),
+        JoinRejection::Merge(rejection) => w.u8(5).u8(*rejection as u8),
     }
 }
 
-fn refusal(r: &mut FieldDecoder<'_>) -> Decoded<JoinRefusal> {
+fn rejection(r: &mut FieldDecoder<'_>) -> DecodeResult<JoinRejection> {
     Ok(match r.u8()? {
-        1 => JoinRefusal::Nameless,
-        2 => JoinRefusal::WrongName { expected: r.string()?, found: r.string()? },
-        3 => JoinRefusal::Itself,
-        4 => JoinRefusal::Cluster(MembershipRefusal::from_code(r.u8()?).ok_or(JoinDecodeError)?),
-        5 => JoinRefusal::Newcomer(AbsorbRefusal::from_code(r.u8()?).ok_or(JoinDecodeError)?),
+        1 => JoinRejection::MissingNameOrUrl,
+        2 => JoinRejection::WrongName { expected: r.string()?, found: r.string()? },
+        3 => JoinRejection::SelfJoin,
+        4 => JoinRejection::Cluster(MembershipRejection::from_code(r.u8()?).ok_or(JoinDecodeError)?),
+        5 => JoinRejection::Merge(MergeRejection::from_code(r.u8()?).ok_or(JoinDecodeError)?),
         _ => return Err(JoinDecodeError),
     })
 }
 
-impl Reply {
+impl JoinResponse {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
-            Self::Me(me) => {
-                let mut w = begin(1);
-                w.u64(me.cluster.0).u64(me.member.0).u64(me.incarnation.0);
-                w.bytes(&me.name).strings(&me.peer_urls).strings(&me.client_urls);
-                w.u8(me.refuses.map_or(0, |refusal| refusal as u8 + 1)).end()
+            Self::Identity(description) => {
+                let mut w = write_header(1);
+                w.u64(description.cluster.0).u64(description.member.0).u64(description.incarnation.0);
+                w.bytes(&description.name).strings(&description.peer_urls).strings(&description.client_urls);
+                w.u8(description.merge_rejection.map_or(0, |rejection| rejection as u8 + 1)).finish()
             }
             Self::Admitted { cluster, member, members } => {
-                begin(2).u64(cluster.0).u64(member.0).bytes(members.encode()).end()
+                write_header(2).u64(cluster.0).u64(member.0).bytes(members.encode()).finish()
             }
-            Self::Absorbed => begin(3).end(),
-            Self::Refused(refusal) => put_refusal(&mut begin(4), refusal).end(),
-            Self::Later { reason } => begin(5).bytes(reason).end(),
-            Self::Members(Told { cluster, by, members }) => {
-                begin(6).u64(cluster.0).u64(by.0).bytes(members.encode()).end()
+            Self::Merged => write_header(3).finish(),
+            Self::Rejected(rejection) => write_rejection(&mut write_header(4), rejection).finish(),
+            Self::RetryLater { reason } => write_header(5).bytes(reason).finish(),
+            Self::Members(MemberListReport { cluster, by, members }) => {
+                write_header(6).u64(cluster.0).u64(by.0).bytes(members.encode()).finish()
             }
-            Self::ItIs(it_is) => begin(7).flag(*it_is).end(),
-            Self::Vitals(vitals) => vitals.put(&mut begin(8)).end(),
+            Self::TokenVerified(is_verified) => write_header(7).flag(*is_verified).finish(),
+            Self::Status(status) => status.write(&mut write_header(8)).finish(),
         }
     }
 
-    pub fn decode(bytes: &[u8]) -> Decoded<Self> {
-        let (mut r, kind) = open(bytes)?;
-        let reply = match kind {
-            1 => Self::Me(Introduction {
+    pub fn decode(bytes: &[u8]) -> DecodeResult<Self> {
+        let (mut r, kind) = read_header(bytes)?;
+        let response = match kind {
+            1 => Self::Identity(MemberDescription {
                 cluster: ClusterId(r.u64()?),
                 member: r.id()?,
                 incarnation: Incarnation(r.u64()?),
                 name: r.string()?,
                 peer_urls: r.strings()?,
                 client_urls: r.strings()?,
-                refuses: match r.u8()? {
+                merge_rejection: match r.u8()? {
                     0 => None,
-                    code => Some(AbsorbRefusal::from_code(code - 1).ok_or(JoinDecodeError)?),
+                    code => Some(MergeRejection::from_code(code - 1).ok_or(JoinDecodeError)?),
                 },
             }),
-            2 => Self::Admitted { cluster: ClusterId(r.u64()?), member: r.id()?, members: list(&mut r)? },
-            3 => Self::Absorbed,
-            4 => Self::Refused(refusal(&mut r)?),
-            5 => Self::Later { reason: r.string()? },
-            6 => Self::Members(Told { cluster: ClusterId(r.u64()?), by: r.id()?, members: list(&mut r)? }),
-            7 => Self::ItIs(r.u8()? != 0),
-            8 => Self::Vitals(Vitals::read(&mut r)?),
+            2 => Self::Admitted { cluster: ClusterId(r.u64()?), member: r.id()?, members: read_member_list(&mut r)? },
+            3 => Self::Merged,
+            4 => Self::Rejected(rejection(&mut r)?),
+            5 => Self::RetryLater { reason: r.string()? },
+            6 => Self::Members(MemberListReport { cluster: ClusterId(r.u64()?), by: r.id()?, members: read_member_list(&mut r)? }),
+            7 => Self::TokenVerified(r.u8()? != 0),
+            8 => Self::Status(PeerStatus::read(&mut r)?),
             _ => return Err(JoinDecodeError),
         };
-        r.end(reply)
+        r.finish(response)
     }
 }
 
@@ -175,75 +175,75 @@ mod tests {
 
     fn members() -> MemberList {
         let member = |id| Member { id: MemberId(id), name: format!("n{id}"), ..Member::default() };
-        MemberList::founded_by([member(1), member(2)])
+        MemberList::from_initial_members([member(1), member(2)])
     }
 
-    fn questions() -> Vec<Question> {
-        let newcomer = Newcomer {
+    fn requests() -> Vec<JoinRequest> {
+        let joining_member = JoiningMember {
             name: "n2".to_owned(),
             incarnation: Incarnation(7),
             peer_urls: vec!["http://127.0.0.1:9001".to_owned()],
             client_urls: Vec::new(),
-            wants_vote: true,
+            auto_promote: true,
         };
-        let offer = Offer {
+        let offer = MembershipOffer {
             cluster: ClusterId(1),
             member: MemberId(2),
             incarnation: Incarnation(7),
             members: members(),
         };
-        let asked = Question::IsItYou { by: MemberId(3), pass: Pass(1 << 90 | 5) };
-        vec![Question::Who, Question::Admit(newcomer), Question::Absorb(offer), Question::Members, asked]
+        let verify_token = JoinRequest::VerifyToken { by: MemberId(3), token: PeerToken(1 << 90 | 5) };
+        vec![JoinRequest::Identify, JoinRequest::Admit(joining_member), JoinRequest::Merge(offer), JoinRequest::Members, verify_token]
     }
 
-    fn replies() -> Vec<Reply> {
-        let me = |refuses| {
-            Reply::Me(Introduction {
+    fn responses() -> Vec<JoinResponse> {
+        let description = |merge_rejection| {
+            JoinResponse::Identity(MemberDescription {
                 cluster: ClusterId(1),
                 member: MemberId(2),
                 incarnation: Incarnation(3),
                 name: "n2".to_owned(),
                 peer_urls: vec!["http://p".to_owned()],
                 client_urls: vec!["http://c".to_owned()],
-                refuses,
+                merge_rejection,
             })
         };
-        let mut replies = vec![
-            me(None),
-            Reply::Admitted { cluster: ClusterId(1), member: MemberId(2), members: members() },
-            Reply::Members(Told { cluster: ClusterId(1), by: MemberId(2), members: members() }),
-            Reply::Absorbed,
-            Reply::ItIs(true),
-            Reply::ItIs(false),
-            Reply::Vitals(Vitals { version: "1".into(), applied: 2, syncs: 3, ..Vitals::default() }),
-            Reply::Later { reason: "no leader".to_owned() },
-            Reply::Refused(JoinRefusal::Nameless),
-            Reply::Refused(JoinRefusal::WrongName { expected: "a".to_owned(), found: "b".to_owned() }),
-            Reply::Refused(JoinRefusal::Itself),
-            Reply::Refused(JoinRefusal::Cluster(MembershipRefusal::NameAnswers)),
+        let mut responses = vec![
+            description(None),
+            JoinResponse::Admitted { cluster: ClusterId(1), member: MemberId(2), members: members() },
+            JoinResponse::Members(MemberListReport { cluster: ClusterId(1), by: MemberId(2), members: members() }),
+            JoinResponse::Merged,
+            JoinResponse::TokenVerified(true),
+            JoinResponse::TokenVerified(false),
+            JoinResponse::Status(PeerStatus { version: "1".into(), applied: 2, syncs: 3, ..PeerStatus::default() }),
+            JoinResponse::RetryLater { reason: "no leader".to_owned() },
+            JoinResponse::Rejected(JoinRejection::MissingNameOrUrl),
+            JoinResponse::Rejected(JoinRejection::WrongName { expected: "a".to_owned(), found: "b".to_owned() }),
+            JoinResponse::Rejected(JoinRejection::SelfJoin),
+            JoinResponse::Rejected(JoinRejection::Cluster(MembershipRejection::NameHolderIsAlive)),
         ];
-        for refusal in AbsorbRefusal::ALL {
-            replies.push(me(Some(refusal)));
-            replies.push(Reply::Refused(JoinRefusal::Newcomer(refusal)));
+        for rejection in MergeRejection::ALL {
+            responses.push(description(Some(rejection)));
+            responses.push(JoinResponse::Rejected(JoinRejection::Merge(rejection)));
         }
-        replies
+        responses
     }
 
     #[test]
-    fn questions_and_answers_read_back_as_written_and_cut_ones_are_refused() {
-        for question in questions() {
-            let bytes = question.encode();
+    fn requests_and_responses_round_trip_and_truncation_is_rejected() {
+        for request in requests() {
+            let bytes = request.encode();
             for keep in 0..bytes.len() {
-                assert!(Question::decode(&bytes[..keep]).is_err());
+                assert!(JoinRequest::decode(&bytes[..keep]).is_err());
             }
-            assert_eq!(Question::decode(&bytes), Ok(question));
+            assert_eq!(JoinRequest::decode(&bytes), Ok(request));
         }
-        for reply in replies() {
-            let bytes = reply.encode();
+        for response in responses() {
+            let bytes = response.encode();
             for keep in 0..bytes.len() {
-                assert!(Reply::decode(&bytes[..keep]).is_err());
+                assert!(JoinResponse::decode(&bytes[..keep]).is_err());
             }
-            assert_eq!(Reply::decode(&bytes), Ok(reply));
+            assert_eq!(JoinResponse::decode(&bytes), Ok(response));
         }
     }
 }

@@ -1,134 +1,139 @@
-//! Joining a running cluster by request, and giving up a founding to do so.
+//! Joining a running cluster by request, including merging a freshly bootstrapped member into it.
 //!
-//! Two ways lead in, for faces whose users know no `member add`:
+//! There are two ways to join, both meant for APIs that have no `member add`:
 //!
-//! - *The newcomer asks.* A member without data starts with `Config::join`: it asks the listed peers, any of
-//!   which passes the question on to its leader, and starts as the learner that it was admitted as.
-//! - *The host is told.* A member that runs hears of a newcomer's peer URL: `Handle::absorb`. The newcomer
-//!   runs already and leads a cluster of its own, of one member, that holds nothing but its founding; it gives that up.
-//!   Its `Running` ends with `Stopped::Absorbed`, and `Running::resume` goes on in the other
-//!   cluster behind the same ports.
+//! - *The joining member asks.* A member without data starts with `Config::join`. It sends a request to the
+//!   listed peers, any of which forwards it to its leader, and then starts as the learner that it was
+//!   admitted as.
+//! - *The host is given an address.* A running member (the *host*) receives the peer URL of another member
+//!   through `Handle::merge`. That member is already running as the leader of its own single-member cluster,
+//!   which holds nothing but its bootstrap state and which it abandons. Its `Running` ends with
+//!   `Stopped::Merged`, and `Running::resume` continues in the host's cluster on the same ports.
 //!
-//! Both commit a [`crate::MembershipRequest::Join`]: the newcomer is a learner, under a member id that was never used
-//! before, and the leader makes it a voter once it has caught up, if it wants to be one. Asking again is harmless: the same
-//! name and incarnation are the same newcomer. A name that comes back with another incarnation (an empty folder)
-//! replaces its holder where that one does not answer any more, and is refused with the reason where it does.
+//! Both commit a [`crate::MembershipRequest::Join`]. The joining member becomes a learner with a member ID
+//! that was never used before, and the leader promotes it once it has caught up, if it asked for that.
+//! Requests are idempotent, because the same name and incarnation identify the same joining member. If a name
+//! returns with a different incarnation (an empty data directory), it replaces the previous holder if that
+//! one no longer responds, and is rejected otherwise.
 //!
-//! Both are for members that are started to be so open ([`Admits`]), and never while clients are asked who they are. Elsewhere
-//! the member list is changed by those who may, and a newcomer starts as what was added.
+//! Both ways must be enabled by the member's [`JoinPolicy`], and are normally disabled while authentication
+//! is enabled. Otherwise an authorized client must add the member first, which then starts with the identity
+//! that was added.
 //!
-//! An admission that is cut short is finished or undone by whoever leads: a newcomer that nothing was heard of is
-//! told again that it is a member, and removed if it refuses or can't be reached for [`crate::roster::JOIN_NANOS_MAX`].
+//! The current leader completes or reverts an interrupted admission. A joining member that has never
+//! responded is sent its membership offer again, and is removed if it rejects the offer or stays unreachable
+//! for [`crate::peering::JOIN_NANOS_MAX`].
 
 mod admission;
-mod admits;
-mod asking;
+mod policy;
+mod attempt;
 mod codec;
-mod vitals;
+mod peer_status;
 
 use quorate_ids::{ClusterId, MemberIdentity, Incarnation, MemberId};
 
 use crate::membership::{Member, MemberList};
-use crate::request::{MembershipRefusal, RequestError};
-use crate::roster::Pass;
+use crate::request::{MembershipRejection, RequestError};
+use crate::peering::PeerToken;
 
-pub use admission::{Admission, Came, Patience, View, Wanted};
-pub use admits::Admits;
-pub use asking::{Asking, AskingWants, NotAdmitted};
-pub use vitals::Vitals;
+pub use admission::{Admission, AdmissionInput, AdmissionTimeouts, HostView, AdmissionAction};
+pub use policy::JoinPolicy;
+pub use attempt::{JoinAttempt, JoinAction, JoinAttemptError};
+pub use peer_status::PeerStatus;
 
-/// Who wants to join.
+/// The description of a member that wants to join.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Newcomer {
-    /// No two members have the same name.
+pub struct JoiningMember {
+    /// The member's name, which must be unique in the cluster.
     pub name: String,
-    /// Of its data folder.
+    /// The incarnation of its data directory.
     pub incarnation: Incarnation,
-    /// Where the other members reach it.
+    /// The URLs at which other members reach it.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it; may be empty until it has started.
+    /// The URLs at which clients reach it. May be empty until it has started.
     pub client_urls: Vec<String>,
-    /// To become a voter once it has caught up; else it stays a learner.
-    pub wants_vote: bool,
+    /// Whether it should be promoted to voter once it has caught up. Otherwise it stays a learner.
+    pub auto_promote: bool,
 }
 
-/// A newcomer that is a member now.
+/// The result of a successful admission.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Admitted {
+pub struct AdmittedMember {
     pub cluster: ClusterId,
     pub member: MemberId,
-    /// All members, the new one among them.
+    /// All members, including the new one.
     pub members: Vec<Member>,
 }
 
-/// Why a newcomer does not join.
+/// The reason why a member could not join.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
-    /// For a reason that stays until somebody does something about it.
+    /// The join was rejected, and will be until an operator intervenes.
     #[error(transparent)]
-    Refused(#[from] JoinRefusal),
-    /// The newcomer's peer port does not answer, or not as a member would. Where it was admitted already, the cluster
-    /// finishes or undoes that by itself.
-    #[error("no answer of a member at {url}: {reason}")]
+    Rejected(#[from] JoinRejection),
+    /// The joining member's peer port did not respond, or responded incorrectly. If it was already admitted,
+    /// the cluster completes or reverts the admission automatically.
+    #[error("no valid response from a member at {url}: {reason}")]
     Unreachable { url: String, reason: String },
-    /// The host's cluster could not commit the change, now.
+    /// The host's cluster could not commit the change at this time.
     #[error(transparent)]
     Request(#[from] RequestError),
 }
 
-/// Why a newcomer is refused.
+/// The reason why a joining member was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum JoinRefusal {
-    #[error("a newcomer needs a name and a peer URL")]
-    Nameless,
-    #[error("the member at this address is called {found:?}, not {expected:?}")]
+pub enum JoinRejection {
+    #[error("a joining member needs a name and a peer URL")]
+    MissingNameOrUrl,
+    #[error("the member at this address is named {found:?}, not {expected:?}")]
     WrongName { expected: String, found: String },
-    #[error("this is the very member that was asked to admit it")]
-    Itself,
-    /// By the host's cluster.
+    #[error("a member cannot admit itself")]
+    SelfJoin,
+    /// The host's cluster rejected the join.
     #[error(transparent)]
-    Cluster(#[from] MembershipRefusal),
-    /// By the newcomer itself, which runs in a cluster of its own.
+    Cluster(#[from] MembershipRejection),
+    /// The joining member, which runs its own cluster, rejected the merge.
     #[error(transparent)]
-    Newcomer(#[from] AbsorbRefusal),
+    Merge(#[from] MergeRejection),
 }
 
-/// Why a running member does not give up its cluster to join another.
+/// The reason why a running member refuses to abandon its cluster and merge into another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AbsorbRefusal {
+pub enum MergeRejection {
     #[error(
-        "it holds commands of users, which would be lost: stop it, remove its data folder, and start it again before \
-         it joins"
+        "the member holds user data, which would be lost; stop it, remove its data directory and start \
+         it again before it joins"
     )]
-    HoldsCommands,
+    HasUserData,
     #[error(
-        "its cluster has, or had, other members: stop it, remove its data folder, and start it again before it joins"
+        "the member's cluster has or had other members; stop it, remove its data directory and start it \
+         again before it joins"
     )]
-    HadMembers,
-    #[error("it is admitting a newcomer itself at this moment")]
-    Hosts,
-    #[error("it is joining another cluster already")]
-    Promised,
-    #[error("it was started anew meanwhile: ask again")]
-    StartedAnew,
-    #[error("it does not serve: see its log")]
+    HadOtherMembers,
+    #[error("the member is currently admitting another member")]
+    IsAdmitting,
+    #[error("the member is already joining another cluster")]
+    AlreadyMerging,
+    #[error("the member was restarted with a new data directory in the meantime; retry")]
+    IncarnationChanged,
+    #[error("the member is not serving requests; see its log")]
     NotServing,
     #[error(
-        "it was not started to be joined by request: add it to the cluster first (member add), then start it with an empty \
-         data folder and initial-cluster-state existing"
+        "the member is not configured to join by request; add it to the cluster first (member add), then \
+         start it with an empty data directory and initial-cluster-state existing"
     )]
-    Closed,
+    JoinNotAllowed,
 }
 
-impl AbsorbRefusal {
+impl MergeRejection {
     const ALL: [Self; 7] = [
-        Self::HoldsCommands,
-        Self::HadMembers,
-        Self::Hosts,
-        Self::Promised,
-        Self::StartedAnew,
+        Self::HasUserData,
+        Self::HadOtherMembers,
+        Self::IsAdmitting,
+        Self::AlreadyMerging,
+        Self::IncarnationChanged,
         Self::NotServing,
-        Self::Closed,
+        Self::JoinNotAllowed,
     ];
 
     pub(crate) fn from_code(code: u8) -> Option<Self> {
@@ -136,95 +141,99 @@ impl AbsorbRefusal {
     }
 }
 
-/// What a member is asked about joining, on its peer port. It may be of another cluster.
+/// A request of the join protocol, sent to a member's peer port. The receiver may belong to another cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Question {
-    /// Who are you, and would you join another cluster?
-    Who,
-    /// Admit me.
-    Admit(Newcomer),
-    /// You are admitted: give up your own cluster.
-    Absorb(Offer),
-    /// Who are the members of your cluster, as far as you durably know?
+pub enum JoinRequest {
+    /// Asks the receiver to identify itself and to report whether it would merge into another cluster.
+    Identify,
+    /// Asks the receiver's cluster to admit the sender.
+    Admit(JoiningMember),
+    /// Notifies the receiver that it was admitted and should abandon its own cluster.
+    Merge(MembershipOffer),
+    /// Asks for the receiver's durable member list.
     Members,
-    /// Somebody speaks to me, member `by`, under your name, and shows this: is it you?
-    IsItYou { by: MemberId, pass: Pass },
-    /// I am member `by`, as my pass shows: how are you?
-    HowAreYou { by: MemberId, pass: Pass },
+    /// Asks the receiver to confirm that a connection to member `by`, which claims the receiver's identity
+    /// and presented this token, is really its own.
+    VerifyToken { by: MemberId, token: PeerToken },
+    /// Asks for the receiver's status on behalf of member `by`, which authenticates with its token.
+    Status { by: MemberId, token: PeerToken },
 }
 
-/// A membership that waits for a running member.
+/// A membership that is offered to a running member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Offer {
+pub struct MembershipOffer {
     pub cluster: ClusterId,
     pub member: MemberId,
-    /// Whom it is for; a member that was started anew since is not meant.
+    /// The incarnation that the offer is for. It does not apply to a member that has since restarted with a
+    /// new one.
     pub incarnation: Incarnation,
     pub members: MemberList,
 }
 
-/// How a member introduces itself.
+/// A member's description of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Introduction {
+pub struct MemberDescription {
     pub cluster: ClusterId,
     pub member: MemberId,
     pub incarnation: Incarnation,
     pub name: String,
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
-    /// Why it would not join another cluster now, if so.
-    pub refuses: Option<AbsorbRefusal>,
+    /// The reason why it would currently refuse to merge into another cluster, if any.
+    pub merge_rejection: Option<MergeRejection>,
 }
 
-/// The answer to a [`Question`].
+/// The response to a [`JoinRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
-    /// Who it is.
-    Me(Introduction),
-    /// The newcomer that asked is this member now.
+pub enum JoinResponse {
+    /// The responder's identity.
+    Identity(MemberDescription),
+    /// The requester was admitted as `member`.
     Admitted { cluster: ClusterId, member: MemberId, members: MemberList },
-    /// The members, as this one of them durably knows them.
-    Members(Told),
-    /// It is a member of the cluster that it was offered.
-    Absorbed,
-    /// Whether it is.
-    ItIs(bool),
-    /// How it is.
-    Vitals(Vitals),
-    /// Why the newcomer does not join.
-    Refused(JoinRefusal),
-    /// Not at this moment: ask again.
-    Later { reason: String },
+    /// The responder's durable member list.
+    Members(MemberListReport),
+    /// The responder accepted the offer and is a member of the offering cluster.
+    Merged,
+    /// Whether the token belongs to the responder.
+    TokenVerified(bool),
+    /// The responder's status.
+    Status(PeerStatus),
+    /// The join was rejected.
+    Rejected(JoinRejection),
+    /// The request cannot be served at this time and should be retried.
+    RetryLater { reason: String },
 }
 
-/// What a host tells the newcomer of its admission.
-impl From<Result<Admitted, JoinError>> for Reply {
-    fn from(outcome: Result<Admitted, JoinError>) -> Self {
+/// Converts the outcome of an admission into the host's response.
+impl From<Result<AdmittedMember, JoinError>> for JoinResponse {
+    fn from(outcome: Result<AdmittedMember, JoinError>) -> Self {
         match outcome {
-            Ok(Admitted { cluster, member, members }) => {
-                Self::Admitted { cluster, member, members: MemberList::founded_by(members) }
+            Ok(AdmittedMember { cluster, member, members }) => {
+                Self::Admitted { cluster, member, members: MemberList::from_initial_members(members) }
             }
-            Err(JoinError::Refused(refusal)) => Self::Refused(refusal),
-            Err(error) => Self::Later { reason: error.to_string() },
+            Err(JoinError::Rejected(rejection)) => Self::Rejected(rejection),
+            Err(error) => Self::RetryLater { reason: error.to_string() },
         }
     }
 }
 
-/// What a member says of its cluster's members.
+/// One member's report of its cluster's member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct MemberListReport {
     pub cluster: ClusterId,
-    /// Who says it.
+    /// The reporting member.
     pub by: MemberId,
     pub members: MemberList,
 }
 
-/// The answer that a joiner may go by, if there is one: the newest, where a majority of the voters that it names, the
-/// joiner at `peer_urls` aside, gave none that is newer. A member that lost its disk, was removed, or was away and only now
-/// hears of a leader again, tells of a past in which the joiner's address may have been somebody else's.
+/// Returns the report that a joining member can trust, if any. That is the newest report, provided that a
+/// majority of its voters, excluding the joining member at `peer_urls`, have reported.
+///
+/// A single report is not enough. A member that lost its disk, was removed or has just reconnected reports a
+/// stale list, in which the joining member's address may belong to a different member.
 #[must_use]
-pub fn believed<'a>(answers: &'a [Told], peer_urls: &[String]) -> Option<&'a Told> {
-    let newest = answers
+pub fn select_trusted_report<'a>(reports: &'a [MemberListReport], peer_urls: &[String]) -> Option<&'a MemberListReport> {
+    let newest = reports
         .iter()
         .reduce(|best, next| if next.members.is_no_older_than(&best.members) { next } else { best })?;
     let others = || {
@@ -232,28 +241,29 @@ pub fn believed<'a>(answers: &'a [Told], peer_urls: &[String]) -> Option<&'a Tol
             !member.is_learner && !member.peer_urls.iter().any(|url| peer_urls.contains(url))
         })
     };
-    let answered = others()
-        .filter(|voter| answers.iter().any(|told| told.by == voter.id && told.cluster == newest.cluster))
+    let reported = others()
+        .filter(|voter| reports.iter().any(|report| report.by == voter.id && report.cluster == newest.cluster))
         .count();
-    (answered > others().count() / 2).then_some(newest)
+    (reported > others().count() / 2).then_some(newest)
 }
 
-/// Whether those who answered are a majority of a cluster that expects `me` at one of `peer_urls`. If it went on alone, they
-/// would hear from it there that they were removed.
+/// Returns whether the reports come from a majority of a running cluster that expects `identity` at one of
+/// `peer_urls`. If this member forced a new cluster, it would tell those members at that address that they
+/// had been removed.
 #[must_use]
-pub fn is_expected_by_a_majority(answers: &[Told], me: MemberIdentity, peer_urls: &[String]) -> bool {
-    let others = || answers.iter().filter(|told| told.cluster == me.cluster && told.by != me.member);
-    others().any(|Told { members, .. }| {
+pub fn is_expected_by_a_majority(reports: &[MemberListReport], identity: MemberIdentity, peer_urls: &[String]) -> bool {
+    let others = || reports.iter().filter(|report| report.cluster == identity.cluster && report.by != identity.member);
+    others().any(|MemberListReport { members, .. }| {
         let voters = || members.iter().filter(|member| !member.is_learner);
-        let running = voters().filter(|voter| others().any(|told| told.by == voter.id)).count();
-        let is_here = |own: &Member| own.peer_urls.iter().any(|url| peer_urls.contains(url));
-        running > voters().count() / 2 && members.get(me.member).is_some_and(is_here)
+        let running = voters().filter(|voter| others().any(|report| report.by == voter.id)).count();
+        let has_this_address = |own: &Member| own.peer_urls.iter().any(|url| peer_urls.contains(url));
+        running > voters().count() / 2 && members.get(identity.member).is_some_and(has_this_address)
     })
 }
 
-/// Bytes that are no question or answer of this version.
+/// An error from decoding a join request or response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this is no question or answer about joining that this version knows")]
+#[error("invalid join request or response, or one of an unknown version")]
 pub struct JoinDecodeError;
 
 #[cfg(test)]
@@ -261,25 +271,25 @@ mod tests {
     use super::*;
     use crate::membership::MembershipRequest;
 
-    fn told(by: u64, members: &MemberList) -> Told {
-        Told { cluster: ClusterId(1), by: MemberId(by), members: members.clone() }
+    fn report(by: u64, members: &MemberList) -> MemberListReport {
+        MemberListReport { cluster: ClusterId(1), by: MemberId(by), members: members.clone() }
     }
 
     #[test]
-    fn a_minority_does_not_hold_up_a_survivor_nor_does_a_majority_a_copy_elsewhere() {
-        let me = MemberIdentity { cluster: ClusterId(1), member: MemberId(3), incarnation: Incarnation(1) };
-        let expects = |by: &[u64], me, url: &str| {
-            let answers: Vec<_> = by.iter().map(|by| told(*by, &founders())).collect();
-            is_expected_by_a_majority(&answers, me, &[url.to_owned()])
+    fn only_majority_expecting_same_address_blocks_force_new_cluster() {
+        let identity = MemberIdentity { cluster: ClusterId(1), member: MemberId(3), incarnation: Incarnation(1) };
+        let expects = |by: &[u64], identity, url: &str| {
+            let reports: Vec<_> = by.iter().map(|by| report(*by, &initial_members())).collect();
+            is_expected_by_a_majority(&reports, identity, &[url.to_owned()])
         };
-        assert!(expects(&[1, 2], me, "http://m3"));
-        assert!(!expects(&[1, 1, 3], me, "http://m3"));
-        assert!(!expects(&[1, 2], me, "http://elsewhere"));
-        assert!(!expects(&[1, 2], MemberIdentity { cluster: ClusterId(2), ..me }, "http://m3"));
+        assert!(expects(&[1, 2], identity, "http://m3"));
+        assert!(!expects(&[1, 1, 3], identity, "http://m3"));
+        assert!(!expects(&[1, 2], identity, "http://elsewhere"));
+        assert!(!expects(&[1, 2], MemberIdentity { cluster: ClusterId(2), ..identity }, "http://m3"));
     }
 
-    fn founders() -> MemberList {
-        MemberList::founded_by((1..=3).map(|id| Member {
+    fn initial_members() -> MemberList {
+        MemberList::from_initial_members((1..=3).map(|id| Member {
             id: MemberId(id),
             peer_urls: vec![format!("http://m{id}")],
             ..Member::default()
@@ -287,38 +297,39 @@ mod tests {
     }
 
     #[test]
-    fn a_joiner_does_not_believe_a_member_that_tells_of_the_past() {
-        // The joiner runs where member 1 was; member 3 was wiped, or away since the founding: it knows nothing else.
-        let mine = ["http://m1".to_owned()];
-        let mut now = founders();
-        now.judge(&MembershipRequest::Remove { id: MemberId(1) }).expect("a member");
+    fn joining_member_does_not_trust_stale_report() {
+        // The joining member runs at member 1's address. Member 3 was wiped or has been down since bootstrap,
+        // so it knows only the initial list.
+        let own_urls = ["http://m1".to_owned()];
+        let mut current = initial_members();
+        current.apply(&MembershipRequest::Remove { id: MemberId(1) }).expect("member 1 can be removed");
         let add = MembershipRequest::Add {
             id: MemberId(9),
             name: String::new(),
-            peer_urls: mine.to_vec(),
+            peer_urls: own_urls.to_vec(),
             is_learner: false,
         };
-        now.judge(&add).expect("a new member");
-        let past = told(3, &founders());
-        assert_eq!(believed(std::slice::from_ref(&past), &mine), None);
-        let fresh = told(2, &now);
-        assert_eq!(believed(std::slice::from_ref(&fresh), &mine), None);
-        assert_eq!(believed(&[past.clone(), fresh.clone()], &mine), Some(&fresh));
-        assert_eq!(believed(&[fresh.clone(), past], &mine), Some(&fresh));
+        current.apply(&add).expect("the new member can be added");
+        let stale = report(3, &initial_members());
+        assert_eq!(select_trusted_report(std::slice::from_ref(&stale), &own_urls), None);
+        let fresh = report(2, &current);
+        assert_eq!(select_trusted_report(std::slice::from_ref(&fresh), &own_urls), None);
+        assert_eq!(select_trusted_report(&[stale.clone(), fresh.clone()], &own_urls), Some(&fresh));
+        assert_eq!(select_trusted_report(&[fresh.clone(), stale], &own_urls), Some(&fresh));
     }
 
     #[test]
-    fn the_only_voter_is_believed_even_where_it_waits_for_the_joiner_to_have_a_majority() {
-        let mut two = MemberList::founded_by([Member { id: MemberId(1), ..Member::default() }]);
-        let mine = ["http://new".to_owned()];
+    fn sole_voter_is_trusted_even_if_quorum_needs_joining_member() {
+        let mut two = MemberList::from_initial_members([Member { id: MemberId(1), ..Member::default() }]);
+        let own_urls = ["http://new".to_owned()];
         let add = MembershipRequest::Add {
             id: MemberId(2),
             name: String::new(),
-            peer_urls: mine.to_vec(),
+            peer_urls: own_urls.to_vec(),
             is_learner: false,
         };
-        two.judge(&add).expect("a new member");
-        let alone = told(1, &two);
-        assert_eq!(believed(std::slice::from_ref(&alone), &mine), Some(&alone));
+        two.apply(&add).expect("the new member can be added");
+        let alone = report(1, &two);
+        assert_eq!(select_trusted_report(std::slice::from_ref(&alone), &own_urls), Some(&alone));
     }
 }

@@ -1,29 +1,29 @@
-//! Member lists and membership requests as bytes. See `docs/formats/entry.md`.
+//! Encodes and decodes member lists and membership requests. See `docs/formats/entry.md`.
 
 use bytes::Bytes;
 use quorate_ids::Incarnation;
 
 use super::{Member, MemberList, MembershipDecodeError, MembershipRequest};
-use crate::fields::{FieldDecoder, Writer};
+use crate::fields::{FieldDecoder, FieldWriter};
 
 const LIST_VERSION: u8 = 2;
 const LEARNER: u8 = 1;
-const WANTS_VOTE: u8 = 2;
+const AUTO_PROMOTE: u8 = 2;
 const JOINING: u8 = 4;
 
 impl MemberList {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-        let mut w = Writer::default();
+        let mut w = FieldWriter::default();
         w.u8(LIST_VERSION).list(self.members.values(), |w, member| {
             let flags = flag(member.is_learner, LEARNER)
-                | flag(member.wants_vote, WANTS_VOTE)
+                | flag(member.auto_promote, AUTO_PROMOTE)
                 | flag(member.is_joining, JOINING);
             w.u64(member.id.0).u8(flags).u64(member.incarnation.0);
             w.bytes(&member.name).strings(&member.peer_urls).strings(&member.client_urls)
         });
-        w.list(&self.removed, |w, id| w.u64(id.0)).end()
+        w.list(&self.removed, |w, id| w.u64(id.0)).finish()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, MembershipDecodeError> {
@@ -34,7 +34,7 @@ impl MemberList {
         let mut list = Self::default();
         for _ in 0..r.u32()? {
             let (id, flags) = (r.id()?, r.u8()?);
-            if flags & !(LEARNER | WANTS_VOTE | JOINING) != 0 {
+            if flags & !(LEARNER | AUTO_PROMOTE | JOINING) != 0 {
                 return Err(MembershipDecodeError);
             }
             let incarnation = Incarnation(r.u64()?);
@@ -46,20 +46,20 @@ impl MemberList {
                 client_urls,
                 is_learner: flags & LEARNER != 0,
                 incarnation,
-                wants_vote: flags & WANTS_VOTE != 0,
+                auto_promote: flags & AUTO_PROMOTE != 0,
                 is_joining: flags & JOINING != 0,
             };
             list.members.insert(id, member);
         }
         list.removed.extend(r.list(FieldDecoder::id)?);
-        r.end(list)
+        r.finish(list)
     }
 }
 
 impl MembershipRequest {
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut w = Writer::default();
+        let mut w = FieldWriter::default();
         w.u8(1);
         match self {
             Self::Add { id, name, peer_urls, is_learner } => {
@@ -69,14 +69,14 @@ impl MembershipRequest {
             Self::Update { id, peer_urls } => w.u8(3).u64(id.0).strings(peer_urls),
             Self::Promote { id } => w.u8(4).u64(id.0),
             Self::Publish { id, name, client_urls } => w.u8(5).u64(id.0).bytes(name).strings(client_urls),
-            Self::Join { id, name, incarnation, peer_urls, client_urls, wants_vote } => {
+            Self::Join { id, name, incarnation, peer_urls, client_urls, auto_promote } => {
                 w.u8(6).u64(id.0).bytes(name).u64(incarnation.0);
-                w.strings(peer_urls).strings(client_urls).flag(*wants_vote)
+                w.strings(peer_urls).strings(client_urls).flag(*auto_promote)
             }
             Self::Demote { id, silent_nanos } => w.u8(7).u64(id.0).u64(*silent_nanos),
-            Self::Meet { id, incarnation } => w.u8(8).u64(id.0).u64(incarnation.0),
+            Self::RecordIncarnation { id, incarnation } => w.u8(8).u64(id.0).u64(incarnation.0),
         }
-        .end()
+        .finish()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, MembershipDecodeError> {
@@ -101,12 +101,12 @@ impl MembershipRequest {
                 incarnation: Incarnation(r.u64()?),
                 peer_urls: r.strings()?,
                 client_urls: r.strings()?,
-                wants_vote: r.u8()? != 0,
+                auto_promote: r.u8()? != 0,
             },
             7 => Self::Demote { id: r.id()?, silent_nanos: r.u64()? },
-            8 => Self::Meet { id: r.id()?, incarnation: Incarnation(r.u64()?) },
+            8 => Self::RecordIncarnation { id: r.id()?, incarnation: Incarnation(r.u64()?) },
             _ => return Err(MembershipDecodeError),
         };
-        r.end(request)
+        r.finish(request)
     }
 }

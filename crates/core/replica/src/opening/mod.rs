@@ -1,14 +1,14 @@
-//! Founding a member's data, and finding it again after a restart.
+//! Bootstraps a member's data directory, and opens it after a restart.
 //!
-//! The order of a founding: the log (it names the store's generation), an empty store, a first checkpoint that holds
-//! the founding members. A crash in between leaves a log without entries; the next start goes on from there, with the
-//! incarnation that the log noted.
+//! Bootstrapping creates, in this order: the WAL, which names the store's generation; an empty store; and a
+//! first checkpoint with the initial members. A crash in between leaves a WAL without entries. The next start
+//! resumes from there, with the incarnation that the WAL recorded.
 
-mod absorption;
+mod merge;
 #[cfg(test)]
-mod absorption_tests;
+mod merge_tests;
 mod seeding;
-mod survivor;
+mod force_new_cluster;
 
 use std::sync::Arc;
 
@@ -19,54 +19,54 @@ use quorate_models::{ChangeFeeds, tables_larger_than_memory};
 use quorate_store::{CheckpointMeta, Store, StoreConfig, Unpaced};
 use quorate_wal::{Record, Recovered, TailPlace, Wal};
 
-use crate::frame::SnapshotPoint;
-use crate::kinds::{UnknownTable, filled_tables};
+use crate::frame::SnapshotId;
+use crate::command_kinds::{UnknownTableError, non_empty_tables};
 use crate::membership::MemberList;
-use crate::pipeline::apply::{ApplyConfig, CheckpointRule};
+use crate::pipeline::apply::{ApplyConfig, CheckpointThresholds};
 use crate::pipeline::checkpoint::CheckpointStage;
-use crate::pipeline::log_writer::entry_of;
-use crate::pipeline::reserve::Reserve;
+use crate::pipeline::log_writer::decode_entry;
+use crate::pipeline::reserve::DiskReserve;
 use crate::pipeline::snapshot_meta::SnapshotMeta;
 use crate::pipeline::transfer::TransferStage;
-use crate::pipeline::{ApplyStage, LogLoop, LogLoopConfig, LogWriter, Now};
-use crate::roster::levels::Levels;
+use crate::pipeline::{ApplyStage, LogLoop, LogLoopConfig, LogWriter, CurrentTime};
+use crate::peering::feature_versions::FeatureVersions;
 
-pub use absorption::{complete as complete_move, move_to, pending as pending_move, reply_to_offer};
+pub use merge::{complete as complete_move, record_merge, pending as pending_move, respond_to_offer};
 pub use seeding::{SeedError, seed, seed_from};
 
-/// The generation of a store that was founded, not installed.
+/// The generation of a store that was bootstrapped rather than installed from a snapshot.
 pub(crate) const FIRST_GENERATION: u64 = 1;
-/// The log index that a founding stands for, and its term.
-pub(crate) const FOUNDING_INDEX: LogIndex = LogIndex(1);
-pub(crate) const FOUNDING_TERM: Term = Term(1);
+/// The log index of the bootstrap state. Its term is [`BOOTSTRAP_TERM`].
+pub(crate) const BOOTSTRAP_INDEX: LogIndex = LogIndex(1);
+pub(crate) const BOOTSTRAP_TERM: Term = Term(1);
 
-/// What an empty data folder becomes.
+/// Specifies how to initialize an empty data directory.
 #[derive(Clone, Debug)]
-pub enum Founding {
-    /// A member of a new cluster, whose voters are these.
-    Found { identity: MemberIdentity, members: MemberList },
-    /// A member that a running cluster has added; these are its members, itself among them.
+pub enum BootstrapSpec {
+    /// As an initial member of a new cluster with these members.
+    NewCluster { identity: MemberIdentity, members: MemberList },
+    /// As a member that a running cluster has added. `members` is that cluster's list, including this member.
     Join { identity: MemberIdentity, members: MemberList },
 }
 
-impl Founding {
+impl BootstrapSpec {
     #[must_use]
     pub fn identity(&self) -> MemberIdentity {
         match self {
-            Self::Found { identity, .. } | Self::Join { identity, .. } => *identity,
+            Self::NewCluster { identity, .. } | Self::Join { identity, .. } => *identity,
         }
     }
 
-    /// Whether it is that of the member whose log this is, in whatever incarnation.
-    fn is_of(&self, owner: MemberIdentity) -> bool {
+    /// Returns whether this spec is for the member `owner`, regardless of incarnation.
+    fn is_for(&self, owner: MemberIdentity) -> bool {
         (self.identity().cluster, self.identity().member) == (owner.cluster, owner.member)
     }
 
-    /// This founding, as the one that the log of `owner` was made for: each start draws a new one, and a crash may have
-    /// come after the log was made.
-    fn under(&self, owner: MemberIdentity) -> Self {
+    /// Returns this spec with the incarnation of `owner`. Every start draws a new incarnation, but a crash
+    /// may have happened after the WAL was created with an earlier one.
+    fn with_incarnation_of(&self, owner: MemberIdentity) -> Self {
         match self {
-            Self::Found { identity, members } if identity.member == owner.member => {
+            Self::NewCluster { identity, members } if identity.member == owner.member => {
                 let incarnation = owner.incarnation;
                 let members = members.iter().cloned().map(|mut member| {
                     if member.id == owner.member && member.incarnation != Incarnation::ZERO {
@@ -74,90 +74,95 @@ impl Founding {
                     }
                     member
                 });
-                Self::Found {
+                Self::NewCluster {
                     identity: MemberIdentity { incarnation, ..*identity },
-                    members: MemberList::founded_by(members),
+                    members: MemberList::from_initial_members(members),
                 }
             }
             other => other.clone(),
         }
     }
 
-    /// The members before any log entry, who of them takes part in consensus, and the log index that this stands for.
-    fn start(&self) -> (SnapshotMeta, SnapshotPoint) {
+    /// Returns the initial snapshot metadata, with the member list and Raft membership, and the log position
+    /// that it represents.
+    fn initial_state(&self) -> (SnapshotMeta, SnapshotId) {
         match self {
-            Self::Found { members, .. } => {
+            Self::NewCluster { members, .. } => {
                 let voters = members.iter().filter(|member| !member.is_learner).map(|member| member.id);
                 let learners = members.iter().filter(|member| member.is_learner).map(|member| member.id);
                 let membership =
-                    Membership::new(voters, learners).expect("a founding list names each member once");
-                let point = SnapshotPoint { index: FOUNDING_INDEX, term: FOUNDING_TERM };
+                    Membership::new(voters, learners).expect("the initial member list has no duplicates");
+                let point = SnapshotId { index: BOOTSTRAP_INDEX, term: BOOTSTRAP_TERM };
                 (SnapshotMeta { members: members.clone(), membership, ..SnapshotMeta::default() }, point)
             }
             Self::Join { members, .. } => (
                 SnapshotMeta { members: members.clone(), ..SnapshotMeta::default() },
-                SnapshotPoint::default(),
+                SnapshotId::default(),
             ),
         }
     }
 }
 
-/// Everything that opening needs to know besides the disk.
+/// The configuration for opening a member's data.
 #[derive(Clone, Debug)]
 pub struct OpenConfig {
     pub wal: quorate_wal::Config,
     pub store: StoreConfig,
-    /// Its `id` is replaced by the folder's own.
+    /// The consensus configuration. Its `id` is replaced by the one stored in the data directory.
     pub consensus: quorate_consensus::Config,
-    /// Its `identity` is replaced by the folder's own.
+    /// The log loop's configuration. Its `identity` is replaced by the one stored in the data directory.
     pub log_loop: LogLoopConfig,
-    pub checkpoint: CheckpointRule,
-    /// Held on the disk of the store, to be given free when it is full. 0: nothing is.
+    pub checkpoint: CheckpointThresholds,
+    /// The space to reserve on the store's disk, which is released when the disk fills up. 0 disables the
+    /// reserve.
     pub reserve_bytes: u64,
-    /// On the operator's word: what the folder holds is a cluster of one from now on. See `opening/survivor.rs`.
+    /// Whether the operator requested to turn this member's data into a single-member cluster. See
+    /// `opening/force_new_cluster.rs`.
     pub force_new_cluster: bool,
 }
 
-/// Why a member's data can't be used.
+/// An error from opening a member's data.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("the log can't be used: {0}")]
+    #[error("cannot open the WAL: {0}")]
     Wal(#[from] quorate_wal::WalError),
-    #[error("the store can't be used: {0}{cure}", cure = cure(.0))]
+    #[error("cannot open the store: {0}{cure}", cure = recovery_advice(.0))]
     Store(#[from] quorate_store::OpenError),
-    #[error("the store can't be written: {0}")]
+    #[error("cannot write to the store: {0}")]
     StoreWrite(#[from] quorate_store::StoreError),
-    #[error("the log and the store do not fit each other: {0}")]
+    #[error("the WAL and the store are inconsistent: {0}")]
     Consensus(#[from] quorate_consensus::StartError),
     #[error("log entry {0} was written by a newer version of Quorate; start that version")]
     Entry(LogIndex),
-    #[error("the store has {0}")]
-    Table(UnknownTable),
+    #[error("the store contains {0}")]
+    Table(UnknownTableError),
     #[error(transparent)]
     SnapshotMeta(#[from] crate::pipeline::snapshot_meta::SnapshotMetaError),
     #[error(
-        "the store of this log is missing, and the log does not hold everything from the start; restore the member from its peers with --give-up-data"
+        "the store is missing, and the WAL does not contain all entries from the beginning; restore the \
+         member from its peers with --give-up-data"
     )]
     StoreMissing,
-    /// An earlier run of this member found out, and noted it.
+    /// An earlier run of this member detected that it had lost acknowledged entries, and recorded that.
     #[error("{0}")]
-    Amnesia(String),
-    #[error("reading whether this member may start failed: {0}")]
-    AmnesiaFile(std::io::Error),
-    #[error("the record of a move to another cluster can't be used: {0}")]
-    Joining(std::io::Error),
-    #[error("the note that this member goes on without the others can't be used: {0}")]
-    Survivor(std::io::Error),
-    #[error("the data folder is empty, and nothing says which cluster to found or join")]
+    LostLog(String),
+    #[error("cannot read the file that records whether this member has lost log entries: {0}")]
+    LostLogFile(std::io::Error),
+    #[error("cannot use the record of a pending merge into another cluster: {0}")]
+    MergeRecord(std::io::Error),
+    #[error("cannot use the record of a pending force-new-cluster recovery: {0}")]
+    ForceNewClusterRecord(std::io::Error),
+    #[error("the data directory is empty, and no cluster to bootstrap or join is configured")]
     Empty,
     #[error(
-        "this member was removed from its cluster: a new cluster can be made of the data of a member that is left"
+        "this member was removed from its cluster; force a new cluster from the data of a remaining \
+         member instead"
     )]
     Removed,
 }
 
-/// A member's stages, ready to run.
-pub struct Stages {
+/// The pipeline stages of a member, ready to run.
+pub struct ReplicaStages {
     pub identity: MemberIdentity,
     pub log_loop: LogLoop,
     pub log_writer: LogWriter,
@@ -166,128 +171,131 @@ pub struct Stages {
     pub transfer: TransferStage,
     pub store: Store,
     pub members: MemberList,
-    /// Where recovery cut the log's end off.
-    pub cut_tail: Option<TailPlace>,
-    /// Where records near the log's end were mended.
-    pub mended_tail: Option<TailPlace>,
+    /// The location at which recovery truncated the WAL, if it did.
+    pub truncated_tail: Option<TailPlace>,
+    /// The location at which recovery repaired records near the end of the WAL, if it did.
+    pub repaired_tail: Option<TailPlace>,
 }
 
-/// Opens the data on `disk` (the log on `wal_disk`), or founds it. `founding` is asked only where there is no log yet,
-/// or one whose founding a crash cut short. A move to another cluster that is noted there is carried out first.
+/// Opens the data on `disk` and the WAL on `wal_disk`, or bootstraps them. `bootstrap` is used only if there
+/// is no WAL yet, or if a crash interrupted an earlier bootstrap. A pending merge into another cluster is
+/// carried out first.
 pub fn open(
     wal_disk: &Arc<dyn Disk>,
     disk: &Arc<dyn Disk>,
     mut config: OpenConfig,
-    founding: Option<&Founding>,
+    bootstrap: Option<&BootstrapSpec>,
     feeds: ChangeFeeds,
-    now: Now,
-) -> Result<Stages, OpenError> {
-    if let Some(reason) = crate::roster::amnesia::noted(disk.as_ref()).map_err(OpenError::AmnesiaFile)? {
-        return Err(OpenError::Amnesia(reason));
+    now: CurrentTime,
+) -> Result<ReplicaStages, OpenError> {
+    if let Some(reason) = crate::peering::lost_log::read_recorded(disk.as_ref()).map_err(OpenError::LostLogFile)? {
+        return Err(OpenError::LostLog(reason));
     }
-    let moved = absorption::begin(wal_disk, disk, &config.wal)?;
-    let founding = moved.as_ref().or(founding);
-    let (mut wal, mut recovered, founding) = open_log(wal_disk, &config, founding)?;
-    let founding = founding.as_ref();
+    let merge_bootstrap = merge::begin(wal_disk, disk, &config.wal)?;
+    let bootstrap = merge_bootstrap.as_ref().or(bootstrap);
+    let (mut wal, mut recovered, bootstrap) = open_log(wal_disk, &config, bootstrap)?;
+    let bootstrap = bootstrap.as_ref();
     let identity = recovered.identity;
-    let (store, meta) = open_store(disk, &config, identity, &recovered, founding)?;
-    if moved.is_some() {
-        absorption::complete(disk.as_ref()).map_err(OpenError::Joining)?;
+    let (store, meta) = open_store(disk, &config, identity, &recovered, bootstrap)?;
+    if merge_bootstrap.is_some() {
+        merge::complete(disk.as_ref()).map_err(OpenError::MergeRecord)?;
     }
     let snapshot_meta = SnapshotMeta::decode(&meta.metadata)?;
-    let point = SnapshotPoint { index: meta.applied_index, term: meta.applied_term };
+    let point = SnapshotId { index: meta.applied_index, term: meta.applied_term };
     config.consensus.id = identity.member;
-    let is_begun = survivor::is_begun(disk.as_ref(), recovered.identity).map_err(OpenError::Survivor)?;
-    if config.force_new_cluster || is_begun {
-        // Nothing is written to a log that does not fit its store.
+    let recovery_is_pending = force_new_cluster::is_pending(disk.as_ref(), recovered.identity).map_err(OpenError::ForceNewClusterRecord)?;
+    if config.force_new_cluster || recovery_is_pending {
+        // Check that the WAL and the store are consistent before writing to the WAL.
         Consensus::new(config.consensus.clone(), restored(&recovered, &snapshot_meta, point)?)?;
         let applied = (&snapshot_meta, point.index);
-        survivor::remove_all_others(disk.as_ref(), &mut wal, &mut recovered, applied, identity.member)?;
+        force_new_cluster::remove_all_others(disk.as_ref(), &mut wal, &mut recovered, applied, identity.member)?;
     }
     let restored = restored(&recovered, &snapshot_meta, point)?;
-    // What the log holds beyond may still lose its place there.
-    let stamps = (snapshot_meta.cluster_time, snapshot_meta.wall_time);
+    // Use the checkpoint's timestamps, because later entries may still be overwritten.
+    let timestamps = (snapshot_meta.cluster_time, snapshot_meta.wall_time);
     config.log_loop.identity = identity;
     let start = config.log_loop.start;
     let mut consensus = Consensus::new(config.consensus, restored)?;
     offer_checkpoint(&mut consensus, point, &snapshot_meta.membership);
     let members = snapshot_meta.members.clone();
-    let shown = config.log_loop.kinds.shown_by(&filled_tables(&store.read())).map_err(OpenError::Table)?;
-    let levels = Levels::new(crate::roster::levels::noted(disk.as_ref()), shown);
+    let implied_version = config.log_loop.kinds.version_implied_by(&non_empty_tables(&store.read())).map_err(OpenError::Table)?;
+    let feature_versions = FeatureVersions::new(crate::peering::feature_versions::load(disk.as_ref()), implied_version);
     let generation = recovered.store_generation;
     let segment_bytes = config.wal.segment_size_bytes;
-    let reserve = Reserve::open(disk.clone(), config.reserve_bytes, segment_bytes, store.data_bytes());
+    let reserve = DiskReserve::open(disk.clone(), config.reserve_bytes, segment_bytes, store.data_bytes());
     let log_reserve = if Arc::ptr_eq(wal_disk, disk) {
         reserve.clone()
     } else {
-        Reserve::open(wal_disk.clone(), config.reserve_bytes.min(segment_bytes), segment_bytes, 0)
+        DiskReserve::open(wal_disk.clone(), config.reserve_bytes.min(segment_bytes), segment_bytes, 0)
     };
     let (checkpoint, kinds) = (config.checkpoint, config.log_loop.kinds);
-    let of_apply = ApplyConfig { identity, start, checkpoint, kinds };
+    let apply_config = ApplyConfig { identity, start, checkpoint, kinds };
     let log_loop = LogLoop::new(
         config.log_loop,
         consensus,
         members.clone(),
         snapshot_meta.membership.clone(),
-        levels,
-        stamps,
+        feature_versions,
+        timestamps,
         now,
     );
-    Ok(Stages {
+    Ok(ReplicaStages {
         identity,
         log_loop,
         log_writer: LogWriter::new(wal, log_reserve.clone()),
-        apply: ApplyStage::new(of_apply, store.clone(), feeds, snapshot_meta, point),
+        apply: ApplyStage::new(apply_config, store.clone(), feeds, snapshot_meta, point),
         checkpoint: CheckpointStage::new(store.clone(), reserve.clone(), log_reserve),
         transfer: TransferStage::new(disk.clone(), store.clone(), identity, generation, reserve.clone()),
         store,
         members,
-        cut_tail: recovered.cut_tail,
-        mended_tail: recovered.mended_tail,
+        truncated_tail: recovered.cut_tail,
+        repaired_tail: recovered.mended_tail,
     })
 }
 
-/// Opens the log, or founds it; a founding that a crash cut short goes on under the identity that the log was begun with.
+/// Opens the WAL, or creates it. An interrupted bootstrap resumes with the identity with which the WAL was
+/// created.
 pub(crate) fn open_log(
     wal_disk: &Arc<dyn Disk>,
     config: &OpenConfig,
-    founding: Option<&Founding>,
-) -> Result<(Wal, Recovered, Option<Founding>), OpenError> {
+    bootstrap: Option<&BootstrapSpec>,
+) -> Result<(Wal, Recovered, Option<BootstrapSpec>), OpenError> {
     let exists = Wal::exists(wal_disk.as_ref(), &config.wal).map_err(|source| quorate_wal::WalError::Io {
         file: config.wal.folder.clone(),
         action: "listing",
         source,
     })?;
     if !exists {
-        let founding = founding.ok_or(OpenError::Empty)?;
+        let bootstrap = bootstrap.ok_or(OpenError::Empty)?;
         let mut wal =
-            Wal::create(wal_disk.clone(), config.wal.clone(), founding.identity(), FIRST_GENERATION)?;
-        note_founding(&mut wal, founding.start().1)?;
+            Wal::create(wal_disk.clone(), config.wal.clone(), bootstrap.identity(), FIRST_GENERATION)?;
+        record_bootstrap(&mut wal, bootstrap.initial_state().1)?;
     }
     let (mut wal, mut recovered) = Wal::open(wal_disk.clone(), config.wal.clone(), None)?;
-    let founding = founding.map(|founding| founding.under(recovered.identity));
-    if let Some(founding) = &founding {
-        go_on_founding(&mut wal, &mut recovered, founding)?;
+    let bootstrap = bootstrap.map(|bootstrap| bootstrap.with_incarnation_of(recovered.identity));
+    if let Some(bootstrap) = &bootstrap {
+        resume_bootstrap(&mut wal, &mut recovered, bootstrap)?;
     }
-    Ok((wal, recovered, founding))
+    Ok((wal, recovered, bootstrap))
 }
 
-/// A follower that lags gets the checkpoint where the entries before it are gone.
-fn offer_checkpoint(consensus: &mut Consensus, point: SnapshotPoint, membership: &Membership) {
+/// Offers the checkpoint as a snapshot to followers that need compacted entries.
+fn offer_checkpoint(consensus: &mut Consensus, point: SnapshotId, membership: &Membership) {
     if point.index == LogIndex::ZERO {
         return;
     }
     let membership = membership.clone();
     let offered = quorate_consensus::SnapshotPoint { index: point.index, term: point.term, membership };
     if let Err(error) = consensus.set_snapshot_point(Some(offered)) {
-        tracing::debug!(%error, "the checkpoint is not offered to followers");
+        tracing::debug!(%error, "cannot offer the checkpoint as a snapshot to followers");
     }
 }
 
-/// Writes the point that the founding stands for. Does nothing for a member that joins: it is sent one.
-pub(crate) fn note_founding(wal: &mut Wal, point: SnapshotPoint) -> Result<(), OpenError> {
+/// Writes the bootstrap position to the WAL. Does nothing for a joining member, which receives a snapshot
+/// instead.
+pub(crate) fn record_bootstrap(wal: &mut Wal, point: SnapshotId) -> Result<(), OpenError> {
     if point.index > LogIndex::ZERO {
-        let SnapshotPoint { index, term } = point;
+        let SnapshotId { index, term } = point;
         let hard_state = quorate_wal::HardState { term, vote: MemberId::ZERO, commit: index };
         let restart = Record::Restart { index, term, store_generation: FIRST_GENERATION };
         wal.append(&[restart, Record::HardState(hard_state)])?;
@@ -296,18 +304,18 @@ pub(crate) fn note_founding(wal: &mut Wal, point: SnapshotPoint) -> Result<(), O
     Ok(())
 }
 
-/// A crash may have come after the log was made and before the founding was noted in it, in part or whole. Nothing
-/// was promised to anybody yet, so the founding just goes on.
-fn go_on_founding(wal: &mut Wal, recovered: &mut Recovered, founding: &Founding) -> Result<(), OpenError> {
-    let (_, point) = founding.start();
-    let founds = founding.is_of(recovered.identity) && point.index > LogIndex::ZERO;
-    let cut_short = recovered.hard_state == quorate_wal::HardState::default()
+/// Resumes a bootstrap that crashed after the WAL was created but before its position was completely
+/// recorded. That is safe because the member has not made any promises yet.
+fn resume_bootstrap(wal: &mut Wal, recovered: &mut Recovered, bootstrap: &BootstrapSpec) -> Result<(), OpenError> {
+    let (_, point) = bootstrap.initial_state();
+    let is_initial_member = bootstrap.is_for(recovered.identity) && point.index > LogIndex::ZERO;
+    let is_interrupted = recovered.hard_state == quorate_wal::HardState::default()
         && recovered.entries.is_empty()
         && recovered.last_index <= point.index;
-    if !founds || !cut_short {
+    if !is_initial_member || !is_interrupted {
         return Ok(());
     }
-    note_founding(wal, point)?;
+    record_bootstrap(wal, point)?;
     recovered.restart = quorate_wal::RestartPoint { index: point.index, term: point.term };
     recovered.hard_state =
         quorate_wal::HardState { term: point.term, vote: MemberId::ZERO, commit: point.index };
@@ -316,14 +324,15 @@ fn go_on_founding(wal: &mut Wal, recovered: &mut Recovered, founding: &Founding)
     Ok(())
 }
 
-/// What to do about a store whose files are damaged.
-fn cure(error: &quorate_store::OpenError) -> &'static str {
+/// Returns advice for a store with corrupt files, or an empty string for other errors.
+fn recovery_advice(error: &quorate_store::OpenError) -> &'static str {
     use quorate_store::{OpenError, StoreError};
     match error {
         OpenError::Store(StoreError::Corrupt { .. }) | OpenError::Hash { .. } => {
-            ". Bring the folder back from a disk that has it, or, if there are other members, start this one once with \
-             --give-up-data, so that it gives up its log and store and returns as a new incarnation. A member that is alone would \
-             give up everything so: make a new folder from a backup (quorate restore)"
+            ". Restore the data directory from a copy or, if the cluster has other members, start this \
+             member once with --give-up-data to discard its WAL and store and rejoin as a new \
+             incarnation. Do not do this in a single-member cluster, which would lose all data; instead, \
+             create a new data directory from a backup (quorate restore)"
         }
         _ => "",
     }
@@ -334,15 +343,15 @@ pub(crate) fn open_store(
     config: &OpenConfig,
     identity: MemberIdentity,
     recovered: &Recovered,
-    founding: Option<&Founding>,
+    bootstrap: Option<&BootstrapSpec>,
 ) -> Result<(Store, CheckpointMeta), OpenError> {
     let generation = recovered.store_generation;
     let store_config = StoreConfig { paged: tables_larger_than_memory(), ..config.store.clone() };
     let opened = Store::open(disk.clone(), store_config.clone(), identity, generation);
     let store = match opened {
         Ok((store, opened)) => {
-            if let Some(damaged) = &opened.repaired {
-                tracing::warn!("{damaged}; its copy was sound, and it was written anew");
+            if let Some(corruption) = &opened.repaired {
+                tracing::warn!("{corruption}; the manifest was restored from its intact copy");
             }
             if !opened.meta.metadata.is_empty() {
                 return Ok((store, opened.meta));
@@ -354,12 +363,13 @@ pub(crate) fn open_store(
         }
         Err(error) => return Err(error.into()),
     };
-    // The founding was cut short, or has just begun. It may go on only while the log holds nothing else.
-    let founding = founding.ok_or(OpenError::StoreMissing)?;
-    let (snapshot_meta, point) = founding.start();
+    // The bootstrap was interrupted or has just begun. It may continue only if the WAL is complete from the
+    // bootstrap position on.
+    let bootstrap = bootstrap.ok_or(OpenError::StoreMissing)?;
+    let (snapshot_meta, point) = bootstrap.initial_state();
     let complete = recovered.restart.index == point.index
         && recovered.entries.first().is_none_or(|(first, _, _)| *first == point.index.next());
-    if !founding.is_of(identity) || !complete {
+    if !bootstrap.is_for(identity) || !complete {
         return Err(OpenError::StoreMissing);
     }
     let meta = CheckpointMeta {
@@ -368,26 +378,27 @@ pub(crate) fn open_store(
         metadata: snapshot_meta.encode(),
     };
     let frozen =
-        store.write().freeze(meta.clone()).expect("an empty store has no other checkpoint under way");
+        store.write().freeze(meta.clone()).expect("an empty store has no checkpoint in progress");
     store.checkpoint(&frozen, &mut Unpaced)?;
     Ok((store, meta))
 }
 
-/// What consensus starts from: the log's entries as far as they go on from what the store holds.
+/// Builds the initial state of consensus from the WAL entries that continue from the store's checkpoint.
 fn restored(
     recovered: &Recovered,
     snapshot_meta: &SnapshotMeta,
-    applied: SnapshotPoint,
+    applied: SnapshotId,
 ) -> Result<RestoredState, OpenError> {
     let mut entries = Vec::with_capacity(recovered.entries.len());
     for (index, term, payload) in &recovered.entries {
-        entries.push(entry_of(*index, *term, payload.clone()).ok_or(OpenError::Entry(*index))?);
+        entries.push(decode_entry(*index, *term, payload.clone()).ok_or(OpenError::Entry(*index))?);
     }
     let compacted = match entries.first() {
         Some(first) if first.index == recovered.restart.index.next() => {
             (recovered.restart.index, recovered.restart.term)
         }
-        // The first entry that is left stands in for the one before it, whose term is gone.
+        // The term of the preceding entry is unknown, so use the first remaining entry as the compaction
+        // point.
         Some(first) if first.index <= applied.index => {
             let first: Entry = entries.remove(0);
             (first.index, first.term)
@@ -401,8 +412,8 @@ fn restored(
         vote: (recovered.hard_state.vote != MemberId::ZERO).then_some(recovered.hard_state.vote),
         commit: recovered.hard_state.commit,
     };
-    // A batch that a crash cut short may have left entries, or a restart point, of a term whose hard state came after
-    // them and is gone. That batch was never reported written, so nothing was promised in that term.
+    // A torn batch may have left entries or a restart point of a term whose hard state came later in the
+    // batch and was lost. That batch was never reported as durable, so nothing was promised in that term.
     let last_term = entries.last().map_or(compacted.1, |last| last.term);
     if last_term > hard_state.term {
         hard_state.term = last_term;

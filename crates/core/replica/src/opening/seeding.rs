@@ -1,11 +1,13 @@
-//! Founders that begin with data: a backup is restored on each machine by itself, before any of them has met another.
+//! Bootstraps initial members with data. A backup is restored on each host independently, before the members
+//! have any contact.
 //!
-//! Each founder is given the same commands, and carries them out as if they had been committed in the term of the founding;
-//! then its log begins behind them. So all founders stand at the same place of one log with equal tables, and nothing needs to
-//! be sent when they meet.
+//! Each initial member receives the same commands and applies them as if they had been committed in the
+//! bootstrap term; its log then starts after them. All initial members are thus at the same log position with
+//! equal tables, and nothing has to be transferred when they connect.
 //!
-//! Invariants: the outcome depends on the commands alone, for their entries name no asker and no time; the folder is of use
-//! only once [`seed`] has returned: who makes it throws it away where that was cut short.
+//! Invariants: the result depends only on the commands, because their entries carry no origin and no
+//! timestamp. The data directory is usable only once [`seed`] has returned; the caller must discard it after
+//! an interruption.
 
 use std::sync::Arc;
 
@@ -17,23 +19,23 @@ use quorate_models::{ChangeFeeds, ModelId, keys, tree};
 use quorate_store::{Backup, BackupError, CheckpointMeta, Unpaced};
 
 use super::{
-    FIRST_GENERATION, FOUNDING_TERM, Founding, OpenConfig, OpenError, note_founding, open_log, open_store,
+    FIRST_GENERATION, BOOTSTRAP_TERM, BootstrapSpec, OpenConfig, OpenError, record_bootstrap, open_log, open_store,
 };
 use crate::envelope::Envelope;
-use crate::frame::SnapshotPoint;
-use crate::kinds::Kinds;
+use crate::frame::SnapshotId;
+use crate::command_kinds::CommandKinds;
 use crate::pipeline::apply::ApplyConfig;
-use crate::pipeline::reserve::Reserve;
+use crate::pipeline::reserve::DiskReserve;
 use crate::pipeline::snapshot_meta::SnapshotMeta;
 use crate::pipeline::{
-    ApplyInput, ApplyStage, CheckpointInput, CheckpointStage, Committed, Effect, Input, LogInput, Now, Output,
+    ApplyInput, ApplyStage, CheckpointInput, CheckpointStage, CommittedEntry, Effect, StageInput, LogInput, CurrentTime, StageOutput,
 };
-use crate::request::Reply;
+use crate::request::ProposalResult;
 
-/// Memory for watchers, of whom there are none.
+/// The memory budget of the change feeds, which have no watchers during seeding.
 const FEED_BYTES: usize = 1 << 20;
 
-/// Why a founder can't begin with these commands.
+/// An error from seeding an initial member.
 #[derive(Debug, thiserror::Error)]
 pub enum SeedError {
     #[error(transparent)]
@@ -42,80 +44,81 @@ pub enum SeedError {
     Backup(#[from] BackupError),
     #[error("the disk is full")]
     NoSpace,
-    /// A model refused a command.
+    /// A model rejected a command.
     #[error("{reason}")]
-    Refused { reason: String },
+    Rejected { reason: String },
     #[error("{reason}")]
     Failed { reason: String },
 }
 
-/// Makes the founder of `founding`, on disks that hold nothing yet, with what `commands` make. Blocks until it is durable.
+/// Creates the initial member `bootstrap` on empty disks and applies `commands`. Blocks until the result is
+/// durable.
 pub fn seed(
     wal_disk: &Arc<dyn Disk>,
     disk: &Arc<dyn Disk>,
     config: &OpenConfig,
-    founding: &Founding,
+    bootstrap: &BootstrapSpec,
     commands: &mut dyn Iterator<Item = (ModelId, Bytes)>,
 ) -> Result<(), SeedError> {
-    let mut seeding = Seeding::begin(wal_disk, disk, config, founding)?;
+    let mut seeder = Seeder::begin(wal_disk, disk, config, bootstrap)?;
     for (model, command) in commands {
-        seeding.take(model, command)?;
+        seeder.apply_command(model, command)?;
     }
-    seeding.complete()
+    seeder.complete()
 }
 
-/// The same with the tables of a backup. Indexes, terms and times go on from where they were, for the tables name them; the members
-/// are those of `founding`.
+/// Like [`seed`], but with the tables of a backup. Log index, term and timestamps continue from the backup's
+/// values, because the tables refer to them. The members are those of `bootstrap`.
 pub fn seed_from(
     wal_disk: &Arc<dyn Disk>,
     disk: &Arc<dyn Disk>,
     config: &OpenConfig,
-    founding: &Founding,
+    bootstrap: &BootstrapSpec,
     backup: Backup,
 ) -> Result<(), SeedError> {
-    let (meta, identity) = (backup.meta().clone(), founding.identity());
-    let point = SnapshotPoint { index: meta.applied_index, term: meta.applied_term };
-    let SnapshotMeta { members, membership, .. } = founding.start().0;
+    let (meta, identity) = (backup.meta().clone(), bootstrap.identity());
+    let point = SnapshotId { index: meta.applied_index, term: meta.applied_term };
+    let SnapshotMeta { members, membership, .. } = bootstrap.initial_state().0;
     let before = SnapshotMeta::decode(&meta.metadata).map_err(OpenError::from)?;
     let meta = CheckpointMeta { metadata: SnapshotMeta { members, membership, ..before }.encode(), ..meta };
     backup.install(disk.clone(), identity, FIRST_GENERATION, meta)?;
     let wal = quorate_wal::Wal::create(wal_disk.clone(), config.wal.clone(), identity, FIRST_GENERATION);
-    Ok(note_founding(&mut wal.map_err(OpenError::from)?, point)?)
+    Ok(record_bootstrap(&mut wal.map_err(OpenError::from)?, point)?)
 }
 
-struct Seeding {
+struct Seeder {
     wal: quorate_wal::Wal,
     apply: ApplyStage,
     checkpoint: CheckpointStage,
 }
 
-impl Seeding {
+impl Seeder {
     fn begin(
         wal_disk: &Arc<dyn Disk>,
         disk: &Arc<dyn Disk>,
         config: &OpenConfig,
-        founding: &Founding,
+        bootstrap: &BootstrapSpec,
     ) -> Result<Self, SeedError> {
-        let (wal, recovered, founding) = open_log(wal_disk, config, Some(founding))?;
+        let (wal, recovered, bootstrap) = open_log(wal_disk, config, Some(bootstrap))?;
         let identity = recovered.identity;
-        let (store, meta) = open_store(disk, config, identity, &recovered, founding.as_ref())?;
+        let (store, meta) = open_store(disk, config, identity, &recovered, bootstrap.as_ref())?;
         let snapshot_meta = SnapshotMeta::decode(&meta.metadata).map_err(OpenError::from)?;
-        let point = SnapshotPoint { index: meta.applied_index, term: meta.applied_term };
-        // What is asked in nobody's name is answered to this stage.
-        let nobody = MemberIdentity { member: MemberId::ZERO, incarnation: Incarnation::ZERO, ..identity };
+        let point = SnapshotId { index: meta.applied_index, term: meta.applied_term };
+        // The entries have a zero origin. Giving the stage the same identity makes it return their results.
+        let zero_identity = MemberIdentity { member: MemberId::ZERO, incarnation: Incarnation::ZERO, ..identity };
         let feeds = ChangeFeeds::new(FEED_BYTES);
-        let of_apply = ApplyConfig {
-            identity: nobody,
+        let apply_config = ApplyConfig {
+            identity: zero_identity,
             start: 0,
             checkpoint: config.checkpoint,
-            kinds: Kinds::default(),
+            kinds: CommandKinds::default(),
         };
-        let apply = ApplyStage::new(of_apply, store.clone(), feeds, snapshot_meta, point);
-        let none = Reserve::open(disk.clone(), 0, config.wal.segment_size_bytes, 0);
-        Ok(Self { wal, apply, checkpoint: CheckpointStage::new(store, none.clone(), none) })
+        let apply = ApplyStage::new(apply_config, store.clone(), feeds, snapshot_meta, point);
+        let no_reserve = DiskReserve::open(disk.clone(), 0, config.wal.segment_size_bytes, 0);
+        Ok(Self { wal, apply, checkpoint: CheckpointStage::new(store, no_reserve.clone(), no_reserve) })
     }
 
-    fn take(&mut self, model: ModelId, command: Bytes) -> Result<(), SeedError> {
+    fn apply_command(&mut self, model: ModelId, command: Bytes) -> Result<(), SeedError> {
         let envelope = Envelope {
             model,
             origin: RequestOrigin::default(),
@@ -125,38 +128,38 @@ impl Seeding {
         };
         let entry = Entry {
             index: self.apply.applied_index().next(),
-            term: FOUNDING_TERM,
+            term: BOOTSTRAP_TERM,
             kind: EntryKind::Command,
             data: envelope.encode(),
         };
-        self.work(ApplyInput::Entries(vec![Committed { entry, verdict: None }]))
+        self.process(ApplyInput::Entries(vec![CommittedEntry { entry, decision: None }]))
     }
 
-    /// Does all that `input` brings with it.
-    fn work(&mut self, input: ApplyInput) -> Result<(), SeedError> {
+    /// Processes `input` and all work that results from it.
+    fn process(&mut self, input: ApplyInput) -> Result<(), SeedError> {
         self.apply.step(input);
         while self.apply.has_work() {
-            for output in self.apply.work(Now::default()) {
-                self.carry_on(output)?;
+            for output in self.apply.work(CurrentTime::default()) {
+                self.route_output(output)?;
             }
         }
         Ok(())
     }
 
-    fn carry_on(&mut self, output: Output) -> Result<(), SeedError> {
+    fn route_output(&mut self, output: StageOutput) -> Result<(), SeedError> {
         match output {
-            Output::Out(Effect::Answer { outcome: Ok(applied), .. }) => refusal(&applied.reply),
-            Output::Out(Effect::Answer { outcome: Err(error), .. }) => {
+            StageOutput::Effect(Effect::Respond { outcome: Ok(applied), .. }) => check_result(&applied.reply),
+            StageOutput::Effect(Effect::Respond { outcome: Err(error), .. }) => {
                 Err(SeedError::Failed { reason: error.to_string() })
             }
-            Output::Hand(Input::Checkpoint(input)) => self.write(input),
-            Output::Hand(Input::Apply(input)) => {
+            StageOutput::ToStage(StageInput::Checkpoint(input)) => self.write(input),
+            StageOutput::ToStage(StageInput::Apply(input)) => {
                 self.apply.step(input);
                 Ok(())
             }
-            Output::Hand(Input::Log(LogInput::Failed { reason })) => Err(SeedError::Failed { reason }),
-            Output::Hand(Input::Log(LogInput::StoreNoSpace(true))) => Err(SeedError::NoSpace),
-            // For watchers, readers and peers, of whom there are none.
+            StageOutput::ToStage(StageInput::Log(LogInput::Failed { reason })) => Err(SeedError::Failed { reason }),
+            StageOutput::ToStage(StageInput::Log(LogInput::StoreNoSpace(true))) => Err(SeedError::NoSpace),
+            // The other outputs are for watchers, readers and peers, and there are none.
             _ => Ok(()),
         }
     }
@@ -164,34 +167,34 @@ impl Seeding {
     fn write(&mut self, input: CheckpointInput) -> Result<(), SeedError> {
         let mut outputs = Vec::new();
         self.checkpoint.step(input, &mut Unpaced, &mut outputs);
-        while outputs.iter().all(|output| !stops(output))
+        while outputs.iter().all(|output| !is_failure(output))
             && self.checkpoint.background(&mut Unpaced, &mut outputs)
         {}
-        outputs.into_iter().try_for_each(|output| self.carry_on(output))
+        outputs.into_iter().try_for_each(|output| self.route_output(output))
     }
 
-    /// Writes what is left, and has the log begin behind it.
+    /// Writes the final checkpoint and makes the log start after it.
     fn complete(mut self) -> Result<(), SeedError> {
-        self.work(ApplyInput::CheckpointNow)?;
+        self.process(ApplyInput::CheckpointNow)?;
         let index = self.apply.applied_index();
-        assert_eq!(self.checkpoint.durable_index(), index, "everything is in the last checkpoint");
-        Ok(note_founding(&mut self.wal, SnapshotPoint { index, term: FOUNDING_TERM })?)
+        assert_eq!(self.checkpoint.durable_index(), index, "the last checkpoint must cover all applied entries");
+        Ok(record_bootstrap(&mut self.wal, SnapshotId { index, term: BOOTSTRAP_TERM })?)
     }
 }
 
-/// Whether nothing more is to be done after this.
-fn stops(output: &Output) -> bool {
-    matches!(output, Output::Hand(Input::Log(LogInput::Failed { .. } | LogInput::StoreNoSpace(true))))
+/// Returns whether `output` reports a failure that ends the seeding.
+fn is_failure(output: &StageOutput) -> bool {
+    matches!(output, StageOutput::ToStage(StageInput::Log(LogInput::Failed { .. } | LogInput::StoreNoSpace(true))))
 }
 
-fn refusal(reply: &Reply) -> Result<(), SeedError> {
+fn check_result(reply: &ProposalResult) -> Result<(), SeedError> {
     let reason = match reply {
-        Reply::Model(quorate_models::CommandResult::Tree(tree::TreeResult::Rejected { error, .. })) => error.to_string(),
-        Reply::Model(quorate_models::CommandResult::Keys(keys::KeysResult::Rejected { error, .. })) => format!("{error:?}"),
-        Reply::Model(quorate_models::CommandResult::Keys(keys::KeysResult::StaleAuth { .. })) => {
-            "users and roles changed meanwhile".to_owned()
+        ProposalResult::Model(quorate_models::CommandResult::Tree(tree::TreeResult::Rejected { error, .. })) => error.to_string(),
+        ProposalResult::Model(quorate_models::CommandResult::Keys(keys::KeysResult::Rejected { error, .. })) => format!("{error:?}"),
+        ProposalResult::Model(quorate_models::CommandResult::Keys(keys::KeysResult::StaleAuth { .. })) => {
+            "users or roles changed concurrently".to_owned()
         }
         _ => return Ok(()),
     };
-    Err(SeedError::Refused { reason })
+    Err(SeedError::Rejected { reason })
 }

@@ -1,11 +1,11 @@
-//! The apply stage: runs committed commands against the tables, in order, and says what became of them.
+//! The apply stage, which applies committed commands to the tables in order and reports their results.
 //!
 //! Invariants:
 //!
-//! - Commands are applied once, in log order. One visible index is published after whole commands, before any answer
-//!   that depends on it leaves.
-//! - Only a cold body that a command compares is waited for; nothing else here blocks.
-//! - A checkpoint is cut between commands, so it stands for exactly one applied index, for all models.
+//! - Each command is applied exactly once, in log order. The visible index is published only between
+//!   commands, and before any response that depends on it is sent.
+//! - The stage blocks only to load an on-disk body that a command needs.
+//! - A checkpoint is taken between commands, so it represents exactly one applied index for all models.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,82 +17,86 @@ use quorate_models::{QueryResult, ApplyCursor, ChangeFeeds, LeaderStates, Models
 use quorate_store::{BodyError, CheckpointMeta, Location, Pin, Store, Tables};
 
 use super::divergence::COMPARE_EVERY;
-use super::mending::{JOB_NANOS_MAX, Mended};
-use super::running::Running;
+use super::repair::{REPAIR_JOB_TIMEOUT_NANOS, RepairOutcome};
+use super::running_entry::RunningEntry;
 use super::snapshot_meta::SnapshotMeta;
-use super::tally::Tally;
-use super::{Asked, Now};
-use crate::frame::{Frame, Lane, SnapshotPoint};
-use crate::kinds::{Kinds, filled_tables};
+use super::counters::ApplyCounters;
+use super::{LeaderQuery, CurrentTime};
+use crate::frame::{Frame, Priority, SnapshotId};
+use crate::command_kinds::{CommandKinds, non_empty_tables};
 use crate::membership::MemberList;
 use crate::mutants::planted;
-use crate::pipeline::{ApplyInput, CheckpointInput, Effect, Input, LogInput, Output, TransferInput};
-use crate::request::{Applied, Reply, RequestError, Visible};
+use crate::pipeline::{ApplyInput, CheckpointInput, Effect, StageInput, LogInput, StageOutput, TransferInput};
+use crate::request::{AppliedResult, ProposalResult, RequestError, VisibleState};
 
-/// Commands that run under one hold of the tables' lock.
-const COMMANDS_PER_HOLD_MAX: usize = 64;
-/// Entries, and their bytes together, that are brief work: for more, waking a thread is worth what it costs.
+/// The maximum number of commands applied per acquisition of the tables' lock.
+const COMMANDS_PER_LOCK_MAX: usize = 64;
+/// The limits on the number and total size of entries that count as brief work. For more than that, waking
+/// the apply thread is worth its cost.
 const BRIEF_ENTRIES_MAX: usize = 32;
 const BRIEF_BYTES_MAX: usize = 32 * 1024;
-/// Records that one slice of the models' background work touches: few, since commands wait for it, but enough to keep up
-/// with what they write.
+/// The limits on the number of records in one slice of the models' background work. A slice is small because
+/// commands wait for it, but large enough to keep up with their writes.
 const BACKGROUND_RECORDS_MIN: usize = 192;
 const BACKGROUND_RECORDS_MAX: usize = 1024;
 const BYTES_PER_BACKGROUND_RECORD: usize = 8;
 
-/// How long a command waits for records that are being mended: longer than peers are asked for one.
-const MEND_NANOS_MAX: u64 = JOB_NANOS_MAX + 10_000_000_000;
-/// A record that waits for its mending is handed over again after this long: it may have been refused, as one too many.
-const MEND_AGAIN_NANOS: u64 = 1_000_000_000;
-/// A command waits this often for damaged records.
-const MEND_TIMES_MAX: u32 = 16;
+/// How long a command waits for records under repair. It exceeds the time for which peers are asked for one
+/// record.
+const REPAIR_TIMEOUT_NANOS: u64 = REPAIR_JOB_TIMEOUT_NANOS + 10_000_000_000;
+/// The interval at which a pending repair is requested again, because the request may have been rejected as
+/// over the limit.
+const REPAIR_RETRY_NANOS: u64 = 1_000_000_000;
+/// The maximum number of times that one command waits for corrupt records.
+const REPAIR_WAITS_MAX: u32 = 16;
 
-/// When a checkpoint is cut.
+/// The thresholds that trigger a checkpoint.
 #[derive(Clone, Copy, Debug)]
-pub struct CheckpointRule {
-    /// After this many bytes of changes.
-    pub front_bytes: u64,
-    /// After this many entries.
+pub struct CheckpointThresholds {
+    /// A checkpoint is due when the memtable reaches this size.
+    pub memtable_bytes: u64,
+    /// A checkpoint is due after this many entries.
     pub entries: u64,
-    /// After this many bytes of entries, whatever they changed: the log is kept from the last checkpoint on.
+    /// A checkpoint is due after this many bytes of entries, even if they changed nothing, because the log is
+    /// retained from the last checkpoint on.
     pub log_bytes: u64,
-    /// With less room than this in the fronts nothing more is admitted.
-    pub front_room_min: u64,
+    /// No writes are admitted while the memtables have less free capacity than this.
+    pub memtable_free_bytes_min: u64,
 }
 
-/// What an apply stage is made with.
+/// The configuration of the apply stage.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ApplyConfig {
     pub identity: MemberIdentity,
-    /// Of this run: see [`Origin`].
+    /// The ID of this process start; see [`RequestOrigin`].
     pub start: u64,
-    pub checkpoint: CheckpointRule,
-    /// What this program knows.
-    pub kinds: Kinds,
+    pub checkpoint: CheckpointThresholds,
+    /// The command kinds that this binary supports.
+    pub kinds: CommandKinds,
 }
 
-/// What a turn may take.
+/// The amount of work that an iteration may do.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Effort {
+enum WorkBudget {
     Brief,
-    Any,
+    Unlimited,
 }
 
-/// What a command waits for whose records are damaged.
-struct Mending {
-    left: BTreeSet<Location>,
-    /// One of them is lost, or it took too long.
+/// The state of a command that is waiting for corrupt records to be repaired.
+struct RepairWait {
+    remaining: BTreeSet<Location>,
+    /// A record that could not be repaired, or not in time.
     lost: Option<Location>,
-    until: Monotonic,
-    again: Monotonic,
+    deadline: Monotonic,
+    next_retry: Monotonic,
 }
 
-/// What this member keeps while it leads a term.
-struct Leading {
+/// The state that this member maintains while it leads a term.
+struct LeaderTerm {
     term: Term,
-    /// An entry of the term is applied.
-    has_begun: bool,
-    of_models: LeaderStates,
+    /// Whether an entry of this term has been applied.
+    has_applied_entry: bool,
+    model_leaders: LeaderStates,
 }
 
 /// The stage that applies committed commands.
@@ -104,25 +108,25 @@ pub struct ApplyStage {
     applied: LogIndex,
     term: Term,
     queue: VecDeque<ApplyInput>,
-    entries: VecDeque<super::Committed>,
-    running: Option<Running>,
+    entries: VecDeque<super::CommittedEntry>,
+    running: Option<RunningEntry>,
     reads: BTreeMap<LogIndex, Vec<u64>>,
     checkpointed: LogIndex,
-    /// Bytes of the entries that were applied since the last checkpoint was cut.
-    uncut_bytes: u64,
+    /// The total size of the entries applied since the last checkpoint was started.
+    bytes_since_checkpoint: u64,
     bytes_since_background: usize,
     checkpoint_in_flight: bool,
-    checkpoint_wanted: bool,
-    leading: Option<Leading>,
-    /// Questions that wait until an index is applied.
-    asked: BTreeMap<LogIndex, Vec<Asked>>,
+    checkpoint_requested: bool,
+    leading: Option<LeaderTerm>,
+    /// The leader queries that are waiting for an index to be applied.
+    queries: BTreeMap<LogIndex, Vec<LeaderQuery>>,
     now: Monotonic,
     wall: WallTime,
-    /// Records that the running command needs are being mended.
-    mending: Option<Mending>,
-    tight: bool,
+    /// Set while records that the current command needs are being repaired.
+    repair_wait: Option<RepairWait>,
+    is_memtable_tight: bool,
     failed: bool,
-    tally: Tally,
+    counters: ApplyCounters,
 }
 
 impl ApplyStage {
@@ -131,7 +135,7 @@ impl ApplyStage {
         store: Store,
         feeds: ChangeFeeds,
         snapshot_meta: SnapshotMeta,
-        point: SnapshotPoint,
+        point: SnapshotId,
     ) -> Self {
         let models = Models::open(&store.read(), feeds);
         Self {
@@ -146,55 +150,57 @@ impl ApplyStage {
             running: None,
             reads: BTreeMap::new(),
             checkpointed: point.index,
-            uncut_bytes: 0,
+            bytes_since_checkpoint: 0,
             bytes_since_background: 0,
             checkpoint_in_flight: false,
-            checkpoint_wanted: false,
+            checkpoint_requested: false,
             leading: None,
-            asked: BTreeMap::new(),
+            queries: BTreeMap::new(),
             now: Monotonic::ZERO,
             wall: WallTime::ZERO,
-            mending: None,
-            tight: false,
+            repair_wait: None,
+            is_memtable_tight: false,
             failed: false,
-            tally: Tally::default(),
+            counters: ApplyCounters::default(),
         }
     }
 
-    /// Takes work in; it is done in [`Self::work`], in order. What a command or a checkpoint waits for counts at once.
+    /// Queues `input` for [`Self::work`]. Checkpoint completions and repair outcomes take effect immediately,
+    /// because queued work may be waiting for them.
     pub fn step(&mut self, input: ApplyInput) {
         match input {
             ApplyInput::CheckpointDone(durable) => {
                 self.checkpoint_in_flight = false;
                 match durable {
                     Some(index) => self.checkpointed = self.checkpointed.max(index),
-                    // It was given up, and is asked for again.
-                    None => self.checkpoint_wanted = true,
+                    // The checkpoint was abandoned, so request another.
+                    None => self.checkpoint_requested = true,
                 }
             }
-            ApplyInput::Mended(at, outcome) => self.mended(at, outcome),
+            ApplyInput::Repaired(at, outcome) => self.on_repaired(at, outcome),
             input => self.queue.push_back(input),
         }
     }
 
-    /// True while [`Self::work`] has something to do at once.
+    /// Returns whether [`Self::work`] can make progress immediately.
     #[must_use]
     pub fn has_work(&self) -> bool {
         !self.failed
-            && self.mending.as_ref().is_none_or(|mending| mending.lost.is_some())
+            && self.repair_wait.as_ref().is_none_or(|repair_wait| repair_wait.lost.is_some())
             && (!self.queue.is_empty() || !self.entries.is_empty() || self.running.is_some())
     }
 
-    /// True where what comes next is little, and nobody holds the tables: work for a thread that has other things to do.
+    /// Returns whether the next input is small and the tables are unlocked, so that another thread can
+    /// process it inline.
     #[must_use]
     pub fn has_brief_work(&self) -> bool {
-        // A leader begins by reading all deadlines.
-        let begins_to_lead = self.leading.as_ref().is_some_and(|leading| !leading.has_begun);
-        if self.failed || begins_to_lead || self.running.is_some() || !self.entries.is_empty() {
+        // A new leader starts by reading all deadlines, which is not brief.
+        let is_new_leader = self.leading.as_ref().is_some_and(|leading| !leading.has_applied_entry);
+        if self.failed || is_new_leader || self.running.is_some() || !self.entries.is_empty() {
             return false;
         }
         match self.queue.front() {
-            Some(ApplyInput::Reads { .. } | ApplyInput::Questions { .. }) => true,
+            Some(ApplyInput::Reads { .. } | ApplyInput::Queries { .. }) => true,
             Some(ApplyInput::Entries(entries)) => {
                 entries.len() <= BRIEF_ENTRIES_MAX
                     && entries.iter().map(|committed| committed.entry.data.len()).sum::<usize>()
@@ -205,19 +211,20 @@ impl ApplyStage {
         }
     }
 
-    /// True while there is background work for when nothing else is to be done.
+    /// Returns whether the models have background work for idle time.
     #[must_use]
     pub fn has_background_work(&self) -> bool {
         !self.failed && self.models.has_background_work()
     }
 
-    /// True while nothing is admitted for want of room in the store. Only a turn finds that there is some again.
+    /// Returns whether admission is paused because the memtables are nearly full. Only an iteration detects
+    /// that capacity is available again.
     #[must_use]
-    pub fn lacks_room(&self) -> bool {
-        self.tight
+    pub fn lacks_memtable_capacity(&self) -> bool {
+        self.is_memtable_tight
     }
 
-    /// True while a command is begun and not done.
+    /// Returns whether a command has been started but not finished.
     #[must_use]
     pub fn is_applying(&self) -> bool {
         self.running.is_some()
@@ -233,31 +240,32 @@ impl ApplyStage {
         self.models.revision()
     }
 
-    /// The members as of the applied index.
+    /// Returns the Raft membership as of the applied index.
     #[must_use]
     pub fn membership(&self) -> &Membership {
         &self.snapshot_meta.membership
     }
 
-    /// The member list as of the applied index.
+    /// Returns the member list as of the applied index.
     #[must_use]
     pub fn members(&self) -> &MemberList {
         &self.snapshot_meta.members
     }
 
-    /// A hash over all commands ever applied.
+    /// Returns the chained hash of all commands ever applied.
     #[must_use]
     pub fn chain(&self) -> u64 {
         self.snapshot_meta.chain
     }
 
-    /// What is visible at the start, before any input.
+    /// Returns the state that is visible to readers. The driver uses it at startup, before any input.
     #[must_use]
-    pub fn visible(&self) -> Visible {
-        Visible { index: self.applied, revision: self.models.revision(), term: self.term }
+    pub fn visible(&self) -> VisibleState {
+        VisibleState { index: self.applied, revision: self.models.revision(), term: self.term }
     }
 
-    /// A slice of the models' work in the background: forgets what was compacted. Tells how many changes of keys it forgot.
+    /// Runs one slice of the models' background work, which deletes compacted history. Returns the number of
+    /// key versions deleted.
     pub fn background(&mut self) -> u64 {
         if self.failed {
             return 0;
@@ -269,52 +277,52 @@ impl ApplyStage {
         before.saturating_sub(tables.len(HISTORY))
     }
 
-    /// When the stage wants to work even if nothing arrives.
+    /// Returns the time at which the stage needs to run even without input.
     #[must_use]
     pub fn next_work(&self) -> Option<Monotonic> {
         if self.failed {
             return None;
         }
-        if let Some(mending) = &self.mending {
-            return Some(mending.until.min(mending.again));
+        if let Some(repair_wait) = &self.repair_wait {
+            return Some(repair_wait.deadline.min(repair_wait.next_retry));
         }
-        self.leading.as_ref()?.of_models.next_deadline(&self.models)
+        self.leading.as_ref()?.model_leaders.next_deadline(&self.models)
     }
 
-    /// What the last [`Self::work`] applied.
+    /// Returns the counters of the last call to [`Self::work`].
     #[must_use]
-    pub fn tally(&self) -> &Tally {
-        &self.tally
+    pub fn counters(&self) -> &ApplyCounters {
+        &self.counters
     }
 
-    /// Does a bounded amount of work.
-    pub fn work(&mut self, now: Now) -> Vec<Output> {
-        self.turn(now, Effort::Any)
+    /// Performs a bounded amount of work.
+    pub fn work(&mut self, now: CurrentTime) -> Vec<StageOutput> {
+        self.run_iteration(now, WorkBudget::Unlimited)
     }
 
-    /// The same where there is [brief work](Self::has_brief_work). It waits for no disk: a command that would, or that turns out
-    /// to be long, is left to [`Self::work`].
-    pub fn work_briefly(&mut self, now: Now) -> Vec<Output> {
-        self.turn(now, Effort::Brief)
+    /// Like [`Self::work`], for use when there is [brief work](Self::has_brief_work). It never waits for the
+    /// disk. A command that would, or that turns out to be long, is left for [`Self::work`].
+    pub fn work_briefly(&mut self, now: CurrentTime) -> Vec<StageOutput> {
+        self.run_iteration(now, WorkBudget::Brief)
     }
 
-    fn turn(&mut self, now: Now, effort: Effort) -> Vec<Output> {
+    fn run_iteration(&mut self, now: CurrentTime, effort: WorkBudget) -> Vec<StageOutput> {
         let mut out = Vec::new();
-        self.tally.clear();
+        self.counters.clear();
         self.now = self.now.max(now.monotonic);
         self.wall = now.wall;
-        if self.failed || self.waits_for_mending(&mut out) {
+        if self.failed || self.is_waiting_for_repair(&mut out) {
             return out;
         }
         if self.entries.is_empty() && self.running.is_none() {
             match self.queue.pop_front() {
                 Some(ApplyInput::Entries(entries)) => self.entries.extend(entries),
                 Some(ApplyInput::Reads { seqs, index }) => self.read(seqs, index, &mut out),
-                Some(ApplyInput::Questions { asked, index, term }) => {
-                    let leads = self.leading.as_ref().is_some_and(|leading| leading.term == term);
-                    if leads {
-                        self.asked.entry(index).or_default().extend(asked);
-                        self.answer_questions(&mut out);
+                Some(ApplyInput::Queries { queries, index, term }) => {
+                    let is_leader = self.leading.as_ref().is_some_and(|leading| leading.term == term);
+                    if is_leader {
+                        self.queries.entry(index).or_default().extend(queries);
+                        self.serve_queries(&mut out);
                     }
                 }
                 Some(ApplyInput::Lead { term }) => self.lead(term),
@@ -322,61 +330,61 @@ impl ApplyStage {
                     if !planted!(KeepLeaseClock) {
                         self.leading = None;
                     }
-                    self.asked.clear();
+                    self.queries.clear();
                 }
-                Some(ApplyInput::CheckpointNow) => self.checkpoint_wanted = true,
+                Some(ApplyInput::CheckpointNow) => self.checkpoint_requested = true,
                 Some(ApplyInput::Install { point, generation }) => self.install(point, generation, &mut out),
-                Some(ApplyInput::CheckpointDone(_) | ApplyInput::Mended(..)) => {
-                    unreachable!("taken in at once")
+                Some(ApplyInput::CheckpointDone(_) | ApplyInput::Repaired(..)) => {
+                    unreachable!("`step` handles these inputs immediately")
                 }
                 None => {}
             }
         }
         let applies = self.running.is_some() || !self.entries.is_empty();
-        if !applies && effort == Effort::Brief {
+        if !applies && effort == WorkBudget::Brief {
             return out;
         }
         if applies && let Err(reason) = self.apply_some(effort, &mut out) {
             self.fail(reason, &mut out);
         }
         self.expire(&mut out);
-        self.cut_checkpoint(&mut out);
-        self.say_room(&mut out);
+        self.start_checkpoint_if_due(&mut out);
+        self.report_memtable_pressure(&mut out);
         self.assert_invariants();
         out
     }
 
-    fn fail(&mut self, reason: String, out: &mut Vec<Output>) {
+    fn fail(&mut self, reason: String, out: &mut Vec<StageOutput>) {
         self.failed = true;
         out.push(LogInput::Failed { reason }.into());
     }
 
-    /// What holds between turns, for as long as the stage works.
+    /// Asserts the invariants that hold between iterations, unless the stage has failed.
     fn assert_invariants(&self) {
         if self.failed {
             return;
         }
-        assert!(self.checkpointed <= self.applied, "a checkpoint holds only what is applied");
-        assert!(self.mending.is_none() || self.running.is_some(), "only a command waits for mending");
+        assert!(self.checkpointed <= self.applied, "the checkpoint index must not exceed the applied index");
+        assert!(self.repair_wait.is_none() || self.running.is_some(), "a repair wait requires a running command");
         if let Some(next) = self.running.as_ref().map(|running| &running.committed).or(self.entries.front()) {
-            assert_eq!(next.entry.index, self.applied.next(), "entries are applied without a gap");
+            assert_eq!(next.entry.index, self.applied.next(), "entries must be applied without gaps");
         }
         if let Some(index) = self.reads.keys().next() {
-            assert!(*index > self.applied, "no read waits for what is applied");
+            assert!(*index > self.applied, "no read may wait for an index that is already applied");
         }
-        assert!(self.asked.is_empty() || self.leading.is_some(), "only a leader holds questions");
+        assert!(self.queries.is_empty() || self.leading.is_some(), "only a leader may hold queries");
     }
 
-    /// Admission stops while the fronts still have room for what is in flight.
-    fn say_room(&mut self, out: &mut Vec<Output>) {
-        let tight = self.store.front_room() < self.config.checkpoint.front_room_min;
-        if tight != self.tight {
-            self.tight = tight;
-            out.push(LogInput::FrontTight(tight).into());
+    /// Reports changes in memtable pressure. Admission stops early enough that requests in flight still fit.
+    fn report_memtable_pressure(&mut self, out: &mut Vec<StageOutput>) {
+        let is_memtable_tight = self.store.front_room() < self.config.checkpoint.memtable_free_bytes_min;
+        if is_memtable_tight != self.is_memtable_tight {
+            self.is_memtable_tight = is_memtable_tight;
+            out.push(LogInput::MemtablePressure(is_memtable_tight).into());
         }
     }
 
-    // ---- what only a leader does ----
+    // ---- leader-only work ----
 
     fn lead(&mut self, term: Term) {
         if planted!(KeepLeaseClock)
@@ -385,165 +393,167 @@ impl ApplyStage {
             leading.term = term;
             return;
         }
-        self.leading = Some(Leading { term, has_begun: false, of_models: LeaderStates::default() });
-        self.tell_leaders();
+        self.leading = Some(LeaderTerm { term, has_applied_entry: false, model_leaders: LeaderStates::default() });
+        self.notify_model_leaders();
     }
 
-    /// The models hear how far the cluster's time is, from the first entry of the led term on.
-    fn tell_leaders(&mut self) {
+    /// Reports the current cluster time to the models' leader state, once the first entry of the led term is
+    /// applied.
+    fn notify_model_leaders(&mut self) {
         if let Some(leading) = &mut self.leading
             && leading.term == self.term
         {
-            leading.has_begun = true;
-            leading.of_models.on_log_applied(&self.store, self.snapshot_meta.cluster_time, self.now);
+            leading.has_applied_entry = true;
+            leading.model_leaders.on_log_applied(&self.store, self.snapshot_meta.cluster_time, self.now);
         }
     }
 
-    fn answer_questions(&mut self, out: &mut Vec<Output>) {
-        let Some(leading) = self.leading.as_mut().filter(|leading| leading.has_begun) else { return };
-        let mut answers = Vec::new();
-        while let Some(first) = self.asked.first_entry().filter(|first| *first.key() <= self.applied) {
-            for Asked { asker, question } in first.remove() {
-                let Some(answer) = leading.of_models.query(asker, question, self.now) else { continue };
-                self.tally.answered(question, answer);
-                answers.push((asker, answer));
+    fn serve_queries(&mut self, out: &mut Vec<StageOutput>) {
+        let Some(leading) = self.leading.as_mut().filter(|leading| leading.has_applied_entry) else { return };
+        let mut responses = Vec::new();
+        while let Some(first) = self.queries.first_entry().filter(|first| *first.key() <= self.applied) {
+            for LeaderQuery { origin, query } in first.remove() {
+                let Some(result) = leading.model_leaders.query(origin, query, self.now) else { continue };
+                self.counters.count_query(query, result);
+                responses.push((origin, result));
             }
         }
-        out.extend(to_askers(self.config.identity, self.config.start, answers));
+        out.extend(route_query_results(self.config.identity, self.config.start, responses));
     }
 
-    fn expire(&mut self, out: &mut Vec<Output>) {
-        let Some(Leading { term, of_models, .. }) = &mut self.leading else { return };
-        while let Some((model, command)) = of_models.next_due_command(&self.models, *term, self.now, self.wall) {
+    fn expire(&mut self, out: &mut Vec<StageOutput>) {
+        let Some(LeaderTerm { term, model_leaders, .. }) = &mut self.leading else { return };
+        while let Some((model, command)) = model_leaders.next_due_command(&self.models, *term, self.now, self.wall) {
             out.push(LogInput::Expire { term: *term, model, command }.into());
         }
     }
 
-    fn read(&mut self, seqs: Vec<u64>, index: LogIndex, out: &mut Vec<Output>) {
+    fn read(&mut self, seqs: Vec<u64>, index: LogIndex, out: &mut Vec<StageOutput>) {
         if index <= self.applied || planted!(ReadBeforeApply) {
-            out.extend(may_read(seqs, self.applied));
+            out.extend(read_responses(seqs, self.applied));
         } else {
             self.reads.entry(index).or_default().extend(seqs);
         }
     }
 
-    /// Reads that waited for what is visible now.
-    fn answer_reads(&mut self, out: &mut Vec<Output>) {
+    /// Completes the reads whose index has become visible.
+    fn complete_reads(&mut self, out: &mut Vec<StageOutput>) {
         while let Some(first) = self.reads.first_entry().filter(|first| *first.key() <= self.applied) {
-            out.extend(may_read(first.remove(), self.applied));
+            out.extend(read_responses(first.remove(), self.applied));
         }
     }
 
     // ---- applying ----
 
-    fn apply_some(&mut self, effort: Effort, out: &mut Vec<Output>) -> Result<(), String> {
+    fn apply_some(&mut self, effort: WorkBudget, out: &mut Vec<StageOutput>) -> Result<(), String> {
         let before = self.applied;
         let pin = Arc::new(self.store.pin());
-        let mut answers = Vec::new();
-        let (mut needed, mut whole) = (Vec::new(), None);
+        let mut responses = Vec::new();
+        let (mut needed, mut staged_command) = (Vec::new(), None);
         {
             let store = self.store.clone();
             let mut tables = store.write();
-            for _ in 0..COMMANDS_PER_HOLD_MAX {
+            for _ in 0..COMMANDS_PER_LOCK_MAX {
                 if self.running.is_none() {
                     let Some(committed) = self.entries.pop_front() else { break };
-                    self.running = Some(Running::start(committed)?);
+                    self.running = Some(RunningEntry::start(committed)?);
                     tables.begin(self.applied.next());
                 }
-                if effort == Effort::Brief && self.running.as_ref().is_some_and(Running::is_staged) {
+                if effort == WorkBudget::Brief && self.running.as_ref().is_some_and(RunningEntry::is_staged) {
                     break;
                 }
                 match self.advance(&mut tables)? {
-                    ApplyStep::Done(Some(Reply::Model(ModelReply::Staged(staged::StagedResult::Assembled(found))))) => {
-                        whole = Some(found);
+                    ApplyStep::Done(Some(ProposalResult::Model(ModelReply::Staged(staged::StagedResult::Assembled(assembled))))) => {
+                        staged_command = Some(assembled);
                         break;
                     }
                     ApplyStep::Done(reply) => {
-                        self.finish(reply, &pin, &mut answers);
+                        self.finish(reply, &pin, &mut responses);
                         if self.applied.0.is_multiple_of(COMPARE_EVERY) {
-                            let hash = hash_of(self.config.kinds, &tables, self.snapshot_meta.chain);
+                            let hash = state_hash(self.config.kinds, &tables, self.snapshot_meta.chain);
                             out.push(LogInput::Hashed { index: self.applied, hash }.into());
                         }
                     }
                     ApplyStep::More => break,
                     ApplyStep::NeedBodies(locations) => {
-                        assert!(!locations.is_empty(), "a command that waits says for what");
+                        assert!(!locations.is_empty(), "a waiting command must name the bodies that it needs");
                         needed = locations;
                         break;
                     }
                 }
             }
         }
-        // Else the command asks again, having changed nothing.
-        if effort == Effort::Any {
+        // In a brief iteration nothing is loaded. The command has changed nothing, and requests the bodies
+        // again later.
+        if effort == WorkBudget::Unlimited {
             self.load(&needed, out)?;
         }
-        if let Some(whole) = whole {
-            // Without the lock: it may be long.
-            self.running.as_mut().expect("a running command").goes_on_as(whole)?;
+        if let Some(staged_command) = staged_command {
+            // The staged command may be large, so decode it without holding the lock.
+            self.running.as_mut().expect("a command is running").continue_as_staged(staged_command)?;
         }
         if self.applied == before {
             return Ok(());
         }
-        if planted!(AnswerBeforeVisible) {
-            out.append(&mut answers);
+        if planted!(RespondBeforeVisible) {
+            out.append(&mut responses);
         }
         out.push(Effect::Visible(self.visible()).into());
-        out.append(&mut answers);
-        self.answer_reads(out);
+        out.append(&mut responses);
+        self.complete_reads(out);
         out.push(LogInput::Applied { index: self.applied }.into());
-        self.tell_leaders();
-        self.answer_questions(out);
+        self.notify_model_leaders();
+        self.serve_queries(out);
         Ok(())
     }
 
-    fn advance(&mut self, tables: &mut quorate_store::Tables) -> Result<ApplyStep<Option<Reply>>, String> {
-        let running = self.running.as_mut().expect("a running command");
+    fn advance(&mut self, tables: &mut quorate_store::Tables) -> Result<ApplyStep<Option<ProposalResult>>, String> {
+        let running = self.running.as_mut().expect("a command is running");
         let Some(envelope) = &running.envelope else { return Ok(ApplyStep::Done(None)) };
         let Some(command) = &running.command else {
-            let verdict = running.committed.verdict.as_ref().expect("a membership request was judged");
-            self.snapshot_meta.members = verdict.members.clone();
-            self.snapshot_meta.membership = verdict.membership.clone();
-            return Ok(ApplyStep::Done(Some(Reply::Members(verdict.members.to_vec()))));
+            let decision = running.committed.decision.as_ref().expect("the log loop decided the membership request");
+            self.snapshot_meta.members = decision.members.clone();
+            self.snapshot_meta.membership = decision.membership.clone();
+            return Ok(ApplyStep::Done(Some(ProposalResult::Members(decision.members.to_vec()))));
         };
-        let stamps = EntryTimestamps {
+        let timestamps = EntryTimestamps {
             index: running.committed.entry.index,
             term: running.committed.entry.term,
             cluster_time: envelope.cluster_time,
             wall_time: envelope.wall_time,
         };
         let differs = planted!(ApplyDifferently) && self.config.identity.member == MemberId(2);
-        let step = self.models.apply(tables, command, &stamps, &mut running.cursor);
+        let step = self.models.apply(tables, command, &timestamps, &mut running.cursor);
         if (planted!(ApplyTwice) || differs)
             && matches!(step, ApplyStep::Done(_))
-            && stamps.index.0.is_multiple_of(64)
+            && timestamps.index.0.is_multiple_of(64)
         {
             let mut again = ApplyCursor { loaded: running.cursor.loaded.clone(), ..ApplyCursor::default() };
-            self.models.apply(tables, command, &stamps, &mut again);
+            self.models.apply(tables, command, &timestamps, &mut again);
         }
         if let ApplyStep::Done(reply) = &step {
             self.models.publish(reply);
         }
-        Ok(step.map(|reply| Some(Reply::Model(reply))))
+        Ok(step.map(|reply| Some(ProposalResult::Model(reply))))
     }
 
-    fn finish(&mut self, reply: Option<Reply>, pin: &Arc<Pin>, answers: &mut Vec<Output>) {
-        let Running { committed, envelope, command, .. } = self.running.take().expect("a running command");
+    fn finish(&mut self, reply: Option<ProposalResult>, pin: &Arc<Pin>, responses: &mut Vec<StageOutput>) {
+        let RunningEntry { committed, envelope, command, .. } = self.running.take().expect("a command is running");
         let entry = &committed.entry;
-        assert_eq!(entry.index, self.applied.next(), "entries are applied without a gap");
+        assert_eq!(entry.index, self.applied.next(), "entries must be applied without gaps");
         self.applied = entry.index;
         self.term = entry.term;
         self.bytes_since_background += entry.data.len();
-        self.uncut_bytes += entry.data.len() as u64;
-        self.snapshot_meta.chain = chained(self.snapshot_meta.chain, &entry.data);
+        self.bytes_since_checkpoint += entry.data.len() as u64;
+        self.snapshot_meta.chain = extend_chain(self.snapshot_meta.chain, &entry.data);
         let Some(envelope) = envelope else { return };
         self.snapshot_meta.cluster_time = self.snapshot_meta.cluster_time.max(envelope.cluster_time);
         self.snapshot_meta.wall_time = self.snapshot_meta.wall_time.max(envelope.wall_time);
-        if let (Some(command), Some(Reply::Model(reply))) = (&command, &reply) {
-            self.tally.count(command, reply);
-            if let Some(Leading { term, of_models, .. }) = &mut self.leading {
-                let decided = of_models.on_command_applied(command, reply, (*term, envelope.cluster_time), self.now);
-                answers.extend(to_askers(self.config.identity, self.config.start, decided));
+        if let (Some(command), Some(ProposalResult::Model(reply))) = (&command, &reply) {
+            self.counters.count(command, reply);
+            if let Some(LeaderTerm { term, model_leaders, .. }) = &mut self.leading {
+                let decided = model_leaders.on_command_applied(command, reply, (*term, envelope.cluster_time), self.now);
+                responses.extend(route_query_results(self.config.identity, self.config.start, decided));
             }
         }
         let RequestOrigin { member, start, seq } = envelope.origin;
@@ -551,81 +561,81 @@ impl ApplyStage {
             && start == self.config.start
             && let Some(reply) = reply
         {
-            let refusal = committed.verdict.and_then(|verdict| verdict.outcome.err());
-            let outcome = match refusal {
-                Some(reason) => Err(RequestError::Refused { reason }),
-                None => Ok(Applied { index: self.applied, term: self.term, reply, pin: pin.clone() }),
+            let rejection = committed.decision.and_then(|decision| decision.outcome.err());
+            let outcome = match rejection {
+                Some(reason) => Err(RequestError::Rejected { reason }),
+                None => Ok(AppliedResult { index: self.applied, term: self.term, reply, pin: pin.clone() }),
             };
-            answers.push(Effect::Answer { seq, outcome }.into());
+            responses.push(Effect::Respond { seq, outcome }.into());
         }
     }
 
-    /// Reads the bodies that the running command asked for. Damaged ones are mended first, where a peer has them; then
-    /// the command asks anew, for what it needs lies elsewhere.
-    fn load(&mut self, needed: &[Location], out: &mut Vec<Output>) -> Result<(), String> {
-        let mut damaged = BTreeSet::new();
+    /// Loads the bodies that the running command requested. Corrupt ones are first repaired from a peer. The
+    /// command then requests them again, because a repair changes their location.
+    fn load(&mut self, needed: &[Location], out: &mut Vec<StageOutput>) -> Result<(), String> {
+        let mut corrupt = BTreeSet::new();
         for &at in needed {
-            let running = self.running.as_mut().expect("a running command");
+            let running = self.running.as_mut().expect("a command is running");
             match self.store.load(at) {
                 Ok(body) => {
                     running.cursor.loaded.insert(at, body);
                 }
-                Err(BodyError::Corrupt { .. }) if running.mended < MEND_TIMES_MAX => {
-                    damaged.insert(at);
+                Err(BodyError::Corrupt { .. }) if running.repair_waits < REPAIR_WAITS_MAX => {
+                    corrupt.insert(at);
                 }
-                Err(error) => return Err(self.needs_unreadable(&error)),
+                Err(error) => return Err(self.unreadable_record_error(&error)),
             }
         }
-        if damaged.is_empty() {
+        if corrupt.is_empty() {
             return Ok(());
         }
-        self.running.as_mut().expect("a running command").mended += 1;
-        out.extend(damaged.iter().map(|&at| Output::Hand(Input::Transfer(TransferInput::Mend(at)))));
-        let (until, again) = (self.now.plus(MEND_NANOS_MAX), self.now.plus(MEND_AGAIN_NANOS));
-        self.mending = Some(Mending { left: damaged, lost: None, until, again });
+        self.running.as_mut().expect("a command is running").repair_waits += 1;
+        out.extend(corrupt.iter().map(|&at| StageOutput::ToStage(StageInput::Transfer(TransferInput::Repair(at)))));
+        let (deadline, next_retry) = (self.now.plus(REPAIR_TIMEOUT_NANOS), self.now.plus(REPAIR_RETRY_NANOS));
+        self.repair_wait = Some(RepairWait { remaining: corrupt, lost: None, deadline, next_retry });
         Ok(())
     }
 
-    fn needs_unreadable(&self, why: &dyn std::fmt::Display) -> String {
+    fn unreadable_record_error(&self, reason: &dyn std::fmt::Display) -> String {
         let index = self.applied.next();
-        format!("log entry {index} needs a record that can't be read or mended: {why}")
+        format!("log entry {index} needs a record that cannot be read or repaired: {reason}")
     }
 
-    /// A damaged record was mended, or is lost: a command that waits for it goes on at once.
-    fn mended(&mut self, at: Location, outcome: Mended) {
-        let Some(mending) = &mut self.mending else { return };
+    /// Records the outcome of a repair. A command that was waiting for it continues, or fails, immediately.
+    fn on_repaired(&mut self, at: Location, outcome: RepairOutcome) {
+        let Some(repair_wait) = &mut self.repair_wait else { return };
         match outcome {
-            Mended::Busy => {}
-            Mended::Done => {
-                mending.left.remove(&at);
+            RepairOutcome::Busy => {}
+            RepairOutcome::Done => {
+                repair_wait.remaining.remove(&at);
             }
-            Mended::Lost if mending.left.contains(&at) => mending.lost = Some(at),
-            Mended::Lost => {}
+            RepairOutcome::Lost if repair_wait.remaining.contains(&at) => repair_wait.lost = Some(at),
+            RepairOutcome::Lost => {}
         }
-        if mending.left.is_empty() {
-            self.mending = None;
+        if repair_wait.remaining.is_empty() {
+            self.repair_wait = None;
         }
     }
 
-    /// True while the running command waits for damaged records. Fails where one is lost.
-    fn waits_for_mending(&mut self, out: &mut Vec<Output>) -> bool {
-        let Some(mending) = &mut self.mending else { return false };
-        if self.now >= mending.until {
-            mending.lost = mending.lost.or(mending.left.first().copied());
+    /// Returns whether the running command is waiting for repairs. Fails the stage if a record is lost.
+    fn is_waiting_for_repair(&mut self, out: &mut Vec<StageOutput>) -> bool {
+        let Some(repair_wait) = &mut self.repair_wait else { return false };
+        if self.now >= repair_wait.deadline {
+            repair_wait.lost = repair_wait.lost.or(repair_wait.remaining.first().copied());
         }
-        if let Some(at) = mending.lost {
-            let why = format!("segment {:08x} at offset {}: no other member has it", at.segment, at.offset);
-            self.fail(self.needs_unreadable(&why), out);
-        } else if self.now >= mending.again {
-            mending.again = self.now.plus(MEND_AGAIN_NANOS);
-            out.extend(mending.left.iter().map(|&at| Output::Hand(Input::Transfer(TransferInput::Mend(at)))));
+        if let Some(at) = repair_wait.lost {
+            let reason = format!("segment {:08x} at offset {}: no other member has it", at.segment, at.offset);
+            self.fail(self.unreadable_record_error(&reason), out);
+        } else if self.now >= repair_wait.next_retry {
+            repair_wait.next_retry = self.now.plus(REPAIR_RETRY_NANOS);
+            out.extend(repair_wait.remaining.iter().map(|&at| StageOutput::ToStage(StageInput::Transfer(TransferInput::Repair(at)))));
         }
         true
     }
 
     // ---- checkpoints and snapshots ----
 
-    fn cut_checkpoint(&mut self, out: &mut Vec<Output>) {
+    fn start_checkpoint_if_due(&mut self, out: &mut Vec<StageOutput>) {
         if self.failed
             || self.checkpoint_in_flight
             || self.running.is_some()
@@ -633,89 +643,91 @@ impl ApplyStage {
         {
             return;
         }
-        let due = self.checkpoint_wanted
+        let due = self.checkpoint_requested
             || self.applied.0 - self.checkpointed.0 >= self.config.checkpoint.entries
-            || self.uncut_bytes >= self.config.checkpoint.log_bytes
-            || self.store.front_bytes() >= self.config.checkpoint.front_bytes;
+            || self.bytes_since_checkpoint >= self.config.checkpoint.log_bytes
+            || self.store.front_bytes() >= self.config.checkpoint.memtable_bytes;
         if !due {
             return;
         }
-        let point = SnapshotPoint { index: self.applied, term: self.term };
+        let point = SnapshotId { index: self.applied, term: self.term };
         let meta = CheckpointMeta {
             applied_index: point.index,
             applied_term: point.term,
             metadata: self.snapshot_meta.encode(),
         };
         let Some(frozen) = self.store.write().freeze(meta) else { return };
-        self.checkpoint_wanted = false;
+        self.checkpoint_requested = false;
         self.checkpoint_in_flight = true;
-        self.uncut_bytes = 0;
+        self.bytes_since_checkpoint = 0;
         out.push(CheckpointInput { frozen, point, membership: self.snapshot_meta.membership.clone() }.into());
     }
 
-    fn install(&mut self, point: SnapshotPoint, generation: u64, out: &mut Vec<Output>) {
-        assert!(self.running.is_none() && self.entries.is_empty(), "a snapshot comes between commands");
-        assert!(point.index > self.applied, "a snapshot takes nothing back");
+    fn install(&mut self, point: SnapshotId, generation: u64, out: &mut Vec<StageOutput>) {
+        assert!(self.running.is_none() && self.entries.is_empty(), "a snapshot must be installed between commands");
+        assert!(point.index > self.applied, "a snapshot must be ahead of the applied index");
         match self.switch_to(point, generation) {
             Ok(snapshot_meta) => self.snapshot_meta = snapshot_meta,
-            Err(reason) => return self.fail(format!("a snapshot can't be installed: {reason}"), out),
+            Err(reason) => return self.fail(format!("cannot install the snapshot: {reason}"), out),
         }
         self.models = Models::open(&self.store.read(), self.models.feeds());
         self.applied = point.index;
         self.term = point.term;
         self.checkpointed = point.index;
-        self.uncut_bytes = 0;
+        self.bytes_since_checkpoint = 0;
         self.checkpoint_in_flight = false;
         out.push(Effect::Visible(self.visible()).into());
-        let stamps = (self.snapshot_meta.cluster_time, self.snapshot_meta.wall_time);
-        let filled = filled_tables(&self.store.read());
+        let timestamps = (self.snapshot_meta.cluster_time, self.snapshot_meta.wall_time);
+        let filled = non_empty_tables(&self.store.read());
         out.push(
-            LogInput::Installed { point, members: self.snapshot_meta.members.clone(), stamps, filled }.into(),
+            LogInput::Installed { point, members: self.snapshot_meta.members.clone(), timestamps, non_empty_tables: filled }.into(),
         );
-        self.answer_reads(out);
+        self.complete_reads(out);
     }
 
-    fn switch_to(&self, point: SnapshotPoint, generation: u64) -> Result<SnapshotMeta, String> {
+    fn switch_to(&self, point: SnapshotId, generation: u64) -> Result<SnapshotMeta, String> {
         let meta = self.store.replace_with(generation).map_err(|error| error.to_string())?.meta;
         let snapshot_meta = SnapshotMeta::decode(&meta.metadata).map_err(|error| error.to_string())?;
         if meta.applied_index != point.index || meta.applied_term != point.term {
-            return Err(format!("the snapshot stands for index {}, not {}", meta.applied_index, point.index));
+            return Err(format!("the snapshot has index {}, but {} was expected", meta.applied_index, point.index));
         }
         Ok(snapshot_meta)
     }
 }
 
-/// What the tables hold, and every command that made them: equal members have equal hashes at equal indexes.
-fn hash_of(kinds: Kinds, tables: &Tables, chain: u64) -> u64 {
-    kinds.table_hashes(tables).fold(chain, |hash, of_table| {
-        (hash ^ of_table as u64 ^ (of_table >> 64) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(31)
+/// Returns a hash of the tables and of all commands applied so far. Members that have not diverged have equal
+/// hashes at equal indexes.
+fn state_hash(kinds: CommandKinds, tables: &Tables, chain: u64) -> u64 {
+    kinds.table_hashes(tables).fold(chain, |hash, table_hash| {
+        (hash ^ table_hash as u64 ^ (table_hash >> 64) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(31)
     })
 }
 
-fn may_read(seqs: Vec<u64>, index: LogIndex) -> impl Iterator<Item = Output> {
-    seqs.into_iter().map(move |seq| Effect::AnswerRead { seq, outcome: Ok(index) }.into())
+fn read_responses(seqs: Vec<u64>, index: LogIndex) -> impl Iterator<Item = StageOutput> {
+    seqs.into_iter().map(move |seq| Effect::RespondRead { seq, outcome: Ok(index) }.into())
 }
 
-/// Answers on their way to the clients, or to the members that asked for their clients: one frame for each member.
-fn to_askers(identity: MemberIdentity, start: u64, answers: Vec<(RequestOrigin, QueryResult)>) -> impl Iterator<Item = Output> {
+/// Routes query results to local clients, or to the members that forwarded the queries, with one frame per
+/// member.
+fn route_query_results(identity: MemberIdentity, start: u64, responses: Vec<(RequestOrigin, QueryResult)>) -> impl Iterator<Item = StageOutput> {
     let mut own = Vec::new();
     let mut others: BTreeMap<(MemberId, u64), Vec<_>> = BTreeMap::new();
-    for (RequestOrigin { member, start: asker_start, seq }, answer) in answers {
-        if member == identity.member && asker_start == start {
-            own.push(Effect::AnswerQuestion { seq, outcome: Ok(answer) }.into());
+    for (RequestOrigin { member, start: origin_start, seq }, result) in responses {
+        if member == identity.member && origin_start == start {
+            own.push(Effect::RespondQuery { seq, outcome: Ok(result) }.into());
         } else {
-            others.entry((member, asker_start)).or_default().push((seq, answer));
+            others.entry((member, origin_start)).or_default().push((seq, result));
         }
     }
-    let sent = others.into_iter().map(|((to, start), answers)| {
-        let frame = Frame::Answers { start, answers }.encode();
-        Output::Out(Effect::Send { to, lane: Lane::Control, frame })
+    let sent = others.into_iter().map(|((to, start), responses)| {
+        let frame = Frame::QueryResults { start, results: responses }.encode();
+        StageOutput::Effect(Effect::Send { to, priority: Priority::Control, frame })
     });
     own.into_iter().chain(sent)
 }
 
-/// A running hash over all commands ever applied: equal logs have equal hashes.
-fn chained(chain: u64, data: &[u8]) -> u64 {
+/// Extends the running hash of all applied commands. Equal logs have equal hashes.
+fn extend_chain(chain: u64, data: &[u8]) -> u64 {
     let low = crc32c::crc32c_append(chain as u32, data);
     let high = crc32c::crc32c_append((chain >> 32) as u32 ^ data.len() as u32, data);
     (u64::from(high) << 32 | u64::from(low)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)

@@ -1,4 +1,5 @@
-//! Commands whose records are damaged: they wait until those are mended, all of them. And what the stage tells others.
+//! Tests of the apply stage: commands wait until all their corrupt records are repaired, and the stage
+//! produces the right outputs.
 
 use std::sync::Arc;
 
@@ -14,20 +15,20 @@ use quorate_models::{QueryResult, ChangeFeeds, ModelId, Query};
 use quorate_store::{Location, StoreConfig, Unpaced};
 
 use super::reserve::no_reserve;
-use super::tests::{at, config, founding};
-use super::{Asked, CheckpointStage, Committed, Mended};
+use super::tests::{at, config, bootstrap_spec};
+use super::{LeaderQuery, CheckpointStage, CommittedEntry, RepairOutcome};
 use crate::envelope::Envelope;
-use crate::frame::{Frame, Lane};
-use crate::opening::{OpenConfig, Stages, open};
-use crate::pipeline::{ApplyInput, CheckpointInput, Effect, Input, LogInput, Output, TransferInput};
+use crate::frame::{Frame, Priority};
+use crate::opening::{OpenConfig, ReplicaStages, open};
+use crate::pipeline::{ApplyInput, CheckpointInput, Effect, StageInput, LogInput, StageOutput, TransferInput};
 
-/// A member with two values, both on disk alone.
-struct Subject {
+/// A member with two values that exist only on disk.
+struct ApplyFixture {
     disk: MemoryDisk,
-    stages: Stages,
+    stages: ReplicaStages,
 }
 
-fn entry(index: u64, command: &Command) -> Committed {
+fn entry(index: u64, command: &Command) -> CommittedEntry {
     let envelope = Envelope {
         model: ModelId::KEYS,
         origin: RequestOrigin::default(),
@@ -37,7 +38,7 @@ fn entry(index: u64, command: &Command) -> Committed {
     };
     let data = envelope.encode();
     let entry = Entry { index: LogIndex(index), term: Term(1), kind: EntryKind::Command, data };
-    Committed { entry, verdict: None }
+    CommittedEntry { entry, decision: None }
 }
 
 fn put(key: &'static str) -> Command {
@@ -51,7 +52,7 @@ fn put(key: &'static str) -> Command {
     })
 }
 
-/// Compares both values.
+/// Returns a transaction that compares both values.
 fn compare_both() -> Command {
     let compare = |key: &'static str| Compare {
         key: Bytes::from_static(key.as_bytes()),
@@ -62,26 +63,26 @@ fn compare_both() -> Command {
     Command::Txn(Txn { compare: vec![compare("a"), compare("b")], success: Vec::new(), failure: Vec::new() })
 }
 
-impl Subject {
+impl ApplyFixture {
     fn new() -> Self {
         let disk = MemoryDisk::new();
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let store = StoreConfig { body_cache_bytes: 0, ..StoreConfig::default() };
         let config = OpenConfig { store, ..config() };
         let stages =
-            open(&shared, &shared, config, Some(&founding(3)), ChangeFeeds::new(0), at(0)).expect("an open");
-        let mut subject = Self { disk, stages };
-        subject.apply(vec![entry(2, &put("a")), entry(3, &put("b"))]);
-        subject.checkpoint();
-        subject
+            open(&shared, &shared, config, Some(&bootstrap_spec(3)), ChangeFeeds::new(0), at(0)).expect("the member opens");
+        let mut fixture = Self { disk, stages };
+        fixture.apply(vec![entry(2, &put("a")), entry(3, &put("b"))]);
+        fixture.checkpoint();
+        fixture
     }
 
-    fn apply(&mut self, entries: Vec<Committed>) -> Vec<Output> {
+    fn apply(&mut self, entries: Vec<CommittedEntry>) -> Vec<StageOutput> {
         self.stages.apply.step(ApplyInput::Entries(entries));
         self.work(0)
     }
 
-    fn work(&mut self, now: u64) -> Vec<Output> {
+    fn work(&mut self, now: u64) -> Vec<StageOutput> {
         let mut out = self.stages.apply.work(at(now));
         while self.stages.apply.has_work() {
             out.extend(self.stages.apply.work(at(now)));
@@ -92,55 +93,55 @@ impl Subject {
     fn checkpoint(&mut self) {
         self.stages.apply.step(ApplyInput::CheckpointNow);
         for output in self.work(0) {
-            if let Output::Hand(Input::Checkpoint(CheckpointInput { frozen, point, membership })) = output {
+            if let StageOutput::ToStage(StageInput::Checkpoint(CheckpointInput { frozen, point, membership })) = output {
                 let mut stage = CheckpointStage::new(self.stages.store.clone(), no_reserve(), no_reserve());
-                let mut told = Vec::new();
-                stage.step(CheckpointInput { frozen, point, membership }, &mut Unpaced, &mut told);
-                let [Output::Hand(Input::Apply(done @ ApplyInput::CheckpointDone(Some(_)))), ..] =
-                    &mut told[..]
+                let mut outputs = Vec::new();
+                stage.step(CheckpointInput { frozen, point, membership }, &mut Unpaced, &mut outputs);
+                let [StageOutput::ToStage(StageInput::Apply(done @ ApplyInput::CheckpointDone(Some(_)))), ..] =
+                    &mut outputs[..]
                 else {
-                    panic!("{told:?}")
+                    panic!("{outputs:?}")
                 };
                 self.stages.apply.step(std::mem::replace(done, ApplyInput::CheckpointNow));
             }
         }
     }
 
-    fn damage(&self, key: &str) -> Location {
+    fn corrupt(&self, key: &str) -> Location {
         let store = &self.stages.store;
-        let at = store.read().get(KEYS, key.as_bytes()).and_then(|entry| entry.body).expect("a value");
+        let at = store.read().get(KEYS, key.as_bytes()).and_then(|entry| entry.body).expect("the key has a value");
         let path = format!("{}/segment-{:08x}", quorate_store::generation_folder(1), at.segment);
-        let file = self.disk.open(&path, OpenMode::default()).expect("the segment");
+        let file = self.disk.open(&path, OpenMode::default()).expect("the segment exists");
         let (mut byte, offset) = ([0], u64::from(at.offset) + 100);
-        file.read_at(&mut byte, offset).expect("a byte");
-        file.write_at(&[byte[0] ^ 1], offset).expect("a byte");
+        file.read_at(&mut byte, offset).expect("the byte can be read");
+        file.write_at(&[byte[0] ^ 1], offset).expect("the byte can be written");
         at
     }
 
-    fn mend_from(&mut self, peer: &Self, key: &str, place: Location) {
-        let good = peer.stages.store.record(KEYS, key.as_bytes(), None).expect("a read").expect("a record");
-        let mended = self.stages.store.mend(KEYS, key.as_bytes(), place, &good).expect("it fits");
-        assert!(mended.is_some());
-        self.stages.apply.step(ApplyInput::Mended(place, Mended::Done));
+    fn repair_from(&mut self, peer: &Self, key: &str, location: Location) {
+        let copy = peer.stages.store.record(KEYS, key.as_bytes(), None).expect("the read succeeds").expect("the peer has the record");
+        let repaired = self.stages.store.mend(KEYS, key.as_bytes(), location, &copy).expect("the copy matches");
+        assert!(repaired.is_some());
+        self.stages.apply.step(ApplyInput::Repaired(location, RepairOutcome::Done));
     }
 }
 
-fn to_mend(outputs: &[Output]) -> Vec<Location> {
-    let place = |output: &Output| match output {
-        Output::Hand(Input::Transfer(TransferInput::Mend(at))) => Some(*at),
+fn repair_requests(outputs: &[StageOutput]) -> Vec<Location> {
+    let location = |output: &StageOutput| match output {
+        StageOutput::ToStage(StageInput::Transfer(TransferInput::Repair(at))) => Some(*at),
         _ => None,
     };
-    outputs.iter().filter_map(place).collect()
+    outputs.iter().filter_map(location).collect()
 }
 
-fn failed(outputs: &[Output]) -> bool {
-    outputs.iter().any(|output| matches!(output, Output::Hand(Input::Log(LogInput::Failed { .. }))))
+fn failed(outputs: &[StageOutput]) -> bool {
+    outputs.iter().any(|output| matches!(output, StageOutput::ToStage(StageInput::Log(LogInput::Failed { .. }))))
 }
 
 #[test]
 fn brief_work_waits_neither_for_readers_nor_for_the_disk() {
-    let mut subject = Subject::new();
-    let Stages { apply, store, .. } = &mut subject.stages;
+    let mut fixture = ApplyFixture::new();
+    let ReplicaStages { apply, store, .. } = &mut fixture.stages;
     apply.step(ApplyInput::Entries(vec![
         entry(4, &put("c")),
         entry(5, &compare_both()),
@@ -150,66 +151,66 @@ fn brief_work_waits_neither_for_readers_nor_for_the_disk() {
     assert!(!apply.has_brief_work());
     drop(reader);
     assert!(apply.has_brief_work());
-    // A read of the disk would find this.
-    let damaged = subject.damage("a");
-    let apply = &mut subject.stages.apply;
-    assert_eq!(to_mend(&apply.work_briefly(at(0))), []);
+    // Any disk read would detect this corruption.
+    let corrupt_location = fixture.corrupt("a");
+    let apply = &mut fixture.stages.apply;
+    assert_eq!(repair_requests(&apply.work_briefly(at(0))), []);
     assert_eq!(apply.applied_index(), LogIndex(4));
     assert!(apply.has_work() && !apply.has_brief_work());
-    assert_eq!(to_mend(&subject.work(0)), [damaged]);
+    assert_eq!(repair_requests(&fixture.work(0)), [corrupt_location]);
 }
 
 #[test]
-fn a_command_waits_until_all_of_its_damaged_records_are_mended() {
-    let (mut subject, peer) = (Subject::new(), Subject::new());
-    let (a, b) = (subject.damage("a"), subject.damage("b"));
-    let outputs = subject.apply(vec![entry(4, &compare_both())]);
-    assert_eq!(to_mend(&outputs), [a, b]);
-    assert!(!failed(&outputs) && !subject.stages.apply.has_work());
-    subject.mend_from(&peer, "b", b);
-    assert_eq!(to_mend(&subject.work(1)), []);
-    assert_eq!(subject.stages.apply.applied_index(), LogIndex(3), "one of them is damaged still");
-    subject.mend_from(&peer, "a", a);
-    let outputs = subject.work(2);
+fn command_waits_until_all_corrupt_records_are_repaired() {
+    let (mut fixture, peer) = (ApplyFixture::new(), ApplyFixture::new());
+    let (a, b) = (fixture.corrupt("a"), fixture.corrupt("b"));
+    let outputs = fixture.apply(vec![entry(4, &compare_both())]);
+    assert_eq!(repair_requests(&outputs), [a, b]);
+    assert!(!failed(&outputs) && !fixture.stages.apply.has_work());
+    fixture.repair_from(&peer, "b", b);
+    assert_eq!(repair_requests(&fixture.work(1)), []);
+    assert_eq!(fixture.stages.apply.applied_index(), LogIndex(3), "one record is still corrupt");
+    fixture.repair_from(&peer, "a", a);
+    let outputs = fixture.work(2);
     assert!(!failed(&outputs), "{outputs:?}");
-    assert_eq!(subject.stages.apply.applied_index(), LogIndex(4));
+    assert_eq!(fixture.stages.apply.applied_index(), LogIndex(4));
 }
 
 #[test]
-fn a_record_that_is_damaged_after_the_first_was_mended_is_mended_too() {
-    let (mut subject, peer) = (Subject::new(), Subject::new());
-    let a = subject.damage("a");
-    assert_eq!(to_mend(&subject.apply(vec![entry(4, &compare_both())])), [a]);
-    let other = subject.damage("b");
-    subject.mend_from(&peer, "a", a);
-    let outputs = subject.work(1);
+fn record_corrupted_during_repair_is_repaired_too() {
+    let (mut fixture, peer) = (ApplyFixture::new(), ApplyFixture::new());
+    let a = fixture.corrupt("a");
+    assert_eq!(repair_requests(&fixture.apply(vec![entry(4, &compare_both())])), [a]);
+    let other = fixture.corrupt("b");
+    fixture.repair_from(&peer, "a", a);
+    let outputs = fixture.work(1);
     assert!(!failed(&outputs), "{outputs:?}");
-    // The second value was read before it was damaged, or is asked for now.
-    for place in to_mend(&outputs) {
-        assert_eq!(place, other);
-        subject.mend_from(&peer, "b", place);
+    // The second value was either read before it was corrupted, or is requested for repair here.
+    for location in repair_requests(&outputs) {
+        assert_eq!(location, other);
+        fixture.repair_from(&peer, "b", location);
     }
-    assert!(!failed(&subject.work(2)));
-    assert_eq!(subject.stages.apply.applied_index(), LogIndex(4));
+    assert!(!failed(&fixture.work(2)));
+    assert_eq!(fixture.stages.apply.applied_index(), LogIndex(4));
 }
 
 #[test]
-fn a_record_that_is_handed_over_in_vain_is_handed_over_again_and_a_lost_one_stops_the_member() {
-    let mut subject = Subject::new();
-    let a = subject.damage("a");
-    assert_eq!(to_mend(&subject.apply(vec![entry(4, &compare_both())])), [a]);
-    subject.stages.apply.step(ApplyInput::Mended(a, Mended::Busy));
-    let again = subject.stages.apply.next_work().expect("it wants to go on");
-    assert!(again > Monotonic(0));
-    assert_eq!(to_mend(&subject.stages.apply.work(at(again.0))), [a]);
-    subject.stages.apply.step(ApplyInput::Mended(a, Mended::Lost));
-    let outputs = subject.work(again.0);
+fn rejected_repair_is_retried_and_lost_record_stops_member() {
+    let mut fixture = ApplyFixture::new();
+    let a = fixture.corrupt("a");
+    assert_eq!(repair_requests(&fixture.apply(vec![entry(4, &compare_both())])), [a]);
+    fixture.stages.apply.step(ApplyInput::Repaired(a, RepairOutcome::Busy));
+    let next_retry = fixture.stages.apply.next_work().expect("a retry is scheduled");
+    assert!(next_retry > Monotonic(0));
+    assert_eq!(repair_requests(&fixture.stages.apply.work(at(next_retry.0))), [a]);
+    fixture.stages.apply.step(ApplyInput::Repaired(a, RepairOutcome::Lost));
+    let outputs = fixture.work(next_retry.0);
     assert!(failed(&outputs), "{outputs:?}");
-    assert_eq!(subject.stages.apply.applied_index(), LogIndex(3));
+    assert_eq!(fixture.stages.apply.applied_index(), LogIndex(3));
 }
 
-/// Writes its large value only where there is no key `a`.
-fn large_and_in_vain() -> Command {
+/// Returns a transaction that would write a large value only if key `a` did not exist.
+fn large_no_op_txn() -> Command {
     let absent = Compare {
         key: Bytes::from_static(b"a"),
         end: RangeEnd::Single,
@@ -222,37 +223,37 @@ fn large_and_in_vain() -> Command {
 }
 
 #[test]
-fn entries_that_change_nothing_make_a_checkpoint_too_so_that_their_log_can_go() {
-    let mut subject = Subject::new();
-    let is_cut = |outputs: &[Output]| {
-        outputs.iter().any(|output| matches!(output, Output::Hand(Input::Checkpoint(CheckpointInput { .. }))))
+fn no_op_entries_trigger_checkpoint_to_release_log() {
+    let mut fixture = ApplyFixture::new();
+    let has_checkpoint = |outputs: &[StageOutput]| {
+        outputs.iter().any(|output| matches!(output, StageOutput::ToStage(StageInput::Checkpoint(CheckpointInput { .. }))))
     };
     for index in 4..9 {
-        let outputs = subject.apply(vec![entry(index, &large_and_in_vain())]);
-        assert!(!is_cut(&outputs), "a mebibyte is not reached at index {index}");
+        let outputs = fixture.apply(vec![entry(index, &large_no_op_txn())]);
+        assert!(!has_checkpoint(&outputs), "the log has not reached 1 MiB at index {index}");
     }
-    assert!(is_cut(&subject.apply(vec![entry(9, &large_and_in_vain())])));
+    assert!(has_checkpoint(&fixture.apply(vec![entry(9, &large_no_op_txn())])));
 }
 
 #[test]
-fn what_a_member_asks_about_many_leases_is_answered_by_one_frame() {
-    let mut subject = Subject::new();
-    let asks = [7, 8, 9].map(|seq| Asked {
-        asker: RequestOrigin { member: MemberId(2), start: 5, seq },
-        question: Query::Keys(LeaseQuery { lease: 404, renew: true }),
+fn lease_queries_of_one_member_share_one_response_frame() {
+    let mut fixture = ApplyFixture::new();
+    let queries = [7, 8, 9].map(|seq| LeaderQuery {
+        origin: RequestOrigin { member: MemberId(2), start: 5, seq },
+        query: Query::Keys(LeaseQuery { lease: 404, renew: true }),
     });
-    subject.stages.apply.step(ApplyInput::Lead { term: Term(1) });
-    subject.stages.apply.step(ApplyInput::Questions {
-        asked: asks.into(),
+    fixture.stages.apply.step(ApplyInput::Lead { term: Term(1) });
+    fixture.stages.apply.step(ApplyInput::Queries {
+        queries: queries.into(),
         index: LogIndex(3),
         term: Term(1),
     });
-    let outputs = subject.work(0);
+    let outputs = fixture.work(0);
     let sent = outputs.iter().filter_map(|output| match output {
-        Output::Out(Effect::Send { to, lane: Lane::Control, frame }) => Some((*to, frame.clone())),
+        StageOutput::Effect(Effect::Send { to, priority: Priority::Control, frame }) => Some((*to, frame.clone())),
         _ => None,
     });
-    let answers = [7, 8, 9].map(|seq| (seq, QueryResult::Keys(LeaseStatus::NotFound))).to_vec();
-    let expected = Frame::Answers { start: 5, answers }.encode();
+    let results = [7, 8, 9].map(|seq| (seq, QueryResult::Keys(LeaseStatus::NotFound))).to_vec();
+    let expected = Frame::QueryResults { start: 5, results }.encode();
     assert_eq!(sent.collect::<Vec<_>>(), [(MemberId(2), expected)]);
 }

@@ -1,215 +1,229 @@
-//! What waits for a moment so that it may go with something else: a batch costs several times what a request in it does
-//! (`docs/decisions/0035-what-waits-for-a-batch.md`).
+//! Delays requests and messages briefly so that they can be batched. The fixed cost of a batch is several
+//! times that of a request in it (see `docs/decisions/0035-what-waits-for-a-batch.md`).
 //!
 //! Invariants:
 //!
-//! - Nothing here does more to a request or a message than a network may: delay it, or lose it.
-//! - A message waits for `linger_nanos` at most, a request for three times that. With 0 nothing waits.
-//! - A client that is alone does not wait, nor does a message that a client of its receiver waits for.
+//! - This module does nothing to a request or message that a network could not do: it only delays or drops.
+//! - A message waits for at most `linger_nanos`, and a request for at most three times that. With 0, nothing
+//!   waits.
+//! - A single client does not wait, and neither does a message that a client of its receiver is waiting for.
 
 use std::collections::BTreeMap;
 
 use quorate_consensus::{Message, MessageKind};
 use quorate_ids::{LogIndex, MemberId, Monotonic};
 
-/// Where writes wait for notices, one in so many is delayed.
+/// The limit on the backoff penalty. If writes depend on commit notices, one in this many is delayed.
 const PENALTY_MAX: u32 = 1024;
 
-/// A batch of so many requests does not wait for more: its fixed price is small beside theirs.
-const GATHERED_MAX: usize = 32;
-/// Nor does one of so many bytes wait at all.
+/// A batch with this many requests does not wait for more, because its fixed cost is already small in
+/// comparison.
+const BATCH_REQUESTS_MAX: usize = 32;
+/// A batch of this many bytes does not wait at all.
 const BATCH_BYTES: usize = 64 * 1024;
 
-/// The requests that were last proposed or forwarded. Later ones wait for them, as segments do by Nagle's rule (RFC 896); and
-/// then for the clients that have just been answered, who mostly ask again at once (group commit).
+/// Decides when to propose or forward the next batch of requests. Requests wait while the previous batch is
+/// in flight, as in Nagle's algorithm (RFC 896). They then wait briefly for the clients that just received
+/// responses, which usually send their next request immediately (group commit).
 #[derive(Debug, Default)]
-pub(crate) struct Flight {
+pub(crate) struct RequestBatcher {
     linger_nanos: u64,
-    /// When it left, and with how many.
-    away: Option<(Monotonic, usize)>,
-    /// One was back soon. Where peers are far or disks slow, waiting would cost more time than it spares.
-    is_near: bool,
-    /// Requests that came since it left, and their bytes.
+    /// The send time and request count of the batch in flight.
+    in_flight: Option<(Monotonic, usize)>,
+    /// Whether a batch has completed quickly. With distant peers or slow disks, waiting would cost more time
+    /// than it saves.
+    is_low_latency: bool,
+    /// The number of requests that arrived since the batch was sent. `waiting_bytes` is their size.
     waiting: usize,
     waiting_bytes: usize,
-    /// So many are expected to be waiting soon, and are waited for until then at most.
+    /// The number of requests expected to be waiting soon, and the deadline for them to arrive.
     expected: Option<(usize, Monotonic)>,
 }
 
-impl Flight {
+impl RequestBatcher {
     pub fn new(linger_nanos: u64) -> Self {
         Self { linger_nanos, ..Self::default() }
     }
 
-    pub fn came(&mut self, requests: usize, bytes: usize) {
+    pub fn add_waiting(&mut self, requests: usize, bytes: usize) {
         self.waiting += requests;
         self.waiting_bytes += bytes;
     }
 
-    /// Nothing is held any more; returns how many were.
+    /// Releases all held requests and returns their number.
     pub fn release(&mut self) -> usize {
         self.waiting_bytes = 0;
         std::mem::take(&mut self.waiting)
     }
 
-    pub fn leaves(&mut self, requests: usize, now: Monotonic) {
-        (self.away, self.expected) = (Some((now, requests)), None);
+    pub fn on_sent(&mut self, requests: usize, now: Monotonic) {
+        (self.in_flight, self.expected) = (Some((now, requests)), None);
     }
 
-    /// At a follower: the leader is about to begin its next batch.
-    pub fn is_back(&mut self, now: Monotonic) {
-        self.is_near |= self.away.take().is_some_and(|(since, _)| now.since(since) < self.linger_nanos / 2);
+    /// Records that the batch in flight has completed. On a follower, this means that the leader is about to
+    /// start its next batch.
+    pub fn on_completed(&mut self, now: Monotonic) {
+        self.is_low_latency |= self.in_flight.take().is_some_and(|(since, _)| now.since(since) < self.linger_nanos / 2);
         self.expected = None;
     }
 
-    /// At a leader. Those who are answered now are waited for half as long again as this batch took.
-    pub fn is_committed(&mut self, now: Monotonic) {
-        if let Some((since, requests)) = self.away {
-            self.is_back(now);
-            self.expect(requests, now.plus((now.since(since) * 3 / 2).min(self.linger_nanos)));
+    /// Records, on a leader, that the batch in flight was committed. The next batch waits for its clients for
+    /// 1.5 times as long as this batch took.
+    pub fn on_committed(&mut self, now: Monotonic) {
+        if let Some((since, requests)) = self.in_flight {
+            self.on_completed(now);
+            self.expect_requests(requests, now.plus((now.since(since) * 3 / 2).min(self.linger_nanos)));
         }
     }
 
-    /// At a follower: so many of its clients are answered. What they ask next has to reach the leader while that waits.
-    pub fn answered(&mut self, requests: usize, now: Monotonic) {
-        self.expect(requests, now.plus(self.linger_nanos / 2));
+    /// Records, on a follower, that `requests` local clients received responses. Their next requests must
+    /// reach the leader while it is still waiting.
+    pub fn on_responses_sent(&mut self, requests: usize, now: Monotonic) {
+        self.expect_requests(requests, now.plus(self.linger_nanos / 2));
     }
 
-    fn expect(&mut self, further: usize, until: Monotonic) {
-        self.expected = Some(((self.waiting + further).min(GATHERED_MAX), until));
+    fn expect_requests(&mut self, additional: usize, until: Monotonic) {
+        self.expected = Some(((self.waiting + additional).min(BATCH_REQUESTS_MAX), until));
     }
 
-    /// Until when the requests that came wait.
-    pub fn holds_until(&self, now: Monotonic) -> Option<Monotonic> {
-        let until = match (self.away, self.expected) {
+    /// Returns the time until which the waiting requests are held, if they are.
+    pub fn hold_deadline(&self, now: Monotonic) -> Option<Monotonic> {
+        let until = match (self.in_flight, self.expected) {
             (Some((since, _)), _) => since.plus(2 * self.linger_nanos),
             (None, Some((expected, until))) if self.waiting < expected => until,
             (None, _) => return None,
         };
-        (self.is_near && now < until && (1..BATCH_BYTES).contains(&self.waiting_bytes)).then_some(until)
+        (self.is_low_latency && now < until && (1..BATCH_BYTES).contains(&self.waiting_bytes)).then_some(until)
     }
 }
 
+/// A delayed message and the time at which it must be sent.
 #[derive(Debug)]
-struct Held {
+struct DelayedMessage {
     message: Message,
     until: Monotonic,
 }
 
+/// The delayed messages and delay heuristics for one follower.
 #[derive(Debug, Default)]
-struct Follower {
-    /// An append that only tells of a commit.
-    notice: Option<Held>,
-    /// The heartbeat of a read round that others are expected to answer.
-    hedge: Option<Held>,
-    /// It waits to hear that this is committed.
-    awaits: Option<LogIndex>,
-    /// When the last notice came up that no entries have followed yet.
-    noticed: Option<Monotonic>,
-    /// So many notices in a row were followed by entries so soon that those could have told of the commit.
+struct FollowerDelays {
+    /// A delayed empty append, which only announces a commit.
+    commit_notice: Option<DelayedMessage>,
+    /// A delayed heartbeat of a read round that other followers are expected to confirm.
+    hedged_heartbeat: Option<DelayedMessage>,
+    /// The commit index that this follower is waiting to learn.
+    awaited_commit: Option<LogIndex>,
+    /// The time of the last commit notice that no entries have followed yet.
+    last_notice_at: Option<Monotonic>,
+    /// The number of consecutive notices that were followed by entries soon enough for those to carry the
+    /// commit index instead.
     streak: u32,
-    /// So many notices go at once because one waited in vain: the next write may have waited for it, as that of a lock's next
-    /// holder does. It starts from `penalty`, which grows with each such wait and shrinks with each notice that was spared.
-    prompt: u32,
+    /// The number of notices to send immediately, because a delayed one timed out. The next write may have
+    /// been waiting for that notice, as a lock's next holder does. The count starts at `penalty`, which grows
+    /// with each such timeout and shrinks with each notice that was saved.
+    immediate_notices: u32,
     penalty: u32,
-    /// The last read round was answered without it.
+    /// Whether the last read round completed without this follower.
     is_spare: bool,
-    answered: bool,
+    has_responded: bool,
 }
 
-/// Messages of a leader that most likely need not be sent at all.
+/// Delays leader messages that will probably become unnecessary.
 #[derive(Debug, Default)]
-pub(crate) struct Lingering {
+pub(crate) struct MessageDelayer {
     linger_nanos: u64,
     streak_min: u32,
-    followers: BTreeMap<MemberId, Follower>,
+    followers: BTreeMap<MemberId, FollowerDelays>,
 }
 
-impl Lingering {
+impl MessageDelayer {
     pub fn new(linger_nanos: u64, streak_min: u32) -> Self {
         Self { linger_nanos, streak_min, ..Self::default() }
     }
 
-    /// `member` hears at once of commits up to `index`.
-    pub fn awaits(&mut self, member: MemberId, index: LogIndex) {
-        self.followers.entry(member).or_default().awaits = Some(index);
+    /// Ensures that `member` is notified immediately of commits up to `index`.
+    pub fn await_commit(&mut self, member: MemberId, index: LogIndex) {
+        self.followers.entry(member).or_default().awaited_commit = Some(index);
     }
 
-    /// Holds `message`, or gives it back to be sent now. `for_read`: heartbeats are those of a read round, and not of a tick.
-    pub fn sort(&mut self, message: Message, for_read: bool, now: Monotonic) -> Option<Message> {
+    /// Holds `message`, or returns it to be sent immediately. `for_read` is true if heartbeats belong to a
+    /// read round rather than to a tick.
+    pub fn hold_or_pass(&mut self, message: Message, for_read: bool, now: Monotonic) -> Option<Message> {
         let until = now.plus(self.linger_nanos);
         match message.kind() {
             _ if self.linger_nanos == 0 => {}
             MessageKind::Append => {
                 let follower = self.followers.entry(message.to()).or_default();
-                let is_awaited = follower.awaits.is_some();
-                follower.awaits.take_if(|index| *index <= message.commit());
-                let earlier = follower.notice.take();
+                let is_awaited = follower.awaited_commit.is_some();
+                follower.awaited_commit.take_if(|index| *index <= message.commit());
+                let earlier = follower.commit_notice.take();
                 if message.entries_count() > 0 {
-                    let pause = follower.noticed.take().map_or(0, |noticed| now.since(noticed));
+                    let pause = follower.last_notice_at.take().map_or(0, |last_notice_at| now.since(last_notice_at));
                     follower.penalty = follower.penalty.saturating_sub(earlier.is_some().into());
                     follower.streak =
                         if pause < self.linger_nanos { follower.streak.saturating_add(1) } else { 0 };
                     return Some(message);
                 }
-                follower.noticed = Some(now);
-                follower.prompt = follower.prompt.saturating_sub(1);
-                if follower.streak >= self.streak_min && follower.prompt == 0 && !is_awaited {
+                follower.last_notice_at = Some(now);
+                follower.immediate_notices = follower.immediate_notices.saturating_sub(1);
+                if follower.streak >= self.streak_min && follower.immediate_notices == 0 && !is_awaited {
                     let until = earlier.map_or(until, |earlier| earlier.until);
-                    follower.notice = Some(Held { message, until });
+                    follower.commit_notice = Some(DelayedMessage { message, until });
                     return None;
                 }
             }
             MessageKind::Heartbeat if for_read => {
                 let follower = self.followers.entry(message.to()).or_default();
-                follower.answered = false;
+                follower.has_responded = false;
                 if follower.is_spare {
-                    // An answer to the later one confirms the earlier round, too.
-                    let until = follower.hedge.take().map_or(until, |earlier| earlier.until);
-                    follower.hedge = Some(Held { message, until });
+                    // A response to the later heartbeat also confirms the earlier round.
+                    let until = follower.hedged_heartbeat.take().map_or(until, |earlier| earlier.until);
+                    follower.hedged_heartbeat = Some(DelayedMessage { message, until });
                     return None;
                 }
             }
             MessageKind::ReadIndexResponse => {
-                // It tells of the commit itself, but only a follower that has the entries by then.
-                let notice = self.followers.get_mut(&message.to()).and_then(|of| of.notice.as_mut());
-                notice.into_iter().for_each(|notice| notice.until = now);
+                // The response carries the commit index itself, but only a follower that already has the
+                // entries can use it, so send the notice too.
+                let commit_notice = self.followers.get_mut(&message.to()).and_then(|delays| delays.commit_notice.as_mut());
+                commit_notice.into_iter().for_each(|commit_notice| commit_notice.until = now);
             }
             _ => {}
         }
         Some(message)
     }
 
-    /// `by` answered a heartbeat while a read round was open; `was_last`: none is any more.
-    pub fn confirmed(&mut self, by: MemberId, was_last: bool) {
-        self.followers.entry(by).or_default().answered = true;
+    /// Records that `by` responded to a heartbeat during a read round. `was_last` is true if no round remains
+    /// pending.
+    pub fn on_heartbeat_response(&mut self, by: MemberId, was_last: bool) {
+        self.followers.entry(by).or_default().has_responded = true;
         if was_last {
             for follower in self.followers.values_mut() {
-                (follower.is_spare, follower.hedge) = (!follower.answered, None);
+                (follower.is_spare, follower.hedged_heartbeat) = (!follower.has_responded, None);
             }
         }
     }
 
-    /// What has waited long enough at `now`.
+    /// Returns the held messages whose delay has elapsed at `now`.
     pub fn due(&mut self, now: Monotonic) -> Vec<Message> {
         let mut due = Vec::new();
         for follower in self.followers.values_mut() {
-            if let Some(notice) = follower.notice.take_if(|held| held.until <= now) {
+            if let Some(commit_notice) = follower.commit_notice.take_if(|held| held.until <= now) {
                 follower.penalty = (2 * follower.penalty + 16).min(PENALTY_MAX);
-                follower.prompt = follower.penalty;
-                due.push(notice.message);
+                follower.immediate_notices = follower.penalty;
+                due.push(commit_notice.message);
             }
-            due.extend(follower.hedge.take_if(|held| held.until <= now).map(|held| held.message));
+            due.extend(follower.hedged_heartbeat.take_if(|held| held.until <= now).map(|held| held.message));
         }
         due
     }
 
     pub fn next_due(&self) -> Option<Monotonic> {
-        self.followers.values().flat_map(|of| [&of.notice, &of.hedge]).flatten().map(|held| held.until).min()
+        self.followers.values().flat_map(|delays| [&delays.commit_notice, &delays.hedged_heartbeat]).flatten().map(|held| held.until).min()
     }
 
-    /// Roles or members have changed: forgets what it has learned, and gives up what it holds.
-    pub fn start_over(&mut self) -> Vec<Message> {
+    /// Resets all state after a change of role or membership, and returns the held messages.
+    pub fn reset(&mut self) -> Vec<Message> {
         let held = self.due(Monotonic(u64::MAX));
         self.followers.clear();
         held

@@ -1,4 +1,4 @@
-//! How many messages and writes requests take, and that nothing waits for longer than it may.
+//! Tests of how many messages and writes requests need, and that no delay exceeds its limit.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,19 +7,19 @@ use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{MemberIdentity, LogIndex, MemberId};
 use quorate_models::{ChangeFeeds, ModelId};
 
-use super::tests::{TICK_NANOS, at, config, founding, identity, put};
-use super::{ApplyInput, Effect, Input, LogInput, Output};
-use crate::opening::{Founding, Stages, open};
+use super::tests::{TICK_NANOS, at, config, bootstrap_spec, identity, put};
+use super::{ApplyInput, Effect, StageInput, LogInput, StageOutput};
+use crate::opening::{BootstrapSpec, ReplicaStages, open};
 
 const LINGER_NANOS: u64 = TICK_NANOS / 10;
 
-/// Three log loops with their writers. Nothing takes any time, unless a test says so.
+/// Three log loops with their writers. Time passes only when a test advances it.
 #[derive(Default)]
-struct Three {
-    members: Vec<Stages>,
+struct ThreeMembers {
+    members: Vec<ReplicaStages>,
     nanos: u64,
     write_nanos: u64,
-    on_their_way: VecDeque<(usize, LogInput)>,
+    in_flight: VecDeque<(usize, LogInput)>,
     dead: Option<usize>,
     frames: usize,
     writes: usize,
@@ -27,35 +27,35 @@ struct Three {
     seq: u64,
 }
 
-impl Three {
-    /// With the leader, and the followers.
-    fn settled() -> (Self, usize, [usize; 2]) {
-        let mut three = Self::default();
+impl ThreeMembers {
+    /// Returns a warmed-up cluster, with the positions of the leader and the followers.
+    fn start_with_leader() -> (Self, usize, [usize; 2]) {
+        let mut cluster = Self::default();
         for id in 1..=3 {
-            let Founding::Found { members, .. } = founding(3) else { unreachable!() };
-            let founding =
-                Founding::Found { identity: MemberIdentity { member: MemberId(id), ..identity() }, members };
+            let BootstrapSpec::NewCluster { members, .. } = bootstrap_spec(3) else { unreachable!() };
+            let bootstrap =
+                BootstrapSpec::NewCluster { identity: MemberIdentity { member: MemberId(id), ..identity() }, members };
             let (disk, mut config): (Arc<dyn Disk>, _) = (Arc::new(MemoryDisk::new()), config());
             config.log_loop.linger_nanos = LINGER_NANOS;
             config.log_loop.apply_lag_entries_max = u64::MAX;
-            three.members.push(open(&disk, &disk, config, Some(&founding), ChangeFeeds::new(0), at(0)).unwrap());
+            cluster.members.push(open(&disk, &disk, config, Some(&bootstrap), ChangeFeeds::new(0), at(0)).unwrap());
         }
-        (0..100).for_each(|_| three.pass(TICK_NANOS));
-        let leader = three.members.iter().position(|member| member.log_loop.status().is_leader).unwrap();
+        (0..100).for_each(|_| cluster.advance(TICK_NANOS));
+        let leader = cluster.members.iter().position(|member| member.log_loop.status().is_leader).unwrap();
         for _ in 0..20 {
-            three.put(leader);
-            three.run();
+            cluster.put(leader);
+            cluster.run();
         }
-        (three.frames, three.writes) = (0, 0);
-        (three, leader, [(leader + 1) % 3, (leader + 2) % 3])
+        (cluster.frames, cluster.writes) = (0, 0);
+        (cluster, leader, [(leader + 1) % 3, (leader + 2) % 3])
     }
 
-    /// Only those take a turn that asked for one.
-    fn pass(&mut self, nanos: u64) {
+    /// Advances time by `nanos`, and runs only the members whose next iteration is due.
+    fn advance(&mut self, nanos: u64) {
         self.nanos += nanos;
-        for me in 0..3 {
-            if self.dead != Some(me) && self.members[me].log_loop.next_turn().0 <= self.nanos {
-                self.turn(me);
+        for member_index in 0..3 {
+            if self.dead != Some(member_index) && self.members[member_index].log_loop.next_iteration_at().0 <= self.nanos {
+                self.run_iteration(member_index);
             }
         }
         self.run();
@@ -63,38 +63,38 @@ impl Three {
 
     fn put(&mut self, to: usize) {
         self.seq += 1;
-        self.on_their_way
+        self.in_flight
             .push_back((to, LogInput::Propose { seq: self.seq, model: ModelId::KEYS, command: put() }));
     }
 
     fn read(&mut self, to: usize) {
-        self.on_their_way.push_back((to, LogInput::Read { seq: 1 }));
+        self.in_flight.push_back((to, LogInput::Read { seq: 1 }));
         self.run();
     }
 
     fn run(&mut self) {
-        while let Some((to, input)) = self.on_their_way.pop_front() {
+        while let Some((to, input)) = self.in_flight.pop_front() {
             if self.dead != Some(to) {
                 self.members[to].log_loop.step(input, at(self.nanos));
-                self.turn(to);
+                self.run_iteration(to);
             }
         }
     }
 
-    fn turn(&mut self, me: usize) {
-        for output in self.members[me].log_loop.turn(at(self.nanos)) {
+    fn run_iteration(&mut self, member_index: usize) {
+        for output in self.members[member_index].log_loop.run_iteration(at(self.nanos)) {
             match output {
-                Output::Hand(Input::Writer(batch)) => {
+                StageOutput::ToStage(StageInput::Writer(batch)) => {
                     self.writes += 1;
                     self.nanos += self.write_nanos;
-                    self.on_their_way.push_back((me, self.members[me].log_writer.step(batch)));
+                    self.in_flight.push_back((member_index, self.members[member_index].log_writer.step(batch)));
                 }
-                Output::Out(Effect::Send { to, frame, .. }) => {
+                StageOutput::Effect(Effect::Send { to, frame, .. }) => {
                     self.frames += 1;
-                    let from = MemberId(me as u64 + 1);
-                    self.on_their_way.push_back((to.0 as usize - 1, LogInput::Frame { from, frame }));
+                    let from = MemberId(member_index as u64 + 1);
+                    self.in_flight.push_back((to.0 as usize - 1, LogInput::Frame { from, frame }));
                 }
-                Output::Hand(Input::Apply(ApplyInput::Reads { seqs, .. })) => self.reads += seqs.len(),
+                StageOutput::ToStage(StageInput::Apply(ApplyInput::Reads { seqs, .. })) => self.reads += seqs.len(),
                 _ => {}
             }
         }
@@ -106,131 +106,131 @@ impl Three {
 }
 
 #[test]
-fn of_puts_that_follow_each_other_only_the_last_commit_is_told_apart() {
-    let (mut three, leader, [follower, _]) = Three::settled();
+fn consecutive_puts_need_commit_notice_only_for_last() {
+    let (mut cluster, leader, [follower, _]) = ThreeMembers::start_with_leader();
     for _ in 0..10 {
-        three.put(leader);
-        three.run();
+        cluster.put(leader);
+        cluster.run();
     }
-    assert_eq!(three.frames, 10 * 4, "an append and its acknowledgement for each follower");
-    three.pass(LINGER_NANOS);
-    assert_eq!(three.committed(follower), three.committed(leader));
+    assert_eq!(cluster.frames, 10 * 4, "each put needs one append and one acknowledgement per follower");
+    cluster.advance(LINGER_NANOS);
+    assert_eq!(cluster.committed(follower), cluster.committed(leader));
 
-    three.put(leader);
-    three.run();
-    assert_eq!(three.committed(follower), three.committed(leader), "after a pause it is told at once");
+    cluster.put(leader);
+    cluster.run();
+    assert_eq!(cluster.committed(follower), cluster.committed(leader), "after a pause, the commit is announced immediately");
 }
 
 #[test]
-fn puts_that_each_wait_until_a_follower_shows_the_last_are_seldom_delayed() {
-    let (mut three, leader, [follower, _]) = Three::settled();
+fn puts_that_wait_for_follower_commit_are_rarely_delayed() {
+    let (mut cluster, leader, [follower, _]) = ThreeMembers::start_with_leader();
     let mut delayed = 0;
     for _ in 0..1000 {
-        three.put(leader);
-        three.run();
-        if three.committed(follower) < three.committed(leader) {
+        cluster.put(leader);
+        cluster.run();
+        if cluster.committed(follower) < cluster.committed(leader) {
             delayed += 1;
-            three.pass(LINGER_NANOS);
+            cluster.advance(LINGER_NANOS);
         }
     }
     assert!(delayed < 10, "{delayed}");
 }
 
 #[test]
-fn a_follower_whose_client_waits_hears_of_the_commit_at_once() {
-    let (mut three, leader, [writer, reader]) = Three::settled();
-    let before = three.committed(leader);
-    three.put(writer);
-    three.run();
-    assert_eq!((three.committed(writer), three.committed(reader)), (before.next(), before));
-    three.read(reader);
-    assert_eq!((three.reads, three.committed(reader)), (1, before.next()));
+fn follower_with_waiting_client_learns_commit_immediately() {
+    let (mut cluster, leader, [writer, reader]) = ThreeMembers::start_with_leader();
+    let before = cluster.committed(leader);
+    cluster.put(writer);
+    cluster.run();
+    assert_eq!((cluster.committed(writer), cluster.committed(reader)), (before.next(), before));
+    cluster.read(reader);
+    assert_eq!((cluster.reads, cluster.committed(reader)), (1, before.next()));
 }
 
 #[test]
-fn puts_that_come_during_a_batch_are_the_next() {
-    let (mut three, leader, _) = Three::settled();
-    let before = three.committed(leader);
-    (0..8).for_each(|_| three.put(leader));
-    three.run();
-    assert_eq!((three.committed(leader).0 - before.0, three.writes, three.frames), (8, 2 * 3, 2 * 4));
+fn puts_arriving_during_batch_form_next_batch() {
+    let (mut cluster, leader, _) = ThreeMembers::start_with_leader();
+    let before = cluster.committed(leader);
+    (0..8).for_each(|_| cluster.put(leader));
+    cluster.run();
+    assert_eq!((cluster.committed(leader).0 - before.0, cluster.writes, cluster.frames), (8, 2 * 3, 2 * 4));
 }
 
 #[test]
-fn a_forward_that_was_lost_holds_up_the_next_for_a_moment_only() {
-    let (mut three, leader, [follower, _]) = Three::settled();
+fn lost_forward_delays_next_only_briefly() {
+    let (mut cluster, leader, [follower, _]) = ThreeMembers::start_with_leader();
     for dead in [None, Some(leader), None] {
-        three.dead = dead;
-        three.put(follower);
-        three.run();
+        cluster.dead = dead;
+        cluster.put(follower);
+        cluster.run();
     }
-    let before = three.committed(leader);
-    three.pass(2 * LINGER_NANOS);
-    assert_eq!(three.committed(follower), before.next());
+    let before = cluster.committed(leader);
+    cluster.advance(2 * LINGER_NANOS);
+    assert_eq!(cluster.committed(follower), before.next());
 }
 
 #[test]
-fn a_read_round_asks_one_follower_and_the_other_where_that_is_silent() {
+fn read_round_falls_back_to_second_follower() {
     for dead in 0..2 {
-        let (mut three, leader, followers) = Three::settled();
-        three.read(leader);
-        three.frames = 0;
-        three.read(leader);
-        assert_eq!((three.reads, three.frames), (2, 2));
-        three.dead = Some(followers[dead]);
-        three.read(leader);
-        three.pass(LINGER_NANOS);
-        three.read(leader);
-        assert_eq!(three.reads, 4, "the one that answered is asked first from then on");
+        let (mut cluster, leader, followers) = ThreeMembers::start_with_leader();
+        cluster.read(leader);
+        cluster.frames = 0;
+        cluster.read(leader);
+        assert_eq!((cluster.reads, cluster.frames), (2, 2));
+        cluster.dead = Some(followers[dead]);
+        cluster.read(leader);
+        cluster.advance(LINGER_NANOS);
+        cluster.read(leader);
+        assert_eq!(cluster.reads, 4, "later rounds go first to the follower that responded");
     }
 }
 
 #[test]
-fn clients_that_ask_again_at_once_share_one_batch_and_one_that_is_left_alone_waits_once() {
-    let (mut three, leader, _) = Three::settled();
-    three.write_nanos = LINGER_NANOS / 20;
-    // One of them is answered first, and the others wait for its next put.
-    (0..8).for_each(|_| three.put(leader));
-    three.run();
-    three.put(leader);
-    three.run();
-    three.writes = 0;
+fn closed_loop_clients_share_batch_and_last_client_waits_once() {
+    let (mut cluster, leader, _) = ThreeMembers::start_with_leader();
+    cluster.write_nanos = LINGER_NANOS / 20;
+    // One client receives its response first, and the others wait for its next put.
+    (0..8).for_each(|_| cluster.put(leader));
+    cluster.run();
+    cluster.put(leader);
+    cluster.run();
+    cluster.writes = 0;
     for _ in 0..10 * 8 {
-        three.put(leader);
-        three.run();
+        cluster.put(leader);
+        cluster.run();
     }
-    assert_eq!(three.writes, 10 * 3);
+    assert_eq!(cluster.writes, 10 * 3);
 
-    let before = three.committed(leader);
-    three.put(leader);
-    three.run();
-    three.pass(LINGER_NANOS);
+    let before = cluster.committed(leader);
+    cluster.put(leader);
+    cluster.run();
+    cluster.advance(LINGER_NANOS);
     for alone in 1..4 {
-        assert_eq!(three.committed(leader).0, before.0 + alone);
-        three.put(leader);
-        three.run();
+        assert_eq!(cluster.committed(leader).0, before.0 + alone);
+        cluster.put(leader);
+        cluster.run();
     }
 }
 
 #[test]
-fn an_idle_leader_beats_less_often_and_its_death_is_noticed_as_soon() {
-    let (mut three, leader, followers) = Three::settled();
-    let term = |three: &Three| followers.map(|at| three.members[at].log_loop.status().term);
-    let frames_in = |three: &mut Three, ticks| {
-        three.frames = 0;
-        (0..ticks).for_each(|_| three.pass(TICK_NANOS));
-        three.frames
+fn idle_leader_sends_fewer_heartbeats_without_slower_failover() {
+    let (mut cluster, leader, followers) = ThreeMembers::start_with_leader();
+    let term = |cluster: &ThreeMembers| followers.map(|at| cluster.members[at].log_loop.status().term);
+    let frames_in = |cluster: &mut ThreeMembers, ticks| {
+        cluster.frames = 0;
+        (0..ticks).for_each(|_| cluster.advance(TICK_NANOS));
+        cluster.frames
     };
-    let before = term(&three);
-    let awake = frames_in(&mut three, 18);
-    frames_in(&mut three, 300);
-    assert!(2 * frames_in(&mut three, 18) < awake);
-    assert_eq!(term(&three), before);
-    three.dead = Some(leader);
-    frames_in(&mut three, 2 * config().log_loop.election_timeout_nanos / TICK_NANOS);
+    let before = term(&cluster);
+    let awake = frames_in(&mut cluster, 18);
+    frames_in(&mut cluster, 300);
+    assert!(2 * frames_in(&mut cluster, 18) < awake);
+    assert_eq!(term(&cluster), before);
+    cluster.dead = Some(leader);
+    frames_in(&mut cluster, 2 * config().log_loop.election_timeout_nanos / TICK_NANOS);
     assert!(
         followers
             .iter()
-            .all(|&at| three.members[at].log_loop.status().leader != Some(MemberId(leader as u64 + 1)))
+            .all(|&at| cluster.members[at].log_loop.status().leader != Some(MemberId(leader as u64 + 1)))
     );
 }

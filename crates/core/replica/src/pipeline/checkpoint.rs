@@ -1,8 +1,8 @@
-//! The checkpoint stage: writes frozen fronts in the background, and gives dead space back.
+//! The checkpoint stage, which writes frozen memtables in the background and reclaims dead space.
 //!
-//! Invariant: the log loop hears of a checkpoint only once it is durable. A checkpoint that finds no space is kept and
-//! tried again; its front stays in memory until then. On a full disk the reserve is drawn on for checkpoints, never for
-//! merging: that begins again where it found no space.
+//! Invariant: the log loop learns of a checkpoint only once it is durable. A checkpoint that runs out of
+//! space is retained and retried, and its memtable stays in memory until it succeeds. On a full disk the
+//! reserve is used for checkpoints but never for merges, which simply restart later.
 
 use std::sync::Arc;
 
@@ -10,28 +10,29 @@ use quorate_consensus::Membership;
 use quorate_ids::LogIndex;
 use quorate_store::{FoldStep, Frozen, Location, MergeStep, Pace, RewriteStep, Store, StoreError};
 
-use super::reserve::{Reserve, with_room};
-use crate::frame::{SnapshotPoint, Space};
-use crate::pipeline::{ApplyInput, LogInput, Output, TransferInput};
+use super::reserve::{DiskReserve, retry_with_space};
+use crate::frame::{SnapshotId, DiskSpace};
+use crate::pipeline::{ApplyInput, LogInput, StageOutput, TransferInput};
 
-/// Index entries that one step of merging runs touches.
+/// The number of index entries processed in one merge step.
 const MERGE_ENTRIES_PER_STEP: u64 = 16 * 1024;
-/// For each run too many a checkpoint takes such a step itself, for under steady writes the background may never have the time.
-/// It takes these at most, which is several times what it adds.
+/// The maximum number of merge steps that a checkpoint performs itself, one for each excess run, because
+/// steady writes may leave no time for background work. This many steps merge several times more than a
+/// checkpoint adds.
 const MERGE_STEPS_TO_CATCH_UP: usize = 64;
-/// Bytes of records that one step of rewriting a segment touches.
+/// The number of record bytes processed in one rewrite step.
 const REWRITE_BYTES_PER_STEP: usize = 256 * 1024;
-/// So many such steps are taken at once while the segments are mostly dead: together they read twice what a front holds at most,
-/// so that more comes back than the next checkpoint adds.
+/// The maximum number of consecutive rewrite steps while the segments are mostly dead. Together they read
+/// twice the maximum memtable size, so that more space is reclaimed than the next checkpoint adds.
 const REWRITE_STEPS_TO_CATCH_UP: usize = 128;
-/// Steps of folding that one step of background work takes: two for each leaf of a paged table.
+/// The number of fold steps in one step of background work. Each leaf takes two.
 const FOLD_STEPS: usize = 128;
 
 /// A checkpoint to write.
 #[derive(Debug)]
 pub struct CheckpointInput {
     pub frozen: Frozen,
-    pub point: SnapshotPoint,
+    pub point: SnapshotId,
     pub membership: Membership,
 }
 
@@ -39,141 +40,144 @@ pub struct CheckpointInput {
 pub struct CheckpointStage {
     store: Store,
     stuck: Option<CheckpointInput>,
-    damaged: Vec<Location>,
-    reserve: Arc<Reserve>,
-    /// That of the log, where it is on another disk.
-    log_reserve: Arc<Reserve>,
-    told: Space,
-    /// A merge found no space: none is begun before a checkpoint, or the return of space, changed that.
+    corrupt_records: Vec<Location>,
+    reserve: Arc<DiskReserve>,
+    /// The reserve of the WAL's disk, which differs from `reserve` only if that is a separate disk.
+    log_reserve: Arc<DiskReserve>,
+    reported_space: DiskSpace,
+    /// Whether a merge ran out of space. No merge starts until a checkpoint succeeds or the disk's state
+    /// changes.
     merge_blocked: bool,
-    /// There was nothing to do in the background.
-    rests: bool,
+    /// Whether the last background step found nothing to do.
+    is_idle: bool,
 }
 
 impl CheckpointStage {
     #[must_use]
-    pub fn new(store: Store, reserve: Arc<Reserve>, log_reserve: Arc<Reserve>) -> Self {
+    pub fn new(store: Store, reserve: Arc<DiskReserve>, log_reserve: Arc<DiskReserve>) -> Self {
         Self {
             store,
             stuck: None,
-            damaged: Vec::new(),
+            corrupt_records: Vec::new(),
             reserve,
             log_reserve,
-            told: Space::Enough,
+            reported_space: DiskSpace::Enough,
             merge_blocked: false,
-            rests: false,
+            is_idle: false,
         }
     }
 
-    /// How much space the store's disk has, if that changed.
-    fn tell_space(&mut self, out: &mut Vec<Output>) {
-        let space = if self.is_stuck() { Space::Last } else { self.reserve.space() };
-        if std::mem::replace(&mut self.told, space) != space {
+    /// Reports the free space of the store's disk, if it has changed.
+    fn report_space(&mut self, out: &mut Vec<StageOutput>) {
+        let space = if self.is_stuck() { DiskSpace::Critical } else { self.reserve.space() };
+        if std::mem::replace(&mut self.reported_space, space) != space {
             out.push(LogInput::StoreSpace(space).into());
         }
     }
 
-    fn look_for_space(&mut self) {
+    fn refresh_space(&mut self) {
         let was_full = self.reserve.space().is_full();
-        self.reserve.follow(self.store.data_bytes());
-        self.reserve.look();
+        self.reserve.grow_for(self.store.data_bytes());
+        self.reserve.refresh();
         if !Arc::ptr_eq(&self.reserve, &self.log_reserve) {
-            self.log_reserve.look();
+            self.log_reserve.refresh();
         }
         self.merge_blocked &= was_full == self.reserve.space().is_full();
     }
 
-    /// Finds space for a checkpoint: what a merge holds that is under way, then a piece of the reserve.
-    fn make_room(&mut self) -> bool {
+    /// Frees space for a checkpoint, first by aborting a merge in progress and then by releasing a chunk of
+    /// the reserve.
+    fn free_space(&mut self) -> bool {
         if self.store.abandon_merge() {
             self.merge_blocked = true;
             return true;
         }
-        self.reserve.give()
+        self.reserve.release_chunk()
     }
 
-    /// Writes a checkpoint; blocks for the disk and the pace. One that finds no space is kept: [`Self::is_stuck`].
-    pub fn step(&mut self, input: CheckpointInput, pace: &mut dyn Pace, out: &mut Vec<Output>) {
-        assert!(self.stuck.is_none(), "one checkpoint is under way at a time");
+    /// Writes a checkpoint, blocking on disk I/O and pacing. If it runs out of space it is retained; see
+    /// [`Self::is_stuck`].
+    pub fn step(&mut self, input: CheckpointInput, pace: &mut dyn Pace, out: &mut Vec<StageOutput>) {
+        assert!(self.stuck.is_none(), "only one checkpoint may be in progress");
         let meta = input.frozen.meta();
-        assert_eq!(meta.applied_index, input.point.index, "the log is freed as far as the front goes");
-        assert_eq!(meta.applied_term, input.point.term, "followers are offered what the front is");
-        self.rests = false;
+        assert_eq!(meta.applied_index, input.point.index, "the checkpoint's index must match its memtable");
+        assert_eq!(meta.applied_term, input.point.term, "the checkpoint's term must match its memtable");
+        self.is_idle = false;
         let store = self.store.clone();
         let is_no_space = |error: &StoreError| matches!(error, StoreError::NoSpace { .. });
-        let written = with_room(|| store.checkpoint(&input.frozen, pace), is_no_space, || self.make_room());
+        let written = retry_with_space(|| store.checkpoint(&input.frozen, pace), is_no_space, || self.free_space());
         self.merge_blocked &= written.is_err();
-        self.look_for_space();
+        self.refresh_space();
         match written {
             Ok(_) => {
                 let CheckpointInput { point, membership, .. } = input;
                 out.push(ApplyInput::CheckpointDone(Some(point.index)).into());
                 out.push(LogInput::StoreNoSpace(false).into());
                 out.push(LogInput::Checkpointed { point, membership }.into());
-                out.extend(self.keep_runs_few(pace).err().map(|error| failed("merging runs", &error)));
+                out.extend(self.merge_excess_runs(pace).err().map(|error| failure_output("merging runs", &error)));
             }
             Err(StoreError::NoSpace { .. }) => {
                 self.stuck = Some(input);
                 out.push(LogInput::StoreNoSpace(true).into());
             }
-            // A snapshot took the tables' place meanwhile.
+            // A snapshot has replaced the tables in the meantime.
             Err(StoreError::Superseded { .. } | StoreError::NotPending) => {
                 out.push(ApplyInput::CheckpointDone(None).into());
             }
-            Err(error) => out.push(failed("a checkpoint", &error)),
+            Err(error) => out.push(failure_output("writing a checkpoint", &error)),
         }
-        self.tell_space(out);
+        self.report_space(out);
     }
 
-    /// True while a checkpoint waits for space.
+    /// Returns whether a checkpoint is waiting for disk space.
     #[must_use]
     pub fn is_stuck(&self) -> bool {
         self.stuck.is_some()
     }
 
-    /// True while no disk is anywhere near full.
+    /// Returns whether neither disk is close to full.
     #[must_use]
     pub fn has_space(&self) -> bool {
-        self.told == Space::Enough && self.log_reserve.space() == Space::Enough
+        self.reported_space == DiskSpace::Enough && self.log_reserve.space() == DiskSpace::Enough
     }
 
-    /// Tries the checkpoint that found no space once more.
-    pub fn retry(&mut self, pace: &mut dyn Pace, out: &mut Vec<Output>) {
+    /// Retries the checkpoint that ran out of space.
+    pub fn retry(&mut self, pace: &mut dyn Pace, out: &mut Vec<StageOutput>) {
         if let Some(input) = self.stuck.take() {
             self.step(input, pace, out);
         }
     }
 
-    /// The index of the last durable checkpoint.
+    /// Returns the index of the last durable checkpoint.
     #[must_use]
     pub fn durable_index(&self) -> LogIndex {
         self.store.durable_index()
     }
 
-    /// True where a checkpoint should be made soon: so that a damaged file can go, or one that holds nothing any more, so
-    /// that space comes back without waiting for more to be written.
-    fn wants_checkpoint(&self) -> bool {
-        let frees = || self.rests && self.store.has_vacated();
-        self.stuck.is_none() && (self.store.wants_checkpoint() || frees())
+    /// Returns whether a checkpoint should be taken soon, to drop a corrupt file or to reclaim a vacated
+    /// segment without waiting for more writes.
+    fn needs_checkpoint(&self) -> bool {
+        let would_free_space = || self.is_idle && self.store.has_vacated();
+        self.stuck.is_none() && (self.store.wants_checkpoint() || would_free_space())
     }
 
-    /// A bounded piece of background work: merging runs, writing changes into the leaves of paged tables, rewriting segments,
-    /// writing a damaged index anew, removing files. True if there is more.
-    pub fn background(&mut self, pace: &mut dyn Pace, out: &mut Vec<Output>) -> bool {
-        let more = self.look_after_files(pace).unwrap_or_else(|error| {
-            out.push(failed("background work on the store", &error));
+    /// Performs a bounded amount of background work: merging runs, folding paged tables, rewriting segments,
+    /// rebuilding a corrupt index and deleting files. Returns true if more remains.
+    pub fn background(&mut self, pace: &mut dyn Pace, out: &mut Vec<StageOutput>) -> bool {
+        let more = self.maintain_files(pace).unwrap_or_else(|error| {
+            out.push(failure_output("background work on the store", &error));
             false
         });
-        out.extend(std::mem::take(&mut self.damaged).into_iter().map(|at| TransferInput::Mend(at).into()));
-        if self.wants_checkpoint() {
+        out.extend(std::mem::take(&mut self.corrupt_records).into_iter().map(|at| TransferInput::Repair(at).into()));
+        if self.needs_checkpoint() {
             out.push(ApplyInput::CheckpointNow.into());
         }
-        self.tell_space(out);
+        self.report_space(out);
         more
     }
 
-    fn look_after_files(&mut self, pace: &mut dyn Pace) -> Result<bool, StoreError> {
-        self.look_for_space();
+    fn maintain_files(&mut self, pace: &mut dyn Pace) -> Result<bool, StoreError> {
+        self.refresh_space();
         let merged = self.merge(pace)? | (self.store.reindex_step()? == MergeStep::More);
         let folded = self.fold()?;
         let mut step = self.rewrite()?;
@@ -185,18 +189,18 @@ impl CheckpointStage {
         }
         let rewritten = step == RewriteStep::More;
         self.store.collect()?;
-        self.rests = !merged && !folded && !rewritten;
+        self.is_idle = !merged && !folded && !rewritten;
         Ok(merged || folded || rewritten)
     }
 
-    /// True if there is more to fold.
+    /// Runs fold steps, and returns true if more remain.
     fn fold(&mut self) -> Result<bool, StoreError> {
         for _ in 0..FOLD_STEPS {
             match self.store.fold_step()? {
                 FoldStep::More => {}
                 FoldStep::Idle | FoldStep::Full => return Ok(false),
                 FoldStep::Damaged(leaf) => {
-                    self.damaged.push(leaf.at);
+                    self.corrupt_records.push(leaf.at);
                     return Ok(false);
                 }
             }
@@ -204,7 +208,7 @@ impl CheckpointStage {
         Ok(true)
     }
 
-    /// True where so much space is held by what nobody needs that giving it back can't wait until there is time.
+    /// Returns whether so much space is dead that reclaiming it cannot wait for idle time.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.store.is_mostly_dead()
@@ -216,13 +220,13 @@ impl CheckpointStage {
             step => step?,
         };
         if let RewriteStep::Damaged { records, .. } = &step {
-            self.damaged.extend(records.iter().map(|record| record.at));
+            self.corrupt_records.extend(records.iter().map(|record| record.at));
         }
         Ok(step)
     }
 
-    /// A start reads all runs, and a snapshot has them.
-    fn keep_runs_few(&mut self, pace: &mut dyn Pace) -> Result<(), StoreError> {
+    /// Merges excess runs. Their number matters because startup reads all of them and snapshots include them.
+    fn merge_excess_runs(&mut self, pace: &mut dyn Pace) -> Result<(), StoreError> {
         for _ in 0..self.store.excess_runs().min(MERGE_STEPS_TO_CATCH_UP) {
             if !self.merge(pace)? {
                 break;
@@ -231,7 +235,7 @@ impl CheckpointStage {
         Ok(())
     }
 
-    /// True if there is more to do for the index.
+    /// Runs one merge step, and returns true if the index needs more work.
     fn merge(&mut self, pace: &mut dyn Pace) -> Result<bool, StoreError> {
         if self.merge_blocked {
             return Ok(false);
@@ -243,7 +247,7 @@ impl CheckpointStage {
                 Ok(false)
             }
             Err(error @ StoreError::Corrupt { .. }) => {
-                tracing::warn!(%error, "a part of the index on disk is damaged; all of it is written anew");
+                tracing::warn!(%error, "the on-disk index is corrupt; rebuilding it from memory");
                 self.store.condemn_index();
                 Ok(true)
             }
@@ -252,8 +256,8 @@ impl CheckpointStage {
     }
 }
 
-fn failed(what: &str, error: &StoreError) -> Output {
-    LogInput::Failed { reason: format!("{what} failed: {error}") }.into()
+fn failure_output(operation: &str, error: &StoreError) -> StageOutput {
+    LogInput::Failed { reason: format!("{operation} failed: {error}") }.into()
 }
 
 #[cfg(test)]

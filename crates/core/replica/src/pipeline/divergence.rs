@@ -1,68 +1,71 @@
-//! Members compare what their tables hold, all the time.
+//! Continuous detection of diverged members.
 //!
-//! At every [`COMPARE_EVERY`]th log index each member tells the others a hash over its tables and over all commands that
-//! it ever applied. Invariants: only hashes of the same index are compared; a member whose hash differs from one that a
-//! majority of voters shares is wrong and must stop serving; memory is bounded.
+//! At every multiple of [`COMPARE_EVERY`] in the log, each member sends the others a hash of its tables and
+//! of all commands that it has applied.
+//!
+//! Invariants: only hashes of the same index are compared; a member whose hash differs from one that a
+//! majority of voters shares has diverged and must stop serving; memory use is bounded.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_ids::{LogIndex, MemberId};
 
-/// Hashes are compared at log indexes that this divides.
+/// Hashes are compared at log indexes that are multiples of this.
 pub const COMPARE_EVERY: u64 = 1024;
-/// Indexes of which hashes are remembered: members that lag by more are compared later.
+/// The number of indexes for which hashes are retained. A member that lags by more is compared once it
+/// catches up.
 const INDEXES_MAX: usize = 64;
 
-/// What a comparison showed.
+/// A divergence that a comparison detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Divergence {
-    /// A majority of voters agrees, and not with this member.
-    Mine { index: LogIndex },
-    /// This member and that one differ.
-    Theirs { index: LogIndex, member: MemberId },
+    /// A majority of voters agrees on a hash that differs from this member's.
+    Local { index: LogIndex },
+    /// `member` and this member have different hashes.
+    Peer { index: LogIndex, member: MemberId },
 }
 
-/// The comparison of this member's hashes with those of the others.
+/// Compares this member's hashes with those of its peers.
 #[derive(Debug, Default)]
-pub struct Comparison {
-    told: VecDeque<(LogIndex, BTreeMap<MemberId, u64>)>,
+pub struct DivergenceDetector {
+    reported: VecDeque<(LogIndex, BTreeMap<MemberId, u64>)>,
 }
 
-impl Comparison {
-    /// Takes in what `member` has at `index`, and compares.
-    pub fn tell(
+impl DivergenceDetector {
+    /// Records the hash of `member` at `index`, and compares it with the others.
+    pub fn record(
         &mut self,
         index: LogIndex,
         member: MemberId,
         hash: u64,
-        me: MemberId,
+        local_id: MemberId,
         voters: &[MemberId],
     ) -> Option<Divergence> {
-        let place = self.told.partition_point(|(known, _)| *known < index);
-        if self.told.get(place).is_none_or(|(known, _)| *known != index) {
-            if self.told.len() >= INDEXES_MAX {
-                if place == 0 {
+        let position = self.reported.partition_point(|(known_index, _)| *known_index < index);
+        if self.reported.get(position).is_none_or(|(known_index, _)| *known_index != index) {
+            if self.reported.len() >= INDEXES_MAX {
+                if position == 0 {
                     return None;
                 }
-                self.told.pop_front();
-                return self.tell(index, member, hash, me, voters);
+                self.reported.pop_front();
+                return self.record(index, member, hash, local_id, voters);
             }
-            self.told.insert(place, (index, BTreeMap::new()));
+            self.reported.insert(position, (index, BTreeMap::new()));
         }
-        let hashes = &mut self.told[place].1;
+        let hashes = &mut self.reported[position].1;
         hashes.insert(member, hash);
-        let mine = *hashes.get(&me)?;
+        let local_hash = *hashes.get(&local_id)?;
         let majority = voters.len() / 2 + 1;
         let shared_by = |hash: u64| voters.iter().filter(|voter| hashes.get(voter) == Some(&hash)).count();
-        if hashes.values().any(|theirs| *theirs != mine && shared_by(*theirs) >= majority) {
-            return Some(Divergence::Mine { index });
+        if hashes.values().any(|peer_hash| *peer_hash != local_hash && shared_by(*peer_hash) >= majority) {
+            return Some(Divergence::Local { index });
         }
-        (member != me && hash != mine).then_some(Divergence::Theirs { index, member })
+        (member != local_id && hash != local_hash).then_some(Divergence::Peer { index, member })
     }
 
-    /// Forgets everything: a snapshot took the tables' place.
+    /// Discards all hashes, because a snapshot has replaced the tables.
     pub fn clear(&mut self) {
-        self.told.clear();
+        self.reported.clear();
     }
 }
 
@@ -72,48 +75,48 @@ mod tests {
 
     const VOTERS: [MemberId; 3] = [MemberId(1), MemberId(2), MemberId(3)];
 
-    fn tell(comparison: &mut Comparison, index: u64, member: u64, hash: u64) -> Option<Divergence> {
-        comparison.tell(LogIndex(index), MemberId(member), hash, MemberId(1), &VOTERS)
+    fn record(detector: &mut DivergenceDetector, index: u64, member: u64, hash: u64) -> Option<Divergence> {
+        detector.record(LogIndex(index), MemberId(member), hash, MemberId(1), &VOTERS)
     }
 
     #[test]
-    fn equal_members_say_nothing_whatever_the_order() {
-        let mut comparison = Comparison::default();
+    fn equal_hashes_report_nothing_in_any_order() {
+        let mut detector = DivergenceDetector::default();
         for (index, member) in [(1024, 2), (1024, 3), (2048, 3), (1024, 1), (2048, 1), (2048, 2)] {
-            assert_eq!(tell(&mut comparison, index, member, index), None);
+            assert_eq!(record(&mut detector, index, member, index), None);
         }
     }
 
     #[test]
-    fn a_member_that_a_majority_contradicts_is_wrong() {
-        let mut comparison = Comparison::default();
-        assert_eq!(tell(&mut comparison, 1024, 1, 7), None);
-        let other = Divergence::Theirs { index: LogIndex(1024), member: MemberId(2) };
-        assert_eq!(tell(&mut comparison, 1024, 2, 8), Some(other));
-        assert_eq!(tell(&mut comparison, 1024, 3, 8), Some(Divergence::Mine { index: LogIndex(1024) }));
+    fn member_contradicted_by_majority_has_diverged() {
+        let mut detector = DivergenceDetector::default();
+        assert_eq!(record(&mut detector, 1024, 1, 7), None);
+        let other = Divergence::Peer { index: LogIndex(1024), member: MemberId(2) };
+        assert_eq!(record(&mut detector, 1024, 2, 8), Some(other));
+        assert_eq!(record(&mut detector, 1024, 3, 8), Some(Divergence::Local { index: LogIndex(1024) }));
     }
 
     #[test]
-    fn a_member_that_the_majority_does_not_share_is_named_and_this_one_goes_on() {
-        let mut comparison = Comparison::default();
-        assert_eq!(tell(&mut comparison, 1024, 3, 9), None);
-        assert_eq!(tell(&mut comparison, 1024, 2, 8), None);
-        assert_eq!(tell(&mut comparison, 1024, 1, 8), None);
-        let other = Divergence::Theirs { index: LogIndex(1024), member: MemberId(3) };
-        assert_eq!(tell(&mut comparison, 1024, 3, 9), Some(other));
+    fn diverged_peer_is_reported_and_local_member_continues() {
+        let mut detector = DivergenceDetector::default();
+        assert_eq!(record(&mut detector, 1024, 3, 9), None);
+        assert_eq!(record(&mut detector, 1024, 2, 8), None);
+        assert_eq!(record(&mut detector, 1024, 1, 8), None);
+        let other = Divergence::Peer { index: LogIndex(1024), member: MemberId(3) };
+        assert_eq!(record(&mut detector, 1024, 3, 9), Some(other));
     }
 
     #[test]
-    fn what_is_remembered_is_bounded_and_the_newest_stays() {
-        let mut comparison = Comparison::default();
+    fn history_is_bounded_and_keeps_newest() {
+        let mut detector = DivergenceDetector::default();
         for round in 1..1000 {
-            tell(&mut comparison, round * COMPARE_EVERY, 2, round);
+            record(&mut detector, round * COMPARE_EVERY, 2, round);
         }
-        assert_eq!(comparison.told.len(), INDEXES_MAX);
-        assert_eq!(tell(&mut comparison, 999 * COMPARE_EVERY, 3, 999), None);
+        assert_eq!(detector.reported.len(), INDEXES_MAX);
+        assert_eq!(record(&mut detector, 999 * COMPARE_EVERY, 3, 999), None);
         assert_eq!(
-            tell(&mut comparison, 999 * COMPARE_EVERY, 1, 1),
-            Some(Divergence::Mine { index: LogIndex(999 * COMPARE_EVERY) })
+            record(&mut detector, 999 * COMPARE_EVERY, 1, 1),
+            Some(Divergence::Local { index: LogIndex(999 * COMPARE_EVERY) })
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Of two voters one is removed while it leads: the other must be able to go on, whatever is lost on the way.
+//! Tests of removing one of two voters. The other must be able to continue, whichever messages are lost.
 
 use std::sync::Arc;
 
@@ -7,53 +7,53 @@ use quorate_ids::{ClusterId, MemberIdentity, Incarnation, MemberId};
 use quorate_models::ChangeFeeds;
 
 use super::tests::{TICK_NANOS, at, config};
-use crate::joining::{Question, Reply, Told};
+use crate::joining::{JoinRequest, JoinResponse, MemberListReport};
 use crate::membership::{Member, MemberList, MembershipRequest};
-use crate::opening::{Founding, OpenConfig, Stages, open};
-use crate::pipeline::{Effect, Input, LogInput, Output};
+use crate::opening::{BootstrapSpec, OpenConfig, ReplicaStages, open};
+use crate::pipeline::{Effect, StageInput, LogInput, StageOutput};
 use crate::request::RequestError;
 
 pub(crate) const IDS: [MemberId; 2] = [MemberId(1), MemberId(2)];
 
-/// Two members whose stages run one after the other.
-pub(crate) struct Two {
-    pub members: [Stages; 2],
+/// A two-member cluster whose stages run sequentially on the test's thread.
+pub(crate) struct TwoMembers {
+    pub members: [ReplicaStages; 2],
     pub ticks: u64,
-    /// Nothing reaches this one.
-    deaf: Option<usize>,
-    ended: [bool; 2],
-    asks: bool,
-    /// Requests that were refused: by which member, which, and why.
-    pub refused: Vec<(usize, u64, RequestError)>,
-    /// Reads that were answered: by which member, and which.
-    pub read: Vec<(usize, u64)>,
+    /// The member, if any, that receives no messages.
+    isolated: Option<usize>,
+    exited: [bool; 2],
+    requested_members: bool,
+    /// The rejected requests: member position, sequence number and error.
+    pub rejected: Vec<(usize, u64, RequestError)>,
+    /// The completed reads: member position and sequence number.
+    pub completed_reads: Vec<(usize, u64)>,
 }
 
-impl Two {
-    fn founded() -> Self {
-        Self::founded_with(|_, _| {})
+impl TwoMembers {
+    fn bootstrap() -> Self {
+        Self::bootstrap_with(|_, _| {})
     }
 
-    pub fn founded_with(change: impl Fn(MemberId, &mut OpenConfig)) -> Self {
-        let list = MemberList::founded_by(IDS.map(|id| Member { id, ..Member::default() }));
+    pub fn bootstrap_with(change: impl Fn(MemberId, &mut OpenConfig)) -> Self {
+        let list = MemberList::from_initial_members(IDS.map(|id| Member { id, ..Member::default() }));
         let members = IDS.map(|member| {
             let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
             let identity = MemberIdentity { cluster: ClusterId(7), member, incarnation: Incarnation(member.0) };
-            let founding = Founding::Found { identity, members: list.clone() };
+            let spec = BootstrapSpec::NewCluster { identity, members: list.clone() };
             let mut config = config();
             config.consensus.seed = member.0;
             config.log_loop.identity = identity;
             change(member, &mut config);
-            open(&disk, &disk, config, Some(&founding), ChangeFeeds::new(0), at(0)).expect("a founding")
+            open(&disk, &disk, config, Some(&spec), ChangeFeeds::new(0), at(0)).expect("the bootstrap succeeds")
         });
         Self {
             members,
             ticks: 0,
-            deaf: None,
-            ended: [false; 2],
-            asks: false,
-            refused: Vec::new(),
-            read: Vec::new(),
+            isolated: None,
+            exited: [false; 2],
+            requested_members: false,
+            rejected: Vec::new(),
+            completed_reads: Vec::new(),
         }
     }
 
@@ -68,120 +68,120 @@ impl Two {
     pub fn tick(&mut self) {
         self.ticks += 1;
         let now = at(self.ticks * TICK_NANOS);
-        for me in [0, 1] {
-            for output in self.members[me].log_loop.turn(now) {
-                self.output(me, output);
+        for member_index in [0, 1] {
+            for output in self.members[member_index].log_loop.run_iteration(now) {
+                self.route_output(member_index, output);
             }
-            for output in self.members[me].apply.work(now) {
+            for output in self.members[member_index].apply.work(now) {
                 match output {
-                    Output::Hand(Input::Log(LogInput::Applied { index })) => {
-                        self.members[me].log_loop.step(LogInput::Applied { index }, now);
+                    StageOutput::ToStage(StageInput::Log(LogInput::Applied { index })) => {
+                        self.members[member_index].log_loop.step(LogInput::Applied { index }, now);
                     }
-                    Output::Out(Effect::AnswerRead { seq, .. }) => self.read.push((me, seq)),
+                    StageOutput::Effect(Effect::RespondRead { seq, .. }) => self.completed_reads.push((member_index, seq)),
                     _ => {}
                 }
             }
         }
     }
 
-    fn output(&mut self, me: usize, output: Output) {
-        let (now, other) = (at(self.ticks * TICK_NANOS), 1 - me);
-        let hears = self.deaf != Some(other) && !self.ended[other];
+    fn route_output(&mut self, member_index: usize, output: StageOutput) {
+        let (now, other) = (at(self.ticks * TICK_NANOS), 1 - member_index);
+        let is_reachable = self.isolated != Some(other) && !self.exited[other];
         match output {
-            Output::Hand(Input::Writer(batch)) => {
-                let written = self.members[me].log_writer.step(batch);
-                self.members[me].log_loop.step(written, now);
+            StageOutput::ToStage(StageInput::Writer(batch)) => {
+                let written = self.members[member_index].log_writer.step(batch);
+                self.members[member_index].log_loop.step(written, now);
             }
-            Output::Hand(Input::Apply(input)) => self.members[me].apply.step(input),
-            Output::Out(Effect::Send { frame, .. }) if hears => {
-                self.members[other].log_loop.step(LogInput::Frame { from: IDS[me], frame }, now);
+            StageOutput::ToStage(StageInput::Apply(input)) => self.members[member_index].apply.step(input),
+            StageOutput::Effect(Effect::Send { frame, .. }) if is_reachable => {
+                self.members[other].log_loop.step(LogInput::Frame { from: IDS[member_index], frame }, now);
             }
-            Output::Out(Effect::AskMembers(_)) => {
-                self.asks = true;
-                if hears {
-                    let question =
-                        LogInput::JoinQuestion { ask: 1, question: Question::Members, hosts: false };
-                    self.members[other].log_loop.step(question, now);
+            StageOutput::Effect(Effect::RequestMembers(_)) => {
+                self.requested_members = true;
+                if is_reachable {
+                    let request =
+                        LogInput::JoinRequest { request_id: 1, request: JoinRequest::Members, is_admitting: false };
+                    self.members[other].log_loop.step(request, now);
                 }
             }
-            Output::Out(Effect::JoinReply { reply: Reply::Members(Told { by, members, .. }), .. }) => {
-                self.members[other].log_loop.step(LogInput::MembersTold { by, members }, now);
+            StageOutput::Effect(Effect::JoinResponse { response: JoinResponse::Members(MemberListReport { by, members, .. }), .. }) => {
+                self.members[other].log_loop.step(LogInput::MembersReported { by, members }, now);
             }
-            Output::Out(Effect::Removed) => self.ended[me] = true,
-            Output::Out(Effect::Answer { seq, outcome: Err(error) }) => self.refused.push((me, seq, error)),
+            StageOutput::Effect(Effect::Removed) => self.exited[member_index] = true,
+            StageOutput::Effect(Effect::Respond { seq, outcome: Err(error) }) => self.rejected.push((member_index, seq, error)),
             _ => {}
         }
     }
 
-    /// Two that lead and follow for a while: who leads, and who follows.
-    pub fn settled() -> (Self, usize, usize) {
-        let mut two = Self::founded();
-        two.until("a leader that committed in its term", |two| {
-            two.leader().is_some_and(|at| two.committed(at) > 1)
+    /// Returns a cluster with a stable leader, and the positions of the leader and the follower.
+    pub fn start_with_leader() -> (Self, usize, usize) {
+        let mut cluster = Self::bootstrap();
+        cluster.run_until("a leader has committed an entry of its term", |cluster| {
+            cluster.leader().is_some_and(|at| cluster.committed(at) > 1)
         });
-        let leader = two.leader().expect("a leader");
+        let leader = cluster.leader().expect("a leader was elected");
         for _ in 0..20 {
-            two.tick();
+            cluster.tick();
         }
-        (two, leader, 1 - leader)
+        (cluster, leader, 1 - leader)
     }
 
-    /// The member at `leader` is asked to remove the one at `who`.
-    fn remove(&mut self, leader: usize, who: usize) {
-        let remove = MembershipRequest::Remove { id: IDS[who] };
+    /// Asks the member at `leader` to remove the one at `target`.
+    fn remove(&mut self, leader: usize, target: usize) {
+        let remove = MembershipRequest::Remove { id: IDS[target] };
         let now = at(self.ticks * TICK_NANOS);
         self.members[leader].log_loop.step(LogInput::ChangeMembership { seq: 1, request: remove }, now);
     }
 
-    pub fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
+    pub fn run_until(&mut self, description: &str, condition: impl Fn(&Self) -> bool) {
         for _ in 0..500 {
-            if holds(self) {
+            if condition(self) {
                 return;
             }
             self.tick();
         }
-        panic!("never: {what}");
+        panic!("timed out waiting until {description}");
     }
 }
 
 #[test]
-fn a_leader_of_two_that_removes_itself_stays_until_the_other_knows() {
-    let (mut two, leader, other) = Two::settled();
-    let before = two.committed(leader);
-    two.remove(leader, leader);
-    // The other acknowledges the entry, and hears nothing more: not that it is committed.
-    while two.committed(leader) == before {
-        two.tick();
-        let status = two.members[other].log_loop.status().clone();
+fn leader_that_removes_itself_stays_until_follower_knows() {
+    let (mut cluster, leader, other) = TwoMembers::start_with_leader();
+    let before = cluster.committed(leader);
+    cluster.remove(leader, leader);
+    // The follower acknowledges the entry but then receives nothing, so it does not learn of the commit.
+    while cluster.committed(leader) == before {
+        cluster.tick();
+        let status = cluster.members[other].log_loop.status().clone();
         if status.last_index.0 > before {
-            two.deaf = Some(other);
+            cluster.isolated = Some(other);
         }
     }
     for _ in 0..50 {
-        two.tick();
+        cluster.tick();
     }
-    assert_eq!(two.committed(other), before, "the other does not know");
-    assert!(two.asks && !two.ended[leader], "the leader stays for as long as it is needed");
-    two.deaf = None;
-    two.until("the other leads alone, and the removed one ended", |two| {
-        two.ended[leader] && two.leader() == Some(other) && two.committed(other) > before
+    assert_eq!(cluster.committed(other), before, "the follower has not learned of the commit");
+    assert!(cluster.requested_members && !cluster.exited[leader], "the removed leader keeps running while it is needed");
+    cluster.isolated = None;
+    cluster.run_until("the follower leads alone and the removed member has exited", |cluster| {
+        cluster.exited[leader] && cluster.leader() == Some(other) && cluster.committed(other) > before
     });
-    two.until("the other commits alone", |two| two.committed(other) > before + 1);
+    cluster.run_until("the remaining member commits alone", |cluster| cluster.committed(other) > before + 1);
 }
 
 #[test]
-fn a_follower_of_two_that_never_hears_of_its_removal_asks_and_ends() {
-    let (mut two, leader, other) = Two::settled();
-    let before = two.committed(leader);
-    two.remove(leader, other);
-    // It acknowledges the entry that removes it, and hears nothing more of the one that leads.
-    while two.committed(leader) == before {
-        two.tick();
-        if two.members[other].log_loop.status().last_index.0 > before {
-            two.deaf = Some(other);
+fn follower_that_misses_its_removal_queries_members_and_exits() {
+    let (mut cluster, leader, other) = TwoMembers::start_with_leader();
+    let before = cluster.committed(leader);
+    cluster.remove(leader, other);
+    // The follower acknowledges the entry that removes it, but then receives nothing from the leader.
+    while cluster.committed(leader) == before {
+        cluster.tick();
+        if cluster.members[other].log_loop.status().last_index.0 > before {
+            cluster.isolated = Some(other);
         }
     }
-    assert_eq!(two.committed(other), before, "it does not know");
-    two.until("it ends", |two| two.ended[other]);
-    assert!(two.leader() == Some(leader) && !two.ended[leader]);
+    assert_eq!(cluster.committed(other), before, "the follower has not learned of its removal");
+    cluster.run_until("the removed follower exits", |cluster| cluster.exited[other]);
+    assert!(cluster.leader() == Some(leader) && !cluster.exited[leader]);
 }

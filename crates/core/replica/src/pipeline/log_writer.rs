@@ -1,9 +1,11 @@
-//! The log writer: makes batches durable, one write and one sync each, in order.
+//! The log writer, which makes batches durable in order, with one write and one sync each.
 //!
-//! Invariant: a batch is reported written only when every byte of it is durable, and a term and a vote only when a second
-//! write proves them: a disk that loses one write does not make a member vote twice. A batch that found no space is kept
-//! and tried again; nothing else enters the log before it. The reserve is drawn on as soon as there is no segment for
-//! when this one is full: so what is left of this one is there for what frees space, and for votes.
+//! Invariants:
+//! - A batch is reported as written only when all of it is durable. A new term or vote is reported only after
+//!   a second write proves the first, so that a disk that loses one write cannot make a member vote twice.
+//! - A batch that ran out of space is retained and retried, and nothing else enters the log before it.
+//! - The reserve is used as soon as there is no space for the next segment. The rest of the active segment
+//!   thus stays available for votes and for commands that free space.
 
 use std::sync::Arc;
 
@@ -13,101 +15,103 @@ use quorate_ids::{LogIndex, MemberId, Term};
 use quorate_wal::{Record, Wal, WalError};
 
 use super::LogBatch;
-use super::reserve::{Reserve, with_room};
-use crate::frame::Space;
+use super::reserve::{DiskReserve, retry_with_space};
+use crate::frame::DiskSpace;
 use crate::mutants::planted;
 use crate::pipeline::LogInput;
 
-/// Where the next segment could not be prepared, it is tried again after so many batches.
-const SPARE_TRIED_EVERY: u32 = 64;
+/// The number of batches after which a failed preparation of the next segment is retried.
+const SPARE_RETRY_BATCHES: u32 = 64;
 
 /// The stage that writes and syncs the log.
 pub struct LogWriter {
     wal: Wal,
     stuck: Option<LogBatch>,
-    /// The last term and vote that were written.
+    /// The last term and vote written.
     vote: Option<(Term, Option<MemberId>)>,
     marked: bool,
-    reserve: Arc<Reserve>,
-    /// Batches since the next segment could not be prepared.
-    unprepared: Option<u32>,
-    told: Space,
+    reserve: Arc<DiskReserve>,
+    /// The number of batches since preparing the next segment failed, or `None` if it has not.
+    batches_without_spare: Option<u32>,
+    reported_space: DiskSpace,
 }
 
 impl LogWriter {
     #[must_use]
-    pub fn new(wal: Wal, reserve: Arc<Reserve>) -> Self {
-        Self { wal, stuck: None, vote: None, marked: true, reserve, unprepared: None, told: Space::Enough }
+    pub fn new(wal: Wal, reserve: Arc<DiskReserve>) -> Self {
+        Self { wal, stuck: None, vote: None, marked: true, reserve, batches_without_spare: None, reported_space: DiskSpace::Enough }
     }
 
-    /// How much space the log's disk has, if that changed since the last call. To be asked after each other call.
-    pub fn space_news(&mut self) -> Option<LogInput> {
-        let space = if self.stuck.is_some() || (self.unprepared.is_some() && !self.wal.has_spare()) {
-            Space::Last
+    /// Returns a notification if the free space of the WAL's disk has changed. Call it after every other
+    /// method.
+    pub fn poll_space_change(&mut self) -> Option<LogInput> {
+        let space = if self.stuck.is_some() || (self.batches_without_spare.is_some() && !self.wal.has_spare()) {
+            DiskSpace::Critical
         } else {
             self.reserve.space()
         };
-        (std::mem::replace(&mut self.told, space) != space).then_some(LogInput::LogSpace(space))
+        (std::mem::replace(&mut self.reported_space, space) != space).then_some(LogInput::LogSpace(space))
     }
 
-    /// Where the log ends, in bytes of records since it was made.
+    /// Returns the position of the end of the log, in bytes since its creation.
     #[must_use]
     pub fn end_bytes(&self) -> u64 {
         self.wal.position().0
     }
 
-    /// Makes `batch` durable and says so; blocks for the disk.
+    /// Makes `batch` durable and returns the notification for the log loop. Blocks on disk I/O.
     pub fn step(&mut self, batch: LogBatch) -> LogInput {
-        assert!(self.stuck.is_none(), "one write is in flight at a time");
+        assert!(self.stuck.is_none(), "only one write may be in flight");
         self.write(batch)
     }
 
-    /// True while a batch waits for space: call [`Self::retry`] again after a while.
+    /// Returns whether a batch is waiting for disk space. If so, call [`Self::retry`] periodically.
     #[must_use]
     pub fn is_stuck(&self) -> bool {
         self.stuck.is_some()
     }
 
-    /// Tries the batch that found no space once more.
+    /// Retries the batch that ran out of space.
     pub fn retry(&mut self) -> Option<LogInput> {
         let batch = self.stuck.take()?;
         Some(self.write(batch))
     }
 
-    /// Whether the loss of the last batch would neither show nor be made up for, before the log is marked.
+    /// Returns whether a loss of the last batch could be neither detected nor repaired until the log is
+    /// marked.
     #[must_use]
-    pub fn is_exposed(&self) -> bool {
+    pub fn has_unprotected_batch(&self) -> bool {
         !self.marked && self.wal.echoed().is_none()
     }
 
-    /// True where [`Self::idle`] has nothing to do.
+    /// Returns whether [`Self::idle`] has nothing to do.
     #[must_use]
-    pub fn rests(&self) -> bool {
-        self.marked && self.unprepared.is_none() && self.told == Space::Enough
+    pub fn is_idle(&self) -> bool {
+        self.marked && self.batches_without_spare.is_none() && self.reported_space == DiskSpace::Enough
     }
 
-    /// For the simulator: see [`Wal::echoed`].
+    /// Exposes [`Wal::tail_copy_range`] to the simulator.
     #[must_use]
-    pub fn echoed(&self) -> Option<(&str, std::ops::Range<u64>)> {
+    pub fn tail_copy_range(&self) -> Option<(&str, std::ops::Range<u64>)> {
         self.wal.echoed()
     }
 
-    /// A log that is left says how far it was synced.
+    /// Writes a final mark before the log is closed, to record how far it was synced.
     pub fn finish(&mut self) {
         if !self.marked
             && self.stuck.is_none()
             && let Some(LogInput::Failed { reason }) = self.mark()
         {
-            tracing::warn!(reason, "the log could not be marked at its end");
+            tracing::warn!(reason, "cannot write the final mark to the WAL");
         }
     }
 
-    /// An idle log writes a mark, so that its last batch is provably synced.
+    /// Performs idle-time work, and writes a mark to prove that the last batch was synced.
     pub fn idle(&mut self) -> Option<LogInput> {
-        if self.unprepared.is_some() && self.stuck.is_none() {
+        if self.batches_without_spare.is_some() && self.stuck.is_none() {
             self.prepare();
         }
-        self.give_back_spares();
+        self.release_extra_spares();
         if self.marked || self.stuck.is_some() {
             return None;
         }
@@ -115,7 +119,7 @@ impl LogWriter {
     }
 
     fn mark(&mut self) -> Option<LogInput> {
-        assert!(self.stuck.is_none(), "nothing enters the log before a batch that waits for space");
+        assert!(self.stuck.is_none(), "nothing may enter the log before a batch that is waiting for space");
         self.marked = true;
         match self.wal.mark() {
             Ok(_) | Err(WalError::NoSpace { .. }) => None,
@@ -123,19 +127,19 @@ impl LogWriter {
         }
     }
 
-    /// Whether `batch` has a term or a vote that no batch before it had.
-    fn votes(&mut self, batch: &LogBatch) -> bool {
+    /// Records the term and vote of `batch`, and returns whether either has changed.
+    fn record_vote_change(&mut self, batch: &LogBatch) -> bool {
         let Some(state) = batch.hard_state else { return false };
         let vote = Some((state.term, state.vote));
         std::mem::replace(&mut self.vote, vote) != vote && !planted!(TrustOneVoteWrite)
     }
 
     fn write(&mut self, batch: LogBatch) -> LogInput {
-        match with_room(|| append(&mut self.wal, &batch), is_no_space, || self.reserve.give()) {
+        match retry_with_space(|| append(&mut self.wal, &batch), is_no_space, || self.reserve.release_chunk()) {
             Ok(()) => {
                 self.marked = false;
-                self.look_after_spare();
-                let failed = if self.votes(&batch) { self.mark() } else { None };
+                self.maintain_spare();
+                let failed = if self.record_vote_change(&batch) { self.mark() } else { None };
                 failed.unwrap_or(LogInput::Written { number: batch.number })
             }
             Err(WalError::NoSpace { .. }) => {
@@ -146,27 +150,28 @@ impl LogWriter {
         }
     }
 
-    /// Goes on preparing the next segment; where there is no space for it, the reserve has some.
-    fn look_after_spare(&mut self) {
-        match &mut self.unprepared {
-            Some(batches) if !self.wal.has_spare() && *batches < SPARE_TRIED_EVERY => *batches += 1,
+    /// Continues preparing the next segment, using the reserve if the disk is full.
+    fn maintain_spare(&mut self) {
+        match &mut self.batches_without_spare {
+            Some(batches) if !self.wal.has_spare() && *batches < SPARE_RETRY_BATCHES => *batches += 1,
             _ => self.prepare(),
         }
     }
 
-    /// On a full disk the log does with one spare: another's space may be what a checkpoint, or a snapshot, lacks.
-    fn give_back_spares(&mut self) {
+    /// Keeps only one spare segment on a full disk, because a checkpoint or snapshot may need the space of
+    /// the others.
+    fn release_extra_spares(&mut self) {
         if self.reserve.space().is_full()
             && let Err(error) = self.wal.keep_one_spare()
         {
-            tracing::warn!(%error, "a spare segment of the log can't be removed");
+            tracing::warn!(%error, "cannot delete a spare WAL segment");
         }
     }
 
     fn prepare(&mut self) {
-        let prepared = with_room(|| self.wal.prepare_spare_in_step(), is_no_space, || self.reserve.give());
-        // Whatever else is wrong shows once a segment is needed.
-        self.unprepared = prepared.is_err_and(|error| is_no_space(&error)).then_some(0);
+        let prepared = retry_with_space(|| self.wal.prepare_spare_in_step(), is_no_space, || self.reserve.release_chunk());
+        // Other errors are reported when the segment is needed.
+        self.batches_without_spare = prepared.is_err_and(|error| is_no_space(&error)).then_some(0);
     }
 }
 
@@ -203,14 +208,14 @@ fn append(wal: &mut Wal, batch: &LogBatch) -> Result<(), WalError> {
     Ok(())
 }
 
-/// What the log stores of an entry: its kind, then its data.
-pub(crate) fn payload_of(entry: &Entry) -> Bytes {
+/// Returns the WAL payload of an entry: its kind followed by its data.
+pub(crate) fn encode_entry(entry: &Entry) -> Bytes {
     [&[entry.kind.code()], &entry.data[..]].concat().into()
 }
 
-/// The entry that a log's record holds; `None` where no known version of this program wrote it.
+/// Decodes an entry from a WAL payload. Returns `None` if this binary does not know its kind.
 #[must_use]
-pub fn entry_of(index: LogIndex, term: Term, mut payload: Bytes) -> Option<Entry> {
+pub fn decode_entry(index: LogIndex, term: Term, mut payload: Bytes) -> Option<Entry> {
     let kind = EntryKind::from_code(payload.try_get_u8().ok()?)?;
     Some(Entry { index, term, kind, data: payload })
 }

@@ -1,20 +1,23 @@
-//! The member's stages, with no runtime in them.
+//! The stages of a member's write pipeline, independent of any runtime.
 //!
-//! Each stage is a plain struct with `step(input, now)`; what it wants done comes back as [`Output`]s, which say themselves
-//! where they go. A member gives each stage a thread, the simulator runs them on one in the order that its seed picks:
+//! Each stage is a plain struct with a `step(input, now)` method. It returns the work that it wants done as
+//! [`StageOutput`]s, each of which names its destination. A real member runs each stage on its own thread;
+//! the simulator runs them all on one thread, in an order determined by its seed.
 //!
 //! ```text
 //!  requests, frames ──► LogLoop ──► LogWriter   (one write and one sync in flight)
 //!                          │  ▲─────────┘ written
-//!                          ├────► ApplyStage ──► answers, visible index, checkpoints to write
+//!                          ├────► ApplyStage ──► responses, visible index, checkpoints to write
 //!                          │  ▲─────────┘ applied
 //!                          ├────► CheckpointStage (background)
 //!                          └────► TransferStage   (background; snapshots to and from peers)
 //! ```
 //!
-//! Invariants over all stages: the log loop never waits for a disk and never runs `apply`; what is handed to the apply
-//! stage is committed and durable here; nothing is answered before it is applied here; the log is freed only below the
-//! last durable checkpoint.
+//! Invariants across all stages:
+//! - The log loop never waits for a disk and never runs `apply`.
+//! - Entries passed to the apply stage are committed and locally durable.
+//! - No request gets its result before it has been applied locally.
+//! - The log is released only up to the last durable checkpoint.
 
 pub(crate) mod apply;
 #[cfg(test)]
@@ -26,31 +29,31 @@ pub(crate) mod checkpoint;
 pub(crate) mod clock;
 pub(crate) mod divergence;
 #[cfg(test)]
-mod full_fronts_tests;
+mod full_memtable_tests;
 #[cfg(test)]
 mod installing_tests;
 #[cfg(test)]
-mod kinds_tests;
+mod command_kinds_tests;
 #[cfg(test)]
 pub(crate) mod leaving_tests;
 pub(crate) mod log_loop;
 pub(crate) mod log_writer;
-pub(crate) mod mending;
+pub(crate) mod repair;
 mod offers;
 pub(crate) mod proposals;
 pub(crate) mod reads;
 pub(crate) mod replay;
 pub(crate) mod reserve;
-mod running;
+mod running_entry;
 pub(crate) mod snapshot_meta;
 #[cfg(test)]
 mod space_tests;
-mod tally;
+mod counters;
 #[cfg(test)]
 pub(crate) mod tests;
 mod traffic;
 pub(crate) mod transfer;
-mod way;
+mod routing;
 
 use bytes::Bytes;
 use quorate_consensus::{Entry, HardState, Membership};
@@ -58,165 +61,171 @@ use quorate_ids::{ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, Reque
 use quorate_models::{ModelId, Query};
 use quorate_store::{Location, TableId};
 
-use crate::frame::{SnapshotPoint, Space};
+use crate::frame::{SnapshotId, DiskSpace};
 use crate::joining;
 use crate::membership::{MemberList, MembershipRequest};
-use crate::request::MembershipRefusal;
+use crate::request::MembershipRejection;
 
-/// Inputs that wait for the log loop, or for the transfer stage, at most: what comes from outside is refused or dropped beyond.
+/// The maximum number of queued inputs for the log loop or the transfer stage. External inputs beyond it are
+/// rejected or dropped.
 pub const INBOX_MAX: usize = 16 * 1024;
 
-pub use apply::{ApplyStage, CheckpointRule};
+pub use apply::{ApplyStage, CheckpointThresholds};
 pub use checkpoint::{CheckpointInput, CheckpointStage};
 pub use divergence::COMPARE_EVERY;
-pub use log_loop::{LogLoop, LogLoopConfig, Queues, envelope_of};
+pub use log_loop::{LogLoop, LogLoopConfig, QueueLengths, envelope_of};
 pub use log_writer::LogWriter;
-pub use mending::{JOB_NANOS_MAX, Mended};
-pub use tally::Tally;
+pub use repair::{REPAIR_JOB_TIMEOUT_NANOS, RepairOutcome};
+pub use counters::ApplyCounters;
 pub use transfer::{TransferInput, TransferStage};
-pub use way::{Effect, Input, Output, Stage};
+pub use routing::{Effect, StageInput, StageOutput, Stage};
 
-/// The time, as one turn of a stage sees it.
+/// The current time, as read once for an iteration of a stage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Now {
+pub struct CurrentTime {
     pub monotonic: Monotonic,
     pub wall: WallTime,
 }
 
-/// What reaches the log loop.
+/// An input to the log loop.
 #[derive(Debug)]
 pub enum LogInput {
-    /// A command of this member's clients.
+    /// A command from a local client.
     Propose { seq: u64, model: ModelId, command: Bytes },
-    /// A client of this member wants the member list changed.
+    /// A membership change requested by a local client.
     ChangeMembership { seq: u64, request: MembershipRequest },
-    /// A linearizable read of this member's clients.
+    /// A linearizable read from a local client.
     Read { seq: u64 },
-    /// A client asks what only the leader knows.
-    Ask { seq: u64, question: Query },
-    /// The apply stage saw something run out while this member led `term`: this command ends it.
+    /// A query from a local client that only the leader can serve.
+    Query { seq: u64, query: Query },
+    /// The apply stage found that a deadline passed while this member led `term`. `command` carries out the
+    /// expiry.
     Expire { term: Term, model: ModelId, command: Bytes },
-    /// Somebody wants `to` to lead.
+    /// A request to transfer leadership to `to`.
     TransferLeadership { to: MemberId },
-    /// Somebody wants to see the log from here on.
+    /// A request to view the log, starting at `from`.
     ReadLog { seq: u64, from: LogIndex, entries_max: usize },
-    /// Somebody wants to know what is counted of appends.
+    /// A request for the replication statistics.
     Statistics { seq: u64 },
-    /// Make a checkpoint as soon as one can be cut.
+    /// A request to take a checkpoint as soon as possible.
     Checkpoint,
-    /// A whole frame from a peer whose handshake went through.
+    /// A complete frame from a peer that has passed the handshake.
     Frame { from: MemberId, frame: Bytes },
-    /// A connection to a peer stands.
+    /// A connection to a peer was established.
     Reachable { peer: MemberId },
-    /// A peer does not let this member in.
-    ShutOut { by: MemberId },
-    /// A peer was refused: it came back with another data folder ([`gate::Shut::Wiped`]).
-    CameBackEmpty { member: MemberId },
-    /// A peer can't be reached, or its queue is full.
+    /// A peer rejected this member's handshake.
+    RejectedByPeer { by: MemberId },
+    /// A peer was rejected because it returned with a different data directory ([`handshake::Shut::Wiped`]).
+    PeerWasWiped { member: MemberId },
+    /// A peer is unreachable, or its send queue is full.
     Unreachable { to: MemberId },
     /// The log writer made batch `number` durable.
     Written { number: u64 },
-    /// The log has no space for the next batch; the writer goes on trying.
+    /// The WAL has no space for the next batch. The writer keeps retrying.
     NoSpace,
-    /// The apply stage is done with everything up to here.
+    /// The apply stage has applied all entries up to `index`.
     Applied { index: LogIndex },
-    /// The store's fronts are nearly full (`true`), or have room again.
-    FrontTight(bool),
-    /// What this member's tables hold at `index`, to be compared with the others'.
+    /// The memtables are nearly full (`true`) or have capacity again (`false`).
+    MemtablePressure(bool),
+    /// The hash of this member's tables at `index`, for comparison with the other members.
     Hashed { index: LogIndex, hash: u64 },
-    /// A checkpoint finds no space (`true`), or has found it.
+    /// A checkpoint ran out of disk space (`true`) or has succeeded (`false`).
     StoreNoSpace(bool),
-    /// How much space the log's disk has.
-    LogSpace(Space),
-    /// How much space the store's disk has.
-    StoreSpace(Space),
-    /// A checkpoint is durable: the log below it may go.
-    Checkpointed { point: SnapshotPoint, membership: Membership },
-    /// A peer's snapshot lies verified in `generation` of the store.
-    SnapshotFetched { from: MemberId, point: SnapshotPoint, generation: u64 },
-    /// The snapshot takes `bytes`, and the disk has `room`. [`Self::SnapshotFailed`] follows after a while.
-    SnapshotHasNoRoom { point: SnapshotPoint, bytes: u64, room: u64 },
-    /// The snapshot was given up: its sender is to be told.
-    SnapshotFailed { from: MemberId, point: SnapshotPoint },
-    /// The apply stage switched to the snapshot's tables, in which these stamps are the greatest.
+    /// The free space on the WAL's disk has changed.
+    LogSpace(DiskSpace),
+    /// The free space on the store's disk has changed.
+    StoreSpace(DiskSpace),
+    /// A checkpoint is durable, so the log up to it may be released.
+    Checkpointed { point: SnapshotId, membership: Membership },
+    /// A peer's snapshot has been received and verified as store generation `generation`.
+    SnapshotFetched { from: MemberId, point: SnapshotId, generation: u64 },
+    /// The snapshot needs `bytes`, but the disk has only `free_bytes`. [`Self::SnapshotFailed`] follows after
+    /// a delay.
+    SnapshotNoSpace { point: SnapshotId, bytes: u64, free_bytes: u64 },
+    /// The snapshot transfer was abandoned, and its sender must be notified.
+    SnapshotFailed { from: MemberId, point: SnapshotId },
+    /// The apply stage has switched to the snapshot's tables. `timestamps` are the snapshot's highest
+    /// timestamps.
     Installed {
-        point: SnapshotPoint,
+        point: SnapshotId,
         members: MemberList,
-        stamps: (ClusterTime, WallTime),
-        /// The tables that hold anything: they show what the log held.
-        filled: Vec<TableId>,
+        timestamps: (ClusterTime, WallTime),
+        /// The tables that are not empty, which indicate the command kinds that the log has contained.
+        non_empty_tables: Vec<TableId>,
     },
-    /// A question about joining came to the peer port, never [`joining::Question::Admit`]. `hosts`: this member has an admission
-    /// in hand for somebody else.
-    JoinQuestion { ask: u64, question: joining::Question, hosts: bool },
-    /// A peer went through the handshake in this incarnation, now or at an earlier run.
-    Met { member: MemberId, incarnation: Incarnation },
-    /// A peer of this cluster that is in no list here wants to speak ([`gate::Shut::Unknown`]).
-    Knocked { member: MemberId, incarnation: Incarnation },
-    /// A member answered who the members are.
-    MembersTold { by: MemberId, members: MemberList },
-    /// A newcomer that was invited refuses to be a member.
-    InvitationRefused { member: MemberId },
-    /// A stage failed for good.
+    /// A join request arrived on the peer port. It is never [`joining::Question::Admit`]. `is_admitting` is
+    /// true if this member is currently admitting another one.
+    JoinRequest { request_id: u64, request: joining::JoinRequest, is_admitting: bool },
+    /// A peer completed a handshake with this incarnation, in this run or an earlier one.
+    PeerSeen { member: MemberId, incarnation: Incarnation },
+    /// A peer of this cluster that is not in the local member list tried to connect
+    /// ([`handshake::Shut::Unknown`]).
+    UnknownPeer { member: MemberId, incarnation: Incarnation },
+    /// A peer reported its member list.
+    MembersReported { by: MemberId, members: MemberList },
+    /// An admitted member rejected its membership offer.
+    OfferRejected { member: MemberId },
+    /// A stage failed permanently.
     Failed { reason: String },
-    /// The member is to stop: hand leadership on if it is ours.
+    /// The member is shutting down. If it is the leader, it transfers leadership first.
     Stop,
 }
 
-/// What one write and one sync make durable.
+/// The records that one WAL write and sync make durable.
 #[derive(Clone, Debug, Default)]
 pub struct LogBatch {
-    /// Counts batches from 1.
+    /// The batch's sequence number, starting at 1.
     pub number: u64,
-    /// An installed snapshot: the log starts anew after it, and the store's `generation` counts.
-    pub restart: Option<(SnapshotPoint, u64)>,
+    /// An installed snapshot and its store generation. The log restarts after the snapshot, and that
+    /// generation becomes the current one.
+    pub restart: Option<(SnapshotId, u64)>,
     pub entries: Vec<Entry>,
     pub hard_state: Option<HardState>,
-    /// Entries up to here are in a durable checkpoint.
+    /// The index up to which a durable checkpoint covers the entries.
     pub release: Option<LogIndex>,
 }
 
-/// What reaches the apply stage.
+/// An input to the apply stage.
 #[derive(Debug)]
 pub enum ApplyInput {
-    /// Committed entries, without a gap.
-    Entries(Vec<Committed>),
-    /// Answer these reads once `index` is applied.
+    /// Consecutive committed entries.
+    Entries(Vec<CommittedEntry>),
+    /// Completes these reads once `index` is applied.
     Reads { seqs: Vec<u64>, index: LogIndex },
-    /// Answer these questions for the leader once `index` is applied, if this member still leads `term`.
-    Questions { asked: Vec<Asked>, index: LogIndex, term: Term },
-    /// This member leads `term` from now on.
+    /// Serves these leader queries once `index` is applied, if this member still leads `term`.
+    Queries { queries: Vec<LeaderQuery>, index: LogIndex, term: Term },
+    /// This member became the leader of `term`.
     Lead { term: Term },
-    /// This member does not lead any more.
+    /// This member is no longer the leader.
     Follow,
-    /// A checkpoint is wanted as soon as it can be cut: a peer needs it.
+    /// Requests a checkpoint as soon as possible, for example because a peer needs a snapshot.
     CheckpointNow,
-    /// Switch to the snapshot in `generation`; everything before it is settled.
-    Install { point: SnapshotPoint, generation: u64 },
-    /// The checkpoint that was cut last is durable up to here; `None`: it was given up.
+    /// Switches to the snapshot in `generation`, which supersedes all earlier entries.
+    Install { point: SnapshotId, generation: u64 },
+    /// The last checkpoint is durable up to this index, or was abandoned (`None`).
     CheckpointDone(Option<LogIndex>),
-    /// What became of a damaged record that a command may wait for.
-    Mended(Location, Mended),
+    /// The outcome of repairing a corrupt record, for which a command may be waiting.
+    Repaired(Location, RepairOutcome),
 }
 
-/// A question for the leader, and who asks it.
+/// A query for the leader, with the origin of the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Asked {
-    pub asker: RequestOrigin,
-    pub question: Query,
+pub struct LeaderQuery {
+    pub origin: RequestOrigin,
+    pub query: Query,
 }
 
-/// A committed entry and, for a membership entry, what the log loop judged.
+/// A committed entry, with the log loop's decision if it is a membership entry.
 #[derive(Debug)]
-pub struct Committed {
+pub struct CommittedEntry {
     pub entry: Entry,
-    pub verdict: Option<Verdict>,
+    pub decision: Option<MembershipDecision>,
 }
 
-/// What a membership request came to, and the list and membership after it.
+/// The outcome of a membership request, with the resulting member list and Raft membership.
 #[derive(Clone, Debug)]
-pub struct Verdict {
-    pub outcome: Result<(), MembershipRefusal>,
+pub struct MembershipDecision {
+    pub outcome: Result<(), MembershipRejection>,
     pub members: MemberList,
     pub membership: Membership,
 }

@@ -1,8 +1,8 @@
-//! The requests of this member's clients, from their arrival until their outcome is known.
+//! Tracks the requests of local clients from their arrival until their outcome is known.
 //!
-//! Invariant: a request is in the hands of at most one term at a time. It may be sent again only when it is certain that
-//! the earlier sending changed nothing: the leader of that term said so, or an entry of a later term was committed and
-//! the request's entry was not before it (only the leader of the term it was sent under may propose it).
+//! Invariant: a request is outstanding in at most one term at a time, and only the leader of that term may
+//! propose it. It may be sent again only when the earlier attempt certainly had no effect: either that leader
+//! rejected it, or an entry of a later term was committed without the request's entry preceding it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,14 +13,14 @@ use quorate_models::ModelId;
 use crate::membership::MembershipRequest;
 use crate::mutants::planted;
 
-/// What a client asked for.
+/// The content of a client's proposal.
 #[derive(Clone, Debug)]
-pub enum Request {
+pub enum ProposalRequest {
     Command { model: ModelId, command: Bytes },
     Membership(MembershipRequest),
 }
 
-impl Request {
+impl ProposalRequest {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Command { command, .. } => command.len(),
@@ -30,16 +30,16 @@ impl Request {
 }
 
 #[derive(Debug)]
-struct Pending {
-    request: Request,
+struct PendingProposal {
+    request: ProposalRequest,
     since: Monotonic,
-    sent_under: Option<Term>,
+    sent_in_term: Option<Term>,
 }
 
-/// The proposals of this member's clients that have no outcome yet.
+/// The proposals of local clients whose outcome is not known yet.
 #[derive(Debug, Default)]
-pub struct Proposals {
-    pending: BTreeMap<u64, Pending>,
+pub struct PendingProposals {
+    pending: BTreeMap<u64, PendingProposal>,
     waiting: VecDeque<u64>,
     bytes: usize,
     count_max: usize,
@@ -47,44 +47,46 @@ pub struct Proposals {
     committed_term: Term,
 }
 
-impl Proposals {
+impl PendingProposals {
     #[must_use]
     pub fn new(count_max: usize, bytes_max: usize) -> Self {
         Self { count_max, bytes_max, ..Self::default() }
     }
 
-    /// Takes a request in; false where the queue is full.
+    /// Adds a request. Returns false if the queue is full.
     #[must_use]
-    pub fn accept(&mut self, seq: u64, request: Request, now: Monotonic) -> bool {
+    pub fn accept(&mut self, seq: u64, request: ProposalRequest, now: Monotonic) -> bool {
         let bytes = request.bytes();
         let fits = self.pending.len() < self.count_max && self.bytes + bytes <= self.bytes_max;
         if fits {
-            self.forget_settled();
+            self.purge_completed();
             self.bytes += bytes;
-            let known = self.pending.insert(seq, Pending { request, since: now, sent_under: None });
-            assert!(known.is_none(), "each request has a number of its own");
+            let previous = self.pending.insert(seq, PendingProposal { request, since: now, sent_in_term: None });
+            assert!(previous.is_none(), "sequence numbers must be unique");
             self.waiting.push_back(seq);
         }
         fits
     }
 
-    /// Those that were given up while nobody led still stand in `waiting`: at most as many as may be pending.
-    fn forget_settled(&mut self) {
-        if self.waiting.len() >= 2 * self.count_max && !planted!(KeepGivenUp) {
+    /// Purges abandoned requests from `waiting`, where they accumulate while there is no leader. This limits
+    /// them to as many as may be pending.
+    fn purge_completed(&mut self) {
+        if self.waiting.len() >= 2 * self.count_max && !planted!(KeepAbandonedRequests) {
             self.waiting.retain(|seq| self.pending.contains_key(seq));
         }
     }
 
-    /// Requests whose outcome is not known, and places in the queue of those that are to be sent.
+    /// Returns the number of pending requests and the length of the send queue.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
         (self.pending.len(), self.waiting.len())
     }
 
-    /// The next request that is in nobody's hands; it stays first until [`Self::sent`] or [`Self::settle`].
-    pub fn next_waiting(&mut self) -> Option<(u64, Request)> {
+    /// Returns the next request to send. It stays at the front until [`Self::mark_sent`] or
+    /// [`Self::complete`] is called.
+    pub fn next_waiting(&mut self) -> Option<(u64, ProposalRequest)> {
         while let Some(seq) = self.waiting.front().copied() {
-            if let Some(pending) = self.pending.get(&seq).filter(|pending| pending.sent_under.is_none()) {
+            if let Some(pending) = self.pending.get(&seq).filter(|pending| pending.sent_in_term.is_none()) {
                 return Some((seq, pending.request.clone()));
             }
             self.waiting.pop_front();
@@ -92,82 +94,85 @@ impl Proposals {
         None
     }
 
-    /// Request `seq` is now in the hands of the leader of `term`.
-    pub fn sent(&mut self, seq: u64, term: Term) {
+    /// Records that request `seq` was sent to the leader of `term`.
+    pub fn mark_sent(&mut self, seq: u64, term: Term) {
         if let Some(pending) = self.pending.get_mut(&seq) {
-            assert!(pending.sent_under.is_none(), "a request is in the hands of one term at a time");
-            pending.sent_under = Some(term);
+            assert!(pending.sent_in_term.is_none(), "a request may be outstanding in only one term");
+            pending.sent_in_term = Some(term);
         }
         if self.waiting.front() == Some(&seq) {
             self.waiting.pop_front();
         }
     }
 
-    /// The outcome of `seq` is known, or the request is given up; false if it was settled before.
-    pub fn settle(&mut self, seq: u64) -> bool {
-        let Some(settled) = self.pending.remove(&seq) else { return false };
-        self.bytes -= settled.request.bytes();
-        assert!(self.bytes <= self.bytes_max, "only bytes that were counted are given back");
-        assert!(self.bytes == 0 || !self.pending.is_empty(), "no requests have no bytes");
+    /// Removes `seq` because its outcome is known or it was abandoned. Returns false if it was already
+    /// removed.
+    pub fn complete(&mut self, seq: u64) -> bool {
+        let Some(completed) = self.pending.remove(&seq) else { return false };
+        self.bytes -= completed.request.bytes();
+        assert!(self.bytes <= self.bytes_max, "the byte count must not underflow");
+        assert!(self.bytes == 0 || !self.pending.is_empty(), "the byte count must be 0 when no requests are pending");
         true
     }
 
-    /// Whether a request is in the hands of the leader of `term`.
+    /// Returns whether `seq` is outstanding at the leader of `term`.
     #[must_use]
-    pub fn is_sent_under(&self, seq: u64, term: Term) -> bool {
-        self.pending.get(&seq).is_some_and(|pending| pending.sent_under == Some(term))
+    pub fn is_sent_in_term(&self, seq: u64, term: Term) -> bool {
+        self.pending.get(&seq).is_some_and(|pending| pending.sent_in_term == Some(term))
     }
 
-    /// The leader of `term` said that it did not propose `seqs`: they may be sent again, before what came later.
-    pub fn returned(&mut self, seqs: &[u64], term: Term) {
+    /// Records that the leader of `term` did not propose `seqs`. They are queued again, ahead of later
+    /// requests.
+    pub fn requeue(&mut self, seqs: &[u64], term: Term) {
         for seq in seqs.iter().rev() {
             if let Some(pending) =
-                self.pending.get_mut(seq).filter(|pending| pending.sent_under == Some(term))
+                self.pending.get_mut(seq).filter(|pending| pending.sent_in_term == Some(term))
             {
-                pending.sent_under = None;
+                pending.sent_in_term = None;
                 self.waiting.push_front(*seq);
             }
         }
     }
 
-    /// An entry of `term` is committed here, all before it too: what was sent under an earlier term and is still
-    /// pending never made it, and waits again.
-    pub fn committed_under(&mut self, term: Term) {
+    /// Records that an entry of `term`, and thus all earlier entries, is committed locally. Requests still
+    /// pending from an earlier term never took effect, and are queued again.
+    pub fn on_committed_term(&mut self, term: Term) {
         if term <= self.committed_term {
             return;
         }
         self.committed_term = term;
         for (seq, pending) in &mut self.pending {
-            if pending.sent_under.is_some_and(|sent| sent < term) {
-                pending.sent_under = None;
+            if pending.sent_in_term.is_some_and(|sent| sent < term) {
+                pending.sent_in_term = None;
                 self.waiting.push_back(*seq);
             }
         }
     }
 
-    /// Gives up everything that is in some leader's hands: its outcome can't be learned any more.
-    pub fn give_up_sent(&mut self) -> Vec<u64> {
-        let sent = self.pending.iter().filter(|(_, pending)| pending.sent_under.is_some());
-        let given_up: Vec<u64> = sent.map(|(seq, _)| *seq).collect();
-        for seq in &given_up {
-            self.settle(*seq);
+    /// Abandons all requests that were sent to a leader, because their outcome can no longer be determined.
+    pub fn abandon_sent(&mut self) -> Vec<u64> {
+        let sent = self.pending.iter().filter(|(_, pending)| pending.sent_in_term.is_some());
+        let abandoned: Vec<u64> = sent.map(|(seq, _)| *seq).collect();
+        for seq in &abandoned {
+            self.complete(*seq);
         }
-        given_up
+        abandoned
     }
 
-    /// Gives up everything.
-    pub fn give_up_all(&mut self) -> Vec<u64> {
+    /// Abandons all requests.
+    pub fn abandon_all(&mut self) -> Vec<u64> {
         self.waiting.clear();
         self.bytes = 0;
         std::mem::take(&mut self.pending).into_keys().collect()
     }
 
-    /// Gives up requests that came before `limit`; true with those that were never sent.
+    /// Abandons the requests that arrived before `limit`. Returns each sequence number, with true if the
+    /// request was not outstanding at any leader.
     pub fn expire(&mut self, limit: Monotonic) -> Vec<(u64, bool)> {
         let old = self.pending.iter().take_while(|(_, pending)| pending.since < limit);
-        let old: Vec<(u64, bool)> = old.map(|(seq, pending)| (*seq, pending.sent_under.is_none())).collect();
+        let old: Vec<(u64, bool)> = old.map(|(seq, pending)| (*seq, pending.sent_in_term.is_none())).collect();
         for (seq, _) in &old {
-            self.settle(*seq);
+            self.complete(*seq);
         }
         old
     }
@@ -177,78 +182,78 @@ impl Proposals {
 mod tests {
     use super::*;
 
-    fn command() -> Request {
-        Request::Command { model: ModelId::KEYS, command: Bytes::from_static(b"x") }
+    fn command() -> ProposalRequest {
+        ProposalRequest::Command { model: ModelId::KEYS, command: Bytes::from_static(b"x") }
     }
 
-    fn proposals_with(seqs: &[u64]) -> Proposals {
-        let mut proposals = Proposals::new(8, 1024);
+    fn proposals_with(seqs: &[u64]) -> PendingProposals {
+        let mut proposals = PendingProposals::new(8, 1024);
         for seq in seqs {
             assert!(proposals.accept(*seq, command(), Monotonic(*seq)));
         }
         proposals
     }
 
-    fn waiting(proposals: &mut Proposals) -> Option<u64> {
+    fn waiting(proposals: &mut PendingProposals) -> Option<u64> {
         proposals.next_waiting().map(|(seq, _)| seq)
     }
 
     #[test]
     fn a_request_sent_under_a_term_is_not_sent_again_in_it() {
         let mut proposals = proposals_with(&[1]);
-        proposals.sent(1, Term(2));
+        proposals.mark_sent(1, Term(2));
         assert_eq!(waiting(&mut proposals), None);
-        proposals.committed_under(Term(2));
+        proposals.on_committed_term(Term(2));
         assert_eq!(waiting(&mut proposals), None);
     }
 
     #[test]
-    fn a_request_that_another_leader_has_is_no_longer_in_the_first_ones_hands() {
+    fn resent_request_is_outstanding_only_in_new_term() {
         let mut proposals = proposals_with(&[1]);
-        proposals.sent(1, Term(2));
-        assert!(proposals.is_sent_under(1, Term(2)));
-        proposals.committed_under(Term(3));
+        proposals.mark_sent(1, Term(2));
+        assert!(proposals.is_sent_in_term(1, Term(2)));
+        proposals.on_committed_term(Term(3));
         assert_eq!(waiting(&mut proposals), Some(1));
-        proposals.sent(1, Term(3));
-        assert!(!proposals.is_sent_under(1, Term(2)) && proposals.is_sent_under(1, Term(3)));
+        proposals.mark_sent(1, Term(3));
+        assert!(!proposals.is_sent_in_term(1, Term(2)) && proposals.is_sent_in_term(1, Term(3)));
     }
 
     #[test]
-    fn an_entry_of_a_later_term_proves_that_it_never_happened() {
+    fn commit_in_later_term_requeues_pending_request() {
         let mut proposals = proposals_with(&[1, 2]);
-        proposals.sent(1, Term(2));
-        proposals.sent(2, Term(2));
-        assert!(proposals.settle(2), "its entry was committed");
-        proposals.committed_under(Term(3));
+        proposals.mark_sent(1, Term(2));
+        proposals.mark_sent(2, Term(2));
+        assert!(proposals.complete(2), "the request was pending when its entry committed");
+        proposals.on_committed_term(Term(3));
         assert_eq!(waiting(&mut proposals), Some(1));
-        proposals.sent(1, Term(3));
+        proposals.mark_sent(1, Term(3));
         assert_eq!(waiting(&mut proposals), None);
     }
 
     #[test]
-    fn a_refusal_of_an_earlier_term_does_not_free_a_request_that_is_under_way_again() {
+    fn stale_rejection_does_not_requeue_resent_request() {
         let mut proposals = proposals_with(&[1]);
-        proposals.sent(1, Term(2));
-        proposals.committed_under(Term(3));
-        proposals.sent(1, Term(3));
-        proposals.returned(&[1], Term(2));
+        proposals.mark_sent(1, Term(2));
+        proposals.on_committed_term(Term(3));
+        proposals.mark_sent(1, Term(3));
+        proposals.requeue(&[1], Term(2));
         assert_eq!(waiting(&mut proposals), None);
     }
 
     #[test]
-    fn what_the_leader_gave_back_goes_before_what_came_later() {
+    fn requeued_requests_precede_later_ones() {
         let mut proposals = proposals_with(&[1, 2, 3]);
-        proposals.sent(1, Term(2));
-        proposals.sent(2, Term(2));
-        proposals.returned(&[1, 2], Term(2));
+        proposals.mark_sent(1, Term(2));
+        proposals.mark_sent(2, Term(2));
+        proposals.requeue(&[1, 2], Term(2));
         for seq in [1, 2, 3] {
             assert_eq!(waiting(&mut proposals), Some(seq));
-            proposals.sent(seq, Term(2));
+            proposals.mark_sent(seq, Term(2));
         }
     }
 
     #[test]
-    fn what_is_given_up_while_nobody_leads_leaves_the_queue() {
+    fn requests_abandoned_without_leader_leave_queue() {
         let mut proposals = proposals_with(&[]);
         for seq in 0..1_000 {
             assert!(proposals.accept(seq, command(), Monotonic(seq)));
@@ -263,7 +268,7 @@ mod tests {
     fn the_queue_is_bounded_and_expiry_frees_it() {
         let mut proposals = proposals_with(&[1, 2, 3, 4, 5, 6, 7, 8]);
         assert!(!proposals.accept(9, command(), Monotonic(9)));
-        proposals.sent(1, Term(1));
+        proposals.mark_sent(1, Term(1));
         assert_eq!(proposals.expire(Monotonic(3)), vec![(1, false), (2, true)]);
         assert!(proposals.accept(9, command(), Monotonic(9)));
     }

@@ -1,42 +1,43 @@
-//! Linearizable reads: at most one quorum round is in flight, every read that comes meanwhile shares the next.
+//! Batches linearizable reads. At most one quorum round is in flight, and all reads that arrive in the
+//! meantime share the next one.
 //!
-//! Invariant: a read is answered only by a round that started after the read arrived. A round's token is never used
-//! again, by this run of the member or another.
+//! Invariants: a read is completed only by a round that started after the read arrived. A round's token is
+//! never reused, even across restarts of the member.
 
 use quorate_ids::Monotonic;
 
 #[derive(Debug)]
-struct Round<T> {
+struct ReadRound<T> {
     token: u64,
     reads: Vec<T>,
     since: Monotonic,
 }
 
-/// The linearizable reads that wait for a quorum round.
+/// The linearizable reads that are waiting for a quorum round.
 #[derive(Debug)]
-pub struct Reads<T> {
+pub struct ReadQueue<T> {
     waiting: Vec<T>,
-    round: Option<Round<T>>,
+    round: Option<ReadRound<T>>,
     start: u64,
     rounds: u64,
     count_max: usize,
 }
 
-impl<T> Reads<T> {
-    /// `start` is new at every start of the member.
+impl<T> ReadQueue<T> {
+    /// Creates an empty queue. `start` must differ on every start of the member.
     #[must_use]
     pub fn new(start: u64, count_max: usize) -> Self {
         Self { waiting: Vec::new(), round: None, start, rounds: 0, count_max }
     }
 
-    /// Reads that wait for an answer, in a round or for the next.
+    /// Returns the number of reads in the current round or waiting for the next.
     #[must_use]
     pub fn count(&self) -> usize {
         self.waiting.len() + self.round.as_ref().map_or(0, |round| round.reads.len())
     }
 
-    /// Takes a read in; false where too many wait. A round and those that wait for the next are at most twice `count_max`: rounds
-    /// may time out again and again.
+    /// Adds a read. Returns false if too many are waiting. The total, including the current round, is limited
+    /// to twice `count_max`, because rounds may time out repeatedly.
     #[must_use]
     pub fn accept(&mut self, read: T) -> bool {
         let fits = self.waiting.len() < self.count_max && self.count() < 2 * self.count_max;
@@ -46,45 +47,46 @@ impl<T> Reads<T> {
         fits
     }
 
-    /// True where a round could start: none is in flight and a read waits.
+    /// Returns whether a round should start: none is in flight and a read is waiting.
     #[must_use]
-    pub fn wants_round(&self) -> bool {
+    pub fn needs_round(&self) -> bool {
         self.round.is_none() && !self.waiting.is_empty()
     }
 
-    /// Starts a round for all that wait; returns its token.
+    /// Starts a round for all waiting reads, and returns its token.
     pub fn begin(&mut self, now: Monotonic) -> u64 {
-        assert!(self.wants_round());
+        assert!(self.needs_round());
         self.rounds += 1;
-        let token = spread(self.start ^ spread(self.rounds));
-        self.round = Some(Round { token, reads: std::mem::take(&mut self.waiting), since: now });
+        let token = mix(self.start ^ mix(self.rounds));
+        self.round = Some(ReadRound { token, reads: std::mem::take(&mut self.waiting), since: now });
         token
     }
 
-    /// The round with this token has its index; the reads that it answers. A stale token answers nothing.
-    pub fn answered(&mut self, token: u64) -> Vec<T> {
+    /// Completes the round with this token and returns its reads. A stale token returns none.
+    pub fn complete_round(&mut self, token: u64) -> Vec<T> {
         self.round.take_if(|round| round.token == token).map(|round| round.reads).unwrap_or_default()
     }
 
-    /// Ends a round that started before `limit`, or any with `limit` of `None`: its reads share the next.
-    pub fn give_up_round(&mut self, limit: Option<Monotonic>) {
-        let is_late = |round: &mut Round<T>| limit.is_none_or(|limit| round.since < limit);
+    /// Abandons the current round if it started before `limit`, or unconditionally if `limit` is `None`. Its
+    /// reads join the next round.
+    pub fn abandon_round(&mut self, limit: Option<Monotonic>) {
+        let is_late = |round: &mut ReadRound<T>| limit.is_none_or(|limit| round.since < limit);
         if let Some(round) = self.round.take_if(is_late) {
             let later = std::mem::replace(&mut self.waiting, round.reads);
             self.waiting.extend(later);
-            assert!(self.count() <= 2 * self.count_max, "rounds that time out pile nothing up");
+            assert!(self.count() <= 2 * self.count_max, "rounds that time out must not accumulate reads");
         }
     }
 
-    /// Gives up every read.
-    pub fn give_up_all(&mut self) -> Vec<T> {
-        self.give_up_round(None);
+    /// Abandons and returns all reads.
+    pub fn abandon_all(&mut self) -> Vec<T> {
+        self.abandon_round(None);
         std::mem::take(&mut self.waiting)
     }
 }
 
-/// A bijection on 64 bits (the finisher of SplitMix64): distinct rounds of a run get distinct tokens.
-fn spread(mut x: u64) -> u64 {
+/// A bijection on 64 bits (the SplitMix64 finalizer), so that distinct rounds of one run get distinct tokens.
+fn mix(mut x: u64) -> u64 {
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     x ^ (x >> 31)
@@ -96,42 +98,42 @@ mod tests {
 
     #[test]
     fn reads_that_come_during_a_round_share_the_next() {
-        let mut reads = Reads::new(1, 8);
+        let mut reads = ReadQueue::new(1, 8);
         assert!(reads.accept(1));
         let first = reads.begin(Monotonic(0));
         assert!(reads.accept(2));
         assert!(reads.accept(3));
-        assert!(!reads.wants_round());
-        assert_eq!(reads.answered(first), vec![1]);
+        assert!(!reads.needs_round());
+        assert_eq!(reads.complete_round(first), vec![1]);
         let second = reads.begin(Monotonic(1));
-        assert_eq!(reads.answered(first), Vec::<u64>::new());
-        assert_eq!(reads.answered(second), vec![2, 3]);
+        assert_eq!(reads.complete_round(first), Vec::<u64>::new());
+        assert_eq!(reads.complete_round(second), vec![2, 3]);
     }
 
     #[test]
-    fn rounds_that_nobody_answers_take_no_more_reads_than_fit() {
-        let mut reads = Reads::new(1, 8);
+    fn unanswered_rounds_keep_read_count_bounded() {
+        let mut reads = ReadQueue::new(1, 8);
         for round in 0..100 {
             while reads.accept(round) {}
             assert!(reads.count() <= 16, "{}", reads.count());
-            reads.give_up_round(Some(Monotonic(round)));
-            if reads.wants_round() {
+            reads.abandon_round(Some(Monotonic(round)));
+            if reads.needs_round() {
                 reads.begin(Monotonic(round));
             }
         }
     }
 
     #[test]
-    fn a_round_without_an_answer_is_tried_again_under_a_new_token() {
-        let mut reads = Reads::new(1, 8);
+    fn timed_out_round_is_retried_with_new_token() {
+        let mut reads = ReadQueue::new(1, 8);
         assert!(reads.accept(1));
         let first = reads.begin(Monotonic(0));
-        reads.give_up_round(Some(Monotonic(0)));
-        assert!(!reads.wants_round(), "not old enough");
-        reads.give_up_round(Some(Monotonic(1)));
+        reads.abandon_round(Some(Monotonic(0)));
+        assert!(!reads.needs_round(), "the round has not timed out yet");
+        reads.abandon_round(Some(Monotonic(1)));
         let second = reads.begin(Monotonic(2));
         assert_ne!(first, second);
-        assert_eq!(reads.answered(first), Vec::<u64>::new());
-        assert_eq!(reads.answered(second), vec![1]);
+        assert_eq!(reads.complete_round(first), Vec::<u64>::new());
+        assert_eq!(reads.complete_round(second), vec![1]);
     }
 }

@@ -1,74 +1,78 @@
-//! Until when a member that was started again shows nothing of its tables.
+//! Decides when a restarted member may serve serializable reads again.
 //!
-//! What an earlier run applied, and showed to whoever read without asking the others, lay in its durable log. How much of
-//! that log was committed the log does not tell to the end: a commit index is written with the next batch. So nothing is
-//! shown before as much is applied as the log held at the start; what a leader replaces of it meanwhile was never
-//! committed, and so never shown.
+//! Everything that an earlier run applied and served was in its durable log. The log does not record exactly
+//! how much of it was committed, because the commit index is written only with the next batch. The member
+//! therefore serves nothing until it has applied as many entries as the log held at startup. Entries that a
+//! leader overwrites in the meantime were never committed, and so were never served.
 //!
-//! A member that hears of no leader can't come to know the rest. After a while it shows what its log knows to be
-//! committed, which may lack the last batches of what it once showed: a lone survivor goes on answering.
+//! A member without a leader cannot learn whether the remaining entries are committed. After a timeout it
+//! serves the state up to its stored commit index, which may lack the last batches that it served before.
+//! This lets the last surviving member keep serving reads.
 
 use quorate_ids::{LogIndex, Monotonic};
 
 use crate::mutants::planted;
-use crate::opening::FOUNDING_INDEX;
+use crate::opening::BOOTSTRAP_INDEX;
 
-/// So many election timeouts without a leader, and a member shows what it knows.
-const ALONE_ELECTION_TIMEOUTS: u64 = 10;
+/// The number of election timeouts without a leader after which a member serves the state that it has.
+const LEADERLESS_ELECTION_TIMEOUTS: u64 = 10;
 
-/// The index up to which a restarted member replays before it answers reads alone.
+/// Tracks the index that a restarted member must apply before it serves serializable reads.
 #[derive(Debug)]
-pub(crate) struct Replay {
-    /// An earlier run may have shown what is here, and nothing beyond.
-    shown_max: LogIndex,
-    /// What the log knew to be committed at the start.
+pub(crate) struct ReplayTracker {
+    /// The highest index that an earlier run may have served.
+    served_max: LogIndex,
+    /// The commit index stored in the log at startup.
     committed: LogIndex,
-    /// Since when no leader is known.
-    alone_since: Monotonic,
-    patience_nanos: u64,
+    /// The time since which no leader has been known.
+    leaderless_since: Monotonic,
+    timeout_nanos: u64,
     done: bool,
 }
 
-impl Replay {
-    /// Of a log that ends at `last` and knows that everything up to `committed` is. Who joins has nothing to show yet.
-    pub(crate) fn of(
+impl ReplayTracker {
+    /// Starts tracking a log that ends at `last` and is known to be committed up to `committed`. A joining
+    /// member has no state to serve yet.
+    pub(crate) fn new(
         last: LogIndex,
         committed: LogIndex,
         election_timeout_nanos: u64,
         now: Monotonic,
     ) -> Self {
         Self {
-            shown_max: last.max(FOUNDING_INDEX),
-            committed: committed.max(FOUNDING_INDEX),
-            alone_since: now,
-            patience_nanos: ALONE_ELECTION_TIMEOUTS * election_timeout_nanos,
+            served_max: last.max(BOOTSTRAP_INDEX),
+            committed: committed.max(BOOTSTRAP_INDEX),
+            leaderless_since: now,
+            timeout_nanos: LEADERLESS_ELECTION_TIMEOUTS * election_timeout_nanos,
             done: false,
         }
     }
 
-    /// The log is another from `first` on.
+    /// Records that the log was overwritten from index `first` on.
     pub(crate) fn replaced_from(&mut self, first: LogIndex) {
-        assert!(first > LogIndex::ZERO, "entries count from 1");
-        self.shown_max = self.shown_max.min(LogIndex(first.0 - 1));
+        assert!(first > LogIndex::ZERO, "entry indexes start at 1");
+        self.served_max = self.served_max.min(LogIndex(first.0 - 1));
     }
 
-    /// A snapshot took the log's place. One that stands for less than the log held took it because the two differed.
+    /// Records that a snapshot replaced the log. If it covers less than the log held, the two were in
+    /// conflict.
     pub(crate) fn replaced_by(&mut self, point: LogIndex) {
-        self.shown_max = self.shown_max.min(point);
+        self.served_max = self.served_max.min(point);
     }
 
-    /// Whether what is shown from now on may lack what an earlier run showed.
-    pub(crate) fn lacks(&self, applied: LogIndex) -> bool {
-        self.done && applied < self.shown_max
+    /// Returns whether the state being served may be older than what an earlier run served.
+    pub(crate) fn may_be_stale(&self, applied: LogIndex) -> bool {
+        self.done && applied < self.served_max
     }
 
-    /// Whether everything that an earlier run may have shown is there again, or will not be known.
+    /// Returns whether replay is complete: everything that an earlier run may have served is applied, or the
+    /// leaderless timeout has elapsed.
     pub(crate) fn is_done(&mut self, applied: LogIndex, has_leader: bool, now: Monotonic) -> bool {
         if has_leader {
-            self.alone_since = now;
+            self.leaderless_since = now;
         }
-        let alone = now.since(self.alone_since) >= self.patience_nanos && applied >= self.committed;
-        self.done |= applied >= self.shown_max || alone || planted!(ShowBeforeReplay);
+        let has_timed_out = now.since(self.leaderless_since) >= self.timeout_nanos && applied >= self.committed;
+        self.done |= applied >= self.served_max || has_timed_out || planted!(ServeBeforeReplay);
         self.done
     }
 }
@@ -78,21 +82,21 @@ mod tests {
     use super::*;
 
     const TIMEOUT: u64 = 100;
-    const PATIENCE: Monotonic = Monotonic(ALONE_ELECTION_TIMEOUTS * TIMEOUT);
+    const DEADLINE: Monotonic = Monotonic(LEADERLESS_ELECTION_TIMEOUTS * TIMEOUT);
 
-    fn started() -> Replay {
-        Replay::of(LogIndex(20), LogIndex(10), TIMEOUT, Monotonic(0))
+    fn started() -> ReplayTracker {
+        ReplayTracker::new(LogIndex(20), LogIndex(10), TIMEOUT, Monotonic(0))
     }
 
     #[test]
-    fn with_a_leader_all_that_may_have_been_shown_is_waited_for() {
+    fn with_leader_replay_waits_for_entire_log() {
         let mut replay = started();
-        assert!(!replay.is_done(LogIndex(19), true, PATIENCE));
-        assert!(replay.is_done(LogIndex(20), true, PATIENCE));
+        assert!(!replay.is_done(LogIndex(19), true, DEADLINE));
+        assert!(replay.is_done(LogIndex(20), true, DEADLINE));
     }
 
     #[test]
-    fn what_a_leader_replaces_is_not_waited_for() {
+    fn replay_does_not_wait_for_overwritten_entries() {
         let mut replay = started();
         replay.replaced_from(LogIndex(15));
         replay.replaced_from(LogIndex(18));
@@ -104,26 +108,26 @@ mod tests {
     }
 
     #[test]
-    fn without_a_leader_what_is_known_to_be_committed_is_shown_after_a_while() {
+    fn without_leader_committed_state_is_served_after_timeout() {
         let mut replay = started();
-        let before = Monotonic(PATIENCE.0 - 1);
+        let before = Monotonic(DEADLINE.0 - 1);
         assert!(!replay.is_done(LogIndex(10), false, before));
-        assert!(!replay.is_done(LogIndex(9), false, PATIENCE));
-        assert!(!replay.lacks(LogIndex(10)), "nothing is shown yet");
-        assert!(replay.is_done(LogIndex(10), false, PATIENCE));
-        assert!(replay.lacks(LogIndex(10)) && !replay.lacks(LogIndex(20)));
+        assert!(!replay.is_done(LogIndex(9), false, DEADLINE));
+        assert!(!replay.may_be_stale(LogIndex(10)), "no reads are served yet");
+        assert!(replay.is_done(LogIndex(10), false, DEADLINE));
+        assert!(replay.may_be_stale(LogIndex(10)) && !replay.may_be_stale(LogIndex(20)));
         let mut replay = started();
         assert!(!replay.is_done(LogIndex(10), true, before));
-        assert!(!replay.is_done(LogIndex(10), false, PATIENCE), "a leader was there a moment ago");
-        assert!(replay.is_done(LogIndex(10), false, PATIENCE.plus(before.0)));
+        assert!(!replay.is_done(LogIndex(10), false, DEADLINE), "a leader was known recently");
+        assert!(replay.is_done(LogIndex(10), false, DEADLINE.plus(before.0)));
     }
 
     #[test]
-    fn a_founder_shows_at_once_that_there_is_nothing_and_who_joins_waits_for_what_there_is() {
-        let founder = &mut Replay::of(FOUNDING_INDEX, FOUNDING_INDEX, TIMEOUT, Monotonic(0));
-        assert!(founder.is_done(FOUNDING_INDEX, false, Monotonic(0)));
-        let joiner = &mut Replay::of(LogIndex::ZERO, LogIndex::ZERO, TIMEOUT, Monotonic(0));
-        assert!(!joiner.is_done(LogIndex::ZERO, false, PATIENCE));
-        assert!(joiner.is_done(LogIndex(7), true, PATIENCE));
+    fn initial_member_serves_immediately_and_joining_member_waits() {
+        let initial_member = &mut ReplayTracker::new(BOOTSTRAP_INDEX, BOOTSTRAP_INDEX, TIMEOUT, Monotonic(0));
+        assert!(initial_member.is_done(BOOTSTRAP_INDEX, false, Monotonic(0)));
+        let joining_member = &mut ReplayTracker::new(LogIndex::ZERO, LogIndex::ZERO, TIMEOUT, Monotonic(0));
+        assert!(!joining_member.is_done(LogIndex::ZERO, false, DEADLINE));
+        assert!(joining_member.is_done(LogIndex(7), true, DEADLINE));
     }
 }

@@ -1,16 +1,17 @@
-//! What a checkpoint holds beside the tables: members, membership, the greatest stamps, the hash of all commands.
+//! The metadata that a checkpoint stores in addition to the tables: the member list, the Raft membership, the
+//! highest timestamps and the hash of all commands.
 //!
-//! Layout, little-endian: version u8 = 1 | cluster time u64 | wall time u64 | chain u64 | voters: count u32, ids u64 |
-//! learners: count u32, ids u64 | member list.
+//! The layout is little-endian: version u8 = 1 | cluster time u64 | wall time u64 | chain u64 | voters: count
+//! u32, ids u64 | learners: count u32, ids u64 | member list.
 
 use bytes::Bytes;
 use quorate_consensus::Membership;
 use quorate_ids::{ClusterTime, WallTime};
 
-use crate::fields::{FieldDecoder, Writer};
+use crate::fields::{FieldDecoder, FieldWriter};
 use crate::membership::MemberList;
 
-/// The metadata of a checkpoint, beside its tables.
+/// The replica's metadata in a checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotMeta {
     pub cluster_time: ClusterTime,
@@ -20,20 +21,20 @@ pub struct SnapshotMeta {
     pub members: MemberList,
 }
 
-/// Bytes that no known version of this program wrote.
+/// An error from decoding a checkpoint's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the checkpoint's member record is damaged or was written by a newer version of Quorate")]
+#[error("the checkpoint's metadata is corrupt or was written by a newer version of Quorate")]
 pub struct SnapshotMetaError;
 
 impl SnapshotMeta {
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut w = Writer::default();
+        let mut w = FieldWriter::default();
         w.u8(1).u64(self.cluster_time.0).u64(self.wall_time.0).u64(self.chain);
         for ids in [&self.membership.voters, &self.membership.learners] {
             w.list(ids, |w, id| w.u64(id.0));
         }
-        w.raw(&self.members.encode()).end()
+        w.raw(&self.members.encode()).finish()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, SnapshotMetaError> {
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_reads_back_as_written_and_a_cut_one_is_refused() {
+    fn metadata_round_trips_and_truncation_is_rejected() {
         let meta = SnapshotMeta {
             cluster_time: ClusterTime(1),
             wall_time: WallTime(2),

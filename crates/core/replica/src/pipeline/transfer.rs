@@ -1,11 +1,13 @@
-//! The transfer stage: snapshots to and from peers, file by file, in chunks that the receiver asks for.
+//! The transfer stage, which sends and receives snapshots file by file, in chunks that the receiver requests.
 //!
 //! Invariants:
 //!
-//! - What is sent is one durable checkpoint, kept alive until the receiver is done or silent for too long.
-//! - A snapshot is reported fetched only after every file is here, verified and synced, under this member's identity.
-//! - What came of a snapshot that was given up, and stores of before, are removed sooner or later.
-//! - The receiver has a bounded number of chunks under way, so neither side's memory grows with the snapshot.
+//! - The sender sends one durable checkpoint, and retains it until the receiver finishes or times out.
+//! - A snapshot is reported as fetched only after every file has been received, verified and synced under
+//!   this member's identity.
+//! - Partial snapshots of abandoned transfers and earlier store generations are eventually deleted.
+//! - The receiver limits the number of chunks in flight, so neither side's memory use grows with the
+//!   snapshot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,83 +19,88 @@ use quorate_store::{
     Chunk, Export, MemberIdentity, Incoming, IncomingError, Location, Pace, Store, StoreError, generation_folder,
 };
 
-use super::Now;
-use super::mending::{self, Mending, Progress};
-use super::reserve::{Reserve, with_room};
-use crate::frame::{CHUNK_BYTES_MAX, Frame, Lane, SnapshotPoint};
-use crate::pipeline::{ApplyInput, Effect, LogInput, Output};
-use crate::roster::levels;
+use super::CurrentTime;
+use super::repair::{self, RecordRepairer, RepairProgress};
+use super::reserve::{DiskReserve, retry_with_space};
+use crate::frame::{CHUNK_BYTES_MAX, Frame, Priority, SnapshotId};
+use crate::pipeline::{ApplyInput, Effect, LogInput, StageOutput};
+use crate::peering::feature_versions;
 
-/// Chunks that a receiver has asked for and not got.
-const CHUNKS_UNDER_WAY_MAX: usize = 8;
-/// A receiver asks again after this long without a chunk.
-const ASK_AGAIN_NANOS: u64 = 2_000_000_000;
-/// A transfer without any progress for this long is given up by either side.
-const SILENCE_NANOS_MAX: u64 = 30_000_000_000;
-/// What came of a snapshot that was given up is kept for the next attempt this long.
-const PART_KEPT_NANOS: u64 = 40_000_000_000;
-/// What could not be removed is tried again after this long.
-const REMOVE_AGAIN_NANOS: u64 = 20_000_000_000;
-/// A start looks for as many stores before its own; each of those is older than a restart and a pin.
-const GENERATIONS_LOOKED_AT_MAX: u64 = 64;
-/// Where a snapshot does not fit the disk, its sender is told so only after this long, unless there is space before:
-/// it has a newer one then, which may be smaller. Less than what a sender waits for a receiver that says nothing.
-const ROOM_AWAITED_NANOS: u64 = 4_000_000_000;
+/// The maximum number of chunks that a receiver has requested but not received.
+const CHUNKS_IN_FLIGHT_MAX: usize = 8;
+/// A receiver repeats its requests after this long without a chunk.
+const REQUEST_RETRY_NANOS: u64 = 2_000_000_000;
+/// Either side abandons a transfer after this long without progress.
+const TRANSFER_TIMEOUT_NANOS: u64 = 30_000_000_000;
+/// How long the files of an abandoned transfer are retained for the next attempt.
+const PARTIAL_RETENTION_NANOS: u64 = 40_000_000_000;
+/// The delay before a failed deletion is retried.
+const REMOVE_RETRY_NANOS: u64 = 20_000_000_000;
+/// The number of earlier generations that are checked for leftover files at startup. Leftovers arise only
+/// when a pin outlasts the process.
+const GENERATIONS_CHECKED_MAX: u64 = 64;
+/// If a snapshot does not fit on the disk, its sender is notified after this delay, or as soon as there is
+/// space. The sender may have a newer, smaller snapshot by then. The delay is shorter than the sender's
+/// inactivity timeout.
+const SPACE_WAIT_NANOS: u64 = 4_000_000_000;
 
-/// What reaches the transfer stage.
+/// An input to the transfer stage.
 #[derive(Debug)]
 pub enum TransferInput {
-    /// Get the snapshot at `point` from `from`; an earlier fetch is dropped.
-    Fetch { from: MemberId, point: SnapshotPoint },
+    /// Fetches the snapshot at `point` from `from`, abandoning any earlier fetch.
+    Fetch { from: MemberId, point: SnapshotId },
     /// A peer's frame about a snapshot or a record.
     Frame { from: MemberId, frame: Frame },
-    /// The receiver is done with the snapshot, and has installed it or not.
-    Close { to: MemberId, point: SnapshotPoint, installed: bool },
-    /// The record there can't be read: peers may have it.
-    Mend(Location),
-    /// The other members.
+    /// The receiver has finished with the snapshot, whether or not it installed it.
+    Close { to: MemberId, point: SnapshotId, installed: bool },
+    /// Repairs the unreadable record at this location from a peer.
+    Repair(Location),
+    /// The other members of the cluster.
     Peers(Vec<MemberId>),
-    /// What they said of the kinds that they know: to be kept for later runs.
-    NoteLevels(levels::Told),
-    /// A fetched generation is not needed.
+    /// The peers' feature versions, to be persisted for later runs.
+    PersistFeatureVersions(feature_versions::ReportedVersions),
+    /// A fetched generation is not needed and can be deleted.
     Discard { generation: u64 },
-    /// The member runs on this generation now; others may go.
+    /// The member has switched to this generation, so earlier ones can be deleted.
     Installed { generation: u64 },
 }
 
-struct Sending {
-    point: SnapshotPoint,
+/// A snapshot that is being sent to one member.
+struct OutgoingSnapshot {
+    point: SnapshotId,
     export: Export,
-    last: Monotonic,
-    /// A file was asked for: it may not fit the receiver's disk.
-    begun: bool,
+    last_activity: Monotonic,
+    /// Whether the receiver has requested a chunk. It does not if the snapshot is too large for its disk.
+    started: bool,
 }
 
-struct Fetching {
+/// The snapshot that is being fetched.
+struct SnapshotFetch {
     from: MemberId,
-    point: SnapshotPoint,
+    point: SnapshotId,
     incoming: Option<Incoming>,
-    under_way: usize,
-    progress: Monotonic,
-    asked: Monotonic,
+    in_flight: usize,
+    last_progress: Monotonic,
+    last_request: Monotonic,
 }
 
-/// Whether a part of a snapshot may lie on the disk that nobody fetches any more.
+/// Whether the disk may hold a partial snapshot that is no longer being fetched.
 #[derive(Clone, Copy)]
-enum Part {
-    Gone,
-    /// From before this start.
-    Old,
+enum PartialSnapshot {
+    Absent,
+    /// A partial snapshot may exist, and its retention time has not started yet.
+    Unchecked,
     Since(Monotonic),
 }
 
-/// A snapshot that did not fit the disk.
-struct NoRoom {
+/// A snapshot that did not fit on the disk.
+struct SpaceWait {
     from: MemberId,
-    point: SnapshotPoint,
+    point: SnapshotId,
     bytes: u64,
-    /// It was begun, and something else took the space: it is not begun again at once.
-    begun: bool,
+    /// Whether the transfer had started and other data used up the space. If so, it is not retried
+    /// immediately.
+    started: bool,
     since: Monotonic,
 }
 
@@ -103,18 +110,18 @@ pub struct TransferStage {
     store: Store,
     identity: MemberIdentity,
     generation: u64,
-    sending: BTreeMap<MemberId, Sending>,
-    fetching: Option<Fetching>,
-    part: Part,
+    sending: BTreeMap<MemberId, OutgoingSnapshot>,
+    fetching: Option<SnapshotFetch>,
+    partial: PartialSnapshot,
     obsolete: Vec<u64>,
     remove_again_at: Monotonic,
-    mending: Mending,
-    /// A snapshot may be what empties the disk: it draws on this.
-    reserve: Arc<Reserve>,
-    no_room: Option<NoRoom>,
-    levels_to_note: Option<levels::Told>,
-    note_levels_at: Monotonic,
-    out: Vec<Output>,
+    repairer: RecordRepairer,
+    /// The disk reserve. Snapshots may use it, because installing one may be what frees the disk.
+    reserve: Arc<DiskReserve>,
+    space_wait: Option<SpaceWait>,
+    versions_to_persist: Option<feature_versions::ReportedVersions>,
+    persist_versions_at: Monotonic,
+    out: Vec<StageOutput>,
 }
 
 impl TransferStage {
@@ -124,15 +131,16 @@ impl TransferStage {
         store: Store,
         identity: MemberIdentity,
         generation: u64,
-        reserve: Arc<Reserve>,
+        reserve: Arc<DiskReserve>,
     ) -> Self {
-        // Readers may have held the one before the last when the last was installed, and the member may have ended since.
-        let is_there = |before: &u64| {
+        // Readers may still have pinned an older generation when the last snapshot was installed, and the
+        // member may have stopped before deleting it.
+        let may_exist = |before: &u64| {
             before + 1 == generation
                 || !disk.list(&generation_folder(*before)).is_ok_and(|files| files.is_empty())
         };
-        let first = generation.saturating_sub(GENERATIONS_LOOKED_AT_MAX).max(1);
-        let obsolete = (first..generation).filter(is_there).collect();
+        let first = generation.saturating_sub(GENERATIONS_CHECKED_MAX).max(1);
+        let obsolete = (first..generation).filter(may_exist).collect();
         Self {
             disk,
             store,
@@ -140,31 +148,31 @@ impl TransferStage {
             generation,
             sending: BTreeMap::new(),
             fetching: None,
-            part: Part::Old,
+            partial: PartialSnapshot::Unchecked,
             obsolete,
             remove_again_at: Monotonic(0),
-            mending: Mending::default(),
+            repairer: RecordRepairer::default(),
             reserve,
-            no_room: None,
-            levels_to_note: None,
-            note_levels_at: Monotonic(0),
+            space_wait: None,
+            versions_to_persist: None,
+            persist_versions_at: Monotonic(0),
             out: Vec::new(),
         }
     }
 
-    /// Who is being sent a snapshot.
+    /// Returns the members to which a snapshot is being sent.
     pub fn receivers(&self) -> impl Iterator<Item = MemberId> {
         self.sending.keys().copied()
     }
 
-    /// Who sends one to this member.
+    /// Returns the member from which a snapshot is being fetched.
     #[must_use]
     pub fn sender(&self) -> Option<MemberId> {
         self.fetching.as_ref().map(|fetching| fetching.from)
     }
 
-    /// Takes one input in; may read and write the disk.
-    pub fn step(&mut self, input: TransferInput, now: Now, pace: &mut dyn Pace) -> Vec<Output> {
+    /// Processes one input. May block on disk I/O.
+    pub fn step(&mut self, input: TransferInput, now: CurrentTime, pace: &mut dyn Pace) -> Vec<StageOutput> {
         let now = now.monotonic;
         match input {
             TransferInput::Fetch { from, point } => self.fetch(from, point, now),
@@ -173,14 +181,14 @@ impl TransferStage {
                     self.sending.remove(&to);
                 }
             }
-            TransferInput::Mend(at) => {
-                let progress = self.mending.begin(at, &self.store, now);
-                self.mended(progress);
+            TransferInput::Repair(at) => {
+                let progress = self.repairer.begin(at, &self.store, now);
+                self.report_repair_progress(progress);
             }
-            TransferInput::Peers(peers) => self.mending.set_peers(peers),
-            TransferInput::NoteLevels(told) => {
-                self.levels_to_note = Some(told);
-                self.note_levels(now);
+            TransferInput::Peers(peers) => self.repairer.set_peers(peers),
+            TransferInput::PersistFeatureVersions(versions) => {
+                self.versions_to_persist = Some(versions);
+                self.persist_feature_versions(now);
             }
             TransferInput::Discard { generation } => self.obsolete.push(generation),
             TransferInput::Installed { generation } => {
@@ -192,42 +200,42 @@ impl TransferStage {
         std::mem::take(&mut self.out)
     }
 
-    /// Looks after timeouts and folders that are not needed any more.
-    pub fn tick(&mut self, now: Now) -> Vec<Output> {
+    /// Handles timeouts and deletes directories that are no longer needed.
+    pub fn tick(&mut self, now: CurrentTime) -> Vec<StageOutput> {
         let now = now.monotonic;
-        let progress = self.mending.tick(&self.store, now);
-        self.mended(progress);
-        self.sending.retain(|_, sending| now.since(sending.last) < SILENCE_NANOS_MAX);
-        self.look_for_room(now);
+        let progress = self.repairer.tick(&self.store, now);
+        self.report_repair_progress(progress);
+        self.sending.retain(|_, sending| now.since(sending.last_activity) < TRANSFER_TIMEOUT_NANOS);
+        self.check_space_wait(now);
         if let Some(fetching) = &mut self.fetching {
-            if now.since(fetching.progress) > SILENCE_NANOS_MAX {
-                self.give_up();
-            } else if now.since(fetching.asked) > ASK_AGAIN_NANOS {
-                fetching.under_way = 0;
-                self.ask(now);
+            if now.since(fetching.last_progress) > TRANSFER_TIMEOUT_NANOS {
+                self.abandon_fetch();
+            } else if now.since(fetching.last_request) > REQUEST_RETRY_NANOS {
+                fetching.in_flight = 0;
+                self.request_chunks(now);
             }
         }
-        self.look_for_parts(now);
+        self.expire_partial_snapshot(now);
         self.remove_obsolete(now);
-        self.note_levels(now);
+        self.persist_feature_versions(now);
         std::mem::take(&mut self.out)
     }
 
-    /// True where no tick is needed soon.
+    /// Returns whether the stage is idle and needs no tick soon.
     #[must_use]
-    pub fn rests(&self) -> bool {
-        let transfers = !self.sending.is_empty() || self.fetching.is_some() || self.no_room.is_some();
-        !transfers && self.mending.rests() && self.obsolete.is_empty() && self.levels_to_note.is_none()
+    pub fn is_idle(&self) -> bool {
+        let transfers = !self.sending.is_empty() || self.fetching.is_some() || self.space_wait.is_some();
+        !transfers && self.repairer.is_idle() && self.obsolete.is_empty() && self.versions_to_persist.is_none()
     }
 
-    /// A full disk has room for it later.
-    fn note_levels(&mut self, now: Monotonic) {
-        let Some(told) = self.levels_to_note.as_ref().filter(|_| now >= self.note_levels_at) else { return };
-        match levels::note(self.disk.as_ref(), told) {
-            Ok(()) => self.levels_to_note = None,
+    /// Persists the peers' feature versions. A failure, for example on a full disk, is retried later.
+    fn persist_feature_versions(&mut self, now: Monotonic) {
+        let Some(versions) = self.versions_to_persist.as_ref().filter(|_| now >= self.persist_versions_at) else { return };
+        match feature_versions::save(self.disk.as_ref(), versions) {
+            Ok(()) => self.versions_to_persist = None,
             Err(error) => {
-                tracing::debug!(%error, "what the other members know could not be noted");
-                self.note_levels_at = now.plus(REMOVE_AGAIN_NANOS);
+                tracing::debug!(%error, "cannot persist the feature versions of the other members");
+                self.persist_versions_at = now.plus(REMOVE_RETRY_NANOS);
             }
         }
     }
@@ -237,7 +245,7 @@ impl TransferStage {
             return;
         }
         let (current, fetching) = (self.generation, self.fetching.is_some());
-        let (store, again_at) = (&self.store, &mut self.remove_again_at);
+        let (store, retry_at) = (&self.store, &mut self.remove_again_at);
         self.obsolete.retain(|generation| {
             if *generation == current {
                 return false;
@@ -248,37 +256,37 @@ impl TransferStage {
             match store.remove_generation(*generation) {
                 Ok(removed) => !removed,
                 Err(error) => {
-                    tracing::warn!(generation, %error, "an old generation of the store was not removed");
-                    *again_at = now.plus(REMOVE_AGAIN_NANOS);
+                    tracing::warn!(generation, %error, "cannot delete an old generation of the store");
+                    *retry_at = now.plus(REMOVE_RETRY_NANOS);
                     true
                 }
             }
         });
     }
 
-    fn look_for_parts(&mut self, now: Monotonic) {
-        match self.part {
+    fn expire_partial_snapshot(&mut self, now: Monotonic) {
+        match self.partial {
             _ if self.fetching.is_some() => {}
-            Part::Old => self.part = Part::Since(now),
-            Part::Since(since) if now.since(since) > PART_KEPT_NANOS => {
-                self.part = Part::Gone;
+            PartialSnapshot::Unchecked => self.partial = PartialSnapshot::Since(now),
+            PartialSnapshot::Since(since) if now.since(since) > PARTIAL_RETENTION_NANOS => {
+                self.partial = PartialSnapshot::Absent;
                 self.obsolete.push(self.generation + 1);
             }
-            Part::Since(_) | Part::Gone => {}
+            PartialSnapshot::Since(_) | PartialSnapshot::Absent => {}
         }
     }
 
-    fn mended(&mut self, progress: Progress) {
-        let Progress { asks, ended } = progress;
-        asks.into_iter().for_each(|(to, frame)| self.send(to, frame));
-        for (at, outcome) in ended {
-            self.out.push(Effect::Mended { at, outcome }.into());
-            self.out.push(ApplyInput::Mended(at, outcome).into());
+    fn report_repair_progress(&mut self, progress: RepairProgress) {
+        let RepairProgress { requests, finished } = progress;
+        requests.into_iter().for_each(|(to, frame)| self.send(to, frame));
+        for (at, outcome) in finished {
+            self.out.push(Effect::Repaired { at, outcome }.into());
+            self.out.push(ApplyInput::Repaired(at, outcome).into());
         }
     }
 
     fn send(&mut self, to: MemberId, frame: Frame) {
-        self.out.push(Effect::Send { to, lane: Lane::Bulk, frame: frame.encode() }.into());
+        self.out.push(Effect::Send { to, priority: Priority::Bulk, frame: frame.encode() }.into());
     }
 
     fn frame(&mut self, from: MemberId, frame: Frame, now: Monotonic, pace: &mut dyn Pace) {
@@ -287,42 +295,42 @@ impl TransferStage {
             Frame::ChunkRequest { point, file, offset, len } => {
                 self.serve(from, point, file, (offset, len), now)
             }
-            Frame::SnapshotManifest { point, manifest } if self.awaits(from, point) => {
+            Frame::SnapshotManifest { point, manifest } if self.is_fetching(from, point) => {
                 self.begin(&manifest, now)
             }
-            Frame::Chunk { point, file, offset, bytes } if self.awaits(from, point) => {
-                self.take_chunk(&file, offset, bytes, now, pace);
+            Frame::Chunk { point, file, offset, bytes } if self.is_fetching(from, point) => {
+                self.receive_chunk(&file, offset, bytes, now, pace);
             }
-            Frame::RecordRequest { request, table, key, index, place } => {
-                let answer = mending::answer(&self.store, request, table, &key, index, place);
-                self.send(from, answer);
+            Frame::RecordRequest { request, table, key, index, ordinal } => {
+                let response = repair::respond(&self.store, request, table, &key, index, ordinal);
+                self.send(from, response);
             }
             Frame::Record { request, record } => {
-                let progress = self.mending.answered(from, request, record.as_ref(), &self.store, now);
-                self.mended(progress);
+                let progress = self.repairer.on_response(from, request, record.as_ref(), &self.store, now);
+                self.report_repair_progress(progress);
             }
-            Frame::SnapshotGone { point } if self.awaits(from, point) => self.give_up(),
+            Frame::SnapshotGone { point } if self.is_fetching(from, point) => self.abandon_fetch(),
             other => {
-                tracing::debug!(peer = %from, frame = ?std::mem::discriminant(&other), "a late frame was dropped")
+                tracing::debug!(peer = %from, frame = ?std::mem::discriminant(&other), "dropped a stale transfer frame")
             }
         }
     }
 
     // ---- sending ----
 
-    fn open(&mut self, to: MemberId, point: SnapshotPoint, now: Monotonic) {
-        let known = self.sending.get(&to).is_some_and(|sending| sending.point == point);
-        if !known {
+    fn open(&mut self, to: MemberId, point: SnapshotId, now: Monotonic) {
+        let is_current = self.sending.get(&to).is_some_and(|sending| sending.point == point);
+        if !is_current {
             let export = self.store.export();
             let meta = export.meta();
             if (meta.applied_index, meta.applied_term) != (point.index, point.term) {
                 self.send(to, Frame::SnapshotGone { point });
                 return;
             }
-            self.sending.insert(to, Sending { point, export, last: now, begun: false });
+            self.sending.insert(to, OutgoingSnapshot { point, export, last_activity: now, started: false });
         }
-        let sending = self.sending.get_mut(&to).expect("just inserted");
-        sending.last = now;
+        let sending = self.sending.get_mut(&to).expect("the transfer was just registered");
+        sending.last_activity = now;
         let manifest = sending.export.manifest();
         self.send(to, Frame::SnapshotManifest { point, manifest });
     }
@@ -330,7 +338,7 @@ impl TransferStage {
     fn serve(
         &mut self,
         to: MemberId,
-        point: SnapshotPoint,
+        point: SnapshotId,
         file: String,
         (offset, len): (u64, u32),
         now: Monotonic,
@@ -339,21 +347,21 @@ impl TransferStage {
             self.send(to, Frame::SnapshotGone { point });
             return;
         };
-        sending.last = now;
-        if !std::mem::replace(&mut sending.begun, true) {
+        sending.last_activity = now;
+        if !std::mem::replace(&mut sending.started, true) {
             tracing::info!(%to, index = %point.index, "sending a snapshot");
         }
         let len = (len as usize).min(CHUNK_BYTES_MAX);
-        // A damaged file would be refused at its end, after all of it was sent. What is read here is in the page cache
-        // when its chunks are asked for.
-        let sound = if offset == 0 { sending.export.verify(&file) } else { Ok(()) };
-        match sound.and_then(|()| sending.export.read_chunk(&file, offset, len)) {
+        // Verify each file before sending it, because the receiver would reject a corrupt one only after
+        // receiving all of it. This also loads the file into the page cache for the chunk requests.
+        let verified = if offset == 0 { sending.export.verify(&file) } else { Ok(()) };
+        match verified.and_then(|()| sending.export.read_chunk(&file, offset, len)) {
             Ok(chunk) => self.send(to, Frame::Chunk { point, file, offset, bytes: chunk.bytes }),
             Err(error) => {
-                tracing::warn!(%to, file, offset, %error, "a snapshot's file can't be read; the transfer ends");
+                tracing::warn!(%to, file, offset, %error, "cannot read a snapshot file; aborting the transfer");
                 self.sending.remove(&to);
                 if matches!(error, StoreError::Corrupt { .. }) && self.store.condemn(&file) {
-                    self.out.push(Effect::Condemned { file }.into());
+                    self.out.push(Effect::CorruptFile { file }.into());
                 }
                 self.send(to, Frame::SnapshotGone { point });
             }
@@ -362,15 +370,15 @@ impl TransferStage {
 
     // ---- receiving ----
 
-    fn awaits(&self, from: MemberId, point: SnapshotPoint) -> bool {
+    fn is_fetching(&self, from: MemberId, point: SnapshotId) -> bool {
         self.fetching.as_ref().is_some_and(|fetching| fetching.from == from && fetching.point == point)
     }
 
-    fn fetch(&mut self, from: MemberId, point: SnapshotPoint, now: Monotonic) {
-        self.no_room = None;
-        self.part = Part::Old;
+    fn fetch(&mut self, from: MemberId, point: SnapshotId, now: Monotonic) {
+        self.space_wait = None;
+        self.partial = PartialSnapshot::Unchecked;
         self.fetching =
-            Some(Fetching { from, point, incoming: None, under_way: 0, progress: now, asked: now });
+            Some(SnapshotFetch { from, point, incoming: None, in_flight: 0, last_progress: now, last_request: now });
         self.send(from, Frame::SnapshotOpen { point });
     }
 
@@ -383,49 +391,50 @@ impl TransferStage {
         match Incoming::begin(self.disk.clone(), self.identity, generation, manifest) {
             Ok(incoming) => {
                 let bytes = missing_bytes(&incoming);
-                if bytes > self.reserve.room() {
-                    // Not even begun: it would take the space of what makes some.
-                    self.wait_for_room(bytes, false, now);
+                if bytes > self.reserve.available_bytes() {
+                    // Do not start the transfer, because it would use up space that is needed to free the
+                    // disk.
+                    self.wait_for_space(bytes, false, now);
                     return;
                 }
                 let Some(fetching) = &mut self.fetching else { return };
                 tracing::info!(from = %fetching.from, index = %fetching.point.index, bytes, "fetching a snapshot");
                 let complete = incoming.missing().1.is_empty();
                 fetching.incoming = Some(incoming);
-                fetching.progress = now;
+                fetching.last_progress = now;
                 if complete {
                     self.finish(now);
                 } else {
-                    self.ask(now);
+                    self.request_chunks(now);
                 }
             }
             Err(error) => {
-                tracing::warn!(%error, "a snapshot can't be received");
+                tracing::warn!(%error, "cannot start receiving a snapshot");
                 self.obsolete.push(generation);
-                self.give_up();
+                self.abandon_fetch();
             }
         }
     }
 
-    /// The snapshot that is being fetched takes `bytes`, and the disk does not have them.
-    fn wait_for_room(&mut self, bytes: u64, begun: bool, now: Monotonic) {
-        let Some(Fetching { from, point, .. }) = self.fetching.take() else { return };
-        self.no_room = Some(NoRoom { from, point, bytes, begun, since: now });
-        self.out.push(LogInput::SnapshotHasNoRoom { point, bytes, room: self.reserve.room() }.into());
+    /// Stops the fetch because the disk lacks the `bytes` that it needs.
+    fn wait_for_space(&mut self, bytes: u64, started: bool, now: Monotonic) {
+        let Some(SnapshotFetch { from, point, .. }) = self.fetching.take() else { return };
+        self.space_wait = Some(SpaceWait { from, point, bytes, started, since: now });
+        self.out.push(LogInput::SnapshotNoSpace { point, bytes, free_bytes: self.reserve.available_bytes() }.into());
     }
 
-    fn look_for_room(&mut self, now: Monotonic) {
-        let fits = |wanted: &NoRoom| !wanted.begun && wanted.bytes <= self.reserve.room();
-        let ended = |wanted: &mut NoRoom| fits(wanted) || now.since(wanted.since) >= ROOM_AWAITED_NANOS;
-        if let Some(NoRoom { from, point, .. }) = self.no_room.take_if(ended) {
+    fn check_space_wait(&mut self, now: Monotonic) {
+        let fits = |wait: &SpaceWait| !wait.started && wait.bytes <= self.reserve.available_bytes();
+        let is_over = |wait: &mut SpaceWait| fits(wait) || now.since(wait.since) >= SPACE_WAIT_NANOS;
+        if let Some(SpaceWait { from, point, .. }) = self.space_wait.take_if(is_over) {
             self.out.push(LogInput::SnapshotFailed { from, point }.into());
         }
     }
 
-    /// Asks for what is missing, as much as may be under way.
-    fn ask(&mut self, now: Monotonic) {
+    /// Requests the missing chunks, up to the in-flight limit.
+    fn request_chunks(&mut self, now: Monotonic) {
         let Some(fetching) = &mut self.fetching else { return };
-        fetching.asked = now;
+        fetching.last_request = now;
         let (from, point) = (fetching.from, fetching.point);
         let Some(incoming) = &mut fetching.incoming else {
             self.send(from, Frame::SnapshotOpen { point });
@@ -434,79 +443,80 @@ impl TransferStage {
         let (mut offset, missing) = incoming.missing();
         let mut requests = Vec::new();
         for file in missing {
-            while offset < file.len && requests.len() < CHUNKS_UNDER_WAY_MAX {
+            while offset < file.len && requests.len() < CHUNKS_IN_FLIGHT_MAX {
                 let len = (file.len - offset).min(CHUNK_BYTES_MAX as u64) as u32;
                 requests.push(Frame::ChunkRequest { point, file: file.name.clone(), offset, len });
                 offset += u64::from(len);
             }
             offset = 0;
         }
-        fetching.under_way = requests.len();
+        fetching.in_flight = requests.len();
         for request in requests {
             self.send(from, request);
         }
     }
 
-    fn take_chunk(&mut self, file: &str, offset: u64, bytes: Bytes, now: Monotonic, pace: &mut dyn Pace) {
+    fn receive_chunk(&mut self, file: &str, offset: u64, bytes: Bytes, now: Monotonic, pace: &mut dyn Pace) {
         let Some(fetching) = &mut self.fetching else { return };
         let Some(incoming) = &mut fetching.incoming else { return };
-        let (wanted_offset, missing) = incoming.missing();
-        if missing.first().is_none_or(|first| first.name != file) || wanted_offset != offset {
-            // What was asked for twice, or follows a chunk that was lost: the next asking sorts it out.
+        let (expected_offset, missing) = incoming.missing();
+        if missing.first().is_none_or(|first| first.name != file) || expected_offset != offset {
+            // Ignore a duplicate, or a chunk that follows a lost one. The next round of requests recovers.
             return;
         }
         let crc = crc32c::crc32c(&bytes);
         match incoming.write_chunk(file, &Chunk { offset, bytes, crc }, pace) {
             Ok(()) => {}
-            Err(error) if error.is_no_space() && self.reserve.give_but_the_last() => return self.ask(now),
+            Err(error) if error.is_no_space() && self.reserve.release_chunk_except_last() => return self.request_chunks(now),
             Err(error) if error.is_no_space() => {
                 let bytes = missing_bytes(incoming);
-                return self.ran_out_of_room(bytes, now);
+                return self.on_out_of_space(bytes, now);
             }
             Err(error) => {
-                tracing::warn!(file, offset, %error, "a snapshot's chunk was refused");
-                return self.give_up();
+                tracing::warn!(file, offset, %error, "rejected a snapshot chunk; aborting the transfer");
+                return self.abandon_fetch();
             }
         }
-        fetching.progress = now;
-        fetching.under_way = fetching.under_way.saturating_sub(1);
+        fetching.last_progress = now;
+        fetching.in_flight = fetching.in_flight.saturating_sub(1);
         if incoming.missing().1.is_empty() {
             self.finish(now);
-        } else if fetching.under_way == 0 {
-            self.ask(now);
+        } else if fetching.in_flight == 0 {
+            self.request_chunks(now);
         }
     }
 
-    /// Something else took the space meanwhile. What came of the snapshot is only in the way of what would make some.
-    fn ran_out_of_room(&mut self, bytes: u64, now: Monotonic) {
+    /// Handles running out of space during a transfer. The partial snapshot is deleted, because it occupies
+    /// space that is needed to free the disk.
+    fn on_out_of_space(&mut self, bytes: u64, now: Monotonic) {
         self.obsolete.push(self.generation + 1);
-        self.wait_for_room(bytes, true, now);
+        self.wait_for_space(bytes, true, now);
     }
 
     fn finish(&mut self, now: Monotonic) {
-        let Some(Fetching { from, point, incoming: Some(incoming), .. }) = &mut self.fetching else {
-            return self.give_up();
+        let Some(SnapshotFetch { from, point, incoming: Some(incoming), .. }) = &mut self.fetching else {
+            return self.abandon_fetch();
         };
         let (from, point, generation) = (*from, *point, self.generation + 1);
-        match with_room(|| incoming.finish(), IncomingError::is_no_space, || self.reserve.give_but_the_last())
+        match retry_with_space(|| incoming.finish(), IncomingError::is_no_space, || self.reserve.release_chunk_except_last())
         {
             Ok(()) => {
                 self.fetching = None;
-                // Whoever installs it, or not, says so.
-                self.part = Part::Gone;
+                // From here on, the log loop reports whether the snapshot is installed or discarded.
+                self.partial = PartialSnapshot::Absent;
                 self.out.push(LogInput::SnapshotFetched { from, point, generation }.into());
             }
-            Err(error) if error.is_no_space() => self.ran_out_of_room(0, now),
+            Err(error) if error.is_no_space() => self.on_out_of_space(0, now),
             Err(error) => {
-                tracing::warn!(%error, "a snapshot did not verify; it is thrown away");
+                tracing::warn!(%error, "the received snapshot failed verification and was discarded");
                 self.obsolete.push(generation);
-                self.give_up();
+                self.abandon_fetch();
             }
         }
     }
 
-    fn give_up(&mut self) {
-        if let Some(Fetching { from, point, .. }) = self.fetching.take() {
+    fn abandon_fetch(&mut self) {
+        if let Some(SnapshotFetch { from, point, .. }) = self.fetching.take() {
             self.out.push(LogInput::SnapshotFailed { from, point }.into());
         }
     }

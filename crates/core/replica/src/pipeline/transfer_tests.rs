@@ -5,24 +5,24 @@ use quorate_ids::{ClusterId, Incarnation, LogIndex, Term, WallTime};
 use quorate_store::{CheckpointMeta, Owners, StoreConfig, TableId, Unpaced};
 
 use super::*;
-use crate::pipeline::{Effect, Input, LogInput, Output, TransferInput};
+use crate::pipeline::{Effect, StageInput, LogInput, StageOutput, TransferInput};
 
 const KEYS: TableId = TableId(0x10);
 const SENDER: MemberId = MemberId(1);
 const RECEIVER: MemberId = MemberId(2);
-const POINT: SnapshotPoint = SnapshotPoint { index: LogIndex(1), term: Term(1) };
+const POINT: SnapshotId = SnapshotId { index: LogIndex(1), term: Term(1) };
 const SECOND: u64 = 1_000_000_000;
 const RESERVE_BYTES: u64 = 3 << 20;
 
-fn at(nanos: u64) -> Now {
-    Now { monotonic: Monotonic(nanos), wall: WallTime(nanos) }
+fn at(nanos: u64) -> CurrentTime {
+    CurrentTime { monotonic: Monotonic(nanos), wall: WallTime(nanos) }
 }
 
-/// A stage over a store with a body of so many bytes.
+/// Returns a stage whose store holds one body of `body_bytes`.
 fn stage(id: MemberId, disk: &MemoryDisk, body_bytes: usize) -> TransferStage {
     let identity = MemberIdentity { cluster: ClusterId(7), member: id, incarnation: Incarnation(id.0) };
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let store = Store::create(shared.clone(), StoreConfig::default(), identity, 1).expect("a new store");
+    let store = Store::create(shared.clone(), StoreConfig::default(), identity, 1).expect("the store is created");
     let frozen = {
         let mut tables = store.write();
         tables.begin(POINT.index);
@@ -30,129 +30,130 @@ fn stage(id: MemberId, disk: &MemoryDisk, body_bytes: usize) -> TransferStage {
         tables.put(KEYS, b"key", b"row", Some(body));
         let meta =
             CheckpointMeta { applied_index: POINT.index, applied_term: POINT.term, ..Default::default() };
-        tables.freeze(meta).expect("no front is frozen")
+        tables.freeze(meta).expect("no memtable is frozen")
     };
-    store.checkpoint(&frozen, &mut Unpaced).expect("a checkpoint");
-    let reserve = Reserve::open(shared.clone(), RESERVE_BYTES, RESERVE_BYTES / 3, RESERVE_BYTES);
+    store.checkpoint(&frozen, &mut Unpaced).expect("the checkpoint succeeds");
+    let reserve = DiskReserve::open(shared.clone(), RESERVE_BYTES, RESERVE_BYTES / 3, RESERVE_BYTES);
     TransferStage::new(shared, store, identity, 1, reserve)
 }
 
-/// The receiver asks and the sender answers, until neither has anything to say; what the receiver made of it.
-fn fetch(receiver: &mut TransferStage, sender: &mut TransferStage, now: u64) -> Vec<Output> {
-    let mut told = Vec::new();
-    let mut said = receiver.step(TransferInput::Fetch { from: SENDER, point: POINT }, at(now), &mut Unpaced);
-    while !said.is_empty() {
-        for output in std::mem::take(&mut said) {
-            let Output::Out(Effect::Send { frame, .. }) = output else {
-                told.push(output);
+/// Exchanges frames between receiver and sender until both are idle, and returns the receiver's other
+/// outputs.
+fn fetch(receiver: &mut TransferStage, sender: &mut TransferStage, now: u64) -> Vec<StageOutput> {
+    let mut outputs = Vec::new();
+    let mut pending = receiver.step(TransferInput::Fetch { from: SENDER, point: POINT }, at(now), &mut Unpaced);
+    while !pending.is_empty() {
+        for output in std::mem::take(&mut pending) {
+            let StageOutput::Effect(Effect::Send { frame, .. }) = output else {
+                outputs.push(output);
                 continue;
             };
-            let frame = Frame::decode(frame).expect("a frame");
-            let answers = sender.step(TransferInput::Frame { from: RECEIVER, frame }, at(now), &mut Unpaced);
-            for answer in answers {
-                let Output::Out(Effect::Send { frame, .. }) = answer else {
-                    panic!("the sender: {answer:?}")
+            let frame = Frame::decode(frame).expect("the frame decodes");
+            let responses = sender.step(TransferInput::Frame { from: RECEIVER, frame }, at(now), &mut Unpaced);
+            for response in responses {
+                let StageOutput::Effect(Effect::Send { frame, .. }) = response else {
+                    panic!("unexpected output from the sender: {response:?}")
                 };
-                let frame = Frame::decode(frame).expect("a frame");
+                let frame = Frame::decode(frame).expect("the frame decodes");
                 let input = TransferInput::Frame { from: SENDER, frame };
-                said.extend(receiver.step(input, at(now), &mut Unpaced));
+                pending.extend(receiver.step(input, at(now), &mut Unpaced));
             }
         }
     }
-    told
+    outputs
 }
 
 #[test]
-fn a_snapshot_that_does_not_fit_is_not_begun_and_asked_for_again_after_a_while() {
+fn oversized_snapshot_is_not_started_and_is_retried_later() {
     let (disk, small) = (MemoryDisk::new(), MemoryDisk::new());
     let mut sender = stage(SENDER, &disk, 6 << 20);
     let mut receiver = stage(RECEIVER, &small, 100);
     let used = u64::MAX - {
         small.set_capacity(u64::MAX);
-        small.free_bytes().expect("it says")
+        small.free_bytes().expect("the disk reports its free space")
     };
-    // With two of the reserve's three pieces: the last one is not for snapshots.
+    // The snapshot can use only two of the reserve's three chunks, which is not enough.
     small.set_capacity(used + (3 << 20));
-    let told = fetch(&mut receiver, &mut sender, SECOND);
+    let outputs = fetch(&mut receiver, &mut sender, SECOND);
     assert!(
-        matches!(told[..], [Output::Hand(Input::Log(LogInput::SnapshotHasNoRoom { point: POINT, .. }))]),
-        "{told:?}"
+        matches!(outputs[..], [StageOutput::ToStage(StageInput::Log(LogInput::SnapshotNoSpace { point: POINT, .. }))]),
+        "{outputs:?}"
     );
     assert_eq!(
-        small.free_bytes().expect("it says"),
+        small.free_bytes().expect("the disk reports its free space"),
         3 << 20,
-        "nothing was written, nothing of the reserve given free"
+        "nothing was written and the reserve was not released"
     );
-    assert!(receiver.tick(at(2 * SECOND)).is_empty(), "the sender is not told at once");
-    let told = receiver.tick(at(SECOND + ROOM_AWAITED_NANOS));
+    assert!(receiver.tick(at(2 * SECOND)).is_empty(), "the sender is not notified immediately");
+    let outputs = receiver.tick(at(SECOND + SPACE_WAIT_NANOS));
     assert!(
-        matches!(told[..], [Output::Hand(Input::Log(LogInput::SnapshotFailed { point: POINT, .. }))]),
-        "{told:?}"
+        matches!(outputs[..], [StageOutput::ToStage(StageInput::Log(LogInput::SnapshotFailed { point: POINT, .. }))]),
+        "{outputs:?}"
     );
 
-    let told = fetch(&mut receiver, &mut sender, 10 * SECOND);
-    assert!(matches!(told[..], [Output::Hand(Input::Log(LogInput::SnapshotHasNoRoom { .. }))]), "{told:?}");
+    let outputs = fetch(&mut receiver, &mut sender, 10 * SECOND);
+    assert!(matches!(outputs[..], [StageOutput::ToStage(StageInput::Log(LogInput::SnapshotNoSpace { .. }))]), "{outputs:?}");
     small.set_capacity(used + (5 << 20));
-    let told = receiver.tick(at(11 * SECOND));
+    let outputs = receiver.tick(at(11 * SECOND));
     assert!(
-        matches!(told[..], [Output::Hand(Input::Log(LogInput::SnapshotFailed { .. }))]),
-        "there is room: {told:?}"
+        matches!(outputs[..], [StageOutput::ToStage(StageInput::Log(LogInput::SnapshotFailed { .. }))]),
+        "the wait ends once there is space: {outputs:?}"
     );
-    let told = fetch(&mut receiver, &mut sender, 12 * SECOND);
+    let outputs = fetch(&mut receiver, &mut sender, 12 * SECOND);
     assert!(
-        matches!(told[..], [Output::Hand(Input::Log(LogInput::SnapshotFetched { generation: 2, .. }))]),
-        "{told:?}"
+        matches!(outputs[..], [StageOutput::ToStage(StageInput::Log(LogInput::SnapshotFetched { generation: 2, .. }))]),
+        "{outputs:?}"
     );
-    let left = receiver.reserve.space();
-    assert!(left.is_full(), "it took of the reserve what it needed: {left:?}");
+    let space = receiver.reserve.space();
+    assert!(space.is_full(), "the transfer used part of the reserve: {space:?}");
 }
 
-fn leave(disk: &MemoryDisk, path: &str) {
+fn create_leftover(disk: &MemoryDisk, path: &str) {
     let file = disk.open(path, OpenMode { create: true, ..OpenMode::default() }).expect("opened");
     file.write_at(b"left", 0).expect("written");
 }
 
 #[test]
-fn a_part_of_a_snapshot_that_nobody_sends_any_more_is_removed_after_a_while() {
+fn abandoned_partial_snapshot_is_eventually_deleted() {
     let disk = MemoryDisk::new();
     let mut receiver = stage(RECEIVER, &disk, 100);
     let path = "store-0000000000000002/segment-00000001.part";
-    leave(&disk, path);
+    create_leftover(&disk, path);
     receiver.tick(at(SECOND));
     receiver.tick(at(30 * SECOND));
-    assert_eq!(disk.list("store-0000000000000002").expect("listed").len(), 1, "the next attempt may go on");
+    assert_eq!(disk.list("store-0000000000000002").expect("listed").len(), 1, "the partial snapshot is retained for the next attempt");
     receiver.tick(at(60 * SECOND));
     assert_eq!(disk.list("store-0000000000000002").expect("listed"), Vec::new());
 }
 
 #[test]
-fn a_start_removes_all_stores_before_its_own() {
+fn startup_deletes_all_earlier_generations() {
     let disk = MemoryDisk::new();
     let TransferStage { store, identity, reserve, .. } = stage(RECEIVER, &disk, 100);
     drop(store);
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let store = Store::create(shared.clone(), StoreConfig::default(), identity, 5).expect("a new store");
-    leave(&disk, "store-0000000000000003/manifest");
+    let store = Store::create(shared.clone(), StoreConfig::default(), identity, 5).expect("the store is created");
+    create_leftover(&disk, "store-0000000000000003/manifest");
     let mut receiver = TransferStage::new(shared, store, identity, 5, reserve);
     receiver.tick(at(SECOND));
     for before in 1..5 {
-        let folder = generation_folder(before);
-        assert_eq!(disk.list(&folder).expect("listed"), Vec::new(), "{folder}");
+        let dir = generation_folder(before);
+        assert_eq!(disk.list(&dir).expect("listed"), Vec::new(), "{dir}");
     }
 }
 
-/// A disk whose next sync of the folder of store 1 fails, once told so.
-struct Refuses {
+/// A disk that can be made to fail the next sync of generation 1's directory.
+struct FailingDisk {
     disk: MemoryDisk,
-    next: AtomicBool,
+    fail_next: AtomicBool,
 }
 
-impl Disk for Refuses {
+impl Disk for FailingDisk {
     fn open(&self, path: &str, mode: OpenMode) -> std::io::Result<Arc<dyn quorate_disk::File>> {
         self.disk.open(path, mode)
     }
-    fn list(&self, folder: &str) -> std::io::Result<Vec<quorate_disk::FileInfo>> {
-        self.disk.list(folder)
+    fn list(&self, dir: &str) -> std::io::Result<Vec<quorate_disk::FileInfo>> {
+        self.disk.list(dir)
     }
     fn rename(&self, from: &str, to: &str) -> std::io::Result<()> {
         self.disk.rename(from, to)
@@ -160,11 +161,11 @@ impl Disk for Refuses {
     fn remove(&self, path: &str) -> std::io::Result<()> {
         self.disk.remove(path)
     }
-    fn sync_dir(&self, folder: &str) -> std::io::Result<()> {
-        if folder == generation_folder(1) && self.next.swap(false, Ordering::Relaxed) {
+    fn sync_dir(&self, dir: &str) -> std::io::Result<()> {
+        if dir == generation_folder(1) && self.fail_next.swap(false, Ordering::Relaxed) {
             return Err(std::io::Error::from_raw_os_error(5));
         }
-        self.disk.sync_dir(folder)
+        self.disk.sync_dir(dir)
     }
     fn free_bytes(&self) -> std::io::Result<u64> {
         self.disk.free_bytes()
@@ -172,16 +173,16 @@ impl Disk for Refuses {
 }
 
 #[test]
-fn a_store_of_before_that_the_disk_refuses_to_remove_is_removed_later() {
+fn failed_deletion_of_old_generation_is_retried() {
     let disk = MemoryDisk::new();
     let TransferStage { store, identity, reserve, .. } = stage(RECEIVER, &disk, 100);
     drop(store);
-    let refuses = Arc::new(Refuses { disk: disk.clone(), next: AtomicBool::new(false) });
-    let store = Store::create(refuses.clone(), StoreConfig::default(), identity, 2).expect("a new store");
-    let mut receiver = TransferStage::new(refuses.clone(), store, identity, 2, reserve);
-    refuses.next.store(true, Ordering::Relaxed);
+    let failing_disk = Arc::new(FailingDisk { disk: disk.clone(), fail_next: AtomicBool::new(false) });
+    let store = Store::create(failing_disk.clone(), StoreConfig::default(), identity, 2).expect("the store is created");
+    let mut receiver = TransferStage::new(failing_disk.clone(), store, identity, 2, reserve);
+    failing_disk.fail_next.store(true, Ordering::Relaxed);
     receiver.tick(at(SECOND));
-    assert_ne!(disk.list(&generation_folder(1)).expect("listed"), Vec::new(), "the disk refused");
+    assert_ne!(disk.list(&generation_folder(1)).expect("listed"), Vec::new(), "the first deletion failed");
     receiver.tick(at(60 * SECOND));
     assert_eq!(disk.list(&generation_folder(1)).expect("listed"), Vec::new());
 }

@@ -57,7 +57,7 @@ impl MembersOracle {
                     incarnation: member.incarnation,
                     urls: member.peer_urls.clone(),
                     name: member.name.clone(),
-                    wants_vote: member.wants_vote,
+                    wants_vote: member.auto_promote,
                     is_joining: member.is_joining,
                 };
                 (member.id, known)
@@ -94,7 +94,7 @@ impl MembersOracle {
                 self.members.insert(*id, known);
                 true
             }
-            MembershipRequest::Join { id, name, incarnation, peer_urls, wants_vote, .. } => {
+            MembershipRequest::Join { id, name, incarnation, peer_urls, auto_promote: wants_vote, .. } => {
                 let taken = self
                     .members
                     .values()
@@ -145,7 +145,7 @@ impl MembersOracle {
                 }
                 _ => false,
             },
-            MembershipRequest::Meet { id, incarnation } => match self.members.get_mut(id) {
+            MembershipRequest::RecordIncarnation { id, incarnation } => match self.members.get_mut(id) {
                 Some(known)
                     if known.incarnation == Incarnation::ZERO || known.incarnation == *incarnation =>
                 {

@@ -19,7 +19,7 @@ mod survivor;
 mod watches;
 
 use quorate_models::keys::{RangeResult, Value};
-use quorate_replica::joining::Admits;
+use quorate_replica::joining::JoinPolicy;
 
 use crate::nemesis::Plan;
 use crate::oracle::Checked;
@@ -49,7 +49,7 @@ impl Scenario {
             starts_founders: true,
             load: 0,
             way: Way::Absorbed,
-            admits: Admits::Anyone,
+            admits: JoinPolicy::Anyone,
             tune: |_, _| {},
         };
         Self { name, setting, steps, seeds: 6, finds: &[] }
@@ -76,7 +76,7 @@ impl Scenario {
 
     /// Nobody is let in who was not added.
     const fn closed(mut self) -> Self {
-        self.setting.admits = Admits::Added;
+        self.setting.admits = JoinPolicy::AddedOnly;
         self
     }
 

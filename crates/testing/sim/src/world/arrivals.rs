@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use quorate_disk::Disk;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId};
-use quorate_replica::joining::Offer;
-use quorate_replica::opening::{Founding, pending_move};
+use quorate_replica::joining::MembershipOffer;
+use quorate_replica::opening::{BootstrapSpec, pending_move};
 use quorate_replica::{MemberIdentity, MemberList, MembershipRequest};
 use quorate_wal::Wal;
 
@@ -67,7 +67,7 @@ impl World {
                 let incarnation = Incarnation(self.newcomers_rng().draw().max(1));
                 let identity = MemberIdentity { incarnation, ..founded };
                 let members = alone(machine, identity);
-                Begins::With(Some(Founding::Found { identity, members }))
+                Begins::With(Some(BootstrapSpec::NewCluster { identity, members }))
             }
             // A founder that is one still.
             None if exists || moves => Begins::With(None),
@@ -137,7 +137,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn is_now(&mut self, member: usize, offer: &Offer) {
+    pub(super) fn is_now(&mut self, member: usize, offer: &MembershipOffer) {
         let machine = &mut self.machines[member];
         let identity =
             MemberIdentity { cluster: offer.cluster, member: offer.member, incarnation: offer.incarnation };

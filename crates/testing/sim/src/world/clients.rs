@@ -10,8 +10,8 @@ use quorate_models::keys::{
 };
 use quorate_models::tree::GetQuery;
 use quorate_models::{Authorization, ModelId, Query, CommandResult as ModelReply, streams};
-use quorate_replica::pipeline::{Input, LogInput};
-use quorate_replica::{Applied, Reply as Replied, RequestError};
+use quorate_replica::pipeline::{StageInput, LogInput};
+use quorate_replica::{AppliedResult, ProposalResult as Replied, RequestError};
 use quorate_store::Pin;
 
 use super::founding::CLUSTER;
@@ -31,7 +31,7 @@ const SERVED_MIN: u64 = 5;
 
 /// What a client hears.
 pub enum Delivery {
-    Answer(Box<Applied>),
+    Answer(Box<AppliedResult>),
     ReadFrom {
         index: LogIndex,
     },
@@ -191,14 +191,14 @@ impl World {
                 let (seq, _) = self.next_seq(member);
                 self.clients[client].pending = Some(Pending::Lease { id: lease, since: self.events.now() });
                 self.ask(client, operation, member, seq);
-                self.push(member, Input::Log(LogInput::Ask { seq, question: keep_alive(lease) }))
+                self.push(member, StageInput::Log(LogInput::Query { seq, query: keep_alive(lease) }))
             }
             Wish::Read { query, linearizable: true } => {
                 let (seq, _) = self.next_seq(member);
                 let floor = self.oracle.floor();
                 self.clients[client].pending = Some(Pending::Read { query, floor });
                 self.ask(client, operation, member, seq);
-                self.push(member, Input::Log(LogInput::Read { seq }))
+                self.push(member, StageInput::Log(LogInput::Read { seq }))
             }
             Wish::Read { query, linearizable: false } => {
                 if self.answers_alone(member) {
@@ -302,7 +302,7 @@ impl World {
         self.oracle.asked(origin);
         self.ask(client, operation, member, seq);
         let command = memory::taken_in(member, &command);
-        self.push(member, Input::Log(LogInput::Propose { seq, model, command }))
+        self.push(member, StageInput::Log(LogInput::Propose { seq, model, command }))
     }
 
     pub(super) fn next_seq(&mut self, member: usize) -> (u64, u64) {
@@ -369,7 +369,7 @@ impl World {
                 self.trace(|| format!("client {client} {origin:?}: {error}"));
                 match error {
                     RequestError::NoSpace => self.refused_for_space(),
-                    RequestError::TooNew => self.refused_as_too_new(member)?,
+                    RequestError::UnsupportedCommand => self.refused_as_too_new(member)?,
                     _ => {}
                 }
                 self.oracle.failed(origin, certain)?;
@@ -416,7 +416,7 @@ impl World {
         member: usize,
         origin: RequestOrigin,
         since: u64,
-        applied: Applied,
+        applied: AppliedResult,
     ) -> Checked {
         if let Replied::Model(ModelReply::Staged(reply)) = applied.reply {
             let now = self.events.now();

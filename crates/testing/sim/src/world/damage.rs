@@ -205,7 +205,7 @@ impl World {
     pub(super) fn stands_twice(&self, member: usize) -> Option<(String, Range<u64>, Rng)> {
         let now = self.events.now();
         let machine = &self.machines[member];
-        let (path, bytes) = machine.running.as_ref()?.stages.log_writer.echoed()?;
+        let (path, bytes) = machine.running.as_ref()?.stages.log_writer.tail_copy_range()?;
         // Its own chance: what else a seed does stays the same.
         let mut rng = Rng::new(self.options.seed ^ now ^ member as u64);
         let is_quiet = machine.disk.writes_under_way().iter().all(|(_, durable_at)| *durable_at <= now);

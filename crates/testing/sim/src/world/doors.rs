@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_ids::{Incarnation, MemberId};
-use quorate_replica::frame::{Hello, Lane, PROTOCOL_VERSION};
-use quorate_replica::joining::{Offer, Question, Reply, Told};
-use quorate_replica::pipeline::{Input, LogInput};
-use quorate_replica::roster::Pass;
-use quorate_replica::roster::gate::{self, Shut};
+use quorate_replica::frame::{Hello, Priority, PROTOCOL_VERSION};
+use quorate_replica::joining::{MembershipOffer, JoinRequest, JoinResponse, MemberListReport};
+use quorate_replica::pipeline::{StageInput, LogInput};
+use quorate_replica::peering::PeerToken;
+use quorate_replica::peering::handshake::{self, HandshakeRejection};
 use quorate_replica::{MemberIdentity, Member, MemberList};
 
 use super::member::Door;
@@ -37,7 +37,7 @@ impl World {
                 return Ok(false);
             }
             let shut = running.members.was_removed(id)
-                || gate::is_first(&running.members, &running.guests, id, incarnation).is_err();
+                || handshake::check_incarnation(&running.members, &running.guests, id, incarnation).is_err();
             if shut {
                 running.doors.remove(&from);
                 self.unreachable(from, sent.to_id, MILLI);
@@ -68,14 +68,14 @@ impl World {
             cluster: who.cluster,
             member: who.member,
             incarnation: who.incarnation,
-            lane: Lane::Control,
+            priority: Priority::Control,
             to,
         };
         let running = self.machines[to].running.as_ref().expect("it runs");
-        let judged = gate::judge(answers, &running.members, &running.guests, &hello(dials, sent.to_id));
+        let judged = handshake::validate_incoming(answers, &running.members, &running.guests, &hello(dials, sent.to_id));
         if let Err(shut) = judged {
             self.trace(|| format!("m{to} refuses m{from}: {shut}"));
-            self.hand_soon(from, LogInput::ShutOut { by: answers.member });
+            self.hand_soon(from, LogInput::RejectedByPeer { by: answers.member });
             return self.shut(to, dials, &shut);
         }
         ensure!(
@@ -85,23 +85,23 @@ impl World {
         );
         if !self.is_itself(from, to) {
             self.count("handshake: the caller could not be asked whether it is itself");
-            self.hand_soon(from, LogInput::ShutOut { by: answers.member });
+            self.hand_soon(from, LogInput::RejectedByPeer { by: answers.member });
             return Ok(None);
         }
         let running = self.machines[from].running.as_ref().expect("it runs");
         let judged =
-            gate::judge_answer(dials, &running.members, &running.guests, &hello(answers, dials.member));
+            handshake::validate_response(dials, &running.members, &running.guests, &hello(answers, dials.member));
         if let Err(shut) = judged {
             self.trace(|| format!("m{from} refuses the answer of m{to}: {shut}"));
             return self.shut(from, answers, &shut);
         }
         let Some(here) = self.meets(to, dials)? else {
-            self.hand_soon(from, LogInput::ShutOut { by: answers.member });
+            self.hand_soon(from, LogInput::RejectedByPeer { by: answers.member });
             return Ok(None);
         };
         let Some(there) = self.meets(from, answers)? else { return Ok(None) };
         let (open_at, epoch) = (here.max(there), self.machines[from].epoch);
-        let input = Input::Log(LogInput::Reachable { peer: answers.member });
+        let input = StageInput::Log(LogInput::Reachable { peer: answers.member });
         self.events.at(open_at, Event::Hand { member: from, epoch, input });
         Ok(Some(open_at))
     }
@@ -111,38 +111,38 @@ impl World {
         let (now, answers) = (self.events.now(), self.id_of(to));
         let (dials, epoch) = (self.id_of(from), self.machines[from].epoch);
         let caller = self.machines[from].running.as_mut().expect("it runs");
-        let pass = caller.passes.shown_to(answers, || Pass(u128::from(epoch) << 64 | u128::from(answers.0)));
+        let pass = caller.passes.issued_for(answers, || PeerToken(u128::from(epoch) << 64 | u128::from(answers.0)));
         let is_own = caller.passes.is_own(answers, pass);
         let cut = self.network.is_cut(now, to, from);
         let passes = &mut self.machines[to].running.as_mut().expect("it runs").passes;
-        if !passes.is_known(dials, pass) && is_own && !cut {
-            passes.learn(dials, pass);
+        if !passes.is_verified(dials, pass) && is_own && !cut {
+            passes.mark_verified(dials, pass);
         }
-        passes.is_known(dials, pass)
+        passes.is_verified(dials, pass)
     }
 
     fn hand_soon(&mut self, member: usize, input: LogInput) {
         let epoch = self.machines[member].epoch;
-        self.events.after(MILLI, Event::Hand { member, epoch, input: Input::Log(input) });
+        self.events.after(MILLI, Event::Hand { member, epoch, input: StageInput::Log(input) });
     }
 
-    fn shut(&mut self, member: usize, other: MemberIdentity, shut: &Shut) -> Checked<Option<u64>> {
+    fn shut(&mut self, member: usize, other: MemberIdentity, shut: &HandshakeRejection) -> Checked<Option<u64>> {
         match shut {
-            Shut::Unknown { .. } => {
+            HandshakeRejection::Unknown { .. } => {
                 self.count("handshake: not known yet");
-                let input = LogInput::Knocked { member: other.member, incarnation: other.incarnation };
-                self.push(member, Input::Log(input))?;
+                let input = LogInput::UnknownPeer { member: other.member, incarnation: other.incarnation };
+                self.push(member, StageInput::Log(input))?;
             }
-            Shut::Wiped { .. } => {
+            HandshakeRejection::Wiped { .. } => {
                 self.count("handshake: refused, wiped");
-                self.hand_soon(member, LogInput::CameBackEmpty { member: other.member });
+                self.hand_soon(member, LogInput::PeerWasWiped { member: other.member });
             }
-            Shut::Removed { .. } => self.count("handshake: refused, removed"),
-            Shut::NotMe { .. } => self.count("handshake: refused, another is meant"),
-            Shut::Cluster { theirs, me, .. } if theirs != &me.cluster && self.newcomers.is_some() => {
+            HandshakeRejection::Removed { .. } => self.count("handshake: refused, removed"),
+            HandshakeRejection::WrongRecipient { .. } => self.count("handshake: refused, another is meant"),
+            HandshakeRejection::Cluster { peer_cluster, local: me, .. } if theirs != &me.cluster && self.newcomers.is_some() => {
                 self.count("handshake: refused, of another cluster");
             }
-            Shut::Version { .. } | Shut::Cluster { .. } | Shut::Impostor { .. } | Shut::Unasked { .. } => {
+            HandshakeRejection::Version { .. } | HandshakeRejection::Cluster { .. } | HandshakeRejection::Impostor { .. } | HandshakeRejection::Unverified { .. } => {
                 return Err(Violation(format!("all are of one cluster, yet m{member} says: {shut}")));
             }
         }
@@ -165,7 +165,7 @@ impl World {
             Ok(false) => {
                 self.trace(|| format!("m{member} knows {} in another incarnation", peer.member));
                 self.count("handshake: refused, wiped");
-                self.hand_soon(member, LogInput::CameBackEmpty { member: peer.member });
+                self.hand_soon(member, LogInput::PeerWasWiped { member: peer.member });
                 return Ok(None);
             }
             Err(error) => {
@@ -174,7 +174,7 @@ impl World {
             }
         }
         self.is_its_first(member, peer)?;
-        let input = Input::Log(LogInput::Met { member: peer.member, incarnation: peer.incarnation });
+        let input = StageInput::Log(LogInput::PeerSeen { member: peer.member, incarnation: peer.incarnation });
         self.events.at(open_at, Event::Hand { member, epoch, input });
         Ok(Some(open_at))
     }
@@ -200,7 +200,7 @@ impl World {
         let Some(running) = &machine.running else { return };
         let Some(book) = &running.book else { return };
         machine.disk.begin(at);
-        let learned = book.learn(&list);
+        let learned = book.record_member_list(&list);
         machine.book_at = machine.book_at.max(machine.disk.busy_until());
         if let Err(error) = learned {
             self.trace(|| format!("m{member} can't write its peer book: {error}"));
@@ -247,7 +247,7 @@ impl World {
             from_epoch: epoch,
             to_id: member_id(to),
             to_epoch: self.machines[to].epoch,
-            lane: Lane::Control as u8,
+            lane: Priority::Control as u8,
             breaks: 0,
             strict: false,
         };
@@ -261,15 +261,15 @@ impl World {
     // ---- questions ----
 
     /// A member tells another one, which is not let in there, who the members are.
-    pub(super) fn tell_members(&mut self, from: usize, offer: Offer) {
+    pub(super) fn tell_members(&mut self, from: usize, offer: MembershipOffer) {
         let Some(&to) = self.numbers.get(&offer.member) else { return };
         self.count("told who the members are");
         let now = self.events.now();
-        let fate = self.network.send(now, from, to, Lane::Bulk as u8, false, QUESTION_BYTES);
+        let fate = self.network.send(now, from, to, Priority::Bulk as u8, false, QUESTION_BYTES);
         if let Fate::Arrives { at, .. } = fate {
-            let question = Question::Absorb(offer);
+            let question = JoinRequest::Merge(offer);
             // Nobody waits for the answer.
-            let input = Input::Log(LogInput::JoinQuestion { ask: 0, question, hosts: false });
+            let input = StageInput::Log(LogInput::JoinRequest { request_id: 0, request, is_admitting: false });
             let epoch = self.machines[to].epoch;
             self.events.at(at, Event::Hand { member: to, epoch, input });
         }
@@ -281,7 +281,7 @@ impl World {
         for of in members {
             let Some(&to) = self.numbers.get(&of.id) else { continue };
             self.count("question: who are the members");
-            let fate = self.network.send(now, from, to, Lane::Bulk as u8, false, QUESTION_BYTES);
+            let fate = self.network.send(now, from, to, Priority::Bulk as u8, false, QUESTION_BYTES);
             if let Fate::Arrives { at, .. } = fate {
                 self.events.at(at, Event::Question { from, from_epoch, to, of: of.id });
             }
@@ -295,19 +295,19 @@ impl World {
         }
         let ask = self.taken;
         self.questions.insert(ask, (from, from_epoch));
-        self.push(to, Input::Log(LogInput::JoinQuestion { ask, question: Question::Members, hosts: false }))
+        self.push(to, StageInput::Log(LogInput::JoinRequest { request_id, request: JoinRequest::Members, is_admitting: false }))
     }
 
-    pub(super) fn replied(&mut self, to: usize, ask: u64, reply: Reply) {
+    pub(super) fn replied(&mut self, to: usize, ask: u64, reply: JoinResponse) {
         if Self::is_about_joining(ask) {
             return self.send_reply(ask, reply);
         }
         let Some((from, epoch)) = self.questions.remove(&ask) else { return };
-        let Reply::Members(Told { by, members, .. }) = reply else { return };
+        let JoinResponse::Members(MemberListReport { by, members, .. }) = reply else { return };
         let now = self.events.now();
-        let fate = self.network.send(now, to, from, Lane::Bulk as u8, false, QUESTION_BYTES);
+        let fate = self.network.send(now, to, from, Priority::Bulk as u8, false, QUESTION_BYTES);
         if let Fate::Arrives { at, .. } = fate {
-            let input = Input::Log(LogInput::MembersTold { by, members });
+            let input = StageInput::Log(LogInput::MembersReported { by, members });
             self.events.at(at, Event::Hand { member: from, epoch, input });
         }
     }

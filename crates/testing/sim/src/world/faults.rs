@@ -5,11 +5,11 @@ use std::sync::Arc;
 use quorate_disk::Disk;
 use quorate_ids::LogIndex;
 use quorate_models::ChangeFeeds;
-use quorate_replica::Status;
+use quorate_replica::ReplicaStatus;
 use quorate_replica::opening::{OpenConfig, OpenError, open};
-use quorate_replica::pipeline::{CheckpointRule, Input, LogLoopConfig, Stage};
-use quorate_replica::roster::levels::TOO_OLD;
-use quorate_replica::roster::{LOST_ITS_DISK, PeerBook};
+use quorate_replica::pipeline::{CheckpointThresholds, StageInput, LogLoopConfig, Stage};
+use quorate_replica::peering::feature_versions::UNSUPPORTED_KIND_MESSAGE;
+use quorate_replica::peering::{LOST_DATA_DIR_MESSAGE, PeerRegistry};
 
 use super::clients::Delivery;
 use super::founding::Begins;
@@ -53,7 +53,7 @@ impl World {
                 // As members have it, and so long that slow networks and disks count as near.
                 linger_nanos: settings.tick_nanos / [50, 10, 2][(self.options.seed % 5 % 3) as usize],
                 linger_after_batches: 1,
-                rest_after_ticks: 3,
+                idle_after_ticks: 3,
                 election_timeout_nanos,
                 proposals_max: settings.proposals_max,
                 proposal_bytes_max: 8 << 20,
@@ -62,19 +62,19 @@ impl World {
                 apply_lag_entries_max: settings.apply_lag_entries_max,
                 apply_lag_bytes_max: 8 << 20,
                 log_retained_bytes: settings.log_retained_bytes,
-                admits: self.admits(),
+                join_policy: self.admits(),
                 learners_max: self.operator.as_ref().map_or(1, |_| 2),
                 promote_learners: self.operator.as_ref().is_some_and(|operator| operator.promotes_by_itself),
-                hasten_start: false,
+                early_first_election: false,
                 strict_membership: true,
-                checks_founding: self.operator.is_some(),
+                verify_bootstrap: self.operator.is_some(),
                 kinds: self.kinds(member),
             },
-            checkpoint: CheckpointRule {
-                front_bytes: settings.front_bytes_max / 2,
+            checkpoint: CheckpointThresholds {
+                memtable_bytes: settings.front_bytes_max / 2,
                 entries: settings.checkpoint_entries,
                 log_bytes: 2 * settings.front_bytes_max,
-                front_room_min: settings.front_bytes_max / 2,
+                memtable_free_bytes_min: settings.front_bytes_max / 2,
             },
             reserve_bytes: settings.reserve_bytes(),
             force_new_cluster: std::mem::take(&mut self.machines[member].forced),
@@ -111,7 +111,7 @@ impl World {
         let disk: Arc<dyn Disk> = Arc::new(machine.disk.clone());
         let opened = open(&disk, &disk, config, founding.as_ref(), feeds.clone(), machine.now(now));
         // A disk that refuses its peer book refuses the start, like one that refuses anything else.
-        let book = match come_and_go.then(|| PeerBook::open(disk)).transpose() {
+        let book = match come_and_go.then(|| PeerRegistry::open(disk)).transpose() {
             Ok(book) => book,
             Err(error) => {
                 let excused = machine.errors || machine.damaged;
@@ -150,7 +150,7 @@ impl World {
                     kinds,
                     queues: Default::default(),
                     next_seq: 1,
-                    status: Status::default(),
+                    status: ReplicaStatus::default(),
                     alone_since: self.events.now(),
                     shows_less: false,
                     checkpoint: LogIndex::ZERO,
@@ -339,7 +339,7 @@ impl World {
             Fault::Transfer { to } => {
                 for member in 0..self.plan.members {
                     let epoch = self.machines[member].epoch;
-                    let input = Input::Log(quorate_replica::pipeline::LogInput::TransferLeadership {
+                    let input = StageInput::Log(quorate_replica::pipeline::LogInput::TransferLeadership {
                         to: self.id_of(to),
                     });
                     self.events.after(0, Event::Hand { member, epoch, input });
@@ -404,14 +404,14 @@ impl World {
     /// it again.
     pub(super) fn member_failed(&mut self, member: usize, reason: &str) -> Checked {
         let machine = &mut self.machines[member];
-        if reason.starts_with(LOST_ITS_DISK) {
+        if reason.starts_with(LOST_DATA_DIR_MESSAGE) {
             ensure!(machine.wiped, "member {member} has its disk, and says: {reason}");
             self.trace(|| format!("m{member} does not begin anew: {reason}"));
             self.count("member: stopped, another knows it with another data folder");
             self.crash(member, CrashKind::Process, 300 * MILLI);
             return Ok(());
         }
-        if reason.contains(TOO_OLD) {
+        if reason.contains(UNSUPPORTED_KIND_MESSAGE) {
             ensure!(self.runs_older(member), "member {member} runs the newest program, and says: {reason}");
             self.trace(|| format!("m{member} is to be upgraded: {reason}"));
             self.count("versions: an older member stopped");

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use quorate_disk::Disk;
 use quorate_ids::{ClusterId, Incarnation, MemberId};
-use quorate_replica::joining::{Offer, Told, believed};
-use quorate_replica::opening::{Founding, move_to, pending_move};
-use quorate_replica::pipeline::{Input, LogInput};
+use quorate_replica::joining::{MembershipOffer, MemberListReport, select_trusted_report};
+use quorate_replica::opening::{BootstrapSpec, record_merge, pending_move};
+use quorate_replica::pipeline::{StageInput, LogInput};
 use quorate_replica::{MemberIdentity, Member, MemberList};
 use quorate_wal::Wal;
 
@@ -34,7 +34,7 @@ pub(super) fn url(member: usize) -> String {
 
 /// The members at the founding, as every founder's settings name them.
 fn members(founders: usize) -> MemberList {
-    MemberList::founded_by((0..founders).map(|member| Member {
+    MemberList::from_initial_members((0..founders).map(|member| Member {
         id: member_id(member),
         name: format!("m{member}"),
         peer_urls: vec![url(member)],
@@ -53,7 +53,7 @@ pub(super) fn founders(kind: Kind, founders: usize) -> MemberList {
 
 /// What a start begins with.
 pub(super) enum Begins {
-    With(Option<Founding>),
+    With(Option<BootstrapSpec>),
     /// Nobody tells who it is, now.
     Later,
     /// It was told that it must not.
@@ -66,7 +66,7 @@ impl World {
         let identity = self.machines[member].identity;
         if !self.machines[member].joins {
             let members = founders(self.kind, self.plan.founders);
-            return Begins::With(Some(Founding::Found { identity, members }));
+            return Begins::With(Some(BootstrapSpec::NewCluster { identity, members }));
         }
         if self.joins_by_request() {
             return self.begins_newcomer(member, wal);
@@ -97,17 +97,17 @@ impl World {
             })
             .collect();
         // Some of them are asked, as its settings name them.
-        let told: Vec<Told> = told
+        let told: Vec<MemberListReport> = told
             .into_iter()
             .filter(|_| !self.rng.one_in(3))
             .filter_map(|other| {
                 let machine = &self.machines[other];
                 machine.running.as_ref()?;
-                Some(Told { cluster: CLUSTER, by: machine.identity.member, members: (*machine.kept).clone() })
+                Some(MemberListReport { cluster: CLUSTER, by: machine.identity.member, members: (*machine.kept).clone() })
             })
             .collect();
         let mine = [url(member)];
-        let Some(Told { members: list, .. }) = believed(&told, &mine) else { return Begins::Later };
+        let Some(MemberListReport { members: list, .. }) = select_trusted_report(&told, &mine) else { return Begins::Later };
         let Some(me) = list.iter().find(|peer| peer.peer_urls.contains(&mine[0])) else {
             return Begins::Later;
         };
@@ -118,8 +118,8 @@ impl World {
             return Begins::Never;
         }
         let incarnation = Incarnation(self.rng.draw().max(1));
-        let offer = Offer { cluster: CLUSTER, member: me.id, incarnation, members: list.clone() };
-        if move_to(disk.as_ref(), &offer).is_err() {
+        let offer = MembershipOffer { cluster: CLUSTER, member: me.id, incarnation, members: list.clone() };
+        if record_merge(disk.as_ref(), &offer).is_err() {
             return Begins::Later;
         }
         self.is_now(member, &offer);
@@ -132,7 +132,7 @@ impl World {
         let Some(book) = &running.book else { return Ok(()) };
         let epoch = self.machines[member].epoch;
         for (id, incarnation) in book.all() {
-            let input = Input::Log(LogInput::Met { member: id, incarnation });
+            let input = StageInput::Log(LogInput::PeerSeen { member: id, incarnation });
             self.events.at(at, Event::Hand { member, epoch, input });
         }
         Ok(())

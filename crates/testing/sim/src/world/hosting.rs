@@ -9,13 +9,13 @@ use std::sync::Arc;
 use quorate_disk::Disk;
 use quorate_ids::{Incarnation, MemberId, Monotonic};
 use quorate_replica::RequestError;
-use quorate_replica::frame::Lane;
+use quorate_replica::frame::Priority;
 use quorate_replica::joining::{
-    Admission, Admits, Asking, AskingWants, Came, JoinError, Newcomer, Offer, Patience, Question, Reply,
-    View, Wanted,
+    Admission, JoinPolicy, JoinAttempt, JoinAction, AdmissionInput, JoinError, JoiningMember, MembershipOffer, AdmissionTimeouts, JoinRequest, JoinResponse,
+    HostView, AdmissionAction,
 };
-use quorate_replica::opening::{move_to, reply_to_offer};
-use quorate_replica::pipeline::{Input, LogInput};
+use quorate_replica::opening::{record_merge, respond_to_offer};
+use quorate_replica::pipeline::{StageInput, LogInput};
 
 use super::clients::Delivery;
 use super::founding::url;
@@ -68,7 +68,7 @@ struct Ask {
     asker: Asker,
     from: usize,
     to: usize,
-    question: Question,
+    question: JoinRequest,
     /// The run of the member that has it.
     taken_in: Option<u64>,
 }
@@ -104,8 +104,8 @@ impl World {
     }
 
     /// Whom members let join: who asks, where machines join by request, unless a script closes the cluster.
-    pub(super) fn admits(&self) -> Admits {
-        self.newcomers.as_ref().map_or(Admits::Added, |newcomers| newcomers.admits)
+    pub(super) fn admits(&self) -> JoinPolicy {
+        self.newcomers.as_ref().map_or(JoinPolicy::AddedOnly, |newcomers| newcomers.admits)
     }
 
     fn hosts(&mut self, machine: usize) -> bool {
@@ -118,15 +118,15 @@ impl World {
         self.hosting().admissions.values().any(|hosted| hosted.newcomer == Some(machine))
     }
 
-    fn patience(&self) -> Patience {
+    fn patience(&self) -> AdmissionTimeouts {
         let election_timeout_nanos = self.settings.tick_nanos * self.settings.election_ticks as u64;
-        Patience { request_timeout_nanos: 3 * SECOND + 2 * election_timeout_nanos, election_timeout_nanos }
+        AdmissionTimeouts { request_timeout_nanos: 3 * SECOND + 2 * election_timeout_nanos, election_timeout_nanos }
     }
 
     pub(super) fn absorb(&mut self, host: usize, called: &str, machine: usize, wants_vote: bool) -> Checked {
         let now = self.machines[host].now(self.events.now());
         let patience = self.patience();
-        let (admission, wanted) = Admission::absorbing(called, &url(machine), wants_vote, patience, now);
+        let (admission, wanted) = Admission::for_merge(called, &url(machine), wants_vote, patience, now);
         self.begin_admission(host, admission, Some(machine), For::Operator, wanted)
     }
 
@@ -136,7 +136,7 @@ impl World {
         admission: Admission,
         newcomer: Option<usize>,
         asked_for: For,
-        wanted: Wanted,
+        wanted: AdmissionAction,
     ) -> Checked {
         let epoch = self.machines[host].epoch;
         let id = self.hosting().number();
@@ -145,32 +145,32 @@ impl World {
         self.admission_wants(id, wanted)
     }
 
-    fn admission_wants(&mut self, id: u64, wanted: Wanted) -> Checked {
+    fn admission_wants(&mut self, id: u64, wanted: AdmissionAction) -> Checked {
         let Some(hosted) = self.hosting().admissions.get(&id) else { return Ok(()) };
         let (host, epoch) = (hosted.host, hosted.epoch);
         match wanted {
-            Wanted::Confirm => self.request(host, id, true, |seq| LogInput::Read { seq }),
-            Wanted::Change(request) => {
+            AdmissionAction::Confirm => self.request(host, id, true, |seq| LogInput::Read { seq }),
+            AdmissionAction::Change(request) => {
                 self.note_newcomer(&request);
                 self.request(host, id, false, |seq| LogInput::ChangeMembership { seq, request })
             }
-            Wanted::Ask { url, question } => {
-                if matches!(question, Question::Absorb(_)) {
+            AdmissionAction::Send { url, request } => {
+                if matches!(question, JoinRequest::Merge(_)) {
                     self.crash_near(host);
                 }
                 self.put_question(Asker::Admission(id), host, &url, question);
                 Ok(())
             }
-            Wanted::Pause { nanos } => {
+            AdmissionAction::Pause { nanos } => {
                 self.events.after(nanos, Event::Paused { admission: id, epoch });
                 Ok(())
             }
-            Wanted::Done(outcome) => {
+            AdmissionAction::Done(outcome) => {
                 let hosted = self.hosting().admissions.remove(&id).expect("it was there");
                 self.trace(|| format!("m{host} admission {id}: {outcome:?}"));
                 self.count(match &outcome {
                     Ok(_) => "joins: admitted",
-                    Err(JoinError::Refused(_)) => "joins: refused",
+                    Err(JoinError::Rejected(_)) => "joins: refused",
                     Err(_) => "joins: cut short",
                 });
                 if let For::Ask(ask) = hosted.asked_for {
@@ -199,17 +199,17 @@ impl World {
         self.asked.insert((host, epoch, seq), (HOST, operation));
         let timeout = self.patience().request_timeout_nanos;
         self.events.after(timeout, Event::Heard { client: HOST, operation, delivery: Delivery::TimedOut });
-        self.push(host, Input::Log(input(seq)))
+        self.push(host, StageInput::Log(input(seq)))
     }
 
     /// An admission hears what came of its request.
     pub(super) fn admission_heard(&mut self, operation: u64, delivery: Delivery) -> Checked {
         let Some((id, confirms)) = self.hosting().requests.remove(&operation) else { return Ok(()) };
         self.asked.retain(|_, asked| *asked != (HOST, operation));
-        let failed = |error| if confirms { Came::Confirmed(Err(error)) } else { Came::Changed(Err(error)) };
+        let failed = |error| if confirms { AdmissionInput::Confirmed(Err(error)) } else { AdmissionInput::Changed(Err(error)) };
         let came = match delivery {
-            Delivery::Answer(_) => Came::Changed(Ok(())),
-            Delivery::ReadFrom { .. } => Came::Confirmed(Ok(())),
+            Delivery::Answer(_) => AdmissionInput::Changed(Ok(())),
+            Delivery::ReadFrom { .. } => AdmissionInput::Confirmed(Ok(())),
             Delivery::Refused(error) => failed(error),
             Delivery::TimedOut => failed(RequestError::TimedOut),
             Delivery::Gone => {
@@ -223,10 +223,10 @@ impl World {
 
     pub(super) fn admission_paused(&mut self, id: u64, epoch: u64) -> Checked {
         let there = self.hosting().admissions.get(&id).is_some_and(|hosted| hosted.epoch == epoch);
-        if there { self.admission_came(id, Came::Paused) } else { Ok(()) }
+        if there { self.admission_came(id, AdmissionInput::Paused) } else { Ok(()) }
     }
 
-    fn admission_came(&mut self, id: u64, came: Came) -> Checked {
+    fn admission_came(&mut self, id: u64, came: AdmissionInput) -> Checked {
         let (now, admits) = (self.events.now(), self.admits());
         let Some(newcomers) = &mut self.newcomers else { return Ok(()) };
         let Some(hosted) = newcomers.hosting.admissions.get_mut(&id) else { return Ok(()) };
@@ -238,8 +238,8 @@ impl World {
         };
         let members = running.members.to_vec();
         let is_open = admits.is_open(&running.stages.store.read());
-        let view = View { me: machine.identity, members: &members, now: machine.now(now), admits, is_open };
-        let wanted = hosted.admission.came(came, view);
+        let view = HostView { identity: machine.identity, members: &members, now: machine.now(now), join_policy: admission_policy, is_open };
+        let wanted = hosted.admission.step(came, view);
         self.admission_wants(id, wanted)
     }
 
@@ -290,14 +290,14 @@ impl World {
 
     // ---- questions ----
 
-    fn put_question(&mut self, asker: Asker, from: usize, url: &str, question: Question) {
+    fn put_question(&mut self, asker: Asker, from: usize, url: &str, question: JoinRequest) {
         let now = self.events.now();
         let Some(to) = self.machine_at(url) else { return };
         let id = ASKS | self.hosting().number();
         self.hosting().asks.insert(id, Ask { asker, from, to, question, taken_in: None });
         self.count("question: about joining");
         self.events.after(ANSWER_NANOS_MAX, Event::NoReply { ask: id });
-        match self.network.send(now, from, to, Lane::Bulk as u8, false, QUESTION_BYTES) {
+        match self.network.send(now, from, to, Priority::Bulk as u8, false, QUESTION_BYTES) {
             Fate::Arrives { at, .. } => self.events.at(at, Event::Put { ask: id }),
             Fate::Broken { .. } | Fate::Corrupt { .. } | Fate::Lost => {
                 self.events.after(50 * MILLI, Event::NoReply { ask: id })
@@ -318,32 +318,32 @@ impl World {
         }
         asked.taken_in = Some(machine.epoch);
         match asked.question.clone() {
-            Question::Admit(newcomer) => {
+            JoinRequest::Admit(newcomer) => {
                 let running = machine.running.as_ref().expect("it serves");
                 let (members, is_open) =
                     (running.members.to_vec(), admits.is_open(&running.stages.store.read()));
                 let now = machine.now(now);
-                let view = View { me: machine.identity, members: &members, now, admits, is_open };
+                let view = HostView { identity: machine.identity, members: &members, now, join_policy: admission_policy, is_open };
                 let patience = self.patience();
-                let (admission, wanted) = Admission::of(&newcomer, patience, view);
+                let (admission, wanted) = Admission::for_request(&newcomer, patience, view);
                 self.begin_admission(to, admission, None, For::Ask(ask), wanted)
             }
             question => {
                 let hosts = self.hosts(to);
-                if matches!(question, Question::Absorb(_)) {
+                if matches!(question, JoinRequest::Merge(_)) {
                     self.crash_near(to);
                 }
-                self.push(to, Input::Log(LogInput::JoinQuestion { ask, question, hosts }))
+                self.push(to, StageInput::Log(LogInput::JoinRequest { request_id, request, is_admitting }))
             }
         }
     }
 
     /// The one that was asked answers.
-    pub(super) fn send_reply(&mut self, ask: u64, reply: Reply) {
+    pub(super) fn send_reply(&mut self, ask: u64, reply: JoinResponse) {
         let now = self.events.now();
         let Some(asked) = self.hosting().asks.get(&ask) else { return };
         let (from, to) = (asked.to, asked.from);
-        match self.network.send(now, from, to, Lane::Bulk as u8, false, QUESTION_BYTES) {
+        match self.network.send(now, from, to, Priority::Bulk as u8, false, QUESTION_BYTES) {
             Fate::Arrives { at, .. } => self.events.at(at, Event::Reply { ask, reply }),
             Fate::Broken { .. } | Fate::Corrupt { .. } | Fate::Lost => {
                 self.events.after(50 * MILLI, Event::NoReply { ask })
@@ -355,31 +355,31 @@ impl World {
         ask & ASKS != 0
     }
 
-    pub(super) fn reply_came(&mut self, ask: u64, answer: Result<Reply, String>) -> Checked {
+    pub(super) fn reply_came(&mut self, ask: u64, answer: Result<JoinResponse, String>) -> Checked {
         let now = self.events.now();
         let Some(Ask { asker, .. }) = self.hosting().asks.remove(&ask) else { return Ok(()) };
         match asker {
-            Asker::Admission(id) => self.admission_came(id, Came::Answered(answer)),
+            Asker::Admission(id) => self.admission_came(id, AdmissionInput::Response(answer)),
             Asker::Newcomer { machine, epoch } => {
                 let here = &mut self.machines[machine];
                 let at = Monotonic(here.clock.monotonic(now));
                 let Some(asking) = here.asking.as_mut().filter(|_| here.epoch == epoch) else {
                     return Ok(());
                 };
-                let wants = asking.answered(answer, at);
+                let wants = asking.on_response(answer, at);
                 self.asking_wants(machine, wants)
             }
             Asker::Invite { machine, epoch, member } => {
-                let refused = matches!(answer, Ok(Reply::Refused(_)));
+                let refused = matches!(answer, Ok(JoinResponse::Rejected(_)));
                 if refused && self.machines[machine].epoch == epoch {
-                    return self.push(machine, Input::Log(LogInput::InvitationRefused { member }));
+                    return self.push(machine, StageInput::Log(LogInput::OfferRejected { member }));
                 }
                 Ok(())
             }
         }
     }
 
-    pub(super) fn invite(&mut self, from: usize, urls: &[String], offer: Offer) {
+    pub(super) fn invite(&mut self, from: usize, urls: &[String], offer: MembershipOffer) {
         if self.newcomers.is_none() {
             return self.tell_members(from, offer);
         }
@@ -387,13 +387,13 @@ impl World {
         self.count("joins: invited once more");
         let asker = Asker::Invite { machine: from, epoch, member: offer.member };
         if let Some(url) = urls.first() {
-            self.put_question(asker, from, url, Question::Absorb(offer));
+            self.put_question(asker, from, url, JoinRequest::Merge(offer));
         }
     }
 
     // ---- giving a founding up ----
 
-    pub(super) fn give_up(&mut self, member: usize, at: u64, ask: u64, offer: Offer) -> Checked {
+    pub(super) fn give_up(&mut self, member: usize, at: u64, ask: u64, offer: MembershipOffer) -> Checked {
         let cluster = self.machines[member].identity.cluster;
         let oracle = self.oracle_at(member);
         ensure!(
@@ -416,9 +416,9 @@ impl World {
         }
         let machine = &mut self.machines[member];
         machine.disk.begin(at);
-        let moved = move_to(&machine.disk.clone(), &offer);
+        let moved = record_merge(&machine.disk.clone(), &offer);
         let (durable_at, epoch) = (machine.disk.busy_until(), machine.epoch);
-        let reply = reply_to_offer(&moved);
+        let reply = respond_to_offer(&moved);
         self.events.at(durable_at, Event::Moved { member, epoch, ask, offer, reply });
         Ok(())
     }
@@ -429,17 +429,17 @@ impl World {
         member: usize,
         epoch: u64,
         ask: u64,
-        offer: Offer,
-        reply: Reply,
+        offer: MembershipOffer,
+        reply: JoinResponse,
     ) -> Checked {
         if self.machines[member].epoch != epoch {
             return Ok(());
         }
         match reply {
-            Reply::Absorbed => {
+            JoinResponse::Merged => {
                 self.count("joins: a founding given up");
                 self.machines[member].moved = Some(offer);
-                self.send_reply(ask, Reply::Absorbed);
+                self.send_reply(ask, JoinResponse::Merged);
                 self.hosting().asks.entry(ask).and_modify(|asked| asked.taken_in = None);
                 let again = self.newcomers_draw(20) * MILLI;
                 self.crash(member, CrashKind::Process, again);
@@ -447,12 +447,12 @@ impl World {
             }
             reply => {
                 self.count("joins: a move that can't be noted");
-                if matches!(reply, Reply::Refused(_)) {
+                if matches!(reply, JoinResponse::Rejected(_)) {
                     self.machines[member].refused = Some(offer.member);
                 }
                 self.send_reply(ask, reply);
                 let reason = "moving to another cluster could not be noted".to_owned();
-                self.push(member, Input::Log(LogInput::Failed { reason }))
+                self.push(member, StageInput::Log(LogInput::Failed { reason }))
             }
         }
     }
@@ -468,49 +468,49 @@ impl World {
         let name = self.called(machine);
         let newcomers = self.newcomers.as_mut().expect("a world with newcomers");
         let rng = &mut newcomers.rng;
-        let newcomer = Newcomer {
+        let newcomer = JoiningMember {
             name,
             incarnation: Incarnation(rng.draw().max(1)),
             peer_urls: vec![url(machine)],
             client_urls: Vec::new(),
-            wants_vote: false,
+            auto_promote: false,
         };
         // Some of the peers that its settings name may not run.
         let first = rng.below(self.plan.members as u64) as usize;
         let peers: Vec<String> =
             (0..self.plan.members).map(|at| url((first + at) % self.plan.members)).collect();
         let until = Monotonic(self.machines[machine].clock.monotonic(now)).plus(5 * SECOND);
-        let (asking, wants) = Asking::begin(newcomer, &peers, until);
+        let (asking, wants) = JoinAttempt::begin(newcomer, &peers, until);
         self.machines[machine].asking = Some(asking);
         self.trace(|| format!("m{machine} asks to be admitted"));
         self.count("joins: a machine asks to be admitted");
-        let AskingWants::Ask { url, question } = wants else { return };
+        let JoinAction::Send { url, request } = wants else { return };
         let epoch = self.machines[machine].epoch;
         self.put_question(Asker::Newcomer { machine, epoch }, machine, &url, question);
     }
 
-    fn asking_wants(&mut self, machine: usize, wants: AskingWants) -> Checked {
+    fn asking_wants(&mut self, machine: usize, wants: JoinAction) -> Checked {
         let epoch = self.machines[machine].epoch;
         match wants {
-            AskingWants::Ask { url, question } => {
+            JoinAction::Send { url, request } => {
                 self.put_question(Asker::Newcomer { machine, epoch }, machine, &url, question);
             }
-            AskingWants::Pause { nanos } => {
+            JoinAction::Pause { nanos } => {
                 self.events.after(nanos, Event::AskAgain { machine, epoch });
             }
-            AskingWants::Done(Ok(offer)) => {
+            JoinAction::Done(Ok(offer)) => {
                 let now = self.events.now();
                 let here = &mut self.machines[machine];
                 here.asking = None;
                 here.disk.begin(now);
                 let disk: Arc<dyn Disk> = Arc::new(here.disk.clone());
-                let noted = move_to(disk.as_ref(), &offer);
+                let noted = record_merge(disk.as_ref(), &offer);
                 let durable_at = here.disk.busy_until();
                 self.trace(|| format!("m{machine} was admitted as {}: {noted:?}", offer.member));
                 self.crash_near(machine);
                 self.events.at(durable_at, Event::Restart { member: machine });
             }
-            AskingWants::Done(Err(refusal)) => {
+            JoinAction::Done(Err(refusal)) => {
                 self.machines[machine].asking = None;
                 self.trace(|| format!("m{machine} was not admitted: {refusal:?}"));
                 self.count("joins: not admitted, and started again");
@@ -524,7 +524,7 @@ impl World {
     pub(super) fn ask_again(&mut self, machine: usize, epoch: u64) -> Checked {
         let here = &mut self.machines[machine];
         let Some(asking) = here.asking.as_mut().filter(|_| here.epoch == epoch) else { return Ok(()) };
-        let wants = asking.paused();
+        let wants = asking.on_pause_elapsed();
         self.asking_wants(machine, wants)
     }
 }

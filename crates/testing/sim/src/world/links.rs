@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use quorate_ids::MemberId;
-use quorate_replica::frame::{FRAME_HEADER_BYTES, Frame, Lane};
-use quorate_replica::pipeline::{Input, LogInput};
+use quorate_replica::frame::{FRAME_HEADER_BYTES, Frame, Priority};
+use quorate_replica::pipeline::{StageInput, LogInput};
 
 use super::{Event, MILLI, Sent, World, memory};
 use crate::network::Fate;
 use crate::oracle::Checked;
 
 impl World {
-    pub(super) fn send(&mut self, from: usize, to_id: MemberId, lane: Lane, bytes: Bytes) {
+    pub(super) fn send(&mut self, from: usize, to_id: MemberId, lane: Priority, bytes: Bytes) {
         let now = self.events.now();
         let Some(&to) = self.numbers.get(&to_id) else { return };
         // A member dials those in its list, and its guests.
@@ -80,7 +80,7 @@ impl World {
         }
         running.last_unreachable = now;
         let epoch = self.machines[from].epoch;
-        let input = Input::Log(LogInput::Unreachable { to });
+        let input = StageInput::Log(LogInput::Unreachable { to });
         self.events.after(after, Event::Hand { member: from, epoch, input });
     }
 
@@ -105,6 +105,6 @@ impl World {
         }
         self.is_heard(from, to);
         let frame = memory::taken_in(to, &bytes);
-        self.push(to, Input::Log(LogInput::Frame { from: sent.from_id, frame }))
+        self.push(to, StageInput::Log(LogInput::Frame { from: sent.from_id, frame }))
     }
 }

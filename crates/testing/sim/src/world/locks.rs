@@ -12,8 +12,8 @@ use quorate_models::keys::{
     RangeQuery, KeysResult, Txn,
 };
 use quorate_models::{ModelId, CommandResult as ModelReply};
-use quorate_replica::pipeline::{Input, LogInput};
-use quorate_replica::{Applied, Reply as Replied, RequestError};
+use quorate_replica::pipeline::{StageInput, LogInput};
+use quorate_replica::{AppliedResult, ProposalResult as Replied, RequestError};
 
 use super::clients::Delivery;
 use super::loading::{load_range, load_reply};
@@ -248,7 +248,7 @@ impl World {
             (_, Some(command)) => {
                 LogInput::Propose { seq, model: ModelId::KEYS, command: keys::encode(&command) }
             }
-            (Asked::KeepAlive, None) => LogInput::Ask { seq, question: keep_alive(lease) },
+            (Asked::KeepAlive, None) => LogInput::Query { seq, query: keep_alive(lease) },
             (_, None) => LogInput::Read { seq },
         };
         this.pending = Some(Pending { asked, since, origin });
@@ -256,7 +256,7 @@ impl World {
         let client = FIRST + number;
         self.asked.insert((member, epoch, seq), (client, operation));
         self.events.after(PATIENCE_NANOS, Event::Heard { client, operation, delivery: Delivery::TimedOut });
-        self.push(member, Input::Log(input))
+        self.push(member, StageInput::Log(input))
     }
 
     pub(super) fn locker_heard(&mut self, number: usize, operation: u64, delivery: Delivery) -> Checked {
@@ -317,7 +317,7 @@ impl World {
         asked: Asked,
         since: u64,
         origin: Option<RequestOrigin>,
-        applied: Applied,
+        applied: AppliedResult,
     ) -> Checked {
         let (Some(origin), Replied::Model(ModelReply::Keys(reply))) = (origin, applied.reply) else {
             return Ok(());

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use quorate_ids::{ClusterId, LogIndex, MemberId, Monotonic, WallTime};
 use quorate_models::ChangeFeeds;
-use quorate_replica::joining::{Asking, Offer};
-use quorate_replica::kinds::Kinds;
-use quorate_replica::opening::Stages;
-use quorate_replica::pipeline::{Input, Now, Stage};
-use quorate_replica::roster::{Passes, PeerBook};
-use quorate_replica::{MemberIdentity, Member, MemberList, Status, Visible};
+use quorate_replica::joining::{JoinAttempt, MembershipOffer};
+use quorate_replica::command_kinds::CommandKinds;
+use quorate_replica::opening::ReplicaStages;
+use quorate_replica::pipeline::{StageInput, CurrentTime, Stage};
+use quorate_replica::peering::{PeerTokens, PeerRegistry};
+use quorate_replica::{MemberIdentity, Member, MemberList, ReplicaStatus, VisibleState};
 
 use super::damage::LogRot;
 use super::founding::REFOUNDED;
@@ -24,7 +24,7 @@ use crate::disk::{CrashKind, SimDisk};
 /// A stage's queue, and when it may run next.
 #[derive(Default)]
 pub struct Queue {
-    pub waiting: VecDeque<Input>,
+    pub waiting: VecDeque<StageInput>,
     pub busy_until: u64,
     /// A wake-up is on its way for this time.
     pub wake_at: Option<u64>,
@@ -32,16 +32,16 @@ pub struct Queue {
 
 /// The stages of a member that runs.
 pub struct Running {
-    pub stages: Stages,
+    pub stages: ReplicaStages,
     pub feeds: ChangeFeeds,
     pub start: u64,
     /// What its program knows.
-    pub kinds: Kinds,
+    pub kinds: CommandKinds,
     pub queues: [Queue; 5],
     pub next_seq: u64,
-    pub status: Status,
+    pub status: ReplicaStatus,
     /// What its readers may see.
-    pub visible: Visible,
+    pub visible: VisibleState,
     /// Since when no leader is known.
     pub alone_since: u64,
     /// It heard of no leader for so long that it may show less than it once did.
@@ -64,11 +64,11 @@ pub struct Running {
     /// Who may speak although the list does not name them.
     pub guests: BTreeMap<MemberId, Member>,
     /// Where members come and go: whom it met, and who went through a handshake with it.
-    pub book: Option<PeerBook>,
+    pub book: Option<PeerRegistry>,
     pub doors: BTreeMap<usize, Door>,
     /// Since when it has heard from machines that run an older program.
     pub heard_older: BTreeMap<usize, u64>,
-    pub passes: Passes,
+    pub passes: PeerTokens,
     /// When its log loop last had something written.
     pub wrote_at: u64,
 }
@@ -96,7 +96,7 @@ pub struct Machine {
     /// The cluster of its own that its settings have it found.
     pub founded: Option<MemberIdentity>,
     /// What its member said that it moved to.
-    pub moved: Option<Offer>,
+    pub moved: Option<MembershipOffer>,
     /// The name in its settings, where that is not its own.
     pub called: Option<String>,
     /// What its member said that it does not become.
@@ -104,7 +104,7 @@ pub struct Machine {
     /// It asks to be admitted whenever it has no member.
     pub asks: bool,
     /// It has no member yet, and asks for one.
-    pub asking: Option<Asking>,
+    pub asking: Option<JoinAttempt>,
     /// It founded the cluster a second time, unaware of the first.
     pub refounds: bool,
     /// Its disk was lost since its member first started.
@@ -162,7 +162,7 @@ impl Machine {
     }
 
     /// The member's own time.
-    pub fn now(&self, at: u64) -> Now {
-        Now { monotonic: Monotonic(self.clock.monotonic(at)), wall: WallTime(self.clock.wall(at)) }
+    pub fn now(&self, at: u64) -> CurrentTime {
+        CurrentTime { monotonic: Monotonic(self.clock.monotonic(at)), wall: WallTime(self.clock.wall(at)) }
     }
 }

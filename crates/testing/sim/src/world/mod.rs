@@ -44,9 +44,9 @@ use clients::{Client, Delivery};
 use member::Machine;
 use quorate_ids::{ClusterId, LogIndex, MemberId};
 use quorate_replica::MemberList;
-use quorate_replica::frame::Lane;
-use quorate_replica::joining::{Offer, Reply};
-use quorate_replica::pipeline::{Input, LogInput, Stage};
+use quorate_replica::frame::Priority;
+use quorate_replica::joining::{MembershipOffer, JoinResponse};
+use quorate_replica::pipeline::{StageInput, LogInput, Stage};
 
 use crate::clock::Clock;
 use crate::disk::{CrashKind, Latency, SimDisk};
@@ -76,7 +76,7 @@ enum Event {
     Hand {
         member: usize,
         epoch: u64,
-        input: Input,
+        input: StageInput,
     },
     Frame {
         from: usize,
@@ -110,7 +110,7 @@ enum Event {
     },
     Reply {
         ask: u64,
-        reply: Reply,
+        reply: JoinResponse,
     },
     NoReply {
         ask: u64,
@@ -130,8 +130,8 @@ enum Event {
         member: usize,
         epoch: u64,
         ask: u64,
-        offer: Offer,
-        reply: Reply,
+        offer: MembershipOffer,
+        reply: JoinResponse,
     },
     /// Time to look at who has to be made known, and who votes.
     Look,
@@ -306,7 +306,7 @@ impl World {
         let mut network = SimNetwork::new(rng.fork(1), rng.between(50_000, 2 * MILLI));
         network.faults = plan.network_faults(&mut rng);
         network.narrow =
-            (settings.snapshot_kib_nanos > 0).then_some((Lane::Bulk as u8, settings.snapshot_kib_nanos));
+            (settings.snapshot_kib_nanos > 0).then_some((Priority::Bulk as u8, settings.snapshot_kib_nanos));
         let machines: Vec<Machine> = (0..plan.members)
             .map(|member| {
                 let drift_ppm = if plan.clock_jumps { rng.below(1_000) as i64 - 500 } else { 0 };
@@ -490,7 +490,7 @@ impl World {
             Event::Wake { member, epoch, stage } => self.wake(member, epoch, stage),
             Event::Hand { member, epoch, input } => {
                 if self.machines[member].epoch == epoch {
-                    if let Input::Log(LogInput::Unreachable { to }) = &input {
+                    if let StageInput::Log(LogInput::Unreachable { to }) = &input {
                         self.is_lost(member, *to);
                     }
                     self.push(member, input)?;

@@ -16,10 +16,10 @@ use quorate_ids::{ClusterId, MemberId, RequestOrigin};
 use quorate_models::accounts::{UsersChange, users_state};
 use quorate_models::keys::{self, Command, Put, RangeEnd, RangeQuery};
 use quorate_models::{ModelId, tree};
-use quorate_replica::joining::Admits;
-use quorate_replica::pipeline::{Input, LogInput};
-use quorate_replica::roster::votes;
-use quorate_replica::{MemberIdentity, Member, MemberList, MembershipRequest, Reply, RequestError};
+use quorate_replica::joining::JoinPolicy;
+use quorate_replica::pipeline::{StageInput, LogInput};
+use quorate_replica::peering::votes;
+use quorate_replica::{MemberIdentity, Member, MemberList, MembershipRequest, ProposalResult, RequestError};
 
 use super::clients::Delivery;
 use super::founding::{CLUSTER, NOBODY, url};
@@ -54,7 +54,7 @@ pub enum Way {
 pub struct Newcomers {
     pub(super) rng: Rng,
     pub way: Way,
-    pub admits: Admits,
+    pub admits: JoinPolicy,
     every_nanos: u64,
     wipes: bool,
     /// Where machines ask: how many should vote, and the silence after which a vote goes to another.
@@ -75,7 +75,7 @@ impl Newcomers {
         let mut rng = Rng::new(seed ^ 0x6a6f_696e);
         Self {
             way: *rng.pick(&[Way::Absorbed, Way::Asks]),
-            admits: Admits::Anyone,
+            admits: JoinPolicy::Anyone,
             every_nanos: *rng.pick(&[100 * MILLI, 300 * MILLI, SECOND]),
             wipes,
             active_size: *rng.pick(&[3, 3, 4, 5]),
@@ -111,7 +111,7 @@ fn own_name(member: usize) -> String {
 
 /// The members of a cluster that one machine founds.
 pub(super) fn alone(member: usize, identity: MemberIdentity) -> MemberList {
-    MemberList::founded_by([Member {
+    MemberList::from_initial_members([Member {
         id: identity.member,
         name: own_name(member),
         peer_urls: vec![url(member)],
@@ -285,7 +285,7 @@ impl World {
         self.asked.insert((machine, epoch, seq), (WRITER, operation));
         let timed_out = Event::Heard { client: WRITER, operation, delivery: Delivery::TimedOut };
         self.events.after(PATIENCE_NANOS, timed_out);
-        self.push(machine, Input::Log(LogInput::Propose { seq, model, command }))
+        self.push(machine, StageInput::Log(LogInput::Propose { seq, model, command }))
     }
 
     pub(super) fn operator_heard(&mut self, operation: u64, delivery: Delivery) -> Checked {
@@ -301,8 +301,8 @@ impl World {
         };
         match delivery {
             Delivery::Answer(applied) => match applied.reply {
-                Reply::Model(reply) => oracle.answered(origin, applied.index, Some(&reply)),
-                Reply::Members(_) => Ok(()),
+                ProposalResult::Model(reply) => oracle.answered(origin, applied.index, Some(&reply)),
+                ProposalResult::Members(_) => Ok(()),
             },
             Delivery::Refused(error) => {
                 let unknown = matches!(
@@ -434,7 +434,7 @@ impl World {
         let name = self.called(machine);
         let request = MembershipRequest::Publish { id, name, client_urls: vec![url(machine)] };
         let (seq, _) = self.next_seq(machine);
-        self.push(machine, Input::Log(LogInput::ChangeMembership { seq, request }))
+        self.push(machine, StageInput::Log(LogInput::ChangeMembership { seq, request }))
     }
 
     /// Whoever leads the first cluster gives and takes votes.
@@ -452,9 +452,9 @@ impl World {
             let list = running.members.to_vec();
             let Some(newcomers) = &mut self.newcomers else { return Ok(()) };
             newcomers.tries += 1;
-            let mut changes = votes::towards(&list, me, newcomers.active_size);
+            let mut changes = votes::changes_towards(&list, me, newcomers.active_size);
             if newcomers.tries.is_multiple_of(4) {
-                changes = votes::of_silent(&list, me, newcomers.silent_nanos);
+                changes = votes::demotions_of_unresponsive(&list, me, newcomers.silent_nanos);
             }
             let takes = |request: &MembershipRequest| {
                 matches!(request, MembershipRequest::Demote { silent_nanos: 0, .. })
@@ -469,7 +469,7 @@ impl World {
                 newcomers.no_wipe_until = now + CHANGE_NANOS_MAX;
             }
             let (seq, _) = self.next_seq(machine);
-            self.push(machine, Input::Log(LogInput::ChangeMembership { seq, request }))?;
+            self.push(machine, StageInput::Log(LogInput::ChangeMembership { seq, request }))?;
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_ids::{Incarnation, LogIndex, MemberId, RequestOrigin};
-use quorate_replica::pipeline::{Input, LogInput};
+use quorate_replica::pipeline::{StageInput, LogInput};
 use quorate_replica::{MemberList, MembershipRequest, RequestError};
 
 use super::clients::Delivery;
@@ -215,7 +215,7 @@ impl World {
         let epoch = self.machines[member].epoch;
         self.asked.insert((member, epoch, seq), (CLIENT, operation));
         self.events.after(PATIENCE_NANOS, Event::Changed { operation, delivery: Delivery::TimedOut });
-        self.push(member, Input::Log(LogInput::ChangeMembership { seq, request }))
+        self.push(member, StageInput::Log(LogInput::ChangeMembership { seq, request }))
     }
 
     /// What became of the change.
@@ -225,7 +225,7 @@ impl World {
         else {
             return Ok(());
         };
-        let refused = matches!(delivery, Delivery::Refused(RequestError::Refused { .. }));
+        let refused = matches!(delivery, Delivery::Refused(RequestError::Rejected { .. }));
         if !refused && !matches!(delivery, Delivery::Answer(_)) {
             operator.unsure_until = self.events.now() + UNSURE_NANOS;
         }
@@ -237,7 +237,7 @@ impl World {
                 self.oracle.changed(origin)
             }
             // The log itself refused it.
-            Delivery::Refused(RequestError::Refused { reason }) if self.oracle.entered(origin) => {
+            Delivery::Refused(RequestError::Rejected { reason }) if self.oracle.entered(origin) => {
                 self.count("members: change refused by the log");
                 self.trace(|| format!("operator: the log refused it: {reason}"));
                 self.oracle.changed(origin)

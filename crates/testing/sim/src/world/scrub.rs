@@ -5,7 +5,7 @@
 
 use quorate_models::keys::tables::{HISTORY, KEYS};
 use quorate_models::tree::tables::{TREE, TREE_VALUES};
-use quorate_replica::pipeline::{Input, TransferInput};
+use quorate_replica::pipeline::{StageInput, TransferInput};
 use quorate_store::{Location, Store};
 
 use super::{Event, MILLI, World};
@@ -33,7 +33,7 @@ impl World {
         let damaged = damaged(&running.stages.store);
         for &at in &damaged {
             self.count("record: found damaged by a reader");
-            self.hand(member, now, Input::Transfer(TransferInput::Mend(at)));
+            self.hand(member, now, StageInput::Transfer(TransferInput::Repair(at)));
         }
         damaged.len()
     }

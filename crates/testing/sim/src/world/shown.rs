@@ -4,7 +4,7 @@
 //! election timeouts may show what its log knows to be committed, although there is more in its log.
 
 use quorate_ids::{Incarnation, LogIndex, MemberId, Revision, TreeIndex};
-use quorate_replica::{MemberIdentity, Status};
+use quorate_replica::{MemberIdentity, ReplicaStatus};
 
 use super::World;
 use super::member::Running;
@@ -25,7 +25,7 @@ pub struct Shown {
 
 impl Running {
     /// Follows for how long the member has heard of no leader, and whether that is why it begins to answer.
-    pub fn follow(&mut self, status: &Status, now: u64, log_end: LogIndex, election_timeout_nanos: u64) {
+    pub fn follow(&mut self, status: &ReplicaStatus, now: u64, log_end: LogIndex, election_timeout_nanos: u64) {
         if self.status.leader.is_some() && status.leader.is_none() {
             self.alone_since = now;
         }

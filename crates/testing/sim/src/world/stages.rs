@@ -2,8 +2,8 @@
 
 use quorate_ids::LogIndex;
 use quorate_models::{QueryResult, table_hashes};
-use quorate_replica::Visible;
-use quorate_replica::pipeline::{ApplyInput, Effect, Input, LogInput, Mended, Output, Stage, TransferInput};
+use quorate_replica::VisibleState;
+use quorate_replica::pipeline::{ApplyInput, Effect, StageInput, LogInput, RepairOutcome, StageOutput, Stage, TransferInput};
 use quorate_store::{Tables, Unpaced};
 
 use super::clients::Delivery;
@@ -33,7 +33,7 @@ impl World {
         self.events.at(at, Event::Wake { member, epoch, stage });
     }
 
-    pub(super) fn push(&mut self, member: usize, input: Input) -> Checked {
+    pub(super) fn push(&mut self, member: usize, input: StageInput) -> Checked {
         let now = self.events.now();
         let machine = &mut self.machines[member];
         let epoch = machine.epoch;
@@ -53,7 +53,7 @@ impl World {
     }
 
     /// Hands something to a stage of the same member, `at` or a little later.
-    pub(super) fn hand(&mut self, member: usize, at: u64, input: Input) {
+    pub(super) fn hand(&mut self, member: usize, at: u64, input: StageInput) {
         let epoch = self.machines[member].epoch;
         let stage = input.stage();
         let in_place = matches!(stage, Stage::Log | Stage::Apply) && self.runs_in_place();
@@ -123,12 +123,12 @@ impl World {
         let running = machine.running.as_mut().expect("a stage of a running member");
         let work = memory::owner(member, Stage::Log as usize).works();
         for input in running.queues[Stage::Log as usize].waiting.drain(..) {
-            if let Input::Log(input) = input {
+            if let StageInput::Log(input) = input {
                 running.stages.log_loop.step(input, time);
             }
         }
-        let outputs = running.stages.log_loop.turn(time);
-        let wait = running.stages.log_loop.next_turn().since(time.monotonic);
+        let outputs = running.stages.log_loop.run_iteration(time);
+        let wait = running.stages.log_loop.next_iteration_at().since(time.monotonic);
         drop(work);
         let at = self.busy(member, Stage::Log);
         let epoch = self.machines[member].epoch;
@@ -141,15 +141,15 @@ impl World {
     // ---- the way between stages ----
 
     /// Carries on what a stage put out, once the step that took until `at` is done.
-    fn carry(&mut self, member: usize, at: u64, from: Stage, outputs: Vec<Output>) -> Checked {
+    fn carry(&mut self, member: usize, at: u64, from: Stage, outputs: Vec<StageOutput>) -> Checked {
         let epoch = self.machines[member].epoch;
         for output in outputs {
             match output {
-                Output::Hand(input) => {
+                StageOutput::ToStage(input) => {
                     self.judge_input(member, from, &input)?;
                     self.hand(member, at, input);
                 }
-                Output::Out(effect) => self.effect(member, at, effect)?,
+                StageOutput::Effect(effect) => self.effect(member, at, effect)?,
             }
             if self.machines[member].epoch != epoch {
                 return Ok(());
@@ -159,11 +159,11 @@ impl World {
     }
 
     /// What one stage hands to another shows what the member believes.
-    fn judge_input(&mut self, member: usize, from: Stage, input: &Input) -> Checked {
+    fn judge_input(&mut self, member: usize, from: Stage, input: &StageInput) -> Checked {
         match input {
-            Input::Log(input) => self.judge_report(member, input),
-            Input::Writer(batch) => self.is_proposed(member, batch),
-            Input::Apply(ApplyInput::Entries(entries)) => {
+            StageInput::Log(input) => self.judge_report(member, input),
+            StageInput::Writer(batch) => self.is_proposed(member, batch),
+            StageInput::Apply(ApplyInput::Entries(entries)) => {
                 for committed in entries {
                     self.is_known(member, &committed.entry)?;
                     let now = self.events.now();
@@ -171,16 +171,16 @@ impl World {
                 }
                 self.judge_promotions()
             }
-            Input::Apply(ApplyInput::Mended(place, outcome)) => {
+            StageInput::Apply(ApplyInput::Repaired(place, outcome)) => {
                 self.trace(|| format!("m{member} {place:?}: {outcome:?}"));
                 self.count(match outcome {
-                    Mended::Done => "record: mended",
-                    Mended::Lost => "record: lost",
-                    Mended::Busy => "record: one too many at a time",
+                    RepairOutcome::Done => "record: mended",
+                    RepairOutcome::Lost => "record: lost",
+                    RepairOutcome::Busy => "record: one too many at a time",
                 });
                 Ok(())
             }
-            Input::Transfer(TransferInput::Mend(_)) => {
+            StageInput::Transfer(TransferInput::Repair(_)) => {
                 self.count(if from == Stage::Apply {
                     "record: found damaged by a command"
                 } else {
@@ -188,7 +188,7 @@ impl World {
                 });
                 Ok(())
             }
-            Input::Transfer(input) => {
+            StageInput::Transfer(input) => {
                 if matches!(input, TransferInput::Fetch { .. }) {
                     self.count("snapshot: fetch begun");
                 }
@@ -197,7 +197,7 @@ impl World {
                 }
                 Ok(())
             }
-            Input::Apply(_) | Input::Checkpoint(_) => Ok(()),
+            StageInput::Apply(_) | StageInput::Checkpoint(_) => Ok(()),
         }
     }
 
@@ -222,7 +222,7 @@ impl World {
                 }
                 self.trace(|| format!("m{member} fetched the snapshot at {} from {from}", point.index));
             }
-            LogInput::SnapshotHasNoRoom { point, bytes, room } => {
+            LogInput::SnapshotNoSpace { point, bytes, free_bytes } => {
                 self.count("snapshot: no room for it");
                 self.trace(|| format!("m{member}: snapshot at {}: {bytes} bytes, room {room}", point.index));
             }
@@ -237,8 +237,8 @@ impl World {
 
     fn effect(&mut self, member: usize, at: u64, effect: Effect) -> Checked {
         match effect {
-            Effect::Send { to, lane, frame } => self.send(member, to, lane, frame),
-            Effect::Answer { seq, outcome } => {
+            Effect::Send { to, priority, frame } => self.send(member, to, lane, frame),
+            Effect::Respond { seq, outcome } => {
                 if let Ok(applied) = &outcome {
                     self.is_visible(member, applied.index)?;
                 }
@@ -248,14 +248,14 @@ impl World {
                 };
                 self.tell(member, at, seq, delivery);
             }
-            Effect::AnswerRead { seq, outcome } => {
+            Effect::RespondRead { seq, outcome } => {
                 if let Ok(index) = outcome {
                     self.is_visible(member, index)?;
                 }
                 let delivery = outcome.map_or_else(Delivery::Refused, |index| Delivery::ReadFrom { index });
                 self.tell(member, at, seq, delivery);
             }
-            Effect::AnswerQuestion { seq, outcome } => {
+            Effect::RespondQuery { seq, outcome } => {
                 let delivery = match outcome {
                     Ok(QueryResult::Keys(answer)) => Delivery::Lease(answer),
                     Ok(QueryResult::Tree(nothing) | QueryResult::Staged(nothing)) => match nothing {},
@@ -270,9 +270,9 @@ impl World {
                     running.members = list;
                 }
             }
-            Effect::MembersKept(list) => self.members_kept(member, at, list),
-            Effect::AskMembers(members) => self.ask_members(member, &members),
-            Effect::Guests(guests) => {
+            Effect::MembersDurable(list) => self.members_kept(member, at, list),
+            Effect::RequestMembers(members) => self.ask_members(member, &members),
+            Effect::ProvisionalPeers(guests) => {
                 self.trace(|| {
                     format!("m{member} lets in {:?}", guests.iter().map(|g| g.id).collect::<Vec<_>>())
                 });
@@ -281,35 +281,35 @@ impl World {
                     running.guests = guests.into_iter().map(|guest| (guest.id, guest)).collect();
                 }
             }
-            Effect::JoinReply { ask, reply } => self.replied(member, ask, reply),
-            Effect::Invite { urls, offer } => self.invite(member, &urls, offer),
-            Effect::Condemned { file } => {
+            Effect::JoinResponse { request_id, response: reply } => self.replied(member, ask, reply),
+            Effect::SendOffer { urls, offer } => self.invite(member, &urls, offer),
+            Effect::CorruptFile { file } => {
                 self.trace(|| format!("m{member}: {file} is damaged"));
                 self.count("snapshot: a damaged file, written anew");
             }
-            Effect::Amnesia(amnesia) => {
+            Effect::LostLog(amnesia) => {
                 let machine = &mut self.machines[member];
                 machine.disk.begin(at);
                 ensure!(
-                    amnesia.note(&machine.disk.clone()).is_ok() || machine.errors,
+                    amnesia.persist(&machine.disk.clone()).is_ok() || machine.errors,
                     "member {member} can't note that it must not vote"
                 );
                 machine.amnesia_noted_at = machine.disk.busy_until();
                 self.count("member: had forgotten what it acknowledged");
             }
-            Effect::GiveUp { ask, offer } => self.give_up(member, at, ask, offer)?,
+            Effect::Merge { request_id, offer } => self.give_up(member, at, ask, offer)?,
             Effect::Removed => self.member_ended(member)?,
             Effect::MayStop
-            | Effect::Mended { .. }
+            | Effect::Repaired { .. }
             | Effect::Event(_)
-            | Effect::AnswerLog { .. }
-            | Effect::AnswerStatistics { .. } => {}
+            | Effect::RespondLog { .. }
+            | Effect::RespondStatistics { .. } => {}
         }
         Ok(())
     }
 
     /// Readers see what a member says is visible: it never goes back, and it is in the tables.
-    fn now_visible(&mut self, member: usize, visible: Visible) -> Checked {
+    fn now_visible(&mut self, member: usize, visible: VisibleState) -> Checked {
         let Some(running) = &mut self.machines[member].running else { return Ok(()) };
         let before = std::mem::replace(&mut running.visible, visible);
         ensure!(
@@ -334,7 +334,7 @@ impl World {
         Ok(())
     }
 
-    fn status(&mut self, member: usize, status: quorate_replica::Status) -> Checked {
+    fn status(&mut self, member: usize, status: quorate_replica::ReplicaStatus) -> Checked {
         self.trace(|| format!("m{member} {status:?}"));
         if status.is_leader {
             let id = self.id_of(member);
@@ -375,7 +375,7 @@ impl World {
             writer.retry()
         } else {
             match running.queues[Stage::Writer as usize].waiting.pop_front() {
-                Some(Input::Writer(batch)) => {
+                Some(StageInput::Writer(batch)) => {
                     // A newer term is as good as a vote: most often it comes with one.
                     let term = batch.hard_state.map_or(0, |state| state.term.0);
                     voted = term > machine.written_term;
@@ -386,7 +386,7 @@ impl World {
                 _ => writer.idle(),
             }
         };
-        let news = writer.space_news();
+        let news = writer.poll_space_change();
         drop(work);
         let appended = appended && matches!(report, Some(LogInput::Written { .. }));
         let epoch = machine.epoch;
@@ -404,7 +404,7 @@ impl World {
             }
         }
         for report in report.into_iter().chain(news) {
-            self.hand(member, at, Input::Log(report));
+            self.hand(member, at, StageInput::Log(report));
         }
         let more = self.machines[member]
             .running
@@ -429,7 +429,7 @@ impl World {
         let work = memory::owner(member, Stage::Apply as usize).works();
         for _ in 0..take {
             match running.queues[Stage::Apply as usize].waiting.pop_front() {
-                Some(Input::Apply(input)) => stage.step(input),
+                Some(StageInput::Apply(input)) => stage.step(input),
                 _ => break,
             }
         }
@@ -495,7 +495,7 @@ impl World {
         if stage.is_stuck() {
             stage.retry(&mut Unpaced, &mut outputs);
         } else {
-            if let Some(Input::Checkpoint(input)) =
+            if let Some(StageInput::Checkpoint(input)) =
                 running.queues[Stage::Checkpoint as usize].waiting.pop_front()
             {
                 stage.step(input, &mut Unpaced, &mut outputs);
@@ -522,7 +522,7 @@ impl World {
         let work = memory::owner(member, Stage::Transfer as usize).works();
         let mut outputs = stage.tick(time);
         for input in running.queues[Stage::Transfer as usize].waiting.drain(..) {
-            if let Input::Transfer(input) = input {
+            if let StageInput::Transfer(input) = input {
                 outputs.extend(stage.step(input, time, &mut Unpaced));
             }
         }

@@ -5,7 +5,7 @@ use quorate_models::ModelId;
 use quorate_models::tree::{
     self, Command, TreeEvent as TreeEvent, HistorySearch, GetQuery, Node, Path, TreeResult, TreeError, Value, Watch,
 };
-use quorate_replica::pipeline::{Input, LogInput};
+use quorate_replica::pipeline::{StageInput, LogInput};
 use quorate_store::Store;
 
 use super::World;
@@ -59,7 +59,7 @@ impl World {
                 let floor = self.oracle.floor();
                 self.clients[client].pending = Some(Pending::TreeRead { get, floor });
                 self.ask(client, operation, member, seq);
-                self.push(member, Input::Log(LogInput::Read { seq }))
+                self.push(member, StageInput::Log(LogInput::Read { seq }))
             }
             TreeWish::Read { get, linearizable: false } => {
                 if self.answers_alone(member) {

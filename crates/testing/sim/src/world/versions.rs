@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 use quorate_consensus::Entry;
 use quorate_ids::MemberId;
 use quorate_models::{CommandKind, FeatureVersion, ModelId};
-use quorate_replica::kinds::Kinds;
+use quorate_replica::command_kinds::CommandKinds;
 use quorate_replica::pipeline::{LogBatch, envelope_of};
 
 use super::member::Running;
@@ -53,14 +53,14 @@ static TABLE: LazyLock<[&[CommandKind]; 1]> = LazyLock::new(|| [&KINDS]);
 
 impl World {
     /// What the program knows that a machine runs at its next start.
-    pub(super) fn kinds(&self, member: usize) -> Kinds {
+    pub(super) fn kinds(&self, member: usize) -> CommandKinds {
         let starts_first = self.machines[member].epoch == 0;
         let is_old = self.plan.rolls() && starts_first && member.is_multiple_of(2);
-        Kinds { of_models: &*TABLE, own: if is_old { OLD } else { NEW } }
+        CommandKinds { model_kinds: &*TABLE, local_version: if is_old { OLD } else { NEW } }
     }
 
     pub(super) fn runs_older(&self, member: usize) -> bool {
-        let is_old = |running: &Running| running.kinds.own == OLD && self.plan.rolls();
+        let is_old = |running: &Running| running.kinds.local_version == OLD && self.plan.rolls();
         self.machines[member].running.as_deref().is_some_and(is_old)
     }
 
@@ -101,7 +101,7 @@ impl World {
         let Some(running) = self.machines[member].running.as_deref() else { return Ok(()) };
         let is_new = |entry: &Entry| {
             let Some(Ok(envelope)) = envelope_of(entry) else { return false };
-            running.kinds.needs(envelope.model, &envelope.command) > Some(OLD)
+            running.kinds.required_version(envelope.model, &envelope.command) > Some(OLD)
         };
         let (leads, term) = (running.status.is_leader, running.status.term);
         let mut own = batch.entries.iter().filter(|entry| leads && entry.term == term);
@@ -128,7 +128,7 @@ impl World {
     pub(super) fn is_known(&mut self, member: usize, entry: &Entry) -> Checked {
         let Some(running) = &self.machines[member].running else { return Ok(()) };
         let Some(Ok(envelope)) = envelope_of(entry) else { return Ok(()) };
-        let needs = running.kinds.needs(envelope.model, &envelope.command);
+        let needs = running.kinds.required_version(envelope.model, &envelope.command);
         ensure!(
             needs.is_some(),
             "member {member} goes on with log entry {}, whose kind its program does not know: {:?}",

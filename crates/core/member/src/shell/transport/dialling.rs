@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use quorate_replica::frame::{Frame, Hello, Lane};
+use quorate_replica::frame::{Frame, Hello, Priority};
 use quorate_replica::membership::Member;
 use quorate_replica::pipeline::LogInput;
-use quorate_replica::roster::{Pass, gate};
+use quorate_replica::peering::{PeerToken, handshake};
 use quorate_tls::Stream;
 use tokio::sync::watch;
 
@@ -28,7 +28,7 @@ pub(super) async fn keep_connected(
     state: Arc<TransportState>,
     reachability: Arc<Reachability>,
     peer: Member,
-    priority: Lane,
+    priority: Priority,
     mut frames: FrameReceiver,
     mut inbound_watch: watch::Receiver<u64>,
 ) {
@@ -37,13 +37,13 @@ pub(super) async fn keep_connected(
         match dial_once(&state, &peer, priority).await {
             Ok((stream, _)) => {
                 reachability.connected();
-                if priority == Lane::Control {
+                if priority == Priority::Control {
                     state.metrics.peer_connected(state.identity.member, peer.id);
                 }
                 state.log.inbox.force_push(LogInput::Reachable { peer: peer.id });
                 pause = REDIAL_PAUSE_MIN;
                 let ended = frames.pump(stream).await;
-                if priority == Lane::Control {
+                if priority == Priority::Control {
                     state.metrics.peer_lost(state.identity.member, peer.id);
                 }
                 if ended.is_none() {
@@ -52,8 +52,8 @@ pub(super) async fn keep_connected(
                 reachability.lost();
             }
             Err(error) => {
-                if priority == Lane::Control && matches!(error, LinkError::RejectedByPeer(_)) {
-                    state.log.inbox.force_push(LogInput::ShutOut { by: peer.id });
+                if priority == Priority::Control && matches!(error, LinkError::RejectedByPeer(_)) {
+                    state.log.inbox.force_push(LogInput::RejectedByPeer { by: peer.id });
                 }
                 let is_unreachable = matches!(error, LinkError::Io(_) | LinkError::Closed | LinkError::Timeout(_));
                 // A peer that is shutting down may also close the connection during the TLS handshake.
@@ -87,7 +87,7 @@ pub(super) async fn keep_probing(
         let (me, mut is_silent) = (state.identity.member, false);
         loop {
             // An unreachable peer has no round-trip time. The connection tasks report that it is down.
-            let pause = match dial_once(&state, &peer, Lane::Control).await {
+            let pause = match dial_once(&state, &peer, Priority::Control).await {
                 Ok((_, round_trip)) => {
                     state.metrics.observe_round_trip(peer.id, round_trip);
                     if std::mem::take(&mut is_silent) {
@@ -117,14 +117,14 @@ pub(super) async fn keep_probing(
 async fn dial_once(
     state: &TransportState,
     peer: &Member,
-    priority: Lane,
+    priority: Priority,
 ) -> Result<(Stream<Socket>, Duration), LinkError> {
     let tls = state.tls.as_deref();
     let mut stream = connect(&peer.peer_urls, tls).await?;
     let hello = Hello::new(state.identity, priority, peer.id);
     let round_trip = with_handshake_timeout(async {
         // Send both frames in one write, because the receiver only waits briefly for the second.
-        let pass = locked(&state.passes).shown_to(peer.id, || Pass(quorate_tls::random()));
+        let pass = locked(&state.passes).issued_for(peer.id, || PeerToken(quorate_tls::random()));
         let opening_frames = [Frame::Hello(hello).encode(), Frame::Pass(pass).encode()].concat();
         let sent_at = tokio::time::Instant::now();
         write(&mut stream, &opening_frames).await?;
@@ -133,7 +133,7 @@ async fn dial_once(
         let round_trip = sent_at.elapsed();
         match Frame::decode(response)? {
             Frame::Hello(response) => {
-                gate::judge_answer(state.identity, &locked(&state.members), &locked(&state.provisional_peers), &response)
+                handshake::validate_response(state.identity, &locked(&state.members), &locked(&state.provisional_peers), &response)
                     .map_err(|rejection| report_rejection(state, rejection))?;
                 if response.member != peer.id {
                     let text = format!("member {} responded at the address of member {}", response.member, peer.id);
@@ -142,7 +142,7 @@ async fn dial_once(
                 record_incarnation(state, &response)?;
                 Ok(round_trip)
             }
-            Frame::Refused { reason } => Err(LinkError::RejectedByPeer(reason)),
+            Frame::Rejected { reason } => Err(LinkError::RejectedByPeer(reason)),
             _ => Err(LinkError::Rejected("the peer sent an unexpected frame in response to the handshake".to_owned())),
         }
     })

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use quorate_replica::frame::{FRAME_HEADER_BYTES, Frame, FrameError};
-use quorate_replica::roster::gate::Shut;
+use quorate_replica::peering::handshake::HandshakeRejection;
 use quorate_tls::{Connector, HandshakeError, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
@@ -35,7 +35,7 @@ pub enum LinkError {
     #[error("rejected: {0}")]
     Rejected(String),
     #[error("rejected: {0}")]
-    Handshake(#[from] Shut),
+    Handshake(#[from] HandshakeRejection),
     #[error("closed to make room for newer connections: too many connections have not completed a handshake")]
     Displaced,
     #[error("no response within {0:?}")]
@@ -164,7 +164,7 @@ pub(super) async fn read_first_frame(
     read_at_least(stream, buffer, FRAME_HEADER_BYTES).await?;
     let len = Frame::len_of(buffer)?.unwrap_or_default();
     if len > FIRST_FRAME_BYTES_MAX {
-        return Err(FrameError::LongFirst(len).into());
+        return Err(FrameError::FirstFrameTooLong(len).into());
     }
     read_at_least(stream, buffer, len).await?;
     let frame = Bytes::copy_from_slice(&buffer[..len]);

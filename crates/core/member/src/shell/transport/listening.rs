@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use quorate_ids::MemberId;
 use quorate_replica::frame::{Frame, Hello, PROTOCOL_VERSION};
 use quorate_replica::pipeline::LogInput;
-use quorate_replica::roster::gate::{self, Shut};
+use quorate_replica::peering::handshake::{self, HandshakeRejection};
 use quorate_tls::{Acceptor, AddressError, Stream};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
@@ -105,7 +105,7 @@ async fn negotiate_tls(stream: Socket, tls: Option<&Acceptor>) -> Result<Stream<
                     return write(&mut plain, peer_http::TLS_REQUIRED_RESPONSE.as_bytes()).await;
                 }
                 read_first_frame(&mut plain, &mut buffer).await?;
-                write(&mut plain, &Frame::Refused { reason }.encode()).await
+                write(&mut plain, &Frame::Rejected { reason }.encode()).await
             })
             .await;
             reject("it uses plain text, but this member's peer port has TLS (https://)")
@@ -180,7 +180,7 @@ async fn authenticate(
     }
     let hello = match Frame::decode(with_handshake_timeout(read_first_frame(&mut stream, &mut buffer)).await?)? {
         Frame::Hello(hello) => hello,
-        Frame::JoinQuestion(request) => {
+        Frame::JoinRequest(request) => {
             return requests::serve_request(state, stream, &request).await.map(|()| None);
         }
         _ => return Err(LinkError::Rejected("the connection did not start with a handshake".to_owned())),
@@ -194,10 +194,10 @@ async fn authenticate(
             LinkError::Handshake(rejection) => rejection.to_string(),
             other => other.to_string(),
         };
-        let _ = with_handshake_timeout(write(&mut stream, &Frame::Refused { reason }.encode())).await;
+        let _ = with_handshake_timeout(write(&mut stream, &Frame::Rejected { reason }.encode())).await;
         return Err(error);
     }
-    let response = Hello::new(state.identity, hello.lane, hello.member);
+    let response = Hello::new(state.identity, hello.priority, hello.member);
     with_handshake_timeout(write(&mut stream, &Frame::Hello(response).encode())).await?;
     Ok(Some(AuthenticatedConnection { stream, buffer, hello }))
 }
@@ -215,11 +215,11 @@ async fn verify_identity(
             "the handshake is incomplete: a pass must follow the hello".to_owned(),
         ));
     };
-    if locked(&state.passes).is_known(member, pass) {
+    if locked(&state.passes).is_verified(member, pass) {
         return Ok(());
     }
     requests::confirm_token(state, member, pass).await?;
-    locked(&state.passes).learn(member, pass);
+    locked(&state.passes).mark_verified(member, pass);
     Ok(())
 }
 
@@ -230,20 +230,20 @@ async fn admit(
     buffer: &mut BytesMut,
 ) -> Result<(), LinkError> {
     let (member, incarnation) = (hello.member, hello.incarnation);
-    let validation = gate::judge(state.identity, &locked(&state.members), &locked(&state.provisional_peers), hello);
+    let validation = handshake::validate_incoming(state.identity, &locked(&state.members), &locked(&state.provisional_peers), hello);
     match validation {
         Ok(()) => {
             verify_identity(state, member, stream, buffer).await?;
             record_incarnation(state, hello)
         }
-        Err(rejection @ Shut::Wiped { .. }) => {
+        Err(rejection @ HandshakeRejection::Wiped { .. }) => {
             // Only report a wiped member if its identity has been verified.
             let is_verified = verify_identity(state, member, stream, buffer).await.is_ok();
             Err(if is_verified { report_rejection(state, rejection) } else { rejection.into() })
         }
         Err(rejection) => {
-            if matches!(rejection, Shut::Unknown { .. }) {
-                state.log.inbox.force_push(LogInput::Knocked { member, incarnation });
+            if matches!(rejection, HandshakeRejection::Unknown { .. }) {
+                state.log.inbox.force_push(LogInput::UnknownPeer { member, incarnation });
             }
             Err(rejection.into())
         }
@@ -256,7 +256,7 @@ async fn reject_address(mut stream: Stream<Socket>, error: &AddressError) -> Lin
         "{error}; give it a certificate for its source address, or start this member with \
          --peer-skip-client-san-verification"
     );
-    let frame = Frame::Refused { reason: reason.clone() }.encode();
+    let frame = Frame::Rejected { reason: reason.clone() }.encode();
     // If the rejection cannot be sent, the peer only sees the connection close.
     let _ = with_handshake_timeout(async {
         read_first_frame(&mut stream, &mut BytesMut::new()).await?;
@@ -268,9 +268,9 @@ async fn reject_address(mut stream: Stream<Socket>, error: &AddressError) -> Lin
 
 /// Converts a handshake rejection into an error. If the peer has lost its disk, it also notifies the log
 /// loop.
-pub(super) fn report_rejection(state: &TransportState, rejection: Shut) -> LinkError {
-    if let Shut::Wiped { member } = rejection {
-        state.log.inbox.force_push(LogInput::CameBackEmpty { member });
+pub(super) fn report_rejection(state: &TransportState, rejection: HandshakeRejection) -> LinkError {
+    if let HandshakeRejection::Wiped { member } = rejection {
+        state.log.inbox.force_push(LogInput::PeerWasWiped { member });
     }
     rejection.into()
 }
@@ -280,19 +280,19 @@ pub(super) fn report_rejection(state: &TransportState, rejection: Shut) -> LinkE
 pub(super) fn record_incarnation(state: &TransportState, hello: &Hello) -> Result<(), LinkError> {
     let (member, incarnation) = (hello.member, hello.incarnation);
     if !state.registry.admit(member, incarnation)? {
-        return Err(report_rejection(state, Shut::Wiped { member }));
+        return Err(report_rejection(state, HandshakeRejection::Wiped { member }));
     }
-    state.log.inbox.force_push(LogInput::Met { member, incarnation });
+    state.log.inbox.force_push(LogInput::PeerSeen { member, incarnation });
     Ok(())
 }
 
 /// Fails if an admitted peer has since been removed or has turned out to be a different incarnation.
-fn check_still_admitted(state: &TransportState, hello: &Hello) -> Result<(), Shut> {
+fn check_still_admitted(state: &TransportState, hello: &Hello) -> Result<(), HandshakeRejection> {
     let members = locked(&state.members);
     if members.was_removed(hello.member) {
-        return Err(Shut::Removed { member: hello.member });
+        return Err(HandshakeRejection::Removed { member: hello.member });
     }
-    gate::is_first(&members, &locked(&state.provisional_peers), hello.member, hello.incarnation)
+    handshake::check_incarnation(&members, &locked(&state.provisional_peers), hello.member, hello.incarnation)
 }
 
 /// A bound peer listener.
@@ -397,7 +397,7 @@ pub fn bind(plain: &[ListenAddress], tls: &PeerTls) -> std::io::Result<Vec<PeerL
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_replica::frame::Lane;
+    use quorate_replica::frame::Priority;
 
     #[test]
     fn hello_frame_does_not_look_like_tls() {
@@ -406,7 +406,7 @@ mod tests {
             cluster: quorate_ids::ClusterId(u64::MAX),
             member: MemberId(1),
             incarnation: quorate_ids::Incarnation(2),
-            lane: Lane::Bulk,
+            priority: Priority::Bulk,
             to: MemberId(3),
         };
         assert_ne!(Frame::Hello(hello).encode()[0], quorate_tls::FIRST_BYTE);

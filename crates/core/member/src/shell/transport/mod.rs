@@ -29,12 +29,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_ids::MemberId;
 use quorate_replica::MemberIdentity;
-use quorate_replica::frame::Lane;
-use quorate_replica::joining::{Offer, Question, Reply};
+use quorate_replica::frame::Priority;
+use quorate_replica::joining::{MembershipOffer, JoinRequest, JoinResponse};
 use quorate_replica::membership::{Member, MemberList};
-use quorate_replica::opening::Stages;
+use quorate_replica::opening::ReplicaStages;
 use quorate_replica::pipeline::LogInput;
-use quorate_replica::roster::{Passes, PeerBook};
+use quorate_replica::peering::{PeerTokens, PeerRegistry};
 use quorate_tls::Connector;
 use tokio::runtime;
 use tokio::sync::{oneshot, watch};
@@ -60,7 +60,7 @@ pub use requests::{send_request, fetch_members};
 /// The outgoing queues to one peer.
 struct PeerQueues {
     urls: Vec<String>,
-    by_priority: BTreeMap<Lane, FrameSender>,
+    by_priority: BTreeMap<Priority, FrameSender>,
     sent: FrameCounters,
     /// The number of times that the peer has connected to this member.
     inbound_connections: watch::Sender<u64>,
@@ -68,7 +68,7 @@ struct PeerQueues {
 
 struct TransportState {
     identity: MemberIdentity,
-    registry: PeerBook,
+    registry: PeerRegistry,
     /// The connector for peers that use TLS.
     tls: Option<Arc<Connector>>,
     /// The handler for HTTP/1 connections. Without it, they are rejected.
@@ -76,7 +76,7 @@ struct TransportState {
     log: Arc<LogQueue>,
     metrics: Arc<Metrics>,
     members: Mutex<MemberList>,
-    passes: Arc<Mutex<Passes>>,
+    passes: Arc<Mutex<PeerTokens>>,
     unauthenticated: UnauthenticatedSlots,
     /// Rate-limits the log lines that any caller can trigger.
     log_limiter: LogRateLimiter,
@@ -86,7 +86,7 @@ struct TransportState {
     /// The member's handle, once it exists. It is used to serve join requests.
     handle: OnceLock<MemberHandle>,
     /// The join requests that the log loop has not answered yet.
-    pending_requests: Mutex<HashMap<u64, oneshot::Sender<Reply>>>,
+    pending_requests: Mutex<HashMap<u64, oneshot::Sender<JoinResponse>>>,
     next_request_id: AtomicU64,
 }
 
@@ -112,8 +112,8 @@ impl Transport {
     /// accepted, so the transport starts with the recovered member list and the peer registry.
     pub fn start(
         config: &Config,
-        stages: &Stages,
-        registry: PeerBook,
+        stages: &ReplicaStages,
+        registry: PeerRegistry,
         listeners: Vec<PeerListener>,
         log: Arc<LogQueue>,
         metrics: Arc<Metrics>,
@@ -153,7 +153,7 @@ impl Transport {
         Ok(Self { state, runtime: handle, stop: Some(stop), thread: Some(thread) })
     }
 
-    pub fn passes(&self) -> Arc<Mutex<Passes>> {
+    pub fn passes(&self) -> Arc<Mutex<PeerTokens>> {
         self.state.passes.clone()
     }
 
@@ -164,7 +164,7 @@ impl Transport {
     }
 
     /// Forwards the log loop's response to the connection that is waiting for it.
-    pub fn respond(&self, request_id: u64, reply: Reply) {
+    pub fn respond(&self, request_id: u64, reply: JoinResponse) {
         let waiting = locked(&self.state.pending_requests).remove(&request_id);
         if let Some(respond) = waiting {
             let _ = respond.send(reply);
@@ -173,14 +173,14 @@ impl Transport {
 
     /// Sends a membership offer to a joining member, at the first of `urls` that responds. A rejection is
     /// reported to the log loop.
-    pub fn invite(&self, urls: Vec<String>, offer: Offer) {
+    pub fn invite(&self, urls: Vec<String>, offer: MembershipOffer) {
         let state = self.state.clone();
         self.runtime.spawn(async move {
             let member = offer.member;
-            let request = Question::Absorb(offer);
+            let request = JoinRequest::Merge(offer);
             for url in urls {
                 match send_request(&url, state.tls.as_deref(), &request).await {
-                    Ok(Reply::Refused(rejection)) => {
+                    Ok(JoinResponse::Rejected(rejection)) => {
                         if let Some(suppressed) = state.log_limiter.permit(&format!("invite {member}")) {
                             tracing::warn!(
                                 %member, url, %rejection, suppressed,
@@ -189,7 +189,7 @@ impl Transport {
                                  cluster; restart it with an empty data directory"
                             );
                         }
-                        state.log.inbox.force_push(LogInput::InvitationRefused { member });
+                        state.log.inbox.force_push(LogInput::OfferRejected { member });
                     }
                     Ok(_) => {}
                     Err(error) => {
@@ -212,7 +212,7 @@ impl Transport {
         for peer in list.iter().filter(|peer| peer.id != me) {
             self.state.metrics.set_peer_known(me, peer.id, true);
         }
-        locked(&self.state.passes).listed(list);
+        locked(&self.state.passes).forget_removed(list);
         self.dial_all();
     }
 
@@ -238,7 +238,7 @@ impl Transport {
     pub fn record_members(&self, list: Arc<MemberList>) {
         let state = self.state.clone();
         self.runtime.spawn(async move {
-            if let Err(error) = state.registry.learn(&list) {
+            if let Err(error) = state.registry.record_member_list(&list) {
                 tracing::warn!(%error, "cannot write the peer registry");
             }
         });
@@ -256,7 +256,7 @@ impl Transport {
         let reachability = Arc::new(Reachability::new(member.clone()));
         let (inbound_connections, inbound_watch) = watch::channel(0);
         self.runtime.spawn(keep_probing(self.state.clone(), reachability.clone(), member.clone(), inbound_watch.clone()));
-        let by_priority = Lane::ALL.into_iter().map(|priority| {
+        let by_priority = Priority::ALL.into_iter().map(|priority| {
             let (outgoing, frames) = outgoing();
             let (state, reachability, inbound_connections) = (self.state.clone(), reachability.clone(), inbound_watch.clone());
             self.runtime.spawn(keep_connected(state, reachability, member.clone(), priority, frames, inbound_connections));
@@ -271,7 +271,7 @@ impl Transport {
     }
 
     /// Sends or queues a frame. The frame is dropped if the queue is full or the peer is unknown.
-    pub fn send(&self, to: MemberId, priority: Lane, frame: Bytes) {
+    pub fn send(&self, to: MemberId, priority: Priority, frame: Bytes) {
         let queues = locked(&self.state.queues);
         let Some(queue) = queues.get(&to) else { return };
         let bytes = frame.len();

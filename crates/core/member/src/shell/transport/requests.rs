@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate_ids::{ClusterId, MemberIdentity, MemberId};
-use quorate_replica::frame::{Frame, Hello, Lane};
-use quorate_replica::joining::{Newcomer, Question, Reply};
+use quorate_replica::frame::{Frame, Hello, Priority};
+use quorate_replica::joining::{JoiningMember, JoinRequest, JoinResponse};
 use quorate_replica::membership::{Member, MemberList};
 use quorate_replica::pipeline::LogInput;
-use quorate_replica::roster::Pass;
-use quorate_replica::roster::gate::Shut;
+use quorate_replica::peering::PeerToken;
+use quorate_replica::peering::handshake::HandshakeRejection;
 use quorate_tls::{Connector, Stream};
 use tokio::sync::oneshot;
 
@@ -27,12 +27,12 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends a request to the member at `url` and returns its response. Requires a Tokio runtime with timers and
 /// I/O enabled.
-pub async fn send_request(url: &str, tls: Option<&Connector>, request: &Question) -> Result<Reply, LinkError> {
-    match exchange(url, tls, Frame::JoinQuestion(request.encode())).await? {
-        Frame::JoinAnswer(reply) => {
-            Reply::decode(&reply).map_err(|error| LinkError::Rejected(error.to_string()))
+pub async fn send_request(url: &str, tls: Option<&Connector>, request: &JoinRequest) -> Result<JoinResponse, LinkError> {
+    match exchange(url, tls, Frame::JoinRequest(request.encode())).await? {
+        Frame::JoinResponse(reply) => {
+            JoinResponse::decode(&reply).map_err(|error| LinkError::Rejected(error.to_string()))
         }
-        Frame::Refused { reason } => Err(LinkError::RejectedByPeer(reason)),
+        Frame::Rejected { reason } => Err(LinkError::RejectedByPeer(reason)),
         _ => Err(LinkError::Rejected("the peer sent an unexpected response".to_owned())),
     }
 }
@@ -54,60 +54,60 @@ pub(super) async fn serve_request(
     mut stream: Stream<Socket>,
     request: &Bytes,
 ) -> Result<(), LinkError> {
-    let reply = match Question::decode(request) {
-        Ok(Question::Admit(joiner)) => admit(state, &joiner).await,
-        Ok(Question::IsItYou { by, pass }) => Reply::ItIs(locked(&state.passes).is_own(by, pass)),
-        Ok(Question::HowAreYou { by, pass }) => member_status(state, by, pass).await,
+    let reply = match JoinRequest::decode(request) {
+        Ok(JoinRequest::Admit(joiner)) => admit(state, &joiner).await,
+        Ok(JoinRequest::VerifyToken { by, token: pass }) => JoinResponse::TokenVerified(locked(&state.passes).is_own(by, pass)),
+        Ok(JoinRequest::Status { by, token: pass }) => member_status(state, by, pass).await,
         Ok(request) => forward_to_log_loop(state, request).await?,
         Err(error) => {
-            let rejection = Frame::Refused { reason: error.to_string() };
+            let rejection = Frame::Rejected { reason: error.to_string() };
             with_handshake_timeout(write(&mut stream, &rejection.encode())).await?;
             return Err(LinkError::Rejected(error.to_string()));
         }
     };
-    with_handshake_timeout(write(&mut stream, &Frame::JoinAnswer(reply.encode()).encode())).await
+    with_handshake_timeout(write(&mut stream, &Frame::JoinResponse(reply.encode()).encode())).await
 }
 
 /// Asks a member, at its addresses in the member list, whether `pass` is the token that it presents to this
 /// member.
-pub(super) async fn confirm_token(state: &TransportState, member: MemberId, pass: Pass) -> Result<(), Shut> {
+pub(super) async fn confirm_token(state: &TransportState, member: MemberId, pass: PeerToken) -> Result<(), HandshakeRejection> {
     let peer = locked(&state.members).get(member).cloned();
     let peer = peer.or_else(|| locked(&state.provisional_peers).get(&member).cloned());
     let mut failure = "it has no peer URL".to_owned();
     for url in peer.iter().flat_map(|member| &member.peer_urls) {
-        let request = Question::IsItYou { by: state.identity.member, pass };
+        let request = JoinRequest::VerifyToken { by: state.identity.member, token: pass };
         match with_handshake_timeout(send_request(url, state.tls.as_deref(), &request)).await {
-            Ok(Reply::ItIs(true)) => return Ok(()),
-            Ok(Reply::ItIs(false)) => return Err(Shut::Impostor { member }),
+            Ok(JoinResponse::TokenVerified(true)) => return Ok(()),
+            Ok(JoinResponse::TokenVerified(false)) => return Err(HandshakeRejection::Impostor { member }),
             Ok(_) => failure = format!("{url}: unexpected response"),
             Err(error) => failure = format!("{url}: {error}"),
         }
     }
-    Err(Shut::Unasked { member, why })
+    Err(HandshakeRejection::Unverified { member, reason: failure })
 }
 
 /// Returns this member's status, but only to an authenticated member.
-async fn member_status(state: &TransportState, by: MemberId, pass: Pass) -> Reply {
-    let is_member = locked(&state.passes).is_known(by, pass);
+async fn member_status(state: &TransportState, by: MemberId, pass: PeerToken) -> JoinResponse {
+    let is_member = locked(&state.passes).is_verified(by, pass);
     match state.handle.get().filter(|_| is_member) {
-        Some(handle) => Reply::Vitals(handle.status_report().await),
-        None => Reply::Later { reason: "the requester has not connected as a member".to_owned() },
+        Some(handle) => JoinResponse::Status(handle.status_report().await),
+        None => JoinResponse::RetryLater { reason: "the requester has not connected as a member".to_owned() },
     }
 }
 
-async fn admit(state: &TransportState, joiner: &Newcomer) -> Reply {
+async fn admit(state: &TransportState, joiner: &JoiningMember) -> JoinResponse {
     let Some(handle) = state.handle.get() else {
-        return Reply::Later { reason: "the member is starting".to_owned() };
+        return JoinResponse::RetryLater { reason: "the member is starting".to_owned() };
     };
     handle.join(joiner).await.into()
 }
 
-async fn forward_to_log_loop(state: &TransportState, request: Question) -> Result<Reply, LinkError> {
+async fn forward_to_log_loop(state: &TransportState, request: JoinRequest) -> Result<JoinResponse, LinkError> {
     let is_admitting = state.handle.get().is_some_and(|handle| handle.shared.active_admissions.load(Ordering::Acquire) > 0);
     let request_id = state.next_request_id.fetch_add(1, Ordering::Relaxed);
     let (sender, receiver) = oneshot::channel();
     locked(&state.pending_requests).insert(request_id, sender);
-    state.log.inbox.force_push(LogInput::JoinQuestion { ask, question, hosts });
+    state.log.inbox.force_push(LogInput::JoinRequest { request_id, request, is_admitting });
     let outcome = tokio::time::timeout(RESPONSE_TIMEOUT, receiver).await;
     locked(&state.pending_requests).remove(&request_id);
     match outcome {
@@ -120,10 +120,10 @@ async fn forward_to_log_loop(state: &TransportState, request: Question) -> Resul
 /// Requests the persisted member list from a member of this cluster, and forwards it to the log loop.
 pub(super) async fn request_member_list(state: &TransportState, peer: Member) {
     for url in &peer.peer_urls {
-        let round_trip = send_request(url, state.tls.as_deref(), &Question::Members);
+        let round_trip = send_request(url, state.tls.as_deref(), &JoinRequest::Members);
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, round_trip).await {
-            Ok(Ok(Reply::Members(response))) if response.cluster == state.identity.cluster && response.by == peer.id => {
-                state.log.inbox.force_push(LogInput::MembersTold { by: response.by, members: response.members });
+            Ok(Ok(JoinResponse::Members(response))) if response.cluster == state.identity.cluster && response.by == peer.id => {
+                state.log.inbox.force_push(LogInput::MembersReported { by: response.by, members: response.members });
                 return;
             }
             Ok(Ok(_)) => tracing::debug!(member = %peer.id, url, "a different member responded at this URL"),
@@ -143,7 +143,7 @@ pub(super) async fn send_member_list(state: &TransportState, mut stream: Stream<
 /// Requests the cluster ID and member list from the peer at `url`, which a joining member needs before it
 /// belongs to a cluster.
 pub async fn fetch_members(url: &str, tls: Option<&Connector>) -> Option<(ClusterId, MemberList)> {
-    let anonymous = Hello::new(MemberIdentity::default(), Lane::Control, MemberId::ZERO);
+    let anonymous = Hello::new(MemberIdentity::default(), Priority::Control, MemberId::ZERO);
     match exchange(url, tls, Frame::Hello(anonymous)).await.ok()? {
         Frame::Members { cluster, list } => Some((cluster, MemberList::decode(&list).ok()?)),
         _ => None,

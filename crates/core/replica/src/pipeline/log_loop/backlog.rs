@@ -17,8 +17,8 @@ struct UnappliedEntry {
 /// Invariants between iterations:
 ///
 /// - `applied <= committed`, and neither decreases.
-/// - Unless a snapshot is being installed, `unapplied` lists exactly the entries in `(applied, committed]`, and
-///   `undispatched` is empty.
+/// - Unless a snapshot is being installed, `unapplied` lists exactly the entries in `(applied, committed]`,
+///   and `undispatched` is empty.
 pub(super) struct ApplyBacklog {
     entries_max: u64,
     bytes_max: usize,

@@ -1,26 +1,27 @@
-//! Reports what the log loop does: events for an observer, log lines for an operator, and a view of the Raft log.
+//! Reports what the log loop does: events for an observer, log lines for an operator, and a view of the Raft
+//! log.
 
 use quorate_consensus::{Consensus, Entry, Observation, Role};
 use quorate_ids::{LogIndex, MemberId, Term};
 use quorate_models::ModelId;
 
 use super::outbox::Outbox;
-use super::{change_of, envelope_of, is_leader};
-use crate::event::{Event, Peer};
+use super::{membership_change_of, envelope_of, is_leader};
+use crate::event::{MemberEvent, PeerInfo};
 use crate::log_view::{LogContent, LogEntry};
 use crate::membership::{MemberList, MembershipRequest};
 use crate::pipeline::Effect;
-use crate::roster::Roster;
+use crate::peering::MembershipState;
 
 /// The approximate size limit of the entries in one view of the log.
 const LOG_VIEW_BYTES_MAX: usize = 1 << 20;
 
-fn describe_peer(members: &MemberList, id: MemberId) -> Peer {
-    members.get(id).map_or_else(|| Peer { id, ..Peer::default() }, Peer::of)
+fn describe_peer(members: &MemberList, id: MemberId) -> PeerInfo {
+    members.get(id).map_or_else(|| PeerInfo { id, ..PeerInfo::default() }, PeerInfo::from_member)
 }
 
 /// Publishes what Raft has observed since the last call.
-pub(super) fn publish_observations(consensus: &mut Consensus, roster: &Roster, out: &mut Outbox) {
+pub(super) fn publish_observations(consensus: &mut Consensus, roster: &MembershipState, out: &mut Outbox) {
     if !consensus.is_observed() {
         return;
     }
@@ -31,15 +32,15 @@ pub(super) fn publish_observations(consensus: &mut Consensus, roster: &Roster, o
             // A new leader starts to replicate to every other member.
             roster
                 .others()
-                .for_each(|member| out.push(Effect::Event(Event::AddedPeer { peer: Peer::of(member) })));
+                .for_each(|member| out.push(Effect::Event(MemberEvent::AddedPeer { peer: PeerInfo::from_member(member) })));
         }
     }
 }
 
-fn to_event(observation: Observation, members: &MemberList) -> Event {
+fn to_event(observation: Observation, members: &MemberList) -> MemberEvent {
     use Observation::*;
     let named = |id| describe_peer(members, id);
-    Event::Consensus(match observation {
+    MemberEvent::Consensus(match observation {
         ElectionTimeout { last_leader, again } => {
             ElectionTimeout { last_leader: last_leader.map(named), again }
         }
@@ -54,7 +55,7 @@ fn to_event(observation: Observation, members: &MemberList) -> Event {
         Pipelining { peer } => Pipelining { peer: named(peer) },
         PreviousMissing { previous, last } => PreviousMissing { previous, last },
         PreviousDiffers { previous, local_term: ours, leader_term: theirs } => PreviousDiffers { previous, local_term: ours, leader_term: theirs },
-        Lost { count } => return Event::Lost { count },
+        Lost { count } => return MemberEvent::Lost { count },
     })
 }
 
@@ -62,54 +63,56 @@ fn to_event(observation: Observation, members: &MemberList) -> Event {
 pub(super) fn publish_proposed_change(
     request: &MembershipRequest,
     consensus: &mut Consensus,
-    roster: &Roster,
+    roster: &MembershipState,
     out: &mut Outbox,
 ) {
     if !consensus.is_observed() {
         return;
     }
-    let Some(change) = change_of(request) else { return };
+    let Some(change) = membership_change_of(request) else { return };
     let id = change.member();
     let mut after = roster.members.clone();
-    if after.judge(request).is_err() {
+    if after.apply(request).is_err() {
         return;
     }
-    let server = after.get(id).map_or_else(|| describe_peer(&roster.members, id), Peer::of);
-    let servers = after.iter().map(Peer::of).collect();
+    let server = after.get(id).map_or_else(|| describe_peer(&roster.members, id), PeerInfo::from_member);
+    let servers = after.iter().map(PeerInfo::from_member).collect();
     publish_observations(consensus, roster, out);
-    out.push(Effect::Event(Event::UpdatingConfiguration { change, server, servers }));
+    out.push(Effect::Event(MemberEvent::UpdatingConfiguration { change, server, servers }));
 }
 
-/// Describes the member that `request` removes, if there is an observer. Call this before the request is applied.
+/// Describes the member that `request` removes, if there is an observer. Call this before the request is
+/// applied.
 pub(super) fn describe_removed_peer(
     request: &MembershipRequest,
     consensus: &Consensus,
     members: &MemberList,
-) -> Option<Peer> {
+) -> Option<PeerInfo> {
     match request {
         MembershipRequest::Remove { id } if consensus.is_observed() => Some(describe_peer(members, *id)),
         _ => None,
     }
 }
 
-/// Publishes and logs a membership change that has taken effect. `removed` comes from [`describe_removed_peer`].
+/// Publishes and logs a membership change that has taken effect. `removed` comes from
+/// [`describe_removed_peer`].
 pub(super) fn publish_applied_change(
     request: &MembershipRequest,
-    removed: Option<Peer>,
+    removed: Option<PeerInfo>,
     last_index: LogIndex,
     consensus: &mut Consensus,
-    roster: &Roster,
+    roster: &MembershipState,
     out: &mut Outbox,
 ) {
     publish_observations(consensus, roster, out);
     if consensus.is_observed() && is_leader(consensus) {
-        let me = roster.me.member;
+        let me = roster.identity.member;
         match (request, removed) {
             (MembershipRequest::Add { id, .. } | MembershipRequest::Join { id, .. }, _) if *id != me => {
-                out.push(Effect::Event(Event::AddedPeer { peer: describe_peer(&roster.members, *id) }));
+                out.push(Effect::Event(MemberEvent::AddedPeer { peer: describe_peer(&roster.members, *id) }));
             }
             (_, Some(peer)) if peer.id != me => {
-                out.push(Effect::Event(Event::RemovedPeer { peer, last: last_index }))
+                out.push(Effect::Event(MemberEvent::RemovedPeer { peer, last: last_index }))
             }
             _ => {}
         }
@@ -123,28 +126,28 @@ fn name_of(members: &MemberList, id: MemberId) -> Option<&str> {
 
 pub(super) fn log_role(role: Role, leader: Option<MemberId>, term: Term, members: &MemberList) {
     let message = match (role, leader) {
-        (Role::Leader, _) => "this member leads",
-        (Role::Follower, Some(_)) => "following a leader",
-        (Role::Follower, None) => "no leader is known; requests wait until a majority has elected one",
-        (Role::PreCandidate, _) => "no leader is heard; asking whether a majority would elect this member",
-        (Role::Candidate, _) => "standing for election",
+        (Role::Leader, _) => "became leader",
+        (Role::Follower, Some(_)) => "became follower",
+        (Role::Follower, None) => "no leader is known; requests wait until a majority elects one",
+        (Role::PreCandidate, _) => "no contact with a leader; starting a pre-vote",
+        (Role::Candidate, _) => "starting an election",
     };
     let name = leader.and_then(|id| name_of(members, id));
     tracing::info!(leader = leader.map(tracing::field::display), name, term = term.0, "{message}");
 }
 
 fn log_applied_change(request: &MembershipRequest, members: &MemberList) {
-    use MembershipRequest::{Add, Demote, Join, Meet, Promote, Publish, Remove, Update};
+    use MembershipRequest::{Add, Demote, Join, RecordIncarnation, Promote, Publish, Remove, Update};
     let (message, id, urls) = match request {
         Add { id, peer_urls, is_learner: false, .. } => ("added a voter", id, Some(peer_urls)),
         Add { id, peer_urls, .. } | Join { id, peer_urls, .. } => ("added a learner", id, Some(peer_urls)),
-        Remove { id } => ("took a member off the list", id, None),
-        Update { id, peer_urls } => ("a member has new peer URLs", id, Some(peer_urls)),
-        Promote { id } => ("a learner became a voter", id, None),
-        Demote { id, .. } => ("a voter became a learner", id, None),
-        Publish { id, client_urls, .. } => ("a member told its client URLs", id, Some(client_urls)),
-        Meet { id, incarnation } => {
-            return tracing::debug!(member = %id, ?incarnation, "noted a member's data folder");
+        Remove { id } => ("removed a member", id, None),
+        Update { id, peer_urls } => ("updated a member's peer URLs", id, Some(peer_urls)),
+        Promote { id } => ("promoted a learner to voter", id, None),
+        Demote { id, .. } => ("demoted a voter to learner", id, None),
+        Publish { id, client_urls, .. } => ("a member published its client URLs", id, Some(client_urls)),
+        RecordIncarnation { id, incarnation } => {
+            return tracing::debug!(member = %id, ?incarnation, "recorded a member's incarnation");
         }
     };
     let name = name_of(members, *id);

@@ -6,7 +6,7 @@ use quorate_ids::{MemberId, Monotonic};
 use super::outbox::Outbox;
 use super::space::DiskSpace;
 use super::{LogLoopConfig, is_leader};
-use crate::frame::{Frame, Lane};
+use crate::frame::{Frame, Priority};
 use crate::pipeline::Effect;
 
 /// Transfers leadership to another member.
@@ -14,7 +14,8 @@ use crate::pipeline::Effect;
 /// Invariants:
 ///
 /// - An automatic transfer starts at most once per election timeout.
-/// - A member that is shutting down reports that it may stop only if it does not lead or has no possible successor.
+/// - A member that is shutting down reports that it may stop only if it does not lead or has no possible
+///   successor.
 pub(super) struct LeadershipHandover {
     me: MemberId,
     election_timeout_nanos: u64,
@@ -45,14 +46,14 @@ impl LeadershipHandover {
         match consensus.leadership() {
             (Role::Leader, _, _) => self.transfer(to, consensus, now),
             (Role::Follower, Some(leader), term) => {
-                out.send(leader, Lane::Control, &Frame::Transfer { term, to })
+                out.send(leader, Priority::Control, &Frame::Transfer { term, to })
             }
             _ => {}
         }
     }
 
-    /// Transfers leadership to the most up-to-date follower if this leader is shutting down, its disk has stalled, or its
-    /// disk is full while a majority has space.
+    /// Transfers leadership to the most up-to-date follower if this leader is shutting down, its disk has
+    /// stalled, or its disk is full while a majority has space.
     pub fn step_down_if_needed(
         &mut self,
         consensus: &mut Consensus,
@@ -81,7 +82,7 @@ impl LeadershipHandover {
         });
         match candidates.max_by_key(|(_, follower)| follower.matched) {
             Some((&to, _)) => {
-                tracing::info!(%to, stopping = self.shutting_down, full, "handing leadership on");
+                tracing::info!(%to, stopping = self.shutting_down, full, "transferring leadership");
                 self.transfer(to, consensus, now);
             }
             None => self.allow_shutdown(out),
@@ -97,7 +98,7 @@ impl LeadershipHandover {
     fn transfer(&mut self, to: MemberId, consensus: &mut Consensus, now: Monotonic) {
         self.last_attempt = Some(now);
         if let Err(error) = consensus.transfer_leadership(to) {
-            tracing::debug!(%to, %error, "leadership was not handed on");
+            tracing::debug!(%to, %error, "cannot transfer leadership");
         }
     }
 }

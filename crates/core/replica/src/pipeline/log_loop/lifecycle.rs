@@ -6,20 +6,21 @@ use quorate_models::ModelId;
 
 use super::envelope_of;
 use super::outbox::Outbox;
-use crate::joining::{AbsorbRefusal, Admits, Offer, Reply};
+use crate::joining::{MergeRejection, JoinPolicy, MembershipOffer, JoinResponse};
 use crate::membership::MembershipRequest;
-use crate::opening::FOUNDING_INDEX;
+use crate::opening::BOOTSTRAP_INDEX;
 use crate::pipeline::Effect;
 use crate::request::RequestError;
-use crate::roster::Roster;
+use crate::peering::MembershipState;
 
-/// An unused cluster's log has an empty entry per start and a few publications. A longer log is not even scanned.
+/// An unused cluster's log has an empty entry per start and a few publications. A longer log is not even
+/// scanned.
 const UNUSED_LOG_ENTRIES_MAX: u64 = 10_000;
 
 /// An accepted offer to join another cluster, and the ID of the request that made it.
 pub(super) struct AcceptedMerge {
     pub request_id: u64,
-    pub offer: Offer,
+    pub offer: MembershipOffer,
 }
 
 #[derive(Default)]
@@ -37,8 +38,8 @@ enum MergeState {
 /// Invariants:
 ///
 /// - A failure is permanent, and its first reason is the one that is reported.
-/// - A member abandons its cluster only after checking that no entry in its log holds client data. From then on it does
-///   not propose, vote or acknowledge.
+/// - A member abandons its cluster only after checking that no entry in its log holds client data. From then
+///   on it does not propose, vote or acknowledge.
 #[derive(Default)]
 pub(super) struct Lifecycle {
     failure: Option<String>,
@@ -60,24 +61,24 @@ impl Lifecycle {
         if self.has_failed() {
             return None;
         }
-        tracing::error!(%reason, "this member stops serving");
+        tracing::error!(%reason, "this member has failed and stopped serving");
         self.failure = Some(reason.clone());
         Some(RequestError::Stopped { reason })
     }
 
-    pub fn participates_in_raft(&self, roster: &Roster) -> bool {
+    pub fn participates_in_raft(&self, roster: &MembershipState) -> bool {
         !self.has_failed() && !roster.removed && !matches!(self.merge, MergeState::Abandoned)
     }
 
     /// Returns the error for new requests if this member no longer serves clients.
-    pub fn rejection(&self, roster: &Roster) -> Option<RequestError> {
+    pub fn rejection(&self, roster: &MembershipState) -> Option<RequestError> {
         if self.is_merging() {
-            return Some(RequestError::Moving);
+            return Some(RequestError::JoiningOtherCluster);
         }
         if let Some(reason) = &self.failure {
             return Some(RequestError::Stopped { reason: reason.clone() });
         }
-        roster.is_out().then(removed_error)
+        roster.is_removed().then(removed_error)
     }
 
     fn is_merging(&self) -> bool {
@@ -88,30 +89,30 @@ impl Lifecycle {
         matches!(self.merge, MergeState::Draining(_))
     }
 
-    /// Checks the conditions for a merge that do not depend on the log. `is_admitting` means that this member is in the
-    /// middle of admitting another one.
+    /// Checks the conditions for a merge that do not depend on the log. `is_admitting` means that this member
+    /// is in the middle of admitting another one.
     pub fn check_available_for_merge(
         &self,
-        roster: &Roster,
-        admits: Admits,
+        roster: &MembershipState,
+        admits: JoinPolicy,
         is_shutting_down: bool,
         is_admitting: bool,
-    ) -> Result<(), AbsorbRefusal> {
-        if self.has_failed() || roster.is_out() || is_shutting_down {
-            Err(AbsorbRefusal::NotServing)
-        } else if admits.allows(Admits::Anyone).is_err() {
-            Err(AbsorbRefusal::Closed)
+    ) -> Result<(), MergeRejection> {
+        if self.has_failed() || roster.is_removed() || is_shutting_down {
+            Err(MergeRejection::NotServing)
+        } else if admits.allows(JoinPolicy::Anyone).is_err() {
+            Err(MergeRejection::JoinNotAllowed)
         } else if self.is_merging() {
-            Err(AbsorbRefusal::Promised)
+            Err(MergeRejection::AlreadyMerging)
         } else if is_admitting {
-            Err(AbsorbRefusal::Hosts)
+            Err(MergeRejection::IsAdmitting)
         } else {
             Ok(())
         }
     }
 
     pub fn begin_merge(&mut self, merge: AcceptedMerge) {
-        tracing::info!(cluster = %merge.offer.cluster, member = %merge.offer.member, "giving up the own cluster");
+        tracing::info!(cluster = %merge.offer.cluster, member = %merge.offer.member, "accepted a merge offer; abandoning this member's own cluster");
         self.merge = MergeState::Draining(merge);
     }
 
@@ -119,15 +120,15 @@ impl Lifecycle {
     #[must_use]
     pub fn finish_draining(
         &mut self,
-        unused: Result<(), AbsorbRefusal>,
+        unused: Result<(), MergeRejection>,
         out: &mut Outbox,
     ) -> Option<AcceptedMerge> {
         let MergeState::Draining(merge) = std::mem::take(&mut self.merge) else {
             unreachable!("the caller has checked that the member is draining")
         };
         if let Err(refusal) = unused {
-            tracing::warn!(%refusal, "the own cluster is not given up");
-            out.push(Effect::JoinReply { ask: merge.request_id, reply: Reply::Refused(refusal.into()) });
+            tracing::warn!(%refusal, "cancelled the merge into another cluster");
+            out.push(Effect::JoinResponse { request_id: merge.request_id, response: JoinResponse::Rejected(refusal.into()) });
             return None;
         }
         self.merge = MergeState::Abandoned;
@@ -140,36 +141,36 @@ pub(super) fn removed_error() -> RequestError {
     RequestError::Stopped { reason: "this member was removed from the cluster".to_owned() }
 }
 
-/// Checks that the cluster has never had another member, and that its log holds only empty entries and this member's
-/// own publications.
+/// Checks that the cluster has never had another member, and that its log holds only empty entries and this
+/// member's own publications.
 pub(super) fn check_cluster_unused(
-    roster: &Roster,
+    roster: &MembershipState,
     consensus: &Consensus,
     last_index: LogIndex,
-) -> Result<(), AbsorbRefusal> {
-    let me = roster.me.member;
-    if !roster.members.is_only(me) || roster.membership.voters != [me] {
-        return Err(AbsorbRefusal::HadMembers);
+) -> Result<(), MergeRejection> {
+    let me = roster.identity.member;
+    if !roster.members.has_only_ever_had(me) || roster.membership.voters != [me] {
+        return Err(MergeRejection::HadOtherMembers);
     }
     if last_index.0 > UNUSED_LOG_ENTRIES_MAX {
-        return Err(AbsorbRefusal::HoldsCommands);
+        return Err(MergeRejection::HasUserData);
     }
     let (compacted, entries) = consensus.log();
     // A log that was compacted since the bootstrap does not show what it held.
-    if compacted != FOUNDING_INDEX || !entries.iter().all(|entry| is_bootstrap_entry(entry, me)) {
-        return Err(AbsorbRefusal::HoldsCommands);
+    if compacted != BOOTSTRAP_INDEX || !entries.iter().all(|entry| is_bootstrap_entry(entry, me)) {
+        return Err(MergeRejection::HasUserData);
     }
     Ok(())
 }
 
 fn is_bootstrap_entry(entry: &Entry, me: MemberId) -> bool {
-    use MembershipRequest::{Meet, Publish};
+    use MembershipRequest::{RecordIncarnation, Publish};
     match envelope_of(entry) {
         None => true,
         Some(Err(_)) => false,
         Some(Ok(envelope)) => {
             let request = MembershipRequest::decode(&envelope.command);
-            let is_own = matches!(request, Ok(Publish { id, .. } | Meet { id, .. }) if id == me);
+            let is_own = matches!(request, Ok(Publish { id, .. } | RecordIncarnation { id, .. }) if id == me);
             envelope.model == ModelId::MEMBER && is_own
         }
     }

@@ -1,4 +1,5 @@
-//! Maintains the membership state: committed changes, joining members, provisional peers and this member's removal.
+//! Maintains the membership state: committed changes, joining members, provisional peers and this member's
+//! removal.
 
 use std::sync::Arc;
 
@@ -7,32 +8,34 @@ use quorate_ids::{Incarnation, MemberId, Monotonic};
 
 use super::outbox::Outbox;
 use super::{LogLoopConfig, is_leader};
-use crate::frame::{Frame, Lane};
-use crate::joining::{AbsorbRefusal, Introduction, Offer};
+use crate::frame::{Frame, Priority};
+use crate::joining::{MergeRejection, MemberDescription, MembershipOffer};
 use crate::membership::{Member, MemberList, MembershipRequest};
 use crate::mutants::planted;
 use crate::pipeline::{Effect, TransferInput};
-use crate::request::MembershipRefusal;
-use crate::roster::Roster;
-use crate::roster::founders::LOST_ITS_DISK;
-use crate::roster::joins::{Care, has_caught_up};
-use crate::roster::leaving::Leaving;
+use crate::request::MembershipRejection;
+use crate::peering::MembershipState;
+use crate::peering::initial_members::LOST_DATA_DIR_MESSAGE;
+use crate::peering::joins::{JoinAction, has_caught_up};
+use crate::peering::leaving::LeavingMember;
 
 /// An action that the leader takes for a learner.
 pub(super) enum LearnerAction {
     Propose(MembershipRequest),
-    Invite { urls: Vec<String>, offer: Offer },
+    Invite { urls: Vec<String>, offer: MembershipOffer },
 }
 
-/// Owns the [`Roster`], makes every change to it, and notifies peers and other stages of those changes.
+/// Owns the [`MembershipState`], makes every change to it, and notifies peers and other stages of those
+/// changes.
 ///
 /// Invariants:
 ///
-/// - Peers are sent only a member list whose commit is durable here, so what it says about removed members survives a
-///   crash.
-/// - A removed member serves no clients, but responds to Raft until enough of the other members know of its removal.
+/// - Peers are sent only a member list whose commit is durable here, so what it says about removed members
+///   survives a crash.
+/// - A removed member serves no clients, but responds to Raft until enough of the other members know of its
+///   removal.
 pub(super) struct MembershipManager {
-    roster: Roster,
+    roster: MembershipState,
     election_timeout_nanos: u64,
     checks_bootstrap: bool,
     promotes_all_learners: bool,
@@ -47,17 +50,17 @@ impl MembershipManager {
         out: &mut Outbox,
     ) -> Self {
         let manager = Self {
-            roster: Roster::new(config.identity, members, membership),
+            roster: MembershipState::new(config.identity, members, membership),
             election_timeout_nanos: config.election_timeout_nanos,
-            checks_bootstrap: config.checks_founding,
+            checks_bootstrap: config.verify_bootstrap,
             promotes_all_learners: config.promote_learners,
         };
         let members = manager.publish(out);
-        out.push(Effect::MembersKept(members));
+        out.push(Effect::MembersDurable(members));
         manager
     }
 
-    pub fn roster(&self) -> &Roster {
+    pub fn roster(&self) -> &MembershipState {
         &self.roster
     }
 
@@ -73,9 +76,9 @@ impl MembershipManager {
     // Committed changes.
 
     /// Applies a committed request to the member list. Every member reaches the same result.
-    pub fn apply(&mut self, request: &MembershipRequest) -> Result<(), MembershipRefusal> {
-        self.roster.members.judge(request)?;
-        self.roster.joins.keep(&self.roster.members);
+    pub fn apply(&mut self, request: &MembershipRequest) -> Result<(), MembershipRejection> {
+        self.roster.members.apply(request)?;
+        self.roster.joins.retain_members(&self.roster.members);
         Ok(())
     }
 
@@ -98,32 +101,32 @@ impl MembershipManager {
 
     /// Records that the commit of `members` is durable, and sends the list to the peers in it.
     pub fn mark_durable(&mut self, members: Arc<MemberList>, out: &mut Outbox) {
-        self.roster.kept = members.clone();
-        let peers = members.iter().filter(|member| member.id != self.roster.me.member);
+        self.roster.durable_members = members.clone();
+        let peers = members.iter().filter(|member| member.id != self.roster.identity.member);
         peers.for_each(|peer| self.introduce_to(peer.id, out));
-        out.push(Effect::MembersKept(members));
+        out.push(Effect::MembersDurable(members));
     }
 
     /// Sends the durable member list, which `peer` checks before it accepts Raft messages. See
-    /// [`crate::roster::introductions`].
+    /// [`crate::peering::introductions`].
     pub fn introduce_to(&self, peer: MemberId, out: &mut Outbox) {
         if self.checks_bootstrap {
-            let frame = Frame::Members { cluster: self.roster.me.cluster, list: self.roster.kept.encode() };
-            out.send(peer, Lane::Control, &frame);
+            let frame = Frame::Members { cluster: self.roster.identity.cluster, list: self.roster.durable_members.encode() };
+            out.send(peer, Priority::Control, &frame);
         }
     }
 
     // The leader's duties.
 
     pub fn role_changed(&mut self, role: Role, now: Monotonic) {
-        self.roster.joins.leads((role == Role::Leader).then_some(now));
+        self.roster.joins.set_leader_since((role == Role::Leader).then_some(now));
         if role == Role::Leader {
-            self.roster.noted.clear();
+            self.roster.proposed_incarnations.clear();
         }
     }
 
     pub fn record_contact(&mut self, peer: MemberId, now: Monotonic) {
-        self.roster.joins.heard(peer, now);
+        self.roster.joins.heard_from(peer, now);
     }
 
     /// On the leader, decides which learners to promote, and which interrupted joins to resume or roll back.
@@ -140,20 +143,20 @@ impl MembershipManager {
             let id = learner.id;
             let is_ready =
                 status.progress.get(&id).is_some_and(|progress| has_caught_up(progress, status.last_index));
-            if is_ready && (learner.wants_vote || self.promotes_all_learners) {
+            if is_ready && (learner.auto_promote || self.promotes_all_learners) {
                 actions.push(LearnerAction::Propose(MembershipRequest::Promote { id }));
             }
             if !learner.is_joining {
                 continue;
             }
-            match self.roster.joins.look_after(learner, now) {
-                Care::Wait => {}
-                Care::Invite => {
+            match self.roster.joins.next_action(learner, now) {
+                JoinAction::Wait => {}
+                JoinAction::Invite => {
                     let offer = self.offer_to(learner, self.roster.members.clone());
                     actions.push(LearnerAction::Invite { urls: learner.peer_urls.clone(), offer });
                 }
-                Care::Undo => {
-                    tracing::warn!(member = %id, name = learner.name, "a newcomer never came; it is removed again");
+                JoinAction::Remove => {
+                    tracing::warn!(member = %id, name = learner.name, "a joining member never connected; removing it");
                     actions.push(LearnerAction::Propose(MembershipRequest::Remove { id }));
                 }
             }
@@ -161,8 +164,8 @@ impl MembershipManager {
         actions
     }
 
-    fn offer_to(&self, member: &Member, members: MemberList) -> Offer {
-        Offer { cluster: self.roster.me.cluster, member: member.id, incarnation: member.incarnation, members }
+    fn offer_to(&self, member: &Member, members: MemberList) -> MembershipOffer {
+        MembershipOffer { cluster: self.roster.identity.cluster, member: member.id, incarnation: member.incarnation, members }
     }
 
     /// On the leader, returns the incarnations to replicate for the members that have never met these peers.
@@ -170,7 +173,7 @@ impl MembershipManager {
         if !is_leader(consensus) {
             return Vec::new();
         }
-        let incarnations = self.roster.to_note();
+        let incarnations = self.roster.incarnations_to_propose();
         if !incarnations.is_empty() && consensus.status().committed_in_term {
             incarnations
         } else {
@@ -178,54 +181,57 @@ impl MembershipManager {
         }
     }
 
-    /// Records that the incarnation of `member` was proposed. Once per term is enough, since a leader never loses an entry.
+    /// Records that the incarnation of `member` was proposed. Once per term is enough, since a leader never
+    /// loses an entry.
     pub fn mark_incarnation_proposed(&mut self, member: MemberId) {
-        self.roster.noted.insert(member);
+        self.roster.proposed_incarnations.insert(member);
     }
 
     // Handshakes.
 
     pub fn record_handshake(&mut self, peer: MemberId, incarnation: Incarnation) {
-        self.roster.met.insert(peer, incarnation);
-        self.roster.emptied.remove(&peer);
+        self.roster.seen_incarnations.insert(peer, incarnation);
+        self.roster.wiped_peers.remove(&peer);
     }
 
     /// Records that `peer` was rejected because it returned with a different data directory.
     pub fn record_wiped_peer(&mut self, peer: MemberId) {
-        if self.roster.came_back_empty(peer) {
+        if self.roster.record_wiped_peer(peer) {
             tracing::error!(
-                lost = ?self.roster.emptied,
-                "a majority of the members lost their data folders, and can't be counted any more. Bring them back; or, if \
-                 they are gone for good, start the member that has the newest data with --force-new-cluster and add the \
-                 others to it anew"
+                lost = ?self.roster.wiped_peers,
+                "a majority of the members has lost its data directories and no longer counts toward a \
+                 quorum. Restore those directories or, if they are lost permanently, start the member \
+                 with the newest data with --force-new-cluster and add the others to it again"
             );
         }
     }
 
-    /// Handles a peer that rejects this member's handshake, by requesting its member list, which shows the reason.
+    /// Handles a peer that rejects this member's handshake, by requesting its member list, which shows the
+    /// reason.
     ///
-    /// The peer is also sent the local list: it may have been down while all the members that it knew were replaced.
+    /// The peer is also sent the local list: it may have been down while all the members that it knew were
+    /// replaced.
     pub fn rejected_by(&mut self, peer: MemberId, now: Monotonic, out: &mut Outbox) {
         let interval_nanos = self.election_timeout_nanos / 4;
         let asked_recently =
-            self.roster.asked_why.get(&peer).is_some_and(|at| now.since(*at) < interval_nanos);
+            self.roster.members_requested_at.get(&peer).is_some_and(|at| now.since(*at) < interval_nanos);
         let Some(member) = self.roster.members.get(peer).filter(|_| !asked_recently).cloned() else { return };
-        self.roster.asked_why.insert(peer, now);
-        let has_joined = self.roster.kept.get(self.roster.me.member).is_some();
+        self.roster.members_requested_at.insert(peer, now);
+        let has_joined = self.roster.durable_members.get(self.roster.identity.member).is_some();
         if has_joined && member.incarnation != Incarnation::ZERO && !member.is_joining {
-            let offer = self.offer_to(&member, self.roster.to_tell().members);
-            out.push(Effect::Invite { urls: member.peer_urls.clone(), offer });
+            let offer = self.offer_to(&member, self.roster.member_list_report().members);
+            out.push(Effect::SendOffer { urls: member.peer_urls.clone(), offer });
         }
-        out.push(Effect::AskMembers(vec![member]));
+        out.push(Effect::RequestMembers(vec![member]));
     }
 
     /// Fails if `peer` has proof that this member used to have a different data directory.
     pub fn check_own_incarnation(&self, peer: MemberId, reported: &MemberList) -> Result<(), String> {
-        if !self.roster.is_the_younger(peer, reported) {
+        if !self.roster.is_wiped_according_to(peer, reported) {
             return Ok(());
         }
         Err(format!(
-            "{LOST_ITS_DISK}: member {peer} knows it with another one, and has data of the cluster. If a majority of the \
+            "{LOST_DATA_DIR_MESSAGE}: member {peer} knows it with another one, and has data of the cluster. If a majority of the \
              members still has its data, remove this one, add it again and start it with an empty folder. If not, \
              bring a lost folder back, or start a member that has data with --force-new-cluster"
         ))
@@ -243,42 +249,44 @@ impl MembershipManager {
     ) {
         let is_known = self.roster.members.get(member).is_some() || self.roster.members.was_removed(member);
         let interval_nanos = self.election_timeout_nanos / 2;
-        if is_known || !self.roster.unknown_peers.knocked(member, incarnation, now, interval_nanos) {
+        if is_known || !self.roster.unknown_peers.record_attempt(member, incarnation, now, interval_nanos) {
             return;
         }
-        tracing::info!(%member, "a member that is not known here yet; asking those that are");
-        out.push(Effect::AskMembers(self.roster.others().cloned().collect()));
+        tracing::info!(%member, "an unknown member tried to connect; asking the known members about it");
+        out.push(Effect::RequestMembers(self.roster.others().cloned().collect()));
     }
 
-    /// Returns whether a member list from `peer` is relevant. A member that is leaving also listens to newer members.
+    /// Returns whether a member list from `peer` is relevant. A member that is leaving also listens to newer
+    /// members.
     pub fn accepts_list_from(&self, peer: MemberId) -> bool {
         self.roster.members.get(peer).is_some() || self.roster.leaving.is_some()
     }
 
     /// Admits the provisional peers that the list of a known member vouches for.
     pub fn admit_provisional_peers(&mut self, peer: MemberId, reported: &MemberList, out: &mut Outbox) {
-        if self.roster.members.get(peer).is_some() && self.roster.unknown_peers.told(reported) {
+        if self.roster.members.get(peer).is_some() && self.roster.unknown_peers.on_reported_list(reported) {
             self.publish_provisional_peers(out);
         }
     }
 
-    /// Trusts the member list of an unknown peer if it is newer than the local list and has removed every known peer.
+    /// Trusts the member list of an unknown peer if it is newer than the local list and has removed every
+    /// known peer.
     ///
-    /// Anybody could send such a list. It therefore counts only after this member has had no contact with a leader or with
-    /// any known peer for so long that they do seem to be gone.
+    /// Anybody could send such a list. It therefore counts only after this member has had no contact with a
+    /// leader or with any known peer for so long that they do seem to be gone.
     pub fn consider_list_of_unknown_peer(&mut self, reported: &MemberList, now: Monotonic, out: &mut Outbox) {
         let (roster, timeout_nanos) = (&self.roster, self.election_timeout_nanos);
-        let is_alive = |member: &Member| roster.joins.answers(member.id, now, 2 * timeout_nanos);
-        if !roster.unheard.is_long(now, timeout_nanos) || roster.others().any(is_alive) {
+        let is_alive = |member: &Member| roster.joins.is_responsive(member.id, now, 2 * timeout_nanos);
+        if !roster.leader_absence.is_prolonged(now, timeout_nanos) || roster.others().any(is_alive) {
             return;
         }
         let all_replaced =
             roster.others().next().is_some() && roster.others().all(|member| reported.was_removed(member.id));
         let is_successor =
-            reported.is_no_older_than(&roster.members) && reported.get(roster.me.member).is_some();
-        if all_replaced && is_successor && self.roster.unknown_peers.told(reported) {
+            reported.is_no_older_than(&roster.members) && reported.get(roster.identity.member).is_some();
+        if all_replaced && is_successor && self.roster.unknown_peers.on_reported_list(reported) {
             tracing::info!(
-                "all members that were known here have been replaced; going by what the new ones say"
+                "all previously known members have been replaced; using the member list of the new ones"
             );
             self.publish_provisional_peers(out);
         }
@@ -286,92 +294,93 @@ impl MembershipManager {
 
     /// Ends the provisional status of the peers that the local list now contains.
     pub fn prune_provisional_peers(&mut self, out: &mut Outbox) {
-        if self.roster.unknown_peers.listed(&self.roster.members) {
+        if self.roster.unknown_peers.on_local_list(&self.roster.members) {
             self.publish_provisional_peers(out);
         }
     }
 
     fn publish_provisional_peers(&self, out: &mut Outbox) {
-        let peers = self.roster.unknown_peers.guests();
-        tracing::info!(guests = ?peers.iter().map(|peer| peer.id).collect::<Vec<_>>(), "let in before the list names them");
-        out.push(Effect::Guests(peers));
+        let peers = self.roster.unknown_peers.provisional_peers();
+        tracing::info!(guests = ?peers.iter().map(|peer| peer.id).collect::<Vec<_>>(), "admitting provisional peers that are not in the local member list yet");
+        out.push(Effect::ProvisionalPeers(peers));
     }
 
     // This member's removal.
 
     /// Returns whether `members` shows a removal of this member that it has not acted on yet.
     pub fn reveals_own_removal(&self, members: &MemberList) -> bool {
-        members.was_removed(self.roster.me.member) && !self.roster.is_out()
+        members.was_removed(self.roster.identity.member) && !self.roster.is_removed()
     }
 
     /// Starts to leave the cluster. `members` is a list from which this member was removed.
     pub fn begin_leaving(&mut self, members: MemberList, out: &mut Outbox) {
-        self.roster.leaving = Some(Leaving::new(members));
+        self.roster.leaving = Some(LeavingMember::new(members));
         self.finish_leaving_if_confirmed(out);
     }
 
     /// While leaving, records whether the list of `peer` confirms the removal.
     pub fn record_removal_confirmation(&mut self, peer: MemberId, reported: &MemberList, out: &mut Outbox) {
         if let Some(leaving) = &mut self.roster.leaving {
-            leaving.told(self.roster.me.member, peer, reported);
+            leaving.reported(self.roster.identity.member, peer, reported);
             self.finish_leaving_if_confirmed(out);
         }
     }
 
     fn finish_leaving_if_confirmed(&mut self, out: &mut Outbox) {
-        let is_confirmed = self.roster.leaving.as_ref().is_some_and(Leaving::is_over);
+        let is_confirmed = self.roster.leaving.as_ref().is_some_and(LeavingMember::is_confirmed_by_majority);
         if (is_confirmed || planted!(LeaveAtOnce)) && !self.roster.removed {
             self.roster.removed = true;
             out.push(Effect::Removed);
         }
     }
 
-    /// Periodically requests the peers' member lists while this member is leaving, or while it has no leader. No leader
-    /// contacts a removed member, so the lack of one may mean that it was removed.
+    /// Periodically requests the peers' member lists while this member is leaving, or while it has no leader.
+    /// No leader contacts a removed member, so the lack of one may mean that it was removed.
     pub fn poll_for_removal(&mut self, has_leader: bool, now: Monotonic, out: &mut Outbox) {
         let mut request_lists = |peers: Vec<Member>| {
             if !peers.is_empty() {
-                out.push(Effect::AskMembers(peers));
+                out.push(Effect::RequestMembers(peers));
             }
         };
         if let Some(leaving) = &mut self.roster.leaving {
-            request_lists(leaving.ask(now, self.election_timeout_nanos / 2));
+            request_lists(leaving.members_to_ask(now, self.election_timeout_nanos / 2));
         }
         let knows_its_state = has_leader || self.roster.leaving.is_some();
-        if self.roster.unheard.asks(knows_its_state, now, self.election_timeout_nanos) {
+        if self.roster.leader_absence.should_ask_peers(knows_its_state, now, self.election_timeout_nanos) {
             request_lists(self.roster.others().cloned().collect());
         }
     }
 
     // Join requests from other clusters.
 
-    /// Describes this member to a cluster that considers merging with it. `refuses` is the reason why it can't merge.
-    pub fn describe_self(&self, refuses: Option<AbsorbRefusal>) -> Introduction {
-        let identity = self.roster.me;
+    /// Describes this member to a cluster that considers merging with it. `refuses` is the reason why it
+    /// can't merge.
+    pub fn describe_self(&self, refuses: Option<MergeRejection>) -> MemberDescription {
+        let identity = self.roster.identity;
         let me = self.roster.members.get(identity.member).cloned().unwrap_or_default();
-        Introduction {
+        MemberDescription {
             cluster: identity.cluster,
             member: identity.member,
             incarnation: identity.incarnation,
             name: me.name,
             peer_urls: me.peer_urls,
             client_urls: me.client_urls,
-            refuses,
+            merge_rejection: refuses,
         }
     }
 
-    /// Returns true if this member already has the identity in `offer`, and false if the offer is from another cluster.
-    /// Fails if the offer can't apply to this member.
-    pub fn has_offered_identity(&self, offer: &Offer) -> Result<bool, AbsorbRefusal> {
-        let me = self.roster.me;
+    /// Returns true if this member already has the identity in `offer`, and false if the offer is from
+    /// another cluster. Fails if the offer can't apply to this member.
+    pub fn has_offered_identity(&self, offer: &MembershipOffer) -> Result<bool, MergeRejection> {
+        let me = self.roster.identity;
         if offer.incarnation != me.incarnation {
-            Err(AbsorbRefusal::StartedAnew)
+            Err(MergeRejection::IncarnationChanged)
         } else if offer.cluster != me.cluster {
             Ok(false)
-        } else if offer.member == me.member && !self.roster.is_out() {
+        } else if offer.member == me.member && !self.roster.is_removed() {
             Ok(true)
         } else {
-            Err(AbsorbRefusal::NotServing)
+            Err(MergeRejection::NotServing)
         }
     }
 }

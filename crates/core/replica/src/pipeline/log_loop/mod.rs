@@ -1,15 +1,16 @@
 //! The log loop: the stage that runs Raft. It never waits for a disk and never runs `apply`.
 //!
-//! [`LogLoop`] only coordinates. This file routes its inputs and defines an iteration, `peers` handles what other
-//! members send, and `replication` takes Raft's output to the WAL and to the apply stage. Every other module owns one
-//! concern, with its state and its invariants.
+//! [`LogLoop`] only coordinates. This file routes its inputs and defines an iteration, `peers` handles what
+//! other members send, and `replication` takes Raft's output to the WAL and to the apply stage. Every other
+//! module owns one concern, with its state and its invariants.
 //!
 //! Invariants across those concerns:
 //!
 //! - A message that promises durability is sent only after the batch that makes it true is written.
 //! - Entries go to the apply stage in order, without a gap, and only after they are committed.
-//! - A membership request is validated when it commits, against the member list at that index of the log. Its commit is
-//!   made durable at once, because the other members may already do without a member that this one would still need.
+//! - A membership request is validated when it commits, against the member list at that index of the log. Its
+//!   commit is made durable at once, because the other members may already do without a member that this one
+//!   would still need.
 
 mod backlog;
 mod config;
@@ -39,7 +40,7 @@ use quorate_consensus::{
 use quorate_ids::{ClusterTime, LogIndex, Monotonic, WallTime};
 
 use self::backlog::ApplyBacklog;
-pub use self::config::{LogLoopConfig, Queues};
+pub use self::config::{LogLoopConfig, QueueLengths};
 use self::handover::LeadershipHandover;
 use self::lifecycle::Lifecycle;
 use self::membership::{LearnerAction, MembershipManager};
@@ -56,20 +57,21 @@ use self::versions::FeatureVersions;
 use self::wal_pipeline::WalPipeline;
 use self::write_queue::{Expiry, WriteQueue};
 use crate::envelope::Envelope;
-use crate::event::Event;
+use crate::event::MemberEvent;
 use crate::log_view::LogView;
 use crate::membership::{MemberList, MembershipRequest};
 use crate::mutants::planted;
-use crate::pipeline::clock::Stamper;
-use crate::pipeline::divergence::Comparison;
-use crate::pipeline::proposals::Request;
-use crate::pipeline::replay::Replay;
-use crate::pipeline::{ApplyInput, Asked, Effect, LogInput, Now, Output};
-use crate::request::{RequestError, Status};
-use crate::roster::levels::Levels;
-use crate::statistics::Statistics;
+use crate::pipeline::clock::TimestampAllocator;
+use crate::pipeline::divergence::DivergenceDetector;
+use crate::pipeline::proposals::ProposalRequest;
+use crate::pipeline::replay::ReplayTracker;
+use crate::pipeline::{ApplyInput, LeaderQuery, Effect, LogInput, CurrentTime, StageOutput};
+use crate::request::{RequestError, ReplicaStatus};
+use crate::peering::feature_versions::FeatureVersions;
+use crate::statistics::ReplicationStatistics;
 
-/// The stage that runs Raft. Inputs arrive through [`Self::step`], and [`Self::turn`] runs one iteration.
+/// The stage that runs Raft. Inputs arrive through [`Self::step`], and [`Self::run_iteration`] runs one
+/// iteration.
 pub struct LogLoop {
     config: LogLoopConfig,
     consensus: Consensus,
@@ -78,7 +80,7 @@ pub struct LogLoop {
     // The path of a request.
     writes: WriteQueue,
     reads: ReadQueue,
-    clock: Stamper,
+    clock: TimestampAllocator,
     wal: WalPipeline,
     transport: RaftTransport,
     backlog: ApplyBacklog,
@@ -88,7 +90,7 @@ pub struct LogLoop {
     versions: FeatureVersions,
     snapshots: SnapshotTracker,
     space: DiskSpace,
-    table_hashes: Comparison,
+    table_hashes: DivergenceDetector,
 
     // This member.
     ticker: Ticker,
@@ -106,26 +108,26 @@ impl LogLoop {
         consensus: Consensus,
         members: MemberList,
         membership: Membership,
-        versions: Levels,
+        versions: FeatureVersions,
         timestamps: (ClusterTime, WallTime),
-        now: Now,
+        now: CurrentTime,
     ) -> Self {
         let recovered = consensus.status();
         let timeout_nanos = config.election_timeout_nanos;
-        let replay = Replay::of(recovered.last_index, recovered.commit, timeout_nanos, now.monotonic);
+        let replay = ReplayTracker::new(recovered.last_index, recovered.commit, timeout_nanos, now.monotonic);
         let mut out = Outbox::default();
         let membership = MembershipManager::new(&config, members, membership, &mut out);
         let mut this = Self {
             writes: WriteQueue::new(&config),
             reads: ReadQueue::new(&config),
-            clock: Stamper::new(timestamps.0, timestamps.1),
+            clock: TimestampAllocator::new(timestamps.0, timestamps.1),
             wal: WalPipeline::new(recovered.last_index, timeout_nanos),
             transport: RaftTransport::new(&config),
             backlog: ApplyBacklog::new(&config, recovered.applied),
             versions: FeatureVersions::new(&config, versions),
             snapshots: SnapshotTracker::default(),
             space: DiskSpace::new(&config),
-            table_hashes: Comparison::default(),
+            table_hashes: DivergenceDetector::default(),
             ticker: Ticker::new(&config, now.monotonic),
             startup: Startup::new(&config, membership.roster(), &consensus, now.monotonic),
             handover: LeadershipHandover::new(&config),
@@ -138,7 +140,7 @@ impl LogLoop {
         };
         this.leave_if_removed();
         if this.consensus.is_observed() {
-            this.out.push(Effect::Event(Event::Consensus(Observation::Follower { leader: None })));
+            this.out.push(Effect::Event(MemberEvent::Consensus(Observation::Follower { leader: None })));
         }
         this.startup.elect_early_if_ready(this.membership.raft_membership(), &mut this.consensus);
         this
@@ -146,46 +148,46 @@ impl LogLoop {
 
     /// Returns when the next iteration is due if no input arrives.
     #[must_use]
-    pub fn next_turn(&self) -> Monotonic {
+    pub fn next_iteration_at(&self) -> Monotonic {
         let deadlines = [self.writes.next_deadline(), self.transport.next_deadline()].into_iter().flatten();
         deadlines.filter(|_| self.participates_in_raft()).fold(self.ticker.wake_at(), Monotonic::min)
     }
 
     /// Returns whether a leader that starts an iteration at `now` is so late that it has missed a heartbeat.
     #[must_use]
-    pub fn missed_heartbeat(&self, now: Now) -> bool {
+    pub fn missed_heartbeat(&self, now: CurrentTime) -> bool {
         self.status().is_leader && self.ticker.is_late(now.monotonic)
     }
 
     /// Returns the status as of the end of the last iteration.
     #[must_use]
-    pub fn status(&self) -> &Status {
+    pub fn status(&self) -> &ReplicaStatus {
         self.status.current()
     }
 
     /// Returns the replication statistics.
     #[must_use]
-    pub fn statistics(&self, now: Now) -> Statistics {
+    pub fn statistics(&self, now: CurrentTime) -> ReplicationStatistics {
         self.transport.statistics(now.monotonic)
     }
 
     /// Returns the current queue lengths.
     #[must_use]
-    pub fn queues(&self) -> Queues {
-        Queues {
+    pub fn queues(&self) -> QueueLengths {
+        QueueLengths {
             requests: self.writes.open_requests(),
             requests_to_send: self.writes.send_queue_slots(),
             reads: self.reads.count(),
             expiries: self.writes.pending_expiries(),
             applying: self.backlog.unapplied_entries(),
             applying_bytes: self.backlog.unapplied_bytes(),
-            unjudged: self.backlog.undispatched_entries(),
+            deferred_entries: self.backlog.undispatched_entries(),
             log_bytes: self.consensus.log_bytes(),
         }
     }
 
-    /// Accepts one input. This is cheap, because [`Self::turn`] does most of the work.
-    pub fn step(&mut self, input: LogInput, now: Now) {
+    /// Accepts one input. This is cheap, because [`Self::run_iteration`] does most of the work.
+    pub fn step(&mut self, input: LogInput, now: CurrentTime) {
         if !matches!(input, LogInput::Frame { .. }) {
             self.ticker.record_activity();
         }
@@ -193,16 +195,16 @@ impl LogLoop {
         match input {
             // Clients and operators.
             LogInput::Propose { seq, model, command } => {
-                self.accept_write(seq, Request::Command { model, command }, now)
+                self.accept_write(seq, ProposalRequest::Command { model, command }, now)
             }
             LogInput::ChangeMembership { seq, request } => {
-                self.accept_write(seq, Request::Membership(request), now)
+                self.accept_write(seq, ProposalRequest::Membership(request), now)
             }
             LogInput::Read { seq } => self.accept_read(PendingRead::Read { seq }),
-            LogInput::Ask { seq, question } => {
-                self.accept_read(PendingRead::LeaderQuery(Asked {
-                    asker: self.config.origin(seq),
-                    question,
+            LogInput::Query { seq, query: question } => {
+                self.accept_read(PendingRead::LeaderQuery(LeaderQuery {
+                    origin: self.config.origin(seq),
+                    query: question,
                 }));
             }
             LogInput::TransferLeadership { to } => {
@@ -210,7 +212,7 @@ impl LogLoop {
             }
             LogInput::ReadLog { seq, from, entries_max } => self.read_log(seq, from, entries_max),
             LogInput::Statistics { seq } => {
-                out.push(Effect::AnswerStatistics {
+                out.push(Effect::RespondStatistics {
                     seq,
                     statistics: self.transport.statistics(now.monotonic),
                 });
@@ -222,17 +224,17 @@ impl LogLoop {
             LogInput::Frame { from, frame } => self.receive_frame(from, frame, now),
             LogInput::Reachable { peer } => self.peer_connected(peer, now),
             LogInput::Unreachable { to } => self.peer_disconnected(to),
-            LogInput::ShutOut { by } => self.membership.rejected_by(by, now.monotonic, out),
-            LogInput::CameBackEmpty { member } => self.membership.record_wiped_peer(member),
-            LogInput::Met { member, incarnation } => self.membership.record_handshake(member, incarnation),
-            LogInput::Knocked { member, incarnation } => {
+            LogInput::RejectedByPeer { by } => self.membership.rejected_by(by, now.monotonic, out),
+            LogInput::PeerWasWiped { member } => self.membership.record_wiped_peer(member),
+            LogInput::PeerSeen { member, incarnation } => self.membership.record_handshake(member, incarnation),
+            LogInput::UnknownPeer { member, incarnation } => {
                 self.membership.unknown_peer_connected(member, incarnation, now.monotonic, out);
             }
-            LogInput::MembersTold { by, members } => self.receive_member_list(by, &members),
-            LogInput::JoinQuestion { ask, question, hosts } => {
-                self.answer_join_query(ask, question, hosts, now)
+            LogInput::MembersReported { by, members } => self.receive_member_list(by, &members),
+            LogInput::JoinRequest { request_id, request: question, is_admitting } => {
+                self.answer_join_query(request_id, question, is_admitting, now)
             }
-            LogInput::InvitationRefused { member } => self.invitation_declined(member, now),
+            LogInput::OfferRejected { member } => self.invitation_declined(member, now),
 
             // The other stages.
             LogInput::Written { number } => self.batch_written(number, now),
@@ -241,15 +243,15 @@ impl LogLoop {
                 self.writes.accept_expiry(Expiry { term, model, command })
             }
             LogInput::Hashed { index, hash } => self.share_table_hash(index, hash),
-            LogInput::FrontTight(are_full) => self.backlog.set_memtables_full(are_full),
+            LogInput::MemtablePressure(are_full) => self.backlog.set_memtables_full(are_full),
             LogInput::Checkpointed { point, membership } => self.compact_log(point, membership),
             LogInput::SnapshotFetched { from, point, generation } => {
-                self.snapshot_fetched(from, point, generation)
+                self.on_snapshot_fetched(from, point, generation)
             }
             LogInput::SnapshotFailed { from, point } => self.snapshots.fetch_failed(from, point, out),
-            LogInput::Installed { point, members, stamps, filled } => {
-                self.clock.settled(stamps.0, stamps.1);
-                self.snapshot_installed(point, members, &filled, now);
+            LogInput::Installed { point, members, timestamps: snapshot_timestamps, non_empty_tables } => {
+                self.clock.committed(snapshot_timestamps.0, snapshot_timestamps.1);
+                self.snapshot_installed(point, members, &non_empty_tables, now);
             }
             LogInput::Failed { reason } => self.fail(reason),
 
@@ -264,15 +266,16 @@ impl LogLoop {
                 self.space.set_store_space(space);
                 self.update_space(now);
             }
-            LogInput::SnapshotHasNoRoom { point, bytes, room } => {
-                self.space.record_oversized_snapshot(point, bytes, room);
+            LogInput::SnapshotNoSpace { point, bytes, free_bytes } => {
+                self.space.record_oversized_snapshot(point, bytes, free_bytes);
                 self.update_space(now);
             }
         }
     }
 
-    /// Runs one iteration: does the work that the inputs since the last iteration require, and returns the outputs.
-    pub fn turn(&mut self, now: Now) -> Vec<Output> {
+    /// Runs one iteration: does the work that the inputs since the last iteration require, and returns the
+    /// outputs.
+    pub fn run_iteration(&mut self, now: CurrentTime) -> Vec<StageOutput> {
         if self.participates_in_raft() {
             self.tick(now);
             self.handover.step_down_if_needed(
@@ -306,7 +309,7 @@ impl LogLoop {
     }
 
     /// Passes the ticks that are due to Raft and, if there were any, runs the periodic tasks.
-    fn tick(&mut self, now: Now) {
+    fn tick(&mut self, now: CurrentTime) {
         let ticks = self.ticker.take_due_ticks(now.monotonic);
         if ticks == 0 {
             return;
@@ -329,29 +332,29 @@ impl LogLoop {
         self.update_space(now);
     }
 
-    fn maintain_membership(&mut self, now: Now) {
+    fn maintain_membership(&mut self, now: CurrentTime) {
         for action in self.membership.review_learners(&self.consensus, now.monotonic) {
             match action {
                 LearnerAction::Propose(request) => {
                     self.proposer().propose_internal(request, now);
                 }
-                LearnerAction::Invite { urls, offer } => self.out.push(Effect::Invite { urls, offer }),
+                LearnerAction::Invite { urls, offer } => self.out.push(Effect::SendOffer { urls, offer }),
             }
         }
         for (id, incarnation) in self.membership.unreplicated_incarnations(&self.consensus) {
-            if self.proposer().propose_internal(MembershipRequest::Meet { id, incarnation }, now) {
+            if self.proposer().propose_internal(MembershipRequest::RecordIncarnation { id, incarnation }, now) {
                 self.membership.mark_incarnation_proposed(id);
             }
         }
         self.membership.poll_for_removal(self.has_leader(), now.monotonic, &mut self.out);
     }
 
-    fn update_space(&mut self, now: Now) {
+    fn update_space(&mut self, now: CurrentTime) {
         let voters = &self.membership.raft_membership().voters;
         self.space.update(&self.consensus, voters, &self.backlog, now.monotonic, &mut self.out);
     }
 
-    fn accept_write(&mut self, seq: u64, request: Request, now: Now) {
+    fn accept_write(&mut self, seq: u64, request: ProposalRequest, now: CurrentTime) {
         let rejection = self.lifecycle.rejection(self.membership.roster());
         let rejection = rejection
             .or_else(|| self.space.rejects(&request, &self.backlog).then_some(RequestError::NoSpace));
@@ -366,7 +369,7 @@ impl LogLoop {
             }
             PendingRead::LeaderQuery(query) if planted!(ConfirmLeaseAlone) && self.is_leader() => {
                 let term = self.consensus.leadership().2;
-                self.out.push(ApplyInput::Questions { asked: vec![query], index, term });
+                self.out.push(ApplyInput::Queries { queries: vec![query], index, term });
             }
             _ => match self.lifecycle.rejection(self.membership.roster()) {
                 None => self.reads.accept(read, &mut self.out),
@@ -382,10 +385,10 @@ impl LogLoop {
             committed: self.backlog.committed(),
             entries: events::view_entries(&self.consensus, from, entries_max),
         };
-        self.out.push(Effect::AnswerLog { seq, view });
+        self.out.push(Effect::RespondLog { seq, view });
     }
 
-    fn dispatch_writes(&mut self, now: Now) {
+    fn dispatch_writes(&mut self, now: CurrentTime) {
         let (writes, mut proposer) = self.split_for_proposing();
         writes.dispatch(&mut proposer, now);
     }
@@ -435,14 +438,14 @@ impl LogLoop {
         self.reads.reject_all(error, &mut self.out);
     }
 
-    fn publish_status(&mut self, now: Now) {
+    fn publish_status(&mut self, now: CurrentTime) {
         let (role, leader, term) = self.consensus.leadership();
-        let roster = self.membership.roster();
+        let peering = self.membership.roster();
         let applied = self.backlog.applied();
-        let status = Status {
-            leader: leader.filter(|_| !self.lifecycle.has_failed() && !roster.is_out()),
+        let status = ReplicaStatus {
+            leader: leader.filter(|_| !self.lifecycle.has_failed() && !peering.is_removed()),
             is_leader: role == Role::Leader,
-            is_learner: roster.membership.is_learner(self.config.identity.member),
+            is_learner: peering.membership.is_learner(self.config.identity.member),
             term,
             committed: self.backlog.committed(),
             applied,
@@ -475,7 +478,7 @@ impl LogLoop {
 
     /// Simulates a restart with a binary that supports `kinds`.
     #[cfg(test)]
-    pub(crate) fn runs(&mut self, kinds: crate::kinds::Kinds) {
+    pub(crate) fn set_command_kinds(&mut self, kinds: crate::command_kinds::CommandKinds) {
         self.versions.set_supported(kinds);
     }
 }
@@ -500,7 +503,7 @@ pub fn envelope_of(entry: &Entry) -> Option<Result<Envelope, String>> {
 }
 
 /// Returns the change to the Raft configuration that `request` implies, if any.
-fn change_of(request: &MembershipRequest) -> Option<MembershipChange> {
+fn membership_change_of(request: &MembershipRequest) -> Option<MembershipChange> {
     match request {
         MembershipRequest::Add { id, is_learner: true, .. } | MembershipRequest::Join { id, .. } => {
             Some(MembershipChange::AddLearner(*id))
@@ -511,6 +514,6 @@ fn change_of(request: &MembershipRequest) -> Option<MembershipChange> {
         MembershipRequest::Demote { id, .. } => Some(MembershipChange::Demote(*id)),
         MembershipRequest::Update { .. }
         | MembershipRequest::Publish { .. }
-        | MembershipRequest::Meet { .. } => None,
+        | MembershipRequest::RecordIncarnation { .. } => None,
     }
 }

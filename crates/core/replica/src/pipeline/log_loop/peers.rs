@@ -8,17 +8,17 @@ use super::LogLoop;
 use super::lifecycle::{AcceptedMerge, check_cluster_unused};
 use super::read_queue::PendingRead;
 use super::write_queue::ForwardedBatch;
-use crate::frame::{Frame, Lane, SnapshotPoint};
-use crate::joining::{AbsorbRefusal, Question, Reply};
+use crate::frame::{Frame, Priority, SnapshotId};
+use crate::joining::{MergeRejection, JoinRequest, JoinResponse};
 use crate::membership::{MemberList, MembershipRequest};
 use crate::mutants::planted;
 use crate::pipeline::divergence::Divergence;
-use crate::pipeline::{Asked, Effect, Now, TransferInput};
+use crate::pipeline::{LeaderQuery, Effect, CurrentTime, TransferInput};
 use crate::request::RequestError;
-use crate::roster::amnesia::Amnesia;
+use crate::peering::lost_log::LostLogError;
 
 impl LogLoop {
-    pub(super) fn receive_frame(&mut self, from: MemberId, bytes: Bytes, now: Now) {
+    pub(super) fn receive_frame(&mut self, from: MemberId, bytes: Bytes, now: CurrentTime) {
         if !self.participates_in_raft() {
             return;
         }
@@ -26,36 +26,36 @@ impl LogLoop {
         let frame_bytes = bytes.len();
         let frame = match Frame::decode(bytes) {
             Ok(frame) => frame,
-            Err(error) => return tracing::warn!(peer = %from, %error, "a frame of a peer was dropped"),
+            Err(error) => return tracing::warn!(peer = %from, %error, "dropped an invalid frame from a peer"),
         };
-        if !matches!(frame, Frame::Level(_)) {
+        if !matches!(frame, Frame::FeatureVersion(_)) {
             self.versions.record_other_frame(from);
         }
-        if !matches!(frame, Frame::Raft(_) | Frame::Level(_)) {
+        if !matches!(frame, Frame::Raft(_) | Frame::FeatureVersion(_)) {
             self.ticker.record_activity();
         }
         self.route_frame(from, frame, frame_bytes, now);
     }
 
-    fn route_frame(&mut self, from: MemberId, frame: Frame, frame_bytes: usize, now: Now) {
+    fn route_frame(&mut self, from: MemberId, frame: Frame, frame_bytes: usize, now: CurrentTime) {
         match frame {
             Frame::Raft(bytes) => self.receive_raft_message(from, &bytes, now),
             Frame::Forward { term, requests } => {
                 self.writes.accept_forwarded(ForwardedBatch { from, term, requests }, frame_bytes);
             }
-            Frame::ForwardRefused { start, term, seqs, reason } if start == self.config.start => {
+            Frame::ForwardRejected { start, term, seqs, reason } if start == self.config.start => {
                 self.writes.forwarding_rejected(term, &seqs, reason, &mut self.out);
             }
             Frame::SnapshotStatus { point, installed } => {
                 self.out.push(TransferInput::Close { to: from, point, installed });
                 self.consensus.report_snapshot(from, installed);
             }
-            Frame::Space(space) => {
+            Frame::DiskSpace(space) => {
                 self.space.record_peer_report(from, space, now.monotonic);
                 self.update_space(now);
                 self.space.exempt_if_possible(from, space, &self.consensus, &mut self.out);
             }
-            Frame::Spared { term } if term == self.consensus.leadership().2 => {
+            Frame::NotNeededForQuorum { term } if term == self.consensus.leadership().2 => {
                 self.space.record_exemption(now.monotonic);
             }
             Frame::Hashes { index, hash } => {
@@ -65,22 +65,22 @@ impl LogLoop {
             Frame::Transfer { term, to } if term == self.consensus.leadership().2 => {
                 self.handover.request(to, &mut self.consensus, now.monotonic, &mut self.out);
             }
-            Frame::Level(version) => self.versions.record_announcement(from, version, &mut self.out),
-            Frame::Questions { asked } => {
-                for (start, seq, question) in asked {
-                    let asker = RequestOrigin { member: from, start, seq };
-                    self.accept_read(PendingRead::LeaderQuery(Asked { asker, question }));
+            Frame::FeatureVersion(version) => self.versions.record_announcement(from, version, &mut self.out),
+            Frame::Queries { queries } => {
+                for (start, seq, query) in queries {
+                    let origin = RequestOrigin { member: from, start, seq };
+                    self.accept_read(PendingRead::LeaderQuery(LeaderQuery { origin, query }));
                 }
             }
-            Frame::Answers { start, answers } if start == self.config.start => {
-                for (seq, answer) in answers {
-                    self.out.push(Effect::AnswerQuestion { seq, outcome: Ok(answer) });
+            Frame::QueryResults { start, results } if start == self.config.start => {
+                for (seq, result) in results {
+                    self.out.push(Effect::RespondQuery { seq, outcome: Ok(result) });
                 }
             }
             // These frames were meant for another run of this member or for another term.
-            Frame::Answers { .. }
-            | Frame::ForwardRefused { .. }
-            | Frame::Spared { .. }
+            Frame::QueryResults { .. }
+            | Frame::ForwardRejected { .. }
+            | Frame::NotNeededForQuorum { .. }
             | Frame::Transfer { .. } => {}
             Frame::SnapshotOpen { .. } | Frame::ChunkRequest { .. } => {
                 self.snapshots.record_follower_progress(from, now.monotonic);
@@ -93,26 +93,26 @@ impl LogLoop {
             | Frame::Record { .. } => self.out.push(TransferInput::Frame { from, frame }),
             Frame::Members { list, .. } => self.receive_introduction(from, &list, now),
             Frame::Hello(_)
-            | Frame::Refused { .. }
+            | Frame::Rejected { .. }
             | Frame::Pass(_)
-            | Frame::JoinQuestion(_)
-            | Frame::JoinAnswer(_) => {
-                tracing::warn!(peer = %from, "a frame that has no place here was dropped");
+            | Frame::JoinRequest(_)
+            | Frame::JoinResponse(_) => {
+                tracing::warn!(peer = %from, "dropped an unexpected frame from a peer");
             }
         }
     }
 
-    fn receive_raft_message(&mut self, from: MemberId, bytes: &Bytes, now: Now) {
+    fn receive_raft_message(&mut self, from: MemberId, bytes: &Bytes, now: CurrentTime) {
         if !self.startup.admit_message(from, bytes, now.monotonic) {
             return;
         }
         let message = match Message::decode_shared(bytes) {
             Ok(message) if message.from() == from => message,
             Ok(message) => {
-                tracing::warn!(peer = %from, claimed = %message.from(), "a message under another member's id was dropped");
+                tracing::warn!(peer = %from, claimed = %message.from(), "dropped a Raft message whose sender does not match its connection");
                 return;
             }
-            Err(error) => return tracing::warn!(peer = %from, %error, "a consensus message was dropped"),
+            Err(error) => return tracing::warn!(peer = %from, %error, "dropped an invalid Raft message"),
         };
         self.transport.record_received(&message, bytes.len(), now.monotonic);
         if message.kind() == MessageKind::Heartbeat && self.consensus.leadership().1 == Some(from) {
@@ -126,7 +126,8 @@ impl LogLoop {
             self.ticker.record_activity();
         }
         if message.entries_bytes() > 0 && self.backlog.is_lagging() {
-            // Backpressure: the leader sends the entries again, and the apply stage catches up in the meantime.
+            // Backpressure: the leader sends the entries again, and the apply stage catches up in the
+            // meantime.
             return;
         }
         if self.space.drops_entries_of(&message, now.monotonic) {
@@ -134,7 +135,7 @@ impl LogLoop {
         }
         match message.snapshot_point() {
             Some(point) => {
-                self.snapshot_offered(SnapshotPoint { index: point.index, term: point.term }, message)
+                self.on_snapshot_offered(SnapshotId { index: point.index, term: point.term }, message)
             }
             None if message.kind() == MessageKind::HeartbeatResponse && self.consensus.has_pending_reads() => {
                 self.step_consensus(message);
@@ -144,22 +145,23 @@ impl LogLoop {
         }
     }
 
-    /// Passes `message` to Raft. Stops the member if the message proves that its log has lost acknowledged entries.
+    /// Passes `message` to Raft. Stops the member if the message proves that its log has lost acknowledged
+    /// entries.
     pub(super) fn step_consensus(&mut self, message: Message) {
         match self.consensus.step(message) {
             Ok(()) => {}
-            Err(StepError::CommitBeyondLog { commit, last }) if !planted!(OverlookAmnesia) => {
-                let lost_log = Amnesia { acknowledged: commit, end: last };
-                self.out.push(Effect::Amnesia(lost_log));
+            Err(StepError::CommitBeyondLog { commit, last }) if !planted!(IgnoreLostLog) => {
+                let lost_log = LostLogError { acknowledged: commit, end: last };
+                self.out.push(Effect::LostLog(lost_log));
                 self.fail(lost_log.to_string());
             }
-            Err(error) => tracing::debug!(%error, "a consensus message was refused"),
+            Err(error) => tracing::debug!(%error, "rejected a Raft message"),
         }
     }
 
     // Connections.
 
-    pub(super) fn peer_connected(&mut self, peer: MemberId, now: Now) {
+    pub(super) fn peer_connected(&mut self, peer: MemberId, now: CurrentTime) {
         self.versions.announce_to(peer, &mut self.out);
         self.membership.introduce_to(peer, &mut self.out);
         self.consensus.ping();
@@ -181,7 +183,7 @@ impl LogLoop {
     }
 
     /// Starts to take part in Raft if the wait for the initial members is over.
-    pub(super) fn finish_bootstrap_wait(&mut self, now: Now) {
+    pub(super) fn finish_bootstrap_wait(&mut self, now: CurrentTime) {
         if self.lifecycle.has_failed() {
             return;
         }
@@ -195,12 +197,12 @@ impl LogLoop {
     // Member lists.
 
     /// Handles the member list that a peer sends ahead of its Raft messages.
-    fn receive_introduction(&mut self, from: MemberId, list: &[u8], now: Now) {
+    fn receive_introduction(&mut self, from: MemberId, list: &[u8], now: CurrentTime) {
         let remote = match MemberList::decode(list) {
             Ok(remote) => remote,
-            Err(error) => return tracing::warn!(peer = %from, %error, "a member list of a peer was dropped"),
+            Err(error) => return tracing::warn!(peer = %from, %error, "dropped an invalid member list from a peer"),
         };
-        for message in self.startup.compare_member_lists(from, &self.membership.roster().kept, &remote) {
+        for message in self.startup.compare_member_lists(from, &self.membership.roster().durable_members, &remote) {
             self.receive_raft_message(from, &message, now);
         }
     }
@@ -215,7 +217,7 @@ impl LogLoop {
         }
         self.membership.admit_provisional_peers(by, members, &mut self.out);
         if self.membership.reveals_own_removal(members) {
-            tracing::info!(%by, "another member says that this one was removed from the cluster");
+            tracing::info!(%by, "a peer reports that this member was removed from the cluster");
             self.leave(members.clone());
         }
         self.membership.record_removal_confirmation(by, members, &mut self.out);
@@ -224,54 +226,55 @@ impl LogLoop {
     // Joining and merging.
 
     /// Removes a joining member that has declined its invitation.
-    pub(super) fn invitation_declined(&mut self, id: MemberId, now: Now) {
+    pub(super) fn invitation_declined(&mut self, id: MemberId, now: CurrentTime) {
         if self.is_leader() && self.membership.members().get(id).is_some_and(|member| member.is_joining) {
-            tracing::warn!(member = %id, "a newcomer refuses to join; it is removed again");
+            tracing::warn!(member = %id, "a joining member rejected its membership; removing it");
             self.proposer().propose_internal(MembershipRequest::Remove { id }, now);
         }
     }
 
-    /// Responds to a join query. `is_admitting` means that this member is in the middle of admitting another one.
+    /// Responds to a join query. `is_admitting` means that this member is in the middle of admitting another
+    /// one.
     pub(super) fn answer_join_query(
         &mut self,
         request_id: u64,
-        query: Question,
+        query: JoinRequest,
         is_admitting: bool,
-        now: Now,
+        now: CurrentTime,
     ) {
         let reply = match query {
-            Question::Who => {
-                Reply::Me(self.membership.describe_self(self.check_may_merge(is_admitting).err()))
+            JoinRequest::Identify => {
+                JoinResponse::Identity(self.membership.describe_self(self.check_may_merge(is_admitting).err()))
             }
-            Question::Absorb(offer) => match self.membership.has_offered_identity(&offer) {
+            JoinRequest::Merge(offer) => match self.membership.has_offered_identity(&offer) {
                 Ok(true) => {
                     self.membership.consider_list_of_unknown_peer(
                         &offer.members,
                         now.monotonic,
                         &mut self.out,
                     );
-                    Reply::Absorbed
+                    JoinResponse::Merged
                 }
                 Ok(false) => match self.check_may_merge(is_admitting) {
                     // The response follows when the member has drained.
                     Ok(()) => return self.lifecycle.begin_merge(AcceptedMerge { request_id, offer }),
-                    Err(refusal) => Reply::Refused(refusal.into()),
+                    Err(refusal) => JoinResponse::Rejected(refusal.into()),
                 },
-                Err(refusal) => Reply::Refused(refusal.into()),
+                Err(refusal) => JoinResponse::Rejected(refusal.into()),
             },
-            Question::Members => Reply::Members(self.membership.roster().to_tell()),
-            Question::Admit(_) | Question::IsItYou { .. } | Question::HowAreYou { .. } => {
-                Reply::Later { reason: "this question is not for the log loop".to_owned() }
+            JoinRequest::Members => JoinResponse::Members(self.membership.roster().member_list_report()),
+            JoinRequest::Admit(_) | JoinRequest::VerifyToken { .. } | JoinRequest::Status { .. } => {
+                JoinResponse::RetryLater { reason: "the log loop does not handle this request".to_owned() }
             }
         };
-        self.out.push(Effect::JoinReply { ask: request_id, reply });
+        self.out.push(Effect::JoinResponse { request_id, response: reply });
     }
 
-    fn check_may_merge(&self, is_admitting: bool) -> Result<(), AbsorbRefusal> {
+    fn check_may_merge(&self, is_admitting: bool) -> Result<(), MergeRejection> {
         let (roster, is_shutting_down) = (self.membership.roster(), self.handover.is_shutting_down());
         self.lifecycle.check_available_for_merge(
             roster,
-            self.config.admits,
+            self.config.join_policy,
             is_shutting_down,
             is_admitting,
         )?;
@@ -295,8 +298,8 @@ impl LogLoop {
         if let Some(AcceptedMerge { request_id, offer }) =
             self.lifecycle.finish_draining(unused, &mut self.out)
         {
-            self.reject_all_requests(&RequestError::Moving);
-            self.out.push(Effect::GiveUp { ask: request_id, offer });
+            self.reject_all_requests(&RequestError::JoiningOtherCluster);
+            self.out.push(Effect::Merge { request_id, offer });
         }
     }
 
@@ -306,20 +309,20 @@ impl LogLoop {
     pub(super) fn share_table_hash(&mut self, index: LogIndex, hash: u64) {
         let frame = Frame::Hashes { index, hash };
         for peer in self.membership.roster().others() {
-            self.out.send(peer.id, Lane::Control, &frame);
+            self.out.send(peer.id, Priority::Control, &frame);
         }
         self.compare_table_hash(self.config.identity.member, index, hash);
     }
 
     fn compare_table_hash(&mut self, member: MemberId, index: LogIndex, hash: u64) {
-        let (me, voters) = (self.config.identity.member, &self.membership.raft_membership().voters);
-        match self.table_hashes.tell(index, member, hash, me, voters) {
-            Some(Divergence::Mine { index }) => self.fail(format!(
-                "this member's data differs from what a majority has at log index {index}: remove it from the cluster, \
-                 start it with --give-up-data and add it again"
+        let (local_id, voters) = (self.config.identity.member, &self.membership.raft_membership().voters);
+        match self.table_hashes.record(index, member, hash, local_id, voters) {
+            Some(Divergence::Local { index }) => self.fail(format!(
+                "this member's data has diverged from the majority at log index {index}; remove it from \
+                 the cluster, start it with --give-up-data and add it again"
             )),
-            Some(Divergence::Theirs { index, member }) => {
-                tracing::error!(%member, %index, "a member's data differs from this one's");
+            Some(Divergence::Peer { index, member }) => {
+                tracing::error!(%member, %index, "a peer's data differs from this member's");
             }
             None => {}
         }

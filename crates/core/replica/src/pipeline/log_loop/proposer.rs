@@ -10,35 +10,35 @@ use super::snapshots::SnapshotTracker;
 use super::space::DiskSpace;
 use super::transport::RaftTransport;
 use super::versions::FeatureVersions;
-use super::{LogLoopConfig, change_of, envelope_of, events};
+use super::{LogLoopConfig, membership_change_of, envelope_of, events};
 use crate::envelope::Envelope;
-use crate::frame::ForwardRefusal;
-use crate::joining::Admits;
+use crate::frame::ForwardRejection;
+use crate::joining::JoinPolicy;
 use crate::membership::MembershipRequest;
 use crate::mutants::planted;
-use crate::pipeline::Now;
-use crate::pipeline::clock::Stamper;
-use crate::pipeline::proposals::Request;
-use crate::request::MembershipRefusal;
-use crate::roster::Roster;
-use crate::roster::joins::{has_caught_up, step_towards};
-use crate::roster::quorums::{self, Voter};
+use crate::pipeline::CurrentTime;
+use crate::pipeline::clock::TimestampAllocator;
+use crate::pipeline::proposals::ProposalRequest;
+use crate::request::MembershipRejection;
+use crate::peering::MembershipState;
+use crate::peering::joins::{has_caught_up, next_change_for};
+use crate::peering::quorums::{self, VoterState};
 
 /// A member that has been silent for this many election timeouts is presumed dead.
-const SILENT_TIMEOUTS: u64 = 2;
+const DEAD_AFTER_ELECTION_TIMEOUTS: u64 = 2;
 
 /// Borrows the parts of the log loop that a proposal reads or changes.
 ///
-/// Invariants: every entry that a leader proposes goes through [`Self::propose`], and a rejected request leaves the log
-/// unchanged.
+/// Invariants: every entry that a leader proposes goes through [`Self::propose`], and a rejected request
+/// leaves the log unchanged.
 pub(super) struct Proposer<'a> {
     pub config: &'a LogLoopConfig,
-    pub roster: &'a Roster,
+    pub roster: &'a MembershipState,
     pub backlog: &'a ApplyBacklog,
     pub snapshots: &'a SnapshotTracker,
     pub space: &'a DiskSpace,
     pub consensus: &'a mut Consensus,
-    pub clock: &'a mut Stamper,
+    pub clock: &'a mut TimestampAllocator,
     pub versions: &'a mut FeatureVersions,
     pub transport: &'a mut RaftTransport,
     pub out: &'a mut Outbox,
@@ -46,41 +46,41 @@ pub(super) struct Proposer<'a> {
 
 impl Proposer<'_> {
     /// Appends `request` to the log and returns the term of its entry.
-    pub fn propose(&mut self, origin: RequestOrigin, request: Request, now: Now) -> Result<Term, ForwardRefusal> {
+    pub fn propose(&mut self, origin: RequestOrigin, request: ProposalRequest, now: CurrentTime) -> Result<Term, ForwardRejection> {
         if self.space.rejects(&request, self.backlog) {
-            return Err(ForwardRefusal::NoSpace);
+            return Err(ForwardRejection::NoSpace);
         }
         // A snapshot's timestamps, members and feature version are known only after it is installed.
         if self.backlog.is_lagging() || self.snapshots.is_installing() {
-            return Err(ForwardRefusal::Overloaded);
+            return Err(ForwardRejection::Overloaded);
         }
         let (model, command, membership_request) = match request {
-            Request::Command { model, command } => (model, command, None),
-            Request::Membership(request) => {
+            ProposalRequest::Command { model, command } => (model, command, None),
+            ProposalRequest::Membership(request) => {
                 let request =
-                    self.resolve_change(request, now.monotonic).map_err(ForwardRefusal::Membership)?;
-                self.validate_change(&request, now.monotonic).map_err(ForwardRefusal::Membership)?;
+                    self.resolve_change(request, now.monotonic).map_err(ForwardRejection::Membership)?;
+                self.validate_change(&request, now.monotonic).map_err(ForwardRejection::Membership)?;
                 (ModelId::MEMBER, request.encode(), Some(request))
             }
         };
         self.versions.check_proposal(model, &command, self.roster)?;
         // A proposal can precede the `Ready` that reports the role change.
         self.resume_clock(self.consensus.leadership().2, now);
-        let (cluster_time, mut wall_time) = self.clock.stamp(now);
+        let (cluster_time, mut wall_time) = self.clock.allocate(now);
         if planted!(FollowWallClock) {
             wall_time = now.wall;
         }
         let data = Envelope { model, origin, cluster_time, wall_time, command }.encode();
-        let proposed = match membership_request.as_ref().and_then(change_of) {
+        let proposed = match membership_request.as_ref().and_then(membership_change_of) {
             None => self.consensus.propose(data),
             Some(change) => self.consensus.propose_membership(change, data),
         };
         let (_, term) = proposed.map_err(|error| match error {
-            ProposeError::NotLeader { .. } | ProposeError::Transferring { .. } => ForwardRefusal::NotLeader,
+            ProposeError::NotLeader { .. } | ProposeError::Transferring { .. } => ForwardRejection::NotLeader,
             ProposeError::MembershipPending { .. } => {
-                ForwardRefusal::Membership(MembershipRefusal::InProgress)
+                ForwardRejection::Membership(MembershipRejection::InProgress)
             }
-            _ => ForwardRefusal::Overloaded,
+            _ => ForwardRejection::Overloaded,
         })?;
         if let Some(request) = membership_request {
             events::publish_proposed_change(&request, self.consensus, self.roster, self.out);
@@ -88,18 +88,19 @@ impl Proposer<'_> {
         Ok(term)
     }
 
-    /// Proposes a membership change that no client waits for. Returns false if it was rejected; a later tick retries it.
-    pub fn propose_internal(&mut self, request: MembershipRequest, now: Now) -> bool {
-        let proposed = self.propose(self.config.origin(0), Request::Membership(request), now);
+    /// Proposes a membership change that no client waits for. Returns false if it was rejected; a later tick
+    /// retries it.
+    pub fn propose_internal(&mut self, request: MembershipRequest, now: CurrentTime) -> bool {
+        let proposed = self.propose(self.config.origin(0), ProposalRequest::Membership(request), now);
         if let Err(refusal) = &proposed {
-            tracing::debug!(?refusal, "a change of the members waits");
+            tracing::debug!(?refusal, "an automatic membership change was postponed");
         }
         proposed.is_ok()
     }
 
-    /// Starts the clock of `term` from the last timestamps in the log, so that timestamps never decrease along the log.
-    /// Only the first call in a term has an effect.
-    pub fn resume_clock(&mut self, term: Term, now: Now) {
+    /// Starts the clock of `term` from the last timestamps in the log, so that timestamps never decrease
+    /// along the log. Only the first call in a term has an effect.
+    pub fn resume_clock(&mut self, term: Term, now: CurrentTime) {
         if self.snapshots.is_installing() {
             // The snapshot may hold the greatest timestamps.
             return;
@@ -117,17 +118,17 @@ impl Proposer<'_> {
         &self,
         request: MembershipRequest,
         now: Monotonic,
-    ) -> Result<MembershipRequest, MembershipRefusal> {
+    ) -> Result<MembershipRequest, MembershipRejection> {
         let me = self.config.identity.member;
-        let timeout_nanos = SILENT_TIMEOUTS * self.config.election_timeout_nanos;
-        let is_alive = |id| id == me || self.roster.joins.answers(id, now, timeout_nanos);
+        let timeout_nanos = DEAD_AFTER_ELECTION_TIMEOUTS * self.config.election_timeout_nanos;
+        let is_alive = |id| id == me || self.roster.joins.is_responsive(id, now, timeout_nanos);
         let could_vote = |id| is_alive(id) && !self.versions.is_older_than_log(id);
         match &request {
-            MembershipRequest::Join { .. } => self.config.admits.allows(Admits::Named)?,
-            MembershipRequest::Demote { id, .. } if *id == me => return Err(MembershipRefusal::Leads),
+            MembershipRequest::Join { .. } => self.config.join_policy.allows(JoinPolicy::Named)?,
+            MembershipRequest::Demote { id, .. } if *id == me => return Err(MembershipRejection::IsLeader),
             MembershipRequest::Demote { id, silent_nanos } if *silent_nanos > 0 => {
-                if self.roster.joins.answers(*id, now, *silent_nanos) {
-                    return Err(MembershipRefusal::StillAnswers);
+                if self.roster.joins.is_responsive(*id, now, *silent_nanos) {
+                    return Err(MembershipRejection::StillResponding);
                 }
                 let status = self.consensus.status();
                 let is_replacement = |learner: &MemberId| {
@@ -136,39 +137,39 @@ impl Proposer<'_> {
                         && progress.is_some_and(|progress| has_caught_up(progress, status.last_index))
                 };
                 if !self.roster.membership.learners.iter().any(is_replacement) {
-                    return Err(MembershipRefusal::LearnerNotReady);
+                    return Err(MembershipRejection::LearnerNotReady);
                 }
             }
             // Promoting a member that is down, or about to stop, would only make a quorum harder to reach.
             MembershipRequest::Promote { id }
                 if self.roster.membership.is_learner(*id) && !could_vote(*id) =>
             {
-                return Err(MembershipRefusal::LearnerNotReady);
+                return Err(MembershipRejection::LearnerNotReady);
             }
             _ => {}
         }
-        step_towards(request, &self.roster.members, is_alive)
+        next_change_for(request, &self.roster.members, is_alive)
     }
 
     /// Runs the checks of a membership change that need the leader's view of the cluster.
-    fn validate_change(&self, request: &MembershipRequest, now: Monotonic) -> Result<(), MembershipRefusal> {
-        self.roster.members.check(request)?;
+    fn validate_change(&self, request: &MembershipRequest, now: Monotonic) -> Result<(), MembershipRejection> {
+        self.roster.members.validate(request)?;
         let membership = &self.roster.membership;
         let is_strict = self.config.strict_membership;
         match request {
             MembershipRequest::Add { is_learner, .. } => {
                 if *is_learner && membership.learners.len() >= self.config.learners_max {
-                    return Err(MembershipRefusal::TooManyLearners);
+                    return Err(MembershipRejection::TooManyLearners);
                 }
-                if is_strict { quorums::may_add(&self.voters(now), *is_learner) } else { Ok(()) }
+                if is_strict { quorums::check_add(&self.voters(now), *is_learner) } else { Ok(()) }
             }
             MembershipRequest::Remove { id } | MembershipRequest::Demote { id, .. }
                 if membership.is_voter(*id) =>
             {
                 if membership.voters.len() == 1 {
-                    return Err(MembershipRefusal::LastVoter);
+                    return Err(MembershipRejection::LastVoter);
                 }
-                if is_strict { quorums::may_take_vote(&self.voters(now), *id) } else { Ok(()) }
+                if is_strict { quorums::check_remove_voter(&self.voters(now), *id) } else { Ok(()) }
             }
             MembershipRequest::Promote { id } => {
                 let status = self.consensus.status();
@@ -176,22 +177,22 @@ impl Proposer<'_> {
                 let is_ready =
                     matched as f64 >= status.last_index.0 as f64 * 0.9 || planted!(PromoteTooEarly);
                 if !is_ready {
-                    return Err(MembershipRefusal::LearnerNotReady);
+                    return Err(MembershipRejection::LearnerNotReady);
                 }
-                if is_strict { quorums::may_give_vote(&self.voters(now)) } else { Ok(()) }
+                if is_strict { quorums::check_promote(&self.voters(now)) } else { Ok(()) }
             }
             _ => Ok(()),
         }
     }
 
     /// Returns the voters and their liveness. A live voter responds to every heartbeat.
-    fn voters(&self, now: Monotonic) -> Vec<Voter> {
-        let me = self.config.identity.member;
+    fn voters(&self, now: Monotonic) -> Vec<VoterState> {
+        let local_id = self.config.identity.member;
         let voter = |&id: &MemberId| {
             let is_alive =
-                id == me || self.roster.joins.is_heard(id, now, self.config.election_timeout_nanos);
+                id == local_id || self.roster.joins.has_recent_contact(id, now, self.config.election_timeout_nanos);
             let has_name = self.roster.members.get(id).is_some_and(|member| !member.name.is_empty());
-            Voter { id, has_started: is_alive || has_name, answers: is_alive }
+            VoterState { id, has_started: is_alive || has_name, is_responsive: is_alive }
         };
         self.roster.membership.voters.iter().map(voter).collect()
     }

@@ -5,25 +5,26 @@ use quorate_ids::{LogIndex, MemberId, Monotonic};
 
 use super::LogLoopConfig;
 use super::outbox::Outbox;
-use crate::frame::{Frame, Lane};
-use crate::pipeline::reads::Reads;
-use crate::pipeline::{ApplyInput, Asked, Effect};
+use crate::frame::{Frame, Priority};
+use crate::pipeline::reads::ReadQueue;
+use crate::pipeline::{ApplyInput, LeaderQuery, Effect};
 use crate::request::RequestError;
 
 /// A request that waits for a quorum to confirm the leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum PendingRead {
     Read { seq: u64 },
-    LeaderQuery(Asked),
+    LeaderQuery(LeaderQuery),
 }
 
 /// Batches reads into Raft read-index rounds.
 ///
-/// Invariants: one round is open at a time, and a read is served only by a round that began after the read arrived.
+/// Invariants: one round is open at a time, and a read is served only by a round that began after the read
+/// arrived.
 pub(super) struct ReadQueue {
     me: MemberId,
     round_timeout_nanos: u64,
-    pending: Reads<PendingRead>,
+    pending: ReadQueue<PendingRead>,
 }
 
 impl ReadQueue {
@@ -31,7 +32,7 @@ impl ReadQueue {
         Self {
             me: config.identity.member,
             round_timeout_nanos: config.election_timeout_nanos / 2,
-            pending: Reads::new(config.start, config.reads_max),
+            pending: ReadQueue::new(config.start, config.reads_max),
         }
     }
 
@@ -48,9 +49,9 @@ impl ReadQueue {
 
     pub fn reject(&self, read: PendingRead, error: RequestError, out: &mut Outbox) {
         match read {
-            PendingRead::Read { seq } => out.push(Effect::AnswerRead { seq, outcome: Err(error) }),
-            PendingRead::LeaderQuery(Asked { asker, .. }) if asker.member == self.me => {
-                out.push(Effect::AnswerQuestion { seq: asker.seq, outcome: Err(error) });
+            PendingRead::Read { seq } => out.push(Effect::RespondRead { seq, outcome: Err(error) }),
+            PendingRead::LeaderQuery(LeaderQuery { origin: asker, .. }) if asker.member == self.me => {
+                out.push(Effect::RespondQuery { seq: asker.seq, outcome: Err(error) });
             }
             // The peer that sent the query will retry it.
             PendingRead::LeaderQuery(_) => {}
@@ -58,18 +59,18 @@ impl ReadQueue {
     }
 
     pub fn reject_all(&mut self, error: &RequestError, out: &mut Outbox) {
-        for read in self.pending.give_up_all() {
+        for read in self.pending.abandon_all() {
             self.reject(read, error.clone(), out);
         }
     }
 
     pub fn needs_round(&self) -> bool {
-        self.pending.wants_round()
+        self.pending.needs_round()
     }
 
     /// Starts a round if reads are waiting and no round is open, or the open round has timed out.
     pub fn start_round(&mut self, consensus: &mut Consensus, now: Monotonic) {
-        self.pending.give_up_round(Some(Monotonic(now.0.saturating_sub(self.round_timeout_nanos))));
+        self.pending.abandon_round(Some(Monotonic(now.0.saturating_sub(self.round_timeout_nanos))));
         if self.needs_round() {
             let token = self.pending.begin(now);
             if consensus.read_index(token) != ReadOutcome::Started {
@@ -80,13 +81,14 @@ impl ReadQueue {
 
     /// Abandons the open round. Its reads join the next one.
     pub fn abandon_round(&mut self) {
-        self.pending.give_up_round(None);
+        self.pending.abandon_round(None);
     }
 
-    /// Passes the reads of a confirmed round to the apply stage. A follower forwards its leader queries instead.
+    /// Passes the reads of a confirmed round to the apply stage. A follower forwards its leader queries
+    /// instead.
     pub fn complete_round(&mut self, token: u64, index: LogIndex, consensus: &Consensus, out: &mut Outbox) {
         let (mut seqs, mut queries) = (Vec::new(), Vec::new());
-        for read in self.pending.answered(token) {
+        for read in self.pending.complete_round(token) {
             match read {
                 PendingRead::Read { seq } => seqs.push(seq),
                 PendingRead::LeaderQuery(query) => queries.push(query),
@@ -99,12 +101,12 @@ impl ReadQueue {
             return;
         }
         match consensus.leadership() {
-            (Role::Leader, _, term) => out.push(ApplyInput::Questions { asked: queries, index, term }),
+            (Role::Leader, _, term) => out.push(ApplyInput::Queries { queries, index, term }),
             (_, Some(leader), _) => {
-                let local = queries.iter().filter(|query| query.asker.member == self.me);
+                let local = queries.iter().filter(|query| query.origin.member == self.me);
                 let asked =
-                    local.map(|Asked { asker, question }| (asker.start, asker.seq, *question)).collect();
-                out.send(leader, Lane::Control, &Frame::Questions { asked });
+                    local.map(|LeaderQuery { origin: asker, query: question }| (asker.start, asker.seq, *question)).collect();
+                out.send(leader, Priority::Control, &Frame::Queries { queries: asked });
             }
             (_, None, _) => {}
         }

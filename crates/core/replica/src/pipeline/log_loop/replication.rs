@@ -7,15 +7,15 @@ use quorate_store::TableId;
 
 use super::snapshots::FetchOutcome;
 use super::wal_pipeline::AfterWrite;
-use super::{LogLoop, change_of, envelope_of, events};
-use crate::frame::{Frame, Lane, SnapshotPoint};
+use super::{LogLoop, membership_change_of, envelope_of, events};
+use crate::frame::{Frame, Priority, SnapshotId};
 use crate::membership::{MemberList, MembershipRequest};
 use crate::mutants::planted;
-use crate::pipeline::{ApplyInput, Committed, Now, Verdict};
+use crate::pipeline::{ApplyInput, CommittedEntry, CurrentTime, MembershipDecision};
 
 impl LogLoop {
     /// Processes Raft's `Ready`s until there are no more.
-    pub(super) fn drain_consensus(&mut self, now: Now) {
+    pub(super) fn drain_consensus(&mut self, now: CurrentTime) {
         while let Some(ready) = self.consensus.ready() {
             self.process_ready(ready, now);
             if self.lifecycle.has_failed() {
@@ -26,13 +26,13 @@ impl LogLoop {
         self.snapshots.discard_unaccepted(&mut self.out);
     }
 
-    fn process_ready(&mut self, ready: Ready, now: Now) {
+    fn process_ready(&mut self, ready: Ready, now: CurrentTime) {
         if let Some(change) = ready.role_change {
-            self.role_changed(&change, now);
+            self.on_role_change(&change, now);
         }
         self.transport.send(ready.messages, now.monotonic, &mut self.out);
         if let Some(snapshot) = ready.snapshot {
-            self.snapshot_accepted(snapshot);
+            self.on_snapshot_accepted(snapshot);
         }
         if let Some(first) = ready.entries.first() {
             assert!(first.index > self.backlog.committed(), "a committed entry is never replaced");
@@ -52,7 +52,7 @@ impl LogLoop {
         }
     }
 
-    fn role_changed(&mut self, change: &RoleChange, now: Now) {
+    fn on_role_change(&mut self, change: &RoleChange, now: CurrentTime) {
         let (role, term) = (change.role, change.term);
         events::log_role(role, change.leader, term, self.membership.members());
         if role == Role::Leader {
@@ -70,13 +70,13 @@ impl LogLoop {
 
     // The WAL.
 
-    pub(super) fn flush_wal(&mut self, now: Now) {
+    pub(super) fn flush_wal(&mut self, now: CurrentTime) {
         if let Some(after) = self.wal.flush(now.monotonic, &mut self.out) {
             self.run_after_write(after, now);
         }
     }
 
-    pub(super) fn batch_written(&mut self, number: u64, now: Now) {
+    pub(super) fn batch_written(&mut self, number: u64, now: CurrentTime) {
         let after = self.wal.complete(number);
         self.space.set_wal_blocked(false);
         if !self.is_leader() && self.participates_in_raft() {
@@ -87,7 +87,7 @@ impl LogLoop {
         self.run_after_write(after, now);
     }
 
-    fn run_after_write(&mut self, after: AfterWrite, now: Now) {
+    fn run_after_write(&mut self, after: AfterWrite, now: CurrentTime) {
         assert!(!self.wal.is_writing(), "an acknowledgement never overtakes an earlier write");
         if let Some(number) = after.ready_number {
             self.consensus.persisted(number);
@@ -102,11 +102,11 @@ impl LogLoop {
     }
 
     /// Offers a new checkpoint to followers as a snapshot, and frees the log that it covers.
-    pub(super) fn compact_log(&mut self, point: SnapshotPoint, membership: Membership) {
+    pub(super) fn compact_log(&mut self, point: SnapshotId, membership: Membership) {
         let offered = quorate_consensus::SnapshotPoint { index: point.index, term: point.term, membership };
         if let Err(error) = self.consensus.set_snapshot_point(Some(offered)) {
-            // An installed snapshot may have overtaken the checkpoint.
-            tracing::debug!(index = %point.index, %error, "a checkpoint is not offered to followers");
+            // An installed snapshot may be ahead of the checkpoint.
+            tracing::debug!(index = %point.index, %error, "cannot offer the checkpoint as a snapshot to followers");
             return;
         }
         let retained_bytes =
@@ -114,13 +114,13 @@ impl LogLoop {
         let through = self.consensus.compactable_index(retained_bytes).min(point.index).min(self.backlog.applied());
         match self.consensus.compact(through) {
             Ok(()) => self.wal.release_through(through),
-            Err(error) => tracing::debug!(%error, "the log was not compacted"),
+            Err(error) => tracing::debug!(%error, "cannot compact the log"),
         }
     }
 
     // Committed entries.
 
-    fn commit(&mut self, entries: Vec<Entry>, now: Now) {
+    fn commit(&mut self, entries: Vec<Entry>, now: CurrentTime) {
         if entries.iter().any(|entry| entry.kind == EntryKind::Membership) {
             self.transport.flush(now.monotonic, &mut self.out);
         }
@@ -135,8 +135,8 @@ impl LogLoop {
 
     /// Passes committed entries to the apply stage.
     ///
-    /// A membership request is validated against the member list that precedes it. That list is unknown while a snapshot is
-    /// being installed, so the entries wait until then.
+    /// A membership request is validated against the member list that precedes it. That list is unknown while
+    /// a snapshot is being installed, so the entries wait until then.
     fn dispatch_committed(&mut self) {
         if self.snapshots.is_installing() || self.backlog.undispatched_entries() == 0 {
             return;
@@ -144,28 +144,29 @@ impl LogLoop {
         let entries = self.backlog.take_undispatched();
         let mut committed = Vec::with_capacity(entries.len());
         for entry in entries {
-            // The requests of all earlier entries must be complete by now, or they would look lost and be sent again.
+            // The requests of all earlier entries must be complete by now, or they would look lost and be
+            // sent again.
             self.writes.term_committed(entry.term);
             if entry.kind == EntryKind::Empty {
                 // A leader drops read requests until the first entry of its term is committed.
                 self.reads.abandon_round();
             }
             match self.process_committed(&entry) {
-                Ok(verdict) => committed.push(Committed { entry, verdict }),
+                Ok(decision) => committed.push(CommittedEntry { entry, decision }),
                 Err(reason) => return self.fail(reason),
             }
         }
         self.out.push(ApplyInput::Entries(committed));
     }
 
-    /// Completes the request behind a committed entry, and returns the result if it is a membership request. An error is
-    /// fatal for the member.
-    fn process_committed(&mut self, entry: &Entry) -> Result<Option<Verdict>, String> {
+    /// Completes the request behind a committed entry, and returns the result if it is a membership request.
+    /// An error is fatal for the member.
+    fn process_committed(&mut self, entry: &Entry) -> Result<Option<MembershipDecision>, String> {
         let Some(envelope) = envelope_of(entry).transpose().map_err(|error| apply_error(entry, error))?
         else {
             return Ok(None);
         };
-        self.clock.settled(envelope.cluster_time, envelope.wall_time);
+        self.clock.committed(envelope.cluster_time, envelope.wall_time);
         if envelope.origin == self.config.origin(envelope.origin.seq) {
             self.writes.request_committed(envelope.origin.seq);
         }
@@ -182,13 +183,13 @@ impl LogLoop {
         &mut self,
         entry: &Entry,
         request: &MembershipRequest,
-    ) -> Result<Verdict, String> {
+    ) -> Result<MembershipDecision, String> {
         let removed = events::describe_removed_peer(request, &self.consensus, self.membership.members());
         let outcome = self.membership.apply(request);
         if entry.kind == EntryKind::Membership {
-            let change = change_of(request).filter(|_| outcome.is_ok());
-            let applied = self.consensus.apply_membership(entry.index, change.as_ref());
-            self.membership.set_raft_membership(applied.map_err(|error| apply_error(entry, error))?);
+            let change = membership_change_of(request).filter(|_| outcome.is_ok());
+            let on_applied = self.consensus.apply_membership(entry.index, change.as_ref());
+            self.membership.set_raft_membership(on_applied.map_err(|error| apply_error(entry, error))?);
         }
         if outcome.is_ok() {
             self.transport.retain_members(self.membership.members());
@@ -206,7 +207,7 @@ impl LogLoop {
             );
         }
         let roster = self.membership.roster();
-        Ok(Verdict { outcome, members: roster.members.clone(), membership: roster.membership.clone() })
+        Ok(MembershipDecision { outcome, members: roster.members.clone(), membership: roster.membership.clone() })
     }
 
     pub(super) fn entries_applied(&mut self, index: LogIndex) {
@@ -222,29 +223,29 @@ impl LogLoop {
 
     // Incoming snapshots, in the order of their steps.
 
-    pub(super) fn snapshot_offered(&mut self, point: SnapshotPoint, message: Message) {
+    pub(super) fn on_snapshot_offered(&mut self, point: SnapshotId, message: Message) {
         self.consensus.record_peer_commit(point.index);
         if let Some(stale) = self.snapshots.offered(point, message, self.backlog.committed(), &mut self.out) {
             self.step_consensus(stale);
         }
     }
 
-    pub(super) fn snapshot_fetched(&mut self, from: MemberId, point: SnapshotPoint, generation: u64) {
+    pub(super) fn on_snapshot_fetched(&mut self, from: MemberId, point: SnapshotId, generation: u64) {
         match self.snapshots.fetch_completed(from, point, generation, self.backlog.committed(), &mut self.out)
         {
             FetchOutcome::Superseded => {}
             FetchOutcome::Obsolete(message) => {
                 self.step_consensus(message);
                 // The sender replicates nothing more until it learns the outcome.
-                self.out.send(from, Lane::Control, &Frame::SnapshotStatus { point, installed: true });
+                self.out.send(from, Priority::Control, &Frame::SnapshotStatus { point, installed: true });
             }
             FetchOutcome::Ready(message) => self.step_consensus(message),
         }
     }
 
     /// Restarts the log after a snapshot that Raft has accepted.
-    fn snapshot_accepted(&mut self, snapshot: quorate_consensus::SnapshotPoint) {
-        let point = SnapshotPoint { index: snapshot.index, term: snapshot.term };
+    fn on_snapshot_accepted(&mut self, snapshot: quorate_consensus::SnapshotPoint) {
+        let point = SnapshotId { index: snapshot.index, term: snapshot.term };
         let generation = self.snapshots.begin_install(point);
         self.backlog.commit_snapshot(point.index);
         self.membership.set_raft_membership(snapshot.membership);
@@ -256,10 +257,10 @@ impl LogLoop {
     /// Resumes after the apply stage has switched to a snapshot, whose non-empty tables are `tables`.
     pub(super) fn snapshot_installed(
         &mut self,
-        point: SnapshotPoint,
+        point: SnapshotId,
         members: MemberList,
         tables: &[TableId],
-        now: Now,
+        now: CurrentTime,
     ) {
         if let Err(reason) = self.versions.record_snapshot(tables) {
             self.fail(reason);
@@ -277,7 +278,7 @@ impl LogLoop {
         self.dispatch_committed();
         let (role, leader, term) = self.consensus.leadership();
         if let Some(leader) = leader {
-            self.out.send(leader, Lane::Control, &Frame::SnapshotStatus { point, installed: true });
+            self.out.send(leader, Priority::Control, &Frame::SnapshotStatus { point, installed: true });
         }
         if role == Role::Leader {
             self.proposer().resume_clock(term, now);
@@ -286,11 +287,11 @@ impl LogLoop {
 
     /// Simulates that `from` has offered a snapshot with `message`, and that its files are being fetched.
     #[cfg(test)]
-    pub(crate) fn awaits_snapshot(&mut self, from: MemberId, point: SnapshotPoint, message: Message) {
+    pub(crate) fn set_pending_snapshot(&mut self, from: MemberId, point: SnapshotId, message: Message) {
         self.snapshots.await_files(from, point, message);
     }
 }
 
 fn apply_error(entry: &Entry, error: impl std::fmt::Display) -> String {
-    format!("log entry {} can't be applied: {error}", entry.index)
+    format!("cannot apply log entry {}: {error}", entry.index)
 }

@@ -4,20 +4,20 @@ use quorate_consensus::{Consensus, Message, ReplicationState};
 use quorate_ids::{LogIndex, MemberId, Monotonic};
 
 use super::outbox::Outbox;
-use crate::frame::{Frame, Lane, SnapshotPoint};
+use crate::frame::{Frame, Priority, SnapshotId};
 use crate::pipeline::TransferInput;
-use crate::pipeline::offers::Offers;
+use crate::pipeline::offers::SnapshotOffers;
 
 /// A Raft snapshot message that is held back until the snapshot's files have arrived.
 struct PendingFetch {
     from: MemberId,
-    point: SnapshotPoint,
+    point: SnapshotId,
     message: Message,
 }
 
 /// A snapshot whose files are in `generation` of the store.
 struct FetchedSnapshot {
-    point: SnapshotPoint,
+    point: SnapshotId,
     generation: u64,
 }
 
@@ -25,7 +25,8 @@ struct FetchedSnapshot {
 pub(super) enum FetchOutcome {
     /// The offer was superseded, and the files are discarded.
     Superseded,
-    /// The log caught up during the download, and the files are discarded. Raft and the sender still need a response.
+    /// The log caught up during the download, and the files are discarded. Raft and the sender still need a
+    /// response.
     Obsolete(Message),
     /// Raft may now receive the snapshot message.
     Ready(Message),
@@ -37,7 +38,8 @@ pub(super) enum FetchOutcome {
 ///
 /// Invariants:
 ///
-/// - Raft receives a snapshot that is ahead of the commit index only after its files are on this member's disk.
+/// - Raft receives a snapshot that is ahead of the commit index only after its files are on this member's
+///   disk.
 /// - At most one snapshot is being installed.
 /// - Every fetched generation is either installed or discarded.
 #[derive(Default)]
@@ -47,7 +49,7 @@ pub(super) struct SnapshotTracker {
     fetched: Option<FetchedSnapshot>,
     /// The store generation that the apply stage is switching to.
     installing: Option<u64>,
-    offers: Offers,
+    offers: SnapshotOffers,
 }
 
 impl SnapshotTracker {
@@ -57,11 +59,12 @@ impl SnapshotTracker {
 
     /// Starts to fetch an offered snapshot if it is needed.
     ///
-    /// Returns the message of a stale offer. Raft must receive it, so that it responds with this member's position.
+    /// Returns the message of a stale offer. Raft must receive it, so that it responds with this member's
+    /// position.
     #[must_use]
     pub fn offered(
         &mut self,
-        point: SnapshotPoint,
+        point: SnapshotId,
         message: Message,
         committed: LogIndex,
         out: &mut Outbox,
@@ -74,7 +77,7 @@ impl SnapshotTracker {
         }
         let from = message.from();
         if self.take_fetch(from, point).is_none() {
-            tracing::debug!(%from, index = %point.index, "a snapshot is offered");
+            tracing::debug!(%from, index = %point.index, "received a snapshot offer");
             out.push(TransferInput::Fetch { from, point });
         }
         self.await_files(from, point, message);
@@ -82,18 +85,18 @@ impl SnapshotTracker {
     }
 
     /// Holds back `message` until the snapshot's files have arrived.
-    pub fn await_files(&mut self, from: MemberId, point: SnapshotPoint, message: Message) {
+    pub fn await_files(&mut self, from: MemberId, point: SnapshotId, message: Message) {
         self.fetching = Some(PendingFetch { from, point, message });
     }
 
-    fn take_fetch(&mut self, from: MemberId, point: SnapshotPoint) -> Option<PendingFetch> {
+    fn take_fetch(&mut self, from: MemberId, point: SnapshotId) -> Option<PendingFetch> {
         self.fetching.take_if(|fetch| fetch.from == from && fetch.point == point)
     }
 
     pub fn fetch_completed(
         &mut self,
         from: MemberId,
-        point: SnapshotPoint,
+        point: SnapshotId,
         generation: u64,
         committed: LogIndex,
         out: &mut Outbox,
@@ -110,18 +113,18 @@ impl SnapshotTracker {
         }
     }
 
-    pub fn fetch_failed(&mut self, from: MemberId, point: SnapshotPoint, out: &mut Outbox) {
+    pub fn fetch_failed(&mut self, from: MemberId, point: SnapshotId, out: &mut Outbox) {
         if self.take_fetch(from, point).is_some() {
-            out.send(from, Lane::Control, &Frame::SnapshotStatus { point, installed: false });
+            out.send(from, Priority::Control, &Frame::SnapshotStatus { point, installed: false });
         }
     }
 
     /// Records that Raft has accepted the fetched snapshot, and returns its store generation.
-    pub fn begin_install(&mut self, point: SnapshotPoint) -> u64 {
+    pub fn begin_install(&mut self, point: SnapshotId) -> u64 {
         let fetched =
             self.fetched.take().expect("Raft receives a snapshot only after its files have arrived");
         assert_eq!(fetched.point, point);
-        assert!(!self.is_installing(), "one snapshot is installed at a time");
+        assert!(!self.is_installing(), "only one snapshot may be installed at a time");
         self.installing = Some(fetched.generation);
         fetched.generation
     }
@@ -135,14 +138,14 @@ impl SnapshotTracker {
     /// Discards a fetched snapshot that Raft did not accept. Call this when Raft has no more `Ready`s.
     pub fn discard_unaccepted(&mut self, out: &mut Outbox) {
         if let Some(FetchedSnapshot { point, generation }) = self.fetched.take() {
-            tracing::info!(index = %point.index, "a fetched snapshot is not needed any more");
+            tracing::info!(index = %point.index, "discarding a fetched snapshot that is no longer needed");
             out.push(TransferInput::Discard { generation });
         }
     }
 
     /// Records that `follower` requested a part of the snapshot that it was offered.
     pub fn record_follower_progress(&mut self, follower: MemberId, now: Monotonic) {
-        self.offers.heard(follower, now);
+        self.offers.last_activity(follower, now);
     }
 
     /// On the leader, fails the offers that followers have stopped fetching, so that Raft repeats them.
@@ -150,8 +153,8 @@ impl SnapshotTracker {
         let status = consensus.status();
         let open =
             status.progress.iter().filter(|(_, follower)| follower.state == ReplicationState::Snapshot);
-        for silent in self.offers.silent(open.map(|(id, _)| *id), now) {
-            tracing::info!(to = %silent, "a follower does not fetch its snapshot; it is offered one anew");
+        for silent in self.offers.take_timed_out(open.map(|(id, _)| *id), now) {
+            tracing::info!(to = %silent, "a follower stopped fetching its snapshot; offering it again");
             consensus.report_snapshot(silent, false);
         }
     }

@@ -9,10 +9,10 @@ use quorate_models::ModelId;
 use super::backlog::ApplyBacklog;
 use super::outbox::Outbox;
 use super::{LogLoopConfig, envelope_of, is_leader};
-use crate::frame::{Frame, Lane, SnapshotPoint, Space};
+use crate::frame::{Frame, Priority, SnapshotId, DiskSpace};
 use crate::pipeline::ApplyInput;
-use crate::pipeline::proposals::Request;
-use crate::roster::quorums::quorum;
+use crate::pipeline::proposals::ProposalRequest;
+use crate::peering::quorums::quorum;
 
 /// A report about disk space expires after this many election timeouts.
 const REPORT_LIFETIME_TIMEOUTS: u64 = 3;
@@ -23,29 +23,30 @@ const CHECKPOINT_INTERVAL_NANOS: u64 = 2_000_000_000;
 #[derive(Clone, Copy)]
 struct SpaceReport {
     peer: MemberId,
-    space: Space,
+    space: DiskSpace,
     at: Monotonic,
 }
 
 /// The free space of this member and, on the leader, of its followers.
 ///
-/// Each member reports its free space to the leader. The leader rejects writes that consume space if its own disk is full,
-/// or if a voter's disk is full and the voters with enough space are not a majority. One full disk out of three therefore
-/// does not stop the cluster, while three disks that fill up together stop it when each still has its reserve.
+/// Each member reports its free space to the leader. The leader rejects writes that consume space if its own
+/// disk is full, or if a voter's disk is full and the voters with enough space are not a majority. One full
+/// disk out of three therefore does not stop the cluster, while three disks that fill up together stop it
+/// when each still has its reserve.
 ///
 /// Invariant: a write that frees space is rejected only if nothing at all can be written.
 #[derive(Default)]
 pub(super) struct DiskSpace {
     me: MemberId,
     election_timeout_nanos: u64,
-    wal: Space,
-    store: Space,
+    wal: DiskSpace,
+    store: DiskSpace,
     /// The batch in flight is waiting for space.
     wal_blocked: bool,
     /// A checkpoint is waiting for space.
     checkpoint_blocked: bool,
     /// A snapshot that this member needs and that does not fit on its disk.
-    oversized_snapshot: Option<SnapshotPoint>,
+    oversized_snapshot: Option<SnapshotId>,
     received: BTreeMap<MemberId, SpaceReport>,
     last_sent: Option<SpaceReport>,
     /// This member is the leader and rejects writes that consume space.
@@ -74,37 +75,38 @@ impl DiskSpace {
         self.checkpoint_blocked = is_blocked;
     }
 
-    pub fn set_wal_space(&mut self, space: Space) {
+    pub fn set_wal_space(&mut self, space: DiskSpace) {
         self.set_disks(space, self.store);
     }
 
-    pub fn set_store_space(&mut self, space: Space) {
+    pub fn set_store_space(&mut self, space: DiskSpace) {
         self.set_disks(self.wal, space);
     }
 
-    fn set_disks(&mut self, wal: Space, store: Space) {
+    fn set_disks(&mut self, wal: DiskSpace, store: DiskSpace) {
         let was_full = self.fullest_disk().is_full();
         (self.wal, self.store) = (wal, store);
         match (was_full, self.fullest_disk().is_full()) {
             (false, true) => tracing::warn!(
-                "the disk is full: a reserve is used so that it can be emptied; delete keys and compact, or give it space"
+                "the disk is full and the reserve is in use; delete keys and compact, or add disk space"
             ),
             (true, false) => tracing::info!("the disk has space again"),
             _ => {}
         }
     }
 
-    /// Records that the snapshot at `point` needs `bytes` and that only `room` bytes are free.
-    pub fn record_oversized_snapshot(&mut self, point: SnapshotPoint, bytes: u64, room: u64) {
+    /// Records that the snapshot at `point` needs `bytes` and that only `free_bytes` bytes are free.
+    pub fn record_oversized_snapshot(&mut self, point: SnapshotId, bytes: u64, free_bytes: u64) {
         if self.oversized_snapshot.replace(point).is_none() {
             tracing::warn!(
-                index = %point.index, bytes, room,
-                "a snapshot does not fit the disk: give it space, or delete keys and compact, so that one does"
+                index = %point.index, bytes, free_bytes,
+                "a snapshot does not fit on the disk; add disk space, or delete keys and compact to \
+                 shrink the snapshot"
             );
         }
     }
 
-    pub fn record_peer_report(&mut self, peer: MemberId, space: Space, now: Monotonic) {
+    pub fn record_peer_report(&mut self, peer: MemberId, space: DiskSpace, now: Monotonic) {
         self.received.insert(peer, SpaceReport { peer, space, at: now });
     }
 
@@ -113,8 +115,8 @@ impl DiskSpace {
         self.exempted_at = Some(now);
     }
 
-    /// Re-evaluates the state after a report or a tick. A leader decides whether to reject writes, and a follower reports
-    /// to its leader.
+    /// Re-evaluates the state after a report or a tick. A leader decides whether to reject writes, and a
+    /// follower reports to its leader.
     pub fn update(
         &mut self,
         consensus: &Consensus,
@@ -147,9 +149,9 @@ impl DiskSpace {
         }
         if rejects {
             let full: Vec<String> = self.full_members().map(|member| member.to_string()).collect();
-            tracing::warn!(?full, "writes that take space are refused: disks of members are full");
+            tracing::warn!(?full, "rejecting writes that use disk space because some members' disks are full");
         } else {
-            tracing::info!("writes that take space are accepted again");
+            tracing::info!("accepting writes that use disk space again");
         }
     }
 
@@ -158,18 +160,18 @@ impl DiskSpace {
         let must_report = match self.last_sent {
             Some(last) if last.peer == leader => {
                 let is_due = now.since(last.at) >= self.election_timeout_nanos;
-                last.space != space || (space != Space::Enough && is_due)
+                last.space != space || (space != DiskSpace::Enough && is_due)
             }
-            _ => space != Space::Enough,
+            _ => space != DiskSpace::Enough,
         };
         if must_report {
             self.last_sent = Some(SpaceReport { peer: leader, space, at: now });
-            out.send(leader, Lane::Control, &Frame::Space(space));
+            out.send(leader, Priority::Control, &Frame::DiskSpace(space));
         }
     }
 
-    /// Only a checkpoint frees the log and deleted data, so a full member does not wait for the usual write volume. The
-    /// leader does the same for a full follower, which may have room for a smaller snapshot.
+    /// Only a checkpoint frees the log and deleted data, so a full member does not wait for the usual write
+    /// volume. The leader does the same for a full follower, which may have room for a smaller snapshot.
     fn request_checkpoint_if_full(
         &mut self,
         is_leader: bool,
@@ -185,22 +187,23 @@ impl DiskSpace {
         }
     }
 
-    /// On the leader, allows a follower that has used up its reserve to drop entries, if a majority has space without it.
-    pub fn exempt_if_possible(&self, peer: MemberId, space: Space, consensus: &Consensus, out: &mut Outbox) {
-        if space == Space::Last && is_leader(consensus) && !self.rejects_writes {
-            out.send(peer, Lane::Control, &Frame::Spared { term: consensus.leadership().2 });
+    /// On the leader, allows a follower that has used up its reserve to drop entries, if a majority has space
+    /// without it.
+    pub fn exempt_if_possible(&self, peer: MemberId, space: DiskSpace, consensus: &Consensus, out: &mut Outbox) {
+        if space == DiskSpace::Critical && is_leader(consensus) && !self.rejects_writes {
+            out.send(peer, Priority::Control, &Frame::NotNeededForQuorum { term: consensus.leadership().2 });
         }
     }
 
     /// Returns the worst local state, because a write consumes space on both disks.
     ///
-    /// A member that can't store the snapshot it needs also counts as full. The others continue without it, but they do not
-    /// fill up while deleting data could still help it.
-    fn local(&self) -> Space {
-        self.fullest_disk().max(if self.oversized_snapshot.is_some() { Space::Short } else { Space::Enough })
+    /// A member that can't store the snapshot it needs also counts as full. The others continue without it,
+    /// but they do not fill up while deleting data could still help it.
+    fn local(&self) -> DiskSpace {
+        self.fullest_disk().max(if self.oversized_snapshot.is_some() { DiskSpace::Full } else { DiskSpace::Enough })
     }
 
-    fn fullest_disk(&self) -> Space {
+    fn fullest_disk(&self) -> DiskSpace {
         self.wal.max(self.store)
     }
 
@@ -217,16 +220,17 @@ impl DiskSpace {
         self.local().is_full()
     }
 
-    /// Returns whether nothing can be written: the WAL can't grow, or a checkpoint can't and the memtables are full.
+    /// Returns whether nothing can be written: the WAL can't grow, or a checkpoint can't and the memtables
+    /// are full.
     pub fn is_exhausted(&self, backlog: &ApplyBacklog) -> bool {
         self.wal_blocked || (self.checkpoint_blocked && backlog.are_memtables_full())
     }
 
     /// Returns whether `member` has enough space. A peer without a current report is assumed to have enough.
     pub fn has_enough(&self, member: MemberId) -> bool {
-        let reported = self.received.get(&member).map_or(Space::Enough, |report| report.space);
+        let reported = self.received.get(&member).map_or(DiskSpace::Enough, |report| report.space);
         let space = if member == self.me { self.local() } else { reported };
-        space == Space::Enough
+        space == DiskSpace::Enough
     }
 
     pub fn majority_has_space(&self, consensus: &Consensus, voters: &[MemberId]) -> bool {
@@ -237,40 +241,40 @@ impl DiskSpace {
         voters.iter().filter(|id| is_active(**id) && self.has_enough(**id)).count() >= quorum(voters.len())
     }
 
-    /// Returns whether to retain log entries for lagging followers. A full disk has no room for them, and a follower that
-    /// drops entries for lack of space can catch up only from a snapshot.
+    /// Returns whether to retain log entries for lagging followers. A full disk has no room for them, and a
+    /// follower that drops entries for lack of space can catch up only from a snapshot.
     pub fn may_retain_log(&self, is_leader: bool) -> bool {
         let has_exhausted_follower =
-            is_leader && self.received.values().any(|report| report.space == Space::Last);
+            is_leader && self.received.values().any(|report| report.space == DiskSpace::Critical);
         !self.is_full() && !has_exhausted_follower
     }
 
     /// Returns whether `request` must be rejected for lack of space.
-    pub fn rejects(&self, request: &Request, backlog: &ApplyBacklog) -> bool {
+    pub fn rejects(&self, request: &ProposalRequest, backlog: &ApplyBacklog) -> bool {
         // A member that has used up its reserve might not be able to apply the write.
-        let rejects_growth = self.rejects_writes || self.local() == Space::Last;
+        let rejects_growth = self.rejects_writes || self.local() == DiskSpace::Critical;
         self.is_exhausted(backlog) || (rejects_growth && consumes_space(request))
     }
 
-    /// Returns whether this follower drops the entries in `message`. It does so if the leader has a majority without it,
-    /// to save the rest of its reserve for votes and for writes that free space.
+    /// Returns whether this follower drops the entries in `message`. It does so if the leader has a majority
+    /// without it, to save the rest of its reserve for votes and for writes that free space.
     pub fn drops_entries_of(&self, message: &Message, now: Monotonic) -> bool {
         self.exempted_at.is_some_and(|at| now.since(at) < self.report_lifetime_nanos())
-            && self.local() == Space::Last
+            && self.local() == DiskSpace::Critical
             && message.entries().any(|entry| match envelope_of(&entry) {
                 Some(Ok(envelope)) if envelope.model != ModelId::MEMBER => {
-                    consumes_space(&Request::Command { model: envelope.model, command: envelope.command })
+                    consumes_space(&ProposalRequest::Command { model: envelope.model, command: envelope.command })
                 }
                 _ => false,
             })
     }
 }
 
-fn consumes_space(request: &Request) -> bool {
+fn consumes_space(request: &ProposalRequest) -> bool {
     match request {
-        Request::Command { model, command } => {
+        ProposalRequest::Command { model, command } => {
             quorate_models::Command::decode(*model, command).is_ok_and(|command| command.takes_space())
         }
-        Request::Membership(_) => false,
+        ProposalRequest::Membership(_) => false,
     }
 }

@@ -10,41 +10,43 @@ use quorate_models::ModelId;
 use super::{LogLoopConfig, envelope_of};
 use crate::membership::{MemberList, MembershipRequest};
 use crate::mutants::planted;
-use crate::roster::Roster;
-use crate::roster::founders::Inquiry;
-use crate::roster::introductions::Introductions;
-use crate::roster::quorums::quorum;
+use crate::peering::MembershipState;
+use crate::peering::initial_members::BootstrapCheck;
+use crate::peering::introductions::Introductions;
+use crate::peering::quorums::quorum;
 
 /// Decides when this member starts to take part in Raft, and with which peers.
 ///
 /// Invariants, if the bootstrap check is enabled:
 ///
-/// - While the member waits for initial members that it has never met, Raft receives neither messages nor ticks.
-/// - Raft receives no message from a peer whose member list shows that it belongs to another bootstrap of the cluster.
+/// - While the member waits for initial members that it has never met, Raft receives neither messages nor
+///   ticks.
+/// - Raft receives no message from a peer whose member list shows that it belongs to another bootstrap of the
+///   cluster.
 pub(super) struct Startup {
     me: MemberId,
     election_timeout_nanos: u64,
     checks_bootstrap: bool,
     elects_early: bool,
-    /// The wait for initial members, while it lasts. See [`crate::roster::founders`].
-    bootstrap_wait: Option<Inquiry>,
+    /// The wait for initial members, while it lasts. See [`crate::peering::initial_members`].
+    bootstrap_wait: Option<BootstrapCheck>,
     introductions: Introductions,
     /// The peers that have connected since the start, or `None` once they have formed a quorum.
     connected: Option<BTreeSet<MemberId>>,
 }
 
 impl Startup {
-    pub fn new(config: &LogLoopConfig, roster: &Roster, consensus: &Consensus, now: Monotonic) -> Self {
-        let me = config.identity.member;
-        let bootstrap_wait = (config.checks_founding && roster.membership.is_voter(me))
-            .then(|| unmet_initial_members(roster, consensus))
+    pub fn new(config: &LogLoopConfig, peering: &MembershipState, consensus: &Consensus, now: Monotonic) -> Self {
+        let identity = config.identity.member;
+        let bootstrap_wait = (config.verify_bootstrap && peering.membership.is_voter(identity))
+            .then(|| unmet_initial_members(peering, consensus))
             .filter(|unmet| !unmet.is_empty())
-            .map(|unmet| Inquiry::new(unmet, now.plus(config.election_timeout_nanos)));
+            .map(|unmet| BootstrapCheck::new(unmet, now.plus(config.election_timeout_nanos)));
         Self {
-            me,
+            me: identity,
             election_timeout_nanos: config.election_timeout_nanos,
-            checks_bootstrap: config.checks_founding,
-            elects_early: config.hasten_start,
+            checks_bootstrap: config.verify_bootstrap,
+            elects_early: config.early_first_election,
             bootstrap_wait,
             introductions: Introductions::default(),
             connected: Some(BTreeSet::new()),
@@ -58,13 +60,14 @@ impl Startup {
     /// Stops waiting for `peer`, which has accepted this member's handshake.
     pub fn stop_waiting_for(&mut self, peer: MemberId) {
         if let Some(wait) = &mut self.bootstrap_wait {
-            wait.let_in(peer);
+            wait.on_admitted_by(peer);
         }
     }
 
-    /// Ends the wait if every initial member has responded or the time is up, and returns the Raft messages that it held.
+    /// Ends the wait if every initial member has responded or the time is up, and returns the Raft messages
+    /// that it held.
     pub fn finish_wait(&mut self, now: Monotonic) -> Option<Vec<(MemberId, Bytes)>> {
-        self.bootstrap_wait.take_if(|wait| wait.is_over(now)).map(Inquiry::into_held)
+        self.bootstrap_wait.take_if(|wait| wait.is_over(now)).map(BootstrapCheck::into_held)
     }
 
     /// Returns whether Raft may receive `message` now. Otherwise the message is held for later, or dropped.
@@ -74,24 +77,26 @@ impl Startup {
             return false;
         }
         !self.checks_bootstrap
-            || planted!(OverlookFounding)
-            || self.introductions.hears(from, message, now, self.election_timeout_nanos)
+            || planted!(IgnoreBootstrapMismatch)
+            || self.introductions.may_deliver(from, message, now, self.election_timeout_nanos)
     }
 
-    /// Compares the member list of `peer` with the local one. If they agree, returns the peer's held Raft messages.
+    /// Compares the member list of `peer` with the local one. If they agree, returns the peer's held Raft
+    /// messages.
     pub fn compare_member_lists(
         &mut self,
         peer: MemberId,
         local: &MemberList,
         remote: &MemberList,
     ) -> Vec<Bytes> {
-        let Some(lost) = local.contradicts(remote) else { return self.introductions.agree(peer) };
-        if self.introductions.contradict(peer) {
+        let Some(lost) = local.find_incarnation_conflict(remote) else { return self.introductions.mark_agreed(peer) };
+        if self.introductions.mark_contradicted(peer) {
             tracing::error!(
                 %peer, %lost,
-                "the cluster was founded twice: the logs of this member and of the peer name the lost member with different \
-                 data folders. They do not speak to each other, and each may hold what the other does not. Start the one \
-                 whose data is to stay with --force-new-cluster, and add the others to it anew"
+                "the cluster was bootstrapped twice: this member and the peer have recorded different \
+                 data directories for the member that lost its data. They will not communicate, and each \
+                 may hold writes that the other lacks. Start the member whose data you want to keep with \
+                 --force-new-cluster, and add the others to it again"
             );
         }
         Vec::new()
@@ -105,8 +110,8 @@ impl Startup {
 
     /// Shortens the first election timeout once a quorum is connected.
     ///
-    /// If a quorum is reachable and no leader has made contact, there probably is none. If there is one, pre-vote keeps the
-    /// early election from disturbing it.
+    /// If a quorum is reachable and no leader has made contact, there probably is none. If there is one,
+    /// pre-vote keeps the early election from disturbing it.
     pub fn elect_early_if_ready(&mut self, membership: &Membership, consensus: &mut Consensus) {
         let Some(connected) = self.connected.as_ref().filter(|_| !self.is_waiting()) else { return };
         let voters = &membership.voters;
@@ -122,7 +127,7 @@ impl Startup {
 }
 
 /// Returns the other members whose incarnation is recorded neither in the member list nor in the log.
-fn unmet_initial_members(roster: &Roster, consensus: &Consensus) -> BTreeSet<MemberId> {
+fn unmet_initial_members(roster: &MembershipState, consensus: &Consensus) -> BTreeSet<MemberId> {
     let unrecorded = roster.others().filter(|member| member.incarnation == Incarnation::ZERO);
     let mut unmet: BTreeSet<MemberId> = unrecorded.map(|member| member.id).collect();
     if unmet.is_empty() {
@@ -131,7 +136,7 @@ fn unmet_initial_members(roster: &Roster, consensus: &Consensus) -> BTreeSet<Mem
     for entry in consensus.log().1 {
         if let Some(Ok(envelope)) = envelope_of(&entry)
             && envelope.model == ModelId::MEMBER
-            && let Ok(MembershipRequest::Meet { id, .. } | MembershipRequest::Remove { id }) =
+            && let Ok(MembershipRequest::RecordIncarnation { id, .. } | MembershipRequest::Remove { id }) =
                 MembershipRequest::decode(&envelope.command)
         {
             unmet.remove(&id);

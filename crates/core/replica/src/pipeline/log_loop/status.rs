@@ -4,23 +4,24 @@ use quorate_ids::{LogIndex, Monotonic};
 
 use super::outbox::Outbox;
 use crate::pipeline::Effect;
-use crate::pipeline::replay::Replay;
-use crate::request::Status;
+use crate::pipeline::replay::ReplayTracker;
+use crate::request::ReplicaStatus;
 
 /// The last published status, and the progress of log replay after a start.
 ///
-/// Invariant: the term, the commit index and the applied index never decrease, and `replayed` never reverts to false.
+/// Invariant: the term, the commit index and the applied index never decrease, and `replayed` never reverts
+/// to false.
 pub(super) struct StatusPublisher {
-    published: Status,
-    replay: Replay,
+    published: ReplicaStatus,
+    replay: ReplayTracker,
 }
 
 impl StatusPublisher {
-    pub fn new(replay: Replay) -> Self {
-        Self { published: Status::default(), replay }
+    pub fn new(replay: ReplayTracker) -> Self {
+        Self { published: ReplicaStatus::default(), replay }
     }
 
-    pub fn current(&self) -> &Status {
+    pub fn current(&self) -> &ReplicaStatus {
         &self.published
     }
 
@@ -39,22 +40,22 @@ impl StatusPublisher {
         self.replay.is_done(applied, has_leader, now)
     }
 
-    pub fn publish(&mut self, status: Status, out: &mut Outbox) {
+    pub fn publish(&mut self, status: ReplicaStatus, out: &mut Outbox) {
         let previous = &self.published;
         if status == *previous {
             return;
         }
-        if status.replayed && !previous.replayed && self.replay.lacks(status.applied) {
+        if status.replayed && !previous.replayed && self.replay.may_be_stale(status.applied) {
             tracing::warn!(
                 applied = %status.applied,
-                "shows what it knows without a leader, having heard of none for ten election timeouts: that may lack what \
-                 was committed last"
+                "no leader for 10 election timeouts; serving serializable reads from local state, which \
+                 may lack the latest committed writes"
             );
         }
         assert!(status.term >= previous.term, "the term never decreases");
         assert!(status.committed >= previous.committed, "the commit index never decreases");
         assert!(status.applied >= previous.applied, "the applied index never decreases");
-        assert!(status.replayed || !previous.replayed, "the log is replayed once");
+        assert!(status.replayed || !previous.replayed, "a completed replay must stay complete");
         self.published = status.clone();
         out.push(Effect::Status(status));
     }

@@ -23,7 +23,8 @@ pub(super) struct Ticker {
     election_timeout_nanos: u64,
     idle_after_ticks: u32,
     next_tick: Monotonic,
-    /// A heartbeat has arrived since the last tick, so the next heartbeat is expected to trigger the next tick.
+    /// A heartbeat has arrived since the last tick, so the next heartbeat is expected to trigger the next
+    /// tick.
     piggybacks_on_heartbeats: bool,
     /// Ticks since the last activity other than heartbeats.
     idle_ticks: u32,
@@ -36,7 +37,7 @@ impl Ticker {
         Self {
             tick_nanos: config.tick_nanos,
             election_timeout_nanos: config.election_timeout_nanos,
-            idle_after_ticks: config.rest_after_ticks,
+            idle_after_ticks: config.idle_after_ticks,
             next_tick: now.plus(config.tick_nanos),
             piggybacks_on_heartbeats: false,
             idle_ticks: 0,

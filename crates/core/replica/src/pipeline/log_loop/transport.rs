@@ -5,12 +5,12 @@ use quorate_ids::{LogIndex, MemberId, Monotonic};
 
 use super::LogLoopConfig;
 use super::outbox::Outbox;
-use crate::frame::{Frame, Lane};
+use crate::frame::{Frame, Priority};
 use crate::membership::MemberList;
 use crate::pipeline::Effect;
-use crate::pipeline::batching::Lingering;
-use crate::pipeline::traffic::Traffic;
-use crate::statistics::Statistics;
+use crate::pipeline::batching::MessageDelayer;
+use crate::pipeline::traffic::TrafficTracker;
+use crate::statistics::ReplicationStatistics;
 
 /// Sends Raft messages, and delays or drops those that a later message is likely to supersede.
 ///
@@ -18,11 +18,11 @@ use crate::statistics::Statistics;
 ///
 /// - A message is at worst delayed or lost, which Raft tolerates of any network.
 /// - The last heartbeat that a tick produces for a follower is sent at once.
-/// - All appends have the same priority. An empty append that overtook one with entries would be rejected, and the
-///   entries would be sent again.
+/// - All appends have the same priority. An empty append that overtook one with entries would be rejected,
+///   and the entries would be sent again.
 pub(super) struct RaftTransport {
-    delayed: Lingering,
-    traffic: Traffic,
+    delayed: MessageDelayer,
+    traffic: TrafficTracker,
     /// Every follower needs the heartbeats of this iteration. Otherwise they only serve a read round.
     heartbeats_required: bool,
 }
@@ -30,8 +30,8 @@ pub(super) struct RaftTransport {
 impl RaftTransport {
     pub fn new(config: &LogLoopConfig) -> Self {
         Self {
-            delayed: Lingering::new(config.linger_nanos, config.linger_after_batches),
-            traffic: Traffic::default(),
+            delayed: MessageDelayer::new(config.linger_nanos, config.linger_after_batches),
+            traffic: TrafficTracker::default(),
             heartbeats_required: false,
         }
     }
@@ -57,7 +57,7 @@ impl RaftTransport {
             {
                 continue;
             }
-            if let Some(message) = self.delayed.sort(message, !self.heartbeats_required, now) {
+            if let Some(message) = self.delayed.hold_or_pass(message, !self.heartbeats_required, now) {
                 self.send_now(&message, now, out);
             }
         }
@@ -70,14 +70,14 @@ impl RaftTransport {
 
     /// Sends all delayed messages and resets the heuristics that delay them.
     pub fn flush(&mut self, now: Monotonic, out: &mut Outbox) {
-        self.delayed.start_over().iter().for_each(|message| self.send_now(message, now, out));
+        self.delayed.reset().iter().for_each(|message| self.send_now(message, now, out));
     }
 
     fn send_now(&mut self, message: &Message, now: Monotonic, out: &mut Outbox) {
         let frame = Frame::encode_raft(message);
         self.traffic.sent(message, frame.len(), now);
-        let priority = if message.kind() == MessageKind::Append { Lane::Entries } else { Lane::Control };
-        out.push(Effect::Send { to: message.to(), lane: priority, frame });
+        let priority = if message.kind() == MessageKind::Append { Priority::Entries } else { Priority::Control };
+        out.push(Effect::Send { to: message.to(), priority, frame });
     }
 
     /// Returns the earliest deadline of a delayed message.
@@ -87,12 +87,12 @@ impl RaftTransport {
 
     /// Notifies `follower` of commits up to `index` without delay, because its clients wait for them.
     pub fn expedite_commits(&mut self, follower: MemberId, index: LogIndex) {
-        self.delayed.awaits(follower, index);
+        self.delayed.await_commit(follower, index);
     }
 
     /// Records that `follower` answered a heartbeat during a read round.
     pub fn record_read_confirmation(&mut self, follower: MemberId, completed_all_rounds: bool) {
-        self.delayed.confirmed(follower, completed_all_rounds);
+        self.delayed.on_heartbeat_response(follower, completed_all_rounds);
     }
 
     pub fn record_received(&mut self, message: &Message, bytes: usize, now: Monotonic) {
@@ -100,7 +100,7 @@ impl RaftTransport {
     }
 
     pub fn peer_disconnected(&mut self, peer: MemberId) {
-        self.traffic.lost(peer);
+        self.traffic.on_connection_lost(peer);
     }
 
     pub fn role_changed(&mut self, now: Monotonic, out: &mut Outbox) {
@@ -110,10 +110,10 @@ impl RaftTransport {
 
     /// Drops the statistics of peers that are no longer in `members`.
     pub fn retain_members(&mut self, members: &MemberList) {
-        self.traffic.keep(members);
+        self.traffic.retain_members(members);
     }
 
-    pub fn statistics(&self, now: Monotonic) -> Statistics {
+    pub fn statistics(&self, now: Monotonic) -> ReplicationStatistics {
         self.traffic.statistics(now)
     }
 }

@@ -6,7 +6,7 @@ use quorate_consensus::{Entry, HardState, Message};
 use quorate_ids::{LogIndex, Monotonic};
 
 use super::outbox::Outbox;
-use crate::frame::SnapshotPoint;
+use crate::frame::SnapshotId;
 use crate::membership::MemberList;
 use crate::pipeline::LogBatch;
 
@@ -18,7 +18,7 @@ pub(super) struct AfterWrite {
     /// Messages that promise durability to a peer.
     pub messages: Vec<Message>,
     /// A snapshot to install, and the store generation that holds it.
-    pub install: Option<(SnapshotPoint, u64)>,
+    pub install: Option<(SnapshotId, u64)>,
     /// A member list whose commit the batch records.
     pub members: Option<Arc<MemberList>>,
 }
@@ -73,11 +73,12 @@ impl WalPipeline {
         self.in_flight.as_ref().is_some_and(|write| now.since(write.started_at) > self.stall_timeout_nanos)
     }
 
-    /// Adds the durable state of a Raft `Ready` to the next batch. `entries` replace the log from their first index on.
+    /// Adds the durable state of a Raft `Ready` to the next batch. `entries` replace the log from their first
+    /// index on.
     pub fn append(&mut self, entries: Vec<Entry>, hard_state: Option<HardState>, must_sync: bool) {
         self.next_needs_write |= must_sync || !entries.is_empty();
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
-            assert!(first.index <= self.last_index.next(), "the log has no gap");
+            assert!(first.index <= self.last_index.next(), "the log must have no gaps");
             self.last_index = last.index;
             let retained = self.next.entries.partition_point(|entry| entry.index < first.index);
             self.next.entries.truncate(retained);
@@ -101,7 +102,7 @@ impl WalPipeline {
     }
 
     /// Restarts the log after a snapshot, which is installed once the WAL refers to it.
-    pub fn restart_at(&mut self, point: SnapshotPoint, generation: u64) {
+    pub fn restart_at(&mut self, point: SnapshotId, generation: u64) {
         self.next.entries.clear();
         self.next.restart = Some((point, generation));
         self.next_needs_write = true;
@@ -116,8 +117,8 @@ impl WalPipeline {
 
     /// Hands the next batch to the log writer, unless a write is in flight.
     ///
-    /// If the batch needs no write, its deferred actions are returned to be run at once. A new commit index alone can wait
-    /// for a later batch, because losing it in a crash is harmless.
+    /// If the batch needs no write, its deferred actions are returned to be run at once. A new commit index
+    /// alone can wait for a later batch, because losing it in a crash is harmless.
     #[must_use]
     pub fn flush(&mut self, now: Monotonic, out: &mut Outbox) -> Option<AfterWrite> {
         if self.is_writing() {
@@ -151,7 +152,7 @@ impl WalPipeline {
             assert!(self.after_next.install.is_none(), "a snapshot counts as installing until it is visible");
         }
         if let Some(write) = &self.in_flight {
-            assert_eq!(write.number, self.batches_started, "the batch in flight is the newest");
+            assert_eq!(write.number, self.batches_started, "the batch in flight must be the newest");
         }
         if let (Some(first), Some(last)) = (self.next.entries.first(), self.next.entries.last()) {
             assert!(self.next_needs_write, "a batch with entries needs a write");
@@ -159,7 +160,7 @@ impl WalPipeline {
             assert_eq!(
                 last.index.0 - first.index.0 + 1,
                 self.next.entries.len() as u64,
-                "a batch has no gap"
+                "a batch must have no gaps"
             );
         }
         assert_eq!(

@@ -10,14 +10,14 @@ use quorate_models::{ModelId, keys};
 use super::outbox::Outbox;
 use super::proposer::Proposer;
 use super::{LogLoopConfig, is_leader};
-use crate::frame::{ForwardRefusal, Forwarded, ForwardedBody, Frame, Lane};
+use crate::frame::{ForwardRejection, ForwardedRequest, ForwardedBody, Frame, Priority};
 use crate::membership::MembershipRequest;
 use crate::mutants::planted;
-use crate::pipeline::Now;
-use crate::pipeline::batching::Flight;
-use crate::pipeline::proposals::{Proposals, Request};
+use crate::pipeline::CurrentTime;
+use crate::pipeline::batching::RequestBatcher;
+use crate::pipeline::proposals::{PendingProposals, ProposalRequest};
 use crate::request::RequestError;
-use crate::roster::levels::Fitness;
+use crate::peering::feature_versions::VersionSupport;
 
 const FRAME_REQUESTS_MAX: usize = 1024;
 /// A frame of forwarded requests is closed once it holds this many bytes.
@@ -34,7 +34,7 @@ pub(super) struct Expiry {
 pub(super) struct ForwardedBatch {
     pub from: MemberId,
     pub term: Term,
-    pub requests: Vec<Forwarded>,
+    pub requests: Vec<ForwardedRequest>,
 }
 
 /// The write requests that wait to enter the log, and the local ones that wait for their commit.
@@ -47,10 +47,10 @@ pub(super) struct ForwardedBatch {
 pub(super) struct WriteQueue {
     linger_nanos: u64,
     request_timeout_nanos: u64,
-    local: Proposals,
+    local: PendingProposals,
     forwarded: Vec<ForwardedBatch>,
     expiries: VecDeque<Expiry>,
-    batching: Flight,
+    batching: RequestBatcher,
     /// The queued requests wait for a larger batch until this time at the latest.
     held_until: Option<Monotonic>,
     /// The leader had no capacity for forwarded requests. Forwarding resumes at the next tick.
@@ -62,10 +62,10 @@ impl WriteQueue {
         Self {
             linger_nanos: config.linger_nanos,
             request_timeout_nanos: config.request_timeout_nanos,
-            local: Proposals::new(config.proposals_max, config.proposal_bytes_max),
+            local: PendingProposals::new(config.proposals_max, config.proposal_bytes_max),
             forwarded: Vec::new(),
             expiries: VecDeque::new(),
-            batching: Flight::new(config.linger_nanos),
+            batching: RequestBatcher::new(config.linger_nanos),
             held_until: None,
             leader_overloaded: false,
         }
@@ -90,17 +90,17 @@ impl WriteQueue {
 
     /// Queues a local request, unless the caller has a `rejection` for it or the queue is full.
     ///
-    /// The request waits even if the log accepts nothing at the moment, because a late response serves a client better than
-    /// an error that makes it retry.
+    /// The request waits even if the log accepts nothing at the moment, because a late response serves a
+    /// client better than an error that makes it retry.
     pub fn accept(
         &mut self,
         seq: u64,
-        request: Request,
+        request: ProposalRequest,
         rejection: Option<RequestError>,
         now: Monotonic,
         out: &mut Outbox,
     ) {
-        self.batching.came(1, request.bytes());
+        self.batching.add_waiting(1, request.bytes());
         if let Some(error) = rejection {
             out.reject(seq, error);
         } else if !self.local.accept(seq, request, now) {
@@ -109,7 +109,7 @@ impl WriteQueue {
     }
 
     pub fn accept_forwarded(&mut self, batch: ForwardedBatch, frame_bytes: usize) {
-        self.batching.came(batch.requests.len(), frame_bytes);
+        self.batching.add_waiting(batch.requests.len(), frame_bytes);
         self.forwarded.push(batch);
     }
 
@@ -118,11 +118,11 @@ impl WriteQueue {
     }
 
     /// Proposes or forwards the queued requests, unless they should wait for a larger batch.
-    pub fn dispatch(&mut self, proposer: &mut Proposer<'_>, now: Now) {
+    pub fn dispatch(&mut self, proposer: &mut Proposer<'_>, now: CurrentTime) {
         if is_leader(proposer.consensus) && proposer.consensus.is_all_committed() {
-            self.batching.is_committed(now.monotonic);
+            self.batching.on_committed(now.monotonic);
         }
-        self.held_until = self.batching.holds_until(now.monotonic);
+        self.held_until = self.batching.hold_deadline(now.monotonic);
         if self.held_until.is_some() {
             return;
         }
@@ -142,11 +142,11 @@ impl WriteQueue {
             _ => {}
         }
         if proposer.consensus.last_index() > last_index {
-            self.batching.leaves(released, now.monotonic);
+            self.batching.on_sent(released, now.monotonic);
         }
     }
 
-    fn propose_expiries(&mut self, term: Term, proposer: &mut Proposer<'_>, now: Now) {
+    fn propose_expiries(&mut self, term: Term, proposer: &mut Proposer<'_>, now: CurrentTime) {
         while let Some(mut expiry) = self.expiries.pop_front() {
             if planted!(RevokeInALaterTerm)
                 && let Ok(keys::Command::LeaseExpire { ids, .. }) = keys::decode(&expiry.command)
@@ -157,19 +157,20 @@ impl WriteQueue {
             if expiry.term != term {
                 continue;
             }
-            let request = Request::Command { model: expiry.model, command: expiry.command.clone() };
+            let request = ProposalRequest::Command { model: expiry.model, command: expiry.command.clone() };
             match proposer.propose(proposer.config.origin(0), request, now) {
-                // The model repeats an expiry that is too new for some member. It must not block other requests.
-                Ok(_) | Err(ForwardRefusal::TooNew) => {}
+                // The model repeats an expiry that is too new for some member. It must not block other
+                // requests.
+                Ok(_) | Err(ForwardRejection::UnsupportedCommand) => {}
                 Err(_) => return self.expiries.push_front(expiry),
             }
         }
     }
 
-    fn propose_local(&mut self, proposer: &mut Proposer<'_>, now: Now) {
+    fn propose_local(&mut self, proposer: &mut Proposer<'_>, now: CurrentTime) {
         while let Some((seq, request)) = self.local.next_waiting() {
             match proposer.propose(proposer.config.origin(seq), request, now).map_err(permanent_error) {
-                Ok(term) => self.local.sent(seq, term),
+                Ok(term) => self.local.mark_sent(seq, term),
                 Err(Some(error)) => self.reject(seq, error, proposer.out),
                 Err(None) => return,
             }
@@ -182,15 +183,15 @@ impl WriteQueue {
             if requests.is_empty() {
                 return;
             }
-            self.batching.leaves(requests.len(), now);
+            self.batching.on_sent(requests.len(), now);
             if planted!(ForwardTwice) && requests[0].seq.is_multiple_of(16) {
                 proposer.out.send(
                     leader,
-                    Lane::Entries,
+                    Priority::Entries,
                     &Frame::Forward { term, requests: requests.clone() },
                 );
             }
-            proposer.out.send(leader, Lane::Entries, &Frame::Forward { term, requests });
+            proposer.out.send(leader, Priority::Entries, &Frame::Forward { term, requests });
         }
     }
 
@@ -200,28 +201,28 @@ impl WriteQueue {
         leader: MemberId,
         term: Term,
         proposer: &mut Proposer<'_>,
-    ) -> Vec<Forwarded> {
+    ) -> Vec<ForwardedRequest> {
         let (mut requests, mut bytes) = (Vec::new(), 0);
         while requests.len() < FRAME_REQUESTS_MAX && bytes < FRAME_REQUEST_BYTES {
             let Some((seq, request)) = self.local.next_waiting() else { break };
             match proposer.versions.check_forwarding(leader, &request) {
-                Fitness::Known => {}
-                Fitness::TooNewFor(_) => {
-                    self.reject(seq, RequestError::TooNew, proposer.out);
+                VersionSupport::Supported => {}
+                VersionSupport::TooNewFor(_) => {
+                    self.reject(seq, RequestError::UnsupportedCommand, proposer.out);
                     continue;
                 }
-                Fitness::NotYetTold => break,
+                VersionSupport::NotYetReported => break,
             }
-            self.local.sent(seq, term);
+            self.local.mark_sent(seq, term);
             let body = match request {
-                Request::Command { model, command } => ForwardedBody::Command { model, command },
-                Request::Membership(request) => ForwardedBody::Membership { request: request.encode() },
+                ProposalRequest::Command { model, command } => ForwardedBody::Command { model, command },
+                ProposalRequest::Membership(request) => ForwardedBody::Membership { request: request.encode() },
             };
             bytes += match &body {
                 ForwardedBody::Command { command, .. } => command.len(),
                 ForwardedBody::Membership { request } => request.len(),
             };
-            requests.push(Forwarded { start: proposer.config.start, seq, body });
+            requests.push(ForwardedRequest { start: proposer.config.start, seq, body });
         }
         requests
     }
@@ -231,14 +232,14 @@ impl WriteQueue {
         &mut self,
         term: Term,
         seqs: &[u64],
-        reason: ForwardRefusal,
+        reason: ForwardRejection,
         out: &mut Outbox,
     ) {
-        self.leader_overloaded |= reason == ForwardRefusal::Overloaded;
-        let Some(error) = permanent_error(reason) else { return self.local.returned(seqs, term) };
+        self.leader_overloaded |= reason == ForwardRejection::Overloaded;
+        let Some(error) = permanent_error(reason) else { return self.local.requeue(seqs, term) };
         for &seq in seqs {
             // If the request has since been sent to another leader, that leader's response counts.
-            if self.local.is_sent_under(seq, term) {
+            if self.local.is_sent_in_term(seq, term) {
                 self.reject(seq, error.clone(), out);
             }
         }
@@ -251,33 +252,34 @@ impl WriteQueue {
 
     /// On a follower, records a completed WAL write, whose acknowledgement starts the leader's next batch.
     pub fn leader_batch_due(&mut self, now: Monotonic) {
-        self.batching.is_back(now);
+        self.batching.on_completed(now);
     }
 
-    /// On a follower, records that `requests` local requests were committed. Their clients are likely to send more.
+    /// On a follower, records that `requests` local requests were committed. Their clients are likely to send
+    /// more.
     pub fn expect_follow_ups(&mut self, requests: usize, now: Monotonic) {
-        self.batching.answered(requests, now);
+        self.batching.on_responses_sent(requests, now);
     }
 
     /// Requeues the requests that were sent before `term`. They can't commit after an entry of `term` has.
     pub fn term_committed(&mut self, term: Term) {
-        self.local.committed_under(term);
+        self.local.on_committed_term(term);
     }
 
     /// Stops tracking a committed request. The apply stage responds to it.
     pub fn request_committed(&mut self, seq: u64) {
-        self.local.settle(seq);
+        self.local.complete(seq);
     }
 
     pub fn role_changed(&mut self, role: Role) {
         if role != Role::Leader {
             self.expiries.clear();
         }
-        self.batching = Flight::new(self.linger_nanos);
+        self.batching = RequestBatcher::new(self.linger_nanos);
     }
 
     fn reject(&mut self, seq: u64, error: RequestError, out: &mut Outbox) {
-        if self.local.settle(seq) {
+        if self.local.complete(seq) {
             out.reject(seq, error);
         }
     }
@@ -286,7 +288,7 @@ impl WriteQueue {
     pub fn reject_timed_out(&mut self, has_leader: bool, now: Monotonic, out: &mut Outbox) {
         let accepted_before = Monotonic(now.0.saturating_sub(self.request_timeout_nanos));
         for (seq, never_sent) in self.local.expire(accepted_before) {
-            let error = if !never_sent && !planted!(RefuseTheUnknown) {
+            let error = if !never_sent && !planted!(RejectUnknownOutcome) {
                 RequestError::TimedOut
             } else if has_leader {
                 RequestError::Overloaded
@@ -297,46 +299,47 @@ impl WriteQueue {
         }
     }
 
-    /// Fails the requests that were already sent. A snapshot has replaced the entries that would reveal their outcome.
+    /// Fails the requests that were already sent. A snapshot has replaced the entries that would reveal their
+    /// outcome.
     pub fn reject_sent(&mut self, out: &mut Outbox) {
-        self.local.give_up_sent().into_iter().for_each(|seq| out.reject(seq, RequestError::LeaderChanged));
+        self.local.abandon_sent().into_iter().for_each(|seq| out.reject(seq, RequestError::LeaderChanged));
     }
 
     pub fn reject_all(&mut self, error: &RequestError, out: &mut Outbox) {
-        self.local.give_up_all().into_iter().for_each(|seq| out.reject(seq, error.clone()));
+        self.local.abandon_all().into_iter().for_each(|seq| out.reject(seq, error.clone()));
     }
 }
 
 /// Returns the error for the client, or `None` if the request should be retried.
-fn permanent_error(reason: ForwardRefusal) -> Option<RequestError> {
+fn permanent_error(reason: ForwardRejection) -> Option<RequestError> {
     match reason {
-        ForwardRefusal::NotLeader | ForwardRefusal::Overloaded => None,
-        ForwardRefusal::NoSpace => Some(RequestError::NoSpace),
-        ForwardRefusal::TooNew => Some(RequestError::TooNew),
-        ForwardRefusal::Membership(reason) => Some(RequestError::Refused { reason }),
+        ForwardRejection::NotLeader | ForwardRejection::Overloaded => None,
+        ForwardRejection::NoSpace => Some(RequestError::NoSpace),
+        ForwardRejection::UnsupportedCommand => Some(RequestError::UnsupportedCommand),
+        ForwardRejection::Membership(reason) => Some(RequestError::Rejected { reason }),
     }
 }
 
 /// Proposes a follower's requests, and reports the rejected ones back to it, grouped by reason.
-fn propose_forwarded(batch: ForwardedBatch, proposer: &mut Proposer<'_>, now: Now) {
+fn propose_forwarded(batch: ForwardedBatch, proposer: &mut Proposer<'_>, now: CurrentTime) {
     let ForwardedBatch { from, term, requests } = batch;
     let (role, _, current_term) = proposer.consensus.leadership();
     let leads_term = role == Role::Leader && current_term == term;
-    let mut rejected: Vec<(ForwardRefusal, u64, Vec<u64>)> = Vec::new();
-    for Forwarded { start, seq, body } in requests {
+    let mut rejected: Vec<(ForwardRejection, u64, Vec<u64>)> = Vec::new();
+    for ForwardedRequest { start, seq, body } in requests {
         let request = match body {
-            ForwardedBody::Command { model, command } => Some(Request::Command { model, command }),
+            ForwardedBody::Command { model, command } => Some(ProposalRequest::Command { model, command }),
             ForwardedBody::Membership { request } => {
-                MembershipRequest::decode(&request).ok().map(Request::Membership)
+                MembershipRequest::decode(&request).ok().map(ProposalRequest::Membership)
             }
         };
         let Some(request) = request else {
-            tracing::warn!(peer = %from, "a forwarded membership request that makes no sense was dropped");
+            tracing::warn!(peer = %from, "dropped an invalid forwarded membership request");
             continue;
         };
         let origin = RequestOrigin { member: from, start, seq };
         let proposed =
-            if leads_term { proposer.propose(origin, request, now) } else { Err(ForwardRefusal::NotLeader) };
+            if leads_term { proposer.propose(origin, request, now) } else { Err(ForwardRejection::NotLeader) };
         if let Err(reason) = proposed {
             match rejected.iter_mut().find(|(r, s, _)| *r == reason && *s == start) {
                 Some((_, _, seqs)) => seqs.push(seq),
@@ -348,6 +351,6 @@ fn propose_forwarded(batch: ForwardedBatch, proposer: &mut Proposer<'_>, now: No
         proposer.transport.expedite_commits(from, proposer.consensus.last_index());
     }
     for (reason, start, seqs) in rejected {
-        proposer.out.send(from, Lane::Entries, &Frame::ForwardRefused { start, term, seqs, reason });
+        proposer.out.send(from, Priority::Entries, &Frame::ForwardRejected { start, term, seqs, reason });
     }
 }

@@ -120,7 +120,7 @@ impl Script {
             })
         };
         if !has(self) {
-            self.world.push(member, Input::Log(LogInput::Checkpoint))?;
+            self.world.push(member, StageInput::Log(LogInput::Checkpoint))?;
         }
         self.until("a checkpoint", has)
     }

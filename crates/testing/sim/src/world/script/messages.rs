@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_consensus::Message;
-use quorate_replica::pipeline::{Input, LogInput};
+use quorate_replica::pipeline::{StageInput, LogInput};
 
 use super::Script;
 use crate::oracle::Checked;
@@ -72,6 +72,6 @@ impl Script {
     pub fn deliver(&mut self, caught: &Caught) -> Checked {
         self.say(|| format!("m{} gets {:?}", caught.to, caught.message));
         let from = self.world.id_of(caught.from);
-        self.world.push(caught.to, Input::Log(LogInput::Frame { from, frame: caught.frame.clone() }))
+        self.world.push(caught.to, StageInput::Log(LogInput::Frame { from, frame: caught.frame.clone() }))
     }
 }

@@ -19,9 +19,9 @@ use quorate_models::keys::{
     self, Command, KeysError, LeaseStatus, Put, RangeEnd, RangeQuery, RangeResult, KeysResult,
 };
 use quorate_models::{ModelId, tree};
-use quorate_replica::joining::Admits;
-use quorate_replica::pipeline::{Input, LogInput, Stage};
-use quorate_replica::{Reply as Replied, RequestError, Status};
+use quorate_replica::joining::JoinPolicy;
+use quorate_replica::pipeline::{StageInput, LogInput, Stage};
+use quorate_replica::{ProposalResult as Replied, RequestError, ReplicaStatus};
 use quorate_store::Store;
 
 use super::clients::{Client, Delivery, Pending};
@@ -58,7 +58,7 @@ pub struct Setting {
     /// Where machines join by request: how.
     pub way: Way,
     /// And whom the members let in.
-    pub admits: Admits,
+    pub admits: JoinPolicy,
     /// Changes what was drawn.
     pub tune: fn(&mut Plan, &mut Settings),
 }
@@ -236,7 +236,7 @@ impl Script {
 
     /// What a member that runs says of itself.
     #[must_use]
-    pub fn status(&self, member: usize) -> Option<&Status> {
+    pub fn status(&self, member: usize) -> Option<&ReplicaStatus> {
         self.world.machines[member].running.as_ref().map(|running| &running.status)
     }
 
@@ -307,7 +307,7 @@ impl Script {
     fn ask_to_lead(&mut self, member: usize) -> Checked {
         let to = self.world.id_of(member);
         for at in 0..self.members() {
-            self.world.push(at, Input::Log(LogInput::TransferLeadership { to }))?;
+            self.world.push(at, StageInput::Log(LogInput::TransferLeadership { to }))?;
         }
         let patience = self.now() + self.election_timeout_nanos();
         while self.now() < patience && !self.leads(member) {

@@ -55,7 +55,7 @@ impl Script {
         let floor = self.world.oracle.floor();
         self.world.clients[client].pending = Some(Pending::Read { query, floor });
         self.world.ask(client, operation, member, seq);
-        self.world.push(member, Input::Log(LogInput::Read { seq }))?;
+        self.world.push(member, StageInput::Log(LogInput::Read { seq }))?;
         Ok(Asked(client))
     }
 
@@ -65,7 +65,7 @@ impl Script {
         let (seq, _) = self.world.next_seq(member);
         self.world.clients[client].pending = Some(Pending::Lease { id: lease, since: self.now() });
         self.world.ask(client, operation, member, seq);
-        self.world.push(member, Input::Log(LogInput::Ask { seq, question: keep_alive(lease) }))?;
+        self.world.push(member, StageInput::Log(LogInput::Query { seq, query: keep_alive(lease) }))?;
         Ok(Asked(client))
     }
 

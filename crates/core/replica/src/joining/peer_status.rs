@@ -1,33 +1,33 @@
-//! How a member is, as it tells another one that shows it to people. Nothing is decided by it.
+//! The status that a member reports to a peer for display to operators. No decision depends on it.
 
 use super::JoinDecodeError;
 use super::codec::FieldDecoder;
-use crate::fields::Writer;
+use crate::fields::FieldWriter;
 
-/// What counts up does so from the member's start.
+/// The status of a member. Counters start at zero when the member starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Vitals {
-    /// Of the program.
+pub struct PeerStatus {
+    /// The version of the binary.
     pub version: String,
-    /// Why it does not serve as it should; empty: it does.
-    pub trouble: String,
+    /// A description of what keeps the member from serving normally, or empty if it is healthy.
+    pub problem: String,
     pub committed: u64,
     pub applied: u64,
-    /// What a quota counts.
+    /// The data size that counts against the quota.
     pub data_bytes: u64,
-    /// On the disk of its data; `u64::MAX`: it has none, or that does not say.
+    /// The free space on the data disk, or `u64::MAX` if there is no disk or the value is unknown.
     pub free_bytes: u64,
-    /// Of its process; 0: the system does not say.
+    /// The resident memory of the process, or 0 if it is unknown.
     pub resident_bytes: u64,
-    /// Syncs of its log, and how long they took together.
+    /// The number of WAL syncs. `sync_micros` is their total duration.
     pub syncs: u64,
     pub sync_micros: u64,
 }
 
-impl Vitals {
-    pub(super) fn put<'a>(&self, w: &'a mut Writer) -> &'a mut Writer {
+impl PeerStatus {
+    pub(super) fn write<'a>(&self, w: &'a mut FieldWriter) -> &'a mut FieldWriter {
         w.bytes(&self.version)
-            .bytes(&self.trouble)
+            .bytes(&self.problem)
             .u64(self.committed)
             .u64(self.applied)
             .u64(self.data_bytes);
@@ -37,7 +37,7 @@ impl Vitals {
     pub(super) fn read(r: &mut FieldDecoder<'_>) -> Result<Self, JoinDecodeError> {
         Ok(Self {
             version: r.string()?,
-            trouble: r.string()?,
+            problem: r.string()?,
             committed: r.u64()?,
             applied: r.u64()?,
             data_bytes: r.u64()?,

@@ -1,30 +1,30 @@
-//! What the apply stage did, for the metrics: commands by kind, and the operations within them. Nothing depends on it.
+//! Counters of the commands and operations that the apply stage has applied. They are used only for metrics.
 
 use quorate_models::accounts::UsersChange;
 use quorate_models::keys::{Command, LeaseStatus, LeaseQuery, Op, KeysResult, Txn, TxnResult};
 use quorate_models::{QueryResult, Query};
 
-/// What was applied in one turn of the stage.
+/// The counters of one iteration of the apply stage.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Tally {
-    /// The kind of each command, as etcd's metrics name it, and whether it was carried out.
+pub struct ApplyCounters {
+    /// The kind of each command, as named in etcd's metrics, and whether it succeeded.
     pub commands: Vec<(&'static str, bool)>,
     pub puts: u64,
-    /// Keys and values of the puts.
+    /// The total size of the keys and values put.
     pub put_bytes: u64,
     pub deletes: u64,
     pub ranges: u64,
-    /// Transactions of more than one operation.
+    /// The number of transactions with more than one operation.
     pub txns: u64,
-    /// The time to live of each lease that was granted, in seconds.
+    /// The TTL of each granted lease, in seconds.
     pub granted_seconds: Vec<i64>,
-    /// Leases that ended before their time, and those that ended with it.
+    /// The number of leases revoked before their expiry.
     pub leases_revoked: u64,
     pub leases_expired: u64,
     pub leases_renewed: u64,
 }
 
-impl Tally {
+impl ApplyCounters {
     pub(crate) fn clear(&mut self) {
         let Self { mut commands, mut granted_seconds, .. } = std::mem::take(self);
         commands.clear();
@@ -32,13 +32,13 @@ impl Tally {
         (self.commands, self.granted_seconds) = (commands, granted_seconds);
     }
 
-    /// A question was answered.
-    pub(crate) fn answered(&mut self, question: Query, answer: QueryResult) {
-        let renews = matches!(question, Query::Keys(LeaseQuery { renew: true, .. }));
-        self.leases_renewed += u64::from(renews && matches!(answer, QueryResult::Keys(LeaseStatus::Alive { .. })));
+    /// Counts a served query.
+    pub(crate) fn count_query(&mut self, query: Query, result: QueryResult) {
+        let renews = matches!(query, Query::Keys(LeaseQuery { renew: true, .. }));
+        self.leases_renewed += u64::from(renews && matches!(result, QueryResult::Keys(LeaseStatus::Alive { .. })));
     }
 
-    /// A command was applied. etcd's metrics are of keys alone.
+    /// Counts an applied command. etcd's metrics cover only the keys model.
     pub(crate) fn count(&mut self, command: &quorate_models::Command, reply: &quorate_models::CommandResult) {
         if let (quorate_models::Command::Keys(command), quorate_models::CommandResult::Keys(reply)) = (command, reply)
         {
@@ -48,11 +48,11 @@ impl Tally {
 
     fn count_keys(&mut self, command: &Command, reply: &KeysResult) {
         let command = command.without_auth();
-        let carried_out = !matches!(reply, KeysResult::Rejected { .. } | KeysResult::StaleAuth { .. });
-        self.commands.push((kind_of(command), carried_out));
+        let succeeded = !matches!(reply, KeysResult::Rejected { .. } | KeysResult::StaleAuth { .. });
+        self.commands.push((kind_of(command), succeeded));
         let before = self.operations();
         match (command, reply) {
-            _ if !carried_out => {}
+            _ if !succeeded => {}
             (Command::Put(put), _) => self.put(&put.key, &put.value),
             (Command::DeleteRange(_), _) => self.deletes += 1,
             (Command::Txn(txn), KeysResult::Txn(reply)) => self.txn(txn, reply),
@@ -73,7 +73,7 @@ impl Tally {
         self.put_bytes += (key.len() + value.len()) as u64;
     }
 
-    /// What was done is in the branch that was taken.
+    /// Counts the operations of the branch that was executed.
     fn txn(&mut self, txn: &Txn, reply: &TxnResult) {
         let branch = if reply.succeeded { &txn.success } else { &txn.failure };
         for (op, reply) in branch.iter().zip(&reply.responses) {
@@ -102,11 +102,11 @@ fn kind_of(command: &Command) -> &'static str {
             UsersChange::Disable => "AuthDisable",
             UsersChange::RemoveUser(_) => "AuthUserDelete",
             UsersChange::RemoveRole(_) => "AuthRoleDelete",
-            // What etcd has a command for each way to change.
+            // etcd has a separate command for each kind of change.
             UsersChange::PutUser(_) => "AuthUserPut",
             UsersChange::PutRole(_) => "AuthRolePut",
         },
-        // Commands that etcd has not.
+        // These commands do not exist in etcd.
         Command::Move(_) => "Move",
         Command::Import(_) | Command::EndImport { .. } => "Import",
         Command::Authorized { .. } => "Authorised",
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_count_where_their_branch_was_taken() {
+    fn only_operations_of_executed_branch_are_counted() {
         let revision = Revision(2);
         let put_reply = || OpResult::Put(PutResult { revision, previous: None });
         let nested = Txn { compare: vec![], success: vec![Op::Put(put("a", "12"))], failure: vec![] };
@@ -144,24 +144,24 @@ mod tests {
         let inner = TxnResult { revision, succeeded: true, responses: vec![put_reply()] };
         let reply =
             TxnResult { revision, succeeded: false, responses: vec![put_reply(), OpResult::Txn(inner)] };
-        let mut tally = Tally::default();
-        tally.count_keys(&Command::Txn(txn), &KeysResult::Txn(reply));
-        let refused = KeysResult::Rejected { revision, error: KeysError::KeyNotFound };
-        tally.count_keys(&Command::Put(put("c", "4")), &refused);
+        let mut counters = ApplyCounters::default();
+        counters.count_keys(&Command::Txn(txn), &KeysResult::Txn(reply));
+        let rejected = KeysResult::Rejected { revision, error: KeysError::KeyNotFound };
+        counters.count_keys(&Command::Put(put("c", "4")), &rejected);
         let deleted = DeleteResult { revision, deleted: 0, previous: vec![] };
         let delete =
             quorate_models::keys::DeleteRange { key: "a".into(), end: RangeEnd::Single, prev_kv: false };
-        tally.count_keys(&Command::DeleteRange(delete), &KeysResult::DeleteRange(deleted));
-        let expected = Tally {
+        counters.count_keys(&Command::DeleteRange(delete), &KeysResult::DeleteRange(deleted));
+        let expected = ApplyCounters {
             commands: vec![("Txn", true), ("Put", false), ("DeleteRange", true)],
             puts: 2,
             put_bytes: 5,
             deletes: 1,
             txns: 1,
-            ..Tally::default()
+            ..ApplyCounters::default()
         };
-        assert_eq!(tally, expected);
-        tally.clear();
-        assert_eq!(tally, Tally::default());
+        assert_eq!(counters, expected);
+        counters.clear();
+        assert_eq!(counters, ApplyCounters::default());
     }
 }
