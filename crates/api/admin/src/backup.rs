@@ -18,7 +18,7 @@ use quorate_net::listener::{
 };
 use quorate_net::passwords::{COST_DEFAULT, Passwords, basic};
 use quorate_replica::RequestError;
-use quorate_store::{Export, PIECE_BYTES};
+use quorate_store::{CheckpointExport, CHUNK_BYTES};
 use tokio::sync::Semaphore;
 
 /// Where it is asked for.
@@ -102,7 +102,7 @@ impl Shared {
             return Ok(reply(StatusCode::TOO_MANY_REQUESTS, TEXT, text));
         };
         let export = Arc::new(self.export().await?);
-        let (first, (outgoing, body)) = (export.backup_head(), outgoing());
+        let (first, (outgoing, body)) = (export.backup_header(), outgoing());
         let bytes = first.len() as u64 + export.files().iter().map(|file| file.len).sum::<u64>();
         outgoing.push(first);
         tokio::spawn(async move {
@@ -149,7 +149,7 @@ impl Shared {
     }
 
     /// A checkpoint with all that is applied now.
-    async fn export(&self) -> Result<Export, RequestError> {
+    async fn export(&self) -> Result<CheckpointExport, RequestError> {
         let wanted = self.handle.visible().borrow().index;
         for _ in 0..CHECKPOINT_TRIES {
             match self.handle.checkpoint().await {
@@ -163,16 +163,16 @@ impl Shared {
         Err(RequestError::TimedOut)
     }
 
-    async fn send(&self, export: &Arc<Export>, outgoing: &Outgoing) -> Result<(), String> {
+    async fn send(&self, export: &Arc<CheckpointExport>, outgoing: &Outgoing) -> Result<(), String> {
         for file in export.files() {
             let mut crc = 0;
-            for offset in (0..file.len).step_by(PIECE_BYTES) {
-                if tokio::time::timeout(STALLED_TIME_MAX, outgoing.below(PIECE_BYTES)).await != Ok(true) {
+            for offset in (0..file.len).step_by(CHUNK_BYTES) {
+                if tokio::time::timeout(STALLED_TIME_MAX, outgoing.below(CHUNK_BYTES)).await != Ok(true) {
                     return Err("the client takes no more of it".to_owned());
                 }
                 let (export, name) = (Arc::clone(export), file.name.clone());
                 let chunk =
-                    self.handle.blocking(move |_| export.read_chunk(&name, offset, PIECE_BYTES)).await;
+                    self.handle.blocking(move |_| export.read_chunk(&name, offset, CHUNK_BYTES)).await;
                 let bytes = chunk.ok_or("the member stops")?.map_err(|error| error.to_string())?.bytes;
                 crc = crc32c::crc32c_append(crc, &bytes);
                 if offset + bytes.len() as u64 == file.len && crc != file.crc {

@@ -7,7 +7,7 @@ use quorate_colonies_wire::{folded, time};
 use quorate_models::jobs::{
     self, JobsAction, BlueprintChange, BlueprintDefinition, StoredObject, JobSpec, Name, NewBlueprint, NewCron, ObjectNumber, JobsRejection, reconcile_cron_name,
 };
-use quorate_store::Location;
+use quorate_store::BodyLocation;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
@@ -45,7 +45,7 @@ impl Shared {
     /// What this face wrote down of a thing, whose fields may be in camel case. `free` names those with the user's own data.
     async fn kept_object<T: DeserializeOwned + Default>(
         &self,
-        at: Option<Location>,
+        at: Option<BodyLocation>,
         free: &[&str],
     ) -> Result<T, Refused> {
         let value: Value = self.document(at).await?;

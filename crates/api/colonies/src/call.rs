@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_models::jobs::{self, JobsAction, Command, ObjectId, Identity, Jobs, ColonyMember, Name, ObjectNumber, Salt};
-use quorate_store::Location;
+use quorate_store::BodyLocation;
 
 use super::Shared;
 use super::envelope::Reply;
@@ -169,18 +169,18 @@ impl Shared {
     }
 
     /// A body that goes into the answer.
-    pub(super) async fn load(&self, at: Location) -> Result<Bytes, Refused> {
+    pub(super) async fn load(&self, at: BodyLocation) -> Result<Bytes, Refused> {
         self.count_loaded(at.len as usize)?;
         self.look_at(at).await
     }
 
     /// A body that is not kept.
-    pub(super) async fn look_at(&self, at: Location) -> Result<Bytes, Refused> {
+    pub(super) async fn look_at(&self, at: BodyLocation) -> Result<Bytes, Refused> {
         let loaded = self.handle.load(at).await;
         loaded.map_err(|error| Refused::new(500, format!("what is asked for can't be read: {error}")))
     }
 
-    pub(super) async fn load_text(&self, at: Location) -> Result<String, Refused> {
+    pub(super) async fn load_text(&self, at: BodyLocation) -> Result<String, Refused> {
         Ok(String::from_utf8_lossy(&self.load(at).await?).into_owned())
     }
 

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use quorate_colonies_wire::objects::{self, Allocations, Capabilities};
 use quorate_colonies_wire::time;
 use quorate_models::jobs::{self, JobsAction, StoredObject, JsonDocument, Name, ObjectNumber, NamedObject, JobsRejection, DurationStats, find};
-use quorate_store::Location;
+use quorate_store::BodyLocation;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -28,7 +28,7 @@ impl Shared {
     /// What a client said of a thing.
     pub(super) async fn document<T: DeserializeOwned + Default>(
         &self,
-        at: Option<Location>,
+        at: Option<BodyLocation>,
     ) -> Result<T, Refused> {
         let Some(at) = at else { return Ok(T::default()) };
         let body = self.look_at(at).await?;

@@ -11,7 +11,7 @@ use quorate_colonies_wire::time;
 use quorate_models::jobs::{
     self, Executor, ProcessGraph, GraphBody, ObjectId, Identity, ObjectNumber, ProcessOutcome, Process, Salt, ProcessState, ProcessBody,
 };
-use quorate_store::{Location, Tables};
+use quorate_store::{BodyLocation, Tables};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -51,14 +51,14 @@ struct Shown<'a> {
 /// What the tables have of a process, at one moment.
 struct Gathered {
     process: Process,
-    body: Location,
-    outcome: Option<Location>,
+    body: BodyLocation,
+    outcome: Option<BodyLocation>,
     executor: Option<Identity>,
-    attributes: Vec<(u8, String, Location)>,
+    attributes: Vec<(u8, String, BodyLocation)>,
     parents: Vec<ObjectNumber>,
     children: Vec<ObjectNumber>,
     /// What the parents came to, in their order.
-    handed_on: Vec<Location>,
+    handed_on: Vec<BodyLocation>,
 }
 
 impl Gathered {
@@ -273,7 +273,7 @@ fn named(spec: &str) -> String {
 struct Node {
     number: ObjectNumber,
     state: ProcessState,
-    body: Location,
+    body: BodyLocation,
     parents: Vec<ObjectNumber>,
     children: Vec<ObjectNumber>,
     label: String,

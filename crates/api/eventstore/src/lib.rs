@@ -56,7 +56,7 @@ use quorate_net::listener::{
 };
 use quorate_net::passwords::{COST_DEFAULT, Passwords};
 use quorate_replica::RequestError;
-use quorate_store::{BodyError, Cold, Tables};
+use quorate_store::{BodyError, MissingLeaf, Tables};
 use tokio::sync::Notify;
 
 use self::access::{Caller, Claim, KnownAcls};
@@ -287,16 +287,16 @@ impl Shared {
     }
 
     /// Asks the tables, and loads what they lack for the answer.
-    async fn ask<T>(&self, question: impl Fn(&Tables) -> Result<T, Cold>) -> Result<T, Refused> {
+    async fn ask<T>(&self, question: impl Fn(&Tables) -> Result<T, MissingLeaf>) -> Result<T, Refused> {
         loop {
             let asked = question(&self.handle.store().read());
-            let Cold(at) = match asked {
+            let MissingLeaf(at) = match asked {
                 Ok(answer) => return Ok(answer),
                 Err(cold) => cold,
             };
             match self.handle.blocking(move |store| store.load(at)).await {
                 // A leaf that was written anew meanwhile is asked for at its new place.
-                Some(Ok(_) | Err(BodyError::Gone { .. })) => {}
+                Some(Ok(_) | Err(BodyError::SegmentDeleted { .. })) => {}
                 // The other members have it.
                 Some(Err(_)) => drop(self.handle.load(at).await?),
                 None => return Err(refused::STOPPED.into()),

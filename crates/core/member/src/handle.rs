@@ -22,7 +22,7 @@ use quorate_replica::pipeline::{LogInput, RepairOutcome, TransferInput};
 use quorate_replica::{
     AppliedResult, MemberIdentity, LogView, MembershipRejection, ProposalResult, RequestError, ReplicationStatistics, ReplicaStatus, VisibleState,
 };
-use quorate_store::{BodyError, Location, Store};
+use quorate_store::{BodyError, BodyLocation, Store};
 use quorate_tls::Connector;
 use tokio::sync::{broadcast, oneshot, watch};
 
@@ -62,7 +62,7 @@ pub(crate) struct SharedMemberState {
     /// Whether everything that may have been visible before the last restart is visible again.
     pub replayed: watch::Sender<bool>,
     /// Broadcasts the outcome of each repair of a corrupt record.
-    pub repair_outcomes: broadcast::Sender<(Location, RepairOutcome)>,
+    pub repair_outcomes: broadcast::Sender<(BodyLocation, RepairOutcome)>,
     pub request_timeout: Duration,
     pub request_bytes_max: usize,
     /// The concurrency limits for commands that are too large for one log entry.
@@ -393,7 +393,7 @@ impl MemberHandle {
     ///
     /// A corrupt body is requested from the other members. The read fails if no member has it or if the
     /// repair takes longer than [`REPAIR_TIMEOUT`].
-    pub async fn load(&self, location: Location) -> Result<Bytes, BodyError> {
+    pub async fn load(&self, location: BodyLocation) -> Result<Bytes, BodyError> {
         match self.shared.store.try_load(location) {
             Ok(Some(body)) => Ok(body),
             // Boxed so that the futures of the API handlers stay small.
@@ -401,7 +401,7 @@ impl MemberHandle {
         }
     }
 
-    async fn load_or_repair(&self, location: Location) -> Result<Bytes, BodyError> {
+    async fn load_or_repair(&self, location: BodyLocation) -> Result<Bytes, BodyError> {
         let deadline = tokio::time::Instant::now() + REPAIR_TIMEOUT;
         let loaded = self.load_once(location).await;
         if matches!(loaded, Err(BodyError::Corrupt { .. })) && self.request_repair(location, deadline).await {
@@ -410,14 +410,14 @@ impl MemberHandle {
         loaded
     }
 
-    async fn load_once(&self, location: Location) -> Result<Bytes, BodyError> {
+    async fn load_once(&self, location: BodyLocation) -> Result<Bytes, BodyError> {
         let loaded = self.blocking(move |store| store.load(location)).await;
-        loaded.unwrap_or(Err(BodyError::Gone { segment: location.segment }))
+        loaded.unwrap_or(Err(BodyError::SegmentDeleted { segment: location.segment }))
     }
 
     /// Requests the repair of the record at `location` and waits for it. Returns true if the record should be
     /// read again.
-    async fn request_repair(&self, location: Location, deadline: tokio::time::Instant) -> bool {
+    async fn request_repair(&self, location: BodyLocation, deadline: tokio::time::Instant) -> bool {
         const BUSY_RETRY_DELAY: Duration = Duration::from_millis(200);
         let mut outcomes = self.shared.repair_outcomes.subscribe();
         self.shared.transfer.force_push(TransferInput::Repair(location));

@@ -168,7 +168,7 @@ impl MemberHandle {
     /// Waits until the memtables have free capacity, so that checkpoints can keep up. All writes are rejected
     /// once the memtables are full.
     async fn wait_for_memtable_capacity(&self) -> Result<(), RequestError> {
-        let has_capacity = || self.shared.store.front_room() >= self.shared.chunk_memtable_free_bytes_min;
+        let has_capacity = || self.shared.store.memtable_free_bytes() >= self.shared.chunk_memtable_free_bytes_min;
         let deadline = tokio::time::Instant::now() + self.shared.request_timeout;
         while !has_capacity() {
             if tokio::time::Instant::now() > deadline {

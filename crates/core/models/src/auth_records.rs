@@ -8,7 +8,7 @@
 
 use std::ops::ControlFlow;
 
-use quorate_store::{Entry, TableId, Tables};
+use quorate_store::{RowRef, TableId, Tables};
 
 /// The maximum length of a user or role name.
 pub const AUTH_NAME_BYTES_MAX: usize = 255;
@@ -42,7 +42,7 @@ pub(crate) fn record_key(kind: u8, name: &str) -> Vec<u8> {
 }
 
 /// Returns the record with this name. An overlong name matches no record.
-pub(crate) fn record<'a>(tables: &'a Tables, table: TableId, kind: u8, name: &str) -> Option<Entry<'a>> {
+pub(crate) fn record<'a>(tables: &'a Tables, table: TableId, kind: u8, name: &str) -> Option<RowRef<'a>> {
     if name.len() > AUTH_NAME_BYTES_MAX {
         return None;
     }

@@ -42,7 +42,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_ids::{ClusterTime, LogIndex, Term, WallTime};
-use quorate_store::Location;
+use quorate_store::BodyLocation;
 
 /// The maximum number of records that one slice of a command may touch.
 pub const SLICE_RECORDS_MAX: usize = 4096;
@@ -63,7 +63,7 @@ pub struct ApplyCursor {
     pub state: Vec<u8>,
     /// The bodies requested by [`ApplyStep::NeedBodies`]. They are valid for this command only and are never
     /// persisted.
-    pub loaded: BTreeMap<Location, Bytes>,
+    pub loaded: BTreeMap<BodyLocation, Bytes>,
 }
 
 impl ApplyCursor {
@@ -81,7 +81,7 @@ pub enum ApplyStep<R> {
     /// One slice is complete. Call `apply` again with the same cursor.
     More,
     /// Nothing was changed. Load these bodies into [`ApplyCursor::loaded`] and call `apply` again.
-    NeedBodies(Vec<Location>),
+    NeedBodies(Vec<BodyLocation>),
 }
 
 impl<R> ApplyStep<R> {

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use quorate_store::{Entry, TableId, Tables};
+use quorate_store::{RowRef, TableId, Tables};
 
 /// A half-open key range. An end of `None` means the end of the table.
 type KeyBounds<'a> = (&'a [u8], Option<&'a [u8]>);
@@ -12,7 +12,7 @@ pub(crate) fn first<T>(
     tables: &Tables,
     table: TableId,
     (from, to): KeyBounds<'_>,
-    read: impl Fn(&[u8], Entry<'_>) -> T,
+    read: impl Fn(&[u8], RowRef<'_>) -> T,
 ) -> Option<T> {
     let mut row = None;
     tables.scan(table, from, to, &mut |key, entry| {
@@ -28,7 +28,7 @@ pub(crate) fn take<T>(
     table: TableId,
     (from, to): KeyBounds<'_>,
     rows_max: usize,
-    read: impl Fn(&[u8], Entry<'_>) -> T,
+    read: impl Fn(&[u8], RowRef<'_>) -> T,
 ) -> Vec<T> {
     let mut rows = Vec::new();
     tables.scan(table, from, to, &mut |key, entry| {

@@ -1,19 +1,19 @@
-//! Measures the ordered index: time per operation, and bytes a key.
+//! Benchmarks the ordered index: time per operation and bytes per key.
 //!
 //! `cargo run --release -p quorate-store --example ordered_bench [keys]` (1,000,000 keys by default).
 
-#![allow(clippy::disallowed_methods, reason = "it measures time")]
+#![allow(clippy::disallowed_methods, reason = "a benchmark needs the clock")]
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::ops::ControlFlow;
 use std::time::Instant;
 
-use quorate_store::ordered::{Builder, Ordered};
+use quorate_store::ordered::{IndexBuilder, OrderedIndex};
 
 const ROW_BYTES: usize = 14;
 
-/// SplitMix64: a bijection of u64, so that different numbers give different keys.
+/// Applies SplitMix64, a bijection on `u64`, so that distinct numbers give distinct keys.
 fn mix(number: u64) -> u64 {
     let mut bits = number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -38,8 +38,8 @@ fn timed(name: &str, operations: usize, work: impl FnOnce()) {
     println!("  {name:<30} {:>7.0} ns", start.elapsed().as_nanos() as f64 / operations as f64);
 }
 
-/// The same for the map of the standard library, which cannot count.
-fn compare(keys: &[Vec<u8>]) {
+/// Runs the insert and get benchmarks on the standard library's `BTreeMap`, which has no range counts.
+fn measure_btree_map(keys: &[Vec<u8>]) {
     let mut map = BTreeMap::<Box<[u8]>, Box<[u8]>>::new();
     timed("BTreeMap: insert", keys.len(), || {
         for (at, key) in keys.iter().enumerate() {
@@ -58,7 +58,7 @@ fn compare(keys: &[Vec<u8>]) {
 fn measure(name: &str, keys: &[Vec<u8>]) {
     println!("{name}: {} keys of {} bytes, rows of {ROW_BYTES}", keys.len(), keys[0].len());
     let resident_before = resident_bytes();
-    let mut index = Ordered::new();
+    let mut index = OrderedIndex::new();
     let mut old = Vec::new();
     timed("insert", keys.len(), || {
         for (at, key) in keys.iter().enumerate() {
@@ -67,8 +67,8 @@ fn measure(name: &str, keys: &[Vec<u8>]) {
     });
     let per_key = |bytes: usize| bytes as f64 / keys.len() as f64;
     let resident = resident_bytes().saturating_sub(resident_before);
-    println!("  memory {:.1} bytes a key, resident {:.1}", per_key(index.memory_bytes()), per_key(resident));
-    // Laid out in the order of use, so that what is measured is not the fetching of the key that is asked for.
+    println!("  memory {:.1} bytes per key, resident {:.1}", per_key(index.memory_bytes()), per_key(resident));
+    // Copy the keys in access order, so that cache misses on the lookup keys do not distort the measurement.
     let picked: Vec<Vec<u8>> =
         (0..=keys.len()).map(|at| keys[(mix(at as u64) % keys.len() as u64) as usize].clone()).collect();
     let pick = |at: usize| &picked[at];
@@ -82,12 +82,12 @@ fn measure(name: &str, keys: &[Vec<u8>]) {
             black_box(index.count(pick(at), Some(pick(at + 1))));
         }
     });
-    timed("replace, row as long", keys.len(), || {
+    timed("replace with same-size row", keys.len(), || {
         for at in 0..keys.len() {
             assert!(index.insert(pick(at), &row(!at as u64), &mut old));
         }
     });
-    timed("scan, a key", keys.len(), || {
+    timed("scan, per key", keys.len(), || {
         index.scan(b"", None, &mut |key, row| {
             black_box((key, row));
             ControlFlow::Continue(())
@@ -103,22 +103,22 @@ fn measure(name: &str, keys: &[Vec<u8>]) {
             });
         }
     });
-    timed("remove of nine tenths", keys.len() * 9 / 10, || {
+    timed("remove 90% of the keys", keys.len() * 9 / 10, || {
         for key in &keys[..keys.len() * 9 / 10] {
             assert!(index.remove(key, &mut old));
         }
     });
-    println!("  memory {:.1} bytes a key left", index.memory_bytes() as f64 / index.len() as f64);
+    println!("  memory {:.1} bytes per remaining key", index.memory_bytes() as f64 / index.len() as f64);
     let mut sorted = keys.to_vec();
     sorted.sort();
     timed("bulk build", keys.len(), || {
-        let mut builder = Builder::new();
+        let mut builder = IndexBuilder::new();
         for (at, key) in sorted.iter().enumerate() {
             builder.push(key, &row(at as u64)).expect("keys are sorted");
         }
         index = builder.finish();
     });
-    println!("  memory {:.1} bytes a key", per_key(index.memory_bytes()));
+    println!("  memory {:.1} bytes per key", per_key(index.memory_bytes()));
 }
 
 fn main() {
@@ -130,7 +130,7 @@ fn main() {
         format!("/registry/pods/namespace-{namespace:02}/pod-{:012x}", mix(number) >> 16).into_bytes()
     };
     measure("random hex", &(0..count).map(hex).collect::<Vec<_>>());
-    compare(&(0..count).map(hex).collect::<Vec<_>>());
+    measure_btree_map(&(0..count).map(hex).collect::<Vec<_>>());
     measure("random bytes", &(0..count).map(binary).collect::<Vec<_>>());
     measure("registry names, random order", &(0..count).map(registry).collect::<Vec<_>>());
     let ascending = |number: u64| format!("key-{number:012}").into_bytes();

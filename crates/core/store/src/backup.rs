@@ -1,7 +1,8 @@
-//! A checkpoint as one file: a head with its manifest, then the files that the manifest names. `docs/formats/backup.md` is the
-//! specification.
+//! The backup file format: a header with a checkpoint's manifest, followed by the files that the manifest
+//! lists. `docs/formats/backup.md` is the specification.
 //!
-//! Invariant: every byte is checked before it counts, by the checksum of the manifest or by one within it.
+//! Invariant: every byte is verified before it takes effect, by the manifest's own checksum or by a checksum
+//! stored in the manifest.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -13,93 +14,94 @@ use quorate_ids::UnsupportedFormat;
 use crate::manifest::Manifest;
 use crate::transfer::files_of;
 use crate::{
-    CheckpointMeta, Chunk, Export, MemberIdentity, Incoming, IncomingError, OpenError, PIECE_BYTES, Unpaced,
+    CheckpointMeta, FileChunk, CheckpointExport, MemberIdentity, IncomingCheckpoint, ReceiveError, OpenError, CHUNK_BYTES, Unpaced,
 };
 
-/// What a backup begins with.
+/// The magic number at the start of a backup.
 pub const BACKUP_MAGIC: &[u8; 8] = b"QUORBAK\0";
 const VERSION: u32 = 2;
 const MANIFEST_BYTES_MAX: u32 = 256 << 20;
 
-/// Why a backup is of no use.
+/// An error from reading or installing a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    #[error("it is no backup that this version of Quorate reads")]
-    Unknown,
+    #[error("the file is not a backup that this version of Quorate can read")]
+    UnknownFormat,
     #[error(transparent)]
     Version(#[from] UnsupportedFormat),
-    #[error("the backup was cut short: take another one")]
-    Short,
-    #[error("the backup is damaged, in {0}: take another one")]
-    Damaged(String),
-    #[error("reading the backup: {0}")]
+    #[error("the backup is truncated; take a new one")]
+    Truncated,
+    #[error("the backup is corrupt ({0}); take a new one")]
+    Corrupt(String),
+    #[error("cannot read the backup: {0}")]
     Io(io::Error),
     #[error(transparent)]
     Manifest(#[from] OpenError),
     #[error(transparent)]
-    Install(#[from] IncomingError),
+    Install(#[from] ReceiveError),
 }
 
 impl From<io::Error> for BackupError {
     fn from(error: io::Error) -> Self {
-        if error.kind() == io::ErrorKind::UnexpectedEof { Self::Short } else { Self::Io(error) }
+        if error.kind() == io::ErrorKind::UnexpectedEof { Self::Truncated } else { Self::Io(error) }
     }
 }
 
-impl Export {
-    /// What stands before [`Export::files`] in a backup.
+impl CheckpointExport {
+    /// Returns the header that precedes [`CheckpointExport::files`] in a backup.
     #[must_use]
-    pub fn backup_head(&self) -> Bytes {
+    pub fn backup_header(&self) -> Bytes {
         let manifest = self.manifest();
-        let len = u32::try_from(manifest.len()).expect("a manifest has some bytes for each file");
+        let len = u32::try_from(manifest.len()).expect("a manifest is smaller than 4 GiB");
         [&BACKUP_MAGIC[..], &VERSION.to_le_bytes(), &len.to_le_bytes(), &manifest].concat().into()
     }
 }
 
-/// A backup whose head was read.
+/// An open backup whose header has been read.
 pub struct Backup {
     manifest: Manifest,
-    rest: Box<dyn Read>,
+    reader: Box<dyn Read>,
 }
 
 impl Backup {
-    /// Reads and checks the head.
-    pub fn open(mut from: impl Read + 'static) -> Result<Self, BackupError> {
+    /// Reads and validates the header.
+    pub fn open(mut reader: impl Read + 'static) -> Result<Self, BackupError> {
         let (mut magic, mut version, mut len) = ([0; 8], [0; 4], [0; 4]);
         for field in [&mut magic[..], &mut version, &mut len] {
-            from.read_exact(field)?;
+            reader.read_exact(field)?;
         }
         let (version, len) = (u32::from_le_bytes(version), u32::from_le_bytes(len));
         if magic == *BACKUP_MAGIC && version != VERSION {
-            let file = "the backup".to_owned();
+            let file = "read the backup".to_owned();
             return Err(UnsupportedFormat { file, found: version, supported: VERSION }.into());
         }
         if magic != *BACKUP_MAGIC || len > MANIFEST_BYTES_MAX {
-            return Err(BackupError::Unknown);
+            return Err(BackupError::UnknownFormat);
         }
         let mut manifest = vec![0; len as usize];
-        from.read_exact(&mut manifest)?;
-        Ok(Self { manifest: Manifest::decode(&manifest, "the head of the backup")?, rest: Box::new(from) })
+        reader.read_exact(&mut manifest)?;
+        Ok(Self { manifest: Manifest::decode(&manifest, "the backup header")?, reader: Box::new(reader) })
     }
 
-    /// Where the log stood when it was taken.
+    /// Returns the metadata of the checkpoint, including its log position.
     #[must_use]
     pub fn meta(&self) -> &CheckpointMeta {
         &self.manifest.meta
     }
 
-    /// Bytes that tell it from any other backup.
+    /// Returns the encoded manifest, which uniquely identifies the backup.
     #[must_use]
     pub fn manifest(&self) -> Vec<u8> {
         self.manifest.encode()
     }
 
-    /// Reads all of it, and compares it with its checksums.
-    pub fn check(self) -> Result<(), BackupError> {
-        self.each_chunk(|_, _| Ok(()))
+    /// Reads the entire backup and verifies its checksums.
+    pub fn verify(self) -> Result<(), BackupError> {
+        self.for_each_chunk(|_, _| Ok(()))
     }
 
-    /// Makes it the store of a member of any cluster. `meta` takes the place of its own.
+    /// Installs the backup as the store of the member `identity`, which may belong to any cluster. `meta`
+    /// replaces the backup's checkpoint metadata.
     pub fn install(
         self,
         disk: Arc<dyn Disk>,
@@ -108,30 +110,30 @@ impl Backup {
         meta: CheckpointMeta,
     ) -> Result<(), BackupError> {
         let adopted = Manifest { identity, meta, ..self.manifest.clone() };
-        let mut incoming = Incoming::begin(disk, identity, generation, &adopted.encode())?;
-        self.each_chunk(|name, chunk| incoming.write_chunk(name, chunk, &mut Unpaced))?;
+        let mut incoming = IncomingCheckpoint::begin(disk, identity, generation, &adopted.encode())?;
+        self.for_each_chunk(|name, chunk| incoming.write_chunk(name, chunk, &mut Unpaced))?;
         Ok(incoming.finish()?)
     }
 
-    fn each_chunk(
+    fn for_each_chunk(
         mut self,
-        mut take: impl FnMut(&str, &Chunk) -> Result<(), IncomingError>,
+        mut consume: impl FnMut(&str, &FileChunk) -> Result<(), ReceiveError>,
     ) -> Result<(), BackupError> {
         for file in files_of(&self.manifest) {
             let mut crc = 0;
-            for offset in (0..file.len).step_by(PIECE_BYTES) {
-                let mut bytes = vec![0; (file.len - offset).min(PIECE_BYTES as u64) as usize];
-                self.rest.read_exact(&mut bytes)?;
+            for offset in (0..file.len).step_by(CHUNK_BYTES) {
+                let mut bytes = vec![0; (file.len - offset).min(CHUNK_BYTES as u64) as usize];
+                self.reader.read_exact(&mut bytes)?;
                 crc = crc32c::crc32c_append(crc, &bytes);
                 if offset + bytes.len() as u64 == file.len && crc != file.crc {
-                    return Err(BackupError::Damaged(file.name));
+                    return Err(BackupError::Corrupt(file.name));
                 }
-                take(&file.name, &Chunk { offset, crc: crc32c::crc32c(&bytes), bytes: bytes.into() })?;
+                consume(&file.name, &FileChunk { offset, crc: crc32c::crc32c(&bytes), bytes: bytes.into() })?;
             }
         }
-        match self.rest.read(&mut [0])? {
+        match self.reader.read(&mut [0])? {
             0 => Ok(()),
-            _ => Err(BackupError::Damaged("what follows its end".to_owned())),
+            _ => Err(BackupError::Corrupt("unexpected data after its end".to_owned())),
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Checkpoints: a frozen front becomes durable.
+//! Checkpoints, which make a frozen memtable durable.
 //!
-//! The order is what makes a crash at any step safe: bodies, then the run, then the names of both, then the manifest,
-//! and only then may anything be forgotten. See `docs/formats/store.md`.
+//! The order of the steps makes a crash at any point safe: write the bodies, write the run, sync their
+//! directory entries, commit the manifest, and only then discard anything. See `docs/formats/store.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,88 +9,92 @@ use std::sync::Arc;
 use quorate_disk::{AlignedBuf, Disk};
 use quorate_ids::LogIndex;
 
-use crate::config::{PIECE_BYTES, SEGMENT_BLOCK_BYTES, generation_folder, run_name, run_path, segment_name};
-use crate::front::{Extent, Front};
+use crate::config::{CHUNK_BYTES, SEGMENT_BLOCK_BYTES, generation_dir, run_name, run_path, segment_name};
+use crate::memtable::{Extent, Memtable};
 use crate::manifest::{Manifest, SegmentInfo, TableInfo};
-use crate::paced::{reserve, write_piece};
-use crate::paged::Folding;
-use crate::rewrite::Rewriting;
+use crate::paced::{reserve, write_chunk};
+use crate::paged::PreparedFold;
+use crate::rewrite::SegmentRewrite;
 use crate::run::{RunInfo, RunWriter};
-use crate::runs::Merging;
+use crate::merge::RunMerge;
 use crate::segment::SegmentFile;
-use crate::suspects::Reindexing;
-use crate::{CheckpointMeta, Pace, Store, StoreError, TableId};
+use crate::corrupt_files::IndexRebuild;
+use crate::{CheckpointMeta, WritePacer, Store, StoreError, TableId};
 
-/// A front that takes no more changes, and what else its checkpoint will say.
-pub(crate) struct FrozenFront {
+/// A memtable that accepts no more changes, with the other data that its checkpoint will record.
+pub(crate) struct FrozenMemtable {
     pub(crate) generation: u64,
     pub(crate) meta: CheckpointMeta,
-    pub(crate) front: Front,
-    /// Hash and number of rows of each table.
+    pub(crate) memtable: Memtable,
+    /// The hash and row count of each table.
     pub(crate) tables: BTreeMap<TableId, (u128, u64)>,
-    /// Those of them that are paged.
+    /// The tables that are paged.
     pub(crate) paged: BTreeSet<TableId>,
-    /// Total and live weight of each segment.
+    /// The total and live weight of each segment.
     pub(crate) weights: BTreeMap<u32, (u64, u64)>,
-    pub(crate) segment_next: u32,
+    pub(crate) next_segment_number: u32,
 }
 
-/// A frozen front on its way to the disk: what [`crate::Tables::freeze`] gives and [`Store::checkpoint`] takes.
-/// It stays in memory until it is durable, however often a checkpoint fails.
+/// A frozen memtable that is waiting to be written. [`crate::Tables::freeze`] returns it and
+/// [`Store::checkpoint`] consumes it. It stays in memory until it is durable, however often the checkpoint
+/// fails.
 #[derive(Clone)]
-pub struct Frozen(pub(crate) Arc<FrozenFront>);
+pub struct PendingCheckpoint(pub(crate) Arc<FrozenMemtable>);
 
-impl std::fmt::Debug for Frozen {
+impl std::fmt::Debug for PendingCheckpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Frozen").field(&self.0.meta.applied_index).finish()
+        f.debug_tuple("PendingCheckpoint").field(&self.0.meta.applied_index).finish()
     }
 }
 
-impl Frozen {
+impl PendingCheckpoint {
     #[must_use]
     pub fn meta(&self) -> &CheckpointMeta {
         &self.0.meta
     }
 }
 
-/// A checkpoint that is on disk: the log below its index is not needed for recovery any more.
+/// A checkpoint that is on disk. Recovery no longer needs the log up to its index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Durable {
+pub struct DurableCheckpoint {
     pub meta: CheckpointMeta,
-    /// Bytes of bodies and runs that were written.
+    /// The total size of the bodies and runs written.
     pub written_bytes: u64,
 }
 
-/// What the one background writer of a store holds. Its lock is taken before that of the tables.
+/// The state of the store's single background writer. Its lock is taken before that of the tables.
 #[derive(Default)]
-pub(crate) struct Keeper {
+pub(crate) struct BackgroundWriter {
     pub(crate) generation: u64,
-    pub(crate) run_next: u64,
-    /// A write failed and what is durable is not known: nothing more is written.
+    pub(crate) next_run_number: u64,
+    /// Whether a write has failed. The durable state is then unknown, so nothing more is written.
     pub(crate) failed: bool,
-    pub(crate) merging: Option<Merging>,
-    /// Files that no durable manifest names any more, with the epoch at which they became so.
-    pub(crate) obsolete: Vec<(u64, Obsolete)>,
-    pub(crate) rewriting: Option<Rewriting>,
-    pub(crate) reindexing: Option<Reindexing>,
-    /// New leaves, to be put in the place of old ones.
-    pub(crate) folding: Option<Folding>,
-    /// How far each paged table was folded in this round.
+    pub(crate) merging: Option<RunMerge>,
+    /// The files that the durable manifest no longer lists, each with the pin epoch at which it became
+    /// obsolete.
+    pub(crate) obsolete: Vec<(u64, ObsoleteFile)>,
+    pub(crate) rewriting: Option<SegmentRewrite>,
+    pub(crate) reindexing: Option<IndexRebuild>,
+    /// New leaves that are waiting to replace old ones.
+    pub(crate) folding: Option<PreparedFold>,
+    /// The key up to which each paged table has been folded in this round.
     pub(crate) folded_to: BTreeMap<TableId, Vec<u8>>,
 }
 
-pub(crate) enum Obsolete {
+/// A file that the durable manifest no longer lists.
+pub(crate) enum ObsoleteFile {
     Segment(u32),
     Run(u64),
 }
 
-impl Keeper {
+impl BackgroundWriter {
     pub(crate) fn new(manifest: &Manifest) -> Self {
-        Self { generation: manifest.generation, run_next: manifest.run_next, ..Self::default() }
+        Self { generation: manifest.generation, next_run_number: manifest.next_run_number, ..Self::default() }
     }
 
-    /// Does background work, unless some before it failed for good; notes it if this does.
-    pub(crate) fn work<T>(
+    /// Runs `work` unless an earlier operation has failed permanently, and records a permanent failure of
+    /// this one.
+    pub(crate) fn run_guarded<T>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
@@ -104,28 +108,30 @@ impl Keeper {
 }
 
 impl Store {
-    /// Writes a frozen front and commits it. Blocks for as long as the disk (and the pace) takes, and holds no lock
-    /// that readers or the apply stage need meanwhile. After [`StoreError::NoSpace`] call it again with the same front.
-    pub fn checkpoint(&self, frozen: &Frozen, pace: &mut dyn Pace) -> Result<Durable, StoreError> {
-        let mut keeper = self.keeper();
+    /// Writes a frozen memtable and commits the checkpoint. Blocks on disk I/O and pacing, but holds no lock
+    /// that readers or the apply stage need while doing so. After [`StoreError::NoSpace`], call it again with
+    /// the same memtable.
+    pub fn checkpoint(&self, frozen: &PendingCheckpoint, pace: &mut dyn WritePacer) -> Result<DurableCheckpoint, StoreError> {
+        let mut writer = self.background_writer();
         let frozen = &frozen.0;
-        if frozen.generation != keeper.generation {
-            return Err(StoreError::Superseded { asked: frozen.generation, current: keeper.generation });
+        if frozen.generation != writer.generation {
+            return Err(StoreError::Superseded { requested: frozen.generation, current: writer.generation });
         }
         if !self.read().frozen.as_ref().is_some_and(|pending| Arc::ptr_eq(pending, frozen)) {
             return Err(StoreError::NotPending);
         }
-        keeper.work(|keeper| match self.write_checkpoint(frozen, keeper, pace) {
-            Err(StoreError::NoSpace { .. }) if self.give_back_reserved(frozen) => {
-                self.write_checkpoint(frozen, keeper, pace)
+        writer.run_guarded(|writer| match self.write_checkpoint(frozen, writer, pace) {
+            Err(StoreError::NoSpace { .. }) if self.release_preallocated_space(frozen) => {
+                self.write_checkpoint(frozen, writer, pace)
             }
             written => written,
         })
     }
 
-    /// Cuts off what was reserved behind the bodies of `frozen`: the run and the manifest may need it. False: nothing was.
-    fn give_back_reserved(&self, frozen: &FrozenFront) -> bool {
-        let cut = |extent: &Extent| -> std::io::Result<bool> {
+    /// Truncates the space preallocated after the bodies of `frozen`, because the run and the manifest may
+    /// need it. Returns whether any space was freed.
+    fn release_preallocated_space(&self, frozen: &FrozenMemtable) -> bool {
+        let truncate_extent = |extent: &Extent| -> std::io::Result<bool> {
             let file = self.segment_of(extent).writer().map_err(std::io::Error::other)?;
             let end = u64::from(extent.padded_end());
             let reserved = file.len()? > end;
@@ -134,71 +140,71 @@ impl Store {
             }
             Ok(reserved)
         };
-        let mut given = false;
-        // Where that fails the disk is as full as it was.
-        frozen.front.extents.iter().for_each(|extent| given |= cut(extent).unwrap_or(false));
-        given
+        let mut any_released = false;
+        // A failed truncation only leaves the disk as full as it was.
+        frozen.memtable.extents.iter().for_each(|extent| any_released |= truncate_extent(extent).unwrap_or(false));
+        any_released
     }
 
     fn segment_of(&self, extent: &Extent) -> Arc<SegmentFile> {
-        self.read().segments.get(&extent.segment).expect("a segment with an extent is known").file.clone()
+        self.read().segments.get(&extent.segment).expect("the segment of an extent is registered").file.clone()
     }
 
     fn write_checkpoint(
         &self,
-        frozen: &FrozenFront,
-        keeper: &mut Keeper,
-        pace: &mut dyn Pace,
-    ) -> Result<Durable, StoreError> {
-        let mut next = self.durable().as_ref().clone();
+        frozen: &FrozenMemtable,
+        writer: &mut BackgroundWriter,
+        pace: &mut dyn WritePacer,
+    ) -> Result<DurableCheckpoint, StoreError> {
+        let mut next = self.durable_manifest().as_ref().clone();
         let mut written_bytes = self.write_bodies(frozen, &mut next, pace)?;
-        let run = self.write_changes(frozen, keeper.run_next, pace)?;
-        next.run_next = keeper.run_next + u64::from(run.is_some());
+        let run = self.write_changes(frozen, writer.next_run_number, pace)?;
+        next.next_run_number = writer.next_run_number + u64::from(run.is_some());
         written_bytes += run.map_or(0, |run| run.len);
-        let gone_runs = forget_runs(frozen, &mut next);
+        let obsolete_runs = drop_superseded_runs(frozen, &mut next);
         next.runs.extend(run);
-        describe(frozen, &mut next);
+        update_manifest(frozen, &mut next);
         next.commit(self.disk())?;
 
-        keeper.run_next = next.run_next;
-        let gone = frozen.front.vacated.iter().map(|&segment| Obsolete::Segment(segment));
-        let gone = gone.chain(gone_runs).collect();
-        self.suspects().condemned.retain(|segment| !frozen.front.vacated.contains(segment));
-        let chunks = frozen.front.extents.iter();
+        writer.next_run_number = next.next_run_number;
+        let obsolete_files = frozen.memtable.vacated.iter().map(|&segment| ObsoleteFile::Segment(segment));
+        let obsolete_files = obsolete_files.chain(obsolete_runs).collect();
+        self.corrupt_files().marked_for_rewrite.retain(|segment| !frozen.memtable.vacated.contains(segment));
+        let chunks = frozen.memtable.extents.iter();
         let chunks =
             chunks.flat_map(|extent| extent.chunks.iter().map(|chunk| (extent.segment, chunk.trimmed())));
         let cached: Vec<_> = chunks.collect();
-        let done = {
+        let released = {
             let mut tables = self.write();
             for (number, info) in &next.segments {
-                let segment = tables.segments.get_mut(number).expect("a durable segment is known");
-                assert!(info.len >= segment.durable_bytes, "segments only grow");
+                let segment = tables.segments.get_mut(number).expect("a durable segment is registered");
+                assert!(info.len >= segment.durable_bytes, "a segment must not shrink");
                 (segment.durable_bytes, segment.durable_records) = (info.len, info.records);
             }
             tables.cache.add(cached);
             tables.frozen.take()
         };
         assert!(
-            done.as_deref().is_some_and(|done| std::ptr::eq(done, frozen)),
-            "the front that was written is let go"
+            released.as_deref().is_some_and(|released| std::ptr::eq(released, frozen)),
+            "the released memtable must be the one that was written"
         );
-        drop(done);
+        drop(released);
         let meta = next.meta.clone();
-        self.publish(next, gone, keeper);
-        self.sweep(keeper)?;
-        Ok(Durable { meta, written_bytes })
+        self.publish(next, obsolete_files, writer);
+        self.delete_obsolete_files(writer)?;
+        Ok(DurableCheckpoint { meta, written_bytes })
     }
 
     fn write_bodies(
         &self,
-        frozen: &FrozenFront,
+        frozen: &FrozenMemtable,
         next: &mut Manifest,
-        pace: &mut dyn Pace,
+        pace: &mut dyn WritePacer,
     ) -> Result<u64, StoreError> {
         let mut written = 0;
-        for extent in &frozen.front.extents {
+        for extent in &frozen.memtable.extents {
             let file = self.segment_of(extent);
-            let header = self.read().source.header(extent.segment);
+            let header = self.read().segment_factory.header(extent.segment);
             let info = write_extent(extent, &file, &header, next.segments.get(&extent.segment), pace)?;
             written += u64::from(extent.padded_end() - extent.start);
             next.segments.insert(extent.segment, info);
@@ -208,85 +214,87 @@ impl Store {
 
     fn write_changes(
         &self,
-        frozen: &FrozenFront,
+        frozen: &FrozenMemtable,
         number: u64,
-        pace: &mut dyn Pace,
+        pace: &mut dyn WritePacer,
     ) -> Result<Option<RunInfo>, StoreError> {
-        if frozen.front.changes.is_empty() {
+        if frozen.memtable.changes.is_empty() {
             return Ok(None);
         }
         let path = run_path(frozen.generation, number);
         let mut run = RunWriter::create(self.disk(), &path, number)?;
-        for change in frozen.front.changes.sorted() {
+        for change in frozen.memtable.changes.sorted() {
             run.push(change, pace)?;
         }
         run.finish(pace).map(Some)
     }
 
-    /// Makes a committed manifest the one that exports take, and notes what it does not name any more.
-    pub(crate) fn publish(&self, next: Manifest, gone: Vec<Obsolete>, keeper: &mut Keeper) {
-        let mut durable = self.durable_mut();
-        assert_eq!(next.generation, keeper.generation, "a keeper writes into its own generation");
-        assert!(next.counter > durable.counter, "each manifest is newer than the one before");
-        assert!(next.segment_next >= durable.segment_next, "no segment's number is used again");
-        for file in &gone {
-            let is_named = match file {
-                Obsolete::Segment(number) => next.segments.contains_key(number),
-                Obsolete::Run(number) => next.runs.iter().any(|run| run.number == *number),
+    /// Makes a committed manifest visible to exports, and marks the files that it no longer lists as
+    /// obsolete.
+    pub(crate) fn publish(&self, next: Manifest, obsolete_files: Vec<ObsoleteFile>, writer: &mut BackgroundWriter) {
+        let mut durable = self.durable_manifest_mut();
+        assert_eq!(next.generation, writer.generation, "the background writer must write to its own generation");
+        assert!(next.counter > durable.counter, "the manifest counter must increase");
+        assert!(next.next_segment_number >= durable.next_segment_number, "segment numbers must not be reused");
+        for file in &obsolete_files {
+            let is_listed = match file {
+                ObsoleteFile::Segment(number) => next.segments.contains_key(number),
+                ObsoleteFile::Run(number) => next.runs.iter().any(|run| run.number == *number),
             };
-            assert!(!is_named, "no file goes that the manifest names");
+            assert!(!is_listed, "a file listed in the manifest must not be deleted");
         }
         *durable = Arc::new(next);
-        if !gone.is_empty() {
-            // An export pins under the same lock: it is older than this epoch, or its manifest is the new one.
-            let epoch = self.shared.pins.obsolete();
-            keeper.obsolete.extend(gone.into_iter().map(|file| (epoch, file)));
+        if !obsolete_files.is_empty() {
+            // An export takes its pin under the same lock, so either its pin is older than this epoch or it
+            // sees the new manifest.
+            let epoch = self.inner.pins.advance_epoch();
+            writer.obsolete.extend(obsolete_files.into_iter().map(|file| (epoch, file)));
         }
     }
 
-    /// Unlinks what nobody can see any more.
-    pub(crate) fn sweep(&self, keeper: &mut Keeper) -> Result<(), StoreError> {
-        let pins = &self.shared.pins;
-        let free: Vec<_> = keeper.obsolete.extract_if(.., |(epoch, _)| pins.free(*epoch)).collect();
-        if free.is_empty() {
+    /// Deletes the obsolete files that no pin protects.
+    pub(crate) fn delete_obsolete_files(&self, writer: &mut BackgroundWriter) -> Result<(), StoreError> {
+        let pins = &self.inner.pins;
+        let unpinned: Vec<_> = writer.obsolete.extract_if(.., |(epoch, _)| pins.can_delete(*epoch)).collect();
+        if unpinned.is_empty() {
             return Ok(());
         }
         {
             let mut tables = self.write();
-            for (_, file) in &free {
-                if let Obsolete::Segment(number) = file {
+            for (_, file) in &unpinned {
+                if let ObsoleteFile::Segment(number) = file {
                     tables.segments.remove(number);
-                    tables.moved.retain(|from, _| from.segment != *number);
+                    tables.redirects.retain(|from, _| from.segment != *number);
                 }
             }
         }
-        let folder = generation_folder(keeper.generation);
-        for (_, file) in free {
+        let dir = generation_dir(writer.generation);
+        for (_, file) in unpinned {
             let name = match file {
-                Obsolete::Segment(_) if crate::mutants::planted!(KeepSegments) => continue,
-                Obsolete::Segment(number) => segment_name(number),
-                Obsolete::Run(number) => run_name(number),
+                ObsoleteFile::Segment(_) if crate::mutants::planted!(KeepSegments) => continue,
+                ObsoleteFile::Segment(number) => segment_name(number),
+                ObsoleteFile::Run(number) => run_name(number),
             };
-            let path = format!("{folder}/{name}");
-            // A crash before this leaves the file to the next open; nothing refers to it.
-            remove_if_there(self.disk(), &path)?;
+            let path = format!("{dir}/{name}");
+            // If the process crashes before this, the next open deletes the file. Nothing refers to it.
+            remove_if_exists(self.disk(), &path)?;
         }
         Ok(())
     }
 
-    /// Unlinks files that only a pin kept. The background stage calls it now and then.
-    pub fn collect(&self) -> Result<(), StoreError> {
-        self.keeper().work(|keeper| self.sweep(keeper))
+    /// Deletes obsolete files whose pins have been dropped. The background stage calls it periodically.
+    pub fn collect_garbage(&self) -> Result<(), StoreError> {
+        self.background_writer().run_guarded(|writer| self.delete_obsolete_files(writer))
     }
 
-    /// The index that the durable checkpoint covers.
+    /// Returns the log index of the last durable checkpoint.
     #[must_use]
     pub fn durable_index(&self) -> LogIndex {
-        self.durable().meta.applied_index
+        self.durable_manifest().meta.applied_index
     }
 }
 
-pub(crate) fn remove_if_there(disk: &dyn Disk, path: &str) -> Result<(), StoreError> {
+pub(crate) fn remove_if_exists(disk: &dyn Disk, path: &str) -> Result<(), StoreError> {
     match disk.remove(path) {
         Ok(()) => Ok(()),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -294,59 +302,59 @@ pub(crate) fn remove_if_there(disk: &dyn Disk, path: &str) -> Result<(), StoreEr
     }
 }
 
-/// Where the index was written anew, the runs from before that go.
-fn forget_runs(frozen: &FrozenFront, next: &mut Manifest) -> Vec<Obsolete> {
-    let Some(first) = frozen.front.runs_from else { return Vec::new() };
-    next.runs.extract_if(.., |run| run.number < first).map(|run| Obsolete::Run(run.number)).collect()
+/// If the index was rebuilt, removes the earlier runs from `next` and returns them.
+fn drop_superseded_runs(frozen: &FrozenMemtable, next: &mut Manifest) -> Vec<ObsoleteFile> {
+    let Some(first) = frozen.memtable.first_valid_run else { return Vec::new() };
+    next.runs.extract_if(.., |run| run.number < first).map(|run| ObsoleteFile::Run(run.number)).collect()
 }
 
-/// Writes what the frozen front knew into the manifest-to-be.
-fn describe(frozen: &FrozenFront, next: &mut Manifest) {
+/// Copies the state captured by the frozen memtable into the next manifest.
+fn update_manifest(frozen: &FrozenMemtable, next: &mut Manifest) {
     next.counter += 1;
     next.meta = frozen.meta.clone();
-    next.segment_next = frozen.segment_next;
+    next.next_segment_number = frozen.next_segment_number;
     next.tables = frozen.tables.iter().map(|(&t, &(hash, rows))| (t, TableInfo { hash, rows })).collect();
     next.paged = frozen.paged.clone();
-    for segment in &frozen.front.vacated {
+    for segment in &frozen.memtable.vacated {
         next.segments.remove(segment);
     }
     for (number, info) in &mut next.segments {
-        let weights = frozen.weights.get(number).expect("a durable segment is known");
+        let weights = frozen.weights.get(number).expect("a durable segment is registered");
         (info.weight_total, info.weight_live) = *weights;
     }
 }
 
-/// Writes one extent; what the manifest is to say of its segment. Writing the same extent again changes nothing.
+/// Writes one extent and returns the new manifest entry of its segment. The write is idempotent.
 fn write_extent(
     extent: &Extent,
     file: &SegmentFile,
     header: &[u8],
     durable: Option<&SegmentInfo>,
-    pace: &mut dyn Pace,
+    pace: &mut dyn WritePacer,
 ) -> Result<SegmentInfo, StoreError> {
     let writer = file.writer()?;
     let end = extent.padded_end();
     reserve(writer.as_ref(), &file.path, end.into())?;
     let (mut crc, records) = match durable {
         Some(info) => {
-            assert_eq!(info.len, extent.start, "an extent starts where its segment ends");
+            assert_eq!(info.len, extent.start, "an extent must start at the end of its segment");
             (info.crc, info.records)
         }
         None => {
-            assert_eq!(extent.start, SEGMENT_BLOCK_BYTES, "a new segment starts with its header");
+            assert_eq!(extent.start, SEGMENT_BLOCK_BYTES, "the first extent of a segment must follow the header block");
             let mut block = AlignedBuf::zeroed(SEGMENT_BLOCK_BYTES as usize);
             block[..header.len()].copy_from_slice(header);
-            write_piece(writer.as_ref(), &file.path, &block, 0, pace)?;
+            write_chunk(writer.as_ref(), &file.path, &block, 0, pace)?;
             (crc32c::crc32c(&block), 0)
         }
     };
     for chunk in &extent.chunks {
         assert!(
             (extent.start..end).contains(&chunk.start),
-            "a checkpoint overwrites nothing that is durable"
+            "a checkpoint must not overwrite durable data"
         );
-        assert!(chunk.blocks().len() <= PIECE_BYTES);
-        write_piece(writer.as_ref(), &file.path, chunk.blocks(), chunk.start.into(), pace)?;
+        assert!(chunk.blocks().len() <= CHUNK_BYTES);
+        write_chunk(writer.as_ref(), &file.path, chunk.blocks(), chunk.start.into(), pace)?;
         crc = crc32c::crc32c_append(crc, chunk.blocks());
     }
     let records = records + extent.records;

@@ -1,71 +1,73 @@
-//! Every bound of the store, and who a store belongs to.
+//! The store's limits, configuration and file names.
 
 use quorate_disk::DIRECT_ALIGN_BYTES;
 
 use crate::TableId;
 
-/// A row is at most this long.
+/// The maximum size of a row.
 pub const ROW_BYTES_MAX: usize = 1024;
-/// A key of a table is at most this long.
+/// The maximum size of a key.
 pub const KEY_BYTES_MAX: usize = 64 * 1024;
-/// A body is at most this long: a quarter of what an offset can address, so that no sum of lengths overflows.
+/// The maximum size of a body. It is a quarter of the range of an offset, so that sums of lengths cannot
+/// overflow.
 pub const BODY_BYTES_MAX: usize = 1 << 30;
-/// What a checkpoint carries for the member besides index and term is at most this long.
+/// The maximum size of the member's metadata in a checkpoint, excluding index and term.
 pub const METADATA_BYTES_MAX: usize = 4 << 20;
-/// Background writes go out in pieces of this size, each followed by a sync.
-pub const PIECE_BYTES: usize = 256 * 1024;
-/// A run's block is closed once its entries reach this size.
+/// The size of each background write. Every write is followed by a sync.
+pub const CHUNK_BYTES: usize = 256 * 1024;
+/// A block of a run is closed once its entries reach this size.
 pub(crate) const RUN_BLOCK_BYTES: usize = 64 * 1024;
-/// Space is reserved this much at a time, so that writing itself cannot run out of it.
+/// The increment in which file space is preallocated, so that the writes themselves cannot run out of space.
 pub(crate) const PREALLOCATE_BYTES: u64 = 1 << 20;
-/// A segment starts with one such block; what each checkpoint adds is padded to a multiple of it.
+/// The size of a segment's header block. The data that each checkpoint appends is padded to a multiple of it.
 pub(crate) const SEGMENT_BLOCK_BYTES: u32 = DIRECT_ALIGN_BYTES as u32;
 
-/// The bounds of one store.
+/// The configuration of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreConfig {
-    /// A front that reaches this size is due for a checkpoint. Two fronts may be in memory: one that fills and one
-    /// that is being written. See [`crate::Store::front_room`].
-    pub front_bytes_max: u64,
-    /// A segment is not extended beyond this; only a single record larger than it makes a larger segment. While there is
-    /// little data, segments end at a quarter of it, so that their space comes back in smaller pieces.
+    /// The size at which a memtable is due for a checkpoint. Two memtables may be in memory: the active one
+    /// and the one being written. See [`crate::Store::memtable_free_bytes`].
+    pub memtable_bytes_max: u64,
+    /// The size beyond which a segment is not extended. Only a single larger record produces a larger
+    /// segment. While the store is small, segments are limited to a quarter of this size, so that space is
+    /// reclaimed in smaller steps.
     pub segment_bytes_max: u32,
-    /// Bodies of past checkpoints that stay in memory (they are not in the page cache).
+    /// The size of the cache for recently checkpointed bodies, which are not in the page cache.
     pub body_cache_bytes: u64,
-    /// A segment of which less than this is alive is rewritten.
+    /// A segment is rewritten when less than this percentage of it is live.
     pub rewrite_below_percent: u8,
-    /// Segments smaller than an eighth of `segment_bytes_max` (each start leaves one): beyond this many they are
-    /// rewritten into larger ones.
+    /// The number of small segments above which they are rewritten into larger ones. A segment is small if it
+    /// has less than an eighth of `segment_bytes_max`; every restart leaves one behind.
     pub small_segments_max: usize,
-    /// This many runs of similar size are merged into one.
+    /// The number of runs of similar size that are merged into one.
     pub merge_width: usize,
-    /// Beyond this many runs the newest are merged whatever their sizes.
+    /// The number of runs above which the newest ones are merged regardless of their sizes.
     pub runs_max: usize,
-    /// Tables larger than memory, by numbers below 0x80: what is in their leaves is read from disk. It is decided when a
-    /// table is first written to, for good.
+    /// The tables that may outgrow memory, whose leaves are read from disk. Their IDs must be below 0x80.
+    /// Whether a table is paged is fixed permanently at its first write.
     pub paged: Vec<TableId>,
-    /// Leaves that stay in memory, of all paged tables together.
+    /// The size of the leaf cache, which all paged tables share.
     pub leaf_cache_bytes: u64,
-    /// Changes of paged tables that wait in memory for being written into leaves. From half of it on they are; at the
-    /// whole of it nothing more is admitted.
+    /// The limit on changes to paged tables that are held in memory until they are folded into leaves.
+    /// Folding starts at half of the limit; at the limit, no more writes are admitted.
     pub pending_bytes_max: u64,
 }
 
-/// A segment has this part of all live bytes, within its bounds.
-const SEGMENTS_OF_LIVE: u64 = 8;
+/// The target segment size is the live data divided by this number, within the configured limits.
+const SEGMENT_COUNT_TARGET: u64 = 8;
 
 impl StoreConfig {
-    /// How far a segment is extended while so many bytes are live.
+    /// Returns the target segment size for a store with `live` bytes of live data.
     pub(crate) fn segment_bytes(&self, live: u64) -> u32 {
-        let wanted = u32::try_from(live / SEGMENTS_OF_LIVE).unwrap_or(u32::MAX);
-        wanted.clamp(self.segment_bytes_max / 4, self.segment_bytes_max)
+        let target = u32::try_from(live / SEGMENT_COUNT_TARGET).unwrap_or(u32::MAX);
+        target.clamp(self.segment_bytes_max / 4, self.segment_bytes_max)
     }
 }
 
 impl Default for StoreConfig {
     fn default() -> Self {
         Self {
-            front_bytes_max: 16 << 20,
+            memtable_bytes_max: 16 << 20,
             segment_bytes_max: 64 << 20,
             body_cache_bytes: 8 << 20,
             rewrite_below_percent: 50,
@@ -79,23 +81,24 @@ impl Default for StoreConfig {
     }
 }
 
-/// Told of each piece that reached the disk, so that the shell can slow background writing down.
-pub trait Pace {
-    /// `bytes` were written and synced; `direct` is false where the file system refused O_DIRECT.
-    fn wrote(&mut self, bytes: usize, direct: bool);
+/// Is notified of each chunk written to disk, so that the caller can throttle background writes.
+pub trait WritePacer {
+    /// Reports that `bytes` were written and synced. `direct` is false if the file system rejected
+    /// `O_DIRECT`.
+    fn on_write(&mut self, bytes: usize, direct: bool);
 }
 
-/// As fast as the disk allows.
+/// A pacer that never throttles.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Unpaced;
 
-impl Pace for Unpaced {
-    fn wrote(&mut self, _bytes: usize, _direct: bool) {}
+impl WritePacer for Unpaced {
+    fn on_write(&mut self, _bytes: usize, _direct: bool) {}
 }
 
-/// The folder of one generation.
+/// Returns the name of the directory of a store generation.
 #[must_use]
-pub fn generation_folder(generation: u64) -> String {
+pub fn generation_dir(generation: u64) -> String {
     format!("store-{generation:016x}")
 }
 
@@ -108,10 +111,10 @@ pub(crate) fn run_name(run: u64) -> String {
 }
 
 pub(crate) fn run_path(generation: u64, run: u64) -> String {
-    format!("{}/{}", generation_folder(generation), run_name(run))
+    format!("{}/{}", generation_dir(generation), run_name(run))
 }
 
-/// The next multiple of [`SEGMENT_BLOCK_BYTES`].
+/// Rounds `offset` up to a multiple of [`SEGMENT_BLOCK_BYTES`].
 pub(crate) fn padded(offset: u32) -> u32 {
     offset.checked_next_multiple_of(SEGMENT_BLOCK_BYTES).expect("segment offsets stay far below 4 GiB")
 }

@@ -1,40 +1,43 @@
-//! What can go wrong, by what the caller can do about it.
+//! The errors of the store, grouped by how the caller can respond.
 
 use std::io;
 use std::sync::Arc;
 
-/// Why a body could not be read.
+/// An error from reading a body.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum BodyError {
-    /// [`crate::Store::mend`] puts a peer's copy in its place.
+    /// The record is corrupt. [`crate::Store::repair`] can replace it with a peer's copy.
     #[error(
-        "segment {segment:08x} at offset {offset}: {what}; the record was not served, fetch it from a peer"
+        "segment {segment:08x} at offset {offset}: {reason}; the corrupt record was not served and must \
+         be fetched from a peer"
     )]
-    Corrupt { segment: u32, offset: u32, what: &'static str },
-    #[error("segment {segment:08x} is gone; the reader held no pin or was too slow, read again")]
-    Gone { segment: u32 },
+    Corrupt { segment: u32, offset: u32, reason: &'static str },
+    #[error("segment {segment:08x} has been deleted because the reader held no pin or was too slow; retry \
+         the read")]
+    SegmentDeleted { segment: u32 },
     #[error("segment {segment:08x} at offset {offset}: {error}")]
     Io { segment: u32, offset: u32, error: Arc<io::Error> },
 }
 
-/// Why background work (checkpoint, merge, rewrite, transfer) failed.
+/// An error from background work: a checkpoint, merge, rewrite or transfer.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// Nothing is lost: the frozen front stays in memory. Free space, then call again with the same arguments.
-    #[error("{path}: no space left on the disk; free some and try again ({error})")]
+    /// The disk is full. No data is lost, because the frozen memtable stays in memory. Free some space, then
+    /// retry with the same arguments.
+    #[error("{path}: no space left on the disk; free some space and retry ({error})")]
     NoSpace { path: String, error: io::Error },
-    /// What is durable is not known any more. The member must stop and open its store anew.
+    /// An I/O error left the durable state unknown. The member must stop and reopen its store.
     #[error("{path}: {error}; stop this member and check its disk")]
     Io { path: String, error: io::Error },
-    #[error("an earlier write of this store failed; stop this member and check its disk")]
+    #[error("an earlier write to the store failed; stop this member and check its disk")]
     Stopped,
-    #[error("{path} at offset {offset}: {what}; the file is damaged")]
-    Corrupt { path: String, offset: u64, what: &'static str },
-    #[error("the store moved on to generation {current:x}; work for generation {asked:x} is void")]
-    Superseded { asked: u64, current: u64 },
-    #[error("this front was not frozen by this store or is durable already")]
+    #[error("{path} at offset {offset}: {reason}; the file is corrupt")]
+    Corrupt { path: String, offset: u64, reason: &'static str },
+    #[error("the store has advanced to generation {current:x}; work for generation {requested:x} is obsolete")]
+    Superseded { requested: u64, current: u64 },
+    #[error("the memtable was not frozen by this store or is already durable")]
     NotPending,
-    #[error("an export has no file named {name}")]
+    #[error("the export has no file named {name}")]
     NoSuchFile { name: String },
 }
 
@@ -47,34 +50,37 @@ impl StoreError {
         }
     }
 
-    pub(crate) fn corrupt(path: &str, offset: u64, what: &'static str) -> Self {
-        Self::Corrupt { path: path.to_owned(), offset, what }
+    pub(crate) fn corrupt(path: &str, offset: u64, reason: &'static str) -> Self {
+        Self::Corrupt { path: path.to_owned(), offset, reason }
     }
 
-    /// An error of reading: running over the end of a file means that a part of it is missing.
-    pub(crate) fn reading(path: &str, offset: u64, error: io::Error) -> Self {
+    /// Converts a read error. An unexpected end of file means that part of the file is missing, which is
+    /// corruption.
+    pub(crate) fn from_read_error(path: &str, offset: u64, error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::UnexpectedEof {
-            return Self::corrupt(path, offset, "the file ends too early");
+            return Self::corrupt(path, offset, "the file is truncated");
         }
         Self::io(path, error)
     }
 }
 
-/// Why a store could not be opened or made.
+/// An error from opening or creating a store.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("{folder} holds no store (no manifest)")]
-    Missing { folder: String },
-    #[error("{folder} holds a store already; it was left untouched")]
-    Exists { folder: String },
+    #[error("{dir} contains no store (the manifest is missing)")]
+    Missing { dir: String },
+    #[error("{dir} already contains a store; it was left unchanged")]
+    Exists { dir: String },
     #[error(transparent)]
     Version(#[from] quorate_ids::UnsupportedFormat),
     #[error(
-        "{path}: belongs to {what} {found:x}, not {expected:x}; point this member to its own data folder"
+        "{path}: belongs to {id_kind} {found:x}, not {expected:x}; start this member with its own data \
+         directory"
     )]
-    Identity { path: String, what: &'static str, found: u64, expected: u64 },
+    Identity { path: String, id_kind: &'static str, found: u64, expected: u64 },
     #[error(
-        "{path}: table {table:#04x} has hash {found:032x} after loading, its manifest says {expected:032x}"
+        "{path}: table {table:#04x} has hash {found:032x} after loading, but the manifest records \
+         {expected:032x}"
     )]
     Hash { path: String, table: u8, found: u128, expected: u128 },
     #[error(transparent)]

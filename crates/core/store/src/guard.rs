@@ -1,8 +1,8 @@
 //! Guards for the lock on the tables.
 //!
-//! A thread must not lock the tables of a store while it already holds that lock. Even a second read lock deadlocks if a
-//! writer began to wait in between, which happens too rarely for tests to notice. Builds with debug assertions therefore
-//! track which locks each thread holds, and panic on every nested acquisition.
+//! A thread must not lock the tables of a store while it already holds that lock. Even a second read lock
+//! deadlocks if a writer began to wait in between, which happens too rarely for tests to notice. Builds with
+//! debug assertions therefore track which locks each thread holds, and panic on every nested acquisition.
 
 use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};
@@ -18,7 +18,8 @@ thread_local! {
     static HELD_LOCKS: RefCell<[Option<usize>; HELD_LOCKS_MAX]> = const { RefCell::new([None; HELD_LOCKS_MAX]) };
 }
 
-/// Records, until it is dropped, that the current thread holds a lock. Without debug assertions it records nothing.
+/// Records, until it is dropped, that the current thread holds a lock. Without debug assertions it records
+/// nothing.
 struct HeldLock {
     slot: usize,
 }

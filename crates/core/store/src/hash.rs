@@ -1,12 +1,12 @@
-//! The hash of a row, summed up to the multiset hash of a table.
+//! The row hash. The sum of a table's row hashes is the table's multiset hash.
 //!
-//! It is compared between members and stored in manifests, so it is part of the format: see `docs/formats/store.md`.
-//! It detects divergence; it resists no adversary.
+//! The hash is compared between members and stored in manifests, so it is part of the format; see
+//! `docs/formats/store.md`. It detects divergence but is not cryptographically secure.
 
 const LOW: u64 = 0x9e37_79b9_7f4a_7c15;
 const HIGH: u64 = 0xd6e8_feb8_6659_fd93;
 
-/// 64 x 64 -> 128 bit multiplication, both halves folded together.
+/// Multiplies two 64-bit values and XORs the two halves of the 128-bit product.
 fn fold(value: u64, by: u64) -> u64 {
     let product = u128::from(value) * u128::from(by);
     (product as u64) ^ (product >> 64) as u64
@@ -19,7 +19,7 @@ struct Mixer {
 
 impl Mixer {
     fn word(&mut self, word: u64) {
-        // The additions make a zero word, or a state of zero, move the state on.
+        // The additions ensure that the state changes even if the word or the state is zero.
         self.low = fold(self.low ^ word, LOW).wrapping_add(HIGH).rotate_left(23) ^ word;
         self.high =
             fold(self.high.wrapping_add(word.rotate_left(32)), HIGH).wrapping_add(LOW).rotate_left(29);
@@ -28,7 +28,7 @@ impl Mixer {
     fn bytes(&mut self, bytes: &[u8]) {
         let mut words = bytes.chunks_exact(8);
         for word in &mut words {
-            self.word(u64::from_le_bytes(word.try_into().expect("eight bytes")));
+            self.word(u64::from_le_bytes(word.try_into().expect("the chunk has eight bytes")));
         }
         let rest = words.remainder();
         if !rest.is_empty() {
@@ -40,7 +40,7 @@ impl Mixer {
     }
 }
 
-/// Every bit of the input moves every bit of the output with a probability near one half.
+/// Mixes `x` so that each input bit flips each output bit with a probability close to one half.
 fn avalanche(mut x: u64) -> u64 {
     x ^= x >> 32;
     x = x.wrapping_mul(HIGH);
@@ -49,7 +49,8 @@ fn avalanche(mut x: u64) -> u64 {
     x ^ (x >> 32)
 }
 
-/// 128 bits of `key` and `row`. Both lengths go in first, so no two pairs read the same.
+/// Returns the 128-bit hash of `key` and `row`. Both lengths are hashed first, so that different pairs never
+/// produce the same input.
 pub(crate) fn row_hash(key: &[u8], row: &[u8]) -> u128 {
     let mut mixer = Mixer { low: LOW, high: HIGH };
     mixer.word((key.len() as u64) << 32 | row.len() as u64);
@@ -94,8 +95,8 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_is_the_one_that_the_format_names() {
-        // Computed from `docs/formats/store.md` by another program.
+    fn hash_matches_format_specification() {
+        // An independent implementation of `docs/formats/store.md` computed these values.
         assert_eq!(row_hash(b"", b""), 0x5397_c4e3_baf3_f561_4704_feea_5594_32c6);
         assert_eq!(row_hash(b"some/key/0001", b"a row"), 0xfa33_cc87_6cec_f3d1_916b_a0db_adb5_14bd);
     }

@@ -1,19 +1,23 @@
-//! Ordered tables: the one place where models keep their state.
+//! Ordered tables, in which the models keep all of their state.
 //!
-//! A table maps a key to a *row* (short bytes, held in memory) and, where there is one, to a *body* (any bytes, held
-//! in an append-only segment). Invariants:
+//! A table maps a key to a *row* (a short value held in memory) and optionally to a *body* (an arbitrary
+//! value stored in an append-only segment).
 //!
-//! - A body is never changed. A record is appended once, under one or two owners (table and key), and is alive while
-//!   an owner's row points at it.
-//! - Rows change only inside `apply`, one command at a time, under the write lock; readers hold the read lock briefly
-//!   and resume by key. A location may be put only in the lock hold in which it was read or appended: records move.
-//! - What is appended and changed is in the *front*, in memory, until a checkpoint has made it durable.
-//! - What two members hold at one applied index is equal, table by table; [`Tables::hash`] says so in O(1).
-//! - Locks are taken in this order: the keeper's (background work), the durable manifest's, the tables', that of the
-//!   leaves in memory. No disk is waited for with a lock of the last three held.
-//! - A table larger than memory is *paged* (`paged`): what it takes to read a row may have to be loaded first.
+//! Invariants:
 //!
-//! The files are described in `docs/formats/store.md`.
+//! - Bodies are immutable. A body is appended once, as a record with one or two owners (each a table and
+//!   key). The record is live while an owner's row points to it.
+//! - Rows change only inside `apply`, one command at a time, under the write lock. Readers hold the read lock
+//!   briefly and resume by key. Records can move, so a body location may be stored in a row only while
+//!   holding the same lock under which it was read or appended.
+//! - Appended bodies and changed rows stay in the *memtable* until a checkpoint has made them durable.
+//! - Two members at the same applied index have equal tables. [`Tables::hash`] allows comparing them in O(1).
+//! - The lock order is: background writer, durable manifest, tables, leaf cache. No thread waits for the disk
+//!   while holding one of the last three.
+//! - A table that may outgrow memory is *paged* (see the `paged` module). Reading one of its rows may first
+//!   require loading a leaf from disk.
+//!
+//! `docs/formats/store.md` describes the files.
 
 #![forbid(unsafe_code)]
 
@@ -22,11 +26,11 @@ mod checkpoint;
 mod config;
 mod error;
 mod fields;
-mod front;
+mod memtable;
 mod guard;
 mod hash;
 mod manifest;
-mod mend;
+mod repair;
 pub mod mutants;
 mod open;
 pub mod ordered;
@@ -38,10 +42,10 @@ mod record;
 mod rewrite;
 mod rows;
 mod run;
-mod runs;
+mod merge;
 mod scan;
 mod segment;
-mod suspects;
+mod corrupt_files;
 mod tables;
 mod transfer;
 
@@ -51,55 +55,56 @@ use quorate_disk::Disk;
 use quorate_ids::LogIndex;
 
 pub use backup::{BACKUP_MAGIC, Backup, BackupError};
-use checkpoint::Keeper;
-pub use checkpoint::{Durable, Frozen};
+use checkpoint::BackgroundWriter;
+pub use checkpoint::{DurableCheckpoint, PendingCheckpoint};
 pub use config::{
-    BODY_BYTES_MAX, KEY_BYTES_MAX, METADATA_BYTES_MAX, PIECE_BYTES, Pace, ROW_BYTES_MAX, StoreConfig,
-    Unpaced, generation_folder,
+    BODY_BYTES_MAX, KEY_BYTES_MAX, METADATA_BYTES_MAX, CHUNK_BYTES, WritePacer, ROW_BYTES_MAX, StoreConfig,
+    Unpaced, generation_dir,
 };
 pub use error::{BodyError, OpenError, StoreError};
 pub use guard::{TablesReadGuard, TablesWriteGuard};
 use manifest::Manifest;
-pub use mend::{MendError, Verified, Wanted};
-pub use open::Opened;
-pub use paged::{Cold, FoldStep, PAGED_KEY_BYTES_MAX, Row};
+pub use repair::{RepairError, VerifyResult, UnreadableRecord};
+pub use open::OpenedStore;
+pub use paged::{MissingLeaf, FoldStep, PAGED_KEY_BYTES_MAX, OwnedRow};
 pub use pins::Pin;
-use pins::Pins;
+use pins::PinRegistry;
 pub use quorate_ids::MemberIdentity;
 pub use record::FetchedRecord;
-pub use rewrite::{DamagedRecord, RewriteStep};
-pub use runs::MergeStep;
-use suspects::Suspects;
-pub use tables::{Body, CheckpointMeta, Entry, Tables, TablesMemory};
-pub use transfer::{Chunk, Export, ExportFile, Incoming, IncomingError};
+pub use rewrite::{CorruptRecord, RewriteStep};
+pub use merge::MergeStep;
+use corrupt_files::CorruptFiles;
+pub use tables::{ResidentBody, CheckpointMeta, RowRef, Tables, TablesMemory};
+pub use transfer::{FileChunk, CheckpointExport, ExportFile, IncomingCheckpoint, ReceiveError};
 
-/// A table's number. Models own ranges of them; see `quorate_models`.
+/// The ID of a table. Each model owns a range of IDs; see `quorate_models`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TableId(pub u8);
 
-/// Which command wrote a record, and which of that command's records it is.
+/// Identifies a record on all members, by the log index of the command that wrote it and its ordinal among
+/// that command's records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Stamp {
+pub struct RecordStamp {
     pub index: LogIndex,
-    pub place: u32,
+    pub ordinal: u32,
 }
 
-/// Where a body lies: segment, offset of its record in it, and the body's length in bytes.
+/// The location of a body: its segment, the offset of its record in that segment, and its length in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Location {
+pub struct BodyLocation {
     pub segment: u32,
     pub offset: u32,
     pub len: u32,
 }
 
-/// Who a record belongs to: a row of one table and, where the same body serves two tables, of a second.
+/// The rows that own a record. There is a second owner if two tables share the body.
 #[derive(Clone, Copy, Debug)]
-pub struct Owners<'a> {
+pub struct RecordOwners<'a> {
     pub first: (TableId, &'a [u8]),
     pub second: Option<(TableId, &'a [u8])>,
 }
 
-impl<'a> Owners<'a> {
+impl<'a> RecordOwners<'a> {
     fn iter(self) -> impl Iterator<Item = (TableId, &'a [u8])> {
         std::iter::once(self.first).chain(self.second)
     }
@@ -109,117 +114,123 @@ impl<'a> Owners<'a> {
     }
 }
 
-/// The tables of one member, shared between the apply stage, readers and background work. Clones share them.
+/// The tables of one member, shared by the apply stage, readers and background work. Clones refer to the same
+/// store.
 #[derive(Clone)]
 pub struct Store {
-    shared: Arc<Shared>,
+    inner: Arc<StoreInner>,
 }
 
-struct Shared {
+/// The state that all clones of a [`Store`] share.
+struct StoreInner {
     disk: Arc<dyn Disk>,
-    keeper: Mutex<Keeper>,
-    durable: RwLock<Arc<Manifest>>,
+    background_writer: Mutex<BackgroundWriter>,
+    durable_manifest: RwLock<Arc<Manifest>>,
     tables: RwLock<Tables>,
-    pins: Arc<Pins>,
-    suspects: Mutex<Suspects>,
+    pins: Arc<PinRegistry>,
+    corrupt_files: Mutex<CorruptFiles>,
 }
 
 impl Store {
-    fn assemble(disk: Arc<dyn Disk>, tables: Tables, manifest: Manifest) -> Self {
-        let shared = Shared {
+    fn from_parts(disk: Arc<dyn Disk>, tables: Tables, manifest: Manifest) -> Self {
+        let inner = StoreInner {
             disk,
-            keeper: Mutex::new(Keeper::new(&manifest)),
-            durable: RwLock::new(Arc::new(manifest)),
+            background_writer: Mutex::new(BackgroundWriter::new(&manifest)),
+            durable_manifest: RwLock::new(Arc::new(manifest)),
             tables: RwLock::new(tables),
             pins: Arc::default(),
-            suspects: Mutex::default(),
+            corrupt_files: Mutex::default(),
         };
-        Self { shared: Arc::new(shared) }
+        Self { inner: Arc::new(inner) }
     }
 
     /// Locks for reading. Hold it for at most a few hundred keys or 50 us, then resume by key.
     ///
     /// # Panics
-    /// In builds with debug assertions, if this thread already holds the lock. Other builds may deadlock instead.
+    /// In builds with debug assertions, if this thread already holds the lock. Other builds may deadlock
+    /// instead.
     #[must_use]
     #[track_caller]
     pub fn read(&self) -> TablesReadGuard<'_> {
-        TablesReadGuard::acquire(&self.shared.tables)
+        TablesReadGuard::acquire(&self.inner.tables)
     }
 
     /// Locks for writing: the apply stage, for one slice of a command.
     ///
     /// # Panics
-    /// In builds with debug assertions, if this thread already holds the lock. Other builds may deadlock instead.
+    /// In builds with debug assertions, if this thread already holds the lock. Other builds may deadlock
+    /// instead.
     #[must_use]
     #[track_caller]
     pub fn write(&self) -> TablesWriteGuard<'_> {
-        TablesWriteGuard::acquire(&self.shared.tables)
+        TablesWriteGuard::acquire(&self.inner.tables)
     }
 
-    /// Whether nobody holds the tables' lock at this moment.
+    /// Returns whether the tables' lock is currently free.
     #[must_use]
     pub fn is_unlocked(&self) -> bool {
-        self.shared.tables.try_write().is_ok()
+        self.inner.tables.try_write().is_ok()
     }
 
-    /// Keeps every file that a location read from now on can name. Take it before reading rows.
+    /// Returns a pin that prevents the deletion of any file that a subsequently read location may refer to.
+    /// Take it before reading rows.
     #[must_use]
     pub fn pin(&self) -> Pin {
-        self.shared.pins.pin()
+        self.inner.pins.pin()
     }
 
-    /// How many pins there are.
+    /// Returns the number of pins that are held.
     #[must_use]
     pub fn pins_held(&self) -> u64 {
-        self.shared.pins.count()
+        self.inner.pins.count()
     }
 
-    /// About how many bytes its records and rows take on a disk, with those that are not written yet.
+    /// Estimates the disk space used by records and rows, including those that are not written yet.
     #[must_use]
     pub fn data_bytes(&self) -> u64 {
         const ROW_BYTES: u64 = 64;
         let tables = self.read();
-        tables.record_bytes().0 + ROW_BYTES * tables.rows.values().map(rows::Rows::len).sum::<u64>()
+        tables.record_bytes().0 + ROW_BYTES * tables.rows.values().map(rows::TableRows::len).sum::<u64>()
     }
 
-    /// Bytes in the front that fills; see [`Tables::front_bytes`].
+    /// Returns the size of the active memtable; see [`Tables::memtable_bytes`].
     #[must_use]
-    pub fn front_bytes(&self) -> u64 {
-        self.read().front_bytes()
+    pub fn memtable_bytes(&self) -> u64 {
+        self.read().memtable_bytes()
     }
 
-    /// Bytes that may still be admitted; see [`Tables::front_room`].
+    /// Returns the number of bytes that can still be admitted; see [`Tables::memtable_free_bytes`].
     #[must_use]
-    pub fn front_room(&self) -> u64 {
-        self.read().front_room()
+    pub fn memtable_free_bytes(&self) -> u64 {
+        self.read().memtable_free_bytes()
     }
 
-    /// True while the segments hold more than twice what is needed of them: rewriting must not fall behind any further.
+    /// Returns whether the segments hold more than twice their live data, in which case rewriting must not
+    /// fall further behind.
     #[must_use]
     pub fn is_mostly_dead(&self) -> bool {
         self.read().is_mostly_dead()
     }
 
-    /// True where the next checkpoint gives a segment up.
+    /// Returns whether the next checkpoint will free a segment.
     #[must_use]
-    pub fn has_vacated(&self) -> bool {
-        !self.read().front.vacated.is_empty()
+    pub fn has_vacated_segments(&self) -> bool {
+        !self.read().memtable.vacated.is_empty()
     }
 
-    fn keeper(&self) -> MutexGuard<'_, Keeper> {
-        self.shared.keeper.lock().unwrap_or_else(PoisonError::into_inner)
+    fn background_writer(&self) -> MutexGuard<'_, BackgroundWriter> {
+        self.inner.background_writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn durable(&self) -> Arc<Manifest> {
-        self.shared.durable.read().unwrap_or_else(PoisonError::into_inner).clone()
+    fn durable_manifest(&self) -> Arc<Manifest> {
+        self.inner.durable_manifest.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn durable_mut(&self) -> RwLockWriteGuard<'_, Arc<Manifest>> {
-        self.shared.durable.write().unwrap_or_else(PoisonError::into_inner)
+    fn durable_manifest_mut(&self) -> RwLockWriteGuard<'_, Arc<Manifest>> {
+        self.inner.durable_manifest.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn disk(&self) -> &dyn Disk {
-        self.shared.disk.as_ref()
+        self.inner.disk.as_ref()
     }
 }

@@ -1,8 +1,9 @@
-//! The manifest: one small file that says what a store is. The layout is in `docs/formats/store.md`.
+//! The manifest, a small file that lists the contents of a store. `docs/formats/store.md` describes its
+//! layout.
 //!
-//! It is replaced whole (written beside, synced, renamed, folder synced), so whatever is found under its name was
-//! complete once: a manifest that does not match its checksum is damage, never a torn write. A copy of it, replaced
-//! right before it, then stands in for it: the copy is never older.
+//! The manifest is replaced atomically: a temporary file is written, synced and renamed, and the directory is
+//! synced. A checksum mismatch therefore means corruption, never a torn write. In that case a copy is used
+//! instead. The copy is replaced just before the manifest, so it is never older.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,23 +16,23 @@ use crate::config::{METADATA_BYTES_MAX, SEGMENT_BLOCK_BYTES};
 use crate::fields::put_bytes;
 use crate::paged::DIRECTORY;
 use crate::run::RunInfo;
-use crate::{CheckpointMeta, MemberIdentity, OpenError, StoreError, TableId, generation_folder};
+use crate::{CheckpointMeta, MemberIdentity, OpenError, StoreError, TableId, generation_dir};
 
 pub(crate) const MANIFEST_NAME: &str = "manifest";
 pub(crate) const COPY_NAME: &str = "manifest.copy";
 const MANIFEST_MAGIC: &[u8; 8] = b"QUORMAN\0";
 /// The only format version that this code writes and reads. It also covers the layout of the rows.
 const MANIFEST_VERSION: u32 = 3;
-/// Magic, version, length of the rest, checksum of the rest.
+/// The size of the prefix: magic number, version, length of the remainder and checksum.
 const PREFIX_BYTES: usize = 8 + 4 + 4 + 4;
-/// A million segments are 64 TB.
+/// The limit on the size of a manifest. It is ample, since a million segments already hold 64 TB.
 const MANIFEST_BYTES_MAX: u64 = 128 << 20;
 
-/// What a manifest says of a segment.
+/// The manifest's entry for one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentInfo {
     pub(crate) salt: u32,
-    /// What is durable, a multiple of [`SEGMENT_BLOCK_BYTES`].
+    /// The durable length, a multiple of [`SEGMENT_BLOCK_BYTES`].
     pub(crate) len: u32,
     pub(crate) crc: u32,
     pub(crate) records: u32,
@@ -39,26 +40,28 @@ pub(crate) struct SegmentInfo {
     pub(crate) weight_live: u64,
 }
 
+/// The manifest's entry for one table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TableInfo {
     pub(crate) hash: u128,
     pub(crate) rows: u64,
 }
 
+/// The durable description of a store: its checkpoint metadata, tables, runs and segments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
     pub(crate) identity: MemberIdentity,
     pub(crate) generation: u64,
-    /// Counts the commits of this generation.
+    /// The number of manifests committed in this generation.
     pub(crate) counter: u64,
     pub(crate) meta: CheckpointMeta,
-    pub(crate) segment_next: u32,
-    pub(crate) run_next: u64,
+    pub(crate) next_segment_number: u32,
+    pub(crate) next_run_number: u64,
     pub(crate) tables: BTreeMap<TableId, TableInfo>,
-    /// From the oldest to the newest.
+    /// The runs, from oldest to newest.
     pub(crate) runs: Vec<RunInfo>,
     pub(crate) segments: BTreeMap<u32, SegmentInfo>,
-    /// Tables larger than memory.
+    /// The tables that are paged.
     pub(crate) paged: BTreeSet<TableId>,
 }
 
@@ -77,11 +80,11 @@ impl Manifest {
             self.counter,
             self.meta.applied_index.0,
             self.meta.applied_term.0,
-            self.run_next,
+            self.next_run_number,
         ] {
             out.extend_from_slice(&number.to_le_bytes());
         }
-        out.extend_from_slice(&self.segment_next.to_le_bytes());
+        out.extend_from_slice(&self.next_segment_number.to_le_bytes());
         put_bytes(&mut out, &self.meta.metadata);
         out.extend_from_slice(&(self.tables.len() as u32).to_le_bytes());
         for (table, info) in &self.tables {
@@ -115,31 +118,31 @@ impl Manifest {
         out
     }
 
-    /// Reads and checks a manifest; `path` is for messages.
+    /// Decodes and validates a manifest. `path` is used only in error messages.
     pub(crate) fn decode(bytes: &[u8], path: &str) -> Result<Self, OpenError> {
-        let damaged = |what| OpenError::Store(StoreError::corrupt(path, 0, what));
+        let corrupt = |reason| OpenError::Store(StoreError::corrupt(path, 0, reason));
         let Some((prefix, rest)) = bytes.split_at_checked(PREFIX_BYTES) else {
-            return Err(damaged("the manifest is cut off"));
+            return Err(corrupt("the manifest is truncated"));
         };
         if &prefix[..8] != MANIFEST_MAGIC {
-            return Err(damaged("not a manifest"));
+            return Err(corrupt("not a manifest"));
         }
         let mut fields = ByteReader::new(&prefix[8..]);
         let mut field = || fields.u32().expect("the prefix is long enough");
         let (version, len, crc) = (field(), field(), field());
         if len as usize != rest.len() || crc32c::crc32c_append(crc32c::crc32c(&prefix[..16]), rest) != crc {
-            return Err(damaged("the manifest does not match its checksum"));
+            return Err(corrupt("the manifest does not match its checksum"));
         }
         // The checksum covers the version, so a corrupt version field is not mistaken for another format.
         if version != MANIFEST_VERSION {
             let file = path.to_owned();
             return Err(UnsupportedFormat { file, found: version, supported: MANIFEST_VERSION }.into());
         }
-        let manifest = Self::decode_rest(rest).ok_or_else(|| damaged("the manifest is malformed"))?;
-        manifest.is_sound().then_some(manifest).ok_or_else(|| damaged("the manifest contradicts itself"))
+        let manifest = Self::decode_body(rest).ok_or_else(|| corrupt("the manifest is malformed"))?;
+        manifest.is_consistent().then_some(manifest).ok_or_else(|| corrupt("the manifest has inconsistent fields"))
     }
 
-    fn decode_rest(rest: &[u8]) -> Option<Self> {
+    fn decode_body(rest: &[u8]) -> Option<Self> {
         let mut fields = ByteReader::new(rest);
         let identity = MemberIdentity {
             cluster: ClusterId(fields.u64()?),
@@ -148,17 +151,17 @@ impl Manifest {
         };
         let (generation, counter) = (fields.u64()?, fields.u64()?);
         let (applied_index, applied_term) = (LogIndex(fields.u64()?), Term(fields.u64()?));
-        let (run_next, segment_next) = (fields.u64()?, fields.u32()?);
+        let (next_run_number, next_segment_number) = (fields.u64()?, fields.u32()?);
         let metadata = Bytes::copy_from_slice(fields.bytes()?);
         let meta = CheckpointMeta { applied_index, applied_term, metadata };
-        let mut read =
-            Self { identity, generation, counter, meta, segment_next, run_next, ..Self::default() };
+        let mut manifest =
+            Self { identity, generation, counter, meta, next_segment_number, next_run_number, ..Self::default() };
         for _ in 0..fields.u32()? {
             let table = TableId(fields.u8()?);
-            read.tables.insert(table, TableInfo { hash: fields.u128()?, rows: fields.u64()? });
+            manifest.tables.insert(table, TableInfo { hash: fields.u128()?, rows: fields.u64()? });
         }
         for _ in 0..fields.u32()? {
-            read.runs.push(RunInfo {
+            manifest.runs.push(RunInfo {
                 number: fields.u64()?,
                 len: fields.u64()?,
                 entries: fields.u64()?,
@@ -176,61 +179,65 @@ impl Manifest {
                 weight_total: fields.u64()?,
                 weight_live: fields.u64()?,
             };
-            read.segments.insert(number, segment);
+            manifest.segments.insert(number, segment);
         }
         for _ in 0..fields.u32()? {
-            read.paged.insert(TableId(fields.u8()?));
+            manifest.paged.insert(TableId(fields.u8()?));
         }
-        fields.rest().is_empty().then_some(read)
+        fields.rest().is_empty().then_some(manifest)
     }
 
-    fn is_sound(&self) -> bool {
+    fn is_consistent(&self) -> bool {
         let run_numbers: std::collections::BTreeSet<u64> = self.runs.iter().map(|run| run.number).collect();
-        let segment_len = |len: u32| len >= SEGMENT_BLOCK_BYTES && len.is_multiple_of(SEGMENT_BLOCK_BYTES);
+        let is_valid_segment_len = |len: u32| len >= SEGMENT_BLOCK_BYTES && len.is_multiple_of(SEGMENT_BLOCK_BYTES);
         self.meta.metadata.len() <= METADATA_BYTES_MAX
             && run_numbers.len() == self.runs.len()
-            && self.runs.iter().all(|run| run.number < self.run_next)
+            && self.runs.iter().all(|run| run.number < self.next_run_number)
             && self.paged.iter().all(|table| table.0 & DIRECTORY == 0 && self.tables.contains_key(table))
-            && self.segments.iter().all(|(&number, s)| number < self.segment_next && segment_len(s.len))
+            && self.segments.iter().all(|(&number, s)| number < self.next_segment_number && is_valid_segment_len(s.len))
     }
 
     pub(crate) fn path(generation: u64) -> String {
-        format!("{}/{MANIFEST_NAME}", generation_folder(generation))
+        format!("{}/{MANIFEST_NAME}", generation_dir(generation))
     }
 
-    /// Makes this the store's manifest. Once it returned, it is what an open finds; before, the one before is or this
-    /// one. All files that it names must be durable, and their names synced.
+    /// Atomically makes this the store's manifest. After this returns, an open finds this manifest; until
+    /// then it finds either this one or its predecessor. All listed files and their directory entries must be
+    /// durable.
     pub(crate) fn commit(&self, disk: &dyn Disk) -> Result<(), StoreError> {
-        assert!(self.is_sound(), "a manifest that an open would refuse");
-        let folder = generation_folder(self.generation);
+        assert!(self.is_consistent(), "the manifest must pass the validation that open performs");
+        let dir = generation_dir(self.generation);
         let bytes = self.encode();
-        assert!(bytes.len() as u64 <= MANIFEST_BYTES_MAX, "a manifest that could not be read again");
+        assert!(bytes.len() as u64 <= MANIFEST_BYTES_MAX, "the manifest must not exceed the size that open accepts");
         let names = [COPY_NAME, MANIFEST_NAME];
         for name in names {
-            write_beside(disk, &format!("{folder}/{name}.new"), &bytes)?;
+            write_temporary_file(disk, &format!("{dir}/{name}.new"), &bytes)?;
         }
-        // The name of a new one must not reach the disk before the names of the files that it lists.
-        let synced = |e| StoreError::io(&folder, e);
-        disk.sync_dir(&folder).map_err(synced)?;
-        // From here on either manifest may be the durable one: no failure can be tried again, a full disk neither.
+        // The new manifest must not become visible before the directory entries of the files that it lists
+        // are durable.
+        let sync_error = |e| StoreError::io(&dir, e);
+        disk.sync_dir(&dir).map_err(sync_error)?;
+        // From here on, either manifest may be the durable one, so no failure can be retried, not even a full
+        // disk.
         for name in names {
-            let path = format!("{folder}/{name}");
+            let path = format!("{dir}/{name}");
             let renamed = disk.rename(&format!("{path}.new"), &path);
             renamed.map_err(|error| StoreError::Io { path, error })?;
-            disk.sync_dir(&folder).map_err(|error| StoreError::Io { path: folder.clone(), error })?;
+            disk.sync_dir(&dir).map_err(|error| StoreError::Io { path: dir.clone(), error })?;
         }
         Ok(())
     }
 
-    /// Reads the manifest of a generation; `None` where there is none. Where it is damaged its copy is taken.
-    pub(crate) fn read(disk: &dyn Disk, generation: u64) -> Result<Option<Found>, OpenError> {
+    /// Reads the manifest of a generation, or returns `None` if there is none. If the manifest is corrupt,
+    /// its copy is used.
+    pub(crate) fn read(disk: &dyn Disk, generation: u64) -> Result<Option<LoadedManifest>, OpenError> {
         match Self::read_named(disk, generation, MANIFEST_NAME) {
-            Ok(found) => Ok(found.map(|manifest| Found { manifest, damaged: None })),
+            Ok(loaded) => Ok(loaded.map(|manifest| LoadedManifest { manifest, corruption: None })),
             Err(error @ OpenError::Store(StoreError::Corrupt { .. })) => {
                 match Self::read_named(disk, generation, COPY_NAME) {
-                    Ok(Some(manifest)) => Ok(Some(Found { manifest, damaged: Some(error.to_string()) })),
+                    Ok(Some(manifest)) => Ok(Some(LoadedManifest { manifest, corruption: Some(error.to_string()) })),
                     Err(version @ OpenError::Version(_)) => Err(version),
-                    // What is wrong with the copy says less than what is wrong with the manifest.
+                    // Report the manifest's error, which is more informative than the copy's.
                     Ok(None) | Err(_) => Err(error),
                 }
             }
@@ -239,38 +246,38 @@ impl Manifest {
     }
 
     fn read_named(disk: &dyn Disk, generation: u64, name: &str) -> Result<Option<Self>, OpenError> {
-        let path = format!("{}/{name}", generation_folder(generation));
-        let failed = |e| OpenError::Store(StoreError::reading(&path, 0, e));
+        let path = format!("{}/{name}", generation_dir(generation));
+        let to_error = |e| OpenError::Store(StoreError::from_read_error(&path, 0, e));
         let file = match disk.open(&path, OpenMode { read_only: true, ..OpenMode::default() }) {
             Ok(file) => file,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(e) => return Err(failed(e)),
+            Err(e) => return Err(to_error(e)),
         };
-        let len = file.len().map_err(failed)?;
+        let len = file.len().map_err(to_error)?;
         if len > MANIFEST_BYTES_MAX {
-            return Err(StoreError::corrupt(&path, 0, "longer than a manifest can be").into());
+            return Err(StoreError::corrupt(&path, 0, "the file is too large to be a manifest").into());
         }
         let mut bytes = vec![0; len as usize];
-        file.read_at(&mut bytes, 0).map_err(failed)?;
+        file.read_at(&mut bytes, 0).map_err(to_error)?;
         let manifest = Self::decode(&bytes, &path)?;
         if manifest.generation != generation {
-            return Err(StoreError::corrupt(&path, 0, "the manifest is another generation's").into());
+            return Err(StoreError::corrupt(&path, 0, "the manifest belongs to another generation").into());
         }
         Ok(Some(manifest))
     }
 }
 
-/// A manifest that was read.
-pub(crate) struct Found {
+/// A manifest read from disk.
+pub(crate) struct LoadedManifest {
     pub(crate) manifest: Manifest,
-    /// What is wrong with the manifest that the copy stands in for.
-    pub(crate) damaged: Option<String>,
+    /// If the copy was used, a description of the primary manifest's corruption.
+    pub(crate) corruption: Option<String>,
 }
 
-fn write_beside(disk: &dyn Disk, path: &str, bytes: &[u8]) -> Result<(), StoreError> {
-    let failed = |e| StoreError::io(path, e);
-    let file = disk.open(path, OpenMode { create: true, ..OpenMode::default() }).map_err(failed)?;
-    file.truncate(0).map_err(failed)?;
-    file.write_at(bytes, 0).map_err(failed)?;
-    file.sync_data().map_err(failed)
+fn write_temporary_file(disk: &dyn Disk, path: &str, bytes: &[u8]) -> Result<(), StoreError> {
+    let to_error = |e| StoreError::io(path, e);
+    let file = disk.open(path, OpenMode { create: true, ..OpenMode::default() }).map_err(to_error)?;
+    file.truncate(0).map_err(to_error)?;
+    file.write_at(bytes, 0).map_err(to_error)?;
+    file.sync_data().map_err(to_error)
 }

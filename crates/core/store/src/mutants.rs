@@ -1,25 +1,26 @@
-//! Deliberate mistakes, to prove that the simulator's oracles catch them. A normal build has none: `planted!` is false.
+//! Planted bugs, which prove that the simulator's oracles detect them. In a normal build, `planted!` is
+//! always false.
 
-/// A deliberate mistake.
+/// A bug that the simulator can plant.
 #[cfg(feature = "mutants")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// The checksum of a body is not looked at.
+    /// Body checksums are not verified.
     SkipBodyCheck,
-    /// The checksums of received files are not looked at.
+    /// The checksums of received snapshot files are not verified.
     SkipSnapshotCheck,
-    /// What a checkpoint writes is not synced.
+    /// Checkpoint writes are not synced.
     SkipSync,
-    /// A segment that is not needed any more is not unlinked.
+    /// Obsolete segments are not deleted.
     KeepSegments,
-    /// What is cached of past checkpoints is counted as what is filled of it, and takes whole pieces.
-    KeepWholePieces,
-    /// A leaf of a paged table that was written anew is read as it was before.
+    /// The body cache retains full-size chunks but accounts only for their filled part.
+    CacheUntrimmedChunks,
+    /// Reads return the old version of a leaf that was rewritten.
     ReadOldLeaf,
-    /// A row that changed while its leaf was written anew counts along with what the leaf says.
+    /// A row that changed while its leaf was being rewritten is counted in addition to the leaf's version.
     ForgetSuperseded,
-    /// Rewriting takes bodies whose rows are in leaves for dead.
-    OverlookLeaves,
+    /// Rewriting treats bodies whose rows are in leaves as dead.
+    IgnoreLeaves,
 }
 
 quorate_ids::planting!();

@@ -1,19 +1,20 @@
-//! Background writing: aligned pieces, each followed by a sync and a word to the pace.
+//! Paced background writes. Data is written in aligned chunks, and each chunk is synced and reported to the
+//! pacer.
 
 use std::sync::Arc;
 
 use quorate_disk::{AlignedBuf, DIRECT_ALIGN_BYTES, Disk, File, OpenMode};
 
-use crate::config::{PIECE_BYTES, PREALLOCATE_BYTES};
-use crate::{Pace, StoreError};
+use crate::config::{CHUNK_BYTES, PREALLOCATE_BYTES};
+use crate::{WritePacer, StoreError};
 
-/// Writes whole blocks at `offset`, syncs, and tells the pace.
-pub(crate) fn write_piece(
+/// Writes complete blocks at `offset`, syncs them and notifies the pacer.
+pub(crate) fn write_chunk(
     file: &dyn File,
     path: &str,
     blocks: &[u8],
     offset: u64,
-    pace: &mut dyn Pace,
+    pace: &mut dyn WritePacer,
 ) -> Result<(), StoreError> {
     assert!(
         blocks.len().is_multiple_of(DIRECT_ALIGN_BYTES) && offset.is_multiple_of(DIRECT_ALIGN_BYTES as u64)
@@ -22,26 +23,27 @@ pub(crate) fn write_piece(
     if !crate::mutants::planted!(SkipSync) {
         file.sync_data().map_err(|e| StoreError::io(path, e))?;
     }
-    pace.wrote(blocks.len(), file.is_direct());
+    pace.on_write(blocks.len(), file.is_direct());
     Ok(())
 }
 
-/// Reserves space up to at least `end`, a step ahead where there is as much.
+/// Preallocates the file up to at least `end`, rounded up to the preallocation increment if there is enough
+/// space.
 pub(crate) fn reserve(file: &dyn File, path: &str, end: u64) -> Result<(), StoreError> {
-    let want = end.next_multiple_of(PREALLOCATE_BYTES);
+    let target_len = end.next_multiple_of(PREALLOCATE_BYTES);
     let len = file.len().map_err(|e| StoreError::io(path, e))?;
     if len >= end {
         return Ok(());
     }
-    match file.preallocate(want).map_err(|e| StoreError::io(path, e)) {
-        Err(StoreError::NoSpace { .. }) if end < want => {
+    match file.preallocate(target_len).map_err(|e| StoreError::io(path, e)) {
+        Err(StoreError::NoSpace { .. }) if end < target_len => {
             file.preallocate(end).map_err(|e| StoreError::io(path, e))
         }
         other => other,
     }
 }
 
-/// A file written from its start to its end.
+/// A file that is written sequentially in paced chunks.
 pub(crate) struct PacedFile {
     file: Arc<dyn File>,
     path: String,
@@ -52,48 +54,50 @@ pub(crate) struct PacedFile {
 }
 
 impl PacedFile {
-    /// Starts `path` anew: what an attempt before left there is gone.
+    /// Creates the file at `path`, discarding any content left by an earlier attempt.
     pub(crate) fn create(disk: &dyn Disk, path: &str) -> Result<Self, StoreError> {
         let mode = OpenMode { create: true, direct: true, ..OpenMode::default() };
         let file = disk.open(path, mode).map_err(|e| StoreError::io(path, e))?;
         file.truncate(0).map_err(|e| StoreError::io(path, e))?;
-        let buf = AlignedBuf::zeroed(PIECE_BYTES);
+        let buf = AlignedBuf::zeroed(CHUNK_BYTES);
         Ok(Self { file, path: path.to_owned(), buf, filled: 0, flushed: 0, crc: 0 })
     }
 
-    pub(crate) fn push(&mut self, mut bytes: &[u8], pace: &mut dyn Pace) -> Result<(), StoreError> {
+    pub(crate) fn push(&mut self, mut bytes: &[u8], pace: &mut dyn WritePacer) -> Result<(), StoreError> {
         self.crc = crc32c::crc32c_append(self.crc, bytes);
         while !bytes.is_empty() {
-            let (now, later) = bytes.split_at(bytes.len().min(PIECE_BYTES - self.filled));
-            self.buf[self.filled..self.filled + now.len()].copy_from_slice(now);
-            self.filled += now.len();
-            bytes = later;
-            if self.filled == PIECE_BYTES {
+            let (head, tail) = bytes.split_at(bytes.len().min(CHUNK_BYTES - self.filled));
+            self.buf[self.filled..self.filled + head.len()].copy_from_slice(head);
+            self.filled += head.len();
+            bytes = tail;
+            if self.filled == CHUNK_BYTES {
                 self.flush(pace)?;
             }
         }
         Ok(())
     }
 
-    fn flush(&mut self, pace: &mut dyn Pace) -> Result<(), StoreError> {
+    fn flush(&mut self, pace: &mut dyn WritePacer) -> Result<(), StoreError> {
         let blocks = self.filled.next_multiple_of(DIRECT_ALIGN_BYTES);
         self.buf[self.filled..blocks].fill(0);
         reserve(self.file.as_ref(), &self.path, self.flushed + blocks as u64)?;
-        write_piece(self.file.as_ref(), &self.path, &self.buf[..blocks], self.flushed, pace)?;
+        write_chunk(self.file.as_ref(), &self.path, &self.buf[..blocks], self.flushed, pace)?;
         self.flushed += self.filled as u64;
         self.filled = 0;
         Ok(())
     }
 
-    /// Writes the rest. Length and checksum of all that was pushed; the file may be longer, its rest means nothing.
-    pub(crate) fn finish(mut self, pace: &mut dyn Pace) -> Result<(u64, u32), StoreError> {
+    /// Writes the remaining data, and returns the length and checksum of everything pushed. The file may be
+    /// longer than that; the excess is padding.
+    pub(crate) fn finish(mut self, pace: &mut dyn WritePacer) -> Result<(u64, u32), StoreError> {
         if self.filled > 0 {
             self.flush(pace)?;
         }
-        // What was reserved too much goes back. Nothing relies on it but the disk's space, which a crash must not take again.
+        // Free the excess preallocated space. The truncation is synced only so that a crash does not lose
+        // that space again.
         let used = self.flushed.next_multiple_of(DIRECT_ALIGN_BYTES as u64);
-        let cut = self.file.truncate(used).and_then(|()| self.file.sync_data());
-        cut.map_err(|e| StoreError::io(&self.path, e))?;
+        let truncated = self.file.truncate(used).and_then(|()| self.file.sync_data());
+        truncated.map_err(|e| StoreError::io(&self.path, e))?;
         Ok((self.flushed, self.crc))
     }
 }

@@ -1,59 +1,61 @@
-//! Pins: as long as one lives, no file is unlinked that its holder could have seen.
+//! Pins, which prevent the deletion of any file that their holder could have seen.
 //!
-//! Each file that nobody new can see any more gets the current epoch and moves the epoch on. It may be unlinked once
-//! every pin that is left was taken later.
+//! When a file becomes invisible to new readers, it is tagged with the current epoch and the epoch advances.
+//! The file may be deleted once all remaining pins are from a later epoch.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 #[derive(Default)]
-struct Held {
+struct PinState {
     epoch: u64,
-    /// How many pins were taken at an epoch.
+    /// The number of live pins for each epoch.
     pins: BTreeMap<u64, u64>,
 }
 
+/// Tracks the live pins of a store by epoch.
 #[derive(Default)]
-pub(crate) struct Pins(Mutex<Held>);
+pub(crate) struct PinRegistry(Mutex<PinState>);
 
-impl Pins {
-    fn held(&self) -> std::sync::MutexGuard<'_, Held> {
+impl PinRegistry {
+    fn lock(&self) -> std::sync::MutexGuard<'_, PinState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn pin(self: &Arc<Self>) -> Pin {
-        let mut held = self.held();
-        let epoch = held.epoch;
-        *held.pins.entry(epoch).or_default() += 1;
+        let mut state = self.lock();
+        let epoch = state.epoch;
+        *state.pins.entry(epoch).or_default() += 1;
         Pin { pins: self.clone(), epoch }
     }
 
-    /// The epoch of a file that has just become invisible to everyone who does not hold a pin yet.
-    pub(crate) fn obsolete(&self) -> u64 {
-        let mut held = self.held();
-        let epoch = held.epoch;
-        held.epoch += 1;
+    /// Advances the epoch, and returns the epoch with which to tag a file that has just become invisible to
+    /// new readers.
+    pub(crate) fn advance_epoch(&self) -> u64 {
+        let mut state = self.lock();
+        let epoch = state.epoch;
+        state.epoch += 1;
         epoch
     }
 
-    /// May what became obsolete at `epoch` be unlinked?
-    pub(crate) fn free(&self, epoch: u64) -> bool {
-        self.held().pins.first_key_value().is_none_or(|(&oldest, _)| oldest > epoch)
+    /// Returns whether a file that became obsolete at `epoch` may be deleted.
+    pub(crate) fn can_delete(&self, epoch: u64) -> bool {
+        self.lock().pins.first_key_value().is_none_or(|(&oldest, _)| oldest > epoch)
     }
 
     pub(crate) fn count(&self) -> u64 {
-        self.held().pins.values().sum()
+        self.lock().pins.values().sum()
     }
 
     pub(crate) fn is_unpinned(&self) -> bool {
-        self.held().pins.is_empty()
+        self.lock().pins.is_empty()
     }
 }
 
-/// While it lives, every location read since it was taken can be loaded. Bodies that it keeps cost disk space: hold
-/// it for a bounded time.
+/// A guard that keeps every location read after its creation loadable. Pinned bodies use disk space, so hold
+/// it only for a limited time.
 pub struct Pin {
-    pins: Arc<Pins>,
+    pins: Arc<PinRegistry>,
     epoch: u64,
 }
 
@@ -65,11 +67,11 @@ impl std::fmt::Debug for Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let mut held = self.pins.held();
-        let count = held.pins.get_mut(&self.epoch).expect("counted when it was taken");
+        let mut state = self.pins.lock();
+        let count = state.pins.get_mut(&self.epoch).expect("the pin was counted when it was created");
         *count -= 1;
         if *count == 0 {
-            held.pins.remove(&self.epoch);
+            state.pins.remove(&self.epoch);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Reading bodies: from memory where they are there, else from their segment, checked.
+//! Reads bodies, from memory if they are resident and otherwise from their segment, with checksum
+//! verification.
 
 use std::io;
 use std::sync::Arc;
@@ -6,49 +7,49 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::paged::LOST_SEGMENT;
-use crate::record::{Head, Lengths, RECORD_HEADER_BYTES, decode_head, lengths};
+use crate::record::{RecordHead, RecordLengths, RECORD_HEADER_BYTES, decode_head, lengths};
 use crate::segment::SegmentFile;
-use crate::{BodyError, Location, Store, Tables};
+use crate::{BodyError, BodyLocation, Store, Tables};
 
-/// Keys of up to this many bytes are read along with header and body at once.
+/// The first read of a record covers its header, its body and this many bytes of keys.
 const KEY_BYTES_GUESS: usize = 192;
 
-/// Checkpoints write past the system's cache. In a store that this is likely to have room for (2 GiB, with segments of 64 MiB),
-/// the first read of a record fetches its neighbours, too.
+/// The read-ahead size. Checkpoints bypass the page cache, so the first read of a record also prefetches its
+/// neighbors, provided that the store is likely to fit in the cache (2 GiB, with segments of 64 MiB).
 const READ_AROUND_BYTES: u32 = 256 * 1024;
 const READ_AROUND_SEGMENTS_MAX: usize = 32;
 
-/// Where a body is.
-pub(crate) enum Found {
-    Here(Bytes),
-    OnDisk(RecordAt),
-    /// Nobody knows: the leaf that said it was damaged.
+/// The result of looking up a body location.
+pub(crate) enum BodySource {
+    InMemory(Bytes),
+    OnDisk(DiskRecord),
+    /// The location is unknown, because the leaf that recorded it was corrupt.
     Lost,
-    Gone,
+    SegmentDeleted,
 }
 
-/// A record on disk; reading it needs no lock.
-pub(crate) struct RecordAt {
+/// A reference to a record on disk, which can be read without holding a lock.
+pub(crate) struct DiskRecord {
     pub(crate) file: Arc<SegmentFile>,
-    /// Within the folder.
-    pub(crate) at: Location,
-    /// What is durable of the segment.
+    /// The internal location, whose segment number is that of the file.
+    pub(crate) at: BodyLocation,
+    /// The durable length of the segment.
     pub(crate) end: u32,
-    /// The segment's number as the reader knows it, for messages.
-    pub(crate) outward_segment: u32,
+    /// The segment number as callers see it, for error messages.
+    pub(crate) external_segment: u32,
 }
 
-/// A record's bytes, checked: head and then body.
-pub(crate) struct ReadRecord {
+/// The verified bytes of a record: the head followed by the body.
+pub(crate) struct VerifiedRecord {
     bytes: Bytes,
     head_len: usize,
     salt: u32,
     offset: u32,
 }
 
-impl ReadRecord {
-    pub(crate) fn head(&self) -> Head<'_> {
-        decode_head(&self.bytes[..self.head_len], self.salt, self.offset).expect("checked when it was read")
+impl VerifiedRecord {
+    pub(crate) fn head(&self) -> RecordHead<'_> {
+        decode_head(&self.bytes[..self.head_len], self.salt, self.offset).expect("the header was validated when it was read")
     }
 
     pub(crate) fn body(&self) -> Bytes {
@@ -56,82 +57,82 @@ impl ReadRecord {
     }
 }
 
-/// Reads bytes at an offset; false if that would have to wait.
+/// A function that reads bytes at an offset, or returns false if that would block.
 type ReadAt<'a> = &'a dyn Fn(&mut [u8], u64) -> io::Result<bool>;
 
-impl RecordAt {
-    fn corrupt(&self, what: &'static str) -> BodyError {
-        BodyError::Corrupt { segment: self.outward_segment, offset: self.at.offset, what }
+impl DiskRecord {
+    fn corrupt(&self, reason: &'static str) -> BodyError {
+        BodyError::Corrupt { segment: self.external_segment, offset: self.at.offset, reason }
     }
 
-    fn failed(&self, error: io::Error) -> BodyError {
+    fn map_io_error(&self, error: io::Error) -> BodyError {
         match error.kind() {
-            io::ErrorKind::UnexpectedEof => self.corrupt("the segment ends too early"),
+            io::ErrorKind::UnexpectedEof => self.corrupt("the segment is truncated"),
             io::ErrorKind::NotFound => self.corrupt("the segment file is missing"),
             _ => BodyError::Io {
-                segment: self.outward_segment,
+                segment: self.external_segment,
                 offset: self.at.offset,
                 error: Arc::new(error),
             },
         }
     }
 
-    /// Waits for the disk.
-    pub(crate) fn read(&self) -> Result<ReadRecord, BodyError> {
-        let file = self.file.reader().map_err(|e| self.failed(e))?;
+    /// Reads and verifies the record. Blocks on disk I/O.
+    pub(crate) fn read(&self) -> Result<VerifiedRecord, BodyError> {
+        let file = self.file.reader().map_err(|e| self.map_io_error(e))?;
         let read = |buf: &mut [u8], offset: u64| file.read_at(buf, offset).map(|()| true);
-        Ok(self.read_with(&read)?.expect("a read that waits has its bytes"))
+        Ok(self.read_with(&read)?.expect("a blocking read returns data"))
     }
 
-    /// `None` if it would have to wait.
-    fn try_read(&self) -> Result<Option<ReadRecord>, BodyError> {
-        let file = self.file.reader().map_err(|e| self.failed(e))?;
+    /// Reads and verifies the record, or returns `None` if that would block.
+    fn try_read(&self) -> Result<Option<VerifiedRecord>, BodyError> {
+        let file = self.file.reader().map_err(|e| self.map_io_error(e))?;
         self.read_with(&|buf, offset| file.try_read_at(buf, offset))
     }
 
     fn read_around(&self) {
         let start = self.at.offset - self.at.offset % READ_AROUND_BYTES;
-        // Not beyond what is durable: a checkpoint may be writing there.
+        // Prefetch only durable data, because a checkpoint may be writing beyond it.
         if let Ok(file) = self.file.reader() {
             file.prefetch(start, READ_AROUND_BYTES.min(self.end - start));
         }
     }
 
-    fn read_with(&self, read: ReadAt<'_>) -> Result<Option<ReadRecord>, BodyError> {
-        let room = self.end.saturating_sub(self.at.offset) as usize;
-        let least = RECORD_HEADER_BYTES + self.at.len as usize;
-        if room < least {
-            return Err(self.corrupt("no record can lie there, so close to the segment's end"));
+    fn read_with(&self, read: ReadAt<'_>) -> Result<Option<VerifiedRecord>, BodyError> {
+        let available = self.end.saturating_sub(self.at.offset) as usize;
+        let min_len = RECORD_HEADER_BYTES + self.at.len as usize;
+        if available < min_len {
+            return Err(self.corrupt("the record would extend past the end of the segment"));
         }
-        let mut bytes = vec![0; room.min(least + KEY_BYTES_GUESS)];
-        if !read(&mut bytes, self.at.offset.into()).map_err(|e| self.failed(e))? {
+        let mut bytes = vec![0; available.min(min_len + KEY_BYTES_GUESS)];
+        if !read(&mut bytes, self.at.offset.into()).map_err(|e| self.map_io_error(e))? {
             return Ok(None);
         }
-        let header_damaged = || self.corrupt("the record's header does not match its checksum");
-        let Lengths { head, body } = lengths(&bytes).ok_or_else(header_damaged)?;
+        let header_corrupt = || self.corrupt("the record's header does not match its checksum");
+        let RecordLengths { head, body } = lengths(&bytes).ok_or_else(header_corrupt)?;
         if body != self.at.len as usize {
-            return Err(self.corrupt("the record there has another length than the index says"));
+            return Err(self.corrupt("the record's length differs from the length in the index"));
         }
-        let have = bytes.len();
-        if head + body > room {
-            return Err(header_damaged());
+        let read_len = bytes.len();
+        if head + body > available {
+            return Err(header_corrupt());
         }
         bytes.resize(head + body, 0);
-        if head + body > have {
-            let from = u64::from(self.at.offset) + have as u64;
-            if !read(&mut bytes[have..], from).map_err(|e| self.failed(e))? {
+        if head + body > read_len {
+            let from = u64::from(self.at.offset) + read_len as u64;
+            if !read(&mut bytes[read_len..], from).map_err(|e| self.map_io_error(e))? {
                 return Ok(None);
             }
         }
         let salt = self.file.salt;
-        let decoded = decode_head(&bytes[..head], salt, self.at.offset).ok_or_else(header_damaged)?;
-        if !decoded.fits(&bytes[head..]) {
+        let decoded = decode_head(&bytes[..head], salt, self.at.offset).ok_or_else(header_corrupt)?;
+        if !decoded.matches_body(&bytes[head..]) {
             return Err(self.corrupt("the record's body does not match its checksum"));
         }
-        Ok(Some(ReadRecord { bytes: Bytes::from(bytes), head_len: head, salt, offset: self.at.offset }))
+        Ok(Some(VerifiedRecord { bytes: Bytes::from(bytes), head_len: head, salt, offset: self.at.offset }))
     }
 
-    /// The head alone, if it is intact.
+    /// Returns the record's head, if it is intact.
     pub(crate) fn read_head(&self) -> Option<Vec<u8>> {
         let file = self.file.reader().ok()?;
         let mut head = vec![0; RECORD_HEADER_BYTES];
@@ -144,87 +145,89 @@ impl RecordAt {
     }
 }
 
-/// What is said of a body whose place is lost: a peer has it, as it has that of a damaged record.
-fn lost(at: Location) -> BodyError {
-    let what = "the leaf that said where it lies was damaged";
-    BodyError::Corrupt { segment: at.segment, offset: at.offset, what }
+/// Returns the error for a body whose location is lost. Like a corrupt record, it can be fetched from a peer.
+fn lost_location_error(at: BodyLocation) -> BodyError {
+    let reason = "the leaf that recorded its location was corrupt";
+    BodyError::Corrupt { segment: at.segment, offset: at.offset, reason }
 }
 
 impl Tables {
-    pub(crate) fn find(&self, at: Location) -> Found {
-        let outward_segment = at.segment;
-        let Some(at) = self.place(at) else { return Found::Gone };
+    pub(crate) fn find_body(&self, at: BodyLocation) -> BodySource {
+        let external_segment = at.segment;
+        let Some(at) = self.resolve_location(at) else { return BodySource::SegmentDeleted };
         if at.segment == LOST_SEGMENT {
-            return Found::Lost;
+            return BodySource::Lost;
         }
         if let Some(body) = self.resident_body(at) {
-            return Found::Here(body);
+            return BodySource::InMemory(body);
         }
-        self.record_at(at).map_or(Found::Gone, |record| Found::OnDisk(RecordAt { outward_segment, ..record }))
+        self.record_at(at).map_or(BodySource::SegmentDeleted, |record| BodySource::OnDisk(DiskRecord { external_segment, ..record }))
     }
 }
 
 impl Store {
-    /// Reads a body, waiting for the disk where it must. Never call it with a lock of [`Self::read`] held.
+    /// Reads a body, blocking on disk I/O if necessary. Never call it while holding the lock from
+    /// [`Self::read`].
     ///
-    /// A leaf that [`Tables::look`] or another question to a paged table asked for ([`crate::Cold`]) is in memory then, until
-    /// the next command begins: the question can be asked again.
-    pub fn load(&self, at: Location) -> Result<Bytes, BodyError> {
-        let found = {
+    /// If `at` is a leaf that [`Tables::get_row`] or another query of a paged table reported as missing
+    /// ([`crate::Cold`]), the leaf stays in memory until the next command begins, so that the query can be
+    /// retried.
+    pub fn load(&self, at: BodyLocation) -> Result<Bytes, BodyError> {
+        let source = {
             let tables = self.read();
-            if tables.paged.is_empty() { Some(tables.find(at)) } else { None }
+            if tables.paged.is_empty() { Some(tables.find_body(at)) } else { None }
         };
-        match found {
+        match source {
             None => self.load_for_command(at),
-            Some(Found::Here(body)) => Ok(body),
-            Some(Found::OnDisk(record)) => record.read().map(|record| record.body()),
-            Some(Found::Lost) => Err(lost(at)),
-            Some(Found::Gone) => Err(BodyError::Gone { segment: at.segment }),
+            Some(BodySource::InMemory(body)) => Ok(body),
+            Some(BodySource::OnDisk(record)) => record.read().map(|record| record.body()),
+            Some(BodySource::Lost) => Err(lost_location_error(at)),
+            Some(BodySource::SegmentDeleted) => Err(BodyError::SegmentDeleted { segment: at.segment }),
         }
     }
 
-    /// What `read` makes of a record's head and body, from memory or from the disk. There is no head where the body is still
-    /// in memory and its segment is gone.
+    /// Calls `read` with a record's head and body, from memory or from disk. The head is `None` if the body
+    /// is still in memory but its segment has been deleted.
     pub(crate) fn with_head<T>(
         &self,
-        at: Location,
-        read: impl FnOnce(Option<&Head<'_>>, Bytes) -> T,
+        at: BodyLocation,
+        read: impl FnOnce(Option<&RecordHead<'_>>, Bytes) -> T,
     ) -> Result<T, BodyError> {
         let tables = self.read();
-        match tables.find(at) {
-            Found::Here(body) => {
-                let inward = tables.place(at).expect("found in memory");
-                let Some(segment) = tables.segments.get(&inward.segment) else { return Ok(read(None, body)) };
-                let head = tables.resident_head(inward).expect("its body is in memory, so is its head");
-                let head = decode_head(&head, segment.file.salt, inward.offset);
-                Ok(read(Some(&head.expect("what is in memory was encoded here")), body))
+        match tables.find_body(at) {
+            BodySource::InMemory(body) => {
+                let internal = tables.resolve_location(at).expect("the record was found in memory");
+                let Some(segment) = tables.segments.get(&internal.segment) else { return Ok(read(None, body)) };
+                let head = tables.resident_head(internal).expect("the head of a resident body is resident");
+                let head = decode_head(&head, segment.file.salt, internal.offset);
+                Ok(read(Some(&head.expect("an in-memory head was encoded by this store")), body))
             }
-            Found::OnDisk(record) => {
+            BodySource::OnDisk(record) => {
                 drop(tables);
                 record.read().map(|record| read(Some(&record.head()), record.body()))
             }
-            Found::Lost => Err(lost(at)),
-            Found::Gone => Err(BodyError::Gone { segment: at.segment }),
+            BodySource::Lost => Err(lost_location_error(at)),
+            BodySource::SegmentDeleted => Err(BodyError::SegmentDeleted { segment: at.segment }),
         }
     }
 
-    /// As [`Self::load`], without waiting for the disk: `None` where that would be needed.
-    pub fn try_load(&self, at: Location) -> Result<Option<Bytes>, BodyError> {
-        let (found, segments) = {
+    /// Reads a body like [`Self::load`], but returns `None` instead of blocking on disk I/O.
+    pub fn try_load(&self, at: BodyLocation) -> Result<Option<Bytes>, BodyError> {
+        let (source, segments) = {
             let tables = self.read();
-            (tables.find(at), tables.segments.len())
+            (tables.find_body(at), tables.segments.len())
         };
-        match found {
-            Found::Here(body) => Ok(Some(body)),
-            Found::OnDisk(record) => {
+        match source {
+            BodySource::InMemory(body) => Ok(Some(body)),
+            BodySource::OnDisk(record) => {
                 let read = record.try_read()?;
                 if read.is_none() && segments <= READ_AROUND_SEGMENTS_MAX {
                     record.read_around();
                 }
                 Ok(read.map(|record| record.body()))
             }
-            Found::Lost => Err(lost(at)),
-            Found::Gone => Err(BodyError::Gone { segment: at.segment }),
+            BodySource::Lost => Err(lost_location_error(at)),
+            BodySource::SegmentDeleted => Err(BodyError::SegmentDeleted { segment: at.segment }),
         }
     }
 }

@@ -1,47 +1,49 @@
-//! A record: a body, who owns it, and which command wrote it. The layout is in `docs/formats/store.md`.
+//! The record format: a body with its owners and the stamp of the command that wrote it.
+//! `docs/formats/store.md` describes the layout.
 //!
-//! The header has a checksum of its own, seeded with the segment's salt and the record's offset: a record read from
-//! the wrong place fails it. The body's checksum is apart, so that a damaged body leaves an owner and a stamp that can
-//! be trusted, and says what the mended body must be.
+//! The header has its own checksum, seeded with the segment's salt and the record's offset, so a record read
+//! from the wrong location fails verification. The body has a separate checksum. If only the body is corrupt,
+//! the owners and stamp remain trustworthy, and the header identifies the correct replacement.
 
 use bytes::Bytes;
 use quorate_codec::ByteReader;
 use quorate_ids::LogIndex;
 
-use crate::{BODY_BYTES_MAX, KEY_BYTES_MAX, Location, Owners, Stamp, TableId};
+use crate::{BODY_BYTES_MAX, KEY_BYTES_MAX, BodyLocation, RecordOwners, RecordStamp, TableId};
 
 pub(crate) const RECORD_HEADER_BYTES: usize = 36;
 const KIND_ONE_OWNER: u8 = 0xa1;
 const KIND_TWO_OWNERS: u8 = 0xa2;
 
-/// What a record counts for when a segment's live share is taken: what a location alone can tell.
-pub(crate) fn weight(at: Location) -> u64 {
+/// Returns the amount that a record contributes to a segment's live and total weight. It excludes the keys,
+/// so that it can be computed from the location alone.
+pub(crate) fn weight(at: BodyLocation) -> u64 {
     RECORD_HEADER_BYTES as u64 + u64::from(at.len)
 }
 
-pub(crate) fn record_bytes(owners: &Owners<'_>, body_len: usize) -> usize {
+pub(crate) fn record_bytes(owners: &RecordOwners<'_>, body_len: usize) -> usize {
     RECORD_HEADER_BYTES + owners.first.1.len() + owners.second.map_or(0, |(_, key)| key.len()) + body_len
 }
 
-/// The bytes before the body: header and keys.
+/// Encodes the record's head, which consists of the header and the keys.
 pub(crate) fn encode_head(
     out: &mut Vec<u8>,
-    place: (u32, u32),
-    stamp: Stamp,
-    owners: &Owners<'_>,
+    salt_and_offset: (u32, u32),
+    stamp: RecordStamp,
+    owners: &RecordOwners<'_>,
     body_len: usize,
     body_crc: u32,
 ) {
-    let (salt, offset) = place;
+    let (salt, offset) = salt_and_offset;
     let (second_table, second_key) = owners.second.map_or((0, &b""[..]), |(table, key)| (table.0, key));
     let kind = if owners.second.is_some() { KIND_TWO_OWNERS } else { KIND_ONE_OWNER };
     out.clear();
     out.extend_from_slice(&[kind, owners.first.0.0, second_table, 0]);
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&body_crc.to_le_bytes());
-    out.extend_from_slice(&u32::try_from(body_len).expect("bounded by BODY_BYTES_MAX").to_le_bytes());
+    out.extend_from_slice(&u32::try_from(body_len).expect("the length is at most BODY_BYTES_MAX").to_le_bytes());
     out.extend_from_slice(&stamp.index.0.to_le_bytes());
-    out.extend_from_slice(&stamp.place.to_le_bytes());
+    out.extend_from_slice(&stamp.ordinal.to_le_bytes());
     out.extend_from_slice(&(owners.first.1.len() as u32).to_le_bytes());
     out.extend_from_slice(&(second_key.len() as u32).to_le_bytes());
     assert_eq!(out.len(), RECORD_HEADER_BYTES);
@@ -51,7 +53,7 @@ pub(crate) fn encode_head(
     out[4..8].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Over salt, offset and all of the head but the checksum itself.
+/// Returns the checksum of the salt, the offset and the head, excluding the checksum field.
 fn head_crc(salt: u32, offset: u32, head: &[u8]) -> u32 {
     let mut first = [0u8; 12];
     first[..4].copy_from_slice(&salt.to_le_bytes());
@@ -60,36 +62,37 @@ fn head_crc(salt: u32, offset: u32, head: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&first), &head[8..])
 }
 
-/// The lengths in a header, not yet checked by its checksum but by their bounds.
-pub(crate) struct Lengths {
+/// The lengths in a header. They are within their limits, but the checksum has not been verified yet.
+pub(crate) struct RecordLengths {
     pub(crate) head: usize,
     pub(crate) body: usize,
 }
 
-/// How long the record says it is; `None` where no record can start like this.
-pub(crate) fn lengths(header: &[u8]) -> Option<Lengths> {
+/// Reads the lengths from a header. Returns `None` if the bytes cannot be a valid header.
+pub(crate) fn lengths(header: &[u8]) -> Option<RecordLengths> {
     let mut fields = ByteReader::new(header);
     let kind = fields.u8()?;
     fields.take(11)?;
     let body = fields.u32()? as usize;
     fields.take(12)?;
     let (first, second) = (fields.u32()? as usize, fields.u32()? as usize);
-    let owners = kind == KIND_TWO_OWNERS || (kind == KIND_ONE_OWNER && second == 0);
-    let bounded = body <= BODY_BYTES_MAX && first <= KEY_BYTES_MAX && second <= KEY_BYTES_MAX;
-    (owners && bounded).then_some(Lengths { head: RECORD_HEADER_BYTES + first + second, body })
+    let owners_are_valid = kind == KIND_TWO_OWNERS || (kind == KIND_ONE_OWNER && second == 0);
+    let within_limits = body <= BODY_BYTES_MAX && first <= KEY_BYTES_MAX && second <= KEY_BYTES_MAX;
+    (owners_are_valid && within_limits).then_some(RecordLengths { head: RECORD_HEADER_BYTES + first + second, body })
 }
 
-/// A header and its keys, checked.
+/// A verified record header with its keys.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Head<'a> {
-    pub(crate) owners: Owners<'a>,
-    pub(crate) stamp: Stamp,
+pub(crate) struct RecordHead<'a> {
+    pub(crate) owners: RecordOwners<'a>,
+    pub(crate) stamp: RecordStamp,
     pub(crate) body_len: u32,
     pub(crate) body_crc: u32,
 }
 
-/// Reads and checks `head` (exactly header and keys) of the record at `offset` of the segment with `salt`.
-pub(crate) fn decode_head(head: &[u8], salt: u32, offset: u32) -> Option<Head<'_>> {
+/// Decodes and verifies `head`, which must be exactly the header and keys of the record at `offset` in the
+/// segment with `salt`.
+pub(crate) fn decode_head(head: &[u8], salt: u32, offset: u32) -> Option<RecordHead<'_>> {
     let lengths = lengths(head)?;
     if head.len() != lengths.head || head[3] != 0 {
         return None;
@@ -102,36 +105,37 @@ pub(crate) fn decode_head(head: &[u8], salt: u32, offset: u32) -> Option<Head<'_
         return None;
     }
     let (body_crc, body_len) = (fields.u32()?, fields.u32()?);
-    let stamp = Stamp { index: LogIndex(fields.u64()?), place: fields.u32()? };
+    let stamp = RecordStamp { index: LogIndex(fields.u64()?), ordinal: fields.u32()? };
     let (first_len, second_len) = (fields.u32()? as usize, fields.u32()? as usize);
     let first = (first_table, fields.take(first_len)?);
     let second_key = fields.take(second_len)?;
     let second = (kind == KIND_TWO_OWNERS).then_some((second_table, second_key));
-    Some(Head { owners: Owners { first, second }, stamp, body_len, body_crc })
+    Some(RecordHead { owners: RecordOwners { first, second }, stamp, body_len, body_crc })
 }
 
-impl Head<'_> {
-    /// Is `body` the one that was written?
-    pub(crate) fn fits(&self, body: &[u8]) -> bool {
-        let checked = crate::mutants::planted!(SkipBodyCheck) || crc32c::crc32c(body) == self.body_crc;
-        body.len() == self.body_len as usize && checked
+impl RecordHead<'_> {
+    /// Returns whether `body` has the recorded length and checksum.
+    pub(crate) fn matches_body(&self, body: &[u8]) -> bool {
+        let checksum_matches = crate::mutants::planted!(SkipBodyCheck) || crc32c::crc32c(body) == self.body_crc;
+        body.len() == self.body_len as usize && checksum_matches
     }
 }
 
-/// A record as one member hands it to another that has lost it: [`crate::Store::record`], [`crate::Store::mend`].
+/// A record sent to a peer whose own copy is corrupt. See [`crate::Store::fetch_record`] and
+/// [`crate::Store::repair`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchedRecord {
-    pub stamp: Stamp,
+    pub stamp: RecordStamp,
     pub first: (TableId, Vec<u8>),
     pub second: Option<(TableId, Vec<u8>)>,
-    /// The row of the owner that was asked for: both members must hold the same.
+    /// The row of the requested owner, which must be identical on both members.
     pub row: Vec<u8>,
     pub body: Bytes,
 }
 
 impl FetchedRecord {
-    pub(crate) fn owners(&self) -> Owners<'_> {
-        Owners {
+    pub(crate) fn owners(&self) -> RecordOwners<'_> {
+        RecordOwners {
             first: (self.first.0, &self.first.1),
             second: self.second.as_ref().map(|(table, key)| (*table, key.as_slice())),
         }

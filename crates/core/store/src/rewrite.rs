@@ -1,258 +1,270 @@
-//! Rewriting: a segment with little left alive gives its space back.
+//! Segment rewriting, which reclaims the space of segments with little live data.
 //!
-//! Its live records are appended to the front anew (same stamp, same owners) and their rows point at the new place;
-//! rows and hashes do not change. The segment goes with the checkpoint that holds the last of the moves, and is
-//! unlinked once no pin is older. Invariants:
+//! The live records are appended to the memtable again, with the same stamps and owners, and their rows are
+//! pointed at the new locations. Row contents and hashes do not change. The checkpoint that contains the last
+//! move drops the segment, and its file is deleted once no older pin remains.
 //!
-//! - Only a sealed, durable segment is rewritten: none that the front or a frozen front still writes to.
-//! - A segment is given up only when every record in it was seen (the manifest counts them) and none is owned any
-//!   more. Where a damaged header hides records, the index is searched for rows that point into the segment.
-//! - What can't be read from the file and is in memory still is moved from there; only what is in neither is damaged.
+//! Invariants:
+//!
+//! - Only sealed, durable segments are rewritten, never one to which the active or frozen memtable still
+//!   writes.
+//! - A segment is dropped only after every record in it has been seen (the manifest has their count) and none
+//!   is still owned. If a corrupt header hides records, the index is searched for rows that point into the
+//!   segment.
+//! - A record that is unreadable on disk but still in memory is moved from memory. Only a record that is
+//!   available in neither counts as corrupt.
 
 use std::collections::BTreeSet;
 
-use crate::config::{PIECE_BYTES, SEGMENT_BLOCK_BYTES};
-use crate::paged::{Cold, Loaded, Spot};
-use crate::read::RecordAt;
-use crate::record::{Head, RECORD_HEADER_BYTES, decode_head};
-use crate::rows::known;
-use crate::scan::{SegmentScan, Window};
-use crate::{Location, Store, StoreConfig, StoreError, TableId, Tables};
+use crate::config::{CHUNK_BYTES, SEGMENT_BLOCK_BYTES};
+use crate::paged::{MissingLeaf, LoadedLeaves, LeafRef};
+use crate::read::DiskRecord;
+use crate::record::{RecordHead, RECORD_HEADER_BYTES, decode_head};
+use crate::rows::decode_trusted_value;
+use crate::scan::{SegmentScan, ScanWindow};
+use crate::{BodyLocation, Store, StoreConfig, StoreError, TableId, Tables};
 
-/// Rows looked at, or records moved, in one hold of a lock.
+/// The maximum number of rows checked, or records moved, per lock acquisition.
 const RECORDS_PER_LOCK: usize = 64;
-/// The last segment is sealed early only once it has this part of a whole one's size,
-const TAIL_SEALED_FROM: u32 = 8;
-/// and less than this alive.
-const TAIL_ALIVE_PERCENT: u64 = 25;
-/// Bytes moved in one hold of the write lock, unless a single record is larger.
+/// The last segment is sealed early only if its size is at least the maximum size divided by this number.
+const TAIL_SEAL_SIZE_DIVISOR: u32 = 8;
+/// The last segment is sealed early only if less than this percentage of it is live.
+const TAIL_SEAL_LIVE_PERCENT: u64 = 25;
+/// The maximum number of bytes moved per acquisition of the write lock, unless a single record is larger.
 const BYTES_PER_LOCK: usize = 64 * 1024;
 
-/// A record that is needed and damaged: fetch it from a peer and [`Store::mend`] it.
+/// A live record that is corrupt. Fetch it from a peer and pass it to [`Store::repair`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DamagedRecord {
+pub struct CorruptRecord {
     pub table: TableId,
     pub key: Vec<u8>,
-    pub at: Location,
+    pub at: BodyLocation,
 }
 
-/// What a step of rewriting came to.
+/// The result of one step of rewriting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RewriteStep {
-    /// No segment is worth it.
+    /// No segment is worth rewriting.
     Idle,
-    /// The front has no room for moved records: checkpoint, then call again.
+    /// The memtable has no capacity for moved records. Take a checkpoint, then call again.
     Full,
-    /// A part is done, call again.
+    /// The step made progress; call again.
     More,
-    /// All live records of a segment are in the front: its space comes back after the next checkpoint.
+    /// All live records of the segment have been moved to the memtable. Its space is reclaimed after the next
+    /// checkpoint.
     Vacated { segment: u32 },
-    /// A segment can't be given up before these are mended. It is left alone until then.
-    Damaged { segment: u32, records: Vec<DamagedRecord> },
+    /// The segment cannot be dropped until these records are repaired, and is skipped until then.
+    Corrupt { segment: u32, records: Vec<CorruptRecord> },
 }
 
-enum Mode {
-    /// Going through the file.
+enum RewriteMode {
+    /// Scanning the segment file.
     File { offset: u32, records: u32 },
-    /// Going through all rows; from this table and key on.
+    /// Scanning all rows, starting at this table and key.
     Index { table: TableId, key: Vec<u8> },
 }
 
-pub(crate) struct Rewriting {
+/// The state of a segment rewrite in progress.
+pub(crate) struct SegmentRewrite {
     segment: u32,
     scan: SegmentScan,
     records: u32,
-    mode: Mode,
-    damaged: Vec<DamagedRecord>,
+    mode: RewriteMode,
+    corrupt: Vec<CorruptRecord>,
 }
 
 impl Store {
-    /// Goes on rewriting, or starts with the segment that has the least alive. Reads at most about `budget_bytes`
-    /// from disk; holds the write lock for at most 64 records or 64 KiB (or one record) at a time.
+    /// Continues the current rewrite, or starts one on the segment with the least live data. Reads about
+    /// `budget_bytes` from disk at most, and holds the write lock for at most 64 records or 64 KiB (or one
+    /// larger record) at a time.
     pub fn rewrite_step(&self, budget_bytes: usize) -> Result<RewriteStep, StoreError> {
-        self.keeper().work(|keeper| {
+        self.background_writer().run_guarded(|writer| {
             {
                 let tables = self.read();
-                // Room that new data is not admitted to any more is left for this where it is behind: else those who write, and
-                // are faster, would take all of it, and no space would come back while they do.
-                let part = if tables.is_mostly_dead() { 8 } else { 2 };
-                if tables.fronts_room() < tables.config.front_bytes_max / part {
+                // When rewriting is behind, it may use memtable capacity that new writes are no longer
+                // admitted to. Otherwise faster writers would take all capacity, and no space would be
+                // reclaimed while they run.
+                let divisor = if tables.is_mostly_dead() { 8 } else { 2 };
+                if tables.memtable_capacity_left() < tables.config.memtable_bytes_max / divisor {
                     return Ok(RewriteStep::Full);
                 }
             }
-            let Some(mut rewriting) = keeper.rewriting.take().or_else(|| self.choose_segment()) else {
+            let Some(mut rewriting) = writer.rewriting.take().or_else(|| self.choose_segment()) else {
                 return Ok(RewriteStep::Idle);
             };
             let is_done = match rewriting.mode {
-                Mode::File { offset, records } => {
+                RewriteMode::File { offset, records } => {
                     self.rewrite_file(&mut rewriting, offset, records, budget_bytes)
                 }
-                Mode::Index { .. } => self.rewrite_index(&mut rewriting),
+                RewriteMode::Index { .. } => self.rewrite_index(&mut rewriting),
             };
             if is_done {
                 return Ok(self.finish_rewriting(rewriting));
             }
-            keeper.rewriting = Some(rewriting);
+            writer.rewriting = Some(rewriting);
             Ok(RewriteStep::More)
         })
     }
 
-    fn choose_segment(&self) -> Option<Rewriting> {
-        let (unmended, condemned) = {
-            let suspects = self.suspects();
-            (suspects.unmended.clone(), suspects.condemned.clone())
+    fn choose_segment(&self) -> Option<SegmentRewrite> {
+        let (awaiting_repair, marked_for_rewrite) = {
+            let suspects = self.corrupt_files();
+            (suspects.awaiting_repair.clone(), suspects.marked_for_rewrite.clone())
         };
-        let chosen = self.read().rewriting(&unmended, &condemned);
+        let chosen = self.read().start_rewrite(&awaiting_repair, &marked_for_rewrite);
         chosen.or_else(|| {
             let sealed = self.write().seal_sparse_tail();
-            if sealed { self.read().rewriting(&unmended, &condemned) } else { None }
+            if sealed { self.read().start_rewrite(&awaiting_repair, &marked_for_rewrite) } else { None }
         })
     }
 
-    fn finish_rewriting(&self, rewriting: Rewriting) -> RewriteStep {
+    fn finish_rewriting(&self, rewriting: SegmentRewrite) -> RewriteStep {
         let mut tables = self.write();
-        let outward = rewriting.segment + tables.segment_base;
-        if !rewriting.damaged.is_empty() {
-            self.suspects().unmended.insert(rewriting.segment);
-            return RewriteStep::Damaged { segment: outward, records: rewriting.damaged };
+        let external_segment = rewriting.segment + tables.segment_base;
+        if !rewriting.corrupt.is_empty() {
+            self.corrupt_files().awaiting_repair.insert(rewriting.segment);
+            return RewriteStep::Corrupt { segment: external_segment, records: rewriting.corrupt };
         }
-        tables.segments.get_mut(&rewriting.segment).expect("a segment under rewriting is known").vacated =
+        tables.segments.get_mut(&rewriting.segment).expect("a segment that is being rewritten is registered").vacated =
             true;
-        tables.front.vacated.push(rewriting.segment);
-        RewriteStep::Vacated { segment: outward }
+        tables.memtable.vacated.push(rewriting.segment);
+        RewriteStep::Vacated { segment: external_segment }
     }
 
-    /// One window of the file, from `offset` on, before which lie so many `records`; true at its end.
-    fn rewrite_file(&self, rewriting: &mut Rewriting, offset: u32, records: u32, budget: usize) -> bool {
+    /// Processes one window of the file, starting at `offset`. `records` is the number of records before that
+    /// offset. Returns true once the entire file is done.
+    fn rewrite_file(&self, rewriting: &mut SegmentRewrite, offset: u32, records: u32, budget: usize) -> bool {
         if offset >= rewriting.scan.end {
             if records != rewriting.records {
-                rewriting.search_index();
+                rewriting.fall_back_to_index();
             }
             return records == rewriting.records;
         }
-        let Ok(window) = rewriting.scan.read_window(offset, budget.max(PIECE_BYTES)) else {
-            // Not all of the file can be read; what still can is found from the index.
-            rewriting.search_index();
+        let Ok(window) = rewriting.scan.read_window(offset, budget.max(CHUNK_BYTES)) else {
+            // Part of the file is unreadable, so find the remaining records through the index.
+            rewriting.fall_back_to_index();
             return false;
         };
         for slice in window.records.chunks(RECORDS_PER_LOCK) {
             self.move_slice(rewriting, offset, &window, slice);
         }
-        rewriting.mode = Mode::File {
-            offset: offset + window.used as u32,
+        rewriting.mode = RewriteMode::File {
+            offset: offset + window.parsed_bytes as u32,
             records: records + window.records.len() as u32,
         };
-        if window.lost {
-            rewriting.search_index();
+        if window.hit_corrupt_header {
+            rewriting.fall_back_to_index();
         }
         false
     }
 
     fn move_slice(
         &self,
-        rewriting: &mut Rewriting,
+        rewriting: &mut SegmentRewrite,
         offset: u32,
-        window: &Window,
+        window: &ScanWindow,
         slice: &[(usize, usize, usize)],
     ) {
         let (segment, salt) = (rewriting.segment, rewriting.scan.file.salt);
         let record = |&record: &(usize, usize, usize)| {
             let (offset, head, body) = window.record(record, offset, salt);
-            (Location { segment, offset, len: body.len() as u32 }, head, body)
+            (BodyLocation { segment, offset, len: body.len() as u32 }, head, body)
         };
-        let mut loaded = Loaded::new();
+        let mut loaded = LoadedLeaves::new();
         let mut live = Vec::new();
         for (at, head, body) in slice.iter().map(record) {
             match self.with_leaves(&mut loaded, |loaded| self.read().is_owned(&head, at, loaded)) {
                 Ok(true) => live.push((at, head, body)),
                 Ok(false) => {}
-                Err(cold) => rewriting.needs(self.leaf_at(cold)),
+                Err(missing_leaf) => rewriting.require_repair(self.corrupt_leaf_record(missing_leaf)),
             }
         }
-        let (sound, damaged): (Vec<_>, Vec<_>) =
-            live.into_iter().partition(|(_, head, body)| head.fits(body));
-        let mut sound = sound.into_iter().peekable();
-        while sound.peek().is_some() {
-            let (mut held, mut missing) = (0, None);
+        let (intact, corrupt): (Vec<_>, Vec<_>) =
+            live.into_iter().partition(|(_, head, body)| head.matches_body(body));
+        let mut intact = intact.into_iter().peekable();
+        while intact.peek().is_some() {
+            let (mut moved_bytes, mut missing) = (0, None);
             {
                 let mut tables = self.write();
-                while held < BYTES_PER_LOCK
+                while moved_bytes < BYTES_PER_LOCK
                     && missing.is_none()
-                    && let Some((at, head, body)) = sound.peek()
+                    && let Some((at, head, body)) = intact.peek()
                 {
                     match tables.move_record(head, body, *at, &loaded) {
                         Ok(bytes) => {
-                            held += bytes;
-                            sound.next();
+                            moved_bytes += bytes;
+                            intact.next();
                         }
-                        Err(cold) => missing = Some(cold),
+                        Err(missing_leaf) => missing = Some(missing_leaf),
                     }
                 }
             }
-            if let Some(cold) = missing
-                && self.fetch(cold, &mut loaded).is_err()
+            if let Some(missing_leaf) = missing
+                && self.load_leaf(missing_leaf, &mut loaded).is_err()
             {
-                rewriting.needs(self.leaf_at(cold));
-                sound.next();
+                rewriting.require_repair(self.corrupt_leaf_record(missing_leaf));
+                intact.next();
             }
         }
         let base = self.read().segment_base;
-        for (at, head, _) in damaged {
+        for (at, head, _) in corrupt {
             if self.move_resident(at, &mut loaded) {
                 continue;
             }
             let (table, key) = head.owners.first;
-            let at = Location { segment: at.segment + base, ..at };
-            rewriting.damaged.push(DamagedRecord { table, key: key.to_vec(), at });
+            let at = BodyLocation { segment: at.segment + base, ..at };
+            rewriting.corrupt.push(CorruptRecord { table, key: key.to_vec(), at });
         }
     }
 
-    /// Tries again for as long as all that was missing is a leaf that can be read. An error is one that must be mended first.
+    /// Runs `attempt`, loading each missing leaf and retrying. An error identifies a leaf that is unreadable
+    /// and must be repaired first.
     pub(crate) fn with_leaves<T>(
         &self,
-        loaded: &mut Loaded,
-        attempt: impl Fn(&Loaded) -> Result<T, Cold>,
-    ) -> Result<T, Cold> {
+        loaded: &mut LoadedLeaves,
+        attempt: impl Fn(&LoadedLeaves) -> Result<T, MissingLeaf>,
+    ) -> Result<T, MissingLeaf> {
         loop {
             match attempt(loaded) {
-                Err(cold) if self.fetch(cold, loaded).is_ok() => {}
-                ended => return ended,
+                Err(missing_leaf) if self.load_leaf(missing_leaf, loaded).is_ok() => {}
+                result => return result,
             }
         }
     }
 
-    /// A leaf that can't be read, as a record to be mended.
-    fn leaf_at(&self, Cold(at): Cold) -> DamagedRecord {
-        let wanted = self.wanted_by_header(at).unwrap_or_default().owners.into_iter().next();
-        let (table, key) = wanted.unwrap_or_default();
-        DamagedRecord { table, key, at }
+    /// Describes an unreadable leaf as a record to repair.
+    fn corrupt_leaf_record(&self, MissingLeaf(at): MissingLeaf) -> CorruptRecord {
+        let owner = self.identify_by_header(at).unwrap_or_default().owners.into_iter().next();
+        let (table, key) = owner.unwrap_or_default();
+        CorruptRecord { table, key, at }
     }
 
-    /// Moves a record that can't be read from its file, but is in memory still: nobody mends what can be read here. False
-    /// where it is not, or its leaf can't be read.
-    fn move_resident(&self, at: Location, loaded: &mut Loaded) -> bool {
+    /// Moves a record that is unreadable on disk but still in memory. Such a record would never be repaired
+    /// from a peer, because local reads of it succeed. Returns false if it is not in memory or its owner's
+    /// leaf is unreadable.
+    fn move_resident(&self, at: BodyLocation, loaded: &mut LoadedLeaves) -> bool {
         self.with_leaves(loaded, |loaded| self.write().move_resident(at, loaded).transpose())
             .is_ok_and(|moved| moved.is_some())
     }
 
-    /// One slice of the index; true behind the last row.
-    fn rewrite_index(&self, rewriting: &mut Rewriting) -> bool {
-        let Mode::Index { table, key } = &mut rewriting.mode else { unreachable!("the caller looked") };
-        let mut found: Vec<InSegment> = Vec::new();
+    /// Processes one slice of the index. Returns true after the last row.
+    fn rewrite_index(&self, rewriting: &mut SegmentRewrite) -> bool {
+        let RewriteMode::Index { table, key } = &mut rewriting.mode else { unreachable!("the caller checked the mode") };
+        let mut matches: Vec<OwnedRecord> = Vec::new();
         let mut leaves = Vec::new();
-        let done = self.read().search(rewriting.segment, table, key, &mut found, &mut leaves);
-        for (table, spot) in leaves {
-            self.search_leaf(rewriting, table, &spot, &mut found);
+        let done = self.read().search_rows(rewriting.segment, table, key, &mut matches, &mut leaves);
+        for (table, leaf_ref) in leaves {
+            self.search_leaf(rewriting, table, &leaf_ref, &mut matches);
         }
-        let mut loaded = Loaded::new();
-        for (table, key, record) in found {
-            // A sector that cannot be read is as good as a damaged one: a peer has the record.
+        let mut loaded = LoadedLeaves::new();
+        for (table, key, record) in matches {
+            // An unreadable sector is treated like a corrupt one: a peer has the record.
             if let Ok(read) = record.read() {
                 let (head, body) = (read.head(), read.body());
                 if head.owners.contains(table, &key) {
-                    let attempt = |loaded: &Loaded| self.write().move_record(&head, &body, record.at, loaded);
-                    if let Err(cold) = self.with_leaves(&mut loaded, attempt) {
-                        rewriting.needs(self.leaf_at(cold));
+                    let attempt = |loaded: &LoadedLeaves| self.write().move_record(&head, &body, record.at, loaded);
+                    if let Err(missing_leaf) = self.with_leaves(&mut loaded, attempt) {
+                        rewriting.require_repair(self.corrupt_leaf_record(missing_leaf));
                     }
                     continue;
                 }
@@ -260,64 +272,64 @@ impl Store {
             if self.move_resident(record.at, &mut loaded) {
                 continue;
             }
-            let at = Location { segment: record.outward_segment, ..record.at };
-            rewriting.damaged.push(DamagedRecord { table, key, at });
+            let at = BodyLocation { segment: record.external_segment, ..record.at };
+            rewriting.corrupt.push(CorruptRecord { table, key, at });
         }
         done
     }
 
-    /// Looks through a leaf of a paged table for rows that point into the segment.
+    /// Searches a leaf of a paged table for rows that point into the segment.
     fn search_leaf(
         &self,
-        rewriting: &mut Rewriting,
+        rewriting: &mut SegmentRewrite,
         table: TableId,
-        spot: &Spot,
-        found: &mut Vec<InSegment>,
+        leaf_ref: &LeafRef,
+        matches: &mut Vec<OwnedRecord>,
     ) {
-        let Ok(leaf) = self.leaf_to_fold(spot) else {
-            let at = self.read().outward(Some(spot.at)).expect("given");
-            return rewriting.needs(self.leaf_at(Cold(at)));
+        let Ok(leaf) = self.read_leaf_uncached(leaf_ref) else {
+            let at = self.read().to_external(Some(leaf_ref.at)).expect("a location was passed");
+            return rewriting.require_repair(self.corrupt_leaf_record(MissingLeaf(at)));
         };
         let tables = self.read();
         for (key, value) in leaf.to_rows() {
-            let at = known(&value).0.filter(|at| at.segment == rewriting.segment);
+            let at = decode_trusted_value(&value).0.filter(|at| at.segment == rewriting.segment);
             let record = at.and_then(|at| tables.record_at(at));
-            found.extend(record.map(|record| (table, key, record)));
+            matches.extend(record.map(|record| (table, key, record)));
         }
     }
 }
 
-/// A row that points into the segment, and the record there.
-type InSegment = (TableId, Vec<u8>, RecordAt);
+/// The table and key of a row that points into the segment, and the record to which it points.
+type OwnedRecord = (TableId, Vec<u8>, DiskRecord);
 
-impl Rewriting {
-    /// The segment can't be given up before this is mended.
-    fn needs(&mut self, record: DamagedRecord) {
-        if !self.damaged.contains(&record) {
-            self.damaged.push(record);
+impl SegmentRewrite {
+    /// Notes that `record` must be repaired before the segment can be dropped.
+    fn require_repair(&mut self, record: CorruptRecord) {
+        if !self.corrupt.contains(&record) {
+            self.corrupt.push(record);
         }
     }
 
-    fn search_index(&mut self) {
-        self.damaged.clear();
-        self.mode = Mode::Index { table: TableId(0), key: Vec::new() };
+    fn fall_back_to_index(&mut self) {
+        self.corrupt.clear();
+        self.mode = RewriteMode::Index { table: TableId(0), key: Vec::new() };
     }
 }
 
 impl Tables {
-    /// The segment that is most worth rewriting, if one is.
-    fn rewriting(&self, unmended: &BTreeSet<u32>, condemned: &BTreeSet<u32>) -> Option<Rewriting> {
-        let writing = |number: u32| {
-            let frozen = self.frozen.iter().flat_map(|frozen| &frozen.front.extents);
+    /// Starts a rewrite of the segment that is most worth rewriting, if there is one.
+    fn start_rewrite(&self, awaiting_repair: &BTreeSet<u32>, marked_for_rewrite: &BTreeSet<u32>) -> Option<SegmentRewrite> {
+        let is_being_written = |number: u32| {
+            let frozen = self.frozen.iter().flat_map(|frozen| &frozen.memtable.extents);
             self.tail.is_some_and(|(tail, _)| tail == number)
-                || self.front.extents.iter().chain(frozen).any(|extent| extent.segment == number)
+                || self.memtable.extents.iter().chain(frozen).any(|extent| extent.segment == number)
         };
         let sealed = || {
             self.segments.iter().filter(move |&(&number, segment)| {
                 segment.durable_bytes > 0
                     && !segment.vacated
-                    && !unmended.contains(&number)
-                    && !writing(number)
+                    && !awaiting_repair.contains(&number)
+                    && !is_being_written(number)
             })
         };
         let StoreConfig { rewrite_below_percent, small_segments_max, segment_bytes_max, .. } = self.config;
@@ -327,34 +339,35 @@ impl Tables {
             })
             .min_by_key(|(_, s)| (s.weight_live.saturating_mul(1000) / s.weight_total.max(1), s.weight_live));
         let small = || sealed().filter(|(_, s)| s.durable_bytes < segment_bytes_max / 8);
-        let mut damaged = sealed().filter(|(number, _)| condemned.contains(number));
-        let chosen = damaged.next();
+        let mut corrupt = sealed().filter(|(number, _)| marked_for_rewrite.contains(number));
+        let chosen = corrupt.next();
         let chosen = chosen
             .or(sparse)
             .or_else(|| if small().count() > small_segments_max { small().next() } else { None });
-        chosen.map(|(&number, segment)| Rewriting {
+        chosen.map(|(&number, segment)| SegmentRewrite {
             segment: number,
             scan: SegmentScan { file: segment.file.clone(), end: segment.durable_bytes },
             records: segment.durable_records,
-            mode: Mode::File { offset: SEGMENT_BLOCK_BYTES, records: 0 },
-            damaged: Vec::new(),
+            mode: RewriteMode::File { offset: SEGMENT_BLOCK_BYTES, records: 0 },
+            corrupt: Vec::new(),
         })
     }
 
-    /// The segment that is being extended is not rewritten. Where hardly anything of it is alive, it is not extended any
-    /// more: else it would keep its space until much more was written. True if it can be rewritten at once.
+    /// Seals the segment that is being extended if very little of it is live. That segment is never
+    /// rewritten, so it would otherwise hold its space until much more data was written. Returns whether it
+    /// was sealed.
     fn seal_sparse_tail(&mut self) -> bool {
         let Some((number, _)) = self.tail else { return false };
         let Some(segment) = self.segments.get(&number) else { return false };
-        let is_large = segment.durable_bytes >= self.config.segment_bytes_max / TAIL_SEALED_FROM;
-        if !is_large || segment.weight_live.saturating_mul(100 / TAIL_ALIVE_PERCENT) >= segment.weight_total {
+        let is_large = segment.durable_bytes >= self.config.segment_bytes_max / TAIL_SEAL_SIZE_DIVISOR;
+        if !is_large || segment.weight_live.saturating_mul(100 / TAIL_SEAL_LIVE_PERCENT) >= segment.weight_total {
             return false;
         }
         self.tail = None;
         true
     }
 
-    fn is_owned(&self, head: &Head<'_>, at: Location, loaded: &Loaded) -> Result<bool, Cold> {
+    fn is_owned(&self, head: &RecordHead<'_>, at: BodyLocation, loaded: &LoadedLeaves) -> Result<bool, MissingLeaf> {
         for (table, key) in head.owners.iter() {
             if self.points_at(table, key, at, loaded)? {
                 return Ok(true);
@@ -363,61 +376,62 @@ impl Tables {
         Ok(false)
     }
 
-    /// Moves a record to the front if it is still owned; the bytes that it takes there. Nothing changed where a leaf is
-    /// missing.
+    /// Moves a record to the memtable if it is still owned, and returns the number of bytes added. Changes
+    /// nothing if a required leaf is not loaded.
     fn move_record(
         &mut self,
-        head: &Head<'_>,
+        head: &RecordHead<'_>,
         body: &[u8],
-        at: Location,
-        loaded: &Loaded,
-    ) -> Result<usize, Cold> {
-        let mut pointing = Vec::new();
+        at: BodyLocation,
+        loaded: &LoadedLeaves,
+    ) -> Result<usize, MissingLeaf> {
+        let mut live_owners = Vec::new();
         for (table, key) in head.owners.iter() {
             if self.points_at(table, key, at, loaded)? {
-                pointing.push((table, key));
+                live_owners.push((table, key));
             }
         }
-        if pointing.is_empty() {
+        if live_owners.is_empty() {
             return Ok(0);
         }
         let to = self.append_stamped(head.stamp, head.owners, &[body]);
-        for (table, key) in pointing {
+        for (table, key) in live_owners {
             self.repoint(table, key, to, loaded);
         }
-        self.retire_inward(at);
+        self.retire_internal(at);
         Ok(RECORD_HEADER_BYTES + body.len())
     }
 
-    /// Where the record is in memory still, what moving it came to.
-    fn move_resident(&mut self, at: Location, loaded: &Loaded) -> Option<Result<usize, Cold>> {
+    /// Moves a record from memory. Returns `None` if it is not resident.
+    fn move_resident(&mut self, at: BodyLocation, loaded: &LoadedLeaves) -> Option<Result<usize, MissingLeaf>> {
         let (head, body) = self.resident_head(at).zip(self.resident_body(at))?;
-        let salt = self.segments.get(&at.segment).expect("a segment in memory is known").file.salt;
-        let head = decode_head(&head, salt, at.offset).expect("what is in memory was encoded here");
+        let salt = self.segments.get(&at.segment).expect("the segment of an in-memory record is registered").file.salt;
+        let head = decode_head(&head, salt, at.offset).expect("an in-memory head was encoded by this store");
         Some(self.move_record(&head, &body, at, loaded))
     }
 
-    /// Looks at the next rows for those that point into `segment`, and for leaves, which have more of them; true behind the last row of all tables.
-    fn search(
+    /// Searches the next slice of rows for those that point into `segment`, and collects leaves, which hold
+    /// further rows. Returns true after the last row of the last table.
+    fn search_rows(
         &self,
         segment: u32,
         table: &mut TableId,
         from: &mut Vec<u8>,
-        found: &mut Vec<InSegment>,
-        leaves: &mut Vec<(TableId, Spot)>,
+        matches: &mut Vec<OwnedRecord>,
+        leaves: &mut Vec<(TableId, LeafRef)>,
     ) -> bool {
-        self.look_through(table, from, &mut |table, key, at| {
-            leaves.extend(self.spot_of(table, key));
+        self.scan_body_locations(table, from, &mut |table, key, at| {
+            leaves.extend(self.leaf_ref_for_row(table, key));
             if at.segment == segment {
-                found.extend(self.record_at(at).map(|record| (table, key.to_vec(), record)));
+                matches.extend(self.record_at(at).map(|record| (table, key.to_vec(), record)));
             }
         })
     }
 
-    /// A record that lies on disk, if at all.
-    pub(crate) fn record_at(&self, at: Location) -> Option<RecordAt> {
-        let known = self.segments.get(&at.segment)?;
-        let outward_segment = at.segment + self.segment_base;
-        Some(RecordAt { file: known.file.clone(), at, end: known.durable_bytes, outward_segment })
+    /// Returns a reference to the on-disk record at the internal location `at`, if its segment exists.
+    pub(crate) fn record_at(&self, at: BodyLocation) -> Option<DiskRecord> {
+        let segment = self.segments.get(&at.segment)?;
+        let external_segment = at.segment + self.segment_base;
+        Some(DiskRecord { file: segment.file.clone(), at, end: segment.durable_bytes, external_segment })
     }
 }

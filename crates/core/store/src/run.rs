@@ -1,7 +1,7 @@
-//! Run files: changes of rows, sorted by table and key. The layout is in `docs/formats/store.md`.
+//! Run files, which hold row changes sorted by table and key. `docs/formats/store.md` describes the layout.
 //!
-//! A reader checks every block before it looks inside, and that keys ascend and values are well formed; it goes from
-//! the first block to the footer and never seeks.
+//! A reader verifies each block's checksum before parsing it, and checks that keys ascend and values are well
+//! formed. It reads sequentially from the first block to the footer.
 
 use std::sync::Arc;
 
@@ -10,20 +10,21 @@ use quorate_disk::{Disk, File, OpenMode};
 
 use crate::config::{RUN_BLOCK_BYTES, run_path};
 use crate::fields::put_bytes;
-use crate::front::{Change, head_of};
+use crate::memtable::{RowChange, key_prefix};
 use crate::paced::PacedFile;
 use crate::rows::{PREFIX_BYTES_MAX, decode_value};
-use crate::{KEY_BYTES_MAX, Pace, ROW_BYTES_MAX, StoreError, TableId};
+use crate::{KEY_BYTES_MAX, WritePacer, ROW_BYTES_MAX, StoreError, TableId};
 
 const RUN_MAGIC: &[u8; 8] = b"QUORRUN\0";
 const RUN_VERSION: u32 = 1;
 const BLOCK_HEADER_BYTES: usize = 24;
 const FOOTER_BLOCK: u32 = u32::MAX;
-/// An entry is a table, at most four varints, a key and a value. The last one may start just below the limit.
+/// An entry consists of a table ID, at most four varints, a key and a value. The last entry of a block may
+/// start just below the block size limit.
 const BLOCK_PAYLOAD_BYTES_MAX: usize =
     RUN_BLOCK_BYTES + 1 + 4 * 5 + KEY_BYTES_MAX + PREFIX_BYTES_MAX + ROW_BYTES_MAX;
 
-/// What a manifest says of a run.
+/// The manifest's entry for one run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RunInfo {
     pub(crate) number: u64,
@@ -61,10 +62,10 @@ impl RunWriter {
         })
     }
 
-    pub(crate) fn push(&mut self, change: Change<'_>, pace: &mut dyn Pace) -> Result<(), StoreError> {
+    pub(crate) fn push(&mut self, change: RowChange<'_>, pace: &mut dyn WritePacer) -> Result<(), StoreError> {
         let (table, key, value) = change;
         let ascending = self.first.is_none() || (self.last.0, self.last.1.as_slice()) < (table, key);
-        assert!(ascending, "a run's keys ascend");
+        assert!(ascending, "the keys of a run must ascend");
         let shared = if self.block_entries == 0 || self.last.0 != table {
             0
         } else {
@@ -91,17 +92,17 @@ impl RunWriter {
         Ok(())
     }
 
-    fn close_block(&mut self, pace: &mut dyn Pace) -> Result<(), StoreError> {
+    fn close_block(&mut self, pace: &mut dyn WritePacer) -> Result<(), StoreError> {
         let block = encode_block(self.number, self.blocks, self.block_entries, &self.payload);
         self.out.push(&block, pace)?;
         self.payload.clear();
         self.blocks =
-            self.blocks.checked_add(1).filter(|&n| n < FOOTER_BLOCK).expect("fewer than 4 billion blocks");
+            self.blocks.checked_add(1).filter(|&n| n < FOOTER_BLOCK).expect("a run has fewer than 4 billion blocks");
         self.block_entries = 0;
         Ok(())
     }
 
-    pub(crate) fn finish(mut self, pace: &mut dyn Pace) -> Result<RunInfo, StoreError> {
+    pub(crate) fn finish(mut self, pace: &mut dyn WritePacer) -> Result<RunInfo, StoreError> {
         if self.block_entries > 0 {
             self.close_block(pace)?;
         }
@@ -140,18 +141,18 @@ pub(crate) struct RunReader {
     file: Arc<dyn File>,
     path: String,
     info: RunInfo,
-    /// Where the next block starts.
+    /// The file offset of the next block.
     offset: u64,
     block: Vec<u8>,
     blocks: u32,
-    at: usize,
-    left: u32,
+    block_offset: usize,
+    remaining_entries: u32,
     entries: u64,
     tombstones: u64,
     first: Option<(TableId, Vec<u8>)>,
     table: TableId,
     key: Vec<u8>,
-    /// Where in `block` the value is; `None` for a tombstone.
+    /// The range of the current value within `block`, or `None` for a tombstone.
     value: Option<(usize, usize)>,
 }
 
@@ -160,7 +161,7 @@ impl RunReader {
         let mode = OpenMode { read_only: true, ..OpenMode::default() };
         let file = disk.open(path, mode).map_err(|e| match e.kind() {
             std::io::ErrorKind::NotFound => {
-                StoreError::corrupt(path, 0, "the manifest names this file; it is missing")
+                StoreError::corrupt(path, 0, "the file is listed in the manifest but is missing")
             }
             _ => StoreError::io(path, e),
         })?;
@@ -171,8 +172,8 @@ impl RunReader {
             offset: 0,
             block: Vec::new(),
             blocks: 0,
-            at: 0,
-            left: 0,
+            block_offset: 0,
+            remaining_entries: 0,
             entries: 0,
             tombstones: 0,
             first: None,
@@ -182,19 +183,19 @@ impl RunReader {
         })
     }
 
-    pub(crate) fn current(&self) -> Change<'_> {
+    pub(crate) fn current(&self) -> RowChange<'_> {
         (self.table, &self.key, self.value.map(|(from, to)| &self.block[from..to]))
     }
 
-    fn corrupt(&self, what: &'static str) -> StoreError {
-        StoreError::corrupt(&self.path, self.offset.saturating_sub(self.block.len() as u64), what)
+    fn corrupt(&self, reason: &'static str) -> StoreError {
+        StoreError::corrupt(&self.path, self.offset.saturating_sub(self.block.len() as u64), reason)
     }
 
-    /// Goes to the next entry; false behind the last one, once the footer was found in order.
+    /// Advances to the next entry. Returns false after the last one, once the footer has been validated.
     pub(crate) fn advance(&mut self) -> Result<bool, StoreError> {
-        while self.left == 0 {
-            if self.at != self.block.len() {
-                return Err(self.corrupt("a run's block has bytes behind its last entry"));
+        while self.remaining_entries == 0 {
+            if self.block_offset != self.block.len() {
+                return Err(self.corrupt("a run's block has trailing bytes after its last entry"));
             }
             let (number, entries) = self.read_block()?;
             if number == FOOTER_BLOCK {
@@ -205,10 +206,10 @@ impl RunReader {
                 return Err(self.corrupt("a run's blocks are out of order"));
             }
             self.blocks += 1;
-            self.left = entries;
+            self.remaining_entries = entries;
         }
         self.parse_entry().ok_or_else(|| self.corrupt("a run's entry is malformed"))?;
-        self.left -= 1;
+        self.remaining_entries -= 1;
         self.entries += 1;
         self.tombstones += u64::from(self.value.is_none());
         Ok(true)
@@ -216,10 +217,10 @@ impl RunReader {
 
     fn read_block(&mut self) -> Result<(u32, u32), StoreError> {
         let offset = self.offset;
-        let read = |buf: &mut [u8], at: u64| {
-            self.file.read_at(buf, at).map_err(|e| StoreError::reading(&self.path, at, e))
+        let read = |buf: &mut [u8], file_offset: u64| {
+            self.file.read_at(buf, file_offset).map_err(|e| StoreError::from_read_error(&self.path, file_offset, e))
         };
-        let damaged = |what| StoreError::corrupt(&self.path, offset, what);
+        let corrupt = |reason| StoreError::corrupt(&self.path, offset, reason);
         let mut header = [0u8; BLOCK_HEADER_BYTES];
         read(&mut header, offset)?;
         let mut fields = ByteReader::new(&header);
@@ -229,36 +230,36 @@ impl RunReader {
         let (number, entries) = (field(), field());
         let end = offset + (BLOCK_HEADER_BYTES + len) as u64;
         if len > BLOCK_PAYLOAD_BYTES_MAX || end > self.info.len {
-            return Err(damaged("a run's block is longer than can be"));
+            return Err(corrupt("a run's block has an invalid length"));
         }
         let mut payload = std::mem::take(&mut self.block);
         payload.resize(len, 0);
         read(&mut payload, offset + BLOCK_HEADER_BYTES as u64)?;
         if crc32c::crc32c_append(crc32c::crc32c(&header[4..]), &payload) != crc {
-            return Err(damaged("a run's block does not match its checksum"));
+            return Err(corrupt("a run's block does not match its checksum"));
         }
         if run != self.info.number {
-            return Err(damaged("the block belongs to another run"));
+            return Err(corrupt("the block belongs to another run"));
         }
         self.block = payload;
         self.offset = end;
-        self.at = 0;
-        // The first entry of a block is complete in itself.
+        self.block_offset = 0;
+        // The first entry of a block shares no key prefix with the previous block.
         Ok((number, entries))
     }
 
     fn parse_entry(&mut self) -> Option<()> {
-        let mut fields = ByteReader::new(self.block.get(self.at..)?);
+        let mut fields = ByteReader::new(self.block.get(self.block_offset..)?);
         let table = TableId(fields.u8()?);
         let (shared, rest) = (fields.varint_u32()? as usize, fields.varint_u32()? as usize);
         let value_len = fields.varint_u32()?;
         let suffix = fields.take(rest)?;
-        let starts_block = self.at == 0;
+        let starts_block = self.block_offset == 0;
         let shares_none = starts_block || table != self.table;
         if shared > self.key.len() || (shares_none && shared != 0) || shared + rest > KEY_BYTES_MAX {
             return None;
         }
-        // Ascending: a greater table, or, after the shared bytes, a greater rest.
+        // Keys must ascend: either the table is greater, or the suffix after the shared prefix is.
         let is_first = self.first.is_none();
         let ascends = table > self.table || (table == self.table && self.key[shared..] < *suffix);
         if !is_first && !ascends {
@@ -279,13 +280,13 @@ impl RunReader {
                 Some((from, from + value.len()))
             }
         };
-        self.at = self.block.len() - fields.rest().len();
+        self.block_offset = self.block.len() - fields.rest().len();
         Some(())
     }
 
     fn check_footer(&self, entries: u32) -> Result<(), StoreError> {
         let mut fields = ByteReader::new(&self.block);
-        let known = (|| {
+        let is_valid = (|| {
             let magic = fields.take(8)? == RUN_MAGIC && fields.u32()? == RUN_VERSION;
             let counts = fields.u32()? == self.blocks
                 && fields.u64()? == self.entries
@@ -300,81 +301,82 @@ impl RunReader {
             Some(magic && counts && keys && fields.rest().is_empty())
         })();
         let expected = (self.info.entries, self.info.tombstones, self.info.len);
-        if known != Some(true) || expected != (self.entries, self.tombstones, self.offset) {
-            return Err(self.corrupt("a run's footer does not fit its blocks or the manifest"));
+        if is_valid != Some(true) || expected != (self.entries, self.tombstones, self.offset) {
+            return Err(self.corrupt("a run's footer does not match its blocks or the manifest"));
         }
         Ok(())
     }
 }
 
-/// Several runs read as one: of each key the newest entry, by table and key.
-pub(crate) struct Merge {
-    /// From the newest to the oldest.
+/// A merged view of several runs, which yields the newest entry of each key, ordered by table and key.
+pub(crate) struct MergedRuns {
+    /// The readers, from newest run to oldest.
     readers: Vec<RunReader>,
-    /// Readers that stand at an entry, by that entry and then by age; the next one is the last.
+    /// The readers that are positioned at an entry, sorted by that entry and then by age, so that the next
+    /// one to yield is last.
     order: Vec<usize>,
-    /// Of the key that each reader stands at.
-    heads: Vec<u128>,
-    /// The reader whose entry [`Self::advance`] came to.
+    /// The prefix of each reader's current key.
+    key_prefixes: Vec<u128>,
+    /// The reader that holds the current entry.
     current: Option<usize>,
 }
 
-impl Merge {
-    /// `runs` of this generation, from the oldest to the newest.
+impl MergedRuns {
+    /// Opens `runs` of `generation`, which must be ordered from oldest to newest.
     pub(crate) fn open(disk: &dyn Disk, generation: u64, runs: &[RunInfo]) -> Result<Self, StoreError> {
         let open = |&info: &RunInfo| RunReader::open(disk, &run_path(generation, info.number), info);
         let mut readers = runs.iter().map(open).collect::<Result<Vec<_>, _>>()?;
         readers.reverse();
         let mut merge = Self {
             order: Vec::with_capacity(readers.len()),
-            heads: vec![0; readers.len()],
+            key_prefixes: vec![0; readers.len()],
             readers,
             current: None,
         };
         for index in 0..merge.readers.len() {
-            merge.step(index)?;
+            merge.advance_reader(index)?;
         }
         Ok(merge)
     }
 
-    /// Advances a reader that is not in `order` and puts it where it belongs.
-    fn step(&mut self, index: usize) -> Result<(), StoreError> {
+    /// Advances a reader that is not in `order`, and inserts it at its sorted position.
+    fn advance_reader(&mut self, index: usize) -> Result<(), StoreError> {
         if !self.readers[index].advance()? {
             return Ok(());
         }
-        self.heads[index] = head_of(self.readers[index].current().1);
+        self.key_prefixes[index] = key_prefix(self.readers[index].current().1);
         let rank = |reader: usize| {
             let (table, key, _) = self.readers[reader].current();
-            (table, self.heads[reader], key, reader)
+            (table, self.key_prefixes[reader], key, reader)
         };
-        // Where keys came in order, one run is the next for long.
-        let at = match self.order.last() {
+        // Fast path: if keys were written in order, the same run stays next for a long time.
+        let position = match self.order.last() {
             Some(&next) if rank(next) > rank(index) => self.order.len(),
             _ => self.order.partition_point(|&other| rank(other) > rank(index)),
         };
-        self.order.insert(at, index);
+        self.order.insert(position, index);
         Ok(())
     }
 
-    /// Goes to the next key; false behind the last one.
+    /// Advances to the next key. Returns false after the last one.
     pub(crate) fn advance(&mut self) -> Result<bool, StoreError> {
-        if let Some(done) = self.current.take() {
-            // Older entries of the same key lie right behind it.
+        if let Some(previous) = self.current.take() {
+            // Skip older entries of the same key, which are next in order.
             while let Some(&next) = self.order.last() {
-                let (ours, theirs) = (self.readers[done].current(), self.readers[next].current());
-                if self.heads[done] != self.heads[next] || (ours.0, ours.1) != (theirs.0, theirs.1) {
+                let (yielded, candidate) = (self.readers[previous].current(), self.readers[next].current());
+                if self.key_prefixes[previous] != self.key_prefixes[next] || (yielded.0, yielded.1) != (candidate.0, candidate.1) {
                     break;
                 }
                 self.order.pop();
-                self.step(next)?;
+                self.advance_reader(next)?;
             }
-            self.step(done)?;
+            self.advance_reader(previous)?;
         }
         self.current = self.order.pop();
         Ok(self.current.is_some())
     }
 
-    pub(crate) fn current(&self) -> Change<'_> {
-        self.readers[self.current.expect("`advance` said true")].current()
+    pub(crate) fn current(&self) -> RowChange<'_> {
+        self.readers[self.current.expect("`advance` returned true")].current()
     }
 }

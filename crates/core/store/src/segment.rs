@@ -1,7 +1,8 @@
-//! Segment files: where bodies lie on disk.
+//! Segment files, which store bodies on disk.
 //!
-//! A segment's number is never used twice within a generation. Its first block says whose it is; the checksum of that
-//! block is the *salt* of every record in it, so that a record of another segment, member or generation never passes.
+//! A segment number is never reused within a generation. The first block identifies the segment's owner. Its
+//! checksum is the *salt* of every record in the segment, so a record of another segment, member or
+//! generation never passes verification.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,26 +10,26 @@ use quorate_disk::{Disk, File, OpenMode};
 use quorate_ids::MemberIdentity;
 
 use crate::config::{SEGMENT_BLOCK_BYTES, segment_name};
-use crate::{StoreError, generation_folder};
+use crate::{StoreError, generation_dir};
 
 const SEGMENT_MAGIC: &[u8; 8] = b"QUORSEG\0";
 const SEGMENT_VERSION: u32 = 1;
 const SEGMENT_HEADER_BYTES: usize = 56;
 
-/// Makes the segments of one generation.
+/// Creates the segment handles of one generation.
 #[derive(Clone)]
-pub(crate) struct SegmentSource {
+pub(crate) struct SegmentFactory {
     disk: Arc<dyn Disk>,
     identity: MemberIdentity,
     pub(crate) generation: u64,
 }
 
-impl SegmentSource {
+impl SegmentFactory {
     pub(crate) fn new(disk: Arc<dyn Disk>, identity: MemberIdentity, generation: u64) -> Self {
         Self { disk, identity, generation }
     }
 
-    /// The first bytes of a segment made by this member; the salt is their last four.
+    /// Returns the header of a segment created by this member. Its last four bytes are the salt.
     pub(crate) fn header(&self, number: u32) -> [u8; SEGMENT_HEADER_BYTES] {
         let mut header = Vec::with_capacity(SEGMENT_HEADER_BYTES);
         header.extend_from_slice(SEGMENT_MAGIC);
@@ -44,36 +45,36 @@ impl SegmentSource {
         header.try_into().expect("the fields add up to SEGMENT_HEADER_BYTES")
     }
 
-    /// A new segment of this member's own.
-    pub(crate) fn segment(&self, number: u32) -> Arc<SegmentFile> {
-        let salt = *self.header(number).last_chunk().expect("four bytes");
-        self.existing(number, u32::from_le_bytes(salt))
+    /// Returns a handle for a new segment created by this member.
+    pub(crate) fn new_segment(&self, number: u32) -> Arc<SegmentFile> {
+        let salt = *self.header(number).last_chunk().expect("the header has at least four bytes");
+        self.existing_segment(number, u32::from_le_bytes(salt))
     }
 
-    /// A segment that the manifest names, whoever made it.
-    pub(crate) fn existing(&self, number: u32, salt: u32) -> Arc<SegmentFile> {
-        let path = format!("{}/{}", generation_folder(self.generation), segment_name(number));
+    /// Returns a handle for a segment listed in the manifest, which any member may have created.
+    pub(crate) fn existing_segment(&self, number: u32, salt: u32) -> Arc<SegmentFile> {
+        let path = format!("{}/{}", generation_dir(self.generation), segment_name(number));
         Arc::new(SegmentFile { disk: self.disk.clone(), path, salt, reader: OnceLock::new() })
     }
 }
 
-/// Checks a segment's first block against what the manifest says of it.
+/// Validates a segment's first block against the number and salt in the manifest.
 pub(crate) fn check_header(block: &[u8], number: u32, salt: u32) -> Result<(), &'static str> {
     let Some((header, rest)) = block.split_at_checked(SEGMENT_HEADER_BYTES) else {
-        return Err("the segment header is cut off");
+        return Err("the segment header is truncated");
     };
     if &header[..8] != SEGMENT_MAGIC || header[8..12] != SEGMENT_VERSION.to_le_bytes() {
-        return Err("not a segment of a version that this program reads");
+        return Err("not a segment, or one with a format version that this binary cannot read");
     }
     if header[12..16] != number.to_le_bytes() {
-        return Err("the segment header names another segment");
+        return Err("the segment header has the wrong segment number");
     }
     let crc = crc32c::crc32c(&header[..SEGMENT_HEADER_BYTES - 4]);
     if crc.to_le_bytes() != header[SEGMENT_HEADER_BYTES - 4..] || crc != salt {
         return Err("the segment header's checksum does not match");
     }
     if rest.iter().any(|&byte| byte != 0) {
-        return Err("the block of the segment header is not zero behind it");
+        return Err("the padding after the segment header is not zero");
     }
     Ok(())
 }
@@ -86,7 +87,7 @@ pub(crate) struct SegmentFile {
 }
 
 impl SegmentFile {
-    /// For reading; opened when it is first needed.
+    /// Returns the file for reading, and opens it on first use.
     pub(crate) fn reader(&self) -> std::io::Result<&Arc<dyn File>> {
         if let Some(reader) = self.reader.get() {
             return Ok(reader);
@@ -95,24 +96,26 @@ impl SegmentFile {
         Ok(self.reader.get_or_init(|| opened))
     }
 
-    /// For a checkpoint to write to.
+    /// Opens the file for a checkpoint to write to.
     pub(crate) fn writer(&self) -> Result<Arc<dyn File>, StoreError> {
         let mode = OpenMode { create: true, direct: true, ..OpenMode::default() };
         self.disk.open(&self.path, mode).map_err(|e| StoreError::io(&self.path, e))
     }
 }
 
-/// What the tables know of a segment.
+/// The in-memory state of a segment.
 #[derive(Clone)]
 pub(crate) struct Segment {
     pub(crate) file: Arc<SegmentFile>,
-    /// Weights of all records, and of those that are not retired; see [`crate::record::weight`].
+    /// The total weight of all records, including retired ones, which `weight_live` excludes; see
+    /// [`crate::record::weight`].
     pub(crate) weight_total: u64,
     pub(crate) weight_live: u64,
-    /// What is durable of it; 0 before its first checkpoint.
+    /// The durable length, or 0 before the segment's first checkpoint.
     pub(crate) durable_bytes: u32,
     pub(crate) durable_records: u32,
-    /// All live records were moved away; it goes with a coming checkpoint, and once no pin is older.
+    /// Whether all live records have been moved elsewhere. An upcoming checkpoint drops the segment, and its
+    /// file is deleted once no older pin remains.
     pub(crate) vacated: bool,
 }
 

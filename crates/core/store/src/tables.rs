@@ -1,4 +1,4 @@
-//! The tables themselves: rows by key, the front that takes what changes, and an incremental hash of each table.
+//! The tables: rows by key, the memtable that collects changes, and an incremental hash of each table.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
@@ -7,147 +7,150 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use quorate_ids::{LogIndex, Term};
 
-use crate::checkpoint::{Frozen, FrozenFront};
+use crate::checkpoint::{PendingCheckpoint, FrozenMemtable};
 use crate::config::{METADATA_BYTES_MAX, SEGMENT_BLOCK_BYTES};
-use crate::front::{Chunk, Extent, Front};
+use crate::memtable::{ExtentChunk, Extent, Memtable};
 use crate::hash::row_hash;
 use crate::paged::cache::LeafCache;
-use crate::paged::{Cold, directory_of};
-use crate::paged::{DIRECTORY, LOST_SEGMENT, Loaded, Paged};
+use crate::paged::{MissingLeaf, directory_of};
+use crate::paged::{DIRECTORY, LOST_SEGMENT, LoadedLeaves, PagedTable};
 use crate::record::{RECORD_HEADER_BYTES, encode_head, lengths, record_bytes, weight};
-use crate::rows::{Rows, decode_value, encode_value, known};
-use crate::segment::{Segment, SegmentSource};
-use crate::{BODY_BYTES_MAX, KEY_BYTES_MAX, Location, Owners, ROW_BYTES_MAX, Stamp, StoreConfig, TableId};
+use crate::rows::{TableRows, decode_value, encode_value, decode_trusted_value};
+use crate::segment::{Segment, SegmentFactory};
+use crate::{BODY_BYTES_MAX, KEY_BYTES_MAX, BodyLocation, RecordOwners, ROW_BYTES_MAX, RecordStamp, StoreConfig, TableId};
 
-/// A row and where its body lies.
+/// A row and the location of its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry<'a> {
+pub struct RowRef<'a> {
     pub row: &'a [u8],
-    pub body: Option<Location>,
+    pub body: Option<BodyLocation>,
 }
 
-/// A body, if it is in memory.
+/// The result of looking for a body in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Body {
+pub enum ResidentBody {
     Ready(Bytes),
-    /// On disk: [`crate::Store::load`] reads it.
+    /// The body is only on disk. [`crate::Store::load`] reads it.
     Cold,
 }
 
-/// Bytes of memory that the tables of a member take.
+/// The memory used by a member's tables, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TablesMemory {
     /// Keys and rows.
     pub index: u64,
-    /// What no checkpoint holds yet.
-    pub fronts: u64,
-    /// Bodies of past checkpoints.
+    /// The active and frozen memtables.
+    pub memtables: u64,
+    /// The cache of recently checkpointed bodies.
     pub cache: u64,
-    /// Leaves of paged tables.
+    /// The cached leaves of paged tables.
     pub leaves: u64,
 }
 
-/// What a checkpoint says besides the tables.
+/// The metadata that a checkpoint records in addition to the tables.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct CheckpointMeta {
-    /// The tables hold every command up to this one (and, where `metadata` says so, a part of the next).
+    /// The tables reflect every command up to this index, and part of the next one if `metadata` says so.
     pub applied_index: LogIndex,
     pub applied_term: Term,
-    /// The member's own: membership, cluster version, the cursor of a command that is half done. At most
-    /// [`METADATA_BYTES_MAX`].
+    /// Opaque data of the member: its membership, cluster version and the cursor of a partly applied command.
+    /// At most [`METADATA_BYTES_MAX`] bytes.
     pub metadata: Bytes,
 }
 
 /// All tables of one member.
 pub struct Tables {
     pub(crate) config: StoreConfig,
-    pub(crate) source: SegmentSource,
-    pub(crate) rows: BTreeMap<TableId, Rows>,
+    pub(crate) segment_factory: SegmentFactory,
+    pub(crate) rows: BTreeMap<TableId, TableRows>,
     pub(crate) hashes: BTreeMap<TableId, u128>,
-    /// Every segment that a location may name, by its number in the folder.
+    /// Every segment that a location may refer to, by internal (file) number.
     pub(crate) segments: BTreeMap<u32, Segment>,
-    pub(crate) segment_next: u32,
-    /// Outward segment numbers are greater than those in the folder by this. It is 0 until another generation takes
-    /// this one's place: no location that was given out before then means anything afterwards.
+    pub(crate) next_segment_number: u32,
+    /// The offset from internal segment numbers, which name files, to the external ones that callers see. It
+    /// is 0 until another generation replaces this one, and then grows so that all earlier locations become
+    /// invalid.
     pub(crate) segment_base: u32,
-    pub(crate) front: Front,
-    /// Where the next record goes, if a segment is open for it.
+    pub(crate) memtable: Memtable,
+    /// The segment and offset of the next record, if a segment is open for appending.
     pub(crate) tail: Option<(u32, u32)>,
-    /// A segment is not extended beyond this now.
+    /// The current size limit for extending a segment.
     segment_bytes: u32,
-    pub(crate) frozen: Option<Arc<FrozenFront>>,
+    pub(crate) frozen: Option<Arc<FrozenMemtable>>,
     pub(crate) cache: BodyCache,
-    /// Tables larger than memory.
-    pub(crate) paged: BTreeMap<TableId, Paged>,
+    /// The paged tables.
+    pub(crate) paged: BTreeMap<TableId, PagedTable>,
     pub(crate) leaves: Mutex<LeafCache>,
-    /// Where the records are now that were mended: their old places lead here for as long as the segments last.
-    pub(crate) moved: BTreeMap<Location, Location>,
-    stamp: Stamp,
+    /// Redirects from the old locations of repaired records to their new ones, retained for as long as the
+    /// old segments exist.
+    pub(crate) redirects: BTreeMap<BodyLocation, BodyLocation>,
+    stamp: RecordStamp,
     head: Vec<u8>,
-    pub(crate) value: Vec<u8>,
-    pub(crate) old: Vec<u8>,
+    pub(crate) value_buffer: Vec<u8>,
+    pub(crate) old_value: Vec<u8>,
 }
 
 impl Tables {
-    pub(crate) fn new(config: StoreConfig, source: SegmentSource, segment_base: u32) -> Self {
+    pub(crate) fn new(config: StoreConfig, segment_factory: SegmentFactory, segment_base: u32) -> Self {
         Self {
             cache: BodyCache::new(config.body_cache_bytes),
             paged: BTreeMap::new(),
             leaves: Mutex::new(LeafCache::new(config.leaf_cache_bytes)),
             segment_bytes: config.segment_bytes(0),
             config,
-            source,
+            segment_factory,
             rows: BTreeMap::new(),
             hashes: BTreeMap::new(),
             segments: BTreeMap::new(),
-            segment_next: 0,
+            next_segment_number: 0,
             segment_base,
-            front: Front::default(),
+            memtable: Memtable::default(),
             tail: None,
             frozen: None,
-            moved: BTreeMap::new(),
-            stamp: Stamp::default(),
+            redirects: BTreeMap::new(),
+            stamp: RecordStamp::default(),
             head: Vec::new(),
-            value: Vec::new(),
-            old: Vec::new(),
+            value_buffer: Vec::new(),
+            old_value: Vec::new(),
         }
     }
 
-    /// Starts a command: records appended from here on carry its log index and count their places from 0.
-    /// Continue a command (after `More`) with the same index without calling this again.
+    /// Starts a command. Records appended afterwards are stamped with `index` and numbered from 0. Do not
+    /// call it again when resuming the same command after `More`.
     pub fn begin(&mut self, index: LogIndex) {
-        self.stamp = Stamp { index, place: 0 };
+        self.stamp = RecordStamp { index, ordinal: 0 };
         if !self.paged.is_empty() {
             self.begin_paged();
         }
     }
 
-    /// The rows of a table whose index is in memory: those of others can't be read without asking for leaves.
-    fn in_memory(&self, table: TableId) -> Option<&Rows> {
-        assert!(!self.is_paged(table), "{table:?} is paged: it is read by `look`, `walk` and `count_rows`");
+    /// Returns the rows of a table that is entirely in memory. Panics for a paged table, whose reads may need
+    /// to load leaves.
+    fn unpaged_rows(&self, table: TableId) -> Option<&TableRows> {
+        assert!(!self.is_paged(table), "{table:?} is paged and must be read with `get_row`, `walk` or `count_rows`");
         self.rows.get(&table)
     }
 
-    /// The row of `key`, of a table that is not paged.
+    /// Returns the row of `key`. The table must not be paged.
     #[must_use]
-    pub fn get(&self, table: TableId, key: &[u8]) -> Option<Entry<'_>> {
-        let (body, row) = self.in_memory(table)?.get(key)?;
-        Some(Entry { row, body: self.outward(body) })
+    pub fn get(&self, table: TableId, key: &[u8]) -> Option<RowRef<'_>> {
+        let (body, row) = self.unpaged_rows(table)?.get(key)?;
+        Some(RowRef { row, body: self.to_external(body) })
     }
 
-    /// How many keys `table` has.
+    /// Returns the number of keys in `table`.
     #[must_use]
     pub fn len(&self, table: TableId) -> u64 {
         if self.is_paged(table) {
             return self.paged_len(table);
         }
-        self.rows.get(&table).map_or(0, Rows::len)
+        self.rows.get(&table).map_or(0, TableRows::len)
     }
 
-    /// How many keys lie in `[from, to)`; `to` of `None` is the table's end. O(log n).
+    /// Returns the number of keys in `[from, to)` in O(log n). A `to` of `None` means the end of the table.
     #[must_use]
     pub fn count(&self, table: TableId, from: &[u8], to: Option<&[u8]>) -> u64 {
-        self.in_memory(table).map_or(0, |rows| rows.count(from, to))
+        self.unpaged_rows(table).map_or(0, |rows| rows.count(from, to))
     }
 
     /// Visits the keys of `[from, to)` in order until `visit` breaks.
@@ -156,36 +159,36 @@ impl Tables {
         table: TableId,
         from: &[u8],
         to: Option<&[u8]>,
-        visit: &mut dyn FnMut(&[u8], Entry<'_>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&[u8], RowRef<'_>) -> ControlFlow<()>,
     ) {
-        let Some(rows) = self.in_memory(table) else { return };
-        rows.scan(from, to, &mut |key, body, row| visit(key, Entry { row, body: self.outward(body) }));
+        let Some(rows) = self.unpaged_rows(table) else { return };
+        rows.scan(from, to, &mut |key, body, row| visit(key, RowRef { row, body: self.to_external(body) }));
     }
 
-    /// As [`Self::scan`], from the greatest key down.
+    /// Visits keys like [`Self::scan`], but in descending order.
     pub fn scan_reverse(
         &self,
         table: TableId,
         from: &[u8],
         to: Option<&[u8]>,
-        visit: &mut dyn FnMut(&[u8], Entry<'_>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&[u8], RowRef<'_>) -> ControlFlow<()>,
     ) {
-        let Some(rows) = self.in_memory(table) else { return };
+        let Some(rows) = self.unpaged_rows(table) else { return };
         rows.scan_reverse(from, to, &mut |key, body, row| {
-            visit(key, Entry { row, body: self.outward(body) })
+            visit(key, RowRef { row, body: self.to_external(body) })
         });
     }
 
-    /// Appends a record: `parts`, put together, are its body. The caller then puts a row under each owner.
-    /// Owners' keys are at most [`KEY_BYTES_MAX`], the body at most [`BODY_BYTES_MAX`] long.
-    pub fn append(&mut self, owners: Owners<'_>, parts: &[&[u8]]) -> Location {
+    /// Appends a record whose body is the concatenation of `parts`. The caller must then put a row for each
+    /// owner. Owner keys are limited to [`KEY_BYTES_MAX`] and the body to [`BODY_BYTES_MAX`].
+    pub fn append(&mut self, owners: RecordOwners<'_>, parts: &[&[u8]]) -> BodyLocation {
         let at = self.append_stamped(self.stamp, owners, parts);
-        self.stamp.place += 1;
-        self.outward(Some(at)).expect("given")
+        self.stamp.ordinal += 1;
+        self.to_external(Some(at)).expect("a location was passed")
     }
 
-    /// Appends a record under a given stamp: a moved or mended record keeps its own.
-    pub(crate) fn append_stamped(&mut self, stamp: Stamp, owners: Owners<'_>, parts: &[&[u8]]) -> Location {
+    /// Appends a record with the given stamp, so that a moved or repaired record can keep its original one.
+    pub(crate) fn append_stamped(&mut self, stamp: RecordStamp, owners: RecordOwners<'_>, parts: &[&[u8]]) -> BodyLocation {
         let second_len = owners.second.map_or(0, |(_, key)| key.len());
         assert!(
             owners.first.1.len() <= KEY_BYTES_MAX && second_len <= KEY_BYTES_MAX,
@@ -195,170 +198,175 @@ impl Tables {
         assert!(body_len <= BODY_BYTES_MAX, "a body of {body_len} bytes is too long for a record");
         let body_crc = parts.iter().fold(0, |crc, part| crc32c::crc32c_append(crc, part));
 
-        let (number, offset) = self.room_for(record_bytes(&owners, body_len));
-        let at = Location { segment: number, offset, len: body_len as u32 };
-        let segment = self.segments.get_mut(&number).expect("an open segment is known");
-        assert!(offset >= segment.durable_bytes, "records are appended behind what is durable");
+        let (number, offset) = self.allocate_record(record_bytes(&owners, body_len));
+        let at = BodyLocation { segment: number, offset, len: body_len as u32 };
+        let segment = self.segments.get_mut(&number).expect("an open segment is registered");
+        assert!(offset >= segment.durable_bytes, "records must be appended after the durable data");
         segment.weight_total += weight(at);
         segment.weight_live += weight(at);
 
         let mut head = std::mem::take(&mut self.head);
         encode_head(&mut head, (segment.file.salt, offset), stamp, &owners, body_len, body_crc);
-        let extent = match self.front.extents.last_mut() {
+        let extent = match self.memtable.extents.last_mut() {
             Some(last) if last.segment == number => last,
             _ => {
-                self.front.extents.push(Extent::new(number, offset));
-                self.front.extents.last_mut().expect("just pushed")
+                self.memtable.extents.push(Extent::new(number, offset));
+                self.memtable.extents.last_mut().expect("an extent was just pushed")
             }
         };
-        assert_eq!(extent.end, offset, "records follow each other without a gap");
+        assert_eq!(extent.end, offset, "records must be contiguous");
         extent.extend(&head);
         parts.iter().for_each(|part| extent.extend(part));
         extent.records += 1;
         assert_eq!(
             (extent.end - offset) as usize,
             record_bytes(&owners, body_len),
-            "a record takes the room that was made"
+            "a record must fill exactly the space allocated for it"
         );
         self.tail = Some((number, extent.end));
         self.head = head;
         at
     }
 
-    /// Where a record of `len` bytes goes: behind the last one, or into a new segment where it would not fit.
-    fn room_for(&mut self, len: usize) -> (u32, u32) {
+    /// Returns the segment and offset for a record of `len` bytes: after the last record if it fits,
+    /// otherwise in a new segment.
+    fn allocate_record(&mut self, len: usize) -> (u32, u32) {
         if let Some((number, offset)) = self.tail
             && (offset == SEGMENT_BLOCK_BYTES || offset as usize + len <= self.segment_bytes as usize)
         {
             return (number, offset);
         }
-        let number = self.segment_next;
-        self.segment_next = number.checked_add(1).expect("four billion segments");
-        let known = self.segments.insert(number, Segment::new(self.source.segment(number)));
-        assert!(known.is_none(), "no segment's number is used again");
+        let number = self.next_segment_number;
+        self.next_segment_number = number.checked_add(1).expect("there are fewer than 4 billion segments");
+        let previous = self.segments.insert(number, Segment::new(self.segment_factory.new_segment(number)));
+        assert!(previous.is_none(), "segment numbers must not be reused");
         self.tail = Some((number, SEGMENT_BLOCK_BYTES));
         (number, SEGMENT_BLOCK_BYTES)
     }
 
-    /// Sets a row. `body` is the location of a record that names this table and key as an owner. Of a paged table, the
-    /// row must have been looked at in this lock hold ([`Self::look`]).
-    pub fn put(&mut self, table: TableId, key: &[u8], row: &[u8], body: Option<Location>) {
+    /// Sets a row. `body` must be the location of a record that has this table and key as an owner. For a
+    /// paged table, the row must have been read with [`Self::look`] since the lock was acquired.
+    pub fn put(&mut self, table: TableId, key: &[u8], row: &[u8], body: Option<BodyLocation>) {
         assert!(key.len() <= KEY_BYTES_MAX && row.len() <= ROW_BYTES_MAX, "key or row is too long");
-        let inward = body.map(|at| self.inward(at).expect("a location of this generation"));
+        let internal = body.map(|at| self.to_internal(at).expect("the location belongs to the current generation"));
         if self.is_paged(table) {
-            self.put_paged(table, key, row, inward, &Loaded::new());
+            self.put_paged(table, key, row, internal, &LoadedLeaves::new());
         } else {
-            self.set(table, key, row, inward);
+            self.set_in_memory(table, key, row, internal);
         }
     }
 
-    /// Sets what a table in memory has of a key. True where it replaced something, which is in `old` then.
-    pub(crate) fn set(&mut self, table: TableId, key: &[u8], row: &[u8], inward: Option<Location>) -> bool {
+    /// Sets a key in the in-memory part of a table. If that replaces a value, stores the previous one in
+    /// `old_value` and returns true.
+    pub(crate) fn set_in_memory(&mut self, table: TableId, key: &[u8], row: &[u8], internal: Option<BodyLocation>) -> bool {
         let rows = self.rows.entry(table).or_default();
         let hash = self.hashes.entry(table).or_default();
-        encode_value(&mut self.value, inward, row);
-        let replaced = rows.insert(key, &self.value, &mut self.old);
+        encode_value(&mut self.value_buffer, internal, row);
+        let replaced = rows.insert(key, &self.value_buffer, &mut self.old_value);
         if replaced {
-            *hash = hash.wrapping_sub(row_hash(key, known(&self.old).1));
+            *hash = hash.wrapping_sub(row_hash(key, decode_trusted_value(&self.old_value).1));
         }
         *hash = hash.wrapping_add(row_hash(key, row));
-        self.front.changes.push(table, key, Some(&self.value));
+        self.memtable.changes.push(table, key, Some(&self.value_buffer));
         replaced
     }
 
-    /// Removes a row; false if there was none. A body that no row needs any more is [`Self::retire`]d by the caller. Of a
-    /// paged table, the row must have been looked at in this lock hold ([`Self::look`]).
+    /// Removes a row, and returns false if it did not exist. The caller must [`Self::retire`] a body that no
+    /// row needs any more. For a paged table, the row must have been read with [`Self::look`] since the lock
+    /// was acquired.
     pub fn remove(&mut self, table: TableId, key: &[u8]) -> bool {
-        if self.is_paged(table) { self.remove_paged(table, key) } else { self.unset(table, key) }
+        if self.is_paged(table) { self.remove_paged(table, key) } else { self.remove_in_memory(table, key) }
     }
 
-    /// Removes what a table in memory has of a key, which is in `old` then.
-    pub(crate) fn unset(&mut self, table: TableId, key: &[u8]) -> bool {
+    /// Removes a key from the in-memory part of a table and stores its value in `old_value`.
+    pub(crate) fn remove_in_memory(&mut self, table: TableId, key: &[u8]) -> bool {
         let Some(rows) = self.rows.get_mut(&table) else { return false };
-        if !rows.remove(key, &mut self.old) {
+        if !rows.remove(key, &mut self.old_value) {
             return false;
         }
         let hash = self.hashes.entry(table).or_default();
-        *hash = hash.wrapping_sub(row_hash(key, known(&self.old).1));
-        self.front.changes.push(table, key, None);
+        *hash = hash.wrapping_sub(row_hash(key, decode_trusted_value(&self.old_value).1));
+        self.memtable.changes.push(table, key, None);
         true
     }
 
-    /// Lets a row point at another record; its row bytes, and so the table's hash, stay. The caller has found the row, in a
-    /// paged table with these leaves.
-    pub(crate) fn repoint(&mut self, table: TableId, key: &[u8], to: Location, loaded: &Loaded) {
+    /// Points a row at another record. The row's bytes, and thus the table's hash, do not change. The caller
+    /// must have found the row, using the leaves in `loaded` for a paged table.
+    pub(crate) fn repoint(&mut self, table: TableId, key: &[u8], to: BodyLocation, loaded: &LoadedLeaves) {
         if self.is_paged(table) {
-            let found = self.look_in(table, key, loaded).expect("the caller had its leaf");
+            let found = self.get_row_with(table, key, loaded).expect("the caller loaded the row's leaf");
             let row = found.expect("the caller found the row").row;
             return self.put_paged(table, key, &row, Some(to), loaded);
         }
         let rows = self.rows.get_mut(&table).expect("the caller found the row");
         let (_, row) = rows.get(key).expect("the caller found the row");
-        encode_value(&mut self.value, Some(to), row);
-        rows.insert(key, &self.value, &mut self.old);
+        encode_value(&mut self.value_buffer, Some(to), row);
+        rows.insert(key, &self.value_buffer, &mut self.old_value);
         if table.0 & DIRECTORY != 0
-            && let Some((Some(from), _)) = decode_value(&self.old)
+            && let Some((Some(from), _)) = decode_value(&self.old_value)
         {
-            self.leaves().moved(from, to);
+            self.leaves().relocate(from, to);
         }
-        self.front.changes.push(table, key, Some(&self.value));
+        self.memtable.changes.push(table, key, Some(&self.value_buffer));
     }
 
-    /// Does the row of `table` and `key` point at `at` (a location of the folder)?
+    /// Returns whether the row of `table` and `key` points to the internal location `at`.
     pub(crate) fn points_at(
         &self,
         table: TableId,
         key: &[u8],
-        at: Location,
-        loaded: &Loaded,
-    ) -> Result<bool, Cold> {
+        at: BodyLocation,
+        loaded: &LoadedLeaves,
+    ) -> Result<bool, MissingLeaf> {
         if self.is_paged(table) {
-            if crate::mutants::planted!(OverlookLeaves) {
+            if crate::mutants::planted!(IgnoreLeaves) {
                 return Ok(self.rows.get(&table).is_some_and(|rows| rows.get(key).is_some()));
             }
-            let found = self.look_in(table, key, loaded)?;
-            return Ok(found.and_then(|row| row.body) == self.outward(Some(at)));
+            let found = self.get_row_with(table, key, loaded)?;
+            return Ok(found.and_then(|row| row.body) == self.to_external(Some(at)));
         }
         let found = self.rows.get(&table).and_then(|rows| rows.get(key));
         Ok(found.is_some_and(|(body, _)| body == Some(at)))
     }
 
-    /// Says that no row points at `body` any more, so that its space can come back.
-    pub fn retire(&mut self, body: Location) {
-        let Some(at) = self.inward(body) else { return };
-        self.retire_inward(at);
+    /// Reports that no row points to `body` any more, so that its space can be reclaimed.
+    pub fn retire(&mut self, body: BodyLocation) {
+        let Some(at) = self.to_internal(body) else { return };
+        self.retire_internal(at);
     }
 
-    pub(crate) fn retire_inward(&mut self, at: Location) {
+    pub(crate) fn retire_internal(&mut self, at: BodyLocation) {
         if let Some(segment) = self.segments.get_mut(&at.segment) {
             segment.weight_live = segment.weight_live.saturating_sub(weight(at));
         }
     }
 
-    /// A body, if it is in memory.
+    /// Returns a body if it is in memory.
     #[must_use]
-    pub fn body(&self, at: Location) -> Body {
-        match self.place(at).and_then(|at| self.resident_body(at)) {
-            Some(bytes) => Body::Ready(bytes),
-            None => Body::Cold,
+    pub fn body(&self, at: BodyLocation) -> ResidentBody {
+        match self.resolve_location(at).and_then(|at| self.resident_body(at)) {
+            Some(bytes) => ResidentBody::Ready(bytes),
+            None => ResidentBody::Cold,
         }
     }
 
-    /// A multiset hash of `table`'s keys and rows (not of locations): equal tables have equal hashes.
+    /// Returns the multiset hash of the keys and rows of `table`, excluding body locations. Equal tables have
+    /// equal hashes.
     #[must_use]
     pub fn hash(&self, table: TableId) -> u128 {
-        self.hash_in_memory(table).wrapping_add(self.below_hash(table))
+        self.hash_in_memory(table).wrapping_add(self.leaf_rows_hash(table))
     }
 
-    /// The same of what an ordinary table has under this number.
+    /// Returns the hash of the in-memory rows stored under `table`.
     fn hash_in_memory(&self, table: TableId) -> u128 {
         self.hashes.get(&table).copied().unwrap_or(0)
     }
 
-    /// The same, computed anew from all that is in memory: O(n). It equals [`Self::hash`] unless memory was damaged.
+    /// Recomputes the hash of `table` from the data in memory, in O(n). The result equals [`Self::hash`]
+    /// unless memory is corrupt.
     #[must_use]
     pub fn rehash(&self, table: TableId) -> u128 {
-        let mut hash = if self.is_paged(table) { self.below_rehash(table) } else { 0 };
+        let mut hash = if self.is_paged(table) { self.recompute_leaf_rows_hash(table) } else { 0 };
         let Some(rows) = self.rows.get(&table) else { return hash };
         rows.scan(b"", None, &mut |key, _, row| {
             hash = hash.wrapping_add(row_hash(key, row));
@@ -367,94 +375,96 @@ impl Tables {
         hash
     }
 
-    /// Bytes of memory that the index of `table` holds.
+    /// Returns the memory used by the index of `table`, in bytes.
     #[must_use]
     pub fn index_bytes(&self, table: TableId) -> usize {
-        let own = |table| self.rows.get(&table).map_or(0, Rows::memory_bytes);
-        own(table) + if self.is_paged(table) { own(directory_of(table)) } else { 0 }
+        let bytes_of = |table| self.rows.get(&table).map_or(0, TableRows::memory_bytes);
+        bytes_of(table) + if self.is_paged(table) { bytes_of(directory_of(table)) } else { 0 }
     }
 
-    /// Bytes of memory that all tables take. As quick as [`Self::index_bytes`] of each.
+    /// Returns the memory used by all tables. Costs as much as calling [`Self::index_bytes`] for each.
     #[must_use]
     pub fn memory(&self) -> TablesMemory {
-        let frozen = self.frozen.as_ref().map_or(0, |frozen| frozen.front.memory_bytes());
+        let frozen = self.frozen.as_ref().map_or(0, |frozen| frozen.memtable.memory_bytes());
         TablesMemory {
-            index: (self.rows.values().map(Rows::memory_bytes).sum::<usize>() + self.paged_memory_bytes())
+            index: (self.rows.values().map(TableRows::memory_bytes).sum::<usize>() + self.paged_memory_bytes())
                 as u64,
-            fronts: self.front.memory_bytes() + frozen,
+            memtables: self.memtable.memory_bytes() + frozen,
             cache: self.cache.chunks.values().map(|chunk| chunk.memory_bytes()).sum(),
             leaves: self.leaves().bytes(),
         }
     }
 
-    /// The tables that were ever written to.
+    /// Returns the IDs of all tables that have ever been written.
     pub fn table_ids(&self) -> impl Iterator<Item = TableId> + '_ {
         let is_directory = |table: TableId| self.is_paged(TableId(table.0 ^ DIRECTORY));
         self.rows.keys().copied().filter(move |&table| table.0 & DIRECTORY == 0 || !is_directory(table))
     }
 
-    /// Bytes of all records that have a body, and of those that a row still needs.
+    /// Returns the total size of all records and the size of the live ones.
     #[must_use]
     pub fn record_bytes(&self) -> (u64, u64) {
         let sum = |weight: fn(&Segment) -> u64| self.segments.values().map(weight).sum();
         (sum(|segment| segment.weight_total), sum(|segment| segment.weight_live))
     }
 
-    /// True while the segments hold more than twice what is needed of them, those aside that are on their way out.
+    /// Returns whether the segments hold more than twice their live data, ignoring vacated segments.
     pub(crate) fn is_mostly_dead(&self) -> bool {
-        let stay = || self.segments.values().filter(|segment| !segment.vacated);
-        let total: u64 = stay().map(|segment| segment.weight_total).sum();
-        total > 2 * stay().map(|segment| segment.weight_live).sum::<u64>()
+        let remaining = || self.segments.values().filter(|segment| !segment.vacated);
+        let total: u64 = remaining().map(|segment| segment.weight_total).sum();
+        total > 2 * remaining().map(|segment| segment.weight_live).sum::<u64>()
     }
 
-    /// Bytes in the front that fills.
+    /// Returns the size of the active memtable.
     #[must_use]
-    pub fn front_bytes(&self) -> u64 {
-        self.front.bytes()
+    pub fn memtable_bytes(&self) -> u64 {
+        self.memtable.bytes()
     }
 
-    /// Bytes that may still be added before memory for fronts is used up, or for rows that are not in the leaves of paged
-    /// tables yet. At 0 nothing more should be admitted; what is committed already is still taken.
+    /// Returns the number of bytes that can be added before the memory budget is exhausted, either for
+    /// memtables or for paged rows that have not been folded into leaves. At 0 no new writes should be
+    /// admitted, but committed entries are still applied.
     #[must_use]
-    pub fn front_room(&self) -> u64 {
-        let fronts = self.fronts_room();
+    pub fn memtable_free_bytes(&self) -> u64 {
+        let memtable_bytes = self.memtable_capacity_left();
         if self.paged.is_empty() {
-            return fronts;
+            return memtable_bytes;
         }
-        fronts.min(self.config.pending_bytes_max.saturating_sub(self.pending_bytes()))
+        memtable_bytes.min(self.config.pending_bytes_max.saturating_sub(self.pending_bytes()))
     }
 
-    /// The same of the fronts alone: what makes room goes by this.
-    pub(crate) fn fronts_room(&self) -> u64 {
-        let fronts_free = if self.frozen.is_some() { 1 } else { 2 };
-        (fronts_free * self.config.front_bytes_max).saturating_sub(self.front.bytes())
+    /// Returns the free capacity of the memtables alone. Background work that frees memory uses this limit.
+    pub(crate) fn memtable_capacity_left(&self) -> u64 {
+        let free_memtables = if self.frozen.is_some() { 1 } else { 2 };
+        (free_memtables * self.config.memtable_bytes_max).saturating_sub(self.memtable.bytes())
     }
 
-    /// Is it time to [`Self::freeze`]?
+    /// Returns whether it is time to call [`Self::freeze`].
     #[must_use]
-    pub fn wants_freeze(&self) -> bool {
-        self.frozen.is_none() && self.front.bytes() >= self.config.front_bytes_max
+    pub fn needs_freeze(&self) -> bool {
+        self.frozen.is_none() && self.memtable.bytes() >= self.config.memtable_bytes_max
     }
 
-    /// Freezes the front for [`crate::Store::checkpoint`]; a new one starts. Call it between commands (or slices, if
-    /// `meta.metadata` holds the cursor). `None` while the front before is not durable yet. Takes microseconds.
-    pub fn freeze(&mut self, meta: CheckpointMeta) -> Option<Frozen> {
+    /// Freezes the memtable for [`crate::Store::checkpoint`] and starts a new one, which takes microseconds.
+    /// Call it between commands, or between slices if `meta.metadata` holds the cursor. Returns `None` while
+    /// the previous frozen memtable is not durable yet.
+    pub fn freeze(&mut self, meta: CheckpointMeta) -> Option<PendingCheckpoint> {
         assert!(meta.metadata.len() <= METADATA_BYTES_MAX, "the metadata of a checkpoint is too long");
         if self.frozen.is_some() {
             return None;
         }
-        let front = std::mem::take(&mut self.front);
+        let memtable = std::mem::take(&mut self.memtable);
         self.segment_bytes = self.config.segment_bytes(self.record_bytes().1);
         if let Some((number, _)) = self.tail {
-            let last = front.extents.last();
+            let last = memtable.extents.last();
             if let Some(last) = last.filter(|last| last.segment == number) {
                 self.tail = Some((number, last.padded_end()));
             }
         }
-        let frozen = Arc::new(FrozenFront {
-            generation: self.source.generation,
+        let frozen = Arc::new(FrozenMemtable {
+            generation: self.segment_factory.generation,
             meta,
-            front,
+            memtable,
             tables: self
                 .rows
                 .iter()
@@ -462,40 +472,42 @@ impl Tables {
                 .collect(),
             paged: self.paged.keys().copied().filter(|table| self.rows.contains_key(table)).collect(),
             weights: self.segments.iter().map(|(&n, s)| (n, (s.weight_total, s.weight_live))).collect(),
-            segment_next: self.segment_next,
+            next_segment_number: self.next_segment_number,
         });
         self.frozen = Some(frozen.clone());
-        Some(Frozen(frozen))
+        Some(PendingCheckpoint(frozen))
     }
 
-    pub(crate) fn outward(&self, at: Option<Location>) -> Option<Location> {
+    /// Converts an internal location to the external form that callers see.
+    pub(crate) fn to_external(&self, at: Option<BodyLocation>) -> Option<BodyLocation> {
         at.map(|at| match at.segment {
             LOST_SEGMENT => at,
-            _ => Location { segment: at.segment + self.segment_base, ..at },
+            _ => BodyLocation { segment: at.segment + self.segment_base, ..at },
         })
     }
 
-    /// The location within the folder; `None` for one of a generation before.
-    pub(crate) fn inward(&self, at: Location) -> Option<Location> {
+    /// Converts an external location to an internal one. Returns `None` for a location of an earlier
+    /// generation.
+    pub(crate) fn to_internal(&self, at: BodyLocation) -> Option<BodyLocation> {
         if at.segment == LOST_SEGMENT {
             return Some(at);
         }
-        at.segment.checked_sub(self.segment_base).map(|segment| Location { segment, ..at })
+        at.segment.checked_sub(self.segment_base).map(|segment| BodyLocation { segment, ..at })
     }
 
-    /// Where the record is that was at `at` when the location was given out: as [`Self::inward`], but mended records
-    /// are found in their new places.
-    pub(crate) fn place(&self, at: Location) -> Option<Location> {
-        let mut at = self.inward(at)?;
-        while let Some(&to) = self.moved.get(&at) {
+    /// Returns the current internal location of the record at `at`. Unlike [`Self::to_internal`], it follows
+    /// the redirects of repaired records.
+    pub(crate) fn resolve_location(&self, at: BodyLocation) -> Option<BodyLocation> {
+        let mut at = self.to_internal(at)?;
+        while let Some(&to) = self.redirects.get(&at) {
             at = to;
         }
         Some(at)
     }
 
-    fn chunk_at(&self, segment: u32, offset: u32) -> Option<&Chunk> {
-        let frozen = self.frozen.iter().flat_map(|frozen| &frozen.front.extents);
-        let mut extents = self.front.extents.iter().chain(frozen);
+    fn chunk_at(&self, segment: u32, offset: u32) -> Option<&ExtentChunk> {
+        let frozen = self.frozen.iter().flat_map(|frozen| &frozen.memtable.extents);
+        let mut extents = self.memtable.extents.iter().chain(frozen);
         let within =
             |extent: &&Extent| extent.segment == segment && (extent.start..extent.end).contains(&offset);
         match extents.find(within) {
@@ -504,23 +516,23 @@ impl Tables {
         }
     }
 
-    /// Appends `len` bytes from `offset` on to `out`, if all are in memory.
-    fn gather(&self, segment: u32, mut offset: u32, mut len: usize, out: &mut Vec<u8>) -> Option<()> {
+    /// Appends the `len` bytes at `offset` to `out`, if all of them are in memory.
+    fn copy_resident_bytes(&self, segment: u32, mut offset: u32, mut len: usize, out: &mut Vec<u8>) -> Option<()> {
         while len > 0 {
             let chunk = self.chunk_at(segment, offset)?;
             let rest = chunk.filled().get((offset - chunk.start) as usize..)?;
-            let now = &rest[..rest.len().min(len)];
-            if now.is_empty() {
+            let part = &rest[..rest.len().min(len)];
+            if part.is_empty() {
                 return None;
             }
-            out.extend_from_slice(now);
-            offset += now.len() as u32;
-            len -= now.len();
+            out.extend_from_slice(part);
+            offset += part.len() as u32;
+            len -= part.len();
         }
         Some(())
     }
 
-    pub(crate) fn resident_body(&self, at: Location) -> Option<Bytes> {
+    pub(crate) fn resident_body(&self, at: BodyLocation) -> Option<Bytes> {
         let chunk = self.chunk_at(at.segment, at.offset)?;
         let record = chunk.filled().get((at.offset - chunk.start) as usize..)?;
         if let Some(lengths) = record.get(..RECORD_HEADER_BYTES).and_then(lengths)
@@ -528,60 +540,61 @@ impl Tables {
         {
             return (lengths.body == at.len as usize).then(|| Bytes::copy_from_slice(body));
         }
-        // It goes on in further chunks.
+        // The record spans several chunks.
         let mut header = Vec::with_capacity(RECORD_HEADER_BYTES);
-        self.gather(at.segment, at.offset, RECORD_HEADER_BYTES, &mut header)?;
+        self.copy_resident_bytes(at.segment, at.offset, RECORD_HEADER_BYTES, &mut header)?;
         let lengths = lengths(&header).filter(|lengths| lengths.body == at.len as usize)?;
         let mut body = Vec::with_capacity(lengths.body);
-        self.gather(at.segment, at.offset + lengths.head as u32, lengths.body, &mut body)?;
+        self.copy_resident_bytes(at.segment, at.offset + lengths.head as u32, lengths.body, &mut body)?;
         Some(Bytes::from(body))
     }
 
-    /// The head (header and keys) of a record that is in memory.
-    pub(crate) fn resident_head(&self, at: Location) -> Option<Vec<u8>> {
+    /// Returns the head (header and keys) of a record that is in memory.
+    pub(crate) fn resident_head(&self, at: BodyLocation) -> Option<Vec<u8>> {
         let mut head = Vec::with_capacity(RECORD_HEADER_BYTES);
-        self.gather(at.segment, at.offset, RECORD_HEADER_BYTES, &mut head)?;
+        self.copy_resident_bytes(at.segment, at.offset, RECORD_HEADER_BYTES, &mut head)?;
         let rest = lengths(&head)?.head - RECORD_HEADER_BYTES;
-        self.gather(at.segment, at.offset + RECORD_HEADER_BYTES as u32, rest, &mut head)?;
+        self.copy_resident_bytes(at.segment, at.offset + RECORD_HEADER_BYTES as u32, rest, &mut head)?;
         Some(head)
     }
 }
 
-/// The bodies of the last durable fronts: they were written past the page cache, and are likely to be read.
+/// A cache of the bodies of the most recent checkpoints. They are likely to be read, and were written without
+/// the page cache.
 pub(crate) struct BodyCache {
     bytes_max: u64,
     bytes: u64,
-    chunks: BTreeMap<(u32, u32), Arc<Chunk>>,
-    oldest: VecDeque<(u32, u32)>,
+    chunks: BTreeMap<(u32, u32), Arc<ExtentChunk>>,
+    eviction_queue: VecDeque<(u32, u32)>,
 }
 
 impl BodyCache {
     fn new(bytes_max: u64) -> Self {
-        Self { bytes_max, bytes: 0, chunks: BTreeMap::new(), oldest: VecDeque::new() }
+        Self { bytes_max, bytes: 0, chunks: BTreeMap::new(), eviction_queue: VecDeque::new() }
     }
 
-    fn chunk_at(&self, segment: u32, offset: u32) -> Option<&Chunk> {
-        let (&(found, start), chunk) = self.chunks.range(..=(segment, offset)).next_back()?;
-        let inside = found == segment && ((offset - start) as usize) < chunk.filled;
-        inside.then_some(chunk.as_ref())
+    fn chunk_at(&self, segment: u32, offset: u32) -> Option<&ExtentChunk> {
+        let (&(found_segment, start), chunk) = self.chunks.range(..=(segment, offset)).next_back()?;
+        let contains_offset = found_segment == segment && ((offset - start) as usize) < chunk.filled;
+        contains_offset.then_some(chunk.as_ref())
     }
 
-    /// Takes chunks, each with its segment, and lets the oldest go.
-    pub(crate) fn add(&mut self, chunks: Vec<(u32, Arc<Chunk>)>) {
+    /// Adds chunks, each with its segment number, and evicts the oldest ones beyond the limit.
+    pub(crate) fn add(&mut self, chunks: Vec<(u32, Arc<ExtentChunk>)>) {
         for (segment, chunk) in chunks {
             let at = (segment, chunk.start);
             self.bytes += cached_bytes(&chunk);
             self.chunks.insert(at, chunk);
-            self.oldest.push_back(at);
+            self.eviction_queue.push_back(at);
         }
         while self.bytes > self.bytes_max {
-            let Some(key) = self.oldest.pop_front() else { return };
+            let Some(key) = self.eviction_queue.pop_front() else { return };
             let chunk = self.chunks.remove(&key).expect("every chunk is queued once");
             self.bytes -= cached_bytes(&chunk);
         }
     }
 }
 
-fn cached_bytes(chunk: &Chunk) -> u64 {
-    if crate::mutants::planted!(KeepWholePieces) { chunk.blocks().len() as u64 } else { chunk.memory_bytes() }
+fn cached_bytes(chunk: &ExtentChunk) -> u64 {
+    if crate::mutants::planted!(CacheUntrimmedChunks) { chunk.blocks().len() as u64 } else { chunk.memory_bytes() }
 }

@@ -46,7 +46,7 @@ async fn a_full_disk_refuses_in_each_protocols_words_and_lets_through_what_empti
         election_timeout: Duration::from_millis(100),
         memory_disk: Some(memory),
         wal_segment_bytes: WAL_SEGMENT_BYTES,
-        store: StoreConfig { front_bytes_max: MIB, segment_bytes_max: MIB as u32, ..StoreConfig::default() },
+        store: StoreConfig { memtable_bytes_max: MIB, segment_bytes_max: MIB as u32, ..StoreConfig::default() },
         reserve_bytes: 3 * WAL_SEGMENT_BYTES,
         checkpoint_entries: 50,
         log_retained_bytes: 0,

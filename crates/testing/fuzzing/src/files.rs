@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
-use quorate_store::{Owners, Store, StoreConfig, TableId, Unpaced};
+use quorate_store::{RecordOwners, Store, StoreConfig, TableId, Unpaced};
 use quorate_wal::{Config, HardState, MemberIdentity, Record, Recovered, Wal};
 
 use crate::{Outcome, folder};
@@ -258,7 +258,7 @@ pub fn store_of(checkpoints: u64) -> Vec<u8> {
             let key = format!("key/{round}/{number}");
             let (first, second) = (TableId(0x10), TableId(0x11));
             let owners =
-                Owners { first: (first, key.as_bytes()), second: Some((second, &number.to_be_bytes())) };
+                RecordOwners { first: (first, key.as_bytes()), second: Some((second, &number.to_be_bytes())) };
             let body = tables.append(owners, &[b"a body of ", key.as_bytes()]);
             tables.put(first, key.as_bytes(), &[number as u8; 5], Some(body));
             tables.put(second, &number.to_be_bytes(), b"", Some(body));
@@ -273,7 +273,7 @@ pub fn store_of(checkpoints: u64) -> Vec<u8> {
         store.checkpoint(&frozen, &mut Unpaced).expect("written");
     }
     drop(store);
-    let mut files = folder::of_disk(&disk, &quorate_store::generation_folder(0));
+    let mut files = folder::of_disk(&disk, &quorate_store::generation_dir(0));
     for (name, bytes) in &mut files {
         // What is reserved behind a segment's end need not be there.
         if name.contains("/segment-") {

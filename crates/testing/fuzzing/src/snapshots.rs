@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk};
-use quorate_store::{Chunk, Incoming, Store, StoreConfig, TableId, Unpaced};
+use quorate_store::{FileChunk, IncomingCheckpoint, Store, StoreConfig, TableId, Unpaced};
 
 use crate::files::{SEAL, flagged, seal_manifest, seal_run, store_identity, store_of};
 use crate::folder::{self, File};
@@ -61,7 +61,7 @@ pub fn snapshot_restore(input: &[u8]) -> Outcome {
 fn receive(disk: &MemoryDisk, manifest: &[u8], files: &[File], draws: &mut Draws) -> Option<()> {
     let begin = || {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        Incoming::begin(shared, store_identity(), GENERATION, manifest).ok()
+        IncomingCheckpoint::begin(shared, store_identity(), GENERATION, manifest).ok()
     };
     let mut incoming = begin()?;
     let restart_before = incoming.missing().1.len() / 2;
@@ -80,7 +80,7 @@ fn receive(disk: &MemoryDisk, manifest: &[u8], files: &[File], draws: &mut Draws
         let rest = bytes.get(usize::try_from(offset).ok()?..).filter(|rest| !rest.is_empty())?;
         let wanted = (file.len - offset).min(1 + draws.below(CHUNK_BYTES_MAX) as u64) as usize;
         let part = bytes::Bytes::copy_from_slice(&rest[..wanted.min(rest.len())]);
-        let chunk = Chunk { offset, crc: crc32c::crc32c(&part), bytes: part };
+        let chunk = FileChunk { offset, crc: crc32c::crc32c(&part), bytes: part };
         incoming.write_chunk(&file.name.clone(), &chunk, &mut Unpaced).ok()?;
     }
     incoming.finish().ok()

@@ -92,10 +92,10 @@ mod planted {
         ("forget-the-survivor", Mutant::Member(Member::ForgetForceNewCluster)),
         ("count-empty-tables", Mutant::Models(Models::CountEmptyTables)),
         ("keep-all-events", Mutant::Models(Models::KeepAllEvents)),
-        ("keep-whole-pieces", Mutant::Store(Store::KeepWholePieces)),
+        ("keep-whole-pieces", Mutant::Store(Store::CacheUntrimmedChunks)),
         ("read-old-leaf", Mutant::Store(Store::ReadOldLeaf)),
         ("forget-superseded", Mutant::Store(Store::ForgetSuperseded)),
-        ("overlook-leaves", Mutant::Store(Store::OverlookLeaves)),
+        ("overlook-leaves", Mutant::Store(Store::IgnoreLeaves)),
     ];
 }
 
@@ -133,7 +133,7 @@ impl Mutant {
         #[cfg(feature = "mutants")]
         {
             use quorate_store::mutants::Mutant as Store;
-            let planted = [Store::ReadOldLeaf, Store::ForgetSuperseded, Store::OverlookLeaves];
+            let planted = [Store::ReadOldLeaf, Store::ForgetSuperseded, Store::IgnoreLeaves];
             matches!(self, Self::Store(mutant) if planted.contains(&mutant))
         }
         #[cfg(not(feature = "mutants"))]

@@ -51,7 +51,7 @@ fn save(asked: &Backup, part: &Path) -> anyhow::Result<ExitCode> {
     fetched.with_context(|| format!("no backup of {} in {shown}", from.host()))?;
     let backup = quorate_api_etcd3::migrate::Backup::open(File::open(part)?)?;
     let (index, bytes) = (backup.meta().applied_index, file.metadata()?.len());
-    backup.check()?;
+    backup.verify()?;
     std::fs::rename(part, &asked.file).with_context(|| format!("naming {shown}"))?;
     File::open(asked.file.with_file_name("."))?.sync_all()?;
     print::write(

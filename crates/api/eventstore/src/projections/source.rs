@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_models::streams::{DELETED, StoredEvent, TOMBSTONE, last_position, read_stream, stream};
-use quorate_store::{Cold, Tables};
+use quorate_store::{MissingLeaf, Tables};
 use serde::Serialize;
 
 use super::Halt;
@@ -121,7 +121,7 @@ pub(super) struct Page {
 }
 
 impl Page {
-    fn of_streams(tables: &Tables, names: &[String], from: &Checkpoint) -> Result<Self, Cold> {
+    fn of_streams(tables: &Tables, names: &[String], from: &Checkpoint) -> Result<Self, MissingLeaf> {
         let mut page = Self { horizon: last_position(tables), is_at_end: true, ..Self::default() };
         let of_each = (BATCH_EVENTS_MAX / names.len()).max(OF_EACH_MIN) as u64;
         for name in names {

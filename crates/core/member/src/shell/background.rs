@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_replica::pipeline::{CheckpointInput, CheckpointStage, StageInput, LogInput, StageOutput};
-use quorate_store::Pace;
+use quorate_store::WritePacer;
 
 use super::pressure::MemtablePressure;
 use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, ThreadContext, SPACE_RETRY_PAUSE};
@@ -37,12 +37,12 @@ impl RateLimitedPacer {
 
     fn is_urgent(&mut self) -> bool {
         let Some(pressure) = &mut self.pressure else { return false };
-        pressure.is_urgent(self.links.shared.store.front_room(), self.links.clock.now().monotonic)
+        pressure.is_urgent(self.links.shared.store.memtable_free_bytes(), self.links.clock.now().monotonic)
     }
 }
 
-impl Pace for RateLimitedPacer {
-    fn wrote(&mut self, bytes: usize, direct: bool) {
+impl WritePacer for RateLimitedPacer {
+    fn on_write(&mut self, bytes: usize, direct: bool) {
         let rate = self.links.background_bytes_per_second / if direct { 1 } else { BUFFERED_SLOWDOWN };
         if rate > 0 && !self.is_urgent() {
             std::thread::sleep(Duration::from_secs_f64(bytes as f64 / rate as f64));

@@ -8,7 +8,7 @@ use quorate_replica::joining::MembershipOffer;
 use quorate_replica::opening::{record_merge, respond_to_offer};
 use quorate_replica::pipeline::{ApplyInput, Effect, StageInput, LogInput, RepairOutcome, StageOutput, TransferInput};
 use quorate_replica::{AppliedResult, RequestError, ReplicaStatus};
-use quorate_store::Location;
+use quorate_store::BodyLocation;
 
 use super::StopReason;
 use super::threads::ThreadContext;
@@ -160,7 +160,7 @@ impl ThreadContext {
         shared.is_leader.send_if_modified(|is_leader| std::mem::replace(is_leader, current.is_leader) != current.is_leader);
     }
 
-    fn report_repair(&self, location: Location, outcome: RepairOutcome) {
+    fn report_repair(&self, location: BodyLocation, outcome: RepairOutcome) {
         let (segment, offset) = (format!("{:08x}", location.segment), location.offset);
         match outcome {
             RepairOutcome::Done => {

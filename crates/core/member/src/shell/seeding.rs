@@ -113,7 +113,7 @@ mod tests {
         let mut config = Config::new("m");
         config.memory_disk = Some(MemoryDisk::new());
         config.reserve_bytes = 0;
-        config.store.front_bytes_max = 1 << 20;
+        config.store.memtable_bytes_max = 1 << 20;
         config
     }
 

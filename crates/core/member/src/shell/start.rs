@@ -279,9 +279,9 @@ pub(super) fn open_config(config: &Config) -> OpenConfig {
             kinds: quorate_replica::command_kinds::CommandKinds::default(),
         },
         checkpoint: CheckpointThresholds {
-            memtable_bytes: config.store.front_bytes_max / 2,
+            memtable_bytes: config.store.memtable_bytes_max / 2,
             entries: config.checkpoint_entries,
-            log_bytes: 2 * config.store.front_bytes_max,
+            log_bytes: 2 * config.store.memtable_bytes_max,
             memtable_free_bytes_min: memtable_free_bytes_min(config),
         },
         reserve_bytes: reserve_bytes(config),
@@ -312,13 +312,13 @@ fn reserve_bytes(config: &Config) -> u64 {
 
 /// Returns the free memtable capacity below which writes are rejected.
 fn memtable_free_bytes_min(config: &Config) -> u64 {
-    config.store.front_bytes_max / 2
+    config.store.memtable_bytes_max / 2
 }
 
 /// Returns the free memtable capacity that chunks of large commands must leave. Small commands can then still
 /// be written, but the memtables are full enough for the checkpoint writer to speed up.
 fn memtable_free_bytes_for_chunks(config: &Config) -> u64 {
-    memtable_free_bytes_min(config) + config.store.front_bytes_max / 8
+    memtable_free_bytes_min(config) + config.store.memtable_bytes_max / 8
 }
 
 /// Removes the log and every generation of the store. The peer registry is kept.
@@ -490,7 +490,7 @@ fn run(
         stopped: stopped_sender,
         background_bytes_per_second: config.background_bytes_per_second,
         slow_apply: config.slow_apply_threshold,
-        pressure: MemtablePressure::new(config.store.front_bytes_max, memtable_free_bytes_min(config)),
+        pressure: MemtablePressure::new(config.store.memtable_bytes_max, memtable_free_bytes_min(config)),
         disk: resources.disks.data.clone(),
         observer: config.observer.clone(),
     });

@@ -15,7 +15,7 @@ fn on_memory_disk(memory: &MemoryDisk, mut config: Config) -> Config {
     config.memory_disk = Some(memory.clone());
     config.wal_segment_bytes = WAL_SEGMENT_BYTES;
     config.store =
-        StoreConfig { front_bytes_max: MIB, segment_bytes_max: MIB as u32, ..StoreConfig::default() };
+        StoreConfig { memtable_bytes_max: MIB, segment_bytes_max: MIB as u32, ..StoreConfig::default() };
     config.reserve_bytes = 3 * WAL_SEGMENT_BYTES;
     config.checkpoint_entries = 50;
     config.log_retained_bytes = 0;

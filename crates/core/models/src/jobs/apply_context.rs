@@ -4,7 +4,7 @@
 //! before it changes anything.
 
 use bytes::Bytes;
-use quorate_store::{Location, Tables};
+use quorate_store::{BodyLocation, Tables};
 
 use super::access::{self, AccessDenied, ColonyMember};
 use super::feed::JobsEvent;
@@ -28,7 +28,7 @@ pub(super) enum ActionStop {
     /// The slice's budget is exhausted.
     More,
     /// Nothing was changed. These bodies must be loaded first.
-    NeedBodies(Vec<Location>),
+    NeedBodies(Vec<BodyLocation>),
 }
 
 impl ActionStop {
@@ -108,7 +108,7 @@ impl<'a> ApplyContext<'a> {
     }
 
     /// Returns the bodies at these locations, or requests those that must be loaded first.
-    pub fn bodies(&self, locations: impl IntoIterator<Item = Location>) -> Result<Vec<Bytes>, ActionStop> {
+    pub fn bodies(&self, locations: impl IntoIterator<Item = BodyLocation>) -> Result<Vec<Bytes>, ActionStop> {
         let (mut bodies, mut needed) = (Vec::new(), Vec::new());
         for location in locations {
             match rows::body(self.tables, self.cursor, location) {

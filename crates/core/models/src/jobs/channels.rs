@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use quorate_store::{Location, Tables};
+use quorate_store::{BodyLocation, Tables};
 use serde::{Deserialize, Serialize};
 
 use super::access::ColonyMember;
@@ -51,7 +51,7 @@ pub fn entries(
     channel: &Name,
     after: u64,
     max: usize,
-) -> Vec<(ChannelEntry, Location)> {
+) -> Vec<(ChannelEntry, BodyLocation)> {
     let prefix = prefix(process, channel);
     let from = [&prefix[..], &after.to_be_bytes()].concat();
     let mut messages = Vec::new();

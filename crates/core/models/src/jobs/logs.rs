@@ -4,7 +4,7 @@
 
 use std::ops::ControlFlow;
 
-use quorate_store::{Location, Owners, Tables};
+use quorate_store::{BodyLocation, RecordOwners, Tables};
 use serde::{Deserialize, Serialize};
 
 use super::access::{self, ColonyMember};
@@ -36,7 +36,7 @@ pub struct LogMessage {
     pub executor: ObjectNumber,
     /// Wall clock time in nanoseconds.
     pub time_ns: u64,
-    pub message: Location,
+    pub message: BodyLocation,
 }
 
 /// A filter that selects log messages.
@@ -79,7 +79,7 @@ pub fn logs(tables: &Tables, query: &LogQuery) -> Vec<LogMessage> {
     let from = [&prefix[..], &query.since.saturating_add(u64::from(query.since > 0)).to_be_bytes()].concat();
     let end = rows::prefix_end(&prefix);
     let mut messages = Vec::new();
-    let mut visit = |key: &[u8], entry: quorate_store::Entry<'_>| {
+    let mut visit = |key: &[u8], entry: quorate_store::RowRef<'_>| {
         let row: LogRow = rows::decode(entry.row);
         if executor.is_none_or(|executor| executor == row.executor)
             && let Some(message) = entry.body
@@ -141,7 +141,7 @@ pub(super) fn put_log(
         return space::account_log(tables, &by_colony, SpaceChange::Add);
     };
     let keys = [key(BY_PROCESS, process, time_ns, sequence), by_colony];
-    let owners = Owners { first: (JOBS_LOGS, &keys[0]), second: Some((JOBS_LOGS, &keys[1])) };
+    let owners = RecordOwners { first: (JOBS_LOGS, &keys[0]), second: Some((JOBS_LOGS, &keys[1])) };
     let body = tables.append(owners, &[message.as_bytes()]);
     keys.iter().for_each(|key| tables.put(JOBS_LOGS, key, &row, Some(body)));
     space::account_log(tables, &keys[1], SpaceChange::Add);

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::ops::ControlFlow;
 
-use quorate_store::{Location, Tables};
+use quorate_store::{BodyLocation, Tables};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -83,7 +83,7 @@ pub struct StoredObject<O> {
     pub number: ObjectNumber,
     pub value: O,
     /// The body: JSON, unless the object's kind specifies another format.
-    pub body: Option<Location>,
+    pub body: Option<BodyLocation>,
 }
 
 fn name_prefix(kind: ObjectKind, colony: ObjectNumber) -> Vec<u8> {

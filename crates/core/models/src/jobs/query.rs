@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use quorate_store::{Location, Tables};
+use quorate_store::{BodyLocation, Tables};
 use serde::{Deserialize, Serialize};
 
 use super::command::JobsSettings;
@@ -55,7 +55,7 @@ pub fn get_process(tables: &Tables, number: ObjectNumber) -> Option<Process> {
 
 /// Returns a process and the location of its body.
 #[must_use]
-pub fn process_and_body(tables: &Tables, number: ObjectNumber) -> Option<(Process, Location)> {
+pub fn process_and_body(tables: &Tables, number: ObjectNumber) -> Option<(Process, BodyLocation)> {
     let entry = tables.get(JOBS_PROCESSES, &number.key())?;
     Some((rows::decode(entry.row), entry.body?))
 }
@@ -67,14 +67,14 @@ pub fn get_graph(tables: &Tables, number: ObjectNumber) -> Option<ProcessGraph> 
 
 /// Returns a workflow and the location of its body, which names the initiator.
 #[must_use]
-pub fn graph_and_body(tables: &Tables, number: ObjectNumber) -> Option<(ProcessGraph, Location)> {
+pub fn graph_and_body(tables: &Tables, number: ObjectNumber) -> Option<(ProcessGraph, BodyLocation)> {
     let entry = tables.get(JOBS_GRAPHS, &number.key())?;
     Some((rows::decode(entry.row), entry.body?))
 }
 
 /// Returns the location of a process's outcome, or `None` if it has no output and no errors.
 #[must_use]
-pub fn outcome(tables: &Tables, number: ObjectNumber) -> Option<Location> {
+pub fn outcome(tables: &Tables, number: ObjectNumber) -> Option<BodyLocation> {
     tables.get(JOBS_OUTCOMES, &number.key())?.body
 }
 
@@ -101,7 +101,7 @@ pub fn members_of_graph(tables: &Tables, graph: ObjectNumber) -> Vec<ObjectNumbe
 
 /// Returns the kind, key and value location of each attribute of a process.
 #[must_use]
-pub fn attributes(tables: &Tables, process: ObjectNumber) -> Vec<(u8, String, Location)> {
+pub fn attributes(tables: &Tables, process: ObjectNumber) -> Vec<(u8, String, BodyLocation)> {
     let prefix = process.key();
     let mut attributes = Vec::new();
     tables.scan(JOBS_ATTRIBUTES, &prefix, rows::prefix_end(&prefix).as_deref(), &mut |key, entry| {
@@ -157,7 +157,7 @@ fn scan(
         from.extend_from_slice(&sortable_bytes(i64::try_from(filter.since).unwrap_or(i64::MAX)));
     }
     let end = rows::prefix_end(&prefix);
-    let mut each = |key: &[u8], entry: quorate_store::Entry<'_>| {
+    let mut each = |key: &[u8], entry: quorate_store::RowRef<'_>| {
         let is_match = filter.tag_of.is_none_or(|tag| tag(&rows::decode(entry.row)) == filter.tag);
         if is_match { visit(ObjectNumber::from_key(&key[key.len() - 8..])) } else { ControlFlow::Continue(()) }
     };

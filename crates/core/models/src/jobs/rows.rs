@@ -4,7 +4,7 @@
 //! declaration order, numbers as varints.
 
 use bytes::Bytes;
-use quorate_store::{Body, Location, TableId, Tables};
+use quorate_store::{ResidentBody, BodyLocation, TableId, Tables};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -109,10 +109,10 @@ pub(super) fn read_singleton<T: DeserializeOwned + Default>(tables: &Tables, key
 }
 
 /// Returns a body if it is cached or was loaded for this command. Otherwise returns the location to load.
-pub(super) fn body(tables: &Tables, cursor: &ApplyCursor, location: Location) -> Result<Bytes, Location> {
+pub(super) fn body(tables: &Tables, cursor: &ApplyCursor, location: BodyLocation) -> Result<Bytes, BodyLocation> {
     match tables.body(location) {
-        Body::Ready(bytes) => Ok(bytes),
-        Body::Cold => cursor.loaded.get(&location).cloned().ok_or(location),
+        ResidentBody::Ready(bytes) => Ok(bytes),
+        ResidentBody::Cold => cursor.loaded.get(&location).cloned().ok_or(location),
     }
 }
 
@@ -122,9 +122,9 @@ pub(super) const COPIED_BYTES_MAX: u64 = 128 << 20;
 
 /// Returns the longest prefix of the bodies whose total size is at most `bytes_max`.
 pub(super) fn take_within_bytes(
-    locations: impl IntoIterator<Item = Location>,
+    locations: impl IntoIterator<Item = BodyLocation>,
     bytes_max: u64,
-) -> impl Iterator<Item = Location> {
+) -> impl Iterator<Item = BodyLocation> {
     let mut bytes = 0;
     locations.into_iter().take_while(move |location| {
         // Count one more byte for the separating comma.
@@ -145,7 +145,7 @@ pub(super) fn remove(tables: &mut Tables, table: TableId, key: &[u8]) {
 /// Writes a row and its body, replacing any previous ones.
 pub(super) fn put_with_body(tables: &mut Tables, table: TableId, key: &[u8], row: &[u8], body: &[u8]) {
     let before = tables.get(table, key).and_then(|entry| entry.body);
-    let location = tables.append(quorate_store::Owners { first: (table, key), second: None }, &[body]);
+    let location = tables.append(quorate_store::RecordOwners { first: (table, key), second: None }, &[body]);
     tables.put(table, key, row, Some(location));
     if let Some(before) = before {
         tables.retire(before);
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn bodies_are_taken_only_while_they_fit() {
-        let location = |len| Location { segment: 1, offset: 0, len };
+        let location = |len| BodyLocation { segment: 1, offset: 0, len };
         let fits = |max| take_within_bytes([location(9), location(19), location(1)], max).count();
         assert_eq!([9, 10, 29, 30, 31, 32].map(fits), [0, 1, 1, 2, 2, 3]);
     }

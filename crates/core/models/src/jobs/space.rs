@@ -9,7 +9,7 @@
 
 use std::ops::ControlFlow;
 
-use quorate_store::{Location, TableId, Tables};
+use quorate_store::{BodyLocation, TableId, Tables};
 use serde::{Deserialize, Serialize};
 
 use super::ids::ObjectNumber;
@@ -69,7 +69,7 @@ pub fn space_used(tables: &Tables, colony: ObjectNumber) -> u64 {
 fn accounted_bytes(tables: &Tables, table: TableId, prefix: &[u8]) -> u64 {
     let mut bytes = 0;
     tables.scan(table, prefix, rows::prefix_end(prefix).as_deref(), &mut |_, entry| {
-        bytes += entry.body.map_or(0, |Location { len, .. }| u64::from(len)) + BODY_OVERHEAD_BYTES;
+        bytes += entry.body.map_or(0, |BodyLocation { len, .. }| u64::from(len)) + BODY_OVERHEAD_BYTES;
         ControlFlow::Continue(())
     });
     bytes

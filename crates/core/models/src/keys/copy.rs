@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_ids::Revision;
-use quorate_store::{Location, Tables};
+use quorate_store::{BodyLocation, Tables};
 
 use super::leases::{Lease, leases};
 use super::query::{ScanProgress, successor, check_compacted};
@@ -37,11 +37,11 @@ pub struct CopiedChange {
     pub value_len: u32,
     /// The record that contains the key and value, which [`super::value_of_body`] extracts. `None` for a
     /// delete.
-    pub body: Option<Location>,
+    pub body: Option<BodyLocation>,
 }
 
 impl CopiedChange {
-    fn new(rev: Rev, row: &HistoryRow<'_>, key: &[u8], body: Option<Location>) -> Self {
+    fn new(rev: Rev, row: &HistoryRow<'_>, key: &[u8], body: Option<BodyLocation>) -> Self {
         Self {
             revision: Revision(rev.main),
             sub: rev.sub,

@@ -96,7 +96,7 @@ fn past_event(
     tables: &Tables,
     rev: Rev,
     row: &HistoryRow<'_>,
-    body: Option<quorate_store::Location>,
+    body: Option<quorate_store::BodyLocation>,
     compacted: u64,
 ) -> KeyEvent {
     let key = history_key(tables, rev, row);
@@ -132,7 +132,7 @@ pub fn load_previous(store: &Store, event: &KeyEvent) -> Result<Option<KeyValue>
         // revision instead.
         _ if previous.meta.mod_revision == event.kv.meta.mod_revision => {}
         Value::Stored(location) => match store.load(*location) {
-            Err(BodyError::Gone { .. }) => {}
+            Err(BodyError::SegmentDeleted { .. }) => {}
             Err(error) => return Err(unreadable_error(error)),
             Ok(body) => return with_value(previous, value_in(&body)?),
         },

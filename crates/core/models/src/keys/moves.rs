@@ -10,7 +10,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use quorate_store::{Location, Tables};
+use quorate_store::{BodyLocation, Tables};
 
 use super::apply::{Keys, CommandProgress};
 use super::command::{Command, DeleteRange, MovePrefix, Put, RangeEnd};
@@ -27,7 +27,7 @@ const BATCH_KEYS_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// The keys to move, each with its row and the location of its body.
-type MoveBatch = Vec<(Bytes, KeyRow, Location)>;
+type MoveBatch = Vec<(Bytes, KeyRow, BodyLocation)>;
 
 impl MovePrefix {
     /// Returns the ranges to delete before moving: everything under `to`, except the keys being moved.
@@ -62,7 +62,7 @@ impl MovePrefix {
     }
 
     /// Returns the bodies that the next slice reads.
-    pub(super) fn bodies(&self, tables: &Tables) -> impl Iterator<Item = Location> + use<> {
+    pub(super) fn bodies(&self, tables: &Tables) -> impl Iterator<Item = BodyLocation> + use<> {
         self.batch(tables).0.into_iter().map(|(_, _, location)| location)
     }
 }

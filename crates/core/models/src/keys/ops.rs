@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use quorate_codec::put_varint;
 use quorate_ids::Revision;
-use quorate_store::{BODY_BYTES_MAX, Body, Entry, Location, Owners, Tables};
+use quorate_store::{BODY_BYTES_MAX, ResidentBody, RowRef, BodyLocation, RecordOwners, Tables};
 
 use super::apply::{Keys, CommandProgress};
 use super::command::{DeleteRange, MovePrefix, Put, RangeEnd, RangeQuery};
@@ -54,7 +54,7 @@ impl LeafOp<'_> {
 }
 
 /// The bodies loaded for the current command, by location.
-pub(super) type LoadedBodies = BTreeMap<Location, Bytes>;
+pub(super) type LoadedBodies = BTreeMap<BodyLocation, Bytes>;
 
 impl Keys {
     /// Validates the operations against the state of the tables before any of them runs.
@@ -87,7 +87,7 @@ impl Keys {
 
     /// Adds the cached bodies that these operations will read to `loaded`, and returns those that must be
     /// read from disk first.
-    pub(super) fn collect_bodies(&self, tables: &Tables, leaves: &[LeafOp<'_>], loaded: &mut LoadedBodies) -> Vec<Location> {
+    pub(super) fn collect_bodies(&self, tables: &Tables, leaves: &[LeafOp<'_>], loaded: &mut LoadedBodies) -> Vec<BodyLocation> {
         let mut needed = Vec::new();
         for leaf in leaves {
             match leaf {
@@ -241,7 +241,7 @@ impl Keys {
         let history_key = row.rev.key();
         self.scratch.clear();
         put_varint(&mut self.scratch, key.len() as u64);
-        let owners = Owners { first: (KEYS, key), second: Some((HISTORY, &history_key)) };
+        let owners = RecordOwners { first: (KEYS, key), second: Some((HISTORY, &history_key)) };
         let location = tables.append(owners, &[&self.scratch, key, value]);
         row.encode(&mut self.scratch);
         tables.put(KEYS, key, &self.scratch, Some(location));
@@ -254,7 +254,7 @@ impl Keys {
         rev: Rev,
         row: HistoryRow<'_>,
         key: &[u8],
-        body: Option<Location>,
+        body: Option<BodyLocation>,
     ) {
         row.encode(rev, &mut self.scratch);
         tables.put(HISTORY, &rev.key(), &self.scratch, body);
@@ -265,7 +265,7 @@ impl Keys {
 
     /// Ensures that `old` has a `HISTORY` row before it is superseded, because readers at or above the
     /// compacted revision may still need it.
-    fn ensure_history_row(&mut self, tables: &mut Tables, key: &[u8], old: &KeyRow, location: Location) {
+    fn ensure_history_row(&mut self, tables: &mut Tables, key: &[u8], old: &KeyRow, location: BodyLocation) {
         // Compaction never removes rows at or above the compacted revision.
         if old.rev.main >= self.compacted.0 || tables.get(HISTORY, &old.rev.key()).is_some() {
             return;
@@ -282,7 +282,7 @@ impl Keys {
         position: &mut CommandProgress,
         budget: &mut usize,
     ) -> Option<OpResult> {
-        let version = |key: Bytes, entry: Entry<'_>| {
+        let version = |key: Bytes, entry: RowRef<'_>| {
             (key, KeyRow::decode(entry.row), entry.body.expect("a version has a body"))
         };
         let mut to_delete = if delete.end == RangeEnd::Single {
@@ -320,7 +320,7 @@ impl Keys {
         tables: &mut Tables,
         key: Bytes,
         old: &KeyRow,
-        location: Location,
+        location: BodyLocation,
         position: &mut CommandProgress,
     ) {
         let rev = position.take_rev();
@@ -364,26 +364,26 @@ pub(super) fn take_tombstone(tables: &mut Tables, key: &[u8]) -> Option<Rev> {
 }
 
 /// Returns a value that is cached or that [`Keys::collect_bodies`] has loaded.
-pub(super) fn value_in_memory(tables: &Tables, location: Location, loaded: &LoadedBodies) -> Option<Bytes> {
+pub(super) fn value_in_memory(tables: &Tables, location: BodyLocation, loaded: &LoadedBodies) -> Option<Bytes> {
     value_of_body(&body_in_memory(tables, location, loaded)?).ok().map(|(_, value)| value)
 }
 
-pub(super) fn body_in_memory(tables: &Tables, location: Location, loaded: &LoadedBodies) -> Option<Bytes> {
+pub(super) fn body_in_memory(tables: &Tables, location: BodyLocation, loaded: &LoadedBodies) -> Option<Bytes> {
     loaded.get(&location).cloned().or_else(|| match tables.body(location) {
-        Body::Ready(body) => Some(body),
-        Body::Cold => None,
+        ResidentBody::Ready(body) => Some(body),
+        ResidentBody::Cold => None,
     })
 }
 
 /// Adds a body to `loaded` if it is cached. Otherwise adds its location to `need`.
-pub(super) fn load_or_request(tables: &Tables, location: Location, loaded: &mut LoadedBodies, needed: &mut Vec<Location>) {
+pub(super) fn load_or_request(tables: &Tables, location: BodyLocation, loaded: &mut LoadedBodies, needed: &mut Vec<BodyLocation>) {
     if loaded.contains_key(&location) {
         return;
     }
     match tables.body(location) {
-        Body::Ready(body) => {
+        ResidentBody::Ready(body) => {
             loaded.insert(location, body);
         }
-        Body::Cold => needed.push(location),
+        ResidentBody::Cold => needed.push(location),
     }
 }

@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_ids::Revision;
-use quorate_store::{Body, Location, Store, Tables};
+use quorate_store::{ResidentBody, BodyLocation, Store, Tables};
 
 use super::command::{RangeEnd, RangeQuery, SortOrder, SortTarget};
 use super::result::{EventKind, KeyMeta, KeyValue, KeysError, RangeResult, Value};
@@ -229,7 +229,7 @@ struct RangeSlice<'a> {
 
 /// A key that may have a version at the pinned revision.
 enum Candidate {
-    Current(KeyRow, Option<Location>),
+    Current(KeyRow, Option<BodyLocation>),
     /// Follow the version chain from this change, which is newer than the pinned revision.
     Chain(Rev),
 }
@@ -286,7 +286,7 @@ impl RangeSlice<'_> {
         &self,
         table: quorate_store::TableId,
         next: Option<&[u8]>,
-        visit: &mut dyn FnMut(&[u8], quorate_store::Entry<'_>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&[u8], quorate_store::RowRef<'_>) -> ControlFlow<()>,
     ) {
         let (from, to) = self.rest(next);
         if self.query.is_reverse() {
@@ -390,7 +390,7 @@ impl RangeSlice<'_> {
         scanned
     }
 
-    fn emit(&self, resume: &mut RangeResume, key: &[u8], meta: KeyMeta, body: Option<Location>) {
+    fn emit(&self, resume: &mut RangeResume, key: &[u8], meta: KeyMeta, body: Option<BodyLocation>) {
         resume.matched += 1;
         if matches!(resume.phase, RangePhase::WalkToCount) {
             return;
@@ -468,7 +468,7 @@ impl RangeSlice<'_> {
 
 /// The state of a key at a revision, according to its version chain.
 pub(super) enum ChainLookup {
-    Version(KeyMeta, Location),
+    Version(KeyMeta, BodyLocation),
     Absent,
     /// The link budget is exhausted. Continue from this change.
     Continue(Rev),
@@ -500,10 +500,10 @@ pub(super) fn version_at(tables: &Tables, from: Rev, revision: Revision, links: 
 }
 
 /// Returns the value if it is cached, and its location otherwise.
-pub(super) fn value_at(tables: &Tables, location: Location) -> Value {
+pub(super) fn value_at(tables: &Tables, location: BodyLocation) -> Value {
     match tables.body(location) {
-        Body::Ready(body) => value_of_body(&body).map_or(Value::Stored(location), |(_, value)| Value::Inline(value)),
-        Body::Cold => Value::Stored(location),
+        ResidentBody::Ready(body) => value_of_body(&body).map_or(Value::Stored(location), |(_, value)| Value::Inline(value)),
+        ResidentBody::Cold => Value::Stored(location),
     }
 }
 

@@ -14,7 +14,7 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use quorate_ids::Revision;
-use quorate_store::{Location, Tables};
+use quorate_store::{BodyLocation, Tables};
 
 use super::command::{Compare, CompareTarget, Op, RangeEnd, RangeQuery, Txn};
 use super::ops::{LeafOp, LoadedBodies};
@@ -43,7 +43,7 @@ pub enum ReadStep {
     /// One slice is complete. Call `step` again.
     More,
     /// Load these bodies, pass each to [`ReadTxn::loaded`], and call `step` again.
-    NeedBodies(Vec<Location>),
+    NeedBodies(Vec<BodyLocation>),
     Done(TxnResult),
 }
 
@@ -103,7 +103,7 @@ impl<'a> ReadTxn<'a> {
     }
 
     /// Supplies a requested body.
-    pub fn loaded(&mut self, location: Location, body: Bytes) {
+    pub fn loaded(&mut self, location: BodyLocation, body: Bytes) {
         self.loaded.insert(location, body);
     }
 
@@ -207,7 +207,7 @@ impl<'a> ReadTxn<'a> {
         value.inline_or_location().map(Some).or_else(|location| self.loaded.get(&location).map(value_in).transpose())
     }
 
-    fn missing_bodies(&self) -> Vec<Location> {
+    fn missing_bodies(&self) -> Vec<BodyLocation> {
         let cold = self.queued.iter().filter_map(|kv| match &kv.value {
             Value::Stored(location) if !self.loaded.contains_key(location) => Some(*location),
             Value::Stored(_) | Value::Inline(_) | Value::Absent => None,
@@ -248,7 +248,7 @@ impl<'a> ReadTxn<'a> {
 
     /// Replaces locations with the values loaded so far. Returns up to `budget` locations that still need
     /// loading.
-    fn cold_values_to_sort(&mut self, budget: usize) -> Result<Option<Vec<Location>>, KeysError> {
+    fn cold_values_to_sort(&mut self, budget: usize) -> Result<Option<Vec<BodyLocation>>, KeysError> {
         let mut need = Vec::new();
         for kv in &mut self.resume.kvs {
             let Value::Stored(location) = kv.value else { continue };

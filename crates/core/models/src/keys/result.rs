@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_ids::Revision;
-use quorate_store::Location;
+use quorate_store::BodyLocation;
 
 use crate::AuthRevision;
 
@@ -11,14 +11,14 @@ use crate::AuthRevision;
 pub enum Value {
     Inline(Bytes),
     /// The location of a record that contains the key and value. [`super::value_of_body`] extracts them.
-    Stored(Location),
+    Stored(BodyLocation),
     /// The value was not requested (`keys_only`).
     Absent,
 }
 
 impl Value {
     /// Returns the bytes (empty if the value is absent), or the location if they must be loaded.
-    pub fn inline_or_location(&self) -> Result<Bytes, Location> {
+    pub fn inline_or_location(&self) -> Result<Bytes, BodyLocation> {
         match self {
             Self::Inline(bytes) => Ok(bytes.clone()),
             Self::Absent => Ok(Bytes::new()),

@@ -6,7 +6,7 @@
 
 use std::ops::ControlFlow;
 
-use quorate_store::{Location, Tables};
+use quorate_store::{BodyLocation, Tables};
 
 use super::command::{Compare, CompareOp, CompareTarget, Op, Txn};
 use super::ops::{LeafOp, LoadedBodies, NEED_BODIES_MAX, body_in_memory};
@@ -20,7 +20,7 @@ pub const NESTED_TXNS_MAX: usize = 4096;
 
 /// The reason why a transaction cannot proceed. Nothing was changed.
 pub(super) enum TxnBlocked {
-    NeedBodies(Vec<Location>),
+    NeedBodies(Vec<BodyLocation>),
     Rejected(KeysError),
 }
 
@@ -61,7 +61,7 @@ fn all_compares_hold(tables: &Tables, compares: &[Compare], loaded: &LoadedBodie
 
 /// Returns whether a comparison is true for the values available. Values that must be loaded first are added
 /// to `needed`.
-fn compare_holds(tables: &Tables, compare: &Compare, loaded: &LoadedBodies, needed: &mut Vec<Location>) -> bool {
+fn compare_holds(tables: &Tables, compare: &Compare, loaded: &LoadedBodies, needed: &mut Vec<BodyLocation>) -> bool {
     let (mut any, mut all) = (false, true);
     let bounds = TableBounds::new(&compare.key, &compare.end);
     tables.scan(KEYS, &bounds.from, bounds.to.as_deref(), &mut |_, entry| {

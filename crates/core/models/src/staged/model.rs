@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_ids::{ClusterTime, LogIndex, Monotonic, RequestOrigin, Term, WallTime};
-use quorate_store::{Location, Owners, Store, TableId, Tables};
+use quorate_store::{BodyLocation, RecordOwners, Store, TableId, Tables};
 
 use super::command::kind;
 use super::{
@@ -82,7 +82,7 @@ impl Blob {
 struct StoredChunk {
     key: Vec<u8>,
     crc: u32,
-    body: Location,
+    body: BodyLocation,
 }
 
 fn blob_key(blob: LogIndex) -> [u8; 8] {
@@ -173,7 +173,7 @@ impl Staged {
         if number >= CHUNKS_MAX || staged_bytes > blob.bytes {
             return StagedResult::Lost;
         }
-        let body = tables.append(Owners { first: (STAGED, &key), second: None }, &[bytes]);
+        let body = tables.append(RecordOwners { first: (STAGED, &key), second: None }, &[bytes]);
         tables.put(STAGED, &key, &crc32c::crc32c(bytes).to_le_bytes(), Some(body));
         self.save_blob(tables, blob_id, Blob { staged_bytes, last_chunk_at: now, ..blob });
         StagedResult::Stored
@@ -189,7 +189,7 @@ impl Staged {
             return ApplyStep::Done(StagedResult::Lost);
         }
         let is_missing = |chunk: &&StoredChunk| !cursor.loaded.contains_key(&chunk.body);
-        let missing: Vec<Location> = chunks.iter().filter(is_missing).map(|chunk| chunk.body).collect();
+        let missing: Vec<BodyLocation> = chunks.iter().filter(is_missing).map(|chunk| chunk.body).collect();
         if !missing.is_empty() {
             return ApplyStep::NeedBodies(missing);
         }

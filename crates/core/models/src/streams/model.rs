@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_ids::LogIndex;
-use quorate_store::{Cold, Tables};
+use quorate_store::{MissingLeaf, Tables};
 
 use super::append::{Appender, AppendValidation};
 use super::codec::{APPEND, AUTHORIZED, DecodeError, UPLOAD_EXPIRE, decode};
@@ -108,7 +108,7 @@ impl Model for Streams {
         };
         match result {
             Ok(result) => ApplyStep::Done(result),
-            Err(Cold(leaf)) => {
+            Err(MissingLeaf(leaf)) => {
                 self.suspended = Some((timestamps.index, progress));
                 ApplyStep::NeedBodies(vec![leaf])
             }

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_codec::ByteReader;
-use quorate_store::{Cold, Location, Tables};
+use quorate_store::{MissingLeaf, BodyLocation, Tables};
 
 use super::append::meta;
 use super::append::decode_row;
@@ -21,9 +21,9 @@ pub struct StoredEvent {
     /// the event's own stream.
     pub revision: u64,
     pub row: EventRow,
-    pub body: Location,
+    pub body: BodyLocation,
     /// The chunks that continue the body, if the event was [uploaded](super::Upload).
-    pub chunks: Vec<Location>,
+    pub chunks: Vec<BodyLocation>,
 }
 
 impl StoredEvent {
@@ -32,8 +32,8 @@ impl StoredEvent {
         position: u64,
         revision: u64,
         row: EventRow,
-        body: Location,
-    ) -> Result<Self, Cold> {
+        body: BodyLocation,
+    ) -> Result<Self, MissingLeaf> {
         let chunks = row.uploaded.map(|uploaded| uploaded.chunks(tables)).transpose()?;
         let chunks = chunks.into_iter().flatten().map(|(_, body)| body).collect();
         Ok(Self { position, revision, row, body, chunks })
@@ -77,13 +77,13 @@ pub fn last_position(tables: &Tables) -> u64 {
 }
 
 /// Returns the row of an event, and the location of its body unless that was reclaimed.
-fn row_at(tables: &Tables, position: u64) -> Result<Option<(EventRow, Option<Location>)>, Cold> {
-    let entry = tables.look(EVENTS, &position.to_be_bytes())?;
+fn row_at(tables: &Tables, position: u64) -> Result<Option<(EventRow, Option<BodyLocation>)>, MissingLeaf> {
+    let entry = tables.get_row(EVENTS, &position.to_be_bytes())?;
     Ok(entry.map(|entry| (decode_row::<EventRow>(&entry.row), entry.body)))
 }
 
 /// Returns the event at a position.
-pub fn event(tables: &Tables, position: u64) -> Result<Option<StoredEvent>, Cold> {
+pub fn event(tables: &Tables, position: u64) -> Result<Option<StoredEvent>, MissingLeaf> {
     let Some((mut row, Some(body))) = row_at(tables, position)? else { return Ok(None) };
     (!row.take_reclaimed()).then(|| StoredEvent::new(tables, position, row.revision(), row, body)).transpose()
 }
@@ -93,7 +93,7 @@ pub(super) fn find_by_revision(
     tables: &Tables,
     stream: &StreamRow,
     revision: u64,
-) -> Result<Option<(u64, EventRow)>, Cold> {
+) -> Result<Option<(u64, EventRow)>, MissingLeaf> {
     let Some((mut current, mut position)) = nearest_root(stream.count, &stream.roots, revision) else {
         return Ok(None);
     };
@@ -119,7 +119,7 @@ pub fn read_stream(
     revision: u64,
     max: u64,
     backwards: bool,
-) -> Result<Vec<StoredEvent>, Cold> {
+) -> Result<Vec<StoredEvent>, MissingLeaf> {
     let mut events = Vec::new();
     if max == 0 || revision >= stream.count {
         return Ok(events);
@@ -160,7 +160,7 @@ pub struct EventPage {
 const ROWS_PER_PAGE: usize = 4096;
 
 /// Returns up to `max` events of all streams, either forward from `position` or backward from just before it.
-pub fn read_all(tables: &Tables, position: u64, max: usize, backwards: bool) -> Result<EventPage, Cold> {
+pub fn read_all(tables: &Tables, position: u64, max: usize, backwards: bool) -> Result<EventPage, MissingLeaf> {
     let mut page = EventPage { events: Vec::new(), next: None };
     if max == 0 {
         return Ok(EventPage { next: Some(position), ..page });

@@ -14,7 +14,7 @@ use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use quorate_ids::{Monotonic, Term};
-use quorate_store::{Cold, Owners, Tables};
+use quorate_store::{MissingLeaf, RecordOwners, Tables};
 
 use super::append::{body_prefix, decode_row, encode_row};
 use super::command::{Command, StreamsResult};
@@ -75,7 +75,7 @@ impl ReclaimSearch {
         search
     }
 
-    fn advance(&mut self, tables: &Tables, timestamps: &EntryTimestamps) -> Result<(), Cold> {
+    fn advance(&mut self, tables: &Tables, timestamps: &EntryTimestamps) -> Result<(), MissingLeaf> {
         while let Some((stream, row)) = self.limited.front() {
             self.expires |= row.limits.expires_events();
             let from = reclaimed_before(tables, stream);
@@ -101,7 +101,7 @@ pub(super) fn reclaim(
     from: &[u8],
     timestamps: &EntryTimestamps,
     search: &mut Option<ReclaimSearch>,
-) -> Result<StreamsResult, Cold> {
+) -> Result<StreamsResult, MissingLeaf> {
     if timestamps.wall_time.0 < super::import_progress(tables).awaited_until {
         return Ok(StreamsResult::Reclaimed { next: None, events: 0, expires: true });
     }
@@ -122,7 +122,7 @@ fn hidden_until(
     from: u64,
     events_max: u64,
     timestamps: &EntryTimestamps,
-) -> Result<u64, Cold> {
+) -> Result<u64, MissingLeaf> {
     let end = row.count.min(from + events_max);
     let hidden = if row.is_tombstoned { row.count } else { row.visible().start };
     let mut until = (hidden + u64::from(planted!(ReclaimTooMuch))).clamp(from, end.max(from));
@@ -147,7 +147,7 @@ fn reclaim_events(tables: &mut Tables, range: ReclaimRange, events: Vec<StoredEv
         }
         let name = (event.revision() == 0 && event.links.len() > 1).then(|| {
             event.mark_reclaimed();
-            tables.append(Owners { first: (EVENTS, &key), second: None }, &[&body_prefix(&stream)])
+            tables.append(RecordOwners { first: (EVENTS, &key), second: None }, &[&body_prefix(&stream)])
         });
         tables.put(EVENTS, &key, &encode_row(&event), name);
         tables.retire(body);

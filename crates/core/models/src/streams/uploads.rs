@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_ids::{ClusterTime, LogIndex};
-use quorate_store::{Cold, Location, Owners, Tables};
+use quorate_store::{MissingLeaf, BodyLocation, RecordOwners, Tables};
 use serde::{Deserialize, Serialize};
 
 use super::append::{Appender, AppendValidation, meta, decode_row, encode_row};
@@ -127,12 +127,12 @@ impl UploadRef {
     }
 
     /// Returns the event's chunks, in order.
-    pub fn chunks(self, tables: &Tables) -> Result<Vec<(ChunkKey, Location)>, Cold> {
+    pub fn chunks(self, tables: &Tables) -> Result<Vec<(ChunkKey, BodyLocation)>, MissingLeaf> {
         chunks_between(tables, &self.key(0), &Self { event: self.event + 1, ..self }.key(0))
     }
 }
 
-fn chunks_between(tables: &Tables, from: &[u8], to: &[u8]) -> Result<Vec<(ChunkKey, Location)>, Cold> {
+fn chunks_between(tables: &Tables, from: &[u8], to: &[u8]) -> Result<Vec<(ChunkKey, BodyLocation)>, MissingLeaf> {
     let mut stored = Vec::new();
     tables.walk(EVENTS_CHUNKS, (from, Some(to)), false, &mut |key, entry| {
         stored.push((key.try_into().expect("a chunk key has 12 bytes"), entry.body.expect("a chunk has a body")));
@@ -142,7 +142,7 @@ fn chunks_between(tables: &Tables, from: &[u8], to: &[u8]) -> Result<Vec<(ChunkK
 }
 
 /// Removes chunks. They must have been looked up under the current acquisition of the lock.
-pub(super) fn remove_chunks(tables: &mut Tables, chunks: Vec<(ChunkKey, Location)>) {
+pub(super) fn remove_chunks(tables: &mut Tables, chunks: Vec<(ChunkKey, BodyLocation)>) {
     for (key, body) in chunks {
         assert!(tables.remove(EVENTS_CHUNKS, &key), "a chunk must be removed only once");
         tables.retire(body);
@@ -184,7 +184,7 @@ impl OpenUploads {
         command: &UploadCommand,
         timestamps: &EntryTimestamps,
         validated: &mut AppendValidation,
-    ) -> Result<StreamsResult, Cold> {
+    ) -> Result<StreamsResult, MissingLeaf> {
         let expires_at = timestamps.cluster_time.0.saturating_add(IDLE_TIMEOUT_NANOS);
         Ok(StreamsResult::Upload(match command {
             UploadCommand::Begin { bytes } if self.has_capacity(*bytes) => {
@@ -215,12 +215,12 @@ impl OpenUploads {
         upload_id: LogIndex,
         chunks: &[EventChunk],
         expires_at: u64,
-    ) -> Result<UploadResult, Cold> {
+    ) -> Result<UploadResult, MissingLeaf> {
         let Some(&open) = self.0.get(&upload_id) else { return Ok(UploadResult::Lost) };
         let mut new = BTreeMap::new();
         for chunk in chunks {
             let key = UploadRef { upload: upload_id.0, event: chunk.event }.key(chunk.number);
-            if tables.look(EVENTS_CHUNKS, &key)?.is_none() {
+            if tables.get_row(EVENTS_CHUNKS, &key)?.is_none() {
                 new.insert(key, &chunk.bytes);
             }
         }
@@ -229,7 +229,7 @@ impl OpenUploads {
             return Ok(UploadResult::Lost);
         }
         for (key, bytes) in new {
-            let body = tables.append(Owners { first: (EVENTS_CHUNKS, &key), second: None }, &[bytes]);
+            let body = tables.append(RecordOwners { first: (EVENTS_CHUNKS, &key), second: None }, &[bytes]);
             tables.put(EVENTS_CHUNKS, &key, &crc32c::crc32c(bytes).to_le_bytes(), Some(body));
         }
         self.save(tables, upload_id, OpenUpload { stored_bytes, expires_at, ..open });
@@ -243,7 +243,7 @@ impl OpenUploads {
         append: &AppendCommand,
         timestamps: &EntryTimestamps,
         validated: &mut AppendValidation,
-    ) -> Result<StreamsResult, Cold> {
+    ) -> Result<StreamsResult, MissingLeaf> {
         let Some(open) = self.0.get(&upload_id) else { return Ok(StreamsResult::Upload(UploadResult::Lost)) };
         let before = meta(tables).position;
         let result = if open.stored_bytes == open.reserved_bytes || planted!(AppendHalfUploaded) {
@@ -269,7 +269,7 @@ impl OpenUploads {
         self.0.remove(&upload_id);
     }
 
-    fn discard(&mut self, tables: &mut Tables, upload_id: LogIndex) -> Result<(), Cold> {
+    fn discard(&mut self, tables: &mut Tables, upload_id: LogIndex) -> Result<(), MissingLeaf> {
         let chunks = chunks_between(tables, &upload_id.0.to_be_bytes(), &upload_id.next().0.to_be_bytes())?;
         remove_chunks(tables, chunks);
         self.close(tables, upload_id);

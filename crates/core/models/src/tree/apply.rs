@@ -44,7 +44,7 @@ pub struct Tree {
 
 /// The reason why a command has not changed anything.
 enum TreeBlocked {
-    NeedBody(quorate_store::Location),
+    NeedBody(quorate_store::BodyLocation),
     Rejected(TreeError),
 }
 

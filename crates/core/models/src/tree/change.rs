@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use quorate_ids::{TreeIndex, WallTime};
-use quorate_store::{Location, Owners, Tables};
+use quorate_store::{BodyLocation, RecordOwners, Tables};
 
 use super::nodes::{StoredNode, is_empty_dir, value_at};
 use super::path::Path;
@@ -61,7 +61,7 @@ impl TreeChange<'_> {
         dir
     }
 
-    pub(super) fn put_row(&mut self, key: &[u8], row: &NodeRow, body: Option<Location>) {
+    pub(super) fn put_row(&mut self, key: &[u8], row: &NodeRow, body: Option<BodyLocation>) {
         if let Some(lifetime) = row.lifetime {
             self.tables.put(TREE_DEADLINES, &deadline_key(lifetime.deadline, key), &[], None);
         }
@@ -73,7 +73,7 @@ impl TreeChange<'_> {
     pub(super) fn put_file(&mut self, key: &[u8], row: &NodeRow, value: &[u8]) {
         let body = (!value.is_empty()).then(|| {
             let creator_index = row.modified.to_be_bytes();
-            let owners = Owners { first: (TREE, key), second: Some((TREE_VALUES, &creator_index)) };
+            let owners = RecordOwners { first: (TREE, key), second: Some((TREE_VALUES, &creator_index)) };
             let body = self.tables.append(owners, &[value]);
             self.put_value(row.modified, ValueState::Current, body);
             body
@@ -116,7 +116,7 @@ impl TreeChange<'_> {
         self.put_row(&node.key, &NodeRow { lifetime, ..node.row }, node.body);
     }
 
-    fn put_value(&mut self, creator_index: u64, state: ValueState, body: Location) {
+    fn put_value(&mut self, creator_index: u64, state: ValueState, body: BodyLocation) {
         state.encode(self.scratch);
         self.tables.put(TREE_VALUES, &creator_index.to_be_bytes(), self.scratch, Some(body));
     }

@@ -1,7 +1,7 @@
 //! Looks up nodes in the tables.
 
 use quorate_ids::TreeIndex;
-use quorate_store::{Body, Entry, Location, Tables};
+use quorate_store::{ResidentBody, RowRef, BodyLocation, Tables};
 
 use super::path::Path;
 use super::result::{Node, TreeError, Value};
@@ -14,11 +14,11 @@ use crate::tree::tables::{TREE, TREE_DIRS};
 pub(super) struct StoredNode {
     pub key: Vec<u8>,
     pub row: NodeRow,
-    pub body: Option<Location>,
+    pub body: Option<BodyLocation>,
 }
 
 impl StoredNode {
-    pub(super) fn from_entry(key: Vec<u8>, entry: Entry<'_>) -> Self {
+    pub(super) fn from_entry(key: Vec<u8>, entry: RowRef<'_>) -> Self {
         Self { key, row: NodeRow::decode(entry.row), body: entry.body }
     }
 
@@ -40,11 +40,11 @@ pub(super) fn node_of(path: Path, row: &NodeRow, value: Value) -> Node {
 }
 
 /// Returns a file's value if it is cached, and its location otherwise. An empty value has no record.
-pub(super) fn value_at(tables: &Tables, body: Option<Location>) -> Value {
+pub(super) fn value_at(tables: &Tables, body: Option<BodyLocation>) -> Value {
     match body.map(|location| (location, tables.body(location))) {
         None => Value::Inline(bytes::Bytes::new()),
-        Some((_, Body::Ready(value))) => Value::Inline(value),
-        Some((location, Body::Cold)) => Value::Stored(location),
+        Some((_, ResidentBody::Ready(value))) => Value::Inline(value),
+        Some((location, ResidentBody::Cold)) => Value::Stored(location),
     }
 }
 

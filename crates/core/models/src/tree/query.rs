@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_ids::TreeIndex;
-use quorate_store::{Location, Pin, Store, Tables};
+use quorate_store::{BodyLocation, Pin, Store, Tables};
 
 use super::history;
 use super::nodes::{find, is_empty_dir, get_child, node_of, root_row, value_at};
@@ -296,7 +296,7 @@ impl<'a> TreeWalk<'a> {
         visited
     }
 
-    fn read(&mut self, tables: &Tables, path: Path, row: &NodeRow, body: Option<Location>) -> Node {
+    fn read(&mut self, tables: &Tables, path: Path, row: &NodeRow, body: Option<BodyLocation>) -> Node {
         let value = match body {
             _ if row.dir.is_some() => Value::Absent,
             Some(location) if self.inline_value_bytes >= INLINE_VALUES_BYTES_MAX => Value::Stored(location),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_ids::{TreeIndex, WallTime};
-use quorate_store::Location;
+use quorate_store::BodyLocation;
 
 use super::auth::AuthRevision;
 use super::path::{Path, PathError};
@@ -15,7 +15,7 @@ use super::path::{Path, PathError};
 pub enum Value {
     Inline(Bytes),
     /// The location of a record whose body is the value. [`super::load_value`] reads it.
-    Stored(Location),
+    Stored(BodyLocation),
     /// Directories, and the nodes of delete events, have no value.
     Absent,
 }

@@ -14,7 +14,7 @@ use quorate_consensus::Membership;
 use quorate_ids::{MemberIdentity, LogIndex, MemberId, Monotonic, RequestOrigin, Revision, Term, WallTime};
 use quorate_models::keys::tables::HISTORY;
 use quorate_models::{QueryResult, ApplyCursor, ChangeFeeds, LeaderStates, Models, CommandResult as ModelReply, EntryTimestamps, ApplyStep, staged};
-use quorate_store::{BodyError, CheckpointMeta, Location, Pin, Store, Tables};
+use quorate_store::{BodyError, CheckpointMeta, BodyLocation, Pin, Store, Tables};
 
 use super::divergence::COMPARE_EVERY;
 use super::repair::{REPAIR_JOB_TIMEOUT_NANOS, RepairOutcome};
@@ -84,9 +84,9 @@ enum WorkBudget {
 
 /// The state of a command that is waiting for corrupt records to be repaired.
 struct RepairWait {
-    remaining: BTreeSet<Location>,
+    remaining: BTreeSet<BodyLocation>,
     /// A record that could not be repaired, or not in time.
-    lost: Option<Location>,
+    lost: Option<BodyLocation>,
     deadline: Monotonic,
     next_retry: Monotonic,
 }
@@ -377,7 +377,7 @@ impl ApplyStage {
 
     /// Reports changes in memtable pressure. Admission stops early enough that requests in flight still fit.
     fn report_memtable_pressure(&mut self, out: &mut Vec<StageOutput>) {
-        let is_memtable_tight = self.store.front_room() < self.config.checkpoint.memtable_free_bytes_min;
+        let is_memtable_tight = self.store.memtable_free_bytes() < self.config.checkpoint.memtable_free_bytes_min;
         if is_memtable_tight != self.is_memtable_tight {
             self.is_memtable_tight = is_memtable_tight;
             out.push(LogInput::MemtablePressure(is_memtable_tight).into());
@@ -572,7 +572,7 @@ impl ApplyStage {
 
     /// Loads the bodies that the running command requested. Corrupt ones are first repaired from a peer. The
     /// command then requests them again, because a repair changes their location.
-    fn load(&mut self, needed: &[Location], out: &mut Vec<StageOutput>) -> Result<(), String> {
+    fn load(&mut self, needed: &[BodyLocation], out: &mut Vec<StageOutput>) -> Result<(), String> {
         let mut corrupt = BTreeSet::new();
         for &at in needed {
             let running = self.running.as_mut().expect("a command is running");
@@ -602,7 +602,7 @@ impl ApplyStage {
     }
 
     /// Records the outcome of a repair. A command that was waiting for it continues, or fails, immediately.
-    fn on_repaired(&mut self, at: Location, outcome: RepairOutcome) {
+    fn on_repaired(&mut self, at: BodyLocation, outcome: RepairOutcome) {
         let Some(repair_wait) = &mut self.repair_wait else { return };
         match outcome {
             RepairOutcome::Busy => {}
@@ -646,7 +646,7 @@ impl ApplyStage {
         let due = self.checkpoint_requested
             || self.applied.0 - self.checkpointed.0 >= self.config.checkpoint.entries
             || self.bytes_since_checkpoint >= self.config.checkpoint.log_bytes
-            || self.store.front_bytes() >= self.config.checkpoint.memtable_bytes;
+            || self.store.memtable_bytes() >= self.config.checkpoint.memtable_bytes;
         if !due {
             return;
         }

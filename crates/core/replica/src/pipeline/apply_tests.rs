@@ -12,7 +12,7 @@ use quorate_models::keys::{
     self, Command, Compare, CompareOp, CompareTarget, LeaseStatus, LeaseQuery, Op, Put, RangeEnd, Txn,
 };
 use quorate_models::{QueryResult, ChangeFeeds, ModelId, Query};
-use quorate_store::{Location, StoreConfig, Unpaced};
+use quorate_store::{BodyLocation, StoreConfig, Unpaced};
 
 use super::reserve::no_reserve;
 use super::tests::{at, config, bootstrap_spec};
@@ -107,10 +107,10 @@ impl ApplyFixture {
         }
     }
 
-    fn corrupt(&self, key: &str) -> Location {
+    fn corrupt(&self, key: &str) -> BodyLocation {
         let store = &self.stages.store;
         let at = store.read().get(KEYS, key.as_bytes()).and_then(|entry| entry.body).expect("the key has a value");
-        let path = format!("{}/segment-{:08x}", quorate_store::generation_folder(1), at.segment);
+        let path = format!("{}/segment-{:08x}", quorate_store::generation_dir(1), at.segment);
         let file = self.disk.open(&path, OpenMode::default()).expect("the segment exists");
         let (mut byte, offset) = ([0], u64::from(at.offset) + 100);
         file.read_at(&mut byte, offset).expect("the byte can be read");
@@ -118,15 +118,15 @@ impl ApplyFixture {
         at
     }
 
-    fn repair_from(&mut self, peer: &Self, key: &str, location: Location) {
-        let copy = peer.stages.store.record(KEYS, key.as_bytes(), None).expect("the read succeeds").expect("the peer has the record");
-        let repaired = self.stages.store.mend(KEYS, key.as_bytes(), location, &copy).expect("the copy matches");
+    fn repair_from(&mut self, peer: &Self, key: &str, location: BodyLocation) {
+        let copy = peer.stages.store.fetch_record(KEYS, key.as_bytes(), None).expect("the read succeeds").expect("the peer has the record");
+        let repaired = self.stages.store.repair(KEYS, key.as_bytes(), location, &copy).expect("the copy matches");
         assert!(repaired.is_some());
         self.stages.apply.step(ApplyInput::Repaired(location, RepairOutcome::Done));
     }
 }
 
-fn repair_requests(outputs: &[StageOutput]) -> Vec<Location> {
+fn repair_requests(outputs: &[StageOutput]) -> Vec<BodyLocation> {
     let location = |output: &StageOutput| match output {
         StageOutput::ToStage(StageInput::Transfer(TransferInput::Repair(at))) => Some(*at),
         _ => None,

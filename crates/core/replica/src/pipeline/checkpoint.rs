@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quorate_consensus::Membership;
 use quorate_ids::LogIndex;
-use quorate_store::{FoldStep, Frozen, Location, MergeStep, Pace, RewriteStep, Store, StoreError};
+use quorate_store::{FoldStep, PendingCheckpoint, BodyLocation, MergeStep, WritePacer, RewriteStep, Store, StoreError};
 
 use super::reserve::{DiskReserve, retry_with_space};
 use crate::frame::{SnapshotId, DiskSpace};
@@ -31,7 +31,7 @@ const FOLD_STEPS: usize = 128;
 /// A checkpoint to write.
 #[derive(Debug)]
 pub struct CheckpointInput {
-    pub frozen: Frozen,
+    pub frozen: PendingCheckpoint,
     pub point: SnapshotId,
     pub membership: Membership,
 }
@@ -40,7 +40,7 @@ pub struct CheckpointInput {
 pub struct CheckpointStage {
     store: Store,
     stuck: Option<CheckpointInput>,
-    corrupt_records: Vec<Location>,
+    corrupt_records: Vec<BodyLocation>,
     reserve: Arc<DiskReserve>,
     /// The reserve of the WAL's disk, which differs from `reserve` only if that is a separate disk.
     log_reserve: Arc<DiskReserve>,
@@ -97,7 +97,7 @@ impl CheckpointStage {
 
     /// Writes a checkpoint, blocking on disk I/O and pacing. If it runs out of space it is retained; see
     /// [`Self::is_stuck`].
-    pub fn step(&mut self, input: CheckpointInput, pace: &mut dyn Pace, out: &mut Vec<StageOutput>) {
+    pub fn step(&mut self, input: CheckpointInput, pace: &mut dyn WritePacer, out: &mut Vec<StageOutput>) {
         assert!(self.stuck.is_none(), "only one checkpoint may be in progress");
         let meta = input.frozen.meta();
         assert_eq!(meta.applied_index, input.point.index, "the checkpoint's index must match its memtable");
@@ -142,7 +142,7 @@ impl CheckpointStage {
     }
 
     /// Retries the checkpoint that ran out of space.
-    pub fn retry(&mut self, pace: &mut dyn Pace, out: &mut Vec<StageOutput>) {
+    pub fn retry(&mut self, pace: &mut dyn WritePacer, out: &mut Vec<StageOutput>) {
         if let Some(input) = self.stuck.take() {
             self.step(input, pace, out);
         }
@@ -157,13 +157,13 @@ impl CheckpointStage {
     /// Returns whether a checkpoint should be taken soon, to drop a corrupt file or to reclaim a vacated
     /// segment without waiting for more writes.
     fn needs_checkpoint(&self) -> bool {
-        let would_free_space = || self.is_idle && self.store.has_vacated();
-        self.stuck.is_none() && (self.store.wants_checkpoint() || would_free_space())
+        let would_free_space = || self.is_idle && self.store.has_vacated_segments();
+        self.stuck.is_none() && (self.store.needs_checkpoint() || would_free_space())
     }
 
     /// Performs a bounded amount of background work: merging runs, folding paged tables, rewriting segments,
     /// rebuilding a corrupt index and deleting files. Returns true if more remains.
-    pub fn background(&mut self, pace: &mut dyn Pace, out: &mut Vec<StageOutput>) -> bool {
+    pub fn background(&mut self, pace: &mut dyn WritePacer, out: &mut Vec<StageOutput>) -> bool {
         let more = self.maintain_files(pace).unwrap_or_else(|error| {
             out.push(failure_output("background work on the store", &error));
             false
@@ -176,7 +176,7 @@ impl CheckpointStage {
         more
     }
 
-    fn maintain_files(&mut self, pace: &mut dyn Pace) -> Result<bool, StoreError> {
+    fn maintain_files(&mut self, pace: &mut dyn WritePacer) -> Result<bool, StoreError> {
         self.refresh_space();
         let merged = self.merge(pace)? | (self.store.reindex_step()? == MergeStep::More);
         let folded = self.fold()?;
@@ -188,7 +188,7 @@ impl CheckpointStage {
             step = self.rewrite()?;
         }
         let rewritten = step == RewriteStep::More;
-        self.store.collect()?;
+        self.store.collect_garbage()?;
         self.is_idle = !merged && !folded && !rewritten;
         Ok(merged || folded || rewritten)
     }
@@ -199,7 +199,7 @@ impl CheckpointStage {
             match self.store.fold_step()? {
                 FoldStep::More => {}
                 FoldStep::Idle | FoldStep::Full => return Ok(false),
-                FoldStep::Damaged(leaf) => {
+                FoldStep::Corrupt(leaf) => {
                     self.corrupt_records.push(leaf.at);
                     return Ok(false);
                 }
@@ -219,14 +219,14 @@ impl CheckpointStage {
             Err(StoreError::NoSpace { .. }) => RewriteStep::Full,
             step => step?,
         };
-        if let RewriteStep::Damaged { records, .. } = &step {
+        if let RewriteStep::Corrupt { records, .. } = &step {
             self.corrupt_records.extend(records.iter().map(|record| record.at));
         }
         Ok(step)
     }
 
     /// Merges excess runs. Their number matters because startup reads all of them and snapshots include them.
-    fn merge_excess_runs(&mut self, pace: &mut dyn Pace) -> Result<(), StoreError> {
+    fn merge_excess_runs(&mut self, pace: &mut dyn WritePacer) -> Result<(), StoreError> {
         for _ in 0..self.store.excess_runs().min(MERGE_STEPS_TO_CATCH_UP) {
             if !self.merge(pace)? {
                 break;
@@ -236,7 +236,7 @@ impl CheckpointStage {
     }
 
     /// Runs one merge step, and returns true if the index needs more work.
-    fn merge(&mut self, pace: &mut dyn Pace) -> Result<bool, StoreError> {
+    fn merge(&mut self, pace: &mut dyn WritePacer) -> Result<bool, StoreError> {
         if self.merge_blocked {
             return Ok(false);
         }
@@ -248,7 +248,7 @@ impl CheckpointStage {
             }
             Err(error @ StoreError::Corrupt { .. }) => {
                 tracing::warn!(%error, "the on-disk index is corrupt; rebuilding it from memory");
-                self.store.condemn_index();
+                self.store.mark_index_for_rebuild();
                 Ok(true)
             }
             Err(error) => Err(error),

@@ -1,6 +1,6 @@
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterId, Incarnation, MemberId, Term};
-use quorate_store::{CheckpointMeta, MemberIdentity, Owners, StoreConfig, TableId, Tables, Unpaced};
+use quorate_store::{CheckpointMeta, MemberIdentity, RecordOwners, StoreConfig, TableId, Tables, Unpaced};
 
 use super::*;
 use crate::pipeline::{CheckpointInput, StageInput, LogInput, StageOutput};
@@ -13,7 +13,7 @@ fn checkpoint_of(store: &Store, body_bytes: usize) -> CheckpointInput {
     let mut tables = store.write();
     tables.begin(LogIndex(1));
     let body =
-        tables.append(Owners { first: (TableId(0x10), b"key"), second: None }, &[&vec![7; body_bytes]]);
+        tables.append(RecordOwners { first: (TableId(0x10), b"key"), second: None }, &[&vec![7; body_bytes]]);
     tables.put(TableId(0x10), b"key", b"row", Some(body));
     frozen_at(&mut tables, 1)
 }
@@ -60,7 +60,7 @@ fn constantly_overwritten_values_use_twice_their_size_plus_constant() {
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let identity = MemberIdentity { cluster: ClusterId(7), member: MemberId(1), incarnation: Incarnation(1) };
     let config = StoreConfig {
-        front_bytes_max: 4 << 20,
+        memtable_bytes_max: 4 << 20,
         segment_bytes_max: 4 << 20,
         body_cache_bytes: 0,
         ..StoreConfig::default()
@@ -79,7 +79,7 @@ fn constantly_overwritten_values_use_twice_their_size_plus_constant() {
             index += 1;
             tables.begin(LogIndex(index));
             let old = tables.get(table, &key).and_then(|entry| entry.body);
-            let at = tables.append(Owners { first: (table, &key), second: None }, &[&vec![7; BODY_BYTES]]);
+            let at = tables.append(RecordOwners { first: (table, &key), second: None }, &[&vec![7; BODY_BYTES]]);
             tables.put(table, &key, b"row", Some(at));
             old.into_iter().for_each(|old| tables.retire(old));
         }

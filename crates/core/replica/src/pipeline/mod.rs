@@ -59,7 +59,7 @@ use bytes::Bytes;
 use quorate_consensus::{Entry, HardState, Membership};
 use quorate_ids::{ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_models::{ModelId, Query};
-use quorate_store::{Location, TableId};
+use quorate_store::{BodyLocation, TableId};
 
 use crate::frame::{SnapshotId, DiskSpace};
 use crate::joining;
@@ -205,7 +205,7 @@ pub enum ApplyInput {
     /// The last checkpoint is durable up to this index, or was abandoned (`None`).
     CheckpointDone(Option<LogIndex>),
     /// The outcome of repairing a corrupt record, for which a command may be waiting.
-    Repaired(Location, RepairOutcome),
+    Repaired(BodyLocation, RepairOutcome),
 }
 
 /// A query for the leader, with the origin of the request.

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use quorate_ids::{LogIndex, MemberId, Monotonic};
-use quorate_store::{FetchedRecord, Location, Stamp, Store, TableId, Wanted};
+use quorate_store::{FetchedRecord, BodyLocation, RecordStamp, Store, TableId, UnreadableRecord};
 
 use crate::fields::{FieldDecoder, FieldWriter};
 use crate::frame::Frame;
@@ -48,7 +48,7 @@ pub enum RepairOutcome {
 /// A peer and the record request to send to it.
 pub type RepairRequest = (MemberId, Frame);
 /// The location of a corrupt record and the outcome of its repair.
-pub type FinishedRepair = (Location, RepairOutcome);
+pub type FinishedRepair = (BodyLocation, RepairOutcome);
 
 /// The requests to send and the repairs that finished in one step.
 #[derive(Debug, Default)]
@@ -70,8 +70,8 @@ enum RepairState {
 
 /// The repair of one corrupt record.
 struct RepairJob {
-    at: Location,
-    unreadable: Wanted,
+    at: BodyLocation,
+    unreadable: UnreadableRecord,
     state: RepairState,
     /// The remaining requests of this round, each as a peer and the position of an owner.
     remaining: VecDeque<(MemberId, usize)>,
@@ -105,7 +105,7 @@ impl RecordRepairer {
     }
 
     /// Starts repairing the record at `at`.
-    pub fn begin(&mut self, at: Location, store: &Store, now: Monotonic) -> RepairProgress {
+    pub fn begin(&mut self, at: BodyLocation, store: &Store, now: Monotonic) -> RepairProgress {
         let mut progress = RepairProgress::default();
         if self.jobs.values().any(|job| job.at == at) {
             return progress;
@@ -114,7 +114,7 @@ impl RecordRepairer {
             progress.finished.push((at, RepairOutcome::Busy));
             return progress;
         }
-        let header = store.wanted_by_header(at);
+        let header = store.identify_by_header(at);
         let state = if header.is_some() { RepairState::Waiting(now) } else { RepairState::OwnersUnknown };
         self.last_job = self.last_job.wrapping_add(1);
         let job = RepairJob {
@@ -152,12 +152,12 @@ impl RecordRepairer {
     fn finish_job(&mut self, number: u32, outcome: RepairOutcome, store: &Store, progress: &mut RepairProgress) {
         let Some(RepairJob { at, .. }) = self.jobs.remove(&number) else { return };
         // A record that no peer has may no longer be needed locally either.
-        let needed = || store.wanted_by_rows(&[at]).iter().any(|unreadable| !unreadable.owners.is_empty());
+        let needed = || store.identify_by_rows(&[at]).iter().any(|unreadable| !unreadable.owners.is_empty());
         let outcome = if outcome == RepairOutcome::Lost && !needed() { RepairOutcome::Done } else { outcome };
         if outcome == RepairOutcome::Done {
             // Do this even if no peer was asked, so that the rewrite of the segment need not wait for another
             // attempt.
-            store.settled(at);
+            store.mark_resolved(at);
         }
         progress.finished.push((at, outcome));
     }
@@ -182,7 +182,7 @@ impl RecordRepairer {
         let mut outcome = None;
         if let Some(copy) = record.and_then(decode_record) {
             let (table, key) = &job.unreadable.owners[job.owner];
-            match store.mend(*table, key, job.at, &copy) {
+            match store.repair(*table, key, job.at, &copy) {
                 Ok(_) => outcome = Some(RepairOutcome::Done),
                 Err(error) => tracing::debug!(peer = %from, %error, "a peer's copy of a record does not match the local one"),
             }
@@ -199,8 +199,8 @@ impl RecordRepairer {
         let unknown: Vec<u32> =
             self.jobs.iter().filter(|(_, job)| job.state == RepairState::OwnersUnknown).map(|(n, _)| *n).collect();
         if !unknown.is_empty() {
-            let locations: Vec<Location> = unknown.iter().map(|number| self.jobs[number].at).collect();
-            for (number, unreadable) in unknown.iter().zip(store.wanted_by_rows(&locations)) {
+            let locations: Vec<BodyLocation> = unknown.iter().map(|number| self.jobs[number].at).collect();
+            for (number, unreadable) in unknown.iter().zip(store.identify_by_rows(&locations)) {
                 let job = self.jobs.get_mut(number).expect("the job was just listed");
                 (job.unreadable, job.state) = (unreadable, RepairState::Waiting(now));
             }
@@ -213,14 +213,14 @@ impl RecordRepairer {
     }
 }
 
-fn response_timeout_nanos(record: Location) -> u64 {
+fn response_timeout_nanos(record: BodyLocation) -> u64 {
     RESPONSE_TIMEOUT_NANOS + u64::from(record.len) * RESPONSE_TIMEOUT_NANOS_PER_BYTE
 }
 
 impl RepairJob {
     /// Starts a round that asks every peer under every remaining owner.
     fn begin_round(&mut self, peers: &[MemberId], store: &Store, now: Monotonic) -> Option<RepairOutcome> {
-        if let Some(unreadable) = store.wanted_by_header(self.at) {
+        if let Some(unreadable) = store.identify_by_header(self.at) {
             self.unreadable = unreadable;
         }
         if self.unreadable.owners.is_empty() {
@@ -259,7 +259,7 @@ impl RepairJob {
             table: table.0,
             key: Bytes::copy_from_slice(key),
             index: stamp.index,
-            ordinal: stamp.place,
+            ordinal: stamp.ordinal,
         };
         progress.requests.push((peer, frame));
         None
@@ -268,8 +268,8 @@ impl RepairJob {
 
 /// Builds the response to a peer's request for a record.
 pub fn respond(store: &Store, request: u64, table: u8, key: &[u8], index: LogIndex, ordinal: u32) -> Frame {
-    let stamp = (index > LogIndex::ZERO).then_some(Stamp { index, place });
-    let record = match store.record(TableId(table), key, stamp) {
+    let stamp = (index > LogIndex::ZERO).then_some(RecordStamp { index, ordinal });
+    let record = match store.fetch_record(TableId(table), key, stamp) {
         Ok(record) => record.map(|record| encode_record(&record)),
         Err(error) => {
             tracing::warn!(%error, "a record that a peer requested is unreadable on this member too");
@@ -283,7 +283,7 @@ pub fn respond(store: &Store, request: u64, table: u8, key: &[u8], index: LogInd
 /// table u8, key | row | body.
 fn encode_record(record: &FetchedRecord) -> Bytes {
     let mut w = FieldWriter(BytesMut::with_capacity(record.body.len() + record.row.len() + 128));
-    w.u64(record.stamp.index.0).u32(record.stamp.place).u8(record.first.0.0).bytes(&record.first.1);
+    w.u64(record.stamp.index.0).u32(record.stamp.ordinal).u8(record.first.0.0).bytes(&record.first.1);
     w.flag(record.second.is_some());
     if let Some((table, key)) = &record.second {
         w.u8(table.0).bytes(key);
@@ -293,7 +293,7 @@ fn encode_record(record: &FetchedRecord) -> Bytes {
 
 fn decode_record(bytes: &Bytes) -> Option<FetchedRecord> {
     let mut r = FieldDecoder::shared(bytes, ());
-    let stamp = Stamp { index: LogIndex(r.u64().ok()?), place: r.u32().ok()? };
+    let stamp = RecordStamp { index: LogIndex(r.u64().ok()?), ordinal: r.u32().ok()? };
     let owner = |r: &mut FieldDecoder<'_, ()>| Some((TableId(r.u8().ok()?), r.bytes().ok()?.to_vec()));
     let first = owner(&mut r)?;
     let second = if r.u8().ok()? == 0 { None } else { Some(owner(&mut r)?) };

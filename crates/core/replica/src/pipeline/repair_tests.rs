@@ -3,7 +3,7 @@ use std::sync::Arc;
 use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_ids::{ClusterId, Incarnation};
 use quorate_store::{
-    BodyError, CheckpointMeta, MemberIdentity, Owners, RewriteStep, StoreConfig, Unpaced, generation_folder,
+    BodyError, CheckpointMeta, MemberIdentity, RecordOwners, RewriteStep, StoreConfig, Unpaced, generation_dir,
 };
 
 use super::*;
@@ -38,7 +38,7 @@ impl VersionedStore {
         let mut tables = self.store.write();
         tables.begin(LogIndex(version));
         let history = version.to_be_bytes();
-        let owners = Owners { first: (KEYS, b"key"), second: Some((HISTORY, &history)) };
+        let owners = RecordOwners { first: (KEYS, b"key"), second: Some((HISTORY, &history)) };
         let at = tables.append(owners, &[&body(version)]);
         tables.put(KEYS, b"key", &history, Some(at));
         tables.put(HISTORY, &history, b"key", Some(at));
@@ -50,15 +50,15 @@ impl VersionedStore {
         self.store.checkpoint(&frozen, &mut Unpaced).expect("the checkpoint succeeds");
     }
 
-    fn at(&self, version: u64) -> Location {
+    fn at(&self, version: u64) -> BodyLocation {
         let tables = self.store.read();
         tables.get(HISTORY, &version.to_be_bytes()).and_then(|entry| entry.body).expect("the version exists")
     }
 
     /// Flips a bit `within` bytes into a version's record, and returns the record's location.
-    fn corrupt(&self, version: u64, within: u64) -> Location {
+    fn corrupt(&self, version: u64, within: u64) -> BodyLocation {
         let at = self.at(version);
-        let path = format!("{}/segment-{:08x}", generation_folder(0), at.segment);
+        let path = format!("{}/segment-{:08x}", generation_dir(0), at.segment);
         let file = self.disk.open(&path, OpenMode::default()).expect("the segment exists");
         let (mut byte, offset) = ([0], u64::from(at.offset) + within);
         file.read_at(&mut byte, offset).expect("the byte can be read");
@@ -122,7 +122,7 @@ fn response_from(peer: &Store, request_frame: Frame) -> Option<Frame> {
 #[test]
 fn record_round_trips_and_truncation_is_rejected() {
     let record = FetchedRecord {
-        stamp: Stamp { index: LogIndex(5), place: 6 },
+        stamp: RecordStamp { index: LogIndex(5), ordinal: 6 },
         first: (TableId(1), b"key".to_vec()),
         second: Some((TableId(2), b"other".to_vec())),
         row: b"row".to_vec(),
@@ -228,7 +228,7 @@ fn unavailable_record_is_lost_unless_unneeded() {
 fn rewrite_does_not_wait_for_unneeded_corrupt_record() {
     let local = VersionedStore::new(1, 3);
     let at = local.corrupt(2, IN_BODY);
-    assert!(local.store.condemn(&format!("segment-{:08x}", at.segment)));
+    assert!(local.store.mark_for_rewrite(&format!("segment-{:08x}", at.segment)));
     let rewrite = || loop {
         match local.store.rewrite_step(1 << 20).expect("the rewrite step succeeds") {
             RewriteStep::More => {}
@@ -236,7 +236,7 @@ fn rewrite_does_not_wait_for_unneeded_corrupt_record() {
         }
     };
     match rewrite() {
-        RewriteStep::Damaged { records, .. } => assert_eq!(records[0].at, at),
+        RewriteStep::Corrupt { records, .. } => assert_eq!(records[0].at, at),
         other => panic!("{other:?}"),
     }
     assert_eq!(rewrite(), RewriteStep::Idle, "the rewrite waits for the repair");
@@ -267,7 +267,7 @@ fn repairs_beyond_limit_are_rejected() {
     let local = VersionedStore::new(1, 1);
     let mut repairer = RecordRepairer::default();
     for offset in 0..CONCURRENT_REPAIRS_MAX as u32 {
-        let at = Location { segment: 99, offset, len: 1 };
+        let at = BodyLocation { segment: 99, offset, len: 1 };
         assert!(repairer.begin(at, &local.store, NOW).finished.is_empty());
     }
     let at = local.corrupt(1, IN_BODY);

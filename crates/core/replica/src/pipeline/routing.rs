@@ -17,7 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_ids::{LogIndex, MemberId};
 use quorate_models::QueryResult;
-use quorate_store::Location;
+use quorate_store::BodyLocation;
 
 use super::{ApplyInput, CheckpointInput, LogBatch, LogInput, RepairOutcome, TransferInput};
 use crate::event::MemberEvent;
@@ -115,7 +115,7 @@ pub enum Effect {
     /// An event for this member's observer.
     Event(MemberEvent),
     /// The outcome of a repair, for readers that are waiting for the record.
-    Repaired { at: Location, outcome: RepairOutcome },
+    Repaired { at: BodyLocation, outcome: RepairOutcome },
     /// A store file is corrupt and is being rewritten.
     CorruptFile { file: String },
     /// The member may stop: it has transferred leadership or was not the leader.

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use quorate_disk::Disk;
 use quorate_ids::{MemberId, Monotonic};
 use quorate_store::{
-    Chunk, Export, MemberIdentity, Incoming, IncomingError, Location, Pace, Store, StoreError, generation_folder,
+    FileChunk, CheckpointExport, MemberIdentity, IncomingCheckpoint, ReceiveError, BodyLocation, WritePacer, Store, StoreError, generation_dir,
 };
 
 use super::CurrentTime;
@@ -54,7 +54,7 @@ pub enum TransferInput {
     /// The receiver has finished with the snapshot, whether or not it installed it.
     Close { to: MemberId, point: SnapshotId, installed: bool },
     /// Repairs the unreadable record at this location from a peer.
-    Repair(Location),
+    Repair(BodyLocation),
     /// The other members of the cluster.
     Peers(Vec<MemberId>),
     /// The peers' feature versions, to be persisted for later runs.
@@ -68,7 +68,7 @@ pub enum TransferInput {
 /// A snapshot that is being sent to one member.
 struct OutgoingSnapshot {
     point: SnapshotId,
-    export: Export,
+    export: CheckpointExport,
     last_activity: Monotonic,
     /// Whether the receiver has requested a chunk. It does not if the snapshot is too large for its disk.
     started: bool,
@@ -78,7 +78,7 @@ struct OutgoingSnapshot {
 struct SnapshotFetch {
     from: MemberId,
     point: SnapshotId,
-    incoming: Option<Incoming>,
+    incoming: Option<IncomingCheckpoint>,
     in_flight: usize,
     last_progress: Monotonic,
     last_request: Monotonic,
@@ -137,7 +137,7 @@ impl TransferStage {
         // member may have stopped before deleting it.
         let may_exist = |before: &u64| {
             before + 1 == generation
-                || !disk.list(&generation_folder(*before)).is_ok_and(|files| files.is_empty())
+                || !disk.list(&generation_dir(*before)).is_ok_and(|files| files.is_empty())
         };
         let first = generation.saturating_sub(GENERATIONS_CHECKED_MAX).max(1);
         let obsolete = (first..generation).filter(may_exist).collect();
@@ -172,7 +172,7 @@ impl TransferStage {
     }
 
     /// Processes one input. May block on disk I/O.
-    pub fn step(&mut self, input: TransferInput, now: CurrentTime, pace: &mut dyn Pace) -> Vec<StageOutput> {
+    pub fn step(&mut self, input: TransferInput, now: CurrentTime, pace: &mut dyn WritePacer) -> Vec<StageOutput> {
         let now = now.monotonic;
         match input {
             TransferInput::Fetch { from, point } => self.fetch(from, point, now),
@@ -289,7 +289,7 @@ impl TransferStage {
         self.out.push(Effect::Send { to, priority: Priority::Bulk, frame: frame.encode() }.into());
     }
 
-    fn frame(&mut self, from: MemberId, frame: Frame, now: Monotonic, pace: &mut dyn Pace) {
+    fn frame(&mut self, from: MemberId, frame: Frame, now: Monotonic, pace: &mut dyn WritePacer) {
         match frame {
             Frame::SnapshotOpen { point } => self.open(from, point, now),
             Frame::ChunkRequest { point, file, offset, len } => {
@@ -360,7 +360,7 @@ impl TransferStage {
             Err(error) => {
                 tracing::warn!(%to, file, offset, %error, "cannot read a snapshot file; aborting the transfer");
                 self.sending.remove(&to);
-                if matches!(error, StoreError::Corrupt { .. }) && self.store.condemn(&file) {
+                if matches!(error, StoreError::Corrupt { .. }) && self.store.mark_for_rewrite(&file) {
                     self.out.push(Effect::CorruptFile { file }.into());
                 }
                 self.send(to, Frame::SnapshotGone { point });
@@ -388,7 +388,7 @@ impl TransferStage {
             return;
         }
         self.obsolete.retain(|obsolete| *obsolete != generation);
-        match Incoming::begin(self.disk.clone(), self.identity, generation, manifest) {
+        match IncomingCheckpoint::begin(self.disk.clone(), self.identity, generation, manifest) {
             Ok(incoming) => {
                 let bytes = missing_bytes(&incoming);
                 if bytes > self.reserve.available_bytes() {
@@ -456,7 +456,7 @@ impl TransferStage {
         }
     }
 
-    fn receive_chunk(&mut self, file: &str, offset: u64, bytes: Bytes, now: Monotonic, pace: &mut dyn Pace) {
+    fn receive_chunk(&mut self, file: &str, offset: u64, bytes: Bytes, now: Monotonic, pace: &mut dyn WritePacer) {
         let Some(fetching) = &mut self.fetching else { return };
         let Some(incoming) = &mut fetching.incoming else { return };
         let (expected_offset, missing) = incoming.missing();
@@ -465,7 +465,7 @@ impl TransferStage {
             return;
         }
         let crc = crc32c::crc32c(&bytes);
-        match incoming.write_chunk(file, &Chunk { offset, bytes, crc }, pace) {
+        match incoming.write_chunk(file, &FileChunk { offset, bytes, crc }, pace) {
             Ok(()) => {}
             Err(error) if error.is_no_space() && self.reserve.release_chunk_except_last() => return self.request_chunks(now),
             Err(error) if error.is_no_space() => {
@@ -498,7 +498,7 @@ impl TransferStage {
             return self.abandon_fetch();
         };
         let (from, point, generation) = (*from, *point, self.generation + 1);
-        match retry_with_space(|| incoming.finish(), IncomingError::is_no_space, || self.reserve.release_chunk_except_last())
+        match retry_with_space(|| incoming.finish(), ReceiveError::is_no_space, || self.reserve.release_chunk_except_last())
         {
             Ok(()) => {
                 self.fetching = None;
@@ -522,7 +522,7 @@ impl TransferStage {
     }
 }
 
-fn missing_bytes(incoming: &Incoming) -> u64 {
+fn missing_bytes(incoming: &IncomingCheckpoint) -> u64 {
     incoming.missing().1.iter().map(|file| file.len).sum()
 }
 

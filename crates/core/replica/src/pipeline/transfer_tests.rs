@@ -2,7 +2,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_disk::{MemoryDisk, OpenMode};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, Term, WallTime};
-use quorate_store::{CheckpointMeta, Owners, StoreConfig, TableId, Unpaced};
+use quorate_store::{CheckpointMeta, RecordOwners, StoreConfig, TableId, Unpaced};
 
 use super::*;
 use crate::pipeline::{Effect, StageInput, LogInput, StageOutput, TransferInput};
@@ -26,7 +26,7 @@ fn stage(id: MemberId, disk: &MemoryDisk, body_bytes: usize) -> TransferStage {
     let frozen = {
         let mut tables = store.write();
         tables.begin(POINT.index);
-        let body = tables.append(Owners { first: (KEYS, b"key"), second: None }, &[&vec![7; body_bytes]]);
+        let body = tables.append(RecordOwners { first: (KEYS, b"key"), second: None }, &[&vec![7; body_bytes]]);
         tables.put(KEYS, b"key", b"row", Some(body));
         let meta =
             CheckpointMeta { applied_index: POINT.index, applied_term: POINT.term, ..Default::default() };
@@ -137,7 +137,7 @@ fn startup_deletes_all_earlier_generations() {
     let mut receiver = TransferStage::new(shared, store, identity, 5, reserve);
     receiver.tick(at(SECOND));
     for before in 1..5 {
-        let dir = generation_folder(before);
+        let dir = generation_dir(before);
         assert_eq!(disk.list(&dir).expect("listed"), Vec::new(), "{dir}");
     }
 }
@@ -162,7 +162,7 @@ impl Disk for FailingDisk {
         self.disk.remove(path)
     }
     fn sync_dir(&self, dir: &str) -> std::io::Result<()> {
-        if dir == generation_folder(1) && self.fail_next.swap(false, Ordering::Relaxed) {
+        if dir == generation_dir(1) && self.fail_next.swap(false, Ordering::Relaxed) {
             return Err(std::io::Error::from_raw_os_error(5));
         }
         self.disk.sync_dir(dir)
@@ -182,7 +182,7 @@ fn failed_deletion_of_old_generation_is_retried() {
     let mut receiver = TransferStage::new(failing_disk.clone(), store, identity, 2, reserve);
     failing_disk.fail_next.store(true, Ordering::Relaxed);
     receiver.tick(at(SECOND));
-    assert_ne!(disk.list(&generation_folder(1)).expect("listed"), Vec::new(), "the first deletion failed");
+    assert_ne!(disk.list(&generation_dir(1)).expect("listed"), Vec::new(), "the first deletion failed");
     receiver.tick(at(60 * SECOND));
-    assert_eq!(disk.list(&generation_folder(1)).expect("listed"), Vec::new());
+    assert_eq!(disk.list(&generation_dir(1)).expect("listed"), Vec::new());
 }

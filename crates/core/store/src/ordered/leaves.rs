@@ -1,42 +1,45 @@
-//! The leaf pages of an index and what lies beside them; how a full page gets room and a thin one is merged.
+//! The leaf pages and long entries of an index, with page splitting and merging.
 //!
-//! A full page first hands entries to a neighbour; only where both are full is there a new page. A key beyond the end
-//! of a full page starts a page of its own, so that keys that come in order leave full pages behind.
+//! A full page first tries to move entries to a neighbor, and splits only if both neighbors are too full. A
+//! key beyond either end of a full page starts a new page, so sequential inserts leave full pages behind.
 
 use super::long::LongEntries;
-use super::node::{Child, Node};
+use super::node::{NodeChild, InnerNode};
 use super::page::{INLINE_BYTES_MAX, NewEntry, PAGE_BYTES, Page};
-use super::pages::Pages;
-use super::stage::Stage;
+use super::pages::PageSlab;
+use super::staging::StagingBuffer;
 
-/// A full page hands entries over only to a neighbour with at most this many bytes in use. More would move entries too
-/// often, less would leave pages emptier.
+/// A full page moves entries only to a neighbor that uses at most this many bytes. A higher value would move
+/// entries too often; a lower one would leave pages emptier.
 const SHARE_BYTES_MAX: usize = PAGE_BYTES * 3 / 4;
-/// A page with fewer bytes in use looks for a neighbour to merge with.
+/// A page that uses fewer bytes than this tries to merge with a neighbor.
 const MERGE_BYTES_MIN: usize = PAGE_BYTES * 9 / 16;
-/// Two pages merge if they have at most this many bytes in use together, so that the next insert need not split again.
+/// Two pages merge only if they use at most this many bytes together, so that the next insert does not split
+/// them again.
 const MERGED_BYTES_MAX: usize = PAGE_BYTES * 15 / 16;
 
+/// The leaf pages of an index and their out-of-line entries.
 #[derive(Default)]
-pub(super) struct Leaves {
-    pub pages: Pages,
+pub(super) struct LeafPages {
+    pub pages: PageSlab,
     pub longs: LongEntries,
-    stage: Stage,
+    staging: StagingBuffer,
 }
 
-impl Leaves {
+impl LeafPages {
     pub(super) fn memory_bytes(&self) -> usize {
-        self.pages.memory_bytes() + self.longs.memory_bytes() + self.stage.memory_bytes()
+        self.pages.memory_bytes() + self.longs.memory_bytes() + self.staging.memory_bytes()
     }
 
-    /// Says how `key` and `row` are to be stored, and stores them here if they are too long for a page.
-    pub(super) fn admit<'a>(&mut self, key: &'a [u8], row: &'a [u8]) -> NewEntry<'a> {
+    /// Prepares an entry for insertion. If `key` and `row` are too long for a page, they are stored out of
+    /// line.
+    pub(super) fn prepare_entry<'a>(&mut self, key: &'a [u8], row: &'a [u8]) -> NewEntry<'a> {
         let long = (key.len() + row.len() > INLINE_BYTES_MAX).then(|| self.longs.add(key, row));
         NewEntry { key, row, long }
     }
 
-    /// Removes an entry with what belongs to it; its row goes to `old`.
-    fn take(&mut self, page: u32, at: usize, old: &mut Vec<u8>) {
+    /// Removes an entry, including its out-of-line storage, and appends its row to `old`.
+    fn remove_entry(&mut self, page: u32, at: usize, old: &mut Vec<u8>) {
         let entry = self.pages.get(page).entry(at, &self.longs);
         old.extend_from_slice(entry.row);
         let long = entry.long;
@@ -46,10 +49,11 @@ impl Leaves {
         }
     }
 
-    /// Stores `row` under `key` in page `at` of `node`, which must not be full. Returns whether it replaced a row.
+    /// Stores `row` under `key` in page `at` of `node`, which must not be full. Returns whether it replaced a
+    /// row.
     pub(super) fn insert(
         &mut self,
-        node: &mut Node,
+        node: &mut InnerNode,
         at: usize,
         key: &[u8],
         row: &[u8],
@@ -62,134 +66,137 @@ impl Leaves {
                 let before = self.pages.get(handle).entry(to, &self.longs);
                 if before.long.is_none() && before.row.len() == row.len() {
                     old.extend_from_slice(before.row);
-                    assert!(self.pages.get_mut(handle).try_overwrite(to, row), "rows of equal length");
+                    assert!(self.pages.get_mut(handle).try_overwrite(to, row), "the rows have equal length");
                     return true;
                 }
-                self.take(handle, to, old);
+                self.remove_entry(handle, to, old);
                 node.counts[at] -= 1;
                 to
             }
             Err(to) => to,
         };
-        let new = self.admit(key, row);
+        let new = self.prepare_entry(key, row);
         let page = self.pages.get_mut(handle);
         if page.try_insert(to, &new) {
             node.counts[at] = page.count() as u64;
         } else {
-            self.make_room(node, at, to, &new);
+            self.insert_into_full_page(node, at, to, &new);
         }
         located.is_ok()
     }
 
-    /// Inserts an entry before entry `to` of page `at`, for which that page has no room as it is.
-    fn make_room(&mut self, node: &mut Node, at: usize, to: usize, new: &NewEntry<'_>) {
+    /// Inserts an entry before entry `to` of page `at`, which does not have enough space for it.
+    fn insert_into_full_page(&mut self, node: &mut InnerNode, at: usize, to: usize, new: &NewEntry<'_>) {
         let handle = page_of(node, at);
         let page = self.pages.get(handle);
         let (first, last) = (to == 0, to == page.count());
-        // Only a page whose prefix does not fit the key may have room once written anew.
+        // A key at either end may have failed only because it lacks the page's prefix. It may fit once the
+        // page is rebuilt with a shorter prefix.
         if first || last {
-            self.stage.clear();
+            self.staging.clear();
             self.gather_with(handle, to, new);
-            if self.stage.fits(0..self.stage.len(), &self.longs) {
-                return self.write(node, at, 0..self.stage.len());
+            if self.staging.fits(0..self.staging.len(), &self.longs) {
+                return self.write(node, at, 0..self.staging.len());
             }
         }
         if first || last {
-            self.place_beside(node, at, first, new);
-        } else if !self.share(node, at, to, new) {
-            // All keys have the page's prefix, and no entry is longer than a quarter of a page: both halves fit.
-            self.stage.clear();
+            self.insert_into_adjacent_page(node, at, first, new);
+        } else if !self.redistribute(node, at, to, new) {
+            // All keys share the page's prefix, and no entry exceeds a quarter of a page, so both halves fit.
+            self.staging.clear();
             self.gather_with(handle, to, new);
-            let cut = self.stage.middle(&self.longs);
+            let split_at = self.staging.split_position(&self.longs);
             let right = self.pages.add();
-            node.insert_after(at, self.stage.separator(cut, &self.longs), Child::Page(right), 0);
-            self.write(node, at, 0..cut);
-            self.write(node, at + 1, cut..self.stage.len());
+            node.insert_after(at, self.staging.separator(split_at, &self.longs), NodeChild::Page(right), 0);
+            self.write(node, at, 0..split_at);
+            self.write(node, at + 1, split_at..self.staging.len());
         }
     }
 
-    /// Puts an entry that is less (`first`) or greater than all of page `at` into the page beside it, a new one if
-    /// that has no room. The stage holds the entries of page `at` and the new one.
-    fn place_beside(&mut self, node: &mut Node, at: usize, first: bool, new: &NewEntry<'_>) {
-        let cut = if first { 1 } else { self.stage.len() - 1 };
-        let separator = self.stage.separator(cut, &self.longs);
-        let beside =
-            if first { at.checked_sub(1) } else { Some(at + 1).filter(|beside| *beside < node.len()) };
-        if let Some(beside) = beside {
-            let page = self.pages.get_mut(page_of(node, beside));
+    /// Inserts an entry that sorts before (`first`) or after all entries of page `at` into the adjacent page,
+    /// or into a new page if that one is full. The staging buffer must hold the entries of page `at` and the
+    /// new one.
+    fn insert_into_adjacent_page(&mut self, node: &mut InnerNode, at: usize, first: bool, new: &NewEntry<'_>) {
+        let split_at = if first { 1 } else { self.staging.len() - 1 };
+        let separator = self.staging.separator(split_at, &self.longs);
+        let neighbor =
+            if first { at.checked_sub(1) } else { Some(at + 1).filter(|neighbor| *neighbor < node.len()) };
+        if let Some(neighbor) = neighbor {
+            let page = self.pages.get_mut(page_of(node, neighbor));
             let to = if first { page.count() } else { 0 };
             if page.try_insert(to, new) {
-                node.counts[beside] = page.count() as u64;
-                return node.set_separator(at.min(beside), separator);
+                node.counts[neighbor] = page.count() as u64;
+                return node.set_separator(at.min(neighbor), separator);
             }
         }
         let handle = self.pages.add();
-        let alone = self.pages.get_mut(handle).try_insert(0, new);
-        assert!(alone, "an empty page has room for any entry");
+        let inserted = self.pages.get_mut(handle).try_insert(0, new);
+        assert!(inserted, "any entry fits in an empty page");
         if first {
-            node.insert_before(at, separator, Child::Page(handle), 1);
+            node.insert_before(at, separator, NodeChild::Page(handle), 1);
         } else {
-            node.insert_after(at, separator, Child::Page(handle), 1);
+            node.insert_after(at, separator, NodeChild::Page(handle), 1);
         }
     }
 
-    /// Spreads the entries of page `at` and the new one evenly over that page and its emptier neighbour. Returns
-    /// false, with nothing changed, if the neighbours are too full for that.
-    fn share(&mut self, node: &mut Node, at: usize, to: usize, new: &NewEntry<'_>) -> bool {
-        let live_bytes = |beside: usize| self.pages.get(page_of(node, beside)).live_bytes();
+    /// Distributes the entries of page `at` and the new one evenly over that page and its emptier neighbor.
+    /// Returns false and changes nothing if the neighbors are too full.
+    fn redistribute(&mut self, node: &mut InnerNode, at: usize, to: usize, new: &NewEntry<'_>) -> bool {
+        let live_bytes = |neighbor: usize| self.pages.get(page_of(node, neighbor)).live_bytes();
         let left = at.checked_sub(1).map(|left| (live_bytes(left), left));
         let right = Some(at + 1).filter(|right| *right < node.len()).map(|right| (live_bytes(right), right));
-        let Some((_, beside)) =
+        let Some((_, neighbor)) =
             left.into_iter().chain(right).min().filter(|(live, _)| *live <= SHARE_BYTES_MAX)
         else {
             return false;
         };
-        let (handle, other) = (page_of(node, at), page_of(node, beside));
+        let (handle, other) = (page_of(node, at), page_of(node, neighbor));
         let other_count = self.pages.get(other).count();
-        self.stage.clear();
-        if beside < at {
-            self.stage.gather(self.pages.get(other), 0..other_count, &self.longs);
+        self.staging.clear();
+        if neighbor < at {
+            self.staging.gather(self.pages.get(other), 0..other_count, &self.longs);
         }
         self.gather_with(handle, to, new);
-        if beside > at {
-            self.stage.gather(self.pages.get(other), 0..other_count, &self.longs);
+        if neighbor > at {
+            self.staging.gather(self.pages.get(other), 0..other_count, &self.longs);
         }
-        let (cut, end) = (self.stage.middle(&self.longs), self.stage.len());
-        if !self.stage.fits(0..cut, &self.longs) || !self.stage.fits(cut..end, &self.longs) {
+        let (split_at, end) = (self.staging.split_position(&self.longs), self.staging.len());
+        if !self.staging.fits(0..split_at, &self.longs) || !self.staging.fits(split_at..end, &self.longs) {
             return false;
         }
-        let left = at.min(beside);
-        self.write(node, left, 0..cut);
-        self.write(node, left + 1, cut..end);
-        node.set_separator(left, self.stage.separator(cut, &self.longs));
+        let left = at.min(neighbor);
+        self.write(node, left, 0..split_at);
+        self.write(node, left + 1, split_at..end);
+        node.set_separator(left, self.staging.separator(split_at, &self.longs));
         true
     }
 
-    /// Appends the entries of a page to the stage, the new one before entry `to`.
+    /// Appends the entries of a page to the staging buffer, inserting `new` before entry `to`.
     fn gather_with(&mut self, handle: u32, to: usize, new: &NewEntry<'_>) {
         let page = self.pages.get(handle);
-        self.stage.gather(page, 0..to, &self.longs);
-        self.stage.push(new);
-        self.stage.gather(page, to..page.count(), &self.longs);
+        self.staging.gather(page, 0..to, &self.longs);
+        self.staging.push(new);
+        self.staging.gather(page, to..page.count(), &self.longs);
     }
 
-    /// Makes page `at` of `node` hold entries `range` of the stage.
-    fn write(&mut self, node: &mut Node, at: usize, range: std::ops::Range<usize>) {
+    /// Rewrites page `at` of `node` with the staged entries in `range`.
+    fn write(&mut self, node: &mut InnerNode, at: usize, range: std::ops::Range<usize>) {
         node.counts[at] = range.len() as u64;
-        self.stage.write(range, self.pages.get_mut(page_of(node, at)), &self.longs);
+        self.staging.write(range, self.pages.get_mut(page_of(node, at)), &self.longs);
     }
 
-    /// Removes `key` from page `at` of `node`. Returns none if it is not there; else the page that is free now, if any.
+    /// Removes `key` from page `at` of `node`. Returns `None` if the key does not exist, and otherwise the
+    /// page that became free, if any.
     pub(super) fn remove(
         &mut self,
-        node: &mut Node,
+        node: &mut InnerNode,
         at: usize,
         key: &[u8],
         old: &mut Vec<u8>,
     ) -> Option<Option<u32>> {
         let handle = page_of(node, at);
         let from = self.pages.get(handle).locate(key, &self.longs).ok()?;
-        self.take(handle, from, old);
+        self.remove_entry(handle, from, old);
         node.counts[at] -= 1;
         let page = self.pages.get(handle);
         if page.count() == 0 {
@@ -202,8 +209,9 @@ impl Leaves {
         Some(self.merge(node, at))
     }
 
-    /// Merges page `at` with a neighbour if they are thin enough together. Returns the page that is free then.
-    fn merge(&mut self, node: &mut Node, at: usize) -> Option<u32> {
+    /// Merges page `at` with a neighbor if their entries fit comfortably in one page. Returns the page that
+    /// became free.
+    fn merge(&mut self, node: &mut InnerNode, at: usize) -> Option<u32> {
         for left in [at.checked_sub(1), Some(at)].into_iter().flatten() {
             if left + 1 >= node.len() {
                 continue;
@@ -212,12 +220,12 @@ impl Leaves {
             if pages.iter().map(|page| page.live_bytes()).sum::<usize>() > MERGED_BYTES_MAX {
                 continue;
             }
-            self.stage.clear();
+            self.staging.clear();
             for page in pages {
-                self.stage.gather(page, 0..page.count(), &self.longs);
+                self.staging.gather(page, 0..page.count(), &self.longs);
             }
-            let end = self.stage.len();
-            if self.stage.fits(0..end, &self.longs) {
+            let end = self.staging.len();
+            if self.staging.fits(0..end, &self.longs) {
                 self.write(node, left, 0..end);
                 let freed = page_of(node, left + 1);
                 node.remove(left + 1);
@@ -228,15 +236,15 @@ impl Leaves {
     }
 }
 
-/// The page that is child `at` of a node whose children are pages.
-pub(super) fn page_of(node: &Node, at: usize) -> u32 {
+/// Returns the handle of child `at` of a node whose children are pages.
+pub(super) fn page_of(node: &InnerNode, at: usize) -> u32 {
     match &node.children[at] {
-        Child::Page(handle) => *handle,
-        Child::Node(_) => unreachable!("all children of a node are of one kind"),
+        NodeChild::Page(handle) => *handle,
+        NodeChild::Node(_) => unreachable!("the children of a node are all pages or all nodes"),
     }
 }
 
-/// The first key of a page that has one.
+/// Returns the first key of a page, which must not be empty.
 pub(super) fn first_key(page: &Page, longs: &LongEntries) -> Vec<u8> {
     let mut key = Vec::new();
     page.key_into(0, longs, &mut key);

@@ -1,29 +1,30 @@
-//! Entries too long for a page: the whole key and row, by handle.
+//! Out-of-line storage for entries that are too long for a page. Each holds the complete key and row and is
+//! addressed by a handle.
 
 use std::collections::BTreeSet;
 
 type LongEntry = (Box<[u8]>, Box<[u8]>);
 
-/// What an allocation costs beyond its bytes, about.
+/// The approximate overhead of one heap allocation.
 pub(super) const ALLOCATION_BYTES: usize = 16;
 
-/// The slab of long entries. A freed handle is used again, the lowest first; free handles at the end are given back.
+/// A slab of long entries. Freed handles are reused, lowest first, and free slots at the end are deallocated.
 #[derive(Default)]
 pub(super) struct LongEntries {
     entries: Vec<Option<LongEntry>>,
     free: BTreeSet<u32>,
-    held_bytes: usize,
+    allocated_bytes: usize,
 }
 
 impl LongEntries {
     pub(super) fn get(&self, handle: u32) -> (&[u8], &[u8]) {
         let (key, row) =
-            self.entries[handle as usize].as_ref().expect("a page names only entries that are there");
+            self.entries[handle as usize].as_ref().expect("a page refers only to existing long entries");
         (key, row)
     }
 
     pub(super) fn add(&mut self, key: &[u8], row: &[u8]) -> u32 {
-        self.held_bytes += held_bytes(key, row);
+        self.allocated_bytes += allocated_bytes(key, row);
         let entry = Some((key.into(), row.into()));
         if let Some(handle) = self.free.pop_first() {
             self.entries[handle as usize] = entry;
@@ -36,8 +37,8 @@ impl LongEntries {
 
     pub(super) fn remove(&mut self, handle: u32) {
         let (key, row) =
-            self.entries[handle as usize].take().expect("a page names only entries that are there");
-        self.held_bytes -= held_bytes(&key, &row);
+            self.entries[handle as usize].take().expect("a page refers only to existing long entries");
+        self.allocated_bytes -= allocated_bytes(&key, &row);
         self.free.insert(handle);
         while self.entries.last().is_some_and(Option::is_none) {
             self.entries.pop();
@@ -54,12 +55,12 @@ impl LongEntries {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.held_bytes
+        self.allocated_bytes
             + self.entries.capacity() * size_of::<Option<LongEntry>>()
             + self.free.len() * size_of::<u64>()
     }
 }
 
-fn held_bytes(key: &[u8], row: &[u8]) -> usize {
+fn allocated_bytes(key: &[u8], row: &[u8]) -> usize {
     key.len() + row.len() + 2 * ALLOCATION_BYTES
 }

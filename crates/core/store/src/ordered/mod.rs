@@ -1,16 +1,17 @@
-//! The ordered index of a table: byte keys to short rows, in memory, with order statistics.
+//! The ordered index of a table: an in-memory map from byte keys to short rows, with order statistics.
 //!
-//! A B+ tree. Leaves are packed pages of 2 KiB ([`page`]) without pointers to one another; inner nodes ([`node`]) have
-//! 64 children and the number of keys below each, which is what makes ranks and counts cheap. Keys and rows too long
-//! for a page lie beside it ([`long`]). Any key may be stored, the empty one too; keys order as their bytes do.
+//! The index is a B+ tree. Leaves are packed 2 KiB pages ([`page`]) without sibling pointers. Inner nodes
+//! ([`node`]) have up to 64 children and store the number of keys below each, which makes ranks and counts
+//! cheap. Entries too long for a page are stored out of line ([`long`]). Any key can be stored, including the
+//! empty one, and keys are ordered bytewise.
 //!
-//! What holds between the parts:
-//! - every page in [`pages`] is a child of exactly one node, and holds a key;
-//! - every long entry is named by exactly one entry of a page;
-//! - a node's counts are the numbers of keys below its children, and `len` is the root's total;
-//! - all pages are equally deep.
+//! Invariants:
+//! - Every page in [`pages`] is the child of exactly one node and holds at least one key.
+//! - Every long entry is referenced by exactly one page entry.
+//! - A node's counts are the numbers of keys below its children, and `len` is the root's total.
+//! - All pages are at the same depth.
 //!
-//! What it holds is decided by the calls made alone: no time, chance or address has a part in it.
+//! The contents depend only on the calls made, never on time, randomness or memory addresses.
 
 mod builder;
 mod leaves;
@@ -18,70 +19,70 @@ mod long;
 mod node;
 mod page;
 mod pages;
-mod stage;
+mod staging;
 #[cfg(test)]
 mod tests;
 mod tree;
 
 use std::ops::ControlFlow;
 
-pub use builder::Builder;
-use leaves::Leaves;
-use node::Node;
-use tree::Scan;
+pub use builder::IndexBuilder;
+use leaves::LeafPages;
+use node::InnerNode;
+use tree::TreeScan;
 
-/// A key was pushed to a [`Builder`] that is not greater than the one before it.
+/// The error for a key pushed to a [`IndexBuilder`] that is not greater than the previous key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "key {position} of a sorted run is not greater than the key before it; the run is damaged or not sorted"
+    "key {position} of a sorted run is not greater than the previous key; the run is corrupt or unsorted"
 )]
-pub struct OutOfOrder {
-    /// How many keys were pushed before this one.
+pub struct OutOfOrderError {
+    /// The number of keys pushed before this one.
     pub position: usize,
 }
 
-/// Receives keys with their rows until it breaks; the slices are valid in the call only.
-pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
+/// A callback that receives keys and rows until it breaks. The slices are valid only during the call.
+pub type EntryVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
-/// A map from keys to rows, in key order.
-pub struct Ordered {
-    root: Box<Node>,
-    leaves: Leaves,
+/// An ordered map from keys to rows.
+pub struct OrderedIndex {
+    root: Box<InnerNode>,
+    leaves: LeafPages,
     len: usize,
 }
 
-impl Default for Ordered {
+impl Default for OrderedIndex {
     fn default() -> Self {
-        Self { root: Box::new(Node::new()), leaves: Leaves::default(), len: 0 }
+        Self { root: Box::new(InnerNode::new()), leaves: LeafPages::default(), len: 0 }
     }
 }
 
-impl Ordered {
-    /// An empty index.
+impl OrderedIndex {
+    /// Creates an empty index.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How many keys it holds.
+    /// Returns the number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether it holds no key.
+    /// Returns whether the index has no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Bytes of memory that it holds. Walks the inner nodes: some 20 us for a million keys.
+    /// Returns the memory used, in bytes. Walks the inner nodes, which takes about 20 µs for a million keys.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         size_of::<Self>() + self.root.memory_bytes() + self.leaves.memory_bytes()
     }
 
-    /// The row of `key`.
+    /// Returns the row of `key`.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
         let page = self.leaves.pages.get(tree::find_page(&self.root, key)?);
@@ -89,7 +90,8 @@ impl Ordered {
         Some(page.entry(at, &self.leaves.longs).row)
     }
 
-    /// Stores `row` under `key`. Returns whether it replaced a row, which `old` then holds; else `old` is empty.
+    /// Stores `row` under `key` and returns whether it replaced a row. `old` receives the previous row, or is
+    /// cleared if there was none.
     pub fn insert(&mut self, key: &[u8], row: &[u8], old: &mut Vec<u8>) -> bool {
         old.clear();
         let replaced = tree::insert(&mut self.root, &mut self.leaves, key, row, old);
@@ -97,7 +99,7 @@ impl Ordered {
         replaced
     }
 
-    /// Removes `key`. Returns whether it was there; `old` then holds its row, else it is empty.
+    /// Removes `key` and returns whether it existed. `old` receives its row, or is cleared if there was none.
     pub fn remove(&mut self, key: &[u8], old: &mut Vec<u8>) -> bool {
         old.clear();
         let removed = tree::remove(&mut self.root, &mut self.leaves, key, old);
@@ -105,7 +107,7 @@ impl Ordered {
         removed
     }
 
-    /// How many keys are less than `key`.
+    /// Returns the number of keys less than `key`.
     #[must_use]
     pub fn rank(&self, key: &[u8]) -> usize {
         tree::find(&self.root, key).map_or(0, |(handle, before)| {
@@ -114,7 +116,7 @@ impl Ordered {
         })
     }
 
-    /// The key that `position` others are less than, with its row.
+    /// Returns the key at the zero-based `position` in key order, with its row.
     #[must_use]
     pub fn nth(&self, position: usize) -> Option<(Vec<u8>, &[u8])> {
         let (handle, at) = tree::find_nth(&self.root, position as u64)?;
@@ -124,37 +126,37 @@ impl Ordered {
         Some((key, page.entry(at as usize, &self.leaves.longs).row))
     }
 
-    /// How many keys are in `[from, to)`; no `to` means no upper bound.
+    /// Returns the number of keys in `[from, to)`. A `to` of `None` means no upper bound.
     #[must_use]
     pub fn count(&self, from: &[u8], to: Option<&[u8]>) -> usize {
         let below_to = to.map_or(self.len(), |to| self.rank(to));
         below_to.saturating_sub(self.rank(from))
     }
 
-    /// Visits the keys in `[from, to)` with their rows, ascending, until `visit` breaks.
-    pub fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: Visit<'_>) {
+    /// Visits the keys in `[from, to)` and their rows in ascending order, until `visit` breaks.
+    pub fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: EntryVisitor<'_>) {
         self.walk(from, to, false, visit);
     }
 
-    /// As [`Self::scan`], descending from the greatest key below `to`.
-    pub fn scan_reverse(&self, from: &[u8], to: Option<&[u8]>, visit: Visit<'_>) {
+    /// Visits keys like [`Self::scan`], but in descending order, starting at the greatest key below `to`.
+    pub fn scan_reverse(&self, from: &[u8], to: Option<&[u8]>, visit: EntryVisitor<'_>) {
         self.walk(from, to, true, visit);
     }
 
     /// Builds an index in bulk from keys in strictly ascending order.
     pub fn from_sorted<K: AsRef<[u8]>, R: AsRef<[u8]>>(
         entries: impl IntoIterator<Item = (K, R)>,
-    ) -> Result<Self, OutOfOrder> {
-        let mut builder = Builder::new();
+    ) -> Result<Self, OutOfOrderError> {
+        let mut builder = IndexBuilder::new();
         for (key, row) in entries {
             builder.push(key.as_ref(), row.as_ref())?;
         }
         Ok(builder.finish())
     }
 
-    fn walk(&self, from: &[u8], to: Option<&[u8]>, reverse: bool, visit: Visit<'_>) {
-        let mut scan = Scan { leaves: &self.leaves, reverse, key: Vec::new() };
-        // A break only says that the visitor has seen enough.
-        let _ = scan.below(&self.root, Some(from), to, visit);
+    fn walk(&self, from: &[u8], to: Option<&[u8]>, reverse: bool, visit: EntryVisitor<'_>) {
+        let mut scan = TreeScan { leaves: &self.leaves, reverse, key: Vec::new() };
+        // A break is not an error; it only means that the visitor is done.
+        let _ = scan.scan_node(&self.root, Some(from), to, visit);
     }
 }

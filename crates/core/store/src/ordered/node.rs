@@ -1,33 +1,36 @@
-//! An inner node: up to 64 children, with the number of keys below each.
+//! An inner node of the B+ tree, with up to 64 children and the number of keys below each.
 //!
-//! What holds: `children.len() == separators.len() + 1` (a root may have neither); every key below child `i` is less
-//! than separator `i` and not less than separator `i - 1`; all separators start with `prefix`; `heads[i]` is the eight
-//! bytes of separator `i` after the prefix, zeros where it is shorter, as a big-endian number, so that heads order as
-//! separators do or are equal; all children are pages or all are nodes.
+//! Invariants:
+//! - `children.len() == separators.len() + 1`, except that a root may have neither.
+//! - Every key below child `i` is less than separator `i` and not less than separator `i - 1`.
+//! - All separators start with `prefix`.
+//! - `heads[i]` holds the eight bytes of separator `i` after the prefix, zero-padded, as a big-endian number.
+//!   Heads that differ are therefore ordered like their separators.
+//! - The children are either all pages or all nodes.
 
 use super::long::ALLOCATION_BYTES;
 use super::page::common_len;
 
 pub(super) const FANOUT: usize = 64;
-/// A node with fewer children looks for a neighbour to join.
-pub(super) const CHILDREN_FEW: usize = FANOUT / 4;
-/// Two nodes join if they have no more children than this together.
-pub(super) const CHILDREN_JOINED_MAX: usize = FANOUT * 3 / 4;
+/// A node with fewer children than this tries to merge with a neighbor.
+pub(super) const MERGE_CHILDREN_MIN: usize = FANOUT / 4;
+/// Two nodes merge only if they have at most this many children together.
+pub(super) const MERGED_CHILDREN_MAX: usize = FANOUT * 3 / 4;
 
-pub(super) enum Child {
+pub(super) enum NodeChild {
     Page(u32),
-    Node(Box<Node>),
+    Node(Box<InnerNode>),
 }
 
-pub(super) struct Node {
+pub(super) struct InnerNode {
     prefix: Box<[u8]>,
     heads: [u64; FANOUT - 1],
     pub counts: [u64; FANOUT],
     separators: Vec<Box<[u8]>>,
-    pub children: Vec<Child>,
+    pub children: Vec<NodeChild>,
 }
 
-impl Node {
+impl InnerNode {
     pub(super) fn new() -> Self {
         Self {
             prefix: Box::default(),
@@ -38,8 +41,8 @@ impl Node {
         }
     }
 
-    /// A node above `child` alone.
-    pub(super) fn above(child: Child, count: u64) -> Self {
+    /// Creates a node whose only child is `child`.
+    pub(super) fn with_child(child: NodeChild, count: u64) -> Self {
         let mut node = Self::new();
         node.children.push(child);
         node.counts[0] = count;
@@ -54,7 +57,7 @@ impl Node {
         self.len() == FANOUT
     }
 
-    /// How many keys are below it.
+    /// Returns the number of keys in this subtree.
     pub(super) fn total(&self) -> u64 {
         self.counts[..self.len()].iter().sum()
     }
@@ -72,7 +75,7 @@ impl Node {
         }
     }
 
-    /// Which child `key` belongs below.
+    /// Returns the position of the child whose subtree covers `key`.
     pub(super) fn child_of(&self, key: &[u8]) -> usize {
         if self.separators.is_empty() {
             return 0;
@@ -87,20 +90,20 @@ impl Node {
         low + self.separators[low..low + equal].partition_point(|separator| **separator <= *key)
     }
 
-    /// How many keys are below the children before `at`.
+    /// Returns the number of keys below the children before `at`.
     pub(super) fn count_before(&self, at: usize) -> u64 {
         self.counts[..at].iter().sum()
     }
 
-    /// Adds the last child; the heads are to be refreshed after the last one.
-    pub(super) fn append(&mut self, separator: Box<[u8]>, child: Child, count: u64) {
+    /// Appends a child. The caller must call `refresh_heads` after the last one.
+    pub(super) fn append(&mut self, separator: Box<[u8]>, child: NodeChild, count: u64) {
         assert!(!self.is_full());
         self.counts[self.children.len()] = count;
         self.children.push(child);
         self.separators.push(separator);
     }
 
-    /// Chooses the longest prefix there is, and all heads by it.
+    /// Recomputes the longest common prefix of the separators, and all heads.
     pub(super) fn refresh_heads(&mut self) {
         self.prefix = match &self.separators[..] {
             [] => Box::default(),
@@ -126,19 +129,19 @@ impl Node {
         self.refresh_head(at);
     }
 
-    /// Adds `child` behind child `at`, with the separator between the two. The node must not be full.
-    pub(super) fn insert_after(&mut self, at: usize, separator: Box<[u8]>, child: Child, count: u64) {
+    /// Inserts `child` after child `at`, with `separator` between the two. The node must not be full.
+    pub(super) fn insert_after(&mut self, at: usize, separator: Box<[u8]>, child: NodeChild, count: u64) {
         self.insert(at + 1, at, separator, child, count);
     }
 
-    /// Adds `child` before child `at`, with the separator between the two. The node must not be full.
-    pub(super) fn insert_before(&mut self, at: usize, separator: Box<[u8]>, child: Child, count: u64) {
+    /// Inserts `child` before child `at`, with `separator` between the two. The node must not be full.
+    pub(super) fn insert_before(&mut self, at: usize, separator: Box<[u8]>, child: NodeChild, count: u64) {
         self.insert(at, at, separator, child, count);
     }
 
-    fn insert(&mut self, at: usize, separator_at: usize, separator: Box<[u8]>, child: Child, count: u64) {
+    fn insert(&mut self, at: usize, separator_at: usize, separator: Box<[u8]>, child: NodeChild, count: u64) {
         let len = self.len();
-        assert!(len < FANOUT, "a full node is split before anything is added below it");
+        assert!(len < FANOUT, "a full node must be split before inserting below it");
         self.counts.copy_within(at..len, at + 1);
         self.counts[at] = count;
         self.children.insert(at, child);
@@ -147,8 +150,8 @@ impl Node {
         self.refresh_head(separator_at);
     }
 
-    /// Takes out child `at`, and the separator before it (of the first child: the one behind it).
-    pub(super) fn remove(&mut self, at: usize) -> (Option<Box<[u8]>>, Child) {
+    /// Removes child `at` and the separator before it, or the one after it for the first child.
+    pub(super) fn remove(&mut self, at: usize) -> (Option<Box<[u8]>>, NodeChild) {
         let len = self.len();
         self.counts.copy_within(at + 1..len, at);
         let separator = (len > 1).then(|| {
@@ -159,7 +162,8 @@ impl Node {
         (separator, self.children.remove(at))
     }
 
-    /// Moves the children from `at` on to a new node. Returns it, and the separator between the two.
+    /// Moves the children from `at` onward to a new node. Returns the separator between the two nodes, and
+    /// the new node.
     pub(super) fn split_off(&mut self, at: usize) -> (Box<[u8]>, Self) {
         let mut right = Self::new();
         let len = self.len();
@@ -172,8 +176,8 @@ impl Node {
         (between, right)
     }
 
-    /// Appends the children of `right`. Together they must not be too many.
-    pub(super) fn absorb(&mut self, separator: Box<[u8]>, mut right: Self) {
+    /// Appends the children of `right`. The combined number must not exceed the fanout.
+    pub(super) fn merge_right(&mut self, separator: Box<[u8]>, mut right: Self) {
         let (left_len, right_len) = (self.len(), right.len());
         self.counts[left_len..left_len + right_len].copy_from_slice(&right.counts[..right_len]);
         self.separators.push(separator);
@@ -182,24 +186,24 @@ impl Node {
         self.refresh_heads();
     }
 
-    /// Bytes of this node and all below it, without pages.
+    /// Returns the memory used by this subtree, excluding pages.
     pub(super) fn memory_bytes(&self) -> usize {
         let own = size_of::<Self>()
             + self.separators.capacity() * size_of::<Box<[u8]>>()
-            + self.children.capacity() * size_of::<Child>()
+            + self.children.capacity() * size_of::<NodeChild>()
             + self.prefix.len()
             + 4 * ALLOCATION_BYTES;
         let separators: usize = self.separators.iter().map(|key| key.len() + ALLOCATION_BYTES).sum();
         let below = self.children.iter().map(|child| match child {
-            Child::Page(_) => 0,
-            Child::Node(node) => node.memory_bytes(),
+            NodeChild::Page(_) => 0,
+            NodeChild::Node(node) => node.memory_bytes(),
         });
         own + separators + below.sum::<usize>()
     }
 
-    /// Panics unless separators, prefix and heads agree.
+    /// Panics unless the separators, prefix and heads are consistent.
     #[cfg(test)]
-    pub(super) fn check(&self) {
+    pub(super) fn assert_invariants(&self) {
         assert_eq!(self.children.len(), self.separators.len() + 1);
         assert!(self.children.len() <= FANOUT);
         assert!(self.separators.windows(2).all(|pair| pair[0] < pair[1]));
@@ -208,7 +212,7 @@ impl Node {
             assert_eq!(self.heads[at], self.head(separator));
         }
         assert!(self.heads[..self.separators.len()].is_sorted());
-        let pages = self.children.iter().filter(|child| matches!(child, Child::Page(_))).count();
+        let pages = self.children.iter().filter(|child| matches!(child, NodeChild::Page(_))).count();
         assert!(pages == 0 || pages == self.len());
     }
 }

@@ -1,17 +1,19 @@
-//! A leaf page: a sorted run of entries in 2 KiB.
+//! A leaf page, which stores sorted entries in 2 KiB.
 //!
 //! ```text
 //! 0      2           4      6           7  8        8+prefix
 //! count  heap_start  0      prefix_len  0  prefix   slots ...   free   ... heap
 //! ```
 //!
-//! Numbers are u16, little-endian. The prefix is common to all keys of the page and is stored once; what is left of a
-//! key is its *suffix*. A slot is 4 bytes: the offset of the entry in the heap, and the *head*, which is the first two
-//! bytes of the suffix (zeros where it is shorter) as a number that orders as they do. An entry is the suffix's length, the row's length, the suffix from its
-//! third byte on, and the row; or, where key and row are too long for that, a mark and a handle of [`LongEntries`],
-//! which then holds the whole key and row.
+//! Numbers are little-endian `u16`. The prefix is common to all keys of the page and is stored once; the
+//! remainder of a key is its *suffix*.
 //!
-//! What holds: slots are in key order; `8 + prefix_len + 4 * count <= heap_start`; the heap has no gaps.
+//! A slot has 4 bytes: the offset of the entry in the heap, and the *head*, which is the first two bytes of
+//! the suffix (zero-padded) as an order-preserving number. An entry consists of the suffix length, the row
+//! length, the suffix from its third byte on, and the row. If the key and row are too long for that, the
+//! entry is a marker and a handle into [`LongEntries`], which holds the complete key and row.
+//!
+//! Invariants: slots are in key order, `8 + prefix_len + 4 * count <= heap_start`, and the heap has no gaps.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -19,23 +21,23 @@ use std::ops::Range;
 use super::long::LongEntries;
 
 pub(super) const PAGE_BYTES: usize = 2048;
-/// Key and row together, up to which an entry lies in its page.
+/// The maximum combined size of a key and row that are stored inside the page.
 pub(super) const INLINE_BYTES_MAX: usize = 384;
-/// The longest prefix that a page factors out; its length is one byte.
+/// The longest prefix that a page can factor out. Its length is stored in one byte.
 pub(super) const PREFIX_BYTES_MAX: usize = 255;
 
 const HEADER_BYTES: usize = 8;
 const SLOT_BYTES: usize = 4;
 const HEAD_BYTES: usize = 2;
-/// A page with more slots is searched by halving, not by counting.
+/// A page with more slots than this uses binary search instead of a linear count.
 const SLOTS_COUNTED_MAX: usize = 96;
 const LONG_ENTRY_BYTES: usize = 5;
-/// A length below this takes one byte, any other that can occur takes two.
+/// Lengths below this value are encoded in one byte, and all others in two.
 const LENGTH_TWO_BYTES: usize = 0xc0;
 const LONG_MARK: u8 = 0xff;
 
-// No two-byte length starts as the mark does; and a page has room for several entries of any size, on which the
-// splitting of pages relies.
+// No two-byte length may start with the long-entry marker. A page must also hold several entries of the
+// maximum size, which page splitting relies on.
 const _: () = assert!(INLINE_BYTES_MAX < 0x3f00 && INLINE_BYTES_MAX * 4 < PAGE_BYTES - PREFIX_BYTES_MAX);
 
 pub(super) struct Page([u8; PAGE_BYTES]);
@@ -45,13 +47,13 @@ pub(super) struct Page([u8; PAGE_BYTES]);
 pub(super) struct NewEntry<'a> {
     pub key: &'a [u8],
     pub row: &'a [u8],
-    /// Where key and row lie, if not in the page.
+    /// The handle of the key and row, if they are stored out of line.
     pub long: Option<u32>,
 }
 
-/// An entry as it lies in a page.
+/// An entry as stored in a page.
 #[derive(Clone, Copy)]
-pub(super) struct Entry<'a> {
+pub(super) struct PageEntry<'a> {
     pub suffix_len: usize,
     /// The suffix from its third byte on.
     pub rest: &'a [u8],
@@ -59,7 +61,7 @@ pub(super) struct Entry<'a> {
     pub long: Option<u32>,
 }
 
-/// Bytes that an entry takes in a page whose prefix is `prefix_len` long, its slot included.
+/// Returns the size of an entry, including its slot, in a page with a prefix of `prefix_len` bytes.
 pub(super) fn entry_bytes(key_len: usize, row_len: usize, long: bool, prefix_len: usize) -> usize {
     let suffix_len = key_len - prefix_len;
     SLOT_BYTES
@@ -70,12 +72,12 @@ pub(super) fn entry_bytes(key_len: usize, row_len: usize, long: bool, prefix_len
         }
 }
 
-/// Bytes of a page without entries.
+/// Returns the size of a page's header and prefix.
 pub(super) fn fixed_bytes(prefix_len: usize) -> usize {
     HEADER_BYTES + prefix_len
 }
 
-/// How many leading bytes `a` and `b` share.
+/// Returns the length of the common prefix of `a` and `b`.
 pub(super) fn common_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
@@ -144,12 +146,12 @@ impl Page {
         (u16::from_le_bytes([slot[2], slot[3]]), usize::from(u16::from_le_bytes([slot[0], slot[1]])))
     }
 
-    /// Bytes in use: all but the free ones.
+    /// Returns the number of bytes in use.
     pub(super) fn live_bytes(&self) -> usize {
         self.slots_end() + (PAGE_BYTES - self.heap_start())
     }
 
-    /// Makes it a page without entries for keys that start with `prefix`.
+    /// Resets the page to an empty one for keys that start with `prefix`.
     pub(super) fn reset(&mut self, prefix: &[u8]) {
         self.0[..HEADER_BYTES].copy_from_slice(&Self::EMPTY.0[..HEADER_BYTES]);
         self.0[6] = u8::try_from(prefix.len()).expect("no prefix is longer than PREFIX_BYTES_MAX");
@@ -185,7 +187,8 @@ impl Page {
         })
     }
 
-    /// The suffix's length, and where in the page its rest and its row lie.
+    /// Decodes the inline entry at `offset`. Returns the suffix length and the page ranges of the rest of the
+    /// suffix and of the row.
     fn inline_at(&self, offset: usize) -> (usize, Range<usize>, Range<usize>) {
         let mut at = offset;
         let suffix_len = self.length_at(&mut at);
@@ -194,32 +197,32 @@ impl Page {
         (suffix_len, at..row_start, row_start..row_start + row_len)
     }
 
-    pub(super) fn entry<'a>(&'a self, at: usize, longs: &'a LongEntries) -> Entry<'a> {
+    pub(super) fn entry<'a>(&'a self, at: usize, longs: &'a LongEntries) -> PageEntry<'a> {
         let (_, offset) = self.slot(at);
         if let Some(handle) = self.long_at(offset) {
             let (key, row) = longs.get(handle);
             let suffix = &key[self.prefix_len()..];
-            return Entry { suffix_len: suffix.len(), rest: rest_of(suffix), row, long: Some(handle) };
+            return PageEntry { suffix_len: suffix.len(), rest: rest_of(suffix), row, long: Some(handle) };
         }
         let (suffix_len, rest, row) = self.inline_at(offset);
-        Entry { suffix_len, rest: &self.0[rest], row: &self.0[row], long: None }
+        PageEntry { suffix_len, rest: &self.0[rest], row: &self.0[row], long: None }
     }
 
     /// Appends the suffix of the entry at `at` to `key`.
-    pub(super) fn extend_with_suffix(&self, at: usize, entry: &Entry<'_>, key: &mut Vec<u8>) {
+    pub(super) fn extend_with_suffix(&self, at: usize, entry: &PageEntry<'_>, key: &mut Vec<u8>) {
         let head = self.slot(at).0.to_be_bytes();
         key.extend_from_slice(&head[..entry.suffix_len.min(HEAD_BYTES)]);
         key.extend_from_slice(entry.rest);
     }
 
-    /// Puts the key at `at` into `key`.
+    /// Replaces the contents of `key` with the key at `at`.
     pub(super) fn key_into(&self, at: usize, longs: &LongEntries, key: &mut Vec<u8>) {
         key.clear();
         key.extend_from_slice(self.prefix());
         self.extend_with_suffix(at, &self.entry(at, longs), key);
     }
 
-    /// Where `key` is, or where it would have to be inserted.
+    /// Returns the position of `key`, or as an error the position at which it would be inserted.
     pub(super) fn locate(&self, key: &[u8], longs: &LongEntries) -> Result<usize, usize> {
         let Some(suffix) = key.strip_prefix(self.prefix()) else {
             return Err(if key < self.prefix() { 0 } else { self.count() });
@@ -229,7 +232,7 @@ impl Page {
         while low < high {
             let middle = usize::midpoint(low, high);
             let entry = self.entry(middle, longs);
-            // With equal heads, a suffix shorter than its head is a prefix of the other.
+            // If the heads are equal, a suffix that is shorter than a head is a prefix of the other suffix.
             let order = if entry.suffix_len.min(suffix.len()) < HEAD_BYTES {
                 entry.suffix_len.cmp(&suffix.len())
             } else {
@@ -244,7 +247,7 @@ impl Page {
         Err(low)
     }
 
-    /// The slots with this head: the first one, and the one behind the last.
+    /// Returns the start and exclusive end of the range of slots that have this head.
     fn slots_with_head(&self, head: u16) -> (usize, usize) {
         let (slots, _) = self.0[self.slots_start()..self.slots_end()].as_chunks::<SLOT_BYTES>();
         let head_at = |slot: &[u8; SLOT_BYTES]| u16::from_le_bytes([slot[2], slot[3]]);
@@ -252,7 +255,7 @@ impl Page {
             let low = slots.partition_point(|slot| head_at(slot) < head);
             return (low, low + slots[low..].partition_point(|slot| head_at(slot) == head));
         }
-        // Without branches, and so that the cache lines of the slots are fetched at the same time.
+        // Counting avoids branches and lets the CPU fetch the slots' cache lines concurrently.
         let (mut less, mut equal) = (0, 0);
         for slot in slots {
             less += u32::from(head_at(slot) < head);
@@ -261,7 +264,7 @@ impl Page {
         (less as usize, (less + equal) as usize)
     }
 
-    /// Inserts an entry at `at` if its key has the page's prefix and the free space is enough.
+    /// Inserts an entry at `at`, if its key has the page's prefix and there is enough free space.
     #[must_use]
     pub(super) fn try_insert(&mut self, at: usize, new: &NewEntry<'_>) -> bool {
         if self.count() == 0 {
@@ -270,7 +273,7 @@ impl Page {
         self.try_insert_under_prefix(at, new)
     }
 
-    /// As [`Self::try_insert`], but an empty page keeps the prefix that it was given.
+    /// Inserts like [`Self::try_insert`], except that an empty page keeps its current prefix.
     #[must_use]
     pub(super) fn try_insert_under_prefix(&mut self, at: usize, new: &NewEntry<'_>) -> bool {
         let Some(suffix) = new.key.strip_prefix(self.prefix()) else { return false };
@@ -301,22 +304,22 @@ impl Page {
         true
     }
 
-    /// Writes `row` over the row at `at` if that lies in the page and is as long.
+    /// Overwrites the row at `at`, if it is stored inline and has the same length as `row`.
     #[must_use]
     pub(super) fn try_overwrite(&mut self, at: usize, row: &[u8]) -> bool {
         let (_, offset) = self.slot(at);
         if self.long_at(offset).is_some() {
             return false;
         }
-        let (_, _, place) = self.inline_at(offset);
-        let fits = place.len() == row.len();
+        let (_, _, row_range) = self.inline_at(offset);
+        let fits = row_range.len() == row.len();
         if fits {
-            self.0[place].copy_from_slice(row);
+            self.0[row_range].copy_from_slice(row);
         }
         fits
     }
 
-    /// Removes the entry at `at`; what it has outside the page is the caller's to free.
+    /// Removes the entry at `at`. The caller must free any out-of-line storage.
     pub(super) fn remove(&mut self, at: usize) {
         let (_, offset) = self.slot(at);
         let end = match self.long_at(offset) {
@@ -327,21 +330,21 @@ impl Page {
         let slots_end = self.slots_end();
         self.0.copy_within(slot + SLOT_BYTES..slots_end, slot);
         self.set_u16(0, self.count() - 1);
-        // What lies below closes the gap.
+        // Shift the lower part of the heap up to close the gap.
         let (heap_start, freed) = (self.heap_start(), end - offset);
         self.0.copy_within(heap_start..offset, heap_start + freed);
         self.set_u16(2, heap_start + freed);
         let slots = self.slots_start()..self.slots_end();
         for slot in self.0[slots].as_chunks_mut::<SLOT_BYTES>().0 {
-            let both = u32::from_le_bytes(*slot);
-            let moved = if both & 0xffff < offset as u32 { freed as u32 } else { 0 };
-            *slot = (both + moved).to_le_bytes();
+            let packed = u32::from_le_bytes(*slot);
+            let moved = if packed & 0xffff < offset as u32 { freed as u32 } else { 0 };
+            *slot = (packed + moved).to_le_bytes();
         }
     }
 
-    /// Panics unless the page is sound. Whether its keys are in order is the index's check.
+    /// Panics unless the page layout is valid. The index checks the key order.
     #[cfg(test)]
-    pub(super) fn check(&self, longs: &LongEntries) {
+    pub(super) fn assert_invariants(&self, longs: &LongEntries) {
         assert!(self.slots_end() <= self.heap_start() && self.heap_start() <= PAGE_BYTES);
         let mut used: Vec<Range<usize>> = (0..self.count())
             .map(|at| {

@@ -1,22 +1,23 @@
-//! The leaf pages, by u32 handle, in chunks of 2 MiB.
+//! Storage for leaf pages, addressed by `u32` handles and allocated in chunks of 2 MiB.
 //!
-//! Handles are dense: pages `0..len` are all in use. Whoever frees a page moves the last one into its place, so that
-//! memory goes back a chunk at a time however the deletes were spread.
+//! Handles are dense: all pages in `0..len` are in use. Freeing a page moves the last page into its slot, so
+//! memory is returned chunk by chunk however the deletes are distributed.
 
 use super::page::{PAGE_BYTES, Page};
 
 const CHUNK_PAGES: usize = 1024;
-/// By so many pages the last chunk grows at most; at most half as many again are free in it.
+/// The maximum number of pages by which the last chunk grows at a time. It never has more than 1.5 times as
+/// many unused pages.
 const GROWTH_PAGES_MAX: usize = CHUNK_PAGES / 16;
 
-/// All chunks but the last are full.
+/// A slab of pages. All chunks except the last are full.
 #[derive(Default)]
-pub(super) struct Pages {
+pub(super) struct PageSlab {
     chunks: Vec<Vec<Page>>,
     len: usize,
 }
 
-impl Pages {
+impl PageSlab {
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -37,7 +38,7 @@ impl Pages {
         if self.len.is_multiple_of(CHUNK_PAGES) {
             self.chunks.push(Vec::new());
         }
-        let chunk = self.chunks.last_mut().expect("there is a last chunk");
+        let chunk = self.chunks.last_mut().expect("a chunk was just added if there was none");
         if chunk.len() == chunk.capacity() {
             chunk.reserve_exact(growth_pages(chunk.len()));
         }
@@ -46,9 +47,9 @@ impl Pages {
         handle
     }
 
-    /// Moves the last page into the place of `hole` and drops the last place.
+    /// Frees the page `hole` by moving the last page into its slot.
     pub(super) fn swap_remove(&mut self, hole: u32) {
-        let chunk = self.chunks.last_mut().expect("a hole is a page");
+        let chunk = self.chunks.last_mut().expect("there is a page to remove");
         let page = chunk.pop().expect("no chunk is empty");
         let spare = growth_pages(chunk.len());
         if chunk.is_empty() {
@@ -67,7 +68,7 @@ impl Pages {
     }
 }
 
-/// Small tables double; larger ones take a fixed step.
+/// Returns the growth increment. Small tables double, and larger ones grow by a fixed step.
 fn growth_pages(len: usize) -> usize {
     len.clamp(1, GROWTH_PAGES_MAX)
 }

@@ -1,28 +1,31 @@
-//! Leaves that are in memory: one budget for all paged tables of a member.
+//! The leaf cache, with one memory budget for all paged tables of a member.
 //!
-//! A leaf is known by where it lies, and what lies there never changes: an old leaf can't be taken for a newer one.
-//! What was loaded for the command that is being applied stays until the next command begins, whatever the budget says, so
-//! that it can go on: models bound what a command touches, and [`HELD_MAX`] what is held. Else the leaf goes that was
-//! not asked for the longest, about.
+//! Leaves are keyed by location, and the data at a location never changes, so a stale leaf cannot be mistaken
+//! for a newer one. Leaves loaded for the command being applied are *held* until the next command begins,
+//! regardless of the budget, so that the command can make progress. The models limit what a command touches,
+//! and [`HELD_MAX`] limits what is held. Other leaves are evicted in approximately least-recently-used order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::leaf::Leaf;
-use crate::{Location, TableId};
+use crate::{BodyLocation, TableId};
 
-/// So many leaves are held for a command. One that looks at more must not need the first ones again.
+/// The maximum number of leaves held for a command. A command that reads more must not need the earliest ones
+/// again.
 const HELD_MAX: usize = 8192;
-/// Bodies whose places were lost with a leaf, and that were asked for since: so many are remembered.
+/// The maximum number of tracked bodies whose locations were lost with a leaf and that have been requested
+/// since.
 const LOST_MAX: usize = 4096;
 
-struct Slot {
+struct CachedLeaf {
     leaf: Arc<Leaf>,
-    /// It was asked for since it last stood in front.
+    /// Whether the leaf was read since it last reached the front of the eviction queue.
     used: bool,
-    /// The running command needs it.
+    /// Whether the current command needs the leaf.
     held: bool,
-    /// It came to the front while it was held, and is out of the queue until it is let go.
+    /// Whether the leaf reached the front of the queue while held. It stays out of the queue until it is
+    /// released.
     set_aside: bool,
 }
 
@@ -30,12 +33,13 @@ struct Slot {
 pub(crate) struct LeafCache {
     bytes_max: u64,
     bytes: u64,
-    slots: BTreeMap<Location, Slot>,
-    /// Every slot once, but those that are set aside; leaves that went away since may be left in it.
-    queue: VecDeque<Location>,
-    held: VecDeque<Location>,
-    /// Whose bodies are at places that nothing is at; see [`super::LOST_SEGMENT`].
-    lost: BTreeMap<Location, (TableId, Vec<u8>)>,
+    slots: BTreeMap<BodyLocation, CachedLeaf>,
+    /// The eviction queue. It lists every slot once, except those set aside, and may also list leaves that
+    /// have since been removed.
+    queue: VecDeque<BodyLocation>,
+    held: VecDeque<BodyLocation>,
+    /// The owners of the placeholder locations of lost bodies; see [`super::LOST_SEGMENT`].
+    lost_body_owner: BTreeMap<BodyLocation, (TableId, Vec<u8>)>,
 }
 
 impl LeafCache {
@@ -47,23 +51,23 @@ impl LeafCache {
         self.bytes
     }
 
-    /// A leaf, without a word that it was used.
-    pub(crate) fn peek(&self, at: Location) -> Option<Arc<Leaf>> {
+    /// Returns a leaf without marking it as used.
+    pub(crate) fn peek(&self, at: BodyLocation) -> Option<Arc<Leaf>> {
         self.slots.get(&at).map(|slot| slot.leaf.clone())
     }
 
-    pub(crate) fn get(&mut self, at: Location) -> Option<Arc<Leaf>> {
+    pub(crate) fn get(&mut self, at: BodyLocation) -> Option<Arc<Leaf>> {
         let slot = self.slots.get_mut(&at)?;
         slot.used = true;
         Some(slot.leaf.clone())
     }
 
-    pub(crate) fn insert(&mut self, at: Location, leaf: Arc<Leaf>, held: bool) {
+    pub(crate) fn insert(&mut self, at: BodyLocation, leaf: Arc<Leaf>, held: bool) {
         match self.slots.get_mut(&at) {
             Some(slot) => slot.held |= held,
             None => {
                 self.bytes += leaf.memory_bytes() as u64;
-                self.slots.insert(at, Slot { leaf, used: false, held, set_aside: false });
+                self.slots.insert(at, CachedLeaf { leaf, used: false, held, set_aside: false });
                 self.queue.push_back(at);
             }
         }
@@ -72,35 +76,35 @@ impl LeafCache {
             if self.held.len() > HELD_MAX
                 && let Some(oldest) = self.held.pop_front()
             {
-                self.let_go(oldest);
+                self.release_leaf(oldest);
             }
         }
-        self.shrink();
+        self.evict();
     }
 
-    /// The leaf was written anew or moved: nobody asks for this place any more.
-    pub(crate) fn remove(&mut self, at: Location) -> Option<Arc<Leaf>> {
+    /// Removes a leaf that was rewritten or moved, so that its location will not be requested again.
+    pub(crate) fn remove(&mut self, at: BodyLocation) -> Option<Arc<Leaf>> {
         let slot = self.slots.remove(&at)?;
         self.bytes -= slot.leaf.memory_bytes() as u64;
         Some(slot.leaf)
     }
 
-    /// The same leaf lies elsewhere from now on.
-    pub(crate) fn moved(&mut self, from: Location, to: Location) {
+    /// Re-keys a leaf that has moved to a new location.
+    pub(crate) fn relocate(&mut self, from: BodyLocation, to: BodyLocation) {
         if let Some(leaf) = self.remove(from) {
             self.insert(to, leaf, false);
         }
     }
 
-    /// The next command begins.
+    /// Releases all held leaves, because the next command begins.
     pub(crate) fn release(&mut self) {
         if !self.held.is_empty() {
-            std::mem::take(&mut self.held).into_iter().for_each(|at| self.let_go(at));
-            self.shrink();
+            std::mem::take(&mut self.held).into_iter().for_each(|at| self.release_leaf(at));
+            self.evict();
         }
     }
 
-    fn let_go(&mut self, at: Location) {
+    fn release_leaf(&mut self, at: BodyLocation) {
         if let Some(slot) = self.slots.get_mut(&at) {
             slot.held = false;
             if std::mem::take(&mut slot.set_aside) {
@@ -109,7 +113,7 @@ impl LeafCache {
         }
     }
 
-    fn shrink(&mut self) {
+    fn evict(&mut self) {
         while self.bytes > self.bytes_max
             && let Some(at) = self.queue.pop_front()
         {
@@ -127,15 +131,15 @@ impl LeafCache {
         }
     }
 
-    pub(crate) fn note_lost(&mut self, at: Location, table: TableId, key: &[u8]) {
-        if self.lost.len() >= LOST_MAX {
-            self.lost.pop_first();
+    pub(crate) fn record_lost_body(&mut self, at: BodyLocation, table: TableId, key: &[u8]) {
+        if self.lost_body_owner.len() >= LOST_MAX {
+            self.lost_body_owner.pop_first();
         }
-        self.lost.insert(at, (table, key.to_vec()));
+        self.lost_body_owner.insert(at, (table, key.to_vec()));
     }
 
-    pub(crate) fn lost(&self, at: Location) -> Option<(TableId, Vec<u8>)> {
-        self.lost.get(&at).cloned()
+    pub(crate) fn lost_body_owner(&self, at: BodyLocation) -> Option<(TableId, Vec<u8>)> {
+        self.lost_body_owner.get(&at).cloned()
     }
 }
 
@@ -144,35 +148,35 @@ mod tests {
     use super::*;
     use crate::paged::leaf::encode;
 
-    fn at(offset: u32) -> Location {
-        Location { segment: 0, offset, len: 0 }
+    fn at(offset: u32) -> BodyLocation {
+        BodyLocation { segment: 0, offset, len: 0 }
     }
 
     fn leaf() -> Arc<Leaf> {
-        Arc::new(Leaf::decode(encode(&[(vec![1; 100], vec![0; 900])]).into()).expect("a leaf"))
+        Arc::new(Leaf::decode(encode(&[(vec![1; 100], vec![0; 900])]).into()).expect("the leaf is valid"))
     }
 
     #[test]
-    fn it_keeps_its_budget_and_what_is_used_or_held() {
-        let each = leaf().memory_bytes() as u64;
-        let mut cache = LeafCache::new(each * 10);
+    fn cache_stays_within_budget_and_retains_used_and_held_leaves() {
+        let leaf_bytes = leaf().memory_bytes() as u64;
+        let mut cache = LeafCache::new(leaf_bytes * 10);
         cache.insert(at(0), leaf(), true);
         cache.insert(at(1), leaf(), false);
         for n in 2..200 {
             cache.insert(at(n), leaf(), false);
-            assert!(cache.get(at(1)).is_some(), "it was used each time");
-            assert!(cache.peek(at(0)).is_some(), "the running command needs it");
-            assert!(cache.bytes() <= each * 10);
+            assert!(cache.get(at(1)).is_some(), "a leaf that is read regularly stays cached");
+            assert!(cache.peek(at(0)).is_some(), "a held leaf stays cached");
+            assert!(cache.bytes() <= leaf_bytes * 10);
             assert!(cache.queue.len() <= 2 * cache.slots.len() + 64);
         }
         cache.release();
         (200..300).for_each(|n| cache.insert(at(n), leaf(), false));
         assert!(cache.peek(at(0)).is_none());
-        // A command that needs more than the budget has it while it runs.
+        // A command may exceed the budget while it runs.
         (300..400).for_each(|n| cache.insert(at(n), leaf(), true));
         assert!((300..400).all(|n| cache.peek(at(n)).is_some()));
-        assert!(cache.queue.is_empty(), "they are not looked at again for each further one");
+        assert!(cache.queue.is_empty(), "held leaves are not scanned again on every insert");
         cache.release();
-        assert!(cache.bytes() <= each * 10);
+        assert!(cache.bytes() <= leaf_bytes * 10);
     }
 }

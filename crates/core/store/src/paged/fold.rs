@@ -1,112 +1,116 @@
-//! Folding: what changed in a paged table is written into leaves, in the background.
+//! Folding, which writes the changes of a paged table into leaves in the background.
 //!
-//! One step takes a leaf with what is pending in its range and makes new leaves of both, without a lock; the next one puts
-//! them in its place. All of that goes through the front like any change: a checkpoint has all of a step or none of it. Invariants:
+//! One step merges a leaf with the pending changes in its range and builds new leaves, without holding a
+//! lock. The next step installs them. Installation goes through the memtable like any other change, so a
+//! checkpoint contains either all of a step or none of it.
 //!
-//! - A step changes no row, count or hash of the table; it is asserted each time.
-//! - What changed while the new leaves were made stays pending, and supersedes what they say.
-//! - Two leaves that are small together become one, so that the directory shrinks with the table.
+//! Invariants:
+//!
+//! - A step changes no row, count or hash of the table. This is asserted each time.
+//! - A row that changes while the new leaves are built stays pending, and supersedes their version.
+//! - Two adjacent leaves that are small together are merged, so that the directory shrinks with the table.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::leaf::{KeyValue, LEAF_BYTES, Leaf, encode, row_bytes};
-use super::{Spot, directory_of, leaf_key};
-use crate::checkpoint::Keeper;
+use super::leaf::{LeafRow, LEAF_BYTES, Leaf, encode, row_bytes};
+use super::{LeafRef, directory_of, leaf_key};
+use crate::checkpoint::BackgroundWriter;
 use crate::hash::row_hash;
-use crate::rows::{encode_value, known};
-use crate::{BodyError, DamagedRecord, Store, StoreError, TableId, Tables};
+use crate::rows::{encode_value, decode_trusted_value};
+use crate::{BodyError, CorruptRecord, Store, StoreError, TableId, Tables};
 
-/// Pending rows that one step takes, which then are changed in one hold of the write lock.
+/// The maximum number of pending rows per step. They are all updated under one acquisition of the write lock.
 const ROWS_PER_STEP: usize = 256;
-/// Bytes of pending rows that one step takes, unless a single one has more.
+/// The maximum size of the pending rows per step, unless a single row is larger.
 const BYTES_PER_STEP: usize = 32 * 1024;
 
-/// What a step of folding came to.
+/// The result of one step of folding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FoldStep {
-    /// Little enough is pending.
+    /// Too little is pending to need folding.
     Idle,
-    /// The front has no room for leaves: checkpoint, then call again.
+    /// The memtable has no capacity for leaves. Take a checkpoint, then call again.
     Full,
-    /// A part is done, call again.
+    /// The step made progress; call again.
     More,
-    /// A leaf must be mended before what is pending in its range can be written. Others go on.
-    Damaged(DamagedRecord),
+    /// This leaf must be repaired before the pending rows in its range can be folded. Folding continues with
+    /// other leaves.
+    Corrupt(CorruptRecord),
 }
 
-/// By key the new value, or that there is none.
-type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+/// The new value of each changed key, or `None` if it was removed.
+type PendingChanges = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// What is done to a leaf, and what comes of it.
-pub(crate) struct Folding {
-    plan: Plan,
+/// A fold whose new leaves are built but not yet installed.
+pub(crate) struct PreparedFold {
+    plan: FoldPlan,
     new: Vec<Arc<Leaf>>,
 }
 
-/// What is going to be done.
-struct Plan {
+/// The inputs of one fold.
+struct FoldPlan {
     table: TableId,
-    /// The leaf, and the next one where both become one.
-    old: Vec<Spot>,
-    changes: Changes,
-    /// No leaf follows: keys that come in order leave full leaves behind.
+    /// The leaf to replace, and the next one if the two are merged.
+    old: Vec<LeafRef>,
+    changes: PendingChanges,
+    /// Whether no leaf follows. If so, leaves are filled completely, which suits sequential inserts.
     is_end: bool,
-    /// Where the next step of this table goes on.
+    /// The key at which the next step for this table continues.
     next: Vec<u8>,
 }
 
 impl Store {
-    /// Writes a part of what is pending in paged tables into leaves, where there is much of it. Reads one or two leaves
-    /// from disk; holds the write lock for at most 256 rows.
+    /// Folds some pending changes into leaves, if enough have accumulated. Reads one or two leaves from disk,
+    /// and holds the write lock for at most 256 rows.
     pub fn fold_step(&self) -> Result<FoldStep, StoreError> {
-        self.keeper().work(|keeper| {
+        self.background_writer().run_guarded(|writer| {
             let plan = {
                 let tables = self.read();
                 let config = &tables.config;
                 if tables.paged.is_empty() || tables.pending_bytes() <= config.pending_bytes_max / 2 {
                     return Ok(FoldStep::Idle);
                 }
-                if tables.fronts_room() < config.front_bytes_max / 2 {
+                if tables.memtable_capacity_left() < config.memtable_bytes_max / 2 {
                     return Ok(FoldStep::Full);
                 }
-                if keeper.folding.is_some() { None } else { tables.plan_fold(keeper) }
+                if writer.folding.is_some() { None } else { tables.plan_fold(writer) }
             };
-            if let Some(Folding { plan, new }) = keeper.folding.take() {
-                self.write().fold(&plan, &new);
+            if let Some(PreparedFold { plan, new }) = writer.folding.take() {
+                self.write().install_fold(&plan, &new);
                 return Ok(FoldStep::More);
             }
             let Some(plan) = plan else { return Ok(FoldStep::Idle) };
-            keeper.folded_to.insert(plan.table, plan.next.clone());
+            writer.folded_to.insert(plan.table, plan.next.clone());
             let mut rows = Vec::new();
-            for spot in &plan.old {
-                match self.leaf_to_fold(spot) {
+            for leaf_ref in &plan.old {
+                match self.read_leaf_uncached(leaf_ref) {
                     Ok(leaf) => rows.extend(leaf.to_rows()),
-                    Err(BodyError::Gone { .. }) => return Ok(FoldStep::More),
+                    Err(BodyError::SegmentDeleted { .. }) => return Ok(FoldStep::More),
                     Err(BodyError::Corrupt { .. } | BodyError::Io { .. }) => {
-                        let at = self.read().outward(Some(spot.at)).expect("given");
+                        let at = self.read().to_external(Some(leaf_ref.at)).expect("a location was passed");
                         let table = directory_of(plan.table);
-                        return Ok(FoldStep::Damaged(DamagedRecord {
+                        return Ok(FoldStep::Corrupt(CorruptRecord {
                             table,
-                            key: leaf_key(&spot.first),
+                            key: leaf_key(&leaf_ref.first),
                             at,
                         }));
                     }
                 }
             }
-            let new = leaves_of(merged(rows, &plan.changes), plan.is_end);
-            keeper.folding = Some(Folding { plan, new });
+            let new = build_leaves(apply_changes(rows, &plan.changes), plan.is_end);
+            writer.folding = Some(PreparedFold { plan, new });
             Ok(FoldStep::More)
         })
     }
 }
 
-/// Rows in key order, with what changed of them.
-fn merged(rows: Vec<KeyValue>, changes: &Changes) -> Vec<KeyValue> {
+/// Applies `changes` to `rows`. Both the input and the result are in key order.
+fn apply_changes(rows: Vec<LeafRow>, changes: &PendingChanges) -> Vec<LeafRow> {
     let mut merged = Vec::with_capacity(rows.len() + changes.len());
     let mut changes = changes.iter().peekable();
-    let put = |merged: &mut Vec<KeyValue>, (key, value): (&Vec<u8>, &Option<Vec<u8>>)| {
+    let put = |merged: &mut Vec<LeafRow>, (key, value): (&Vec<u8>, &Option<Vec<u8>>)| {
         merged.extend(value.as_ref().map(|value| (key.clone(), value.clone())));
     };
     for row in rows {
@@ -122,47 +126,48 @@ fn merged(rows: Vec<KeyValue>, changes: &Changes) -> Vec<KeyValue> {
     merged
 }
 
-/// Leaves of about the same size; at the table's end all but the last are full.
-pub(super) fn leaves_of(rows: Vec<KeyValue>, is_end: bool) -> Vec<Arc<Leaf>> {
+/// Splits `rows` into leaves of about equal size. At the end of the table, all leaves but the last are full
+/// instead.
+pub(super) fn build_leaves(rows: Vec<LeafRow>, is_end: bool) -> Vec<Arc<Leaf>> {
     let total: usize = rows.iter().map(row_bytes).sum();
-    let each = if is_end { LEAF_BYTES } else { total.div_ceil(total.div_ceil(LEAF_BYTES).max(1)) };
+    let bytes_each = if is_end { LEAF_BYTES } else { total.div_ceil(total.div_ceil(LEAF_BYTES).max(1)) };
     let (mut leaves, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
-    let made = |part: &[KeyValue]| Arc::new(Leaf::decode(encode(part).into()).expect("rows were in order"));
+    let build_leaf = |part: &[LeafRow]| Arc::new(Leaf::decode(encode(part).into()).expect("the rows are sorted"));
     for row in rows {
         bytes += row_bytes(&row);
         part.push(row);
-        if bytes >= each {
-            leaves.push(made(&part));
+        if bytes >= bytes_each {
+            leaves.push(build_leaf(&part));
             part.clear();
             bytes = 0;
         }
     }
     if !part.is_empty() {
-        leaves.push(made(&part));
+        leaves.push(build_leaf(&part));
     }
     leaves
 }
 
 impl Tables {
-    /// The next leaf with something pending, in the table that has the most of it.
-    fn plan_fold(&self, keeper: &Keeper) -> Option<Plan> {
+    /// Plans the fold of the next leaf with pending changes, in the table that has the most.
+    fn plan_fold(&self, writer: &BackgroundWriter) -> Option<FoldPlan> {
         let (&table, _) = self.paged.iter().max_by_key(|(_, paged)| paged.pending_bytes)?;
-        let from = keeper.folded_to.get(&table).map_or(&b""[..], Vec::as_slice);
-        let start = self.changed_from(table, from).or_else(|| self.changed_from(table, b""))?;
-        // Rows before the first leaf go into it.
-        let spot = self.leaf_of(table, &start).or_else(|| self.leaf_after(table, None));
-        let next = spot.as_ref().and_then(|spot| self.leaf_after(table, Some(&spot.first)));
-        let low = match &spot {
-            Some(spot) if self.leaf_before(table, Some(&spot.first)).is_some() => spot.first.clone(),
+        let from = writer.folded_to.get(&table).map_or(&b""[..], Vec::as_slice);
+        let start = self.first_changed_key(table, from).or_else(|| self.first_changed_key(table, b""))?;
+        // Rows that sort before the first leaf are folded into it.
+        let leaf_ref = self.leaf_containing(table, &start).or_else(|| self.leaf_after(table, None));
+        let next = leaf_ref.as_ref().and_then(|leaf_ref| self.leaf_after(table, Some(&leaf_ref.first)));
+        let low = match &leaf_ref {
+            Some(leaf_ref) if self.leaf_before(table, Some(&leaf_ref.first)).is_some() => leaf_ref.first.clone(),
             _ => Vec::new(),
         };
-        let high = next.as_ref().map(|spot| spot.first.clone());
-        let (changes, cut) = self.changes_in(table, &low, high.as_deref());
-        let mut plan = Plan {
+        let high = next.as_ref().map(|leaf_ref| leaf_ref.first.clone());
+        let (changes, cutoff) = self.changes_in(table, &low, high.as_deref());
+        let mut plan = FoldPlan {
             table,
             is_end: high.is_none(),
-            next: cut.or(high).unwrap_or_default(),
-            old: spot.into_iter().collect(),
+            next: cutoff.or(high).unwrap_or_default(),
+            old: leaf_ref.into_iter().collect(),
             changes,
         };
         if let Some(next) = next.filter(|next| self.are_small_together(&plan, next)) {
@@ -172,8 +177,8 @@ impl Tables {
         Some(plan)
     }
 
-    /// The first key from `from` on with anything that is not in a leaf yet.
-    fn changed_from(&self, table: TableId, from: &[u8]) -> Option<Vec<u8>> {
+    /// Returns the first key at or after `from` that is pending or superseded.
+    fn first_changed_key(&self, table: TableId, from: &[u8]) -> Option<Vec<u8>> {
         let mut first = None;
         if let Some(rows) = self.rows.get(&table) {
             rows.scan(from, None, &mut |key, _, _| {
@@ -181,17 +186,18 @@ impl Tables {
                 ControlFlow::Break(())
             });
         }
-        let marked = self.first_superseded(table, from);
-        first.into_iter().chain(marked).min()
+        let superseded = self.first_superseded(table, from);
+        first.into_iter().chain(superseded).min()
     }
 
-    /// What is pending in a range, up to what a step takes; and where that was cut off.
-    fn changes_in(&self, table: TableId, from: &[u8], to: Option<&[u8]>) -> (Changes, Option<Vec<u8>>) {
-        let (mut changes, mut cut, mut bytes) = (BTreeMap::new(), None, 0);
+    /// Returns the changes in a range, up to the limits of one step, and the key at which they were cut off,
+    /// if any.
+    fn changes_in(&self, table: TableId, from: &[u8], to: Option<&[u8]>) -> (PendingChanges, Option<Vec<u8>>) {
+        let (mut changes, mut cutoff, mut bytes) = (BTreeMap::new(), None, 0);
         if let Some(rows) = self.rows.get(&table) {
             rows.scan(from, to, &mut |key, body, row| {
                 if changes.len() == ROWS_PER_STEP || bytes > BYTES_PER_STEP {
-                    cut = Some(key.to_vec());
+                    cutoff = Some(key.to_vec());
                     return ControlFlow::Break(());
                 }
                 let mut value = Vec::with_capacity(row.len() + 16);
@@ -201,44 +207,44 @@ impl Tables {
                 ControlFlow::Continue(())
             });
         }
-        for key in self.superseded_in(table, from, cut.as_deref().or(to)) {
+        for key in self.superseded_in(table, from, cutoff.as_deref().or(to)) {
             changes.entry(key).or_insert(None);
         }
-        (changes, cut)
+        (changes, cutoff)
     }
 
-    /// Would this leaf, with what changes, and the next one fill less than one?
-    fn are_small_together(&self, plan: &Plan, next: &Spot) -> bool {
-        let Some(spot) = plan.old.first() else { return false };
-        let each = spot.at.len as usize / spot.rows as usize;
+    /// Returns whether the planned leaf, with its changes, and the next leaf would comfortably fit in one.
+    fn are_small_together(&self, plan: &FoldPlan, next: &LeafRef) -> bool {
+        let Some(leaf_ref) = plan.old.first() else { return false };
+        let bytes_each = leaf_ref.at.len as usize / leaf_ref.rows as usize;
         let added: usize = plan.changes.values().flatten().map(|value| value.len() + 16).sum();
-        let gone = plan.changes.len().min(spot.rows as usize);
-        (spot.rows as usize - gone) * each + added + next.at.len as usize <= LEAF_BYTES * 3 / 4
+        let replaced_rows = plan.changes.len().min(leaf_ref.rows as usize);
+        (leaf_ref.rows as usize - replaced_rows) * bytes_each + added + next.at.len as usize <= LEAF_BYTES * 3 / 4
     }
 
-    /// Puts the new leaves in their place, unless the old ones are gone.
-    fn fold(&mut self, plan: &Plan, new: &[Arc<Leaf>]) {
+    /// Installs the new leaves, unless the old ones have been replaced or moved in the meantime.
+    fn install_fold(&mut self, plan: &FoldPlan, new: &[Arc<Leaf>]) {
         let table = plan.table;
-        let is_there = |spot: &Spot| self.leaf_of(table, &spot.first).as_ref() == Some(spot);
-        if !plan.old.iter().all(is_there) {
+        let still_exists = |leaf_ref: &LeafRef| self.leaf_containing(table, &leaf_ref.first).as_ref() == Some(leaf_ref);
+        if !plan.old.iter().all(still_exists) {
             return;
         }
         let before = (self.len(table), self.hash(table));
         self.replace_leaves(table, &plan.old, new);
         for (key, value) in &plan.changes {
-            let now = self.rows.get(&table).and_then(|rows| rows.get(key));
-            let written = value.as_ref().map(|value| known(value));
-            if now == written {
+            let current = self.rows.get(&table).and_then(|rows| rows.get(key));
+            let written = value.as_ref().map(|value| decode_trusted_value(value));
+            if current == written {
                 self.unset_pending(table, key);
                 self.set_superseded(table, key, None);
             } else if !crate::mutants::planted!(ForgetSuperseded) {
-                // It changed while the leaves were made.
+                // The row changed while the new leaves were being built.
                 let hash = written.map(|(_, row)| row_hash(key, row));
                 self.set_superseded(table, key, hash);
             }
         }
-        self.paged.get_mut(&table).expect("a paged table").absent.clear();
+        self.paged.get_mut(&table).expect("the table is paged").absent.clear();
         let after = (self.len(table), self.hash(table));
-        assert_eq!(before, after, "folding changes neither rows nor hash of {table:?}");
+        assert_eq!(before, after, "folding must not change the row count or hash of {table:?}");
     }
 }

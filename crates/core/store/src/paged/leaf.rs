@@ -1,6 +1,8 @@
-//! A leaf of a paged table: its rows in key order, as the body of one record. The layout is in `docs/formats/store.md`.
+//! A leaf of a paged table: rows in key order, stored as the body of one record. `docs/formats/store.md`
+//! describes the layout.
 //!
-//! What holds of every [`Leaf`], since it is checked when it is made: it has a row; keys ascend; each value is one.
+//! Every [`Leaf`] is validated on construction: it has at least one row, its keys ascend, and all values are
+//! well formed.
 
 use bytes::Bytes;
 use quorate_codec::{ByteReader, put_varint};
@@ -9,31 +11,31 @@ use super::PAGED_KEY_BYTES_MAX;
 use crate::hash::row_hash;
 use crate::rows::decode_value;
 
-/// A leaf is closed once its rows take this much.
+/// A leaf is closed once its rows reach this size.
 pub(crate) const LEAF_BYTES: usize = 8 * 1024;
 const HEADER_BYTES: usize = 4;
 
-/// A key and its value: location of the body, if any, and row.
-pub(crate) type KeyValue = (Vec<u8>, Vec<u8>);
+/// A key and its encoded value, which consists of the body location, if any, and the row.
+pub(crate) type LeafRow = (Vec<u8>, Vec<u8>);
 
-/// Bytes that a row takes in a leaf at most.
-pub(crate) fn row_bytes(row: &KeyValue) -> usize {
+/// Returns an upper bound on the size of a row in a leaf.
+pub(crate) fn row_bytes(row: &LeafRow) -> usize {
     2 + 2 + row.0.len() + row.1.len()
 }
 
-/// The body of a leaf with these rows, in strictly ascending order.
-pub(crate) fn encode(rows: &[KeyValue]) -> Vec<u8> {
-    let (Some(first), Some(last)) = (rows.first(), rows.last()) else { panic!("a leaf has a row") };
+/// Encodes a leaf from `rows`, which must be in strictly ascending order.
+pub(crate) fn encode(rows: &[LeafRow]) -> Vec<u8> {
+    let (Some(first), Some(last)) = (rows.first(), rows.last()) else { panic!("a leaf must have at least one row") };
     let shared = first.0.iter().zip(&last.0).take_while(|(a, b)| a == b).count();
     let mut out = Vec::with_capacity(LEAF_BYTES + LEAF_BYTES / 4);
-    out.extend_from_slice(&u16::try_from(rows.len()).expect("a leaf is small").to_le_bytes());
-    out.extend_from_slice(&u16::try_from(shared).expect("keys are short").to_le_bytes());
+    out.extend_from_slice(&u16::try_from(rows.len()).expect("a leaf has fewer than 65,536 rows").to_le_bytes());
+    out.extend_from_slice(&u16::try_from(shared).expect("a key is shorter than 64 KiB").to_le_bytes());
     out.extend_from_slice(&first.0[..shared]);
     let offsets = out.len();
     out.resize(offsets + 2 * rows.len(), 0);
     let start = out.len();
     for (at, (key, value)) in rows.iter().enumerate() {
-        let offset = u16::try_from(out.len() - start).expect("a leaf is small");
+        let offset = u16::try_from(out.len() - start).expect("a leaf is smaller than 64 KiB");
         out[offsets + 2 * at..offsets + 2 * at + 2].copy_from_slice(&offset.to_le_bytes());
         put_varint(&mut out, (key.len() - shared) as u64);
         out.extend_from_slice(&key[shared..]);
@@ -42,6 +44,7 @@ pub(crate) fn encode(rows: &[KeyValue]) -> Vec<u8> {
     out
 }
 
+/// A validated, immutable leaf of a paged table.
 pub(crate) struct Leaf {
     bytes: Bytes,
     rows: usize,
@@ -50,7 +53,7 @@ pub(crate) struct Leaf {
 }
 
 impl Leaf {
-    /// Checks the whole leaf; `None` where it is none.
+    /// Validates and wraps an encoded leaf. Returns `None` if it is malformed.
     pub(crate) fn decode(bytes: Bytes) -> Option<Self> {
         let mut fields = ByteReader::new(&bytes);
         let (rows, prefix_len) = (usize::from(fields.u16()?), usize::from(fields.u16()?));
@@ -76,17 +79,17 @@ impl Leaf {
         Some(leaf)
     }
 
-    /// How many rows it has.
+    /// Returns the number of rows.
     pub(crate) fn rows(&self) -> usize {
         self.rows
     }
 
-    /// The sum of its rows' hashes.
+    /// Returns the sum of the row hashes.
     pub(crate) fn hash(&self) -> u128 {
         self.hash
     }
 
-    /// The body of its record.
+    /// Returns the encoded leaf, which is the body of its record.
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -100,11 +103,11 @@ impl Leaf {
     }
 
     fn offset(&self, at: usize) -> usize {
-        let place = HEADER_BYTES + self.prefix_len + 2 * at;
-        usize::from(u16::from_le_bytes([self.bytes[place], self.bytes[place + 1]]))
+        let position = HEADER_BYTES + self.prefix_len + 2 * at;
+        usize::from(u16::from_le_bytes([self.bytes[position], self.bytes[position + 1]]))
     }
 
-    /// Where the entry at `at` lies in `bytes`, whatever that is.
+    /// Returns the byte range of entry `at`, without validating it.
     fn span(&self, at: usize) -> (usize, usize) {
         let start = HEADER_BYTES + self.prefix_len + 2 * self.rows;
         let end = if at + 1 < self.rows { start + self.offset(at + 1) } else { self.bytes.len() };
@@ -120,15 +123,15 @@ impl Leaf {
     }
 
     fn entry(&self, at: usize) -> (&[u8], &[u8]) {
-        self.try_entry(at).expect("checked when it was made")
+        self.try_entry(at).expect("the leaf was validated on construction")
     }
 
-    /// The value at `at`.
+    /// Returns the value of entry `at`.
     pub(crate) fn value(&self, at: usize) -> &[u8] {
         self.entry(at).1
     }
 
-    /// Puts the key at `at` into `key`.
+    /// Replaces the contents of `key` with the key of entry `at`.
     pub(crate) fn key_into(&self, at: usize, key: &mut Vec<u8>) {
         key.clear();
         key.extend_from_slice(self.prefix());
@@ -141,7 +144,7 @@ impl Leaf {
         key
     }
 
-    /// Where `key` is, or where it would stand.
+    /// Returns the position of `key`, or as an error the position at which it would be inserted.
     pub(crate) fn locate(&self, key: &[u8]) -> Result<usize, usize> {
         let Some(suffix) = key.strip_prefix(self.prefix()) else {
             return Err(if key < self.prefix() { 0 } else { self.rows });
@@ -158,8 +161,8 @@ impl Leaf {
         Err(low)
     }
 
-    /// All rows, in order.
-    pub(crate) fn to_rows(&self) -> Vec<KeyValue> {
+    /// Returns all rows in key order.
+    pub(crate) fn to_rows(&self) -> Vec<LeafRow> {
         (0..self.rows).map(|at| (self.key(at), self.value(at).to_vec())).collect()
     }
 }
@@ -167,13 +170,13 @@ impl Leaf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Location;
+    use crate::BodyLocation;
     use crate::rows::encode_value;
 
-    fn rows(count: u32) -> Vec<KeyValue> {
+    fn rows(count: u32) -> Vec<LeafRow> {
         let row = |n: u32| {
             let mut value = Vec::new();
-            let body = n.is_multiple_of(3).then_some(Location { segment: n, offset: n * 7, len: n });
+            let body = n.is_multiple_of(3).then_some(BodyLocation { segment: n, offset: n * 7, len: n });
             encode_value(&mut value, body, &n.to_le_bytes()[..n as usize % 5]);
             (format!("shared/{:04}", n * 2).into_bytes(), value)
         };
@@ -181,10 +184,10 @@ mod tests {
     }
 
     #[test]
-    fn every_row_is_found_where_it_is_and_no_other() {
+    fn locate_finds_exactly_the_stored_rows() {
         for count in [1, 2, 3, 200] {
             let rows = rows(count);
-            let leaf = Leaf::decode(encode(&rows).into()).expect("a leaf");
+            let leaf = Leaf::decode(encode(&rows).into()).expect("the leaf is valid");
             assert_eq!(leaf.to_rows(), rows);
             for (at, (key, value)) in rows.iter().enumerate() {
                 assert_eq!((leaf.locate(key), leaf.value(at)), (Ok(at), &value[..]));
@@ -195,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn no_changed_byte_makes_a_leaf_that_panics() {
+    fn corrupt_leaf_never_causes_panic() {
         let bytes = encode(&rows(20));
         for at in 0..bytes.len() {
             for bit in 0..8 {

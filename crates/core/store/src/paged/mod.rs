@@ -1,72 +1,80 @@
-//! Paged tables: tables larger than memory.
+//! Paged tables, which can be larger than memory.
 //!
-//! The rows of a paged table T lie in *leaves*, each the body of one record. In memory are a directory of the leaves,
-//! leaves that were read lately, and the rows that changed since their leaf was written. All of that stands in ordinary
-//! tables, so that checkpoints, runs, segments, rewriting, transfer and scrubbing treat it as they treat anything:
+//! The rows of a paged table T are stored in *leaves*, each of which is the body of one record. Memory holds
+//! a directory of the leaves, a cache of recently read leaves, and the rows that changed since their leaf was
+//! written. The directory and the changed rows are stored in ordinary tables, so checkpoints, runs, segments,
+//! rewriting, transfer and scrubbing need no special cases:
 //!
-//! - T itself has the *pending* rows: put, and not in a leaf yet.
-//! - T + [`DIRECTORY`], which belongs to the store, has two kinds of keys. `0, first key` is a leaf: its record, how many
-//!   rows it has, the sum of their hashes, its last key. `1, key` says that the row of `key` in a leaf is *superseded*:
-//!   removed, or put again; with its hash.
+//! - T itself holds the *pending* rows, which have been put but are not in a leaf yet.
+//! - T + [`DIRECTORY`] belongs to the store and has two kinds of keys. `0, first key` describes a leaf: its
+//!   record, its number of rows, the sum of their hashes and its last key. `1, key` marks the leaf's row for
+//!   `key` as *superseded*, that is, removed or overwritten, and stores that row's hash.
 //!
-//! Folding ([`fold`]) writes pending rows into leaves, in the background; no row, count or hash of the table changes by it.
-//! What holds between the parts:
+//! Folding ([`fold`]) writes pending rows into leaves in the background. It changes no row, count or hash of
+//! the table.
 //!
-//! - the rows of T are the pending ones, and those of the leaves that are not superseded; no key is in both;
-//! - only keys that are in a leaf are superseded;
-//! - a leaf has the rows from its first key up to the next leaf's; its first key is that of its first row;
-//! - `sums` has the number of rows of each leaf, in their order.
+//! Invariants:
+//!
+//! - The rows of T are the pending rows plus the rows in leaves that are not superseded. No key is in both
+//!   sets.
+//! - Only keys that are in a leaf are marked as superseded.
+//! - A leaf covers the keys from its first key up to the next leaf's first key. Its first key is that of its
+//!   first row.
+//! - `sums` holds the row count of each leaf, in key order.
 
 pub(crate) mod cache;
 mod fold;
 pub(crate) mod leaf;
-pub(crate) mod mending;
+pub(crate) mod repair;
 pub(crate) mod read;
 mod sums;
-mod waiting;
+mod blocking;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 pub use fold::FoldStep;
-pub(crate) use fold::Folding;
-pub use read::{Cold, Row};
+pub(crate) use fold::PreparedFold;
+pub use read::{MissingLeaf, OwnedRow};
 
 use crate::hash::row_hash;
-use crate::{Location, Owners, ROW_BYTES_MAX, Stamp, TableId, Tables};
+use crate::{BodyLocation, RecordOwners, ROW_BYTES_MAX, RecordStamp, TableId, Tables};
 use cache::LeafCache;
 use leaf::Leaf;
 use quorate_codec::{ByteReader, put_varint};
-use sums::Sums;
+use sums::PrefixSums;
 
-/// A key of a paged table is at most this long.
+/// The maximum size of a key in a paged table.
 pub const PAGED_KEY_BYTES_MAX: usize = 512;
-/// Table numbers with this bit are the store's own.
+/// The bit that marks a table ID as a leaf directory, which belongs to the store.
 pub(crate) const DIRECTORY: u8 = 0x80;
 const LEAF: u8 = 0;
 const SUPERSEDED: u8 = 1;
-/// What a superseded row takes besides its key, about.
+/// The approximate memory used by a superseded marker, excluding its key.
 const SUPERSEDED_BYTES: u64 = 32;
-/// A row says that its body lies here where the leaf that knew better was damaged: the body is to be fetched from a peer.
+/// The segment number of a body whose location was lost with a corrupt leaf. Such a body must be fetched from
+/// a peer.
 pub(crate) const LOST_SEGMENT: u32 = u32::MAX;
 
-// The row of a leaf has its last key.
+// A leaf's directory row contains its last key, and must fit within the row size limit.
 const _: () = assert!(PAGED_KEY_BYTES_MAX + 4 + 16 + 5 <= ROW_BYTES_MAX);
 
-/// Leaves by where they lie, besides those of the cache: what was just loaded to go on with.
-pub(crate) type Loaded = BTreeMap<Location, Arc<Leaf>>;
+/// The leaves that one operation has loaded, by location. They stay available to it regardless of cache
+/// eviction.
+pub(crate) type LoadedLeaves = BTreeMap<BodyLocation, Arc<Leaf>>;
 
-/// What is known of one paged table besides its rows.
+/// The bookkeeping of one paged table.
 #[derive(Default)]
-pub(crate) struct Paged {
-    sums: Sums,
+pub(crate) struct PagedTable {
+    sums: PrefixSums,
     superseded: u64,
-    /// The hashes of all rows in leaves, without the superseded ones.
-    below_hash: u128,
-    /// Bytes of what is pending and superseded, about.
+    /// The sum of the hashes of all rows in leaves that are not superseded.
+    leaf_rows_hash: u128,
+    /// The approximate size of the pending rows and superseded markers.
     pub(crate) pending_bytes: u64,
-    /// Keys that the running command removed and that no leaf has: it may put them again without looking there.
+    /// The keys that the current command removed and that are in no leaf. The command can put them again
+    /// without loading a leaf.
     absent: BTreeSet<Vec<u8>>,
 }
 
@@ -82,19 +90,19 @@ fn superseded_key(key: &[u8]) -> Vec<u8> {
     [&[SUPERSEDED], key].concat()
 }
 
-/// A leaf as the directory has it.
+/// The directory's description of a leaf.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Spot {
+pub(crate) struct LeafRef {
     pub(crate) first: Vec<u8>,
     pub(crate) last: Vec<u8>,
-    pub(crate) at: Location,
+    pub(crate) at: BodyLocation,
     pub(crate) rows: u32,
     pub(crate) hash: u128,
 }
 
-impl Spot {
-    /// The row that the directory has of a leaf.
-    fn row_of(leaf: &Leaf) -> Vec<u8> {
+impl LeafRef {
+    /// Encodes the directory row for `leaf`.
+    fn encode_row(leaf: &Leaf) -> Vec<u8> {
         let (first, last) = (leaf.key(0), leaf.key(leaf.rows() - 1));
         let shared = first.iter().zip(&last).take_while(|(a, b)| a == b).count();
         let mut row = Vec::with_capacity(32);
@@ -105,36 +113,36 @@ impl Spot {
         row
     }
 
-    fn read(key: &[u8], at: Option<Location>, row: &[u8]) -> Option<Self> {
+    fn decode(key: &[u8], at: Option<BodyLocation>, row: &[u8]) -> Option<Self> {
         let first = key.strip_prefix(&[LEAF])?;
         let mut fields = ByteReader::new(row);
         let (rows, hash, shared) = (fields.u32()?, fields.u128()?, fields.varint_u32()? as usize);
         let last = [first.get(..shared)?, fields.rest()].concat();
-        let sound = rows > 0 && first.len() <= PAGED_KEY_BYTES_MAX && *first <= *last;
-        sound.then_some(Self { first: first.to_vec(), last, at: at?, rows, hash })
+        let is_valid = rows > 0 && first.len() <= PAGED_KEY_BYTES_MAX && *first <= *last;
+        is_valid.then_some(Self { first: first.to_vec(), last, at: at?, rows, hash })
     }
 
-    /// Is `leaf` the one that the directory means?
-    pub(crate) fn fits(&self, leaf: &Leaf) -> bool {
+    /// Returns whether `leaf` matches this directory entry.
+    pub(crate) fn matches(&self, leaf: &Leaf) -> bool {
         (self.rows as usize, self.hash) == (leaf.rows(), leaf.hash()) && leaf.key(0) == self.first
     }
 }
 
-impl Paged {
-    fn note_leaf(&mut self, place: usize, rows: u32, hash: u128) {
-        self.sums.insert(place, rows);
-        self.below_hash = self.below_hash.wrapping_add(hash);
+impl PagedTable {
+    fn add_leaf(&mut self, position: usize, rows: u32, hash: u128) {
+        self.sums.insert(position, rows);
+        self.leaf_rows_hash = self.leaf_rows_hash.wrapping_add(hash);
     }
 
-    /// Memory besides the tables'.
+    /// Returns the memory used in addition to the underlying tables.
     fn memory_bytes(&self) -> usize {
         self.sums.memory_bytes()
     }
 }
 
 impl Tables {
-    /// Is it a table larger than memory? Its rows are read by [`Self::look`], [`Self::walk`], [`Self::count_rows`] and
-    /// [`Self::nth`], which may ask for a leaf first.
+    /// Returns whether `table` is paged. Its rows are read with [`Self::look`], [`Self::walk`],
+    /// [`Self::count_rows`] and [`Self::nth`], which may report a leaf that must be loaded first.
     #[must_use]
     pub fn is_paged(&self, table: TableId) -> bool {
         !self.paged.is_empty() && self.paged.contains_key(&table)
@@ -144,53 +152,54 @@ impl Tables {
         self.leaves.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next command begins: it knows nothing of what the last one looked at.
+    /// Resets the per-command state when the next command begins.
     pub(crate) fn begin_paged(&mut self) {
         self.leaves().release();
         self.paged.values_mut().filter(|paged| !paged.absent.is_empty()).for_each(|p| p.absent.clear());
     }
 
-    /// The leaf that a row of a directory stands for, and its table; `None` for rows of any other kind.
-    pub(crate) fn spot_of(&self, table: TableId, key: &[u8]) -> Option<(TableId, Spot)> {
+    /// Returns the paged table and the leaf that a directory row describes, or `None` for any other kind of
+    /// row.
+    pub(crate) fn leaf_ref_for_row(&self, table: TableId, key: &[u8]) -> Option<(TableId, LeafRef)> {
         let base = TableId(table.0 & !DIRECTORY);
         let first = key.strip_prefix(&[LEAF]).filter(|_| table.0 & DIRECTORY != 0 && self.is_paged(base))?;
-        self.leaf_of(base, first).filter(|spot| spot.first == first).map(|spot| (base, spot))
+        self.leaf_containing(base, first).filter(|leaf_ref| leaf_ref.first == first).map(|leaf_ref| (base, leaf_ref))
     }
 
-    /// How many rows a paged table has.
+    /// Returns the number of rows in a paged table.
     pub(crate) fn paged_len(&self, table: TableId) -> u64 {
         let paged = &self.paged[&table];
-        let pending = self.rows.get(&table).map_or(0, crate::rows::Rows::len);
+        let pending = self.rows.get(&table).map_or(0, crate::rows::TableRows::len);
         (paged.sums.total() + pending).saturating_sub(paged.superseded)
     }
 
-    /// The hashes of a paged table's rows that are in leaves and count.
-    pub(crate) fn below_hash(&self, table: TableId) -> u128 {
-        if self.paged.is_empty() { 0 } else { self.paged.get(&table).map_or(0, |paged| paged.below_hash) }
+    /// Returns the sum of the hashes of a paged table's rows that are in leaves and not superseded.
+    pub(crate) fn leaf_rows_hash(&self, table: TableId) -> u128 {
+        if self.paged.is_empty() { 0 } else { self.paged.get(&table).map_or(0, |paged| paged.leaf_rows_hash) }
     }
 
-    /// The same from the directory, row by row.
-    pub(crate) fn below_rehash(&self, table: TableId) -> u128 {
+    /// Recomputes [`Self::leaf_rows_hash`] from the directory.
+    pub(crate) fn recompute_leaf_rows_hash(&self, table: TableId) -> u128 {
         let mut hash = 0u128;
         let Some(directory) = self.rows.get(&directory_of(table)) else { return 0 };
         directory.scan(b"", None, &mut |key, body, row| {
-            match Spot::read(key, body, row) {
-                Some(spot) => hash = hash.wrapping_add(spot.hash),
-                None => hash = hash.wrapping_sub(superseded_hash(row).expect("checked at the open")),
+            match LeafRef::decode(key, body, row) {
+                Some(leaf_ref) => hash = hash.wrapping_add(leaf_ref.hash),
+                None => hash = hash.wrapping_sub(superseded_hash(row).expect("the directory was validated when the store was opened")),
             }
             ControlFlow::Continue(())
         });
         hash
     }
 
-    /// Bytes of changes that wait to be written into leaves, of all paged tables.
+    /// Returns the size of the changes that are waiting to be folded, summed over all paged tables.
     pub(crate) fn pending_bytes(&self) -> u64 {
         self.paged.values().map(|paged| paged.pending_bytes).sum()
     }
 
-    /// Memory of the paged tables besides that of the ordinary ones below them.
+    /// Returns the memory that paged tables use in addition to their underlying tables.
     pub(crate) fn paged_memory_bytes(&self) -> usize {
-        self.paged.values().map(Paged::memory_bytes).sum()
+        self.paged.values().map(PagedTable::memory_bytes).sum()
     }
 
     pub(crate) fn put_paged(
@@ -198,13 +207,13 @@ impl Tables {
         table: TableId,
         key: &[u8],
         row: &[u8],
-        body: Option<Location>,
-        loaded: &Loaded,
+        body: Option<BodyLocation>,
+        loaded: &LoadedLeaves,
     ) {
         assert!(key.len() <= PAGED_KEY_BYTES_MAX, "a key of a paged table is too long");
         if !self.is_pending(table, key) && !self.is_superseded(table, key) {
-            let below = self.in_leaves(table, key, loaded);
-            if let Some((_, old)) = below.expect("a row is looked at before it is changed") {
+            let leaf_row = self.find_in_leaves(table, key, loaded);
+            if let Some((_, old)) = leaf_row.expect("the row was read before it is changed, so its leaf is loaded") {
                 self.set_superseded(table, key, Some(row_hash(key, &old)));
             }
         }
@@ -217,11 +226,11 @@ impl Tables {
             return was_pending;
         }
         if was_pending {
-            self.paged.get_mut(&table).expect("a paged table").absent.insert(key.to_vec());
+            self.paged.get_mut(&table).expect("the table is paged").absent.insert(key.to_vec());
             return true;
         }
-        let below = self.in_leaves(table, key, &Loaded::new());
-        let Some((_, old)) = below.expect("a row is looked at before it is changed") else { return false };
+        let leaf_row = self.find_in_leaves(table, key, &LoadedLeaves::new());
+        let Some((_, old)) = leaf_row.expect("the row was read before it is changed, so its leaf is loaded") else { return false };
         self.set_superseded(table, key, Some(row_hash(key, &old)));
         true
     }
@@ -238,80 +247,83 @@ impl Tables {
                 .is_some_and(|rows| rows.get(&superseded_key(key)).is_some())
     }
 
-    fn set_pending(&mut self, table: TableId, key: &[u8], row: &[u8], body: Option<Location>) {
-        let replaced = self.set(table, key, row, body);
-        let (new, old) = (self.value.len() as u64, self.old.len() as u64);
-        let paged = self.paged.get_mut(&table).expect("a paged table");
+    fn set_pending(&mut self, table: TableId, key: &[u8], row: &[u8], body: Option<BodyLocation>) {
+        let replaced = self.set_in_memory(table, key, row, body);
+        let (new, old) = (self.value_buffer.len() as u64, self.old_value.len() as u64);
+        let paged = self.paged.get_mut(&table).expect("the table is paged");
         paged.pending_bytes += if replaced { new } else { new + key.len() as u64 };
         paged.pending_bytes -= if replaced { old } else { 0 };
     }
 
     fn unset_pending(&mut self, table: TableId, key: &[u8]) -> bool {
-        let removed = self.unset(table, key);
+        let removed = self.remove_in_memory(table, key);
         if removed {
-            let bytes = (key.len() + self.old.len()) as u64;
-            self.paged.get_mut(&table).expect("a paged table").pending_bytes -= bytes;
+            let bytes = (key.len() + self.old_value.len()) as u64;
+            self.paged.get_mut(&table).expect("the table is paged").pending_bytes -= bytes;
         }
         removed
     }
 
-    /// Says whether the row that a leaf has of `key` still counts: `Some` with its hash where it does not.
+    /// Marks the leaf's row for `key` as superseded, recording its `hash`, or clears the marker if `hash` is
+    /// `None`.
     fn set_superseded(&mut self, table: TableId, key: &[u8], hash: Option<u128>) {
-        let (directory, marked) = (directory_of(table), superseded_key(key));
-        let before = if self.unset(directory, &marked) {
-            Some(superseded_hash(crate::rows::known(&self.old).1).expect("written below"))
+        let (directory, marker_key) = (directory_of(table), superseded_key(key));
+        let before = if self.remove_in_memory(directory, &marker_key) {
+            Some(superseded_hash(crate::rows::decode_trusted_value(&self.old_value).1).expect("a superseded marker holds a hash"))
         } else {
             None
         };
         if let Some(hash) = hash {
-            self.set(directory, &marked, &hash.to_le_bytes(), None);
+            self.set_in_memory(directory, &marker_key, &hash.to_le_bytes(), None);
         }
         let bytes = key.len() as u64 + SUPERSEDED_BYTES;
-        let paged = self.paged.get_mut(&table).expect("a paged table");
+        let paged = self.paged.get_mut(&table).expect("the table is paged");
         if let Some(before) = before {
             paged.superseded -= 1;
-            paged.below_hash = paged.below_hash.wrapping_add(before);
+            paged.leaf_rows_hash = paged.leaf_rows_hash.wrapping_add(before);
             paged.pending_bytes -= bytes;
         }
         if let Some(hash) = hash {
             paged.superseded += 1;
-            paged.below_hash = paged.below_hash.wrapping_sub(hash);
+            paged.leaf_rows_hash = paged.leaf_rows_hash.wrapping_sub(hash);
             paged.pending_bytes += bytes;
         }
     }
 
-    /// Where among the leaves the one that begins with `first` stands, or would.
-    fn place_of(&self, table: TableId, first: &[u8]) -> usize {
-        let before = |rows: &crate::rows::Rows| rows.count(&[LEAF], Some(&leaf_key(first)));
+    /// Returns the position among the leaves at which a leaf that starts with `first` is, or would be
+    /// inserted.
+    fn leaf_position(&self, table: TableId, first: &[u8]) -> usize {
+        let before = |rows: &crate::rows::TableRows| rows.count(&[LEAF], Some(&leaf_key(first)));
         self.rows.get(&directory_of(table)).map_or(0, before) as usize
     }
 
-    /// Puts new leaves in the place of old ones. What is superseded and pending is the caller's to bring in line.
-    fn replace_leaves(&mut self, table: TableId, old: &[Spot], new: &[Arc<Leaf>]) {
+    /// Replaces the leaves `old` with `new`. The caller must update the pending rows and superseded markers.
+    fn replace_leaves(&mut self, table: TableId, old: &[LeafRef], new: &[Arc<Leaf>]) {
         let directory = directory_of(table);
         let mut cached = None;
-        for spot in old {
-            let place = self.place_of(table, &spot.first);
-            let paged = self.paged.get_mut(&table).expect("a paged table");
-            assert_eq!(paged.sums.remove(place), spot.rows, "sums follow the leaves");
-            paged.below_hash = paged.below_hash.wrapping_sub(spot.hash);
-            assert!(self.unset(directory, &leaf_key(&spot.first)), "an old leaf is in the directory");
-            self.retire_inward(spot.at);
-            cached = self.leaves().remove(spot.at).or(cached);
+        for leaf_ref in old {
+            let position = self.leaf_position(table, &leaf_ref.first);
+            let paged = self.paged.get_mut(&table).expect("the table is paged");
+            assert_eq!(paged.sums.remove(position), leaf_ref.rows, "the row count in `sums` must match the leaf");
+            paged.leaf_rows_hash = paged.leaf_rows_hash.wrapping_sub(leaf_ref.hash);
+            assert!(self.remove_in_memory(directory, &leaf_key(&leaf_ref.first)), "an old leaf must be in the directory");
+            self.retire_internal(leaf_ref.at);
+            cached = self.leaves().remove(leaf_ref.at).or(cached);
         }
         for leaf in new {
             let first = leaf.key(0);
             let key = leaf_key(&first);
-            // No command wrote it: members have other leaves for the same rows.
-            let owners = Owners { first: (directory, &key), second: None };
-            let at = self.append_stamped(Stamp::default(), owners, &[leaf.bytes()]);
+            // A leaf has no stamp, because no command wrote it. Other members store the same rows in
+            // different leaves.
+            let owners = RecordOwners { first: (directory, &key), second: None };
+            let at = self.append_stamped(RecordStamp::default(), owners, &[leaf.bytes()]);
             assert!(
-                !self.set(directory, &key, &Spot::row_of(leaf), Some(at)),
-                "leaves begin with other keys"
+                !self.set_in_memory(directory, &key, &LeafRef::encode_row(leaf), Some(at)),
+                "leaves must have distinct first keys"
             );
-            let place = self.place_of(table, &first);
-            let paged = self.paged.get_mut(&table).expect("a paged table");
-            paged.note_leaf(place, leaf.rows() as u32, leaf.hash());
+            let position = self.leaf_position(table, &first);
+            let paged = self.paged.get_mut(&table).expect("the table is paged");
+            paged.add_leaf(position, leaf.rows() as u32, leaf.hash());
             if let Some(old) = cached.as_ref().filter(|_| crate::mutants::planted!(ReadOldLeaf)) {
                 self.leaves().insert(at, old.clone(), false);
             } else if cached.is_some() || old.is_empty() {
@@ -320,24 +332,25 @@ impl Tables {
         }
     }
 
-    /// Takes up the paged tables of a store whose rows were just read. `None` where they contradict each other.
+    /// Rebuilds the bookkeeping of the paged tables after their rows were loaded. Returns `None` if the rows
+    /// are inconsistent.
     pub(crate) fn open_paged(&mut self, tables: impl IntoIterator<Item = TableId>) -> Option<()> {
         for table in tables {
-            let mut paged = Paged::default();
+            let mut paged = PagedTable::default();
             if let Some(rows) = self.rows.get(&table) {
-                let mut are_short = true;
+                let mut keys_are_valid = true;
                 rows.scan(b"", None, &mut |key, body, row| {
-                    are_short &= key.len() <= PAGED_KEY_BYTES_MAX;
-                    crate::rows::encode_value(&mut self.value, body, row);
-                    paged.pending_bytes += (key.len() + self.value.len()) as u64;
+                    keys_are_valid &= key.len() <= PAGED_KEY_BYTES_MAX;
+                    crate::rows::encode_value(&mut self.value_buffer, body, row);
+                    paged.pending_bytes += (key.len() + self.value_buffer.len()) as u64;
                     ControlFlow::Continue(())
                 });
-                if !are_short {
+                if !keys_are_valid {
                     return None;
                 }
             }
             if let Some(rows) = self.rows.get(&directory_of(table)) {
-                paged.take_up(rows)?;
+                paged.load_directory(rows)?;
             }
             self.paged.insert(table, paged);
         }
@@ -345,32 +358,32 @@ impl Tables {
     }
 }
 
-impl Paged {
-    fn take_up(&mut self, directory: &crate::rows::Rows) -> Option<()> {
+impl PagedTable {
+    fn load_directory(&mut self, directory: &crate::rows::TableRows) -> Option<()> {
         let mut last: Option<Vec<u8>> = None;
-        let mut sound = true;
+        let mut is_valid = true;
         directory.scan(b"", None, &mut |key, body, row| {
-            let taken = match Spot::read(key, body, row) {
-                Some(spot) if last.as_ref().is_none_or(|last| *last < spot.first) => {
-                    self.note_leaf(self.sums.places(), spot.rows, spot.hash);
-                    last = Some(spot.last);
+            let row_is_valid = match LeafRef::decode(key, body, row) {
+                Some(leaf_ref) if last.as_ref().is_none_or(|last| *last < leaf_ref.first) => {
+                    self.add_leaf(self.sums.len(), leaf_ref.rows, leaf_ref.hash);
+                    last = Some(leaf_ref.last);
                     true
                 }
                 Some(_) => false,
                 None => match (key.strip_prefix(&[SUPERSEDED]), superseded_hash(row)) {
                     (Some(key), Some(hash)) if key.len() <= PAGED_KEY_BYTES_MAX => {
                         self.superseded += 1;
-                        self.below_hash = self.below_hash.wrapping_sub(hash);
+                        self.leaf_rows_hash = self.leaf_rows_hash.wrapping_sub(hash);
                         self.pending_bytes += key.len() as u64 + SUPERSEDED_BYTES;
                         true
                     }
                     _ => false,
                 },
             };
-            sound &= taken;
-            if taken { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            is_valid &= row_is_valid;
+            if row_is_valid { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
-        (sound && self.superseded <= self.sums.total()).then_some(())
+        (is_valid && self.superseded <= self.sums.total()).then_some(())
     }
 }
 

@@ -1,4 +1,5 @@
-//! Reading rows of a paged table with what is in memory. Where that is not enough the answer is the leaf that is missing.
+//! Non-blocking reads of paged tables. If the data in memory is not sufficient, a read returns the location
+//! of the missing leaf.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -6,236 +7,241 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::leaf::Leaf;
-use super::{LEAF, LOST_SEGMENT, Loaded, SUPERSEDED, Spot, directory_of, leaf_key, superseded_key};
+use super::{LEAF, LOST_SEGMENT, LoadedLeaves, SUPERSEDED, LeafRef, directory_of, leaf_key, superseded_key};
 use crate::hash::row_hash;
-use crate::rows::{Rows, known};
-use crate::{Entry, Location, TableId, Tables};
+use crate::rows::{TableRows, decode_trusted_value};
+use crate::{RowRef, BodyLocation, TableId, Tables};
 
-/// A leaf that has to be loaded before the question can be answered. In `apply` it is what a command needs
-/// ([`crate::Store::load`]); readers ask the [`crate::Store`], which waits for the disk.
+/// A leaf that must be loaded before a query can complete. In `apply`, the command requests it through
+/// [`crate::Store::load`]. Other readers use the methods of [`crate::Store`], which block on disk I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cold(pub Location);
+pub struct MissingLeaf(pub BodyLocation);
 
-/// A row, and where its body lies.
+/// An owned copy of a row, with the location of its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row {
+pub struct OwnedRow {
     pub row: Bytes,
-    pub body: Option<Location>,
+    pub body: Option<BodyLocation>,
 }
 
-/// Receives keys with their rows until it breaks.
-pub(crate) type Visit<'a> = &'a mut dyn FnMut(&[u8], Entry<'_>) -> ControlFlow<()>;
+/// A callback that receives keys and rows until it breaks.
+pub(crate) type RowRefVisitor<'a> = &'a mut dyn FnMut(&[u8], RowRef<'_>) -> ControlFlow<()>;
 
-/// A row of a leaf: the location is one of the folder.
-pub(super) type Below = (Option<Location>, Bytes);
+/// A row of a leaf, with the internal location of its body.
+pub(super) type LeafValue = (Option<BodyLocation>, Bytes);
 
-fn is_over(to: Option<&[u8]>, key: &[u8]) -> bool {
+fn is_past_end(to: Option<&[u8]>, key: &[u8]) -> bool {
     to.is_some_and(|to| key >= to)
 }
 
 impl Tables {
-    /// The row of `key`, of a table of either kind. In the same lock hold it may be changed from then on.
-    pub fn look(&self, table: TableId, key: &[u8]) -> Result<Option<Row>, Cold> {
-        self.look_in(table, key, &Loaded::new())
+    /// Returns the row of `key` in a paged or unpaged table. The row may then be changed for as long as the
+    /// lock is held.
+    pub fn get_row(&self, table: TableId, key: &[u8]) -> Result<Option<OwnedRow>, MissingLeaf> {
+        self.get_row_with(table, key, &LoadedLeaves::new())
     }
 
-    /// How many rows lie in `[from, to)`, of a table of either kind; `to` of `None` is the table's end. O(log n), with at
-    /// most two leaves.
-    pub fn count_rows(&self, table: TableId, from: &[u8], to: Option<&[u8]>) -> Result<u64, Cold> {
-        self.count_in(table, from, to, &Loaded::new())
+    /// Returns the number of rows in `[from, to)` of a paged or unpaged table. A `to` of `None` means the end
+    /// of the table. Takes O(log n) and needs at most two leaves.
+    pub fn count_rows(&self, table: TableId, from: &[u8], to: Option<&[u8]>) -> Result<u64, MissingLeaf> {
+        self.count_rows_with(table, from, to, &LoadedLeaves::new())
     }
 
-    /// The row that `position` others lie before, of a paged table. O(log n) steps, with at most one leaf.
-    pub fn nth(&self, table: TableId, position: u64) -> Result<Option<(Vec<u8>, Row)>, Cold> {
-        self.nth_in(table, position, &Loaded::new())
+    /// Returns the row at the zero-based `position` of a paged table. Takes O(log n) steps and needs at most
+    /// one leaf.
+    pub fn nth(&self, table: TableId, position: u64) -> Result<Option<(Vec<u8>, OwnedRow)>, MissingLeaf> {
+        self.nth_with(table, position, &LoadedLeaves::new())
     }
 
-    /// Visits the rows of `[from, to)` of a table of either kind, in order or from the last one down, until `visit`
-    /// breaks. Where a leaf is missing, the rows before it were visited: go on behind them.
+    /// Visits the rows in `[from, to)` of a paged or unpaged table, in ascending or descending order, until
+    /// `visit` breaks. If a leaf is missing, the rows before it have already been visited, so the caller must
+    /// resume after them.
     pub fn walk(
         &self,
         table: TableId,
         range: (&[u8], Option<&[u8]>),
         reverse: bool,
-        visit: &mut dyn FnMut(&[u8], Entry<'_>) -> ControlFlow<()>,
-    ) -> Result<(), Cold> {
-        self.walk_in(table, range, reverse, &Loaded::new(), visit)
+        visit: &mut dyn FnMut(&[u8], RowRef<'_>) -> ControlFlow<()>,
+    ) -> Result<(), MissingLeaf> {
+        self.walk_with(table, range, reverse, &LoadedLeaves::new(), visit)
     }
 
-    fn pending(&self, table: TableId) -> Option<&Rows> {
+    fn pending(&self, table: TableId) -> Option<&TableRows> {
         self.rows.get(&table)
     }
 
-    /// The last leaf whose first key is less than `before`.
-    pub(super) fn leaf_before(&self, table: TableId, before: Option<&[u8]>) -> Option<Spot> {
+    /// Returns the last leaf whose first key is less than `before`.
+    pub(super) fn leaf_before(&self, table: TableId, before: Option<&[u8]>) -> Option<LeafRef> {
         let directory = self.rows.get(&directory_of(table))?;
         let end = before.map_or_else(|| vec![LEAF + 1], leaf_key);
         let mut found = None;
         directory.scan_reverse(&[LEAF], Some(&end), &mut |key, body, row| {
-            found = Some(Spot::read(key, body, row).expect("checked at the open, or written here"));
+            found = Some(LeafRef::decode(key, body, row).expect("directory rows are validated on open or written by this store"));
             ControlFlow::Break(())
         });
         found
     }
 
-    /// The first leaf whose first key is greater than `key`; of `None` the first of all.
-    pub(super) fn leaf_after(&self, table: TableId, key: Option<&[u8]>) -> Option<Spot> {
+    /// Returns the first leaf whose first key is greater than `key`, or the very first leaf if `key` is
+    /// `None`.
+    pub(super) fn leaf_after(&self, table: TableId, key: Option<&[u8]>) -> Option<LeafRef> {
         let directory = self.rows.get(&directory_of(table))?;
         let start = key.map_or_else(|| vec![LEAF], |key| [&leaf_key(key)[..], &[0]].concat());
         let mut found = None;
         directory.scan(&start, Some(&[LEAF + 1]), &mut |key, body, row| {
-            found = Some(Spot::read(key, body, row).expect("checked at the open, or written here"));
+            found = Some(LeafRef::decode(key, body, row).expect("directory rows are validated on open or written by this store"));
             ControlFlow::Break(())
         });
         found
     }
 
-    /// The leaf that `key` is in, if it is in any.
-    pub(super) fn leaf_of(&self, table: TableId, key: &[u8]) -> Option<Spot> {
+    /// Returns the leaf that would contain `key`.
+    pub(super) fn leaf_containing(&self, table: TableId, key: &[u8]) -> Option<LeafRef> {
         self.leaf_before(table, Some(&[key, &[0]].concat()))
     }
 
-    pub(super) fn leaf(&self, spot: &Spot, loaded: &Loaded) -> Result<Arc<Leaf>, Cold> {
-        if let Some(leaf) = loaded.get(&spot.at) {
+    pub(super) fn leaf(&self, leaf_ref: &LeafRef, loaded: &LoadedLeaves) -> Result<Arc<Leaf>, MissingLeaf> {
+        if let Some(leaf) = loaded.get(&leaf_ref.at) {
             return Ok(leaf.clone());
         }
-        let cached = self.leaves().get(spot.at);
-        cached.ok_or_else(|| Cold(self.outward(Some(spot.at)).expect("given")))
+        let cached = self.leaves().get(leaf_ref.at);
+        cached.ok_or_else(|| MissingLeaf(self.to_external(Some(leaf_ref.at)).expect("a location was passed")))
     }
 
-    /// What the leaves have of `key`, superseded or not.
-    pub(super) fn in_leaves(
+    /// Returns the row that the leaves hold for `key`, even if it is superseded.
+    pub(super) fn find_in_leaves(
         &self,
         table: TableId,
         key: &[u8],
-        loaded: &Loaded,
-    ) -> Result<Option<Below>, Cold> {
+        loaded: &LoadedLeaves,
+    ) -> Result<Option<LeafValue>, MissingLeaf> {
         let absent = &self.paged[&table].absent;
         if !absent.is_empty() && absent.contains(key) {
             return Ok(None);
         }
-        let Some(spot) = self.leaf_of(table, key).filter(|spot| *key <= *spot.last) else { return Ok(None) };
-        let leaf = self.leaf(&spot, loaded)?;
+        let Some(leaf_ref) = self.leaf_containing(table, key).filter(|leaf_ref| *key <= *leaf_ref.last) else { return Ok(None) };
+        let leaf = self.leaf(&leaf_ref, loaded)?;
         Ok(leaf.locate(key).ok().map(|at| {
-            let (body, row) = known(leaf.value(at));
+            let (body, row) = decode_trusted_value(leaf.value(at));
             (body, Bytes::copy_from_slice(row))
         }))
     }
 
-    /// A row's body as it is shown. Whose body is lost is noted, so that it can be fetched from a peer.
-    pub(super) fn shown(&self, table: TableId, key: &[u8], body: Option<Location>) -> Option<Location> {
+    /// Converts a row's body location to its external form. If the body is lost, records its owner so that it
+    /// can be fetched from a peer.
+    pub(super) fn external_body_location(&self, table: TableId, key: &[u8], body: Option<BodyLocation>) -> Option<BodyLocation> {
         if let Some(at) = body.filter(|at| at.segment == LOST_SEGMENT) {
-            self.leaves().note_lost(at, table, key);
+            self.leaves().record_lost_body(at, table, key);
         }
-        self.outward(body)
+        self.to_external(body)
     }
 
-    pub(crate) fn look_in(&self, table: TableId, key: &[u8], loaded: &Loaded) -> Result<Option<Row>, Cold> {
+    pub(crate) fn get_row_with(&self, table: TableId, key: &[u8], loaded: &LoadedLeaves) -> Result<Option<OwnedRow>, MissingLeaf> {
         let pending = self.pending(table).and_then(|rows| rows.get(key));
         if let Some((body, row)) = pending {
-            let body = self.shown(table, key, body);
-            return Ok(Some(Row { row: Bytes::copy_from_slice(row), body }));
+            let body = self.external_body_location(table, key, body);
+            return Ok(Some(OwnedRow { row: Bytes::copy_from_slice(row), body }));
         }
         if !self.is_paged(table) || self.is_superseded(table, key) {
             return Ok(None);
         }
-        let below = self.in_leaves(table, key, loaded)?;
-        Ok(below.map(|(body, row)| Row { row, body: self.shown(table, key, body) }))
+        let leaf_row = self.find_in_leaves(table, key, loaded)?;
+        Ok(leaf_row.map(|(body, row)| OwnedRow { row, body: self.external_body_location(table, key, body) }))
     }
 
-    /// How many rows are less than `key`.
-    fn rank_in(&self, table: TableId, key: &[u8], loaded: &Loaded) -> Result<u64, Cold> {
-        let mut below = 0;
-        if let Some(spot) = self.leaf_before(table, Some(key)) {
-            let place = self.place_of(table, &spot.first);
-            let inside = if *key > *spot.last {
-                spot.rows as usize
+    /// Returns the number of rows less than `key`.
+    fn rank_with(&self, table: TableId, key: &[u8], loaded: &LoadedLeaves) -> Result<u64, MissingLeaf> {
+        let mut leaf_rows = 0;
+        if let Some(leaf_ref) = self.leaf_before(table, Some(key)) {
+            let position_in_list = self.leaf_position(table, &leaf_ref.first);
+            let rows_in_leaf = if *key > *leaf_ref.last {
+                leaf_ref.rows as usize
             } else {
-                self.leaf(&spot, loaded)?.locate(key).unwrap_or_else(|at| at)
+                self.leaf(&leaf_ref, loaded)?.locate(key).unwrap_or_else(|at| at)
             };
-            below = self.paged[&table].sums.before(place) + inside as u64;
+            leaf_rows = self.paged[&table].sums.prefix_sum(position_in_list) + rows_in_leaf as u64;
         }
-        Ok(self.rank_among(table, below, key))
+        Ok(self.rank_from_leaf_rows(table, leaf_rows, key))
     }
 
-    /// How many rows are less than `key`, where so many of the leaves are.
-    fn rank_among(&self, table: TableId, below: u64, key: &[u8]) -> u64 {
+    /// Returns the number of rows less than `key`, given that `leaf_rows` rows in leaves are.
+    fn rank_from_leaf_rows(&self, table: TableId, leaf_rows: u64, key: &[u8]) -> u64 {
         let pending = self.pending(table).map_or(0, |rows| rows.count(b"", Some(key)));
-        let marks = |rows: &Rows| rows.count(&[SUPERSEDED], Some(&superseded_key(key)));
-        let superseded = self.rows.get(&directory_of(table)).map_or(0, marks);
-        (below + pending).saturating_sub(superseded)
+        let count_markers = |rows: &TableRows| rows.count(&[SUPERSEDED], Some(&superseded_key(key)));
+        let superseded = self.rows.get(&directory_of(table)).map_or(0, count_markers);
+        (leaf_rows + pending).saturating_sub(superseded)
     }
 
-    pub(crate) fn count_in(
+    pub(crate) fn count_rows_with(
         &self,
         table: TableId,
         from: &[u8],
         to: Option<&[u8]>,
-        loaded: &Loaded,
-    ) -> Result<u64, Cold> {
+        loaded: &LoadedLeaves,
+    ) -> Result<u64, MissingLeaf> {
         if !self.is_paged(table) {
             return Ok(self.count(table, from, to));
         }
         let end = match to {
-            Some(to) => self.rank_in(table, to, loaded)?,
+            Some(to) => self.rank_with(table, to, loaded)?,
             None => self.len(table),
         };
-        Ok(end.saturating_sub(self.rank_in(table, from, loaded)?))
+        Ok(end.saturating_sub(self.rank_with(table, from, loaded)?))
     }
 
-    pub(crate) fn nth_in(
+    pub(crate) fn nth_with(
         &self,
         table: TableId,
         position: u64,
-        loaded: &Loaded,
-    ) -> Result<Option<(Vec<u8>, Row)>, Cold> {
+        loaded: &LoadedLeaves,
+    ) -> Result<Option<(Vec<u8>, OwnedRow)>, MissingLeaf> {
         if position >= self.len(table) {
             return Ok(None);
         }
-        let pending = |place: u64| {
-            let found = self.pending(table).and_then(|rows| rows.nth(place));
-            let (key, body, row) = found.expect("as many rows as were counted");
-            let row = Row { row: Bytes::copy_from_slice(row), body: self.shown(table, &key, body) };
+        let pending = |position_in_list: u64| {
+            let found = self.pending(table).and_then(|rows| rows.nth(position_in_list));
+            let (key, body, row) = found.expect("the position is within the number of pending rows");
+            let row = OwnedRow { row: Bytes::copy_from_slice(row), body: self.external_body_location(table, &key, body) };
             Ok(Some((key, row)))
         };
         if !self.is_paged(table) {
             return pending(position);
         }
         let sums = &self.paged[&table].sums;
-        // The last leaf whose first row stands no further back than the one that is looked for.
+        // Find the last leaf whose first row is at or before `position`.
         let directory = self.rows.get(&directory_of(table));
-        let first_of = |place: usize| {
-            let found = directory.and_then(|rows| rows.nth(place as u64)).expect("a leaf for each sum");
+        let leaf_ref_at = |position_in_list: usize| {
+            let found = directory.and_then(|rows| rows.nth(position_in_list as u64)).expect("every row count has a leaf");
             let (key, body, row) = found;
-            Spot::read(&key, body, row).expect("checked at the open, or written here")
+            LeafRef::decode(&key, body, row).expect("directory rows are validated on open or written by this store")
         };
-        let place = last_where(sums.places(), |at| {
-            self.rank_among(table, sums.before(at), &first_of(at).first) <= position
+        let position_in_list = last_where(sums.len(), |at| {
+            self.rank_from_leaf_rows(table, sums.prefix_sum(at), &leaf_ref_at(at).first) <= position
         });
-        let Some(place) = place else { return pending(position) };
-        let leaf = self.leaf(&first_of(place), loaded)?;
-        let rank = |at: usize| self.rank_among(table, sums.before(place) + at as u64, &leaf.key(at));
-        let at = last_where(leaf.rows(), |at| rank(at) <= position).expect("the first row is one");
-        let (key, further) = (leaf.key(at), position - rank(at));
-        let counts = !self.is_superseded(table, &key);
-        if counts && further == 0 {
-            let (body, row) = known(leaf.value(at));
-            let row = Row { row: Bytes::copy_from_slice(row), body: self.shown(table, &key, body) };
+        let Some(position_in_list) = position_in_list else { return pending(position) };
+        let leaf = self.leaf(&leaf_ref_at(position_in_list), loaded)?;
+        let rank = |at: usize| self.rank_from_leaf_rows(table, sums.prefix_sum(position_in_list) + at as u64, &leaf.key(at));
+        let at = last_where(leaf.rows(), |at| rank(at) <= position).expect("the leaf's first row is at or before the position");
+        let (key, distance) = (leaf.key(at), position - rank(at));
+        let is_live = !self.is_superseded(table, &key);
+        if is_live && distance == 0 {
+            let (body, row) = decode_trusted_value(leaf.value(at));
+            let row = OwnedRow { row: Bytes::copy_from_slice(row), body: self.external_body_location(table, &key, body) };
             return Ok(Some((key, row)));
         }
-        // Behind the leaf's row, and before its next one, only pending rows stand.
+        // Only pending rows lie between this row of the leaf and the next.
         let before = self.pending(table).map_or(0, |rows| rows.count(b"", Some(&key)));
-        pending(before + further - u64::from(counts))
+        pending(before + distance - u64::from(is_live))
     }
 
-    pub(crate) fn walk_in(
+    pub(crate) fn walk_with(
         &self,
         table: TableId,
         (from, to): (&[u8], Option<&[u8]>),
         reverse: bool,
-        loaded: &Loaded,
-        visit: Visit<'_>,
-    ) -> Result<(), Cold> {
+        loaded: &LoadedLeaves,
+        visit: RowRefVisitor<'_>,
+    ) -> Result<(), MissingLeaf> {
         if !self.is_paged(table) {
             if reverse {
                 self.scan_reverse(table, from, to, visit);
@@ -245,19 +251,19 @@ impl Tables {
             return Ok(());
         }
         let (mut low, mut high) = (from.to_vec(), to.map(<[u8]>::to_vec));
-        while !is_over(high.as_deref(), &low) {
-            // What one leaf covers of the range.
-            let (spot, part) = if reverse {
-                let spot = self.leaf_before(table, high.as_deref());
-                let start = spot.as_ref().map_or(from, |spot| from.max(&spot.first)).to_vec();
-                (spot, (start, high.clone()))
+        while !is_past_end(high.as_deref(), &low) {
+            // Find the part of the range that one leaf covers.
+            let (leaf_ref, part) = if reverse {
+                let leaf_ref = self.leaf_before(table, high.as_deref());
+                let start = leaf_ref.as_ref().map_or(from, |leaf_ref| from.max(&leaf_ref.first)).to_vec();
+                (leaf_ref, (start, high.clone()))
             } else {
-                let next = self.leaf_after(table, Some(&low)).map(|spot| spot.first);
-                let end = next.filter(|next| !is_over(to, next)).or_else(|| to.map(<[u8]>::to_vec));
-                (self.leaf_of(table, &low), (low.clone(), end))
+                let next = self.leaf_after(table, Some(&low)).map(|leaf_ref| leaf_ref.first);
+                let end = next.filter(|next| !is_past_end(to, next)).or_else(|| to.map(<[u8]>::to_vec));
+                (self.leaf_containing(table, &low), (low.clone(), end))
             };
             let (start, end) = (&part.0[..], part.1.as_deref());
-            if self.walk_leaf(table, spot.as_ref(), (start, end), reverse, loaded, visit)?.is_break() {
+            if self.walk_leaf(table, leaf_ref.as_ref(), (start, end), reverse, loaded, visit)?.is_break() {
                 return Ok(());
             }
             if reverse {
@@ -272,43 +278,43 @@ impl Tables {
         Ok(())
     }
 
-    /// Visits the rows of a range that no more than one leaf has rows in.
+    /// Visits the rows of a range that overlaps at most one leaf.
     fn walk_leaf(
         &self,
         table: TableId,
-        spot: Option<&Spot>,
+        leaf_ref: Option<&LeafRef>,
         (from, to): (&[u8], Option<&[u8]>),
         reverse: bool,
-        loaded: &Loaded,
-        visit: Visit<'_>,
-    ) -> Result<ControlFlow<()>, Cold> {
-        let mut below = LeafWalk { tables: self, table, leaf: None, left: 0..0, reverse, hidden: Vec::new() };
-        if let Some(spot) = spot.filter(|spot| *from <= *spot.last) {
-            let leaf = self.leaf(spot, loaded)?;
-            let place = |key: &[u8]| leaf.locate(key).unwrap_or_else(|at| at);
-            below.left = place(from)..to.map_or(leaf.rows(), place);
-            below.hidden = self.superseded_in(table, from, to);
-            below.leaf = Some(leaf);
+        loaded: &LoadedLeaves,
+        visit: RowRefVisitor<'_>,
+    ) -> Result<ControlFlow<()>, MissingLeaf> {
+        let mut cursor = LeafCursor { tables: self, table, leaf: None, remaining: 0..0, reverse, superseded: Vec::new() };
+        if let Some(leaf_ref) = leaf_ref.filter(|leaf_ref| *from <= *leaf_ref.last) {
+            let leaf = self.leaf(leaf_ref, loaded)?;
+            let position_of = |key: &[u8]| leaf.locate(key).unwrap_or_else(|at| at);
+            cursor.remaining = position_of(from)..to.map_or(leaf.rows(), position_of);
+            cursor.superseded = self.superseded_in(table, from, to);
+            cursor.leaf = Some(leaf);
         }
         let mut flow = ControlFlow::Continue(());
         if let Some(rows) = self.pending(table) {
-            let mut both = |key: &[u8], body: Option<Location>, row: &[u8]| {
-                flow = below.until(Some(key), visit);
+            let mut visit_merged = |key: &[u8], body: Option<BodyLocation>, row: &[u8]| {
+                flow = cursor.visit_until(Some(key), visit);
                 if flow.is_continue() {
-                    flow = visit(key, Entry { row, body: self.shown(table, key, body) });
+                    flow = visit(key, RowRef { row, body: self.external_body_location(table, key, body) });
                 }
                 flow
             };
             if reverse {
-                rows.scan_reverse(from, to, &mut both);
+                rows.scan_reverse(from, to, &mut visit_merged);
             } else {
-                rows.scan(from, to, &mut both);
+                rows.scan(from, to, &mut visit_merged);
             }
         }
-        Ok(if flow.is_continue() { below.until(None, visit) } else { flow })
+        Ok(if flow.is_continue() { cursor.visit_until(None, visit) } else { flow })
     }
 
-    /// The first of them from `from` on.
+    /// Returns the first superseded key at or after `from`.
     pub(super) fn first_superseded(&self, table: TableId, from: &[u8]) -> Option<Vec<u8>> {
         let mut first = None;
         self.rows.get(&directory_of(table))?.scan(&superseded_key(from), None, &mut |key, _, _| {
@@ -318,7 +324,7 @@ impl Tables {
         first
     }
 
-    /// The keys in `[from, to)` whose rows in leaves do not count, in order.
+    /// Returns the superseded keys in `[from, to)`, in order.
     pub(super) fn superseded_in(&self, table: TableId, from: &[u8], to: Option<&[u8]>) -> Vec<Vec<u8>> {
         let mut keys = Vec::new();
         let Some(rows) = self.rows.get(&directory_of(table)) else { return keys };
@@ -330,24 +336,26 @@ impl Tables {
         keys
     }
 
-    /// Panics unless the hash of a row in a leaf is what the directory says of it. For tests.
+    /// Panics unless each superseded marker holds the hash of the corresponding row in its leaf. Intended for
+    /// tests.
     #[doc(hidden)]
     pub fn check_superseded(&self, table: TableId) {
         for key in self.superseded_in(table, b"", None) {
-            let Ok(below) = self.in_leaves(table, &key, &Loaded::new()) else { continue };
-            let (_, row) = below.expect("only what is in a leaf is superseded");
-            let mark = self.rows[&directory_of(table)].get(&superseded_key(&key)).expect("just seen").1;
+            let Ok(leaf_row) = self.find_in_leaves(table, &key, &LoadedLeaves::new()) else { continue };
+            let (_, row) = leaf_row.expect("a superseded key is in a leaf");
+            let mark = self.rows[&directory_of(table)].get(&superseded_key(&key)).expect("the marker was just listed").1;
             assert_eq!(mark, row_hash(&key, &row).to_le_bytes());
         }
     }
 }
 
-/// The greatest of `0..len` that `holds`, where it holds for all up to one.
-fn last_where(len: usize, holds: impl Fn(usize) -> bool) -> Option<usize> {
+/// Returns the greatest index in `0..len` that satisfies `predicate`, which must be true for a prefix of that
+/// range.
+fn last_where(len: usize, predicate: impl Fn(usize) -> bool) -> Option<usize> {
     let (mut low, mut high) = (0, len);
     while low < high {
         let middle = usize::midpoint(low, high);
-        if holds(middle) {
+        if predicate(middle) {
             low = middle + 1;
         } else {
             high = middle;
@@ -356,37 +364,37 @@ fn last_where(len: usize, holds: impl Fn(usize) -> bool) -> Option<usize> {
     low.checked_sub(1)
 }
 
-/// Goes through a part of a leaf, beside the pending rows of the same range.
-struct LeafWalk<'a> {
+/// A cursor over part of a leaf, which is interleaved with the pending rows of the same range.
+struct LeafCursor<'a> {
     tables: &'a Tables,
     table: TableId,
     leaf: Option<Arc<Leaf>>,
-    left: Range<usize>,
+    remaining: Range<usize>,
     reverse: bool,
-    /// Superseded keys, ascending.
-    hidden: Vec<Vec<u8>>,
+    /// The superseded keys, in ascending order.
+    superseded: Vec<Vec<u8>>,
 }
 
-impl LeafWalk<'_> {
-    /// Visits the leaf's rows that come before `limit`.
-    fn until(&mut self, limit: Option<&[u8]>, visit: Visit<'_>) -> ControlFlow<()> {
+impl LeafCursor<'_> {
+    /// Visits the leaf's rows that precede `limit` in scan order.
+    fn visit_until(&mut self, limit: Option<&[u8]>, visit: RowRefVisitor<'_>) -> ControlFlow<()> {
         let Some(leaf) = &self.leaf else { return ControlFlow::Continue(()) };
         let mut key = Vec::new();
-        while !self.left.is_empty() {
-            let at = if self.reverse { self.left.end - 1 } else { self.left.start };
+        while !self.remaining.is_empty() {
+            let at = if self.reverse { self.remaining.end - 1 } else { self.remaining.start };
             leaf.key_into(at, &mut key);
-            let is_behind = |limit: &[u8]| if self.reverse { *key < *limit } else { *key > *limit };
-            if limit.is_some_and(is_behind) {
+            let is_past = |limit: &[u8]| if self.reverse { *key < *limit } else { *key > *limit };
+            if limit.is_some_and(is_past) {
                 break;
             }
             if self.reverse {
-                self.left.end -= 1;
+                self.remaining.end -= 1;
             } else {
-                self.left.start += 1;
+                self.remaining.start += 1;
             }
-            if self.hidden.binary_search(&key).is_err() {
-                let (body, row) = known(leaf.value(at));
-                visit(&key, Entry { row, body: self.tables.shown(self.table, &key, body) })?;
+            if self.superseded.binary_search(&key).is_err() {
+                let (body, row) = decode_trusted_value(leaf.value(at));
+                visit(&key, RowRef { row, body: self.tables.external_body_location(self.table, &key, body) })?;
             }
         }
         ControlFlow::Continue(())

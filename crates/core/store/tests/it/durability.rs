@@ -1,4 +1,4 @@
-//! What was checkpointed is there after an open; what was not is not.
+//! Durability tests: a reopened store contains exactly the checkpointed data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,10 +6,10 @@ use std::sync::Arc;
 use quorate_disk::{Disk, MemoryDisk, RealDisk};
 use quorate_store::{BodyError, OpenError, Store, StoreConfig, StoreError, Unpaced};
 
-use crate::support::{HISTORY, KEYS, Subject, body, check, identity, small};
+use crate::support::{HISTORY, KEYS, StoreFixture, body, check, identity, small_config};
 
 fn fill_checkpoint_and_reopen(disk: Arc<dyn Disk>) {
-    let mut subject = Subject::create(disk.clone(), small());
+    let mut subject = StoreFixture::create(disk.clone(), small_config());
     for round in 0..4u64 {
         for n in 0..60 {
             subject.put_version(
@@ -23,14 +23,14 @@ fn fill_checkpoint_and_reopen(disk: Arc<dyn Disk>) {
         subject.checkpoint();
         subject.check();
     }
-    let kept = subject.expected.clone();
+    let checkpointed = subject.expected.clone();
     let (meta, hashes) = (subject.meta(), [KEYS, HISTORY].map(|table| subject.store.read().hash(table)));
     subject.put_version(b"after the checkpoint", b"is lost with the process");
 
-    let (store, opened) = Store::open(disk, small(), identity(1), 0).expect("an open");
+    let (store, opened) = Store::open(disk, small_config(), identity(1), 0).expect("the store opens");
     assert_eq!(opened.meta, meta);
     assert_eq!([opened.hashes[&KEYS], opened.hashes[&HISTORY]], hashes);
-    check(&store, &kept);
+    check(&store, &checkpointed);
 }
 
 #[test]
@@ -40,64 +40,64 @@ fn a_checkpoint_survives_on_a_disk_in_memory() {
 
 #[test]
 fn a_checkpoint_survives_on_a_real_disk() {
-    let folder = tempfile::tempdir().expect("a folder");
-    fill_checkpoint_and_reopen(Arc::new(RealDisk::new(folder.path()).expect("a disk")));
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    fill_checkpoint_and_reopen(Arc::new(RealDisk::new(dir.path()).expect("the directory is usable")));
 }
 
 #[test]
-fn a_store_opens_only_for_the_member_that_made_it() {
+fn store_opens_only_for_member_that_created_it() {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-    let missing = Store::open(disk.clone(), small(), identity(1), 0);
+    let missing = Store::open(disk.clone(), small_config(), identity(1), 0);
     assert!(matches!(missing, Err(OpenError::Missing { .. })));
-    Subject::create(disk.clone(), small());
-    let other = Store::open(disk.clone(), small(), identity(2), 0);
-    assert!(matches!(other, Err(OpenError::Identity { what: "member", found: 1, expected: 2, .. })));
-    let again = Store::create(disk, small(), identity(1), 0);
+    StoreFixture::create(disk.clone(), small_config());
+    let other = Store::open(disk.clone(), small_config(), identity(2), 0);
+    assert!(matches!(other, Err(OpenError::Identity { id_kind: "member", found: 1, expected: 2, .. })));
+    let again = Store::create(disk, small_config(), identity(1), 0);
     assert!(matches!(again, Err(OpenError::Exists { .. })));
 }
 
 #[test]
 fn a_body_larger_than_a_segment_gets_one_of_its_own() {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-    let mut subject = Subject::create(disk.clone(), small());
+    let mut subject = StoreFixture::create(disk.clone(), small_config());
     subject.put(KEYS, b"a", b"", b"small");
     subject.put(KEYS, b"b", b"", &body(1, 900_000));
     subject.put(KEYS, b"c", b"", &[]);
     subject.put(KEYS, &vec![b'k'; 64 * 1024], &[7; 1024], &body(2, 300_000));
     subject.check();
     subject.checkpoint();
-    let (store, _) = Store::open(disk, small(), identity(1), 0).expect("an open");
+    let (store, _) = Store::open(disk, small_config(), identity(1), 0).expect("the store opens");
     check(&store, &subject.expected);
 }
 
 #[test]
-fn a_checkpoint_without_changes_moves_the_applied_index_on() {
+fn checkpoint_without_changes_advances_applied_index() {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-    let mut subject = Subject::create(disk.clone(), small());
+    let mut subject = StoreFixture::create(disk.clone(), small_config());
     subject.put(KEYS, b"a", b"row", b"body");
     subject.checkpoint();
     subject.index = 500;
     assert_eq!(subject.checkpoint().written_bytes, 0);
     assert_eq!(subject.store.durable_index().0, 500);
-    let (store, opened) = Store::open(disk, small(), identity(1), 0).expect("an open");
+    let (store, opened) = Store::open(disk, small_config(), identity(1), 0).expect("the store opens");
     assert_eq!(opened.meta.applied_index.0, 500);
     check(&store, &subject.expected);
 }
 
 #[test]
-fn a_front_is_frozen_once_at_a_time_and_checkpointed_once() {
-    let mut subject = Subject::create(Arc::new(MemoryDisk::new()), small());
-    let room = subject.store.front_room();
+fn only_one_memtable_is_frozen_and_it_is_checkpointed_once() {
+    let mut subject = StoreFixture::create(Arc::new(MemoryDisk::new()), small_config());
+    let free_bytes = subject.store.memtable_free_bytes();
     subject.put(KEYS, b"a", b"row", &body(1, 10_000));
-    let used = room - subject.store.front_room();
-    assert!((10_000..10_200).contains(&used), "{used} bytes for 10,000");
+    let used = free_bytes - subject.store.memtable_free_bytes();
+    assert!((10_000..10_200).contains(&used), "a body of 10,000 bytes used {used} bytes");
     let meta = subject.meta();
-    let frozen = subject.store.write().freeze(meta.clone()).expect("the first freeze");
+    let frozen = subject.store.write().freeze(meta.clone()).expect("the first freeze succeeds");
     assert!(subject.store.write().freeze(meta).is_none());
-    assert_eq!(subject.store.front_room(), small().front_bytes_max);
+    assert_eq!(subject.store.memtable_free_bytes(), small_config().memtable_bytes_max);
     subject.put(KEYS, b"b", b"row", b"in the next front");
     subject.check();
-    subject.store.checkpoint(&frozen, &mut Unpaced).expect("a checkpoint");
+    subject.store.checkpoint(&frozen, &mut Unpaced).expect("the checkpoint succeeds");
     let again = subject.store.checkpoint(&frozen, &mut Unpaced);
     assert!(matches!(again, Err(StoreError::NotPending)));
     subject.check();
@@ -106,7 +106,7 @@ fn a_front_is_frozen_once_at_a_time_and_checkpointed_once() {
 #[test]
 fn merged_runs_hold_the_same_rows_and_no_tombstones() {
     let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-    let mut subject = Subject::create(disk.clone(), small());
+    let mut subject = StoreFixture::create(disk.clone(), small_config());
     for round in 0..40u64 {
         for n in 0..20 {
             subject.put(
@@ -118,49 +118,49 @@ fn merged_runs_hold_the_same_rows_and_no_tombstones() {
         }
         subject.remove(KEYS, format!("key/{:03}", (round * 13) % 90).as_bytes());
         subject.checkpoint();
-        while subject.store.merge_step(7, &mut Unpaced).expect("a step") != quorate_store::MergeStep::Idle {}
+        while subject.store.merge_step(7, &mut Unpaced).expect("the merge step succeeds") != quorate_store::MergeStep::Idle {}
         assert!(subject.store.runs() < 8, "{} runs", subject.store.runs());
     }
     subject.check();
-    let (store, _) = Store::open(disk.clone(), small(), identity(1), 0).expect("an open");
+    let (store, _) = Store::open(disk.clone(), small_config(), identity(1), 0).expect("the store opens");
     check(&store, &subject.expected);
 
     let all: Vec<Vec<u8>> = subject.expected[&KEYS].keys().cloned().collect();
     all.iter().for_each(|key| subject.remove(KEYS, key));
-    let aggressive = StoreConfig { runs_max: 1, merge_width: 64, ..small() };
+    let aggressive = StoreConfig { runs_max: 1, merge_width: 64, ..small_config() };
     subject.checkpoint();
     drop(subject);
-    let (store, _) = Store::open(disk.clone(), aggressive, identity(1), 0).expect("an open");
-    while store.merge_step(1000, &mut Unpaced).expect("a step") != quorate_store::MergeStep::Idle {}
+    let (store, _) = Store::open(disk.clone(), aggressive, identity(1), 0).expect("the store opens");
+    while store.merge_step(1000, &mut Unpaced).expect("the merge step succeeds") != quorate_store::MergeStep::Idle {}
     assert_eq!(store.runs(), 1);
-    let runs = disk.list("store-0000000000000000").expect("a listing");
-    let run = runs.iter().find(|file| file.path.contains("/run-")).expect("a run");
-    assert!(run.len <= 4096, "an empty run has no entries, but takes {} bytes", run.len);
+    let runs = disk.list("store-0000000000000000").expect("the directory can be listed");
+    let run = runs.iter().find(|file| file.path.contains("/run-")).expect("one run remains");
+    assert!(run.len <= 4096, "a run without entries uses {} bytes", run.len);
     check(&store, &BTreeMap::new());
 }
 
 #[test]
-fn a_location_of_nowhere_is_refused() {
-    let mut subject = Subject::create(Arc::new(MemoryDisk::new()), small());
+fn invalid_location_is_rejected() {
+    let mut subject = StoreFixture::create(Arc::new(MemoryDisk::new()), small_config());
     subject.put(KEYS, b"a", b"row", &body(1, 100));
-    let mut at = subject.store.read().get(KEYS, b"a").and_then(|entry| entry.body).expect("a body");
+    let mut at = subject.store.read().get(KEYS, b"a").and_then(|entry| entry.body).expect("the row has a body");
     for _ in 0..3 {
         subject.put(KEYS, b"b", b"row", &body(2, 30_000));
         subject.checkpoint();
     }
-    assert_eq!(subject.store.load(at).expect("a body"), body(1, 100));
+    assert_eq!(subject.store.load(at).expect("the body loads"), body(1, 100));
     for (segment, offset, len) in [(0, 1, 0), (0, 1, 0), (0, 0, 1), (0, 1 << 30, 0), (9, 0, 0)] {
         (at.segment, at.offset, at.len) = (at.segment + segment, at.offset + offset, at.len + len);
-        let error = subject.store.load(at).expect_err("no record is there");
-        assert!(matches!(error, BodyError::Corrupt { .. } | BodyError::Gone { .. }), "{error}");
+        let error = subject.store.load(at).expect_err("there is no record at this location");
+        assert!(matches!(error, BodyError::Corrupt { .. } | BodyError::SegmentDeleted { .. }), "{error}");
     }
 }
 
-/// Each checkpoint fills a part of a piece: what is cached of it takes no more memory than that part.
+/// Each checkpoint fills only part of a chunk, and the cache must use memory only for that part.
 #[test]
 fn the_bodies_of_many_small_checkpoints_stay_within_the_cache() {
-    let config = StoreConfig { body_cache_bytes: 100_000, ..small() };
-    let mut subject = Subject::create(Arc::new(MemoryDisk::new()), config.clone());
+    let config = StoreConfig { body_cache_bytes: 100_000, ..small_config() };
+    let mut subject = StoreFixture::create(Arc::new(MemoryDisk::new()), config.clone());
     for round in 0..50 {
         subject.put(KEYS, format!("key/{round:03}").as_bytes(), b"row", &body(round, 100));
         subject.checkpoint();

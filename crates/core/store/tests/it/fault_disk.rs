@@ -1,4 +1,4 @@
-//! A disk in memory that crashes at a given operation, loses or tears what was not synced, and can be full.
+//! An in-memory disk that can crash at a given operation, lose or tear unsynced writes, and run out of space.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,16 +7,16 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use quorate_disk::{Disk, File, FileInfo, OpenMode};
 
 #[derive(Clone)]
-enum Change {
+enum FileChange {
     Write { offset: usize, data: Vec<u8> },
     Len(usize),
 }
 
 #[derive(Clone, Default)]
 struct Inode {
-    now: Vec<u8>,
+    current: Vec<u8>,
     durable: Vec<u8>,
-    unsynced: Vec<Change>,
+    unsynced: Vec<FileChange>,
 }
 
 #[derive(Clone)]
@@ -27,7 +27,7 @@ enum NameChange {
 }
 
 #[derive(Clone, Default)]
-struct State {
+struct FaultDiskState {
     inodes: Vec<Inode>,
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
@@ -37,17 +37,18 @@ struct State {
     bytes_max: Option<u64>,
 }
 
-/// As `resize` with zeros. That one goes byte by byte where it is not optimised, and files are made long ahead.
+/// Resizes `bytes`, filling with zeros. `Vec::resize` works byte by byte in unoptimized builds, which is too
+/// slow for preallocated files.
 fn set_len(bytes: &mut Vec<u8>, len: usize) {
     bytes.truncate(len);
-    let more = vec![0; len - bytes.len()];
-    bytes.extend_from_slice(&more);
+    let additional = vec![0; len - bytes.len()];
+    bytes.extend_from_slice(&additional);
 }
 
-fn apply(bytes: &mut Vec<u8>, change: &Change, keep: usize) {
+fn apply(bytes: &mut Vec<u8>, change: &FileChange, keep: usize) {
     match change {
-        Change::Len(len) => set_len(bytes, *len),
-        Change::Write { offset, data } => {
+        FileChange::Len(len) => set_len(bytes, *len),
+        FileChange::Write { offset, data } => {
             let data = &data[..keep.min(data.len())];
             if bytes.len() < offset + data.len() {
                 set_len(bytes, offset + data.len());
@@ -72,40 +73,41 @@ fn apply_name(names: &mut BTreeMap<String, usize>, change: &NameChange) {
     }
 }
 
-impl State {
-    /// Counts a changing operation; an error from the crash on. The operation of the crash itself may have happened.
-    fn count(&mut self) -> io::Result<()> {
+impl FaultDiskState {
+    /// Counts a modifying operation, and fails it if the disk has crashed. The operation at which the crash
+    /// occurs may still take effect.
+    fn count_operation(&mut self) -> io::Result<()> {
         self.operations += 1;
         match self.crash_at {
-            Some(at) if self.operations > at => Err(io::Error::other("the machine is gone")),
+            Some(at) if self.operations > at => Err(io::Error::other("the host has crashed")),
             _ => Ok(()),
         }
     }
 
     fn grow(&self, inode: usize, len: usize) -> io::Result<()> {
-        let used: usize = self.names.values().map(|&n| self.inodes[n].now.len()).sum();
-        let more = len.saturating_sub(self.inodes[inode].now.len());
-        if self.bytes_max.is_some_and(|max| (used + more) as u64 > max) && more > 0 {
+        let used: usize = self.names.values().map(|&n| self.inodes[n].current.len()).sum();
+        let additional = len.saturating_sub(self.inodes[inode].current.len());
+        if self.bytes_max.is_some_and(|max| (used + additional) as u64 > max) && additional > 0 {
             return Err(io::Error::from(io::ErrorKind::StorageFull));
         }
         Ok(())
     }
 
-    fn change(&mut self, inode: usize, change: Change) {
-        apply(&mut self.inodes[inode].now, &change, usize::MAX);
+    fn change(&mut self, inode: usize, change: FileChange) {
+        apply(&mut self.inodes[inode].current, &change, usize::MAX);
         self.inodes[inode].unsynced.push(change);
     }
 }
 
 #[derive(Clone, Default)]
-pub struct FaultDisk(Arc<Mutex<State>>);
+pub struct FaultDisk(Arc<Mutex<FaultDiskState>>);
 
 impl FaultDisk {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no test panics with it held")
+    fn state(&self) -> MutexGuard<'_, FaultDiskState> {
+        self.0.lock().expect("no test panics while holding the lock")
     }
 
-    /// From now on `operations` changes succeed; then the machine is gone.
+    /// Schedules a crash after `operations` more modifying operations have succeeded.
     pub fn crash_after(&self, operations: u64) {
         let mut state = self.state();
         state.crash_at = Some(state.operations + operations);
@@ -116,23 +118,23 @@ impl FaultDisk {
         state.crash_at.is_some_and(|at| state.operations > at)
     }
 
-    pub fn limit(&self, bytes_max: Option<u64>) {
+    pub fn limit_space(&self, bytes_max: Option<u64>) {
         self.state().bytes_max = bytes_max;
     }
 
     pub fn used_bytes(&self) -> u64 {
         let state = self.state();
-        state.names.values().map(|&n| state.inodes[n].now.len() as u64).sum()
+        state.names.values().map(|&n| state.inodes[n].current.len() as u64).sum()
     }
 
-    /// What a process finds that starts again where the last one was killed: all that was written, synced or not.
+    /// Returns the disk as a restarted process sees it after a kill: with all writes, synced or not.
     pub fn after_kill(&self) -> Self {
         let mut state = self.state().clone();
         (state.crash_at, state.bytes_max) = (None, None);
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// What a machine finds that starts again: of all that was not synced some is there, some is not, some is torn.
+    /// Returns the disk as it is after a power failure: each unsynced change is kept, lost or torn.
     pub fn after_crash(&self, seed: u64) -> Self {
         let mut random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         let mut draw = move |below: u64| {
@@ -152,21 +154,21 @@ impl FaultDisk {
             for change in std::mem::take(&mut inode.unsynced) {
                 match (draw(3), &change) {
                     (0, _) => {}
-                    (1, Change::Write { data, .. }) => {
+                    (1, FileChange::Write { data, .. }) => {
                         let keep = draw(data.len() as u64 + 1) as usize;
                         apply(&mut inode.durable, &change, keep);
                     }
                     _ => apply(&mut inode.durable, &change, usize::MAX),
                 }
             }
-            inode.now = inode.durable.clone();
+            inode.current = inode.durable.clone();
         }
         (state.crash_at, state.bytes_max) = (None, None);
         Self(Arc::new(Mutex::new(state)))
     }
 }
 
-fn missing() -> io::Error {
+fn not_found() -> io::Error {
     io::Error::from(io::ErrorKind::NotFound)
 }
 
@@ -177,48 +179,48 @@ impl Disk for FaultDisk {
             Some(_) if mode.create_new => return Err(io::Error::from(io::ErrorKind::AlreadyExists)),
             Some(&inode) => inode,
             None if mode.create || mode.create_new => {
-                state.count()?;
+                state.count_operation()?;
                 let inode = state.inodes.len();
                 state.inodes.push(Inode::default());
                 state.names.insert(path.to_owned(), inode);
                 state.unsynced_names.push(NameChange::Create { path: path.to_owned(), inode });
                 inode
             }
-            None => return Err(missing()),
+            None => return Err(not_found()),
         };
         Ok(Arc::new(FaultFile { disk: self.clone(), inode }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<FileInfo>> {
+    fn list(&self, dir: &str) -> io::Result<Vec<FileInfo>> {
         let state = self.state();
-        let inside = |path: &str| path.strip_prefix(folder).and_then(|rest| rest.strip_prefix('/')).is_some();
-        let listed = state.names.iter().filter(|(path, _)| inside(path));
-        Ok(listed
-            .map(|(path, &n)| FileInfo { path: path.clone(), len: state.inodes[n].now.len() as u64 })
+        let inside = |path: &str| path.strip_prefix(dir).and_then(|rest| rest.strip_prefix('/')).is_some();
+        let files = state.names.iter().filter(|(path, _)| inside(path));
+        Ok(files
+            .map(|(path, &n)| FileInfo { path: path.clone(), len: state.inodes[n].current.len() as u64 })
             .collect())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state();
-        let counted = state.count();
-        let inode = *state.names.get(from).ok_or_else(missing)?;
+        let result = state.count_operation();
+        let inode = *state.names.get(from).ok_or_else(not_found)?;
         let change = NameChange::Rename { from: from.to_owned(), to: to.to_owned(), inode };
         apply_name(&mut state.names, &change);
         state.unsynced_names.push(change);
-        counted
+        result
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
         let mut state = self.state();
-        let counted = state.count();
-        state.names.remove(path).ok_or_else(missing)?;
+        let result = state.count_operation();
+        state.names.remove(path).ok_or_else(not_found)?;
         state.unsynced_names.push(NameChange::Remove { path: path.to_owned() });
-        counted
+        result
     }
 
-    fn sync_dir(&self, _folder: &str) -> io::Result<()> {
+    fn sync_dir(&self, _dir: &str) -> io::Result<()> {
         let mut state = self.state();
-        state.count()?;
+        state.count_operation()?;
         state.unsynced_names.clear();
         state.durable_names = state.names.clone();
         Ok(())
@@ -237,30 +239,30 @@ struct FaultFile {
 impl File for FaultFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
         let state = self.disk.state();
-        let bytes = &state.inodes[self.inode].now;
+        let bytes = &state.inodes[self.inode].current;
         let found = bytes.get(offset as usize..offset as usize + buf.len());
         buf.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 
-    /// Nothing is ever in a cache: a reader must be able to wait.
+    /// Always reports that the read would block, so that tests exercise the blocking path.
     fn try_read_at(&self, _buf: &mut [u8], _offset: u64) -> io::Result<bool> {
         Ok(false)
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         let mut state = self.disk.state();
-        let counted = state.count();
+        let result = state.count_operation();
         state.grow(self.inode, offset as usize + data.len())?;
-        if !self.disk.gone(&state) || counted.is_ok() {
-            state.change(self.inode, Change::Write { offset: offset as usize, data: data.to_vec() });
+        if !self.disk.is_past_crash(&state) || result.is_ok() {
+            state.change(self.inode, FileChange::Write { offset: offset as usize, data: data.to_vec() });
         }
-        counted
+        result
     }
 
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.disk.state();
-        state.count()?;
+        state.count_operation()?;
         let inode = &mut state.inodes[self.inode];
         for change in std::mem::take(&mut inode.unsynced) {
             apply(&mut inode.durable, &change, usize::MAX);
@@ -269,23 +271,23 @@ impl File for FaultFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.disk.state().inodes[self.inode].now.len() as u64)
+        Ok(self.disk.state().inodes[self.inode].current.len() as u64)
     }
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
         let mut state = self.disk.state();
-        state.count()?;
+        state.count_operation()?;
         state.grow(self.inode, len as usize)?;
-        if (state.inodes[self.inode].now.len() as u64) < len {
-            state.change(self.inode, Change::Len(len as usize));
+        if (state.inodes[self.inode].current.len() as u64) < len {
+            state.change(self.inode, FileChange::Len(len as usize));
         }
         Ok(())
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
         let mut state = self.disk.state();
-        state.count()?;
-        state.change(self.inode, Change::Len(len as usize));
+        state.count_operation()?;
+        state.change(self.inode, FileChange::Len(len as usize));
         Ok(())
     }
 
@@ -295,8 +297,8 @@ impl File for FaultFile {
 }
 
 impl FaultDisk {
-    /// Past the operation of the crash itself, nothing happens any more.
-    fn gone(&self, state: &State) -> bool {
+    /// Returns whether the operation that crashed is in the past, so that writes no longer take effect.
+    fn is_past_crash(&self, state: &FaultDiskState) -> bool {
         state.crash_at.is_some_and(|at| state.operations > at + 1)
     }
 }

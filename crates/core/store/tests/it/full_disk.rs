@@ -1,87 +1,88 @@
-//! A full disk: nothing is lost, and it can be emptied.
+//! Tests with a full disk: no data is lost, and space can be reclaimed.
 
 use std::sync::Arc;
 
 use quorate_disk::{Disk, OpenMode};
-use quorate_store::{MergeStep, RewriteStep, Store, StoreError, Unpaced, generation_folder};
+use quorate_store::{MergeStep, RewriteStep, Store, StoreError, Unpaced, generation_dir};
 
 use crate::fault_disk::FaultDisk;
-use crate::support::{KEYS, Subject, body, check, identity, small};
+use crate::support::{KEYS, StoreFixture, body, check, identity, small_config};
 
 #[test]
-fn a_checkpoint_that_found_the_disk_full_succeeds_later() {
+fn checkpoint_succeeds_when_retried_after_full_disk() {
     let disk = FaultDisk::default();
-    let mut subject = Subject::create(Arc::new(disk.clone()), small());
+    let mut subject = StoreFixture::create(Arc::new(disk.clone()), small_config());
     (0..20u64).for_each(|n| subject.put(KEYS, &n.to_be_bytes(), b"row", &body(n, 3000)));
     subject.checkpoint();
     (0..40u64).for_each(|n| subject.put(KEYS, &n.to_be_bytes(), b"row", &body(100 + n, 3000)));
     let meta = subject.meta();
-    let frozen = subject.store.write().freeze(meta).expect("a freeze");
+    let frozen = subject.store.write().freeze(meta).expect("no memtable is frozen");
     let used = disk.used_bytes();
-    // Each limit stops it somewhere else: at a segment, at the run, at the manifest.
+    // Each limit makes the checkpoint fail at a different point: a segment, the run or the manifest.
     let mut stopped_at = std::collections::BTreeSet::new();
-    for more in (0..).map(|step| step * 1_000) {
-        disk.limit(Some(used + more));
+    for extra_bytes in (0..).map(|step| step * 1_000) {
+        disk.limit_space(Some(used + extra_bytes));
         match subject.store.checkpoint(&frozen, &mut Unpaced) {
             Err(StoreError::NoSpace { path, .. }) => stopped_at.insert(path),
             Ok(_) => break,
-            Err(other) => panic!("{more} bytes more: {other}"),
+            Err(other) => panic!("with {extra_bytes} additional bytes: {other}"),
         };
         subject.check();
     }
     assert!(stopped_at.len() >= 3, "{stopped_at:?}");
     subject.put(KEYS, b"afterwards", b"row", b"in the next front");
-    disk.limit(None);
+    disk.limit_space(None);
     subject.checkpoint();
     subject.check();
-    let (store, _) = Store::open(Arc::new(disk), small(), identity(1), 0).expect("an open");
+    let (store, _) = Store::open(Arc::new(disk), small_config(), identity(1), 0).expect("the store opens");
     check(&store, &subject.expected);
 }
 
-/// A merge that can't begin once took the number of that run, and nobody wrote over it.
+/// A merge that fails to start must not consume the partial run's number, or that file would never be
+/// overwritten.
 #[test]
-fn a_run_that_found_the_disk_full_is_gone_once_there_is_space() {
+fn partial_run_from_full_disk_is_not_left_behind() {
     let disk = FaultDisk::default();
-    let mut subject = Subject::create(Arc::new(disk.clone()), small());
+    let mut subject = StoreFixture::create(Arc::new(disk.clone()), small_config());
     for n in 0..4u64 {
         subject.put(KEYS, &n.to_be_bytes(), b"row", b"body");
         subject.checkpoint();
     }
-    let first = format!("{}/run-{:016x}", generation_folder(0), 0);
-    disk.open(&first, OpenMode::default()).and_then(|file| file.write_at(&[7; 9], 30)).expect("damage");
+    let first = format!("{}/run-{:016x}", generation_dir(0), 0);
+    disk.open(&first, OpenMode::default()).and_then(|file| file.write_at(&[7; 9], 30)).expect("the run can be corrupted");
     (0..4000u64).for_each(|n| subject.put_row(KEYS, &n.to_be_bytes(), &[7; 50]));
     let meta = subject.meta();
-    let frozen = subject.store.write().freeze(meta).expect("a freeze");
-    disk.limit(Some(disk.used_bytes() + 8192));
+    let frozen = subject.store.write().freeze(meta).expect("no memtable is frozen");
+    disk.limit_space(Some(disk.used_bytes() + 8192));
     let failed = subject.store.checkpoint(&frozen, &mut Unpaced);
     assert!(matches!(&failed, Err(StoreError::NoSpace { path, .. }) if path.contains("/run-")), "{failed:?}");
-    disk.limit(None);
-    let damaged = subject.store.merge_step(1000, &mut Unpaced);
-    assert!(matches!(damaged, Err(StoreError::Corrupt { .. })), "{damaged:?}");
-    subject.store.condemn_index();
-    subject.store.checkpoint(&frozen, &mut Unpaced).expect("a checkpoint");
-    while subject.store.reindex_step().expect("a step") != MergeStep::Done {}
+    disk.limit_space(None);
+    let merge_result = subject.store.merge_step(1000, &mut Unpaced);
+    assert!(matches!(merge_result, Err(StoreError::Corrupt { .. })), "{merge_result:?}");
+    subject.store.mark_index_for_rebuild();
+    subject.store.checkpoint(&frozen, &mut Unpaced).expect("the checkpoint succeeds");
+    while subject.store.reindex_step().expect("the reindex step succeeds") != MergeStep::Done {}
     subject.checkpoint();
-    subject.store.collect().expect("files are unlinked");
-    let named: Vec<String> = subject.store.export().files().into_iter().map(|file| file.name).collect();
-    for file in disk.list(&generation_folder(0)).expect("a listing") {
-        let name = file.path.rsplit('/').next().expect("a name");
-        assert!(name.starts_with("manifest") || named.iter().any(|n| n == name), "{name} is left behind");
+    subject.store.collect_garbage().expect("obsolete files are deleted");
+    let listed_names: Vec<String> = subject.store.export().files().into_iter().map(|file| file.name).collect();
+    for file in disk.list(&generation_dir(0)).expect("the directory can be listed") {
+        let name = file.path.rsplit('/').next().expect("the path has a file name");
+        assert!(name.starts_with("manifest") || listed_names.iter().any(|n| n == name), "{name} is left behind");
     }
     subject.check();
 }
 
 #[test]
-fn the_last_segment_gives_its_space_back_too() {
+fn last_segment_is_reclaimed_too() {
     let disk = FaultDisk::default();
-    let mut subject = Subject::create(Arc::new(disk.clone()), small());
+    let mut subject = StoreFixture::create(Arc::new(disk.clone()), small_config());
     (0..7u64).for_each(|n| subject.put(KEYS, &n.to_be_bytes(), b"row", &body(n, 1500)));
     subject.checkpoint();
     let full = disk.used_bytes();
     (0..7u64).for_each(|n| subject.remove(KEYS, &n.to_be_bytes()));
     assert!(matches!(subject.store.rewrite_step(1 << 20), Ok(RewriteStep::More)));
-    while !subject.store.has_vacated() {
-        subject.store.rewrite_step(1 << 20).expect("a step");
+    while !subject.store.has_vacated_segments() {
+        subject.store.rewrite_step(1 << 20).expect("the rewrite step succeeds");
     }
     subject.checkpoint();
     let left = disk.used_bytes();
@@ -89,20 +90,20 @@ fn the_last_segment_gives_its_space_back_too() {
     subject.put(KEYS, b"afterwards", b"row", b"in a segment of its own");
     subject.checkpoint();
     subject.check();
-    let (store, _) = Store::open(Arc::new(disk), small(), identity(1), 0).expect("an open");
+    let (store, _) = Store::open(Arc::new(disk), small_config(), identity(1), 0).expect("the store opens");
     check(&store, &subject.expected);
 }
 
 #[test]
-fn starts_take_no_space_for_good() {
+fn restarts_do_not_leak_space() {
     let disk = FaultDisk::default();
-    let mut subject = Subject::create(Arc::new(disk.clone()), small());
+    let mut subject = StoreFixture::create(Arc::new(disk.clone()), small_config());
     subject.put(KEYS, b"key", b"row", &body(1, 1000));
     subject.checkpoint();
     let mut used = None;
-    // Each start puts what it writes into a segment of its own, and reserves space ahead there.
+    // After each restart, writes go to a new segment, which preallocates space.
     for start in 2..7 {
-        (subject.store, _) = Store::open(Arc::new(disk.clone()), small(), identity(1), 0).expect("an open");
+        (subject.store, _) = Store::open(Arc::new(disk.clone()), small_config(), identity(1), 0).expect("the store opens");
         let before = used.replace(disk.used_bytes()).unwrap_or(0);
         assert!(disk.used_bytes() < before + 32 * 1024, "start {start}: {before}, then {used:?}");
         subject.put(KEYS, b"key", b"row", &body(start, 1000));
@@ -112,9 +113,9 @@ fn starts_take_no_space_for_good() {
 }
 
 #[test]
-fn deleting_and_rewriting_give_space_back() {
+fn deleting_and_rewriting_reclaim_space() {
     let disk = FaultDisk::default();
-    let mut subject = Subject::create(Arc::new(disk.clone()), small());
+    let mut subject = StoreFixture::create(Arc::new(disk.clone()), small_config());
     for n in 0..600u64 {
         subject.put(KEYS, &n.to_be_bytes(), b"row", &body(n, 3000));
         if n % 60 == 59 {
@@ -124,19 +125,19 @@ fn deleting_and_rewriting_give_space_back() {
     let full = disk.used_bytes();
     (0..600u64).filter(|n| n % 6 != 0).for_each(|n| subject.remove(KEYS, &n.to_be_bytes()));
     loop {
-        match subject.store.rewrite_step(1 << 20).expect("a step") {
+        match subject.store.rewrite_step(1 << 20).expect("the rewrite step succeeds") {
             RewriteStep::Idle => break,
             RewriteStep::Full => {
                 subject.checkpoint();
             }
             RewriteStep::More | RewriteStep::Vacated { .. } => {}
-            RewriteStep::Damaged { .. } => panic!("nothing is damaged"),
+            RewriteStep::Corrupt { .. } => panic!("unexpected corruption"),
         }
     }
     subject.checkpoint();
     let left = disk.used_bytes();
     assert!(left * 5 < full * 2, "{left} of {full} bytes are left");
     subject.check();
-    let (store, _) = Store::open(Arc::new(disk), small(), identity(1), 0).expect("an open");
+    let (store, _) = Store::open(Arc::new(disk), small_config(), identity(1), 0).expect("the store opens");
     check(&store, &subject.expected);
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use quorate_disk::MemoryDisk;
 use quorate_store::Store;
 
-use crate::support::{identity, small};
+use crate::support::{identity, small_config};
 
 fn new_store() -> Store {
-    Store::create(Arc::new(MemoryDisk::new()), small(), identity(1), 0).expect("a new store")
+    Store::create(Arc::new(MemoryDisk::new()), small_config(), identity(1), 0).expect("a store can be created")
 }
 
 #[test]

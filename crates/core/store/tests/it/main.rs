@@ -1,14 +1,14 @@
-//! The store from outside: what survives, what is detected, what comes back.
+//! Tests of the store's public interface: durability, corruption detection and space reclamation.
 
 mod crash;
-mod damage;
+mod corruption;
 mod durability;
 mod fault_disk;
 mod full_disk;
 mod locking;
 mod many_bodies;
 mod paged;
-mod paged_damage;
+mod paged_corruption;
 mod paged_support;
 mod random_histories;
 mod rewriting;

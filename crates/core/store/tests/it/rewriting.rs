@@ -1,4 +1,4 @@
-//! Rewriting gives space back, below readers and around damage.
+//! Tests that rewriting reclaims space, including with concurrent readers and corrupt records.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -6,23 +6,23 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_ids::LogIndex;
 use quorate_store::{
-    BodyError, CheckpointMeta, Owners, RewriteStep, Store, StoreConfig, Unpaced, generation_folder,
+    BodyError, CheckpointMeta, RecordOwners, RewriteStep, Store, StoreConfig, Unpaced, generation_dir,
 };
 
-use crate::support::{HISTORY, KEYS, Subject, body, check, identity, rows_of, small};
+use crate::support::{HISTORY, KEYS, StoreFixture, body, check, identity, rows_of, small_config};
 
-fn cold() -> StoreConfig {
-    StoreConfig { body_cache_bytes: 0, ..small() }
+fn uncached_config() -> StoreConfig {
+    StoreConfig { body_cache_bytes: 0, ..small_config() }
 }
 
 fn segments(disk: &MemoryDisk) -> usize {
-    let listed = disk.list(&generation_folder(0)).expect("a listing");
-    listed.iter().filter(|file| file.path.contains("/segment-")).count()
+    let listing = disk.list(&generation_dir(0)).expect("the directory can be listed");
+    listing.iter().filter(|file| file.path.contains("/segment-")).count()
 }
 
-/// Two segments and more, of which a tenth is alive.
-fn sparse(disk: &MemoryDisk) -> Subject {
-    let mut subject = Subject::create(Arc::new(disk.clone()), cold());
+/// Builds a store with several segments of which a tenth is live.
+fn sparse_store(disk: &MemoryDisk) -> StoreFixture {
+    let mut subject = StoreFixture::create(Arc::new(disk.clone()), uncached_config());
     (0..100u64).for_each(|n| subject.put(KEYS, &n.to_be_bytes(), b"row", &body(n, 2000)));
     subject.checkpoint();
     (0..100u64).filter(|n| n % 10 != 0).for_each(|n| subject.remove(KEYS, &n.to_be_bytes()));
@@ -30,24 +30,24 @@ fn sparse(disk: &MemoryDisk) -> Subject {
     subject
 }
 
-fn rewrite(subject: &mut Subject) -> Vec<RewriteStep> {
-    let mut ends = Vec::new();
+fn rewrite(subject: &mut StoreFixture) -> Vec<RewriteStep> {
+    let mut outcomes = Vec::new();
     loop {
-        match subject.store.rewrite_step(1).expect("a step") {
-            RewriteStep::Idle => return ends,
+        match subject.store.rewrite_step(1).expect("the rewrite step succeeds") {
+            RewriteStep::Idle => return outcomes,
             RewriteStep::Full => {
                 subject.checkpoint();
             }
             RewriteStep::More => {}
-            end => ends.push(end),
+            end => outcomes.push(end),
         }
     }
 }
 
 #[test]
-fn a_pinned_reader_keeps_the_old_segments_until_it_lets_go() {
+fn pin_retains_old_segments_until_dropped() {
     let disk = MemoryDisk::new();
-    let mut subject = sparse(&disk);
+    let mut subject = sparse_store(&disk);
     let before = segments(&disk);
     let hash = subject.store.read().hash(KEYS);
     let pin = subject.store.pin();
@@ -63,33 +63,33 @@ fn a_pinned_reader_keeps_the_old_segments_until_it_lets_go() {
     assert!(segments(&disk) >= before);
     for (key, _, at) in &changed {
         let expected = &subject.expected[&KEYS][key].1;
-        assert_eq!(&subject.store.load(at.expect("a body")).ok(), expected);
+        assert_eq!(&subject.store.load(at.expect("the row has a body")).ok(), expected);
     }
     drop(pin);
-    subject.store.collect().expect("files are unlinked");
+    subject.store.collect_garbage().expect("obsolete files are deleted");
     assert!(segments(&disk) < before, "{} of {before} segments are left", segments(&disk));
     for (_, _, at) in &changed {
-        let gone = subject.store.load(at.expect("a body"));
-        assert!(matches!(gone, Err(BodyError::Gone { .. })), "{gone:?}");
+        let result = subject.store.load(at.expect("the row has a body"));
+        assert!(matches!(result, Err(BodyError::SegmentDeleted { .. })), "{result:?}");
     }
     subject.check();
-    let (store, _) = Store::open(Arc::new(disk), cold(), identity(1), 0).expect("an open");
+    let (store, _) = Store::open(Arc::new(disk), uncached_config(), identity(1), 0).expect("the store opens");
     check(&store, &subject.expected);
 }
 
 #[test]
 fn a_record_with_two_owners_moves_for_both() {
     let disk = MemoryDisk::new();
-    let mut subject = Subject::create(Arc::new(disk), cold());
+    let mut subject = StoreFixture::create(Arc::new(disk), uncached_config());
     (0..60u64).for_each(|n| subject.put_version(&(n % 20).to_be_bytes(), &body(n, 2000)));
     subject.checkpoint();
-    // All history but every tenth version is forgotten; current versions lose one of their owners only.
+    // Compact all history except every tenth version. Current versions lose only one of their two owners.
     for revision in (1..=60u64).filter(|n| n % 10 != 0) {
         let key = revision.to_be_bytes();
         let mut tables = subject.store.write();
-        let at = tables.get(HISTORY, &key).and_then(|entry| entry.body).expect("a version");
+        let at = tables.get(HISTORY, &key).and_then(|entry| entry.body).expect("the version exists");
         tables.remove(HISTORY, &key);
-        subject.expected.get_mut(&HISTORY).expect("the table").remove(key.as_slice());
+        subject.expected.get_mut(&HISTORY).expect("the table exists").remove(key.as_slice());
         if revision <= 40 {
             tables.retire(at);
         }
@@ -104,61 +104,62 @@ fn a_record_with_two_owners_moves_for_both() {
 }
 
 #[test]
-fn a_damaged_record_holds_its_segment_until_a_peer_mends_it() {
-    // In the body, then in the header, behind which the scan of the file is lost.
+fn corrupt_record_retains_segment_until_repaired() {
+    // Corrupt first the body, then the header, which stops the scan of the file.
     for within in [60, 5] {
         let disk = MemoryDisk::new();
-        let (mut subject, peer) = (sparse(&disk), sparse(&MemoryDisk::new()));
+        let (mut subject, peer) = (sparse_store(&disk), sparse_store(&MemoryDisk::new()));
         let key = 20u64.to_be_bytes();
-        let at = subject.store.read().get(KEYS, &key).and_then(|entry| entry.body).expect("a body");
-        let path = format!("{}/segment-{:08x}", generation_folder(0), at.segment);
-        let file = disk.open(&path, OpenMode::default()).expect("the segment");
+        let at = subject.store.read().get(KEYS, &key).and_then(|entry| entry.body).expect("the row has a body");
+        let path = format!("{}/segment-{:08x}", generation_dir(0), at.segment);
+        let file = disk.open(&path, OpenMode::default()).expect("the segment exists");
         let mut byte = [0];
         let offset = u64::from(at.offset) + within;
-        file.read_at(&mut byte, offset).expect("a byte");
-        file.write_at(&[byte[0] ^ 4], offset).expect("a byte");
+        file.read_at(&mut byte, offset).expect("the byte can be read");
+        file.write_at(&[byte[0] ^ 4], offset).expect("the byte can be written");
 
         let Err(BodyError::Corrupt { segment, offset, .. }) = subject.store.load(at) else {
-            panic!("a damaged body was served")
+            panic!("a corrupt body was served")
         };
         assert_eq!((segment, offset), (at.segment, at.offset));
-        let stamp = subject.store.wanted_by_header(at).and_then(|wanted| wanted.stamp);
+        let stamp = subject.store.identify_by_header(at).and_then(|unreadable| unreadable.stamp);
         assert_eq!(stamp.is_some(), within == 60);
         let steps = rewrite(&mut subject);
-        let damaged = steps.iter().find_map(|step| match step {
-            RewriteStep::Damaged { records, .. } => Some(records.clone()),
+        let corrupt = steps.iter().find_map(|step| match step {
+            RewriteStep::Corrupt { records, .. } => Some(records.clone()),
             _ => None,
         });
-        let damaged = damaged.expect("the damage was met");
-        assert_eq!(damaged.len(), 1);
-        assert_eq!((damaged[0].table, damaged[0].key.as_slice(), damaged[0].at), (KEYS, &key[..], at));
+        let corrupt = corrupt.expect("rewriting reported the corruption");
+        assert_eq!(corrupt.len(), 1);
+        assert_eq!((corrupt[0].table, corrupt[0].key.as_slice(), corrupt[0].at), (KEYS, &key[..], at));
         subject.checkpoint();
-        assert!(subject.store.load(at).is_err(), "the segment must stay");
+        assert!(subject.store.load(at).is_err(), "the segment must be retained");
 
-        let other = peer.store.record(KEYS, &30u64.to_be_bytes(), None).expect("a read").expect("a record");
-        assert!(subject.store.mend(KEYS, &key, at, &other).is_err(), "another key's record was taken");
-        let good = peer.store.record(KEYS, &key, stamp).expect("a read").expect("a record");
-        let mut wrong = good.clone();
+        let other = peer.store.fetch_record(KEYS, &30u64.to_be_bytes(), None).expect("the read succeeds").expect("the peer has the record");
+        assert!(subject.store.repair(KEYS, &key, at, &other).is_err(), "another key's record was accepted");
+        let copy = peer.store.fetch_record(KEYS, &key, stamp).expect("the read succeeds").expect("the peer has the record");
+        let mut wrong = copy.clone();
         match stamp {
-            // The header tells what the body must be; rows of histories may differ in how far they were forgotten.
-            Some(_) => wrong.body = vec![1; good.body.len()].into(),
+            // An intact header identifies the correct body. Rows are not compared then, because members may
+            // have compacted history differently.
+            Some(_) => wrong.body = vec![1; copy.body.len()].into(),
             None => wrong.row = b"other".to_vec(),
         }
-        assert!(subject.store.mend(KEYS, &key, at, &wrong).is_err(), "another version's record was taken");
-        assert!(subject.store.mend(KEYS, &key, at, &good).expect("it fits").is_some());
+        assert!(subject.store.repair(KEYS, &key, at, &wrong).is_err(), "another version's record was accepted");
+        assert!(subject.store.repair(KEYS, &key, at, &copy).expect("the copy matches").is_some());
         subject.check();
         assert!(rewrite(&mut subject).iter().all(|step| matches!(step, RewriteStep::Vacated { .. })));
         subject.checkpoint();
         subject.check();
-        let (store, _) = Store::open(Arc::new(disk), cold(), identity(1), 0).expect("an open");
+        let (store, _) = Store::open(Arc::new(disk), uncached_config(), identity(1), 0).expect("the store opens");
         check(&store, &subject.expected);
     }
 }
 
 #[test]
-fn readers_with_pins_read_every_body_while_all_of_it_moves() {
+fn pinned_readers_load_every_body_during_rewriting() {
     let disk = MemoryDisk::new();
-    let subject = sparse(&disk);
+    let subject = sparse_store(&disk);
     let stop = AtomicBool::new(false);
     let loaded = AtomicU64::new(0);
     std::thread::scope(|scope| {
@@ -167,8 +168,8 @@ fn readers_with_pins_read_every_body_while_all_of_it_moves() {
                 while !stop.load(Ordering::Relaxed) {
                     let _pin = subject.store.pin();
                     for (key, _, at) in rows_of(&subject.store, HISTORY) {
-                        let found = subject.store.load(at.expect("a body")).expect("a pinned body");
-                        assert_eq!(found[..8], key[..], "a body of another key");
+                        let found = subject.store.load(at.expect("the row has a body")).expect("a pinned body can be loaded");
+                        assert_eq!(found[..8], key[..], "loaded the body of another key");
                         loaded.fetch_add(1, Ordering::Relaxed);
                     }
                 }
@@ -182,22 +183,22 @@ fn readers_with_pins_read_every_body_while_all_of_it_moves() {
                 let mut tables = store.write();
                 tables.begin(LogIndex(index + round));
                 let old = tables.get(HISTORY, &key).and_then(|entry| entry.body);
-                let owners = Owners { first: (HISTORY, &key), second: None };
+                let owners = RecordOwners { first: (HISTORY, &key), second: None };
                 let at = tables.append(owners, &[&key, &vec![n as u8; 1500]]);
                 tables.put(HISTORY, &key, &round.to_be_bytes(), Some(at));
                 old.into_iter().for_each(|old| tables.retire(old));
             }
             let meta = CheckpointMeta { applied_index: LogIndex(index + round), ..CheckpointMeta::default() };
-            let frozen = store.write().freeze(meta).expect("no front is frozen");
-            store.checkpoint(&frozen, &mut Unpaced).expect("a checkpoint");
+            let frozen = store.write().freeze(meta).expect("no memtable is frozen");
+            store.checkpoint(&frozen, &mut Unpaced).expect("the checkpoint succeeds");
             while matches!(
-                store.rewrite_step(1).expect("a step"),
+                store.rewrite_step(1).expect("the rewrite step succeeds"),
                 RewriteStep::More | RewriteStep::Vacated { .. }
             ) {}
         }
         stop.store(true, Ordering::Relaxed);
     });
     assert!(loaded.into_inner() > 0);
-    subject.store.collect().expect("files are unlinked");
+    subject.store.collect_garbage().expect("obsolete files are deleted");
     assert!(segments(&disk) < 8, "{} segments are left", segments(&disk));
 }

@@ -1,4 +1,4 @@
-//! A store under test beside a plain map that says what it must hold.
+//! A fixture that pairs a store with a plain map of its expected contents.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_disk::Disk;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
 use quorate_store::{
-    CheckpointMeta, Durable, Entry, MemberIdentity, Location, Owners, Store, StoreConfig, StoreError, TableId,
+    CheckpointMeta, DurableCheckpoint, RowRef, MemberIdentity, BodyLocation, RecordOwners, Store, StoreConfig, StoreError, TableId,
     Unpaced,
 };
 
@@ -19,29 +19,29 @@ pub fn identity(member: u64) -> MemberIdentity {
     MemberIdentity { cluster: ClusterId(7), member: MemberId(member), incarnation: Incarnation(member * 31) }
 }
 
-/// Small bounds, so that few records fill a front, a segment, a run tier.
-pub fn small() -> StoreConfig {
+/// Returns a configuration with small limits, so that a few records fill a memtable or a segment.
+pub fn small_config() -> StoreConfig {
     StoreConfig {
-        front_bytes_max: 256 * 1024,
+        memtable_bytes_max: 256 * 1024,
         segment_bytes_max: 64 * 1024,
         body_cache_bytes: 16 * 1024,
         ..StoreConfig::default()
     }
 }
 
-/// What a table must hold: row and body by key.
-pub type Rows = BTreeMap<Vec<u8>, (Vec<u8>, Option<Bytes>)>;
+/// The expected contents of a table: row and body by key.
+pub type ExpectedRows = BTreeMap<Vec<u8>, (Vec<u8>, Option<Bytes>)>;
 
-/// A store and what it must hold.
-pub struct Subject {
+/// A store and its expected contents.
+pub struct StoreFixture {
     pub store: Store,
     pub index: u64,
-    pub expected: BTreeMap<TableId, Rows>,
+    pub expected: BTreeMap<TableId, ExpectedRows>,
 }
 
-impl Subject {
+impl StoreFixture {
     pub fn create(disk: Arc<dyn Disk>, config: StoreConfig) -> Self {
-        let store = Store::create(disk, config, identity(1), 0).expect("a new store");
+        let store = Store::create(disk, config, identity(1), 0).expect("the store is created");
         Self { store, index: 0, expected: BTreeMap::new() }
     }
 
@@ -51,20 +51,20 @@ impl Subject {
         let mut tables = self.store.write();
         tables.begin(LogIndex(self.index));
         let old = tables.get(table, key).and_then(|entry| entry.body);
-        let at = tables.append(Owners { first: (table, key), second: None }, &[body]);
+        let at = tables.append(RecordOwners { first: (table, key), second: None }, &[body]);
         tables.put(table, key, row, Some(at));
         old.into_iter().for_each(|old| tables.retire(old));
         let value = (row.to_vec(), Some(Bytes::copy_from_slice(body)));
         self.expected.entry(table).or_default().insert(key.to_vec(), value);
     }
 
-    /// As the keys model does: one record, owned by the key and by its place in the history.
+    /// Puts a version as the keys model does: one record, owned by both the key and its history row.
     pub fn put_version(&mut self, key: &[u8], body: &[u8]) {
         self.index += 1;
         let revision = self.index.to_be_bytes();
         let mut tables = self.store.write();
         tables.begin(LogIndex(self.index));
-        let owners = Owners { first: (KEYS, key), second: Some((HISTORY, &revision)) };
+        let owners = RecordOwners { first: (KEYS, key), second: Some((HISTORY, &revision)) };
         let at = tables.append(owners, &[&body[..body.len() / 2], &body[body.len() / 2..]]);
         tables.put(KEYS, key, &revision, Some(at));
         tables.put(HISTORY, &revision, key, Some(at));
@@ -73,7 +73,7 @@ impl Subject {
         self.expected.entry(HISTORY).or_default().insert(revision.to_vec(), (key.to_vec(), body));
     }
 
-    /// A row without a body.
+    /// Puts a row without a body.
     pub fn put_row(&mut self, table: TableId, key: &[u8], row: &[u8]) {
         self.index += 1;
         let mut tables = self.store.write();
@@ -103,14 +103,14 @@ impl Subject {
         }
     }
 
-    pub fn try_checkpoint(&mut self) -> Result<Durable, StoreError> {
+    pub fn try_checkpoint(&mut self) -> Result<DurableCheckpoint, StoreError> {
         let meta = self.meta();
-        let frozen = self.store.write().freeze(meta).expect("no front is frozen yet");
+        let frozen = self.store.write().freeze(meta).expect("no memtable is frozen");
         self.store.checkpoint(&frozen, &mut Unpaced)
     }
 
-    pub fn checkpoint(&mut self) -> Durable {
-        self.try_checkpoint().expect("a checkpoint")
+    pub fn checkpoint(&mut self) -> DurableCheckpoint {
+        self.try_checkpoint().expect("the checkpoint succeeds")
     }
 
     pub fn check(&self) {
@@ -118,11 +118,11 @@ impl Subject {
     }
 }
 
-/// The store holds exactly `expected`, by scans, counts, hashes and bodies.
-pub fn check(store: &Store, expected: &BTreeMap<TableId, Rows>) {
+/// Asserts that the store holds exactly `expected`, using scans, counts, hashes and bodies.
+pub fn check(store: &Store, expected: &BTreeMap<TableId, ExpectedRows>) {
     let all: Vec<TableId> = store.read().table_ids().collect();
     for table in all.into_iter().chain(expected.keys().copied()) {
-        let empty = Rows::new();
+        let empty = ExpectedRows::new();
         let rows = expected.get(&table).unwrap_or(&empty);
         let found = rows_of(store, table);
         assert_eq!(found.len(), rows.len(), "rows of {table:?}");
@@ -132,22 +132,22 @@ pub fn check(store: &Store, expected: &BTreeMap<TableId, Rows>) {
         assert_eq!(hash, store.read().rehash(table));
         for ((key, row, at), (expected_key, (expected_row, body))) in found.iter().zip(rows) {
             assert_eq!((key, row), (expected_key, expected_row));
-            let loaded = at.map(|at| store.load(at).expect("a body"));
+            let loaded = at.map(|at| store.load(at).expect("the body loads"));
             assert_eq!(&loaded, body, "body of {key:?}");
         }
     }
 }
 
-pub fn rows_of(store: &Store, table: TableId) -> Vec<(Vec<u8>, Vec<u8>, Option<Location>)> {
+pub fn rows_of(store: &Store, table: TableId) -> Vec<(Vec<u8>, Vec<u8>, Option<BodyLocation>)> {
     let mut found = Vec::new();
-    store.read().scan(table, b"", None, &mut |key, Entry { row, body }| {
+    store.read().scan(table, b"", None, &mut |key, RowRef { row, body }| {
         found.push((key.to_vec(), row.to_vec(), body));
         ControlFlow::Continue(())
     });
     found
 }
 
-/// `len` bytes that differ with `seed`.
+/// Returns `len` pseudo-random bytes derived from `seed`.
 pub fn body(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     (0..len)

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_ids::LogIndex;
-use quorate_store::{Cold, Location, Owners, Store, TableId, Tables};
+use quorate_store::{MissingLeaf, BodyLocation, RecordOwners, Store, TableId, Tables};
 
 use crate::rng::Rng;
 
@@ -126,15 +126,15 @@ impl Command {
     }
 
     /// As a model does it: what is cold is asked for before anything changes.
-    pub fn apply(&self, tables: &mut Tables) -> Result<Answer<Location>, Cold> {
+    pub fn apply(&self, tables: &mut Tables) -> Result<Answer<BodyLocation>, MissingLeaf> {
         match *self {
             Self::Put { table, from, apart, count, seed, row_bytes, body_bytes } => {
                 let mut old = Vec::new();
                 for key in Self::keys(from, apart, count) {
-                    old.push(tables.look(table, &key)?.and_then(|row| row.body));
+                    old.push(tables.get_row(table, &key)?.and_then(|row| row.body));
                 }
                 for (key, old) in Self::keys(from, apart, count).zip(old) {
-                    let owners = Owners { first: (table, &key), second: None };
+                    let owners = RecordOwners { first: (table, &key), second: None };
                     let at = body_bytes.map(|len| tables.append(owners, &[&filled(seed, len)]));
                     tables.put(table, &key, &filled(!seed, row_bytes), at);
                     old.into_iter().for_each(|old| tables.retire(old));
@@ -144,7 +144,7 @@ impl Command {
             Self::Remove { table, from, apart, count } => {
                 let mut old = Vec::new();
                 for key in Self::keys(from, apart, count) {
-                    old.push(tables.look(table, &key)?.and_then(|row| row.body));
+                    old.push(tables.get_row(table, &key)?.and_then(|row| row.body));
                 }
                 let removed = Self::keys(from, apart, count).filter(|key| tables.remove(table, key)).count();
                 old.into_iter().flatten().for_each(|old| tables.retire(old));
@@ -152,7 +152,7 @@ impl Command {
             }
             Self::Flap { table, number } => {
                 let key = key(number);
-                let old = tables.look(table, &key)?.and_then(|row| row.body);
+                let old = tables.get_row(table, &key)?.and_then(|row| row.body);
                 old.into_iter().for_each(|old| tables.retire(old));
                 for _ in 0..2 {
                     tables.remove(table, &key);

@@ -64,7 +64,7 @@ impl StoreWorld {
     }
 
     /// A record or leaf can't be read. True once it can be again; false where the member is down or was replaced.
-    pub(super) fn unreadable(&mut self, member: usize, at: Location, error: &BodyError) -> Checked<bool> {
+    pub(super) fn unreadable(&mut self, member: usize, at: BodyLocation, error: &BodyError) -> Checked<bool> {
         self.trace(|| format!("m{member}: {error}"));
         let machine = &self.machines[member];
         match error {
@@ -74,7 +74,7 @@ impl StoreWorld {
                 self.crash(member, now);
                 return Ok(false);
             }
-            BodyError::Gone { .. } => {
+            BodyError::SegmentDeleted { .. } => {
                 return Err(Violation(format!("member {member} lost what it needs: {error}")));
             }
             BodyError::Corrupt { .. } => {}
@@ -93,7 +93,7 @@ impl StoreWorld {
     }
 
     /// Asks the other member, which must not be behind, for what this one lost.
-    fn mend(&mut self, member: usize, store: &Store, at: Location) -> Checked<bool> {
+    fn mend(&mut self, member: usize, store: &Store, at: BodyLocation) -> Checked<bool> {
         let other = 1 - member;
         self.bring_up(other)?;
         while self.machines[other].applied < self.machines[member].applied {
@@ -102,19 +102,19 @@ impl StoreWorld {
             }
         }
         let peer = self.machines[other].store.clone().expect("it was brought up");
-        let wanted = store.wanted_by_header(at).filter(|wanted| !wanted.owners.is_empty());
-        let wanted = wanted.unwrap_or_else(|| store.wanted_by_rows(&[at]).remove(0));
+        let wanted = store.identify_by_header(at).filter(|wanted| !wanted.owners.is_empty());
+        let wanted = wanted.unwrap_or_else(|| store.identify_by_rows(&[at]).remove(0));
         if wanted.owners.is_empty() {
             // Nobody needs it any more.
             return Ok(true);
         }
         let stamp = wanted.stamp.filter(|stamp| stamp.index > LogIndex::ZERO);
         for (table, key) in &wanted.owners {
-            let found = peer.record(*table, key, stamp);
+            let found = peer.fetch_record(*table, key, stamp);
             let found =
                 found.map_err(|error| Violation(format!("member {other}, whose disk is sound: {error}")))?;
             if let Some(good) = found
-                && store.mend(*table, key, at, &good).is_ok()
+                && store.repair(*table, key, at, &good).is_ok()
             {
                 return Ok(true);
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_store::generation_folder;
+use quorate_store::generation_dir;
 
 use super::*;
 
@@ -71,8 +71,8 @@ impl StoreWorld {
             && matches!(store.reindex_step(), Ok(MergeStep::Idle))
             && matches!(store.merge_step(1, &mut Unpaced), Ok(MergeStep::Idle))
             && matches!(store.rewrite_step(1), Ok(RewriteStep::Idle))
-            && !store.has_vacated()
-            && !store.wants_checkpoint();
+            && !store.has_vacated_segments()
+            && !store.needs_checkpoint();
         Ok(idle)
     }
 
@@ -110,7 +110,7 @@ impl StoreWorld {
         for _ in 0..ASKS_MAX {
             let walked =
                 store.read().walk(table, (b"", None), false, &mut |_, _| std::ops::ControlFlow::Continue(()));
-            let Err(Cold(at)) = walked else { return Ok(true) };
+            let Err(MissingLeaf(at)) = walked else { return Ok(true) };
             if let Err(error) = store.load(at) {
                 return self.unreadable(member, at, &error);
             }
@@ -149,7 +149,7 @@ impl StoreWorld {
 
     /// The folder has what the manifest names.
     fn judge_files(&self, member: usize, store: &Store) -> Checked {
-        let folder = generation_folder(self.machines[member].generation);
+        let folder = generation_dir(self.machines[member].generation);
         let named = store.export().files().into_iter().map(|file| file.name);
         let named = named.chain(["manifest", "manifest.copy"].map(str::to_owned));
         let named: BTreeSet<String> = named.map(|name| format!("{folder}/{name}")).collect();

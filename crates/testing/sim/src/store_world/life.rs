@@ -1,6 +1,6 @@
 //! Members of the world of the store begin, crash, come back, and are replaced.
 
-use quorate_store::{OpenError, Opened, StoreError};
+use quorate_store::{OpenError, OpenedStore, StoreError};
 
 use super::*;
 
@@ -36,7 +36,7 @@ impl StoreWorld {
         let generation = self.machines[member].generation;
         let opened = Store::open(self.disk(member), self.config.clone(), identity(member), generation);
         match opened {
-            Ok((store, Opened { meta, hashes, .. })) => {
+            Ok((store, OpenedStore { meta, hashes, .. })) => {
                 let index = meta.applied_index.0;
                 let durable = self.machines[member].durable;
                 self.trace(|| format!("m{member} is up at {index}"));
@@ -94,7 +94,7 @@ impl StoreWorld {
         self.damaged = None;
         let generation = self.machines[member].generation;
         let export = self.machines[other].store.as_ref().expect("it was brought up").export();
-        let incoming = Incoming::begin(self.disk(member), identity(member), generation, &export.manifest());
+        let incoming = IncomingCheckpoint::begin(self.disk(member), identity(member), generation, &export.manifest());
         let incoming = incoming.map_err(|error| Violation(format!("a snapshot is refused: {error}")))?;
         let mut receiving = Receiving::new(export, incoming, generation);
         while !self.receive(member, &mut receiving)? {}
@@ -123,7 +123,7 @@ impl StoreWorld {
         }
         let generation = self.machines[member].generation + 1;
         let export = sender.export();
-        let begun = Incoming::begin(self.disk(member), identity(member), generation, &export.manifest());
+        let begun = IncomingCheckpoint::begin(self.disk(member), identity(member), generation, &export.manifest());
         match begun {
             Ok(incoming) => {
                 self.machines[member].receiving = Some(Receiving::new(export, incoming, generation));

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_disk::Disk;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId};
-use quorate_store::{BodyError, Cold, Export, Frozen, MemberIdentity, Incoming, Location, Store, StoreConfig};
+use quorate_store::{BodyError, MissingLeaf, CheckpointExport, PendingCheckpoint, MemberIdentity, IncomingCheckpoint, BodyLocation, Store, StoreConfig};
 
 use crate::disk::{CrashKind, DiskFaults, Latency, SimDisk};
 use crate::events::EventHash;
@@ -44,15 +44,15 @@ struct Entry {
 
 /// A snapshot on its way from the other member.
 struct Receiving {
-    export: Export,
-    incoming: Incoming,
+    export: CheckpointExport,
+    incoming: IncomingCheckpoint,
     generation: u64,
     /// Files of an attempt before were kept. One of another snapshot may be as long: it is found out in the end.
     resumed: bool,
 }
 
 impl Receiving {
-    fn new(export: Export, incoming: Incoming, generation: u64) -> Self {
+    fn new(export: CheckpointExport, incoming: IncomingCheckpoint, generation: u64) -> Self {
         let resumed = incoming.missing().1.len() < export.files().len();
         Self { export, incoming, generation, resumed }
     }
@@ -66,7 +66,7 @@ struct Machine {
     applied: u64,
     /// The last checkpoint that was complete for sure.
     durable: u64,
-    frozen: Option<Frozen>,
+    frozen: Option<PendingCheckpoint>,
     receiving: Option<Receiving>,
     /// Bytes at rest were changed, or calls get wrong answers.
     damaged: bool,
@@ -109,7 +109,7 @@ impl StoreWorld {
     fn new(options: Options) -> Self {
         let mut rng = Rng::new(options.seed ^ 0x5701_0000);
         let config = StoreConfig {
-            front_bytes_max: *rng.pick(&[64 << 10, 256 << 10]),
+            memtable_bytes_max: *rng.pick(&[64 << 10, 256 << 10]),
             segment_bytes_max: *rng.pick(&[32 << 10, 128 << 10]),
             body_cache_bytes: *rng.pick(&[0, 32 << 10]),
             small_segments_max: 4,
@@ -226,7 +226,7 @@ impl StoreWorld {
         for _ in 0..ASKS_MAX {
             let asked = command.apply(&mut store.write());
             let unread = match asked {
-                Err(Cold(at)) => store.load(at).err().map(|error| (at, error)),
+                Err(MissingLeaf(at)) => store.load(at).err().map(|error| (at, error)),
                 Ok(answer) => match self.with_bodies(&store, answer) {
                     Ok(answer) => {
                         let hashes = TABLES.map(|table| store.read().hash(table));
@@ -260,9 +260,9 @@ impl StoreWorld {
     fn with_bodies(
         &self,
         store: &Store,
-        answer: Answer<Location>,
-    ) -> Result<Answer<Bytes>, (Location, BodyError)> {
-        let load = |at: Location| store.load(at).map_err(|error| (at, error));
+        answer: Answer<BodyLocation>,
+    ) -> Result<Answer<Bytes>, (BodyLocation, BodyError)> {
+        let load = |at: BodyLocation| store.load(at).map_err(|error| (at, error));
         Ok(match answer {
             Answer::Changed(count) => Answer::Changed(count),
             Answer::Count(count) => Answer::Count(count),

@@ -2,7 +2,7 @@
 
 use quorate_ids::Term;
 use quorate_store::{
-    CheckpointMeta, DamagedRecord, FoldStep, IncomingError, MergeStep, RewriteStep, StoreError, Unpaced,
+    CheckpointMeta, CorruptRecord, FoldStep, ReceiveError, MergeStep, RewriteStep, StoreError, Unpaced,
 };
 
 use super::*;
@@ -15,7 +15,7 @@ impl StoreWorld {
                     // Where too much waits in memory nothing is admitted.
                     let store = self.machines[member].store.as_ref();
                     let is_full =
-                        store.is_some_and(|store| store.front_bytes() > 2 * self.config.front_bytes_max);
+                        store.is_some_and(|store| store.memtable_bytes() > 2 * self.config.memtable_bytes_max);
                     if is_full || !self.apply(member)? {
                         break;
                     }
@@ -79,7 +79,7 @@ impl StoreWorld {
             StoreError::Corrupt { .. } => {
                 ensure!(machine.damaged, "member {member}, whose disk is sound: {error}");
                 if let Some(store) = &machine.store {
-                    store.condemn_index();
+                    store.mark_index_for_rebuild();
                 }
             }
             StoreError::Io { .. } | StoreError::Stopped => {
@@ -98,7 +98,7 @@ impl StoreWorld {
             match store.fold_step() {
                 Ok(FoldStep::More) => {}
                 Ok(FoldStep::Idle | FoldStep::Full) => break,
-                Ok(FoldStep::Damaged(record)) => {
+                Ok(FoldStep::Corrupt(record)) => {
                     self.mend_all(member, vec![record])?;
                     break;
                 }
@@ -123,7 +123,7 @@ impl StoreWorld {
             match store.rewrite_step(16 << 10) {
                 Ok(RewriteStep::More | RewriteStep::Vacated { .. }) => {}
                 Ok(RewriteStep::Idle | RewriteStep::Full) => break,
-                Ok(RewriteStep::Damaged { records, .. }) => {
+                Ok(RewriteStep::Corrupt { records, .. }) => {
                     self.mend_all(member, records)?;
                     break;
                 }
@@ -133,15 +133,15 @@ impl StoreWorld {
         Ok(())
     }
 
-    fn mend_all(&mut self, member: usize, records: Vec<DamagedRecord>) -> Checked {
+    fn mend_all(&mut self, member: usize, records: Vec<CorruptRecord>) -> Checked {
         for record in records {
             let store = self.machines[member].store.clone();
             // Read once more: some disks answer wrongly only once.
             let Some(store) = store else { return Ok(()) };
             match store.load(record.at) {
-                Ok(_) | Err(BodyError::Gone { .. }) => store.settled(record.at),
+                Ok(_) | Err(BodyError::SegmentDeleted { .. }) => store.mark_resolved(record.at),
                 Err(error) if !self.unreadable(member, record.at, &error)? => return Ok(()),
-                Err(_) => store.settled(record.at),
+                Err(_) => store.mark_resolved(record.at),
             }
         }
         Ok(())
@@ -149,7 +149,7 @@ impl StoreWorld {
 
     pub(super) fn collect(&mut self, member: usize) -> Checked {
         let Some(store) = self.machines[member].store.clone() else { return Ok(()) };
-        store.collect().or_else(|error| self.failed(member, &error))
+        store.collect_garbage().or_else(|error| self.failed(member, &error))
     }
 
     fn transfer(&mut self, member: usize) -> Checked {
@@ -174,14 +174,14 @@ impl StoreWorld {
             None => incoming.finish().map(|()| true),
             Some(file) => export
                 .read_chunk(&file.name, offset, 30_000)
-                .map_err(IncomingError::from)
+                .map_err(ReceiveError::from)
                 .and_then(|chunk| incoming.write_chunk(&file.name, &chunk, &mut Unpaced))
                 .map(|()| false),
         };
         result.or_else(|error| {
             let machine = &self.machines[member];
             let sender = &self.machines[1 - member];
-            if *resumed && matches!(error, IncomingError::DamagedFile { .. }) {
+            if *resumed && matches!(error, ReceiveError::CorruptFile { .. }) {
                 return Ok(false);
             }
             let is_full = error.is_no_space() && machine.disk.capacity() < u64::MAX;

@@ -38,7 +38,7 @@ impl World {
                 ..quorate_wal::Config::default()
             },
             store: quorate_store::StoreConfig {
-                front_bytes_max: settings.front_bytes_max,
+                memtable_bytes_max: settings.front_bytes_max,
                 segment_bytes_max: settings.segment_bytes_max,
                 body_cache_bytes: settings.body_cache_bytes,
                 // With so few, checkpoints merge runs themselves.

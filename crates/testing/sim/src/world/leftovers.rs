@@ -4,7 +4,7 @@
 //! that `docs/formats` names, and nothing else: no segment that was given up, no file in the making, no part of a snapshot
 //! that was never installed, no store of before. The log keeps its segments to use them again, so only their names count.
 
-use quorate_store::generation_folder;
+use quorate_store::generation_dir;
 
 use super::{SECOND, World};
 use crate::oracle::{Checked, Violation, ensure};
@@ -48,7 +48,7 @@ impl World {
         let counts = self.operator.is_none() || self.is_member(member);
         let Some(running) = machine.running.as_ref().filter(|_| counts) else { return Vec::new() };
         let export = running.stages.store.export();
-        let folder = generation_folder(export.generation());
+        let folder = generation_dir(export.generation());
         let mut named: Vec<String> = SMALL.iter().map(|name| (*name).to_owned()).collect();
         let store = export.files().into_iter().map(|file| file.name);
         let store = store.chain(["manifest".to_owned(), "manifest.copy".to_owned()]);

@@ -68,7 +68,7 @@ fn known_bytes(member: usize, running: &Running, settings: &Settings) -> Checked
     let log = 2 * running.stages.log_loop.queues().log_bytes as u64;
     // A feed counts what an event is; the list that holds it has room for four.
     let feeds = 4 * settings.feed_bytes_max as u64;
-    Ok(tables.index + tables.fronts + tables.cache + log + feeds)
+    Ok(tables.index + tables.memtables + tables.cache + log + feeds)
 }
 
 fn judge_queues(member: usize, running: &Running, settings: &Settings) -> Checked {

@@ -6,7 +6,7 @@
 use quorate_models::keys::tables::{HISTORY, KEYS};
 use quorate_models::tree::tables::{TREE, TREE_VALUES};
 use quorate_replica::pipeline::{StageInput, TransferInput};
-use quorate_store::{Location, Store};
+use quorate_store::{BodyLocation, Store};
 
 use super::{Event, MILLI, World};
 use crate::oracle::{Checked, Violation, ensure};
@@ -76,13 +76,13 @@ impl World {
     }
 }
 
-fn damaged(store: &Store) -> Vec<Location> {
+fn damaged(store: &Store) -> Vec<BodyLocation> {
     let mut found = Vec::new();
     for table in [KEYS, HISTORY, TREE, TREE_VALUES] {
         let mut from = Vec::new();
         // A read that fails for another reason than damage is tried again at the next look.
         while let Ok(part) = store.verify(table, &from, KEYS_MAX) {
-            found.extend(part.damaged.into_iter().map(|(_, at, _)| at));
+            found.extend(part.corrupt.into_iter().map(|(_, at, _)| at));
             match part.next {
                 Some(next) => from = next,
                 None => break,

@@ -464,7 +464,7 @@ impl World {
             oracle.members.compare(member, applied, stage.members(), stage.membership())?;
             oracle.hash(member, applied, hash)?;
         }
-        let front_bytes = self.machines[member].running.as_ref().map_or(0, |r| r.stages.store.front_bytes());
+        let front_bytes = self.machines[member].running.as_ref().map_or(0, |r| r.stages.store.memtable_bytes());
         ensure!(
             front_bytes <= 2 * self.settings.front_bytes_max + FRONT_BYTES_BEYOND,
             "{front_bytes} bytes wait in memory to be written by a checkpoint of member {member}"

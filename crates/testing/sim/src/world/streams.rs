@@ -1,18 +1,18 @@
 //! The clients' part in the streams: what all members have in the end.
 
 use quorate_models::streams;
-use quorate_store::{Cold, Store, Tables};
+use quorate_store::{MissingLeaf, Store, Tables};
 
 use super::World;
 use crate::oracle::{Checked, ensure};
 
 /// Asks until all leaves are there; `None`: the disk does not give one back.
-fn read<T>(store: &Store, ask: impl Fn(&Tables) -> Result<T, Cold>) -> Option<T> {
+fn read<T>(store: &Store, ask: impl Fn(&Tables) -> Result<T, MissingLeaf>) -> Option<T> {
     loop {
         let asked = ask(&store.read());
         match asked {
             Ok(answer) => return Some(answer),
-            Err(Cold(at)) => drop(store.load(at).ok()?),
+            Err(MissingLeaf(at)) => drop(store.load(at).ok()?),
         }
     }
 }

@@ -24,7 +24,7 @@ impl World {
         let disk = self.filled.as_ref().map(|_| {
             let live = machine.running.as_ref().map(|running| {
                 let tables = running.stages.store.read();
-                (quorate_models::keys::data_bytes(&tables), tables.front_bytes())
+                (quorate_models::keys::data_bytes(&tables), tables.memtable_bytes())
             });
             let (folders, capacity) = (machine.disk.folders(), machine.disk.capacity());
             format!(" disk {folders:?} of {capacity:?}, live {live:?}")

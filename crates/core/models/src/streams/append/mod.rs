@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_codec::put_varint;
 use quorate_ids::LogIndex;
-use quorate_store::{Cold, Owners, Tables};
+use quorate_store::{MissingLeaf, RecordOwners, Tables};
 
 use super::command::{AppendCommand, NewEvent, ExpectedState, StreamLimits, LimitsUpdate, AppendPart, AppendRejection, StreamsResult, StreamWrite};
 use super::query::{last_revision, find_by_revision};
@@ -124,7 +124,7 @@ impl<'a> Appender<'a> {
 
     /// Validates and applies an append. If a leaf must be loaded first, nothing is changed and the next
     /// attempt resumes from `validated`.
-    pub fn append(mut self, append: &AppendCommand, validated: &mut AppendValidation) -> Result<StreamsResult, Cold> {
+    pub fn append(mut self, append: &AppendCommand, validated: &mut AppendValidation) -> Result<StreamsResult, MissingLeaf> {
         let unchanged = self.meta;
         self.streams = std::mem::take(&mut validated.projected);
         let early_result = self.validate_all(append, validated);
@@ -140,7 +140,7 @@ impl<'a> Appender<'a> {
     }
 
     /// Validates all checks and writes. Returns the final result if nothing is to be written.
-    fn validate_all(&mut self, append: &AppendCommand, validated: &mut AppendValidation) -> Result<Option<StreamsResult>, Cold> {
+    fn validate_all(&mut self, append: &AppendCommand, validated: &mut AppendValidation) -> Result<Option<StreamsResult>, MissingLeaf> {
         for (index, check) in append.checks.iter().enumerate().skip(validated.checks) {
             let row = stream(self.tables, &check.stream);
             if let Some(rejection) = check_expected_state(row.as_ref(), check.expected) {
@@ -207,7 +207,7 @@ impl<'a> Appender<'a> {
         self.streams.get_mut(name).expect("the row was just inserted")
     }
 
-    fn validate_write(&self, write: &StreamWrite, duplicate_prefix: &mut DuplicatePrefix) -> Result<WriteValidation, Cold> {
+    fn validate_write(&self, write: &StreamWrite, duplicate_prefix: &mut DuplicatePrefix) -> Result<WriteValidation, MissingLeaf> {
         let row = self.row(&write.stream);
         let row = row.as_ref();
         if row.is_some_and(|row| row.is_tombstoned) {
@@ -232,7 +232,7 @@ impl<'a> Appender<'a> {
         row: &StreamRow,
         write: &StreamWrite,
         duplicate_prefix: &mut DuplicatePrefix,
-    ) -> Result<Option<WriteValidation>, Cold> {
+    ) -> Result<Option<WriteValidation>, MissingLeaf> {
         let first = match write.expected {
             ExpectedState::Revision(revision) => Some(revision.saturating_add(1)),
             ExpectedState::NoStream => Some(0),
@@ -300,7 +300,7 @@ impl<'a> Appender<'a> {
     fn put(&mut self, stream: &Bytes, event: &NewEvent, links: Vec<StreamLink>) {
         let position = self.meta.position;
         let key = position.to_be_bytes();
-        let owners = Owners { first: (EVENTS, &key), second: None };
+        let owners = RecordOwners { first: (EVENTS, &key), second: None };
         let body = self.tables.append(owners, &[&body_prefix(stream), &event.record]);
         let StreamLink { stream: number, revision, .. } = links[0];
         let row = EventRow { id: event.id, created: self.created, links, uploaded: self.uploaded };

@@ -20,7 +20,7 @@ use quorate_models::streams::{
     Streams, StreamWrite, read_all, decode, encode, read_stream, stream,
 };
 use quorate_models::{ApplyCursor, Model as _, EntryTimestamps, ApplyStep, tables_larger_than_memory};
-use quorate_store::{CheckpointMeta, Cold, FoldStep, Store, StoreConfig, Tables, Unpaced};
+use quorate_store::{CheckpointMeta, MissingLeaf, FoldStep, Store, StoreConfig, Tables, Unpaced};
 
 const IDENTITY: quorate_store::MemberIdentity =
     quorate_store::MemberIdentity { cluster: ClusterId(1), member: MemberId(1), incarnation: Incarnation(1) };
@@ -130,12 +130,12 @@ impl StreamsMachine {
     }
 
     /// Retries a read until all the leaves that it needs are loaded.
-    fn read<T>(&self, query: impl Fn(&Tables) -> Result<T, Cold>) -> T {
+    fn read<T>(&self, query: impl Fn(&Tables) -> Result<T, MissingLeaf>) -> T {
         loop {
             let attempt = query(&self.store.read());
             match attempt {
                 Ok(value) => return value,
-                Err(Cold(location)) => drop(self.store.load(location).expect("the leaf is readable")),
+                Err(MissingLeaf(location)) => drop(self.store.load(location).expect("the leaf is readable")),
             }
         }
     }

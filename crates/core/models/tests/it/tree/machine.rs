@@ -156,11 +156,11 @@ impl TreeMachine {
         for _ in 0..20 {
             match self.store.rewrite_step(8 << 10).expect("rewriting") {
                 RewriteStep::Idle => break,
-                RewriteStep::Damaged { .. } => panic!("unexpected corruption"),
+                RewriteStep::Corrupt { .. } => panic!("unexpected corruption"),
                 RewriteStep::Full | RewriteStep::More | RewriteStep::Vacated { .. } => self.checkpoint(),
             }
         }
-        self.store.collect().expect("collected");
+        self.store.collect_garbage().expect("collected");
     }
 }
 

@@ -1,26 +1,26 @@
-//! Where entries of one or two pages stand in a row while pages are written anew.
+//! A buffer that holds the entries of one or two pages while those pages are rebuilt.
 
 use std::ops::Range;
 
 use super::long::LongEntries;
 use super::page::{NewEntry, PAGE_BYTES, PREFIX_BYTES_MAX, Page, common_len, entry_bytes, fixed_bytes};
 
-/// Entries in key order. Keys and rows that lie in pages are copied into `bytes`, one after the other; of a long entry
-/// there is the handle.
+/// A sequence of entries in key order. Inline keys and rows are copied into `bytes`; for long entries only
+/// the handle is stored.
 #[derive(Default)]
-pub(super) struct Stage {
+pub(super) struct StagingBuffer {
     bytes: Vec<u8>,
-    items: Vec<Item>,
+    items: Vec<StagedEntry>,
 }
 
-struct Item {
+struct StagedEntry {
     start: usize,
     key_len: usize,
     row_len: usize,
     long: Option<u32>,
 }
 
-impl Stage {
+impl StagingBuffer {
     pub(super) fn clear(&mut self) {
         self.bytes.clear();
         self.items.clear();
@@ -31,10 +31,10 @@ impl Stage {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.bytes.capacity() + self.items.capacity() * size_of::<Item>()
+        self.bytes.capacity() + self.items.capacity() * size_of::<StagedEntry>()
     }
 
-    /// Appends entries `range` of a page.
+    /// Appends the entries of `page` in `range`.
     pub(super) fn gather(&mut self, page: &Page, range: Range<usize>, longs: &LongEntries) {
         for at in range {
             let entry = page.entry(at, longs);
@@ -45,7 +45,7 @@ impl Stage {
                 page.extend_with_suffix(at, &entry, &mut self.bytes);
                 self.bytes.extend_from_slice(entry.row);
             }
-            self.items.push(Item { start, key_len, row_len: entry.row.len(), long: entry.long });
+            self.items.push(StagedEntry { start, key_len, row_len: entry.row.len(), long: entry.long });
         }
     }
 
@@ -55,7 +55,7 @@ impl Stage {
             self.bytes.extend_from_slice(new.key);
             self.bytes.extend_from_slice(new.row);
         }
-        self.items.push(Item { start, key_len: new.key.len(), row_len: new.row.len(), long: new.long });
+        self.items.push(StagedEntry { start, key_len: new.key.len(), row_len: new.row.len(), long: new.long });
     }
 
     fn entry<'a>(&'a self, at: usize, longs: &'a LongEntries) -> NewEntry<'a> {
@@ -69,7 +69,7 @@ impl Stage {
         NewEntry { key, row, long: None }
     }
 
-    /// What the entries of `range`, at least one, share.
+    /// Returns the common key prefix of the entries in `range`, which must not be empty.
     pub(super) fn prefix<'a>(&'a self, range: &Range<usize>, longs: &'a LongEntries) -> &'a [u8] {
         let first = self.entry(range.start, longs).key;
         let last = self.entry(range.end - 1, longs).key;
@@ -81,49 +81,52 @@ impl Stage {
         entry_bytes(item.key_len, item.row_len, item.long.is_some(), prefix_len)
     }
 
-    /// Bytes in use of a page that holds the entries of `range`, at least one.
+    /// Returns the number of bytes that a page with the entries in `range` would use. The range must not be
+    /// empty.
     pub(super) fn page_bytes(&self, range: Range<usize>, longs: &LongEntries) -> usize {
         let prefix_len = self.prefix(&range, longs).len();
         let bytes: usize = range.map(|at| self.item_bytes(at, prefix_len)).sum();
         fixed_bytes(prefix_len) + bytes
     }
 
-    /// Whether the entries of `range`, at least one, fit into one page.
+    /// Returns whether the entries in `range` fit in one page. The range must not be empty.
     pub(super) fn fits(&self, range: Range<usize>, longs: &LongEntries) -> bool {
         self.page_bytes(range, longs) <= PAGE_BYTES
     }
 
-    /// Where to cut, so that both sides have an entry and about as many bytes.
-    pub(super) fn middle(&self, longs: &LongEntries) -> usize {
+    /// Returns a split position that leaves at least one entry, and about the same number of bytes, on each
+    /// side.
+    pub(super) fn split_position(&self, longs: &LongEntries) -> usize {
         let all = 0..self.items.len();
         let prefix_len = self.prefix(&all, longs).len();
         let total: usize = all.clone().map(|at| self.item_bytes(at, prefix_len)).sum();
         let mut left = 0;
-        let cut = all
+        let split_at = all
             .map(|at| {
                 left += self.item_bytes(at, prefix_len);
                 left
             })
             .position(|left| left * 2 >= total);
-        cut.map_or(1, |cut| cut + 1).clamp(1, self.items.len() - 1)
+        split_at.map_or(1, |split_at| split_at + 1).clamp(1, self.items.len() - 1)
     }
 
-    /// Makes `page` hold the entries of `range`, which must fit.
+    /// Rewrites `page` with the entries in `range`, which must fit.
     pub(super) fn write(&self, range: Range<usize>, page: &mut Page, longs: &LongEntries) {
         page.reset(self.prefix(&range, longs));
         for (to, at) in range.enumerate() {
             let written = page.try_insert_under_prefix(to, &self.entry(at, longs));
-            assert!(written, "entries were measured before they were written");
+            assert!(written, "the entries were checked to fit in the page");
         }
     }
 
-    /// The shortest key that is greater than the entry before `cut` and not greater than the one at it.
-    pub(super) fn separator(&self, cut: usize, longs: &LongEntries) -> Box<[u8]> {
-        separator(self.entry(cut - 1, longs).key, self.entry(cut, longs).key)
+    /// Returns the shortest key that is greater than the entry before `split_at` and not greater than the
+    /// entry at it.
+    pub(super) fn separator(&self, split_at: usize, longs: &LongEntries) -> Box<[u8]> {
+        separator(self.entry(split_at - 1, longs).key, self.entry(split_at, longs).key)
     }
 }
 
-/// The shortest key `s` with `left < s <= right`; `left` is less than `right`.
+/// Returns the shortest key `s` with `left < s <= right`. `left` must be less than `right`.
 pub(super) fn separator(left: &[u8], right: &[u8]) -> Box<[u8]> {
     right[..=common_len(left, right)].into()
 }
