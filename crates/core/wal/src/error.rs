@@ -1,4 +1,4 @@
-//! What can go wrong with a log, and what to do about it.
+//! The errors of the WAL.
 
 use std::io;
 
@@ -6,73 +6,77 @@ use quorate_ids::{LogIndex, UnsupportedFormat};
 
 use crate::MemberIdentity;
 
-/// Every way in which a call on the log can fail.
+/// An error from a WAL operation.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WalError {
-    #[error("the log's configuration cannot work: {what}")]
-    InvalidConfig { what: String },
+    #[error("invalid WAL configuration: {reason}")]
+    InvalidConfig { reason: String },
 
-    #[error("a log exists already in folder {folder:?}; open it instead of making a new one")]
-    Exists { folder: String },
+    #[error("a WAL already exists in directory {dir:?}; open it instead of creating a new one")]
+    Exists { dir: String },
 
-    #[error("there is no log in folder {folder:?}; a member that had one must not start without it")]
-    Missing { folder: String },
+    #[error("no WAL found in directory {dir:?}; a member that had one must not start without it")]
+    Missing { dir: String },
 
-    /// A file in the log's folder that the log never wrote.
-    #[error("{file} is not a segment of this log; move it out of the log's folder and start again")]
-    Foreign { file: String },
+    /// The WAL directory contains a file that the WAL did not write.
+    #[error("{file} is not a segment of this WAL; move it out of the WAL directory and restart")]
+    UnknownFile { file: String },
 
     #[error(
-        "{file} at byte {offset} was written by a newer version ({what}); start the newer version of quorate"
+        "{file} at byte {offset} was written by a newer version ({reason}); run the newer version of quorate"
     )]
-    NewerFormat { file: String, offset: u64, what: String },
+    NewerFormat { file: String, offset: u64, reason: String },
 
     #[error(transparent)]
     UnsupportedFormat(#[from] UnsupportedFormat),
 
-    #[error("{file} belongs to {found}, but this is {expected}; point the member at its own data folder")]
+    #[error("{file} belongs to {found}, but this is {expected}; start the member with its own data directory")]
     WrongIdentity { file: String, expected: MemberIdentity, found: MemberIdentity },
 
-    /// Bytes that were durable once cannot be read back. Nothing was changed on disk.
+    /// Data that was once durable cannot be read back. Nothing was changed on disk.
     #[error(
-        "the log is damaged: {file} at offset {offset}: {what}. Acknowledged writes are missing here. If there are other \
-         members, they have them: start this one once with --give-up-data, so that it gives up its log and store and returns \
-         as a new incarnation. A member that is alone would give up everything so: bring its folder back from a copy, or \
-         make a new one from a backup (quorate restore)"
+        "the WAL is corrupt: {file} at offset {offset}: {reason}. This member has lost acknowledged \
+         writes. If the cluster has other members, they have those writes: start this member once with \
+         --give-up-data to discard its WAL and store and rejoin as a new incarnation. Do not do this in a \
+         single-member cluster, which would lose all data; instead, restore the data directory from a \
+         copy, or create a new one from a backup (quorate restore)"
     )]
-    Damaged { file: String, offset: u64, what: String },
+    Corrupt { file: String, offset: u64, reason: String },
 
-    /// The disk gave two answers to one question. Nothing was changed on disk.
+    /// Two reads of the same range returned different data. Nothing was changed on disk.
     #[error(
-        "{file} at byte {offset}: two reads gave different bytes. The disk, or what lies before it, is not to be trusted: \
-         look after it, then start again"
+        "{file} at byte {offset}: two reads returned different data. The disk or its I/O path is \
+         unreliable; check the hardware, then restart the member"
     )]
-    Unsteady { file: String, offset: u64 },
+    InconsistentRead { file: String, offset: u64 },
 
-    /// The batch was refused before anything of it was written; the log stays usable.
+    /// An entry is too large. Nothing of the batch was written, and the log remains usable.
     #[error(
-        "an entry of {payload_bytes} bytes is over the log's limit of {payload_bytes_max}; send it in pieces"
+        "entry of {payload_bytes} bytes exceeds the WAL's limit of {payload_bytes_max} bytes; split it \
+         into chunks"
     )]
     TooLarge { payload_bytes: u64, payload_bytes_max: u64 },
 
-    /// The batch was refused before anything of it was written; the log stays usable.
-    #[error("log index {index} was refused: {what}")]
-    Refused { index: LogIndex, what: &'static str },
+    /// A record is not valid in the current state of the log. Nothing of the batch was written, and the log
+    /// remains usable.
+    #[error("the WAL rejected log index {index}: {reason}")]
+    Rejected { index: LogIndex, reason: &'static str },
 
-    /// No segment could be prepared. Nothing of the batch was written; the log stays usable and the same append
-    /// succeeds once there is space.
+    /// There is not enough disk space to prepare a segment. Nothing of the batch was written. The log remains
+    /// usable, and the same append succeeds once space is available.
     #[error(
-        "no space to prepare a log segment of {needed_bytes} bytes in folder {folder:?}; free some and try again"
+        "not enough disk space for a WAL segment of {needed_bytes} bytes in directory {dir:?}; free some \
+         space and retry"
     )]
-    NoSpace { folder: String, needed_bytes: u64 },
+    NoSpace { dir: String, needed_bytes: u64 },
 
-    /// A write or sync failed, now or earlier: what the file holds is unknown, so this log takes nothing more.
-    /// A restart reads back what is there.
+    /// This or an earlier write or sync failed. The file's contents are unknown, so the log rejects all
+    /// further writes. A restart recovers whatever is on disk.
     #[error(transparent)]
-    Failed(#[from] Failure),
+    Failed(#[from] WalWriteFailure),
 
-    /// An error of the disk before the log was in use, or while a segment was prepared.
+    /// An I/O error occurred before the log was in use, or while a segment was being prepared.
     #[error("{action} {file} failed: {source}")]
     Io { file: String, action: &'static str, source: io::Error },
 }
@@ -83,30 +87,30 @@ impl WalError {
         move |source| Self::Io { file, action, source }
     }
 
-    pub(crate) fn damaged(file: &str, offset: u64, what: impl Into<String>) -> Self {
-        Self::Damaged { file: file.to_owned(), offset, what: what.into() }
+    pub(crate) fn corrupt(file: &str, offset: u64, reason: impl Into<String>) -> Self {
+        Self::Corrupt { file: file.to_owned(), offset, reason: reason.into() }
     }
 }
 
-/// The first failed write or sync. Kept, so that every later call answers the same.
+/// The first failed write or sync. The WAL retains it so that every later call returns the same error.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
-    "{action} {file} failed ({detail}); what the file holds is unknown, so the log takes no more writes: check \
-     the disk, then restart the member"
+    "{action} {file} failed ({detail}); the file's contents are unknown, so the WAL accepts no more \
+     writes; check the disk, then restart the member"
 )]
-pub struct Failure {
+pub struct WalWriteFailure {
     file: String,
     action: &'static str,
     detail: String,
 }
 
-impl Failure {
+impl WalWriteFailure {
     pub(crate) fn new(file: &str, action: &'static str, error: &io::Error) -> Self {
         Self { file: file.to_owned(), action, detail: error.to_string() }
     }
 }
 
-/// True where `error` says that the disk, or the share of it that we may use, is full.
+/// Returns whether `error` means that the disk is full or the quota is exhausted.
 pub(crate) fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -1,37 +1,38 @@
-//! The bytes of a segment: its header, and the records behind it. Pure code over byte slices; `docs/formats/wal.md`
-//! is the document of the format and must agree with this file.
+//! Encodes and decodes the header and the records of a segment. This module performs no I/O. It must agree
+//! with the format specification in `docs/formats/wal.md`.
 //!
 //! Invariants:
-//! - All numbers are little-endian; every byte of a header block and of a framed record, padding included, is under
-//!   its CRC32C.
-//! - Decoding never panics, whatever the bytes are.
+//! - All integers are little-endian. A CRC32C covers every byte of a header block and of a framed record,
+//!   including padding.
+//! - Decoding never panics on any input.
 
 use quorate_codec::{u32_at, u64_at};
 use quorate_disk::DIRECT_ALIGN_BYTES;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
 
-use crate::state::State;
+use crate::state::WalState;
 use crate::{HardState, MemberIdentity, RestartPoint};
 
-/// The unit of writing. Everything that goes to a segment file starts and ends at a multiple of it.
+/// The unit of writing. Every write to a segment file starts and ends at a multiple of this size.
 pub const BLOCK_BYTES: usize = DIRECT_ALIGN_BYTES;
-/// The header has the first block of a segment to itself.
+/// The header occupies the entire first block of a segment.
 pub const SEGMENT_HEADER_BYTES: usize = BLOCK_BYTES;
 pub const RECORD_HEADER_BYTES: usize = 40;
-/// Records start at multiples of this, so that a search for them has few places to look.
+/// The alignment of records. It limits the offsets that a scan for records has to try.
 pub const RECORD_ALIGN_BYTES: usize = 8;
-/// Where in a record its position stands.
+/// The offset of the position field within a record.
 pub const POSITION_OFFSET: usize = 24;
 /// The only format version that this code writes and reads. It also covers the meaning of the log entries.
 pub const FORMAT_VERSION: u32 = 2;
 
 const MAGIC: [u8; 8] = *b"QRTEWAL\n";
-/// In the first sector, so that a header is replaced whole or not at all where the disk writes whole sectors.
+/// The CRC is in the first sector, so that a header is replaced atomically on disks that write sectors
+/// atomically.
 const HEADER_CRC_OFFSET: usize = 508;
-/// Index and term in front of an entry's payload.
+/// The size of the index and term that precede an entry's payload.
 pub const ENTRY_PREFIX_BYTES: usize = 16;
 
-/// A record's type on disk.
+/// The on-disk type codes of records.
 mod kind {
     pub const HARD_STATE: u8 = 1;
     pub const ENTRY: u8 = 2;
@@ -39,31 +40,33 @@ mod kind {
     pub const RESTART: u8 = 4;
     pub const START: u8 = 5;
     pub const RELEASE: u8 = 6;
-    /// Reserved for pieces of large commands. Version 1 neither writes nor reads it.
+    /// Reserved for chunks of large commands. Format version 1 neither writes nor reads it.
     pub const STAGE: u8 = 7;
     pub const SEAL: u8 = 8;
 }
 
-/// What a record says.
+/// The decoded content of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Content<'a> {
-    /// The vote state from here on.
+pub enum RecordContent<'a> {
+    /// A new Raft hard state.
     HardState(HardState),
-    /// An entry; one that was read has its `tag` as the first byte of its payload.
+    /// A log entry. In a decoded entry, `tag` is `None` and the tag is the first byte of `payload`.
     Entry { index: LogIndex, term: Term, tag: Option<u8>, payload: &'a [u8] },
-    /// Says nothing but, in its header, how far the log was synced.
+    /// An empty record, written only so that its header records how far the log was synced.
     Mark,
-    /// A snapshot took the place of all entries.
+    /// A snapshot replaced all entries.
     Restart { point: RestartPoint, store_generation: u64 },
-    /// The first record of a start: makes its generation durable before anything else carries it.
+    /// The first record after the log is opened. It makes the new generation durable before any other record
+    /// uses it.
     Start,
-    /// Segments before `first_sequence` may be reused once this is durable.
+    /// Allows the segments before `first_sequence` to be reused once this record is durable.
     Release { through: LogIndex, first_sequence: u64 },
-    /// The last record of a segment, outside the chain: the header of the next segment is durable.
+    /// The last record of a segment, which is not part of the checksum chain. It proves that the next
+    /// segment's header is durable.
     Seal,
 }
 
-impl Content<'_> {
+impl RecordContent<'_> {
     fn kind(&self) -> u8 {
         match self {
             Self::HardState(_) => kind::HARD_STATE,
@@ -85,7 +88,7 @@ impl Content<'_> {
         }
     }
 
-    /// Bytes that the record takes in a segment: header, body, padding.
+    /// Returns the size of the record in a segment, including header and padding.
     pub fn framed_bytes(&self) -> usize {
         framed_bytes(self.body_bytes())
     }
@@ -112,34 +115,35 @@ pub const fn framed_bytes(body_bytes: usize) -> usize {
     (RECORD_HEADER_BYTES + body_bytes).next_multiple_of(RECORD_ALIGN_BYTES)
 }
 
-/// No log gets as far with its generations, sequences and positions: they go on from what is read, and must not overflow.
+/// The limit for generations, sequence numbers and positions. No real log reaches it. Counting continues from
+/// values read from disk, so the limit prevents overflow.
 pub const COUNT_MAX: u64 = u64::MAX / 2;
 
-/// What a record's header says beside type and length.
+/// The fields of a record's header other than type and length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Frame {
-    /// CRC of the record before this one, in the log's order.
+pub struct RecordFrame {
+    /// The CRC of the previous record in log order.
     pub previous_crc: u32,
     pub generation: u64,
-    /// Log-wide position of the record's first byte.
+    /// The log-wide position of the record's first byte.
     pub position: u64,
-    /// Everything below this position was durable when the record was written. Never above `position`.
+    /// Everything below this position was durable when the record was written. It never exceeds `position`.
     pub synced: u64,
 }
 
-impl Frame {
-    /// False where no log can have written it.
-    pub fn is_sensible(&self) -> bool {
+impl RecordFrame {
+    /// Returns false if no log could have written this frame.
+    pub fn is_plausible(&self) -> bool {
         self.synced <= self.position && self.generation <= COUNT_MAX
     }
 }
 
 /// Writes a record into `out`, which must have exactly its framed length, and returns its CRC.
-pub fn encode_record(out: &mut [u8], seed: u32, frame: Frame, content: &Content<'_>) -> u32 {
+pub fn encode_record(out: &mut [u8], seed: u32, frame: RecordFrame, content: &RecordContent<'_>) -> u32 {
     let body_bytes = content.body_bytes();
     assert_eq!(out.len(), framed_bytes(body_bytes));
     assert!(frame.synced <= frame.position);
-    let body_len = u32::try_from(body_bytes).expect("a body fits its segment");
+    let body_len = u32::try_from(body_bytes).expect("a record body fits in its segment");
     out[4..8].copy_from_slice(&body_len.to_le_bytes());
     out[8..12].copy_from_slice(&[content.kind(), 0, 0, 0]);
     out[12..16].copy_from_slice(&frame.previous_crc.to_le_bytes());
@@ -152,10 +156,10 @@ pub fn encode_record(out: &mut [u8], seed: u32, frame: Frame, content: &Content<
     crc
 }
 
-/// A record whose CRC is right. What it says is not judged yet.
+/// A record with a valid CRC whose content has not been validated yet.
 #[derive(Clone, Copy, Debug)]
 pub struct RawRecord<'a> {
-    pub frame: Frame,
+    pub frame: RecordFrame,
     pub crc: u32,
     pub framed_bytes: usize,
     kind: u8,
@@ -163,14 +167,14 @@ pub struct RawRecord<'a> {
     body: &'a [u8],
 }
 
-/// Why a record with a right CRC cannot be used.
+/// The reason why a record with a valid CRC cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unusable {
-    Newer(String),
-    Senseless(&'static str),
+pub enum RecordDecodeError {
+    NewerFormat(String),
+    Malformed(&'static str),
 }
 
-/// The record at the start of `bytes`, or `None` where there is none whose CRC is right.
+/// Decodes the record at the start of `bytes`. Returns `None` if there is no record with a valid CRC.
 pub fn decode_record(bytes: &[u8], seed: u32) -> Option<RawRecord<'_>> {
     let body_bytes = u32_at(bytes, 4)? as usize;
     let framed = framed_bytes(body_bytes);
@@ -189,9 +193,9 @@ pub fn decode_record(bytes: &[u8], seed: u32) -> Option<RawRecord<'_>> {
     })
 }
 
-/// The frame of the record that may start at the start of `bytes`; its CRC is not looked at.
-pub fn frame_at(bytes: &[u8]) -> Option<Frame> {
-    Some(Frame {
+/// Decodes the start of `bytes` as a record frame, without checking the CRC.
+pub fn frame_at(bytes: &[u8]) -> Option<RecordFrame> {
+    Some(RecordFrame {
         previous_crc: u32_at(bytes, 12)?,
         generation: u64_at(bytes, 16)?,
         position: u64_at(bytes, POSITION_OFFSET)?,
@@ -200,83 +204,83 @@ pub fn frame_at(bytes: &[u8]) -> Option<Frame> {
 }
 
 impl<'a> RawRecord<'a> {
-    pub fn content(&self) -> Result<Content<'a>, Unusable> {
+    pub fn content(&self) -> Result<RecordContent<'a>, RecordDecodeError> {
         if self.flags != [0; 3] {
-            return Err(Unusable::Newer(format!("record flags {:?}", self.flags)));
+            return Err(RecordDecodeError::NewerFormat(format!("record flags {:?}", self.flags)));
         }
         let word = |i: usize| u64_at(self.body, i * 8).unwrap_or(0);
         let content = match self.kind {
             kind::HARD_STATE => {
                 let (term, vote, commit) = (Term(word(0)), MemberId(word(1)), LogIndex(word(2)));
-                Content::HardState(HardState { term, vote, commit })
+                RecordContent::HardState(HardState { term, vote, commit })
             }
             kind::ENTRY => {
                 let Some(payload) = self.body.get(ENTRY_PREFIX_BYTES..) else {
-                    return Err(Unusable::Senseless("an entry shorter than its index and term"));
+                    return Err(RecordDecodeError::Malformed("entry record is too short to hold an index and a term"));
                 };
-                Content::Entry { index: LogIndex(word(0)), term: Term(word(1)), tag: None, payload }
+                RecordContent::Entry { index: LogIndex(word(0)), term: Term(word(1)), tag: None, payload }
             }
-            kind::MARK => Content::Mark,
-            kind::RESTART => Content::Restart {
+            kind::MARK => RecordContent::Mark,
+            kind::RESTART => RecordContent::Restart {
                 point: RestartPoint { index: LogIndex(word(0)), term: Term(word(1)) },
                 store_generation: word(2),
             },
-            kind::START => Content::Start,
-            kind::RELEASE => Content::Release { through: LogIndex(word(0)), first_sequence: word(1) },
-            kind::SEAL => Content::Seal,
-            kind::STAGE => return Err(Unusable::Newer("a piece of a large command".to_owned())),
-            unknown => return Err(Unusable::Newer(format!("record type {unknown}"))),
+            kind::START => RecordContent::Start,
+            kind::RELEASE => RecordContent::Release { through: LogIndex(word(0)), first_sequence: word(1) },
+            kind::SEAL => RecordContent::Seal,
+            kind::STAGE => return Err(RecordDecodeError::NewerFormat("a chunk of a large command".to_owned())),
+            unknown => return Err(RecordDecodeError::NewerFormat(format!("record type {unknown}"))),
         };
         if content.body_bytes() != self.body.len() {
-            return Err(Unusable::Senseless("a record whose length does not fit its type"));
+            return Err(RecordDecodeError::Malformed("record length does not match its type"));
         }
         Ok(content)
     }
 }
 
-/// The first block of a segment: everything as of the moment that it was taken into use.
+/// The first block of a segment. It captures the state of the log at the time the segment became active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
     pub segment_size_bytes: u64,
     pub identity: MemberIdentity,
-    /// Counts the segments of the log, in its order, from 1.
+    /// The segment's sequence number in the log, starting at 1.
     pub sequence: u64,
-    /// The generation of this use: greater than that of any record written before.
+    /// The generation of this use of the file. It is greater than that of any record written earlier.
     pub generation: u64,
-    /// Log-wide position of the segment's first byte.
+    /// The log-wide position of the segment's first byte.
     pub base: u64,
-    /// Log-wide position at which the records of the segment before end; 0 for the first.
+    /// The log-wide position at which the previous segment's records end, or 0 for the first segment.
     pub previous_end: u64,
-    /// CRC of the last record of the segment before; 0 where there is none.
+    /// The CRC of the previous segment's last record, or 0 if there is none.
     pub chain_crc: u32,
-    pub state: State,
-    /// The oldest segment that the log needs.
+    pub state: WalState,
+    /// The sequence number of the oldest segment that the log needs.
     pub first_sequence: u64,
 }
 
-/// What the first block of a file turned out to be.
+/// The result of decoding the first block of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HeaderBlock {
-    /// All zeros: prepared, never used.
+    /// The block is all zeros: the segment was prepared but never used.
     Blank,
-    /// Starts as a header does, but its CRC is wrong: torn when it was written, or damaged.
-    Broken,
-    /// Nothing that this log ever wrote.
-    Foreign,
-    /// Whole, and of a format that this code does not read.
+    /// The block starts like a header but has a wrong CRC. It is torn or corrupt.
+    BadChecksum,
+    /// The block was not written by a WAL.
+    Unrecognized,
+    /// The header is intact, but this code cannot read its format version.
     OtherVersion { version: u32 },
-    /// Whole; whether its numbers make sense is not judged yet.
+    /// The header is intact. Its fields have not been validated yet.
     Valid(SegmentHeader),
 }
 
-/// Fills `block` with the header.
+/// Encodes `header` into `block`.
 pub fn encode_header(header: &SegmentHeader, block: &mut [u8]) {
     assert_eq!(block.len(), SEGMENT_HEADER_BYTES);
     block.fill(0);
     block[..8].copy_from_slice(&MAGIC);
     block[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
     block[12..16].copy_from_slice(&header.chain_crc.to_le_bytes());
-    let State { hard_state, restart, store_generation, last_index, last_term, released_through } =
+    let WalState { hard_state, restart, store_generation, last_index, last_term, released_through } =
         header.state;
     put_words(
         &mut block[16..],
@@ -305,7 +309,7 @@ pub fn encode_header(header: &SegmentHeader, block: &mut [u8]) {
     block[HEADER_CRC_OFFSET..HEADER_CRC_OFFSET + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// CRC over the whole block but the CRC itself.
+/// Returns the CRC of the block, excluding the CRC field itself.
 fn header_crc(block: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&block[..HEADER_CRC_OFFSET]), &block[HEADER_CRC_OFFSET + 4..])
 }
@@ -315,20 +319,21 @@ pub fn unsupported_version(file: String, found: u32) -> quorate_ids::Unsupported
     quorate_ids::UnsupportedFormat { file, found, supported: FORMAT_VERSION }
 }
 
-/// Judges the first block of a file.
+/// Decodes and classifies the first block of a file.
 pub fn decode_header(block: &[u8]) -> HeaderBlock {
     if block.len() != SEGMENT_HEADER_BYTES {
-        return HeaderBlock::Foreign;
+        return HeaderBlock::Unrecognized;
     }
     if block == [0; SEGMENT_HEADER_BYTES] {
         return HeaderBlock::Blank;
     }
-    // Bytes of the magic that are still zero: a first header, torn within its first eight bytes.
+    // Zeros within the magic number are tolerated: the file's first header may have been torn within its
+    // first eight bytes.
     if block.iter().zip(MAGIC).any(|(&byte, magic)| byte != magic && byte != 0) {
-        return HeaderBlock::Foreign;
+        return HeaderBlock::Unrecognized;
     }
     if block[..8] != MAGIC || u32_at(block, HEADER_CRC_OFFSET) != Some(header_crc(block)) {
-        return HeaderBlock::Broken;
+        return HeaderBlock::BadChecksum;
     }
     let version = u32_at(block, 8).unwrap_or(0);
     if version != FORMAT_VERSION {
@@ -347,7 +352,7 @@ pub fn decode_header(block: &[u8]) -> HeaderBlock {
         base: word(6),
         previous_end: word(7),
         chain_crc: u32_at(block, 12).unwrap_or(0),
-        state: State {
+        state: WalState {
             hard_state: HardState {
                 term: Term(word(8)),
                 vote: MemberId(word(9)),
@@ -363,8 +368,8 @@ pub fn decode_header(block: &[u8]) -> HeaderBlock {
     })
 }
 
-/// What the CRC of every record of a log starts from: bytes of another member's log, or bytes that a client put
-/// into a payload, are never taken for a record of this one.
+/// Returns the initial CRC value for all records of a log. Seeding with the identity ensures that neither
+/// another member's records nor client data inside a payload are mistaken for records of this log.
 pub fn record_seed(identity: &MemberIdentity) -> u32 {
     let mut bytes = [0; 24];
     put_words(&mut bytes, [identity.cluster.0, identity.member.0, identity.incarnation.0]);
@@ -372,7 +377,7 @@ pub fn record_seed(identity: &MemberIdentity) -> u32 {
 }
 
 fn put_words<const N: usize>(out: &mut [u8], words: [u64; N]) {
-    for (place, word) in out.chunks_exact_mut(8).zip(words) {
-        place.copy_from_slice(&word.to_le_bytes());
+    for (slot, word) in out.chunks_exact_mut(8).zip(words) {
+        slot.copy_from_slice(&word.to_le_bytes());
     }
 }

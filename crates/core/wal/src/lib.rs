@@ -1,24 +1,26 @@
-//! The write-ahead log of one member: the only sync on the write path.
+//! The write-ahead log (WAL) of one member. It performs the only sync on the write path.
 //!
-//! The log keeps the latest vote state and the entries that no durable checkpoint contains yet, in segments that are
-//! prepared ahead and recycled. It knows neither Raft nor models: payloads are bytes. The format, the commit protocol
-//! and why a crash at any step is safe stand in `docs/formats/wal.md`.
+//! The WAL stores the latest Raft hard state and the entries that no durable checkpoint covers yet, in
+//! segments that are preallocated and recycled. It is independent of Raft and of the models: payloads are
+//! opaque bytes. `docs/formats/wal.md` describes the format, the commit protocol and why a crash at any step
+//! is safe.
 //!
 //! Invariants:
-//! - When [`Wal::append`] returned `Ok`, its records survive a crash, whole and in order. A crash before that keeps
-//!   some prefix of the records.
-//! - Recovery gives back every record that was acknowledged, or an error. It never gives back a log that ends before
-//!   a place that a later record proves durable.
-//! - A disk that answers one read with other bytes, or puts one write elsewhere, shortens no log unnoticed.
-//! - Bytes that a crash cut off, or that a recycled segment held before, are never taken for records again.
-//! - After a failed write or sync the log takes nothing more.
+//! - Once [`Wal::append`] has returned `Ok`, its records survive a crash, complete and in order. An earlier
+//!   crash preserves some prefix of the records.
+//! - Recovery returns every acknowledged record, or fails. It never returns a log that ends before a position
+//!   that a later record proves was durable.
+//! - A single bad read or a single misdirected write never truncates the log silently.
+//! - Bytes left over from a torn write, or from the previous use of a recycled segment, are never mistaken
+//!   for records.
+//! - After a failed write or sync, the log rejects all further writes.
 //!
-//! Calls block on the disk; the log has no thread and no clock of its own.
+//! Calls block on disk I/O. The WAL has no thread and no clock of its own.
 
 #![forbid(unsafe_code)]
 
 mod buffer;
-mod echo;
+mod tail_copy;
 mod error;
 mod files;
 mod format;
@@ -33,40 +35,41 @@ use std::fmt;
 use bytes::Bytes;
 use quorate_ids::{LogIndex, MemberId, Term};
 
-pub use error::{Failure, WalError};
+pub use error::{WalWriteFailure, WalError};
 pub use format::FORMAT_VERSION;
 pub use quorate_ids::MemberIdentity;
-pub use wal::{Stats, Wal};
+pub use wal::{WalStats, Wal};
 
-/// Size of a segment where nothing else is asked for.
+/// The default size of a segment.
 pub const SEGMENT_SIZE_BYTES_DEFAULT: u64 = 8 << 20;
-/// Largest payload of an entry where nothing else is asked for.
+/// The default limit on the size of an entry's payload.
 pub const PAYLOAD_BYTES_MAX_DEFAULT: u64 = 4 << 20;
-/// No segment may be larger: recovery reads one whole.
+/// The largest allowed segment size. Recovery reads a segment into memory in one go.
 pub const SEGMENT_SIZE_BYTES_MAX: u64 = 1 << 30;
-/// Ordinary records leave this much at the end of a segment free, so that a start, a mark and a release can always
-/// be written without a new segment, on a full disk too.
+/// The space that ordinary records leave free at the end of a segment. It guarantees that a start, a mark and
+/// a release record can be written without a new segment, even on a full disk.
 pub const SEGMENT_RESERVE_BYTES: u64 = 512;
 
-/// How a log lies on its disk.
+/// The configuration of a WAL.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The folder of the log, relative to the disk's root. Nothing else may live in it.
-    pub folder: String,
-    /// Size of a segment that is made from now on; a multiple of 4096. Existing ones keep theirs until recycled.
+    /// The WAL directory, relative to the disk's root. It must contain no other files.
+    pub dir: String,
+    /// The size of newly created segments, a multiple of 4096. Existing segments keep their size until they
+    /// are recycled.
     pub segment_size_bytes: u64,
-    /// Largest payload of an entry. A segment must have room for one.
+    /// The largest allowed entry payload. An entry of this size must fit in a segment.
     pub payload_bytes_max: u64,
-    /// Prepared segments that are kept when others become free; what is more is removed.
+    /// The maximum number of freed segments to retain as spares. Any others are deleted.
     pub spare_segments_max: usize,
-    /// Bypass the page cache where the file system allows it.
+    /// Whether to bypass the page cache if the file system supports it.
     pub direct: bool,
 }
 
 impl Default for Config {
     fn default() -> Self {
         Self {
-            folder: "wal".to_owned(),
+            dir: "wal".to_owned(),
             segment_size_bytes: SEGMENT_SIZE_BYTES_DEFAULT,
             payload_bytes_max: PAYLOAD_BYTES_MAX_DEFAULT,
             spare_segments_max: 2,
@@ -75,44 +78,47 @@ impl Default for Config {
     }
 }
 
-/// The vote state. To the log it is opaque: the latest one written is the one recovered.
+/// The Raft hard state. The WAL does not interpret it; recovery returns the latest one written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     pub term: Term,
-    /// Whom this member voted for in `term`; 0 is nobody.
+    /// The member that this member voted for in `term`, or 0 if it has not voted.
     pub vote: MemberId,
     pub commit: LogIndex,
 }
 
-/// The entry before the first one that the log can hold: index and term of the last installed snapshot, 0 at first.
+/// The index and term of the last installed snapshot, initially 0. The log can hold only entries after this
+/// point.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RestartPoint {
     pub index: LogIndex,
     pub term: Term,
 }
 
-/// A byte of the log, counted through all segments that it ever had. Never goes back.
+/// A byte position in the log, counted across all segments that it has ever had. Positions never decrease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Position(pub u64);
+pub struct WalPosition(pub u64);
 
-/// What goes into the log.
+/// A record to append to the log.
 ///
-/// A crash can keep any prefix of a batch. So put entries before the [`HardState`] whose commit names them.
+/// A crash can preserve any prefix of a batch, so entries must precede the [`HardState`] whose commit index
+/// covers them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Record {
+pub enum WalRecord {
     HardState(HardState),
-    /// Supersedes every earlier entry with the same or a higher index. Must follow the last entry or replace one
-    /// that was not released.
+    /// A log entry. It supersedes every earlier entry with the same or a higher index. It must follow the
+    /// last entry or replace one that has not been released.
     Entry {
         index: LogIndex,
         term: Term,
 
-        /// A byte to put before the payload, which need not be copied for that. It is read back as a part of it.
+        /// A byte to prepend to the payload, which saves the caller a copy. Recovery returns it as part of
+        /// the payload.
         tag: Option<u8>,
         payload: Bytes,
     },
-    /// After an installed snapshot: drops every entry, and what it drops counts as released. The next entry is the
-    /// one after `index`.
+    /// Resets the log after a snapshot was installed. All entries are dropped and count as released. The next
+    /// entry must have index `index + 1`.
     Restart {
         index: LogIndex,
         term: Term,
@@ -120,57 +126,58 @@ pub enum Record {
     },
 }
 
-impl Record {
-    fn content(&self) -> format::Content<'_> {
+impl WalRecord {
+    fn content(&self) -> format::RecordContent<'_> {
         match *self {
-            Self::HardState(hard_state) => format::Content::HardState(hard_state),
+            Self::HardState(hard_state) => format::RecordContent::HardState(hard_state),
             Self::Entry { index, term, tag, ref payload } => {
-                format::Content::Entry { index, term, tag, payload }
+                format::RecordContent::Entry { index, term, tag, payload }
             }
             Self::Restart { index, term, store_generation } => {
-                format::Content::Restart { point: RestartPoint { index, term }, store_generation }
+                format::RecordContent::Restart { point: RestartPoint { index, term }, store_generation }
             }
         }
     }
 }
 
-/// A place near the log's end.
+/// A file and offset near the end of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TailPlace {
+pub struct TailLocation {
     pub file: String,
     pub offset: u64,
 }
 
-impl fmt::Display for TailPlace {
+impl fmt::Display for TailLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} at byte {}", self.file, self.offset)
     }
 }
 
-/// What a log held when it was opened.
+/// The contents of a log at the time it was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveredWal {
     pub identity: MemberIdentity,
     pub hard_state: HardState,
-    /// In order, without a gap. May begin with entries that were released, because space is freed by whole segments;
-    /// where not empty it ends at `last_index`.
+    /// The entries, in order and without gaps. They may start with released entries, because space is freed
+    /// only in complete segments. If there are any, the last one has index `last_index`.
     pub entries: Vec<(LogIndex, Term, Bytes)>,
     pub restart: RestartPoint,
     pub store_generation: u64,
-    /// The newest entry ever written and not superseded, be it held still or not; or the restart point. A store that
-    /// has applied more than this does not belong to this log.
+    /// The index of the newest entry that was written and not superseded, even if it is no longer stored, or
+    /// else that of the restart point. A store that has applied more than this does not belong to this log.
     pub last_index: LogIndex,
     pub last_term: Term,
-    /// The log's end.
-    pub end: Position,
-    /// Where the log ends, if bytes were cut behind its last whole record: a write that had not reached the disk whole when
-    /// the process ended, or one that was damaged since. Nothing tells the two apart.
-    pub cut_tail: Option<TailPlace>,
-    /// Where records near the end were damaged or torn, and are whole again: they stood there twice.
-    pub mended_tail: Option<TailPlace>,
+    /// The position of the end of the log.
+    pub end: WalPosition,
+    /// The end of the log, if bytes after its last complete record were discarded. They come from either a
+    /// torn write or later corruption; recovery cannot distinguish the two.
+    pub truncated_tail: Option<TailLocation>,
+    /// The location at which corrupt or torn records near the end were repaired from their tail copy, if any
+    /// were.
+    pub repaired_tail: Option<TailLocation>,
 }
 
-impl Recovered {
+impl RecoveredWal {
     /// The first entry that is still there, or the one that would come next.
     #[must_use]
     pub fn first_index(&self) -> LogIndex {

@@ -1,19 +1,20 @@
-//! Deliberate mistakes, to prove that the simulator's oracles catch them. A normal build has none: `planted!` is false.
+//! Planted bugs, which prove that the simulator's oracles detect them. In a normal build, `planted!` is
+//! always false.
 
-/// A deliberate mistake.
+/// A bug that the simulator can plant.
 #[cfg(feature = "mutants")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     /// Batches are written and acknowledged without being synced.
     SkipSync,
-    /// A log opens although a later record says that it was durable beyond the hole.
+    /// Recovery accepts a gap even though a later record proves that the missing data was durable.
     IgnoreSynced,
-    /// What the disk read once is taken for what is there.
+    /// Recovery trusts a single read instead of verifying it with a second one.
     TrustOneRead,
-    /// Records that lie where they do not belong are overlooked.
-    OverlookStrays,
-    /// The last records are taken as they stand, though they stand there twice.
-    OverlookEchoes,
+    /// Recovery ignores records left by misdirected writes.
+    IgnoreMisdirectedWrites,
+    /// Recovery does not repair the last records from their tail copy.
+    IgnoreTailCopies,
 }
 
 quorate_ids::planting!();

@@ -1,30 +1,32 @@
-//! Reading one segment's bytes: along the chain from record to record, and, past the chain's end, in search of
-//! records that prove something about it.
+//! Scans the bytes of one segment: follows the checksum chain from record to record, and searches past its
+//! end for evidence of lost records.
 
 use std::ops::Range;
 
 use crate::format::{
-    self, BLOCK_BYTES, Frame, POSITION_OFFSET, RECORD_ALIGN_BYTES, RawRecord, SEGMENT_HEADER_BYTES,
+    self, BLOCK_BYTES, RecordFrame, POSITION_OFFSET, RECORD_ALIGN_BYTES, RawRecord, SEGMENT_HEADER_BYTES,
     SegmentHeader,
 };
 
-/// Follows the chain of one segment's records.
+/// An iterator over the checksum chain of one segment.
 ///
-/// A record belongs to the chain if its CRC is right, it names the CRC of the one before and its own position, and
-/// its generation is not lower than the one before. It ends at the first record for which that does not hold.
-pub struct Chain<'a> {
+/// A record belongs to the chain if its CRC is valid, it holds the previous record's CRC and its own
+/// position, and its generation is not lower than the previous record's. The chain ends at the first record
+/// that fails these checks.
+pub struct RecordChain<'a> {
     bytes: &'a [u8],
     base: u64,
     seed: u32,
-    /// Where the next record starts.
+    /// The offset of the next record.
     pub offset: usize,
-    /// CRC of the last record.
+    /// The CRC of the last record returned.
     pub crc: u32,
     pub generation: u64,
 }
 
-impl<'a> Chain<'a> {
-    /// The chain in `bytes`, which start with `header` and of which nothing past their end counts.
+impl<'a> RecordChain<'a> {
+    /// Creates an iterator over the segment in `bytes`, whose header is `header`. Records that extend past
+    /// `bytes` are ignored.
     pub fn new(bytes: &'a [u8], header: &SegmentHeader, seed: u32) -> Self {
         Self {
             bytes,
@@ -36,21 +38,21 @@ impl<'a> Chain<'a> {
         }
     }
 
-    /// Whether the record with this frame is the next one.
-    pub fn is_continued_by(&self, frame: &Frame) -> bool {
+    /// Returns whether a record with this frame is the next one in the chain.
+    pub fn is_continued_by(&self, frame: &RecordFrame) -> bool {
         frame.previous_crc == self.crc
             && frame.position == self.position()
-            && frame.is_sensible()
+            && frame.is_plausible()
             && frame.generation >= self.generation
     }
 
-    /// Where in the log the next record belongs.
+    /// Returns the log position of the next record.
     pub fn position(&self) -> u64 {
         self.base + self.offset as u64
     }
 }
 
-impl<'a> Iterator for Chain<'a> {
+impl<'a> Iterator for RecordChain<'a> {
     type Item = RawRecord<'a>;
 
     fn next(&mut self) -> Option<RawRecord<'a>> {
@@ -66,95 +68,99 @@ impl<'a> Iterator for Chain<'a> {
     }
 }
 
-/// What lies behind the end of the chain.
+/// The result of scanning the bytes after the end of the chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Survey {
+pub struct TailScan {
     /// The highest generation of any record found.
     pub generation_max: u64,
-    /// Offset of a record that says that the log was durable beyond the hole.
-    pub proof: Option<usize>,
-    /// A record of the last generation or a later one is there: something was written and cut off.
+    /// The offset of a record that proves that the log was durable past the end of the chain.
+    pub durability_proof: Option<usize>,
+    /// Whether a record of the last or a later generation was found, which means that a write was torn.
     pub torn: bool,
 }
 
-/// Looks at every place from `from` on where a record may start, for whole records that stand at their own position.
-/// `hole` is the position at which the chain ended, `generation` the one it ended with.
+/// Scans every aligned offset starting at `from` for intact records that are stored at their own position.
+/// `chain_end` and `generation` are the position and generation at which the chain ended.
 ///
-/// Records of an earlier use of the segment stand at lower positions than their place has now, so they are not
-/// found. Records that an earlier start left behind a cut are found, but cannot claim anything beyond that cut.
-pub fn survey(bytes: &[u8], base: u64, from: usize, hole: u64, generation: u64, seed: u32) -> Survey {
-    let mut survey = Survey::default();
+/// Records from an earlier use of the file are skipped, because their positions are lower than the ones that
+/// their offsets have in this use. Records that an earlier process left behind a torn write are found, but
+/// their synced position cannot exceed that of the torn write.
+pub fn scan_tail(bytes: &[u8], base: u64, from: usize, chain_end: u64, generation: u64, seed: u32) -> TailScan {
+    let mut scan = TailScan::default();
     let first = from.next_multiple_of(RECORD_ALIGN_BYTES);
     let positions = bytes.get(first + POSITION_OFFSET..).unwrap_or_default().chunks_exact(RECORD_ALIGN_BYTES);
     for (offset, word) in (first..).step_by(RECORD_ALIGN_BYTES).zip(positions) {
         if word != (base + offset as u64).to_le_bytes() {
             continue;
         }
-        let Some(frame) = format::frame_at(&bytes[offset..]).filter(Frame::is_sensible) else {
+        let Some(frame) = format::frame_at(&bytes[offset..]).filter(RecordFrame::is_plausible) else {
             continue;
         };
-        // The start of a record whose end was torn off counts as a sign, not as a proof.
-        survey.torn |= frame.generation == generation;
+        // The header of a torn record is evidence of a torn write, but proves nothing about durability.
+        scan.torn |= frame.generation == generation;
         if format::decode_record(&bytes[offset..], seed).is_some() {
-            survey.torn |= frame.generation >= generation;
-            survey.generation_max = survey.generation_max.max(frame.generation);
-            if frame.synced > hole && survey.proof.is_none() {
-                survey.proof = Some(offset);
+            scan.torn |= frame.generation >= generation;
+            scan.generation_max = scan.generation_max.max(frame.generation);
+            if frame.synced > chain_end && scan.durability_proof.is_none() {
+                scan.durability_proof = Some(offset);
             }
         }
     }
-    survey
+    scan
 }
 
-/// A whole record of this log that lies elsewhere than where it belongs.
-pub struct Displaced {
-    pub frame: Frame,
+/// An intact record of this log that is not stored at its own position.
+pub struct DisplacedRecord {
+    pub frame: RecordFrame,
     pub offset: usize,
     pub framed_bytes: usize,
-    /// The log wrote it there itself, as an echo. Else a disk misdirected a write: that moves whole blocks.
-    pub is_echo: bool,
+    /// Whether the record is a tail copy. If not, the disk misdirected a write, which always moves data by a
+    /// multiple of the block size.
+    pub is_tail_copy: bool,
 }
 
-/// Looks at every place from `from` on for whole records of this log that belong elsewhere, at a position within `belong`.
+/// Scans every aligned offset starting at `from` for intact records of this log whose position lies within
+/// `positions_of_interest` but does not match their offset.
 ///
-/// What an earlier use of a file left in it belongs before all that the log has now.
-pub fn displaced<'a>(
+/// Records from an earlier use of the file have lower positions than any live record.
+pub fn find_displaced_records<'a>(
     bytes: &'a [u8],
     base: u64,
     from: usize,
-    belong: &'a Range<u64>,
+    positions_of_interest: &'a Range<u64>,
     seed: u32,
-) -> impl Iterator<Item = Displaced> + 'a {
+) -> impl Iterator<Item = DisplacedRecord> + 'a {
     let first = from.next_multiple_of(RECORD_ALIGN_BYTES);
     let words = bytes.get(first + POSITION_OFFSET..).unwrap_or_default().chunks_exact(RECORD_ALIGN_BYTES);
-    let places = (first..).step_by(RECORD_ALIGN_BYTES).zip(words);
-    let claims = places.filter_map(move |(offset, word)| {
-        let position = u64::from_le_bytes(word.try_into().expect("eight bytes"));
-        // Most of a young log is zeros. No record stands at 0, for each segment begins with its header.
+    let slots = (first..).step_by(RECORD_ALIGN_BYTES).zip(words);
+    let candidates = slots.filter_map(move |(offset, word)| {
+        let position = u64::from_le_bytes(word.try_into().expect("the slice has eight bytes"));
+        // Fast path: most of a new log is zeros. No record has position 0, because every segment starts with
+        // a header.
         if position < SEGMENT_HEADER_BYTES as u64 {
             return None;
         }
-        let away = position.abs_diff(base + offset as u64);
-        (belong.contains(&position) && away != 0)
-            .then_some((offset, !away.is_multiple_of(BLOCK_BYTES as u64)))
+        let distance = position.abs_diff(base + offset as u64);
+        (positions_of_interest.contains(&position) && distance != 0)
+            .then_some((offset, !distance.is_multiple_of(BLOCK_BYTES as u64)))
     });
-    claims.filter_map(move |(offset, is_echo)| {
+    candidates.filter_map(move |(offset, is_tail_copy)| {
         let record = format::decode_record(&bytes[offset..], seed)?;
-        Some(Displaced { frame: record.frame, offset, framed_bytes: record.framed_bytes, is_echo })
+        Some(DisplacedRecord { frame: record.frame, offset, framed_bytes: record.framed_bytes, is_tail_copy })
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::{Content, encode_record};
-    use crate::state::State;
-    use crate::{MemberIdentity, Position};
+    use crate::format::{RecordContent, encode_record};
+    use crate::state::WalState;
+    use crate::{MemberIdentity, WalPosition};
     use quorate_ids::{ClusterId, Incarnation, MemberId};
 
     const SEED: u32 = 77;
     const BASE: u64 = 1 << 20;
-    const FIRST: Position = Position(BASE + SEGMENT_HEADER_BYTES as u64);
+    const FIRST: WalPosition = WalPosition(BASE + SEGMENT_HEADER_BYTES as u64);
 
     fn header() -> SegmentHeader {
         SegmentHeader {
@@ -165,56 +171,56 @@ mod tests {
             base: BASE,
             previous_end: 9000,
             chain_crc: 123,
-            state: State { store_generation: 1, ..State::default() },
+            state: WalState { store_generation: 1, ..WalState::default() },
             first_sequence: 1,
         }
     }
 
-    /// A segment with one mark in it.
-    fn segment_with(frame: Frame) -> Vec<u8> {
+    /// Returns a segment that contains one mark record.
+    fn segment_with(frame: RecordFrame) -> Vec<u8> {
         let mut bytes = vec![0; 8192];
         encode_record(
             &mut bytes[SEGMENT_HEADER_BYTES..SEGMENT_HEADER_BYTES + 40],
             SEED,
             frame,
-            &Content::Mark,
+            &RecordContent::Mark,
         );
         bytes
     }
 
-    fn follows(frame: Frame) -> bool {
-        Chain::new(&segment_with(frame), &header(), SEED).next().is_some()
+    fn continues_chain(frame: RecordFrame) -> bool {
+        RecordChain::new(&segment_with(frame), &header(), SEED).next().is_some()
     }
 
-    const GOOD: Frame = Frame { previous_crc: 123, generation: 5, position: FIRST.0, synced: 9000 };
+    const VALID_FRAME: RecordFrame = RecordFrame { previous_crc: 123, generation: 5, position: FIRST.0, synced: 9000 };
 
     #[test]
-    fn a_record_continues_the_chain_only_where_all_of_its_frame_fits() {
-        assert!(follows(GOOD));
-        assert!(follows(Frame { generation: 6, ..GOOD }), "a later start");
-        assert!(!follows(Frame { generation: 4, ..GOOD }), "left behind by an earlier start");
-        assert!(!follows(Frame { generation: u64::MAX - 1, ..GOOD }), "the next starts would have none left");
-        assert!(!follows(Frame { previous_crc: 124, ..GOOD }), "follows another record");
-        assert!(!follows(Frame { position: FIRST.0 + 8192, ..GOOD }), "belongs elsewhere");
-        let bytes = segment_with(GOOD);
-        assert!(Chain::new(&bytes, &header(), SEED + 1).next().is_none(), "belongs to another log");
+    fn record_continues_chain_only_if_all_frame_fields_match() {
+        assert!(continues_chain(VALID_FRAME));
+        assert!(continues_chain(RecordFrame { generation: 6, ..VALID_FRAME }), "a record from a later start is accepted");
+        assert!(!continues_chain(RecordFrame { generation: 4, ..VALID_FRAME }), "a record left by an earlier start is rejected");
+        assert!(!continues_chain(RecordFrame { generation: u64::MAX - 1, ..VALID_FRAME }), "a generation close to overflow is rejected");
+        assert!(!continues_chain(RecordFrame { previous_crc: 124, ..VALID_FRAME }), "a record with a different predecessor is rejected");
+        assert!(!continues_chain(RecordFrame { position: FIRST.0 + 8192, ..VALID_FRAME }), "a record with a different position is rejected");
+        let bytes = segment_with(VALID_FRAME);
+        assert!(RecordChain::new(&bytes, &header(), SEED + 1).next().is_none(), "a record of another log is rejected");
     }
 
     #[test]
-    fn only_a_record_at_its_own_position_that_claims_more_than_the_hole_is_a_proof() {
-        let proof = |frame: Frame, hole| {
-            survey(&segment_with(frame), BASE, SEGMENT_HEADER_BYTES, hole, 5, SEED).proof
+    fn durability_proof_needs_correct_position_and_higher_synced_position() {
+        let durability_proof = |frame: RecordFrame, chain_end| {
+            scan_tail(&segment_with(frame), BASE, SEGMENT_HEADER_BYTES, chain_end, 5, SEED).durability_proof
         };
-        assert_eq!(proof(GOOD, 8999), Some(SEGMENT_HEADER_BYTES));
-        assert_eq!(proof(GOOD, 9000), None, "claims no more than the hole");
-        assert_eq!(proof(Frame { position: FIRST.0 - 8192, ..GOOD }, 8999), None, "from an earlier use");
+        assert_eq!(durability_proof(VALID_FRAME, 8999), Some(SEGMENT_HEADER_BYTES));
+        assert_eq!(durability_proof(VALID_FRAME, 9000), None, "the synced position does not exceed the end of the chain");
+        assert_eq!(durability_proof(RecordFrame { position: FIRST.0 - 8192, ..VALID_FRAME }, 8999), None, "the record is from an earlier use of the file");
     }
 
     #[test]
-    fn a_survey_finds_the_generations_of_what_was_left_behind() {
-        let seen = survey(&segment_with(GOOD), BASE, SEGMENT_HEADER_BYTES, 9000, 4, SEED);
-        assert_eq!((seen.generation_max, seen.torn), (5, true));
-        let seen = survey(&segment_with(GOOD), BASE, SEGMENT_HEADER_BYTES, 9000, 6, SEED);
-        assert_eq!((seen.generation_max, seen.torn), (5, false), "an earlier start's cut was reported then");
+    fn tail_scan_finds_generations_of_leftover_records() {
+        let scan = scan_tail(&segment_with(VALID_FRAME), BASE, SEGMENT_HEADER_BYTES, 9000, 4, SEED);
+        assert_eq!((scan.generation_max, scan.torn), (5, true));
+        let scan = scan_tail(&segment_with(VALID_FRAME), BASE, SEGMENT_HEADER_BYTES, 9000, 6, SEED);
+        assert_eq!((scan.generation_max, scan.torn), (5, false), "an earlier start's torn write is not reported again");
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
 use quorate_store::{RecordOwners, Store, StoreConfig, TableId, Unpaced};
-use quorate_wal::{Config, HardState, MemberIdentity, Record, Recovered, Wal};
+use quorate_wal::{Config, HardState, MemberIdentity, WalRecord, RecoveredWal, Wal};
 
 use crate::{Outcome, folder};
 
@@ -26,7 +26,7 @@ const BODIES_MAX: usize = 64;
 
 fn wal_config() -> Config {
     Config {
-        folder: WAL_FOLDER.to_owned(),
+        dir: WAL_FOLDER.to_owned(),
         segment_size_bytes: 2 * BLOCK_BYTES as u64,
         payload_bytes_max: 1024,
         spare_segments_max: 1,
@@ -39,7 +39,7 @@ fn wal_identity() -> MemberIdentity {
     MemberIdentity { cluster: ClusterId(1), member: MemberId(2), incarnation: Incarnation(3) }
 }
 
-fn recover(disk: &MemoryDisk) -> Option<(Wal, Recovered)> {
+fn recover(disk: &MemoryDisk) -> Option<(Wal, RecoveredWal)> {
     Wal::open(Arc::new(disk.clone()), wal_config(), Some(wal_identity())).ok()
 }
 
@@ -70,14 +70,14 @@ pub fn wal_recovery(input: &[u8]) -> Outcome {
         return Outcome::Taken;
     }
     let (index, term) = (first.last_index.next(), first.last_term);
-    let added = Record::Entry { index, term, tag: None, payload: Bytes::from_static(b"added") };
+    let added = WalRecord::Entry { index, term, tag: None, payload: Bytes::from_static(b"added") };
     if wal.append(&[added]).is_err() {
         return Outcome::Taken;
     }
     drop(wal);
     let (_, third) = recover(&disk).expect("a log that was written to is recovered");
     assert_eq!(third.entries.last(), Some(&(index, term, Bytes::from_static(b"added"))));
-    assert_eq!(third.cut_tail, None, "the append took the torn tail's place");
+    assert_eq!(third.truncated_tail, None, "the append took the torn tail's place");
     Outcome::Taken
 }
 
@@ -119,14 +119,14 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 
 /// Logs of one segment and of three, with what may stand in them.
 pub fn wal_seeds() -> Vec<(String, Vec<u8>)> {
-    let entry = |index: u64, term: u64, bytes: usize| Record::Entry {
+    let entry = |index: u64, term: u64, bytes: usize| WalRecord::Entry {
         index: LogIndex(index),
         term: Term(term),
         tag: None,
         payload: Bytes::from(vec![index as u8; bytes]),
     };
     let vote = |term: u64, commit: u64| {
-        Record::HardState(HardState { term: Term(term), vote: MemberId(2), commit: LogIndex(commit) })
+        WalRecord::HardState(HardState { term: Term(term), vote: MemberId(2), commit: LogIndex(commit) })
     };
     let made = |write: &dyn Fn(&mut Wal)| {
         let disk = MemoryDisk::new();
@@ -150,7 +150,7 @@ pub fn wal_seeds() -> Vec<(String, Vec<u8>)> {
     });
     let restarted = made(&|wal| {
         wal.append(&[entry(1, 1, 8), vote(1, 1)]).expect("written");
-        let restart = Record::Restart { index: LogIndex(9), term: Term(3), store_generation: 2 };
+        let restart = WalRecord::Restart { index: LogIndex(9), term: Term(3), store_generation: 2 };
         wal.append(&[restart, vote(3, 9)]).expect("written");
         wal.append(&[entry(10, 3, 16), vote(3, 10)]).expect("written");
     });

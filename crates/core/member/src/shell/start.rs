@@ -143,7 +143,7 @@ pub fn start_with(resources: StartResources) -> Result<RunningMember, StartError
     let metrics = Arc::new(Metrics::new());
     let shares_disk = Arc::ptr_eq(&disks.wal, &disks.data);
     let disk: Arc<dyn Disk> =
-        Arc::new(TimedDisk::new(disks.data.clone(), open_config.wal.folder.clone(), metrics.clone()));
+        Arc::new(TimedDisk::new(disks.data.clone(), open_config.wal.dir.clone(), metrics.clone()));
     // If the log and the store share a disk, pass the same object for both. Two objects would keep two
     // reserves in the same file.
     let wal_disk = if shares_disk { &disk } else { &disks.wal };

@@ -21,7 +21,7 @@ use quorate_consensus::{Entry, EntryKind, MembershipChange, MembershipEntry};
 use quorate_disk::Disk;
 use quorate_ids::{ClusterTime, LogIndex, MemberId, RequestOrigin, WallTime};
 use quorate_models::ModelId;
-use quorate_wal::{HardState, MemberIdentity, Record, Recovered, Wal};
+use quorate_wal::{HardState, MemberIdentity, WalRecord, RecoveredWal, Wal};
 
 use crate::envelope::Envelope;
 use crate::membership::{MemberList, MembershipRequest};
@@ -66,7 +66,7 @@ fn begin(disk: &dyn Disk, log: MemberIdentity) -> Result<(), OpenError> {
 pub(crate) fn remove_all_others(
     disk: &dyn Disk,
     wal: &mut Wal,
-    recovered: &mut Recovered,
+    recovered: &mut RecoveredWal,
     (snapshot_meta, applied): (&SnapshotMeta, LogIndex),
     member_id: MemberId,
 ) -> Result<(), OpenError> {
@@ -86,7 +86,7 @@ pub(crate) fn remove_all_others(
 /// Appends `changes` to the log and commits the entire log.
 fn commit_all(
     wal: &mut Wal,
-    recovered: &mut Recovered,
+    recovered: &mut RecoveredWal,
     changes: Vec<(MembershipRequest, MembershipChange)>,
     timestamps: (ClusterTime, WallTime),
     member_id: MemberId,
@@ -105,12 +105,12 @@ fn commit_all(
         let data = MembershipEntry { change, context: envelope.encode() }.encode();
         let index = recovered.last_index.next();
         let payload = encode_entry(&Entry { index, term, kind: EntryKind::Membership, data });
-        records.push(Record::Entry { index, term, tag: None, payload: payload.clone() });
+        records.push(WalRecord::Entry { index, term, tag: None, payload: payload.clone() });
         recovered.entries.push((index, term, payload));
         (recovered.last_index, recovered.last_term) = (index, term);
     }
     recovered.hard_state = HardState { term, vote: member_id, commit: recovered.last_index };
-    records.push(Record::HardState(recovered.hard_state));
+    records.push(WalRecord::HardState(recovered.hard_state));
     if planted!(CommitBeforeEntries) {
         wal.append(&records.split_off(records.len() - 1))?;
     }
@@ -121,7 +121,7 @@ fn commit_all(
 
 /// Returns the member list after applying the entire log, and the highest timestamps in it.
 fn state_at_log_end(
-    recovered: &Recovered,
+    recovered: &RecoveredWal,
     snapshot_meta: &SnapshotMeta,
     applied: LogIndex,
 ) -> Result<(MemberList, (ClusterTime, WallTime)), OpenError> {

@@ -17,7 +17,7 @@ use quorate_disk::Disk;
 use quorate_ids::{MemberIdentity, Incarnation, LogIndex, MemberId, Term};
 use quorate_models::{ChangeFeeds, tables_larger_than_memory};
 use quorate_store::{CheckpointMeta, Store, StoreConfig, Unpaced};
-use quorate_wal::{Record, Recovered, TailPlace, Wal};
+use quorate_wal::{WalRecord, RecoveredWal, TailLocation, Wal};
 
 use crate::frame::SnapshotId;
 use crate::command_kinds::{UnknownTableError, non_empty_tables};
@@ -172,9 +172,9 @@ pub struct ReplicaStages {
     pub store: Store,
     pub members: MemberList,
     /// The location at which recovery truncated the WAL, if it did.
-    pub truncated_tail: Option<TailPlace>,
+    pub truncated_tail: Option<TailLocation>,
     /// The location at which recovery repaired records near the end of the WAL, if it did.
-    pub repaired_tail: Option<TailPlace>,
+    pub repaired_tail: Option<TailLocation>,
 }
 
 /// Opens the data on `disk` and the WAL on `wal_disk`, or bootstraps them. `bootstrap` is used only if there
@@ -248,8 +248,8 @@ pub fn open(
         transfer: TransferStage::new(disk.clone(), store.clone(), identity, generation, reserve.clone()),
         store,
         members,
-        truncated_tail: recovered.cut_tail,
-        repaired_tail: recovered.mended_tail,
+        truncated_tail: recovered.truncated_tail,
+        repaired_tail: recovered.repaired_tail,
     })
 }
 
@@ -259,9 +259,9 @@ pub(crate) fn open_log(
     wal_disk: &Arc<dyn Disk>,
     config: &OpenConfig,
     bootstrap: Option<&BootstrapSpec>,
-) -> Result<(Wal, Recovered, Option<BootstrapSpec>), OpenError> {
+) -> Result<(Wal, RecoveredWal, Option<BootstrapSpec>), OpenError> {
     let exists = Wal::exists(wal_disk.as_ref(), &config.wal).map_err(|source| quorate_wal::WalError::Io {
-        file: config.wal.folder.clone(),
+        file: config.wal.dir.clone(),
         action: "listing",
         source,
     })?;
@@ -297,8 +297,8 @@ pub(crate) fn record_bootstrap(wal: &mut Wal, point: SnapshotId) -> Result<(), O
     if point.index > LogIndex::ZERO {
         let SnapshotId { index, term } = point;
         let hard_state = quorate_wal::HardState { term, vote: MemberId::ZERO, commit: index };
-        let restart = Record::Restart { index, term, store_generation: FIRST_GENERATION };
-        wal.append(&[restart, Record::HardState(hard_state)])?;
+        let restart = WalRecord::Restart { index, term, store_generation: FIRST_GENERATION };
+        wal.append(&[restart, WalRecord::HardState(hard_state)])?;
         wal.mark()?;
     }
     Ok(())
@@ -306,7 +306,7 @@ pub(crate) fn record_bootstrap(wal: &mut Wal, point: SnapshotId) -> Result<(), O
 
 /// Resumes a bootstrap that crashed after the WAL was created but before its position was completely
 /// recorded. That is safe because the member has not made any promises yet.
-fn resume_bootstrap(wal: &mut Wal, recovered: &mut Recovered, bootstrap: &BootstrapSpec) -> Result<(), OpenError> {
+fn resume_bootstrap(wal: &mut Wal, recovered: &mut RecoveredWal, bootstrap: &BootstrapSpec) -> Result<(), OpenError> {
     let (_, point) = bootstrap.initial_state();
     let is_initial_member = bootstrap.is_for(recovered.identity) && point.index > LogIndex::ZERO;
     let is_interrupted = recovered.hard_state == quorate_wal::HardState::default()
@@ -342,7 +342,7 @@ pub(crate) fn open_store(
     disk: &Arc<dyn Disk>,
     config: &OpenConfig,
     identity: MemberIdentity,
-    recovered: &Recovered,
+    recovered: &RecoveredWal,
     bootstrap: Option<&BootstrapSpec>,
 ) -> Result<(Store, CheckpointMeta), OpenError> {
     let generation = recovered.store_generation;
@@ -385,7 +385,7 @@ pub(crate) fn open_store(
 
 /// Builds the initial state of consensus from the WAL entries that continue from the store's checkpoint.
 fn restored(
-    recovered: &Recovered,
+    recovered: &RecoveredWal,
     snapshot_meta: &SnapshotMeta,
     applied: SnapshotId,
 ) -> Result<RestoredState, OpenError> {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use quorate_consensus::{Entry, EntryKind};
 use quorate_ids::{LogIndex, MemberId, Term};
-use quorate_wal::{Record, Wal, WalError};
+use quorate_wal::{WalRecord, Wal, WalError};
 
 use super::LogBatch;
 use super::reserve::{DiskReserve, retry_with_space};
@@ -81,7 +81,7 @@ impl LogWriter {
     /// marked.
     #[must_use]
     pub fn has_unprotected_batch(&self) -> bool {
-        !self.marked && self.wal.echoed().is_none()
+        !self.marked && self.wal.tail_copy_range().is_none()
     }
 
     /// Returns whether [`Self::idle`] has nothing to do.
@@ -93,7 +93,7 @@ impl LogWriter {
     /// Exposes [`Wal::tail_copy_range`] to the simulator.
     #[must_use]
     pub fn tail_copy_range(&self) -> Option<(&str, std::ops::Range<u64>)> {
-        self.wal.echoed()
+        self.wal.tail_copy_range()
     }
 
     /// Writes a final mark before the log is closed, to record how far it was synced.
@@ -180,25 +180,25 @@ fn is_no_space(error: &WalError) -> bool {
 }
 
 fn append(wal: &mut Wal, batch: &LogBatch) -> Result<(), WalError> {
-    let restart = batch.restart.map(|(point, store_generation)| Record::Restart {
+    let restart = batch.restart.map(|(point, store_generation)| WalRecord::Restart {
         index: point.index,
         term: point.term,
         store_generation,
     });
-    let entries = batch.entries.iter().map(|entry| Record::Entry {
+    let entries = batch.entries.iter().map(|entry| WalRecord::Entry {
         index: entry.index,
         term: entry.term,
         tag: Some(entry.kind.code()),
         payload: entry.data.clone(),
     });
     let hard_state = batch.hard_state.map(|hard_state| {
-        Record::HardState(quorate_wal::HardState {
+        WalRecord::HardState(quorate_wal::HardState {
             term: hard_state.term,
             vote: hard_state.vote.unwrap_or(MemberId::ZERO),
             commit: hard_state.commit,
         })
     });
-    let records: Vec<Record> = restart.into_iter().chain(entries).chain(hard_state).collect();
+    let records: Vec<WalRecord> = restart.into_iter().chain(entries).chain(hard_state).collect();
     if !records.is_empty() {
         wal.append(&records)?;
     }

@@ -10,7 +10,7 @@ use quorate_ids::{
 };
 use quorate_models::{ChangeFeeds, keys};
 use quorate_store::StoreConfig;
-use quorate_wal::{Record, Wal};
+use quorate_wal::{WalRecord, Wal};
 
 use super::{CheckpointThresholds, LogLoopConfig, CurrentTime};
 use crate::envelope::Envelope;
@@ -132,7 +132,7 @@ fn entries_newer_than_hard_state_are_accepted_as_torn_batch() {
     let (mut wal, _) = Wal::open(disk.clone(), config().wal, None).expect("the WAL opens");
     let payload = bytes::Bytes::copy_from_slice(&[EntryKind::Empty.code()]);
     // Simulate a torn batch: the hard state of term 4 would have followed this entry.
-    wal.append(&[Record::Entry { index: LogIndex(2), term: Term(4), tag: None, payload }])
+    wal.append(&[WalRecord::Entry { index: LogIndex(2), term: Term(4), tag: None, payload }])
         .expect("the append succeeds");
     drop(wal);
     let mut stages = open_stages(&disk, Some(&bootstrap_spec(3))).expect("the member starts");
@@ -150,11 +150,11 @@ fn restarted_member_without_leader_serves_committed_state_after_timeout() {
     let (mut wal, _) = Wal::open(disk.clone(), config().wal, None).expect("the WAL opens");
     let entry = |index| {
         let payload = bytes::Bytes::copy_from_slice(&[EntryKind::Empty.code()]);
-        Record::Entry { index: LogIndex(index), term: Term(1), tag: None, payload }
+        WalRecord::Entry { index: LogIndex(index), term: Term(1), tag: None, payload }
     };
     let hard_state = quorate_wal::HardState { term: Term(1), vote: MemberId::ZERO, commit: LogIndex(3) };
     // An earlier run may also have applied and served the fourth entry.
-    wal.append(&[entry(2), entry(3), entry(4), Record::HardState(hard_state)]).expect("the append succeeds");
+    wal.append(&[entry(2), entry(3), entry(4), WalRecord::HardState(hard_state)]).expect("the append succeeds");
     drop(wal);
     let mut stages = open_stages(&disk, None).expect("the member starts");
     let mut serves_from = None;

@@ -1,18 +1,19 @@
-//! Power cuts: at every byte of a batch, at every change of the disk, and at random with random losses.
+//! Power failure tests: at every byte of a batch, at every disk operation, and at random points with random
+//! data loss.
 
 use proptest::prelude::*;
 use quorate_ids::LogIndex;
-use quorate_wal::{Config, Record, Wal, WalError};
+use quorate_wal::{Config, WalRecord, Wal, WalError};
 
-use crate::fault_disk::{Dice, FaultDisk, SECTOR_BYTES, Unsynced};
-use crate::model::{IDENTITY, Model, assert_prefix, create_with_spare, entry, restart, small, vote};
+use crate::fault_disk::{SeededRng, FaultDisk, SECTOR_BYTES, UnsyncedWrite};
+use crate::model::{IDENTITY, WalModel, assert_prefix, create_with_spare, entry, restart, small_config, vote};
 
-fn open(disk: &FaultDisk) -> (Wal, quorate_wal::Recovered) {
-    Wal::open(disk.shared(), small(), Some(IDENTITY)).expect("a crash is no damage")
+fn open(disk: &FaultDisk) -> (Wal, quorate_wal::RecoveredWal) {
+    Wal::open(disk.shared(), small_config(), Some(IDENTITY)).expect("a crash is not reported as corruption")
 }
 
-/// A log with three acknowledged entries on a disk whose power fails in the write of the last batch.
-fn cut_in_the_last_batch(direct: bool, last: &[Record]) -> (FaultDisk, Vec<Record>, Unsynced) {
+/// Builds a log with three acknowledged entries, and cuts the power while the batch `last` is being written.
+fn lose_power_during_batch(direct: bool, last: &[WalRecord]) -> (FaultDisk, Vec<WalRecord>, UnsyncedWrite) {
     let disk = FaultDisk::new(direct);
     let mut wal = create_with_spare(&disk);
     let mut records: Vec<_> = (1..=3).map(|i| entry(i, 1, 90)).collect();
@@ -25,49 +26,50 @@ fn cut_in_the_last_batch(direct: bool, last: &[Record]) -> (FaultDisk, Vec<Recor
     (disk.durable(), records, unsynced.into_iter().next().unwrap())
 }
 
-/// What must hold on a disk after a crash: a prefix comes back, and the log goes on from there for good.
-fn assert_goes_on(disk: &FaultDisk, records: &[Record], acknowledged: usize) -> usize {
+/// Asserts that recovery returns a prefix of `records` and that later appends are durable. Returns the length
+/// of the prefix.
+fn assert_recovers_and_accepts_appends(disk: &FaultDisk, records: &[WalRecord], acknowledged: usize) -> usize {
     let (mut wal, recovered) = open(disk);
-    let kept = assert_prefix(&recovered, 1, records, acknowledged, LogIndex::ZERO);
-    let mut model = records[..kept].to_vec();
+    let prefix_len = assert_prefix(&recovered, 1, records, acknowledged, LogIndex::ZERO);
+    let mut model = records[..prefix_len].to_vec();
     let next = [entry(recovered.last_index.0 + 1, 9, 5), vote(9, 9, 1)];
     wal.append(&next).unwrap();
     model.extend(next);
     let (_, recovered) = open(disk);
-    assert_eq!(Model::of(1, &model).difference(&recovered, LogIndex::ZERO), None);
-    assert_eq!(recovered.cut_tail, None, "what was cut is gone");
-    kept
+    assert_eq!(WalModel::from_records(1, &model).difference(&recovered, LogIndex::ZERO), None);
+    assert_eq!(recovered.truncated_tail, None, "the torn tail was overwritten");
+    prefix_len
 }
 
 #[test]
 fn power_fails_at_every_byte_of_a_batch() {
     let last = [entry(4, 2, 300), entry(5, 2, 3), vote(2, 1, 4), entry(6, 2, 400)];
     for direct in [true, false] {
-        let (disk, records, write) = cut_in_the_last_batch(direct, &last);
-        let mut seen = Vec::new();
+        let (disk, records, write) = lose_power_during_batch(direct, &last);
+        let mut prefix_lens = Vec::new();
         for bytes in 0..=write.data.len() {
             let crashed = disk.copy();
             crashed.patch(&write.path, write.offset, &write.data[..bytes]);
-            seen.push(assert_goes_on(&crashed, &records, 3));
+            prefix_lens.push(assert_recovers_and_accepts_appends(&crashed, &records, 3));
         }
-        assert!(seen.is_sorted());
-        seen.dedup();
-        assert_eq!(seen, [3, 4, 5, 6, 7], "every prefix of the batch was seen");
+        assert!(prefix_lens.is_sorted());
+        prefix_lens.dedup();
+        assert_eq!(prefix_lens, [3, 4, 5, 6, 7], "every prefix of the batch was recovered at least once");
     }
 }
 
 #[test]
-fn power_fails_and_any_sectors_of_a_batch_are_lost() {
+fn power_failure_loses_arbitrary_sectors_of_batch() {
     let last = [entry(4, 2, 400), entry(5, 2, 3), vote(2, 1, 4), entry(6, 2, 1200), entry(3, 3, 700)];
-    let (disk, records, write) = cut_in_the_last_batch(true, &last);
+    let (disk, records, write) = lose_power_during_batch(true, &last);
     let sectors = write.data.len().div_ceil(SECTOR_BYTES);
-    let mut dice = Dice(1);
+    let mut rng = SeededRng(1);
     for round in 0..400u64 {
-        // Each single sector lost, each single one kept, then at random.
+        // First lose each sector alone, then keep each sector alone, then choose at random.
         let lost = |sector: u64| match round {
             r if r < sectors as u64 => sector == r,
             r if r < 2 * sectors as u64 => sector != r - sectors as u64,
-            _ => dice.below(2) == 0,
+            _ => rng.below(2) == 0,
         };
         let lost: Vec<bool> = (0..sectors as u64).map(lost).collect();
         let crashed = disk.copy();
@@ -75,12 +77,12 @@ fn power_fails_and_any_sectors_of_a_batch_are_lost() {
         {
             crashed.patch(&write.path, write.offset + sector * SECTOR_BYTES, data);
         }
-        assert_goes_on(&crashed, &records, 3);
+        assert_recovers_and_accepts_appends(&crashed, &records, 3);
     }
 }
 
-/// A disk that tears within sectors: the header of the next segment ends at any byte, over zeros or over the header
-/// of an earlier use.
+/// Simulates a disk that tears writes within a sector. The next segment's header is cut off at every byte,
+/// both over zeros and over the header of an earlier use.
 #[test]
 fn power_fails_at_every_byte_of_a_segment_header() {
     for recycled in [false, true] {
@@ -89,7 +91,7 @@ fn power_fails_at_every_byte_of_a_segment_header() {
         let mut records = Vec::new();
         let mut fill = |wal: &mut Wal, segments: usize| {
             while wal.stats().segments < segments
-                || wal.stats().kept_bytes % small().segment_size_bytes < 15_000
+                || wal.stats().live_bytes % small_config().segment_size_bytes < 15_000
             {
                 records.push(entry(records.len() as u64 + 1, 1, 500));
                 wal.append(&records[records.len() - 1..]).unwrap();
@@ -97,7 +99,7 @@ fn power_fails_at_every_byte_of_a_segment_header() {
             LogIndex(records.len() as u64)
         };
         let mut released = LogIndex::ZERO;
-        // Until every spare has been in use before.
+        // Rotate until every spare has been used before.
         for _ in 0..if recycled { 8 } else { 0 } {
             released = fill(&mut wal, 2);
             wal.release(released).unwrap();
@@ -110,26 +112,26 @@ fn power_fails_at_every_byte_of_a_segment_header() {
         assert!(matches!(wal.append(&batch), Err(WalError::Failed { .. })));
         let write = disk.unsynced().remove(0);
         let disk = disk.durable();
-        assert_eq!((write.offset, write.data.len()), (0, 4096), "the header comes alone");
+        assert_eq!((write.offset, write.data.len()), (0, 4096), "the header is written separately");
         assert_eq!(disk.bytes(&write.path)[..8] == [0; 8], !recycled);
         for bytes in (0..=520).chain([4095, 4096]) {
             let crashed = disk.copy();
             crashed.patch(&write.path, 0, &write.data[..bytes]);
             let (mut wal, recovered) = open(&crashed);
-            assert_eq!(Model::of(1, &records).difference(&recovered, released), None, "{bytes} bytes");
+            assert_eq!(WalModel::from_records(1, &records).difference(&recovered, released), None, "{bytes} bytes");
             wal.append(&batch).unwrap();
             assert_eq!(open(&crashed).1.last_index, LogIndex(last + 1), "{bytes} bytes");
         }
     }
 }
 
-/// The batch of a crashed start lies behind a hole; the next start writes the same first record again, so that but
-/// for its generation the chain would lead right into the old bytes.
+/// A batch from a crashed process lies behind a gap. The next process writes the same first record again, so
+/// that only the generation keeps the chain from continuing into the old bytes.
 #[test]
-fn what_a_crash_left_behind_a_hole_is_not_revived_by_writing_the_same_again() {
+fn records_behind_gap_are_not_revived_by_identical_append() {
     let last = [entry(4, 2, 5000), vote(7, 7, 3)];
-    let (disk, records, write) = cut_in_the_last_batch(true, &last);
-    // All but the sector in which the first record of the batch starts.
+    let (disk, records, write) = lose_power_during_batch(true, &last);
+    // Persist all sectors except the one in which the batch's first record starts.
     let hole = 4096 + 3 * 152 - 4096;
     let hole = hole / SECTOR_BYTES * SECTOR_BYTES;
     for (at, data) in write.data.chunks(SECTOR_BYTES).enumerate() {
@@ -139,44 +141,44 @@ fn what_a_crash_left_behind_a_hole_is_not_revived_by_writing_the_same_again() {
     }
     let (mut wal, recovered) = open(&disk);
     assert_eq!(assert_prefix(&recovered, 1, &records, 3, LogIndex::ZERO), 3);
-    assert!(recovered.cut_tail.is_some(), "a torn tail is reported");
+    assert!(recovered.truncated_tail.is_some(), "a torn tail is reported");
     wal.append(&last[..1]).unwrap();
     let (_, recovered) = open(&disk);
-    assert_eq!(Model::of(1, &records[..4]).difference(&recovered, LogIndex::ZERO), None);
+    assert_eq!(WalModel::from_records(1, &records[..4]).difference(&recovered, LogIndex::ZERO), None);
 }
 
-/// One run of a log on one disk: what was asked for, what was acknowledged.
-struct Story {
+/// The history of one log on one disk: the records that were submitted and those that were acknowledged.
+struct CrashHistory {
     disk: FaultDisk,
-    records: Vec<Record>,
+    records: Vec<WalRecord>,
     acknowledged: usize,
     released: LogIndex,
     last_index: u64,
     next_term: u64,
 }
 
-impl Story {
-    fn batch(&mut self, dice: &mut Dice) -> Vec<Record> {
+impl CrashHistory {
+    fn batch(&mut self, rng: &mut SeededRng) -> Vec<WalRecord> {
         let mut batch = Vec::new();
         let mut last = self.last_index;
         let mut floor = self.released.0;
-        for _ in 0..=dice.below(5) {
-            match dice.below(12) {
-                0..=1 => batch.push(vote(self.next_term, dice.below(3), last)),
+        for _ in 0..=rng.below(5) {
+            match rng.below(12) {
+                0..=1 => batch.push(vote(self.next_term, rng.below(3), last)),
                 2 if last > floor => {
                     self.next_term += 1;
-                    last -= dice.below(4).min(last - floor - 1);
-                    batch.push(entry(last, self.next_term, dice.below(300) as usize));
+                    last -= rng.below(4).min(last - floor - 1);
+                    batch.push(entry(last, self.next_term, rng.below(300) as usize));
                 }
-                3 if dice.below(12) == 0 => {
-                    last += dice.below(20);
+                3 if rng.below(12) == 0 => {
+                    last += rng.below(20);
                     floor = last;
-                    batch.push(restart(last, self.next_term, dice.below(100)));
+                    batch.push(restart(last, self.next_term, rng.below(100)));
                 }
                 _ => {
                     last += 1;
-                    let bytes = if dice.below(10) == 0 { 8 << 10 } else { 400 };
-                    batch.push(entry(last, self.next_term, dice.below(bytes) as usize));
+                    let bytes = if rng.below(10) == 0 { 8 << 10 } else { 400 };
+                    batch.push(entry(last, self.next_term, rng.below(bytes) as usize));
                 }
             }
         }
@@ -184,10 +186,10 @@ impl Story {
         batch
     }
 
-    /// Runs until the power fails.
-    fn run(&mut self, wal: &mut Wal, dice: &mut Dice) {
+    /// Appends random batches until the power fails.
+    fn run(&mut self, wal: &mut Wal, rng: &mut SeededRng) {
         loop {
-            let batch = self.batch(dice);
+            let batch = self.batch(rng);
             self.records.extend_from_slice(&batch);
             match wal.append(&batch) {
                 Ok(_) => self.acknowledged = self.records.len(),
@@ -195,41 +197,41 @@ impl Story {
                 Err(other) => panic!("{other}"),
             }
             let restarted = batch.iter().rev().find_map(|record| match record {
-                Record::Restart { index, .. } => Some(*index),
+                WalRecord::Restart { index, .. } => Some(*index),
                 _ => None,
             });
             self.released = self.released.max(restarted.unwrap_or_default());
-            if dice.below(4) == 0 {
-                let through = self.released.0 + dice.below(self.last_index - self.released.0 + 1);
+            if rng.below(4) == 0 {
+                let through = self.released.0 + rng.below(self.last_index - self.released.0 + 1);
                 self.released = LogIndex(through);
                 wal.release(self.released).unwrap();
             }
-            if wal.prepare_spare_in_step().is_err() || (dice.below(8) == 0 && wal.mark().is_err()) {
+            if wal.prepare_spare_in_step().is_err() || (rng.below(8) == 0 && wal.mark().is_err()) {
                 return;
             }
         }
     }
 
-    /// Cuts what did not survive, and checks what did.
+    /// Recovers the log, checks the surviving records and drops the others from the history.
     fn recover(&mut self, config: &Config) -> Wal {
         let opened = Wal::open(self.disk.shared(), config.clone(), Some(IDENTITY));
-        let (wal, recovered) = opened.expect("a crash is no damage");
-        let kept = assert_prefix(&recovered, 1, &self.records, self.acknowledged, self.released);
-        self.records.truncate(kept);
-        self.acknowledged = kept;
-        // A restart that survived without having been acknowledged released what it dropped.
+        let (wal, recovered) = opened.expect("a crash is not reported as corruption");
+        let prefix_len = assert_prefix(&recovered, 1, &self.records, self.acknowledged, self.released);
+        self.records.truncate(prefix_len);
+        self.acknowledged = prefix_len;
+        // An unacknowledged restart record that survived has also released the entries that it dropped.
         self.released = self.released.max(recovered.restart.index);
         self.last_index = recovered.last_index.0;
         wal
     }
 }
 
-fn crash_over_and_over(seed: u64, direct: bool, starts: usize) {
-    let dice = &mut Dice(seed);
-    let config = Config { spare_segments_max: 1 + dice.below(3) as usize, ..small() };
+fn crash_repeatedly(seed: u64, direct: bool, starts: usize) {
+    let rng = &mut SeededRng(seed);
+    let config = Config { spare_segments_max: 1 + rng.below(3) as usize, ..small_config() };
     let disk = FaultDisk::new(direct);
     let mut wal = Wal::create(disk.shared(), config.clone(), IDENTITY, 1).unwrap();
-    let mut story = Story {
+    let mut history = CrashHistory {
         disk,
         records: Vec::new(),
         acknowledged: 0,
@@ -238,21 +240,21 @@ fn crash_over_and_over(seed: u64, direct: bool, starts: usize) {
         next_term: 1,
     };
     for _ in 0..starts {
-        story.disk.fail_after_changes(dice.below(150));
-        story.run(&mut wal, dice);
-        story.disk = story.disk.crashed(dice);
-        if dice.below(3) == 0 {
-            // The power fails again while the log is opened.
-            story.disk.fail_after_changes(dice.below(4));
-            drop(Wal::open(story.disk.shared(), config.clone(), Some(IDENTITY)));
-            story.disk = story.disk.crashed(dice);
+        history.disk.fail_after_changes(rng.below(150));
+        history.run(&mut wal, rng);
+        history.disk = history.disk.crashed(rng);
+        if rng.below(3) == 0 {
+            // The power fails again during recovery.
+            history.disk.fail_after_changes(rng.below(4));
+            drop(Wal::open(history.disk.shared(), config.clone(), Some(IDENTITY)));
+            history.disk = history.disk.crashed(rng);
         }
-        wal = story.recover(&config);
+        wal = history.recover(&config);
     }
-    // What was released is freed at the latest with a mark, and nothing else lies around.
+    // A mark frees all released segments, and no other files may remain.
     wal.mark().unwrap();
     let stats = wal.stats();
-    assert_eq!(story.disk.paths().len(), stats.segments + stats.spare_segments, "{:?}", story.disk.paths());
+    assert_eq!(history.disk.paths().len(), stats.segments + stats.spare_segments, "{:?}", history.disk.paths());
 }
 
 proptest! {
@@ -260,16 +262,16 @@ proptest! {
 
     #[test]
     fn random_batches_and_crashes_lose_nothing_acknowledged(seed: u64, direct: bool) {
-        crash_over_and_over(seed, direct, 12);
+        crash_repeatedly(seed, direct, 12);
     }
 }
 
 #[test]
-fn power_fails_at_every_change_of_the_disk() {
-    let run = |disk: &FaultDisk| -> (Vec<Record>, usize, Result<(), WalError>) {
+fn power_fails_at_every_disk_operation() {
+    let run = |disk: &FaultDisk| -> (Vec<WalRecord>, usize, Result<(), WalError>) {
         let (mut records, mut acknowledged) = (Vec::new(), 0);
         let mut steps = || -> Result<(), WalError> {
-            let mut wal = Wal::create(disk.shared(), small(), IDENTITY, 1)?;
+            let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1)?;
             for index in 1..=70u64 {
                 let batch = [entry(index, 1, 900), vote(1, 1, index)];
                 records.extend_from_slice(&batch);
@@ -286,19 +288,19 @@ fn power_fails_at_every_change_of_the_disk() {
         let result = steps();
         (records, acknowledged, result)
     };
-    let whole = FaultDisk::new(true);
-    run(&whole).2.unwrap();
-    let dice = &mut Dice(5);
-    for at in 0..whole.changes() {
+    let reference_disk = FaultDisk::new(true);
+    run(&reference_disk).2.unwrap();
+    let rng = &mut SeededRng(5);
+    for at in 0..reference_disk.changes() {
         let disk = FaultDisk::new(true);
         disk.fail_after_changes(at);
         let (records, acknowledged, result) = run(&disk);
         assert!(result.is_err() || acknowledged == records.len());
-        let crashed = disk.crashed(dice);
-        if acknowledged == 0 && !Wal::exists(crashed.shared().as_ref(), &small()).unwrap() {
+        let crashed = disk.crashed(rng);
+        if acknowledged == 0 && !Wal::exists(crashed.shared().as_ref(), &small_config()).unwrap() {
             drop(
-                Wal::create(crashed.shared(), small(), IDENTITY, 1)
-                    .expect("a creation cut short is made anew"),
+                Wal::create(crashed.shared(), small_config(), IDENTITY, 1)
+                    .expect("an interrupted creation can be repeated"),
             );
             continue;
         }
@@ -307,37 +309,38 @@ fn power_fails_at_every_change_of_the_disk() {
     }
 }
 
-/// A process dies at every change of the disk while the machine lives on: the next one sees all that was written,
-/// synced or not. What that one reports and appends must survive when later the power fails.
+/// The process crashes at each disk operation while the host keeps running, so the next process sees all
+/// writes, synced or not. Everything that this process recovers or appends must survive a later power
+/// failure.
 #[test]
-fn a_process_dies_at_every_change_and_the_power_fails_under_the_next() {
+fn process_crash_at_every_operation_then_power_failure() {
     for direct in [true, false] {
         let mut at = 0;
         loop {
             let disk = FaultDisk::new(direct);
-            let mut wal = Wal::create(disk.shared(), small(), IDENTITY, 1).unwrap();
+            let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
             disk.fail_after_changes(at);
             let mut records = Vec::new();
             let died = (1..=30u64).any(|index| {
                 records.push(entry(index, 1, 1000));
                 wal.append(&records[index as usize - 1..]).is_err() || wal.prepare_spare_in_step().is_err()
             });
-            disk.mend();
-            let (mut wal, recovered) = Wal::open(disk.shared(), small(), Some(IDENTITY)).unwrap();
+            disk.restore_power();
+            let (mut wal, recovered) = Wal::open(disk.shared(), small_config(), Some(IDENTITY)).unwrap();
             records.truncate(recovered.last_index.0 as usize);
             let reported = open(&disk.durable()).1;
-            assert_eq!(Model::of(1, &records).difference(&reported, LogIndex::ZERO), None, "change {at}");
+            assert_eq!(WalModel::from_records(1, &records).difference(&reported, LogIndex::ZERO), None, "change {at}");
             for index in records.len() as u64 + 1..=50 {
                 let segments = wal.stats().segments;
                 records.push(entry(index, 2, 1000));
                 wal.append(&records[index as usize - 1..]).unwrap();
                 if wal.stats().segments > segments {
-                    let left = open(&disk.durable()).1;
-                    assert_eq!(Model::of(1, &records).difference(&left, LogIndex::ZERO), None, "change {at}");
+                    let after_power_loss = open(&disk.durable()).1;
+                    assert_eq!(WalModel::from_records(1, &records).difference(&after_power_loss, LogIndex::ZERO), None, "change {at}");
                 }
             }
-            let left = open(&disk.durable()).1;
-            assert_eq!(Model::of(1, &records).difference(&left, LogIndex::ZERO), None, "change {at}");
+            let after_power_loss = open(&disk.durable()).1;
+            assert_eq!(WalModel::from_records(1, &records).difference(&after_power_loss, LogIndex::ZERO), None, "change {at}");
             if !died {
                 break;
             }

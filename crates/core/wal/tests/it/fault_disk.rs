@@ -1,8 +1,8 @@
-//! A disk in memory that keeps what was not synced apart, and loses it as a real one may.
+//! An in-memory disk that tracks unsynced data separately and can lose it as a real disk would.
 //!
-//! A crash keeps each 512-byte sector of each unsynced write or loses it, alone, and keeps any prefix of the
-//! unsynced changes to names. The power can also fail at the n-th change of the disk, a limit on space can be set,
-//! and bits can be flipped.
+//! A crash keeps or loses each 512-byte sector of each unsynced write independently, and keeps some prefix of
+//! the unsynced directory changes. Tests can also cut the power at the n-th modifying operation, limit the
+//! space and flip bits.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,11 +12,11 @@ use quorate_disk::{DIRECT_ALIGN_BYTES, Disk, File, FileInfo, OpenMode};
 
 pub const SECTOR_BYTES: usize = 512;
 
-/// Random numbers from a seed, for what a crash keeps.
-pub struct Dice(pub u64);
+/// A seeded random number generator that decides what survives a crash.
+pub struct SeededRng(pub u64);
 
-impl Dice {
-    pub fn roll(&mut self) -> u64 {
+impl SeededRng {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -25,20 +25,20 @@ impl Dice {
     }
 
     pub fn below(&mut self, bound: u64) -> u64 {
-        self.roll() % bound
+        self.next_u64() % bound
     }
 }
 
-/// One write that no sync followed.
+/// A write that has not been synced.
 #[derive(Clone, Debug)]
-pub struct Unsynced {
+pub struct UnsyncedWrite {
     pub path: String,
     pub offset: usize,
     pub data: Vec<u8>,
 }
 
 #[derive(Clone, Default)]
-struct Contents {
+struct FileContents {
     visible: Vec<u8>,
     durable: Vec<u8>,
     unsynced: Vec<(usize, Vec<u8>)>,
@@ -51,39 +51,40 @@ enum NameChange {
 }
 
 #[derive(Clone, Default)]
-struct Inner {
+struct FaultDiskState {
     direct: bool,
-    contents: BTreeMap<u64, Contents>,
+    contents: BTreeMap<u64, FileContents>,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
     name_changes: Vec<NameChange>,
     next_id: u64,
-    /// Changes that still succeed; the one after is half done and fails, like everything later.
+    /// The number of modifying operations that still succeed. The next one is partly performed and fails, as
+    /// do all later ones.
     changes_left: Option<u64>,
-    power_is_gone: bool,
+    power_is_off: bool,
     changes: u64,
     space_bytes: Option<u64>,
     writes: u64,
     syncs: u64,
     reads: u64,
-    /// The read with this number, and the file whose bytes it gives.
-    lie: Option<(u64, Vec<u8>)>,
+    /// The number of a read that returns wrong data, and the file contents that it reads from instead.
+    bad_read: Option<(u64, Vec<u8>)>,
 }
 
 #[derive(Clone)]
-pub struct FaultDisk(Arc<Mutex<Inner>>);
+pub struct FaultDisk(Arc<Mutex<FaultDiskState>>);
 
 fn power_failed() -> io::Error {
     io::Error::other("the power failed")
 }
 
-impl Inner {
-    /// Counts one change of the disk, and fails where the power is gone.
-    fn change(&mut self) -> io::Result<()> {
+impl FaultDiskState {
+    /// Counts one modifying operation, and fails if the power is off.
+    fn count_change(&mut self) -> io::Result<()> {
         self.changes += 1;
         match &mut self.changes_left {
             Some(0) => {
-                self.power_is_gone = true;
+                self.power_is_off = true;
                 Err(power_failed())
             }
             Some(left) => {
@@ -98,9 +99,9 @@ impl Inner {
         self.names.values().map(|id| self.contents[id].visible.len() as u64).sum()
     }
 
-    fn change_name(&mut self, change: NameChange) {
-        apply(&mut self.names, &change);
-        self.name_changes.push(change);
+    fn change_name(&mut self, count_change: NameChange) {
+        apply(&mut self.names, &count_change);
+        self.name_changes.push(count_change);
     }
 }
 
@@ -120,10 +121,10 @@ fn put(bytes: &mut Vec<u8>, offset: usize, data: &[u8]) {
 
 impl FaultDisk {
     pub fn new(direct: bool) -> Self {
-        Self(Arc::new(Mutex::new(Inner { direct, ..Inner::default() })))
+        Self(Arc::new(Mutex::new(FaultDiskState { direct, ..FaultDiskState::default() })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, FaultDiskState> {
         self.0.lock().expect("fault disk lock")
     }
 
@@ -131,14 +132,14 @@ impl FaultDisk {
         Arc::new(self.clone())
     }
 
-    /// A disk of its own with the same contents, all of them durable.
+    /// Returns an independent disk with the same contents, all of them durable.
     pub fn copy(&self) -> Self {
         let disk = Self(Arc::new(Mutex::new(self.lock().clone())));
-        disk.settle();
+        disk.make_all_durable();
         disk
     }
 
-    fn settle(&self) {
+    fn make_all_durable(&self) {
         let mut inner = self.lock();
         for contents in inner.contents.values_mut() {
             contents.durable = contents.visible.clone();
@@ -147,46 +148,47 @@ impl FaultDisk {
         inner.durable_names = inner.names.clone();
         inner.name_changes.clear();
         inner.changes_left = None;
-        inner.power_is_gone = false;
+        inner.power_is_off = false;
     }
 
-    /// What is left after a crash: the dice decide about each sector of each unsynced write, and about how many of
-    /// the unsynced changes to names survive.
-    pub fn crashed(&self, dice: &mut Dice) -> Self {
+    /// Returns the disk as it would be after a crash. `rng` decides which sectors of unsynced writes, and how
+    /// many unsynced directory changes, survive.
+    pub fn crashed(&self, rng: &mut SeededRng) -> Self {
         let mut inner = self.lock().clone();
         for contents in inner.contents.values_mut() {
-            let mut left = std::mem::take(&mut contents.durable);
-            if left.len() < contents.visible.len() && dice.below(2) == 0 {
-                left.resize(contents.visible.len(), 0);
+            let mut surviving = std::mem::take(&mut contents.durable);
+            if surviving.len() < contents.visible.len() && rng.below(2) == 0 {
+                surviving.resize(contents.visible.len(), 0);
             }
-            // Sometimes all or nothing, so that the usual crashes are tried as often as the odd ones.
-            let style = dice.below(4);
+            // Sometimes keep everything or nothing, so that ordinary crashes are tested as often as unusual
+            // ones.
+            let style = rng.below(4);
             for (offset, data) in contents.unsynced.drain(..) {
                 for (at, sector) in data.chunks(SECTOR_BYTES).enumerate() {
                     let keep = match style {
                         0 => true,
                         1 => false,
-                        _ => dice.below(2) == 0,
+                        _ => rng.below(2) == 0,
                     };
                     if keep {
-                        put(&mut left, offset + at * SECTOR_BYTES, sector);
+                        put(&mut surviving, offset + at * SECTOR_BYTES, sector);
                     }
                 }
             }
-            contents.visible = left.clone();
-            contents.durable = left;
+            contents.visible = surviving.clone();
+            contents.durable = surviving;
         }
-        let kept = dice.below(inner.name_changes.len() as u64 + 1) as usize;
+        let surviving_changes = rng.below(inner.name_changes.len() as u64 + 1) as usize;
         let mut names = inner.durable_names.clone();
-        inner.name_changes.drain(..).take(kept).for_each(|change| apply(&mut names, &change));
+        inner.name_changes.drain(..).take(surviving_changes).for_each(|change| apply(&mut names, &change));
         inner.durable_names = names.clone();
         inner.names = names;
         inner.changes_left = None;
-        inner.power_is_gone = false;
+        inner.power_is_off = false;
         Self(Arc::new(Mutex::new(inner)))
     }
 
-    /// Only what is durable.
+    /// Returns a disk that holds only the durable data.
     pub fn durable(&self) -> Self {
         let mut inner = self.lock().clone();
         for contents in inner.contents.values_mut() {
@@ -196,29 +198,29 @@ impl FaultDisk {
         inner.names = inner.durable_names.clone();
         inner.name_changes.clear();
         inner.changes_left = None;
-        inner.power_is_gone = false;
+        inner.power_is_off = false;
         Self(Arc::new(Mutex::new(inner)))
     }
 
-    pub fn unsynced(&self) -> Vec<Unsynced> {
+    pub fn unsynced(&self) -> Vec<UnsyncedWrite> {
         let inner = self.lock();
-        let of = |(path, id): (&String, &u64)| {
+        let unsynced_writes_of = |(path, id): (&String, &u64)| {
             let writes = inner.contents[id].unsynced.iter();
             writes
-                .map(|(offset, data)| Unsynced { path: path.clone(), offset: *offset, data: data.clone() })
+                .map(|(offset, data)| UnsyncedWrite { path: path.clone(), offset: *offset, data: data.clone() })
                 .collect::<Vec<_>>()
         };
-        inner.names.iter().flat_map(of).collect()
+        inner.names.iter().flat_map(unsynced_writes_of).collect()
     }
 
     pub fn fail_after_changes(&self, changes: u64) {
         self.lock().changes_left = Some(changes);
     }
 
-    pub fn mend(&self) {
+    pub fn restore_power(&self) {
         let mut inner = self.lock();
         inner.changes_left = None;
-        inner.power_is_gone = false;
+        inner.power_is_off = false;
     }
 
     pub fn limit_space(&self, bytes: Option<u64>) {
@@ -233,7 +235,7 @@ impl FaultDisk {
         self.lock().changes
     }
 
-    /// Writes and syncs so far.
+    /// Returns the numbers of writes and syncs so far.
     pub fn counts(&self) -> (u64, u64) {
         let inner = self.lock();
         (inner.writes, inner.syncs)
@@ -243,10 +245,11 @@ impl FaultDisk {
         self.lock().reads
     }
 
-    /// The `number`th read from now on, from 0, gives the same place of this file instead.
-    pub fn lie_once(&self, number: u64, file: Vec<u8>) {
+    /// Makes one future read return data from the same offset of `file`. `number` counts reads from this call
+    /// on, starting at 0.
+    pub fn inject_bad_read(&self, number: u64, file: Vec<u8>) {
         let mut inner = self.lock();
-        inner.lie = Some((inner.reads + number, file));
+        inner.bad_read = Some((inner.reads + number, file));
     }
 
     pub fn paths(&self) -> Vec<String> {
@@ -258,7 +261,7 @@ impl FaultDisk {
         inner.contents[&inner.names[path]].visible.clone()
     }
 
-    /// Changes bytes behind everybody's back.
+    /// Overwrites bytes of a file directly, as corruption would.
     pub fn patch(&self, path: &str, offset: usize, data: &[u8]) {
         let mut inner = self.lock();
         let id = inner.names[path];
@@ -272,12 +275,12 @@ impl FaultDisk {
         self.patch(path, offset, &[byte ^ mask]);
     }
 
-    /// Replaces a file, or makes it.
+    /// Replaces or creates a file.
     pub fn replace(&self, path: &str, data: &[u8]) {
         let mut inner = self.lock();
         inner.next_id += 1;
         let id = inner.next_id;
-        let contents = Contents { visible: data.to_vec(), durable: data.to_vec(), unsynced: Vec::new() };
+        let contents = FileContents { visible: data.to_vec(), durable: data.to_vec(), unsynced: Vec::new() };
         inner.contents.insert(id, contents);
         inner.names.insert(path.to_owned(), id);
         inner.durable_names.insert(path.to_owned(), id);
@@ -297,10 +300,10 @@ impl Disk for FaultDisk {
             Some(_) if mode.create_new => return Err(io::ErrorKind::AlreadyExists.into()),
             Some(id) => *id,
             None if mode.create || mode.create_new => {
-                inner.change()?;
+                inner.count_change()?;
                 inner.next_id += 1;
                 let id = inner.next_id;
-                inner.contents.insert(id, Contents::default());
+                inner.contents.insert(id, FileContents::default());
                 inner.change_name(NameChange::Link(path.to_owned(), id));
                 id
             }
@@ -310,23 +313,23 @@ impl Disk for FaultDisk {
         Ok(Arc::new(FaultFile { disk: self.clone(), id, direct, sync: mode.sync }))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<FileInfo>> {
+    fn list(&self, dir: &str) -> io::Result<Vec<FileInfo>> {
         let inner = self.lock();
-        let inside = |path: &String| {
-            path.strip_prefix(folder)
+        let is_direct_child = |path: &String| {
+            path.strip_prefix(dir)
                 .and_then(|rest| rest.strip_prefix('/'))
                 .is_some_and(|rest| !rest.contains('/'))
         };
-        let listed = |(path, id): (&String, &u64)| FileInfo {
+        let file_info = |(path, id): (&String, &u64)| FileInfo {
             path: path.clone(),
             len: inner.contents[id].visible.len() as u64,
         };
-        Ok(inner.names.iter().filter(|(path, _)| inside(path)).map(listed).collect())
+        Ok(inner.names.iter().filter(|(path, _)| is_direct_child(path)).map(file_info).collect())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut inner = self.lock();
-        inner.change()?;
+        inner.count_change()?;
         let id = *inner.names.get(from).ok_or(io::ErrorKind::NotFound)?;
         inner.change_name(NameChange::Link(to.to_owned(), id));
         inner.change_name(NameChange::Unlink(from.to_owned()));
@@ -335,15 +338,15 @@ impl Disk for FaultDisk {
 
     fn remove(&self, path: &str) -> io::Result<()> {
         let mut inner = self.lock();
-        inner.change()?;
+        inner.count_change()?;
         inner.names.get(path).ok_or(io::ErrorKind::NotFound)?;
         inner.change_name(NameChange::Unlink(path.to_owned()));
         Ok(())
     }
 
-    fn sync_dir(&self, _folder: &str) -> io::Result<()> {
+    fn sync_dir(&self, _dir: &str) -> io::Result<()> {
         let mut inner = self.lock();
-        inner.change()?;
+        inner.count_change()?;
         inner.durable_names = inner.names.clone();
         inner.name_changes.clear();
         Ok(())
@@ -363,7 +366,7 @@ struct FaultFile {
 }
 
 impl FaultFile {
-    fn with<T>(&self, run: impl FnOnce(&mut Contents) -> T) -> T {
+    fn with<T>(&self, run: impl FnOnce(&mut FileContents) -> T) -> T {
         run(self.disk.lock().contents.get_mut(&self.id).expect("an open file has contents"))
     }
 
@@ -387,14 +390,14 @@ impl File for FaultFile {
         let start = offset as usize;
         let mut inner = self.disk.lock();
         inner.reads += 1;
-        if let Some((_, file)) = inner.lie.as_ref().filter(|(number, _)| *number + 1 == inner.reads) {
+        if let Some((_, file)) = inner.bad_read.as_ref().filter(|(number, _)| *number + 1 == inner.reads) {
             buf.copy_from_slice(&file[start..start + buf.len()]);
             return Ok(());
         }
         drop(inner);
         self.with(|contents| {
-            let found = contents.visible.get(start..start + buf.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
-            buf.copy_from_slice(found);
+            let source = contents.visible.get(start..start + buf.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+            buf.copy_from_slice(source);
             Ok(())
         })
     }
@@ -405,20 +408,20 @@ impl File for FaultFile {
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.check_aligned(data.as_ptr() as usize, data.len(), offset)?;
-        let done = {
+        let result = {
             let mut inner = self.disk.lock();
             inner.writes += 1;
-            if inner.power_is_gone {
+            if inner.power_is_off {
                 return Err(power_failed());
             }
-            inner.change()
+            inner.count_change()
         };
         // The write during which the power fails is on its way, so a crash may keep any part of it.
         self.with(|contents| {
             put(&mut contents.visible, offset as usize, data);
             contents.unsynced.push((offset as usize, data.to_vec()));
         });
-        done?;
+        result?;
         if self.sync {
             self.disk.lock().syncs += 1;
             self.flush();
@@ -429,7 +432,7 @@ impl File for FaultFile {
     fn sync_data(&self) -> io::Result<()> {
         let mut inner = self.disk.lock();
         inner.syncs += 1;
-        inner.change()?;
+        inner.count_change()?;
         drop(inner);
         self.flush();
         Ok(())
@@ -441,9 +444,9 @@ impl File for FaultFile {
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
         let mut inner = self.disk.lock();
-        inner.change()?;
-        let more = len.saturating_sub(inner.contents[&self.id].visible.len() as u64);
-        if inner.space_bytes.is_some_and(|space| inner.used_bytes() + more > space) {
+        inner.count_change()?;
+        let additional = len.saturating_sub(inner.contents[&self.id].visible.len() as u64);
+        if inner.space_bytes.is_some_and(|space| inner.used_bytes() + additional > space) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         drop(inner);
@@ -455,7 +458,7 @@ impl File for FaultFile {
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
-        self.disk.lock().change()?;
+        self.disk.lock().count_change()?;
         self.with(|contents| contents.visible.resize(len as usize, 0));
         Ok(())
     }

@@ -1,12 +1,12 @@
-//! The log as its owner sees it, on disks of every temper.
+//! Tests of the WAL's public interface, on healthy and faulty disks.
 
-#![allow(clippy::disallowed_methods, reason = "tests are a shell of their own")]
+#![allow(clippy::disallowed_methods, reason = "tests do not run in the simulator")]
 
 mod basics;
 mod crashes;
-mod damage;
-mod echoes;
+mod corruption;
+mod tail_copies;
 mod fault_disk;
 mod full_disk;
-mod lies;
+mod misdirected_io;
 mod model;

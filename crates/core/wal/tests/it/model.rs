@@ -1,27 +1,28 @@
-//! What a log must hold after a number of records, worked out the plain way, and a comparison with what it gave back.
+//! A simple reference model of the log's contents, against which recovery is compared.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
-use quorate_wal::{Config, HardState, MemberIdentity, Record, Recovered, RestartPoint, Wal, WalError};
+use quorate_wal::{Config, HardState, MemberIdentity, WalRecord, RecoveredWal, RestartPoint, Wal, WalError};
 
 use crate::fault_disk::FaultDisk;
 
 pub const IDENTITY: MemberIdentity =
     MemberIdentity { cluster: ClusterId(0xc1), member: MemberId(0x3e), incarnation: Incarnation(0x1ca) };
 
-/// Small segments, so that a few entries fill one.
-pub fn small() -> Config {
+/// Returns a configuration with small segments, so that a few entries fill one.
+pub fn small_config() -> Config {
     Config { segment_size_bytes: 16 << 10, payload_bytes_max: 8 << 10, ..Config::default() }
 }
 
-/// Creates an empty log whose spare segment is complete, for tests that corrupt the spare or count the writes of an append.
+/// Creates an empty log whose spare segment is complete, for tests that corrupt the spare or count the writes
+/// of an append.
 ///
-/// An append completes the segments that it needs before it writes anything. A batch that needs two on a full disk is
-/// therefore rejected, and leaves the first one behind as a spare.
+/// An append completes the segments that it needs before it writes anything. A batch that needs two on a full
+/// disk is therefore rejected, and leaves the first one behind as a spare.
 pub fn create_with_spare(disk: &FaultDisk) -> Wal {
-    let mut wal = Wal::create(disk.shared(), small(), IDENTITY, 1).unwrap();
+    let mut wal = Wal::create(disk.shared(), small_config(), IDENTITY, 1).unwrap();
     disk.limit_space(Some(disk.used_bytes()));
     let two_segments = [entry(1, 1, 8000), entry(2, 1, 8000)];
     assert!(matches!(wal.append(&two_segments), Err(WalError::NoSpace { .. })));
@@ -30,22 +31,22 @@ pub fn create_with_spare(disk: &FaultDisk) -> Wal {
     wal
 }
 
-pub fn entry(index: u64, term: u64, payload_bytes: usize) -> Record {
+pub fn entry(index: u64, term: u64, payload_bytes: usize) -> WalRecord {
     let payload: Vec<u8> =
         (0..payload_bytes).map(|i| (index as usize * 31 + term as usize * 7 + i) as u8).collect();
-    Record::Entry { index: LogIndex(index), term: Term(term), tag: None, payload: Bytes::from(payload) }
+    WalRecord::Entry { index: LogIndex(index), term: Term(term), tag: None, payload: Bytes::from(payload) }
 }
 
-pub fn vote(term: u64, vote: u64, commit: u64) -> Record {
-    Record::HardState(HardState { term: Term(term), vote: MemberId(vote), commit: LogIndex(commit) })
+pub fn vote(term: u64, vote: u64, commit: u64) -> WalRecord {
+    WalRecord::HardState(HardState { term: Term(term), vote: MemberId(vote), commit: LogIndex(commit) })
 }
 
-pub fn restart(index: u64, term: u64, store_generation: u64) -> Record {
-    Record::Restart { index: LogIndex(index), term: Term(term), store_generation }
+pub fn restart(index: u64, term: u64, store_generation: u64) -> WalRecord {
+    WalRecord::Restart { index: LogIndex(index), term: Term(term), store_generation }
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Model {
+pub struct WalModel {
     pub hard_state: HardState,
     pub entries: BTreeMap<LogIndex, (Term, Bytes)>,
     pub restart: RestartPoint,
@@ -53,16 +54,16 @@ pub struct Model {
     pub last: (LogIndex, Term),
 }
 
-impl Model {
-    pub fn take(&mut self, record: &Record) {
+impl WalModel {
+    pub fn apply(&mut self, record: &WalRecord) {
         match record {
-            Record::HardState(hard_state) => self.hard_state = *hard_state,
-            Record::Entry { index, term, payload, .. } => {
+            WalRecord::HardState(hard_state) => self.hard_state = *hard_state,
+            WalRecord::Entry { index, term, payload, .. } => {
                 self.entries.split_off(index);
                 self.entries.insert(*index, (*term, payload.clone()));
                 self.last = (*index, *term);
             }
-            Record::Restart { index, term, store_generation } => {
+            WalRecord::Restart { index, term, store_generation } => {
                 self.entries.clear();
                 self.restart = RestartPoint { index: *index, term: *term };
                 self.store_generation = *store_generation;
@@ -71,16 +72,17 @@ impl Model {
         }
     }
 
-    pub fn of(store_generation: u64, records: &[Record]) -> Self {
+    pub fn from_records(store_generation: u64, records: &[WalRecord]) -> Self {
         let mut model = Self { store_generation, ..Self::default() };
-        records.iter().for_each(|record| model.take(record));
+        records.iter().for_each(|record| model.apply(record));
         model
     }
 
-    /// What is wrong with `recovered`, if anything, where entries up to `released` need not be there.
-    pub fn difference(&self, recovered: &Recovered, released: LogIndex) -> Option<String> {
-        let differs = |what: &str, a: &dyn std::fmt::Debug, b: &dyn std::fmt::Debug| {
-            Some(format!("{what}: recovered {a:?}, expected {b:?}"))
+    /// Describes the first difference between `recovered` and the model, if any. Entries up to `released` may
+    /// be absent.
+    pub fn difference(&self, recovered: &RecoveredWal, released: LogIndex) -> Option<String> {
+        let differs = |field: &str, a: &dyn std::fmt::Debug, b: &dyn std::fmt::Debug| {
+            Some(format!("{field}: recovered {a:?}, expected {b:?}"))
         };
         if recovered.identity != IDENTITY {
             return differs("identity", &recovered.identity, &IDENTITY);
@@ -114,29 +116,29 @@ impl Model {
     }
 }
 
-/// Asserts that `recovered` is what some prefix of `records` adds up to that has at least the first `acknowledged`.
-/// Returns its length.
+/// Asserts that `recovered` matches a prefix of `records` with at least `acknowledged` records, and returns
+/// the length of that prefix.
 pub fn assert_prefix(
-    recovered: &Recovered,
+    recovered: &RecoveredWal,
     store_generation: u64,
-    records: &[Record],
+    records: &[WalRecord],
     acknowledged: usize,
     released: LogIndex,
 ) -> usize {
-    let mut model = Model::of(store_generation, &records[..acknowledged]);
+    let mut model = WalModel::from_records(store_generation, &records[..acknowledged]);
     let first_difference = model.difference(recovered, released);
     if first_difference.is_none() {
         return acknowledged;
     }
-    for (at, record) in records.iter().enumerate().skip(acknowledged) {
-        model.take(record);
+    for (position, record) in records.iter().enumerate().skip(acknowledged) {
+        model.apply(record);
         if model.difference(recovered, released).is_none() {
-            return at + 1;
+            return position + 1;
         }
     }
     panic!(
-        "the log gave back no prefix of what was written that has all that was acknowledged \
-         ({acknowledged} of {} records): {first_difference:?}",
+        "the recovered log matches no prefix that contains all acknowledged records ({acknowledged} of \
+         {} records): {first_difference:?}",
         records.len()
     );
 }

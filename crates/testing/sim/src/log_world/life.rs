@@ -78,8 +78,8 @@ impl LogWorld {
         machine.up = false;
         let names_damage = matches!(
             error,
-            WalError::Damaged { .. }
-                | WalError::Foreign { .. }
+            WalError::Corrupt { .. }
+                | WalError::UnknownFile { .. }
                 | WalError::WrongIdentity { .. }
                 | WalError::NewerFormat { .. }
         );
@@ -87,7 +87,7 @@ impl LogWorld {
             *self.counts.entry("member: damage found and named").or_default() += 1;
             return Ok(());
         }
-        let unsteady = machine.lies && matches!(error, WalError::Unsteady { .. });
+        let unsteady = machine.lies && matches!(error, WalError::InconsistentRead { .. });
         if unsteady {
             *self.counts.entry("member: a read that lied was noticed").or_default() += 1;
         }
@@ -106,7 +106,7 @@ impl LogWorld {
         let mut restored = RestoredState::bootstrap(membership);
         let wal_config = self.wal_config();
         let exists = Wal::exists(&*disk, &wal_config)
-            .map_err(|error| WalError::InvalidConfig { what: error.to_string() })?;
+            .map_err(|error| WalError::InvalidConfig { reason: error.to_string() })?;
         let (mut wal, found) = if exists {
             let (wal, recovered) = Wal::open(disk, wal_config, Some(identity))?;
             (wal, Some(recovered).filter(|recovered| recovered.hard_state.term > Term::ZERO))
@@ -134,8 +134,8 @@ impl LogWorld {
                 let HardState { term, commit, .. } = restored.hard_state;
                 let (index, restart_term) = restored.compacted;
                 wal.append(&[
-                    Record::Restart { index, term: restart_term, store_generation: 0 },
-                    Record::HardState(quorate_wal::HardState { term, vote: MemberId::ZERO, commit }),
+                    WalRecord::Restart { index, term: restart_term, store_generation: 0 },
+                    WalRecord::HardState(quorate_wal::HardState { term, vote: MemberId::ZERO, commit }),
                 ])?;
             }
         }
@@ -146,7 +146,7 @@ impl LogWorld {
             ..Config::new(member_id(member), self.rng.draw())
         };
         let consensus = Consensus::new(config, restored)
-            .map_err(|error| WalError::InvalidConfig { what: error.to_string() })?;
+            .map_err(|error| WalError::InvalidConfig { reason: error.to_string() })?;
         Ok((consensus, wal))
     }
 
@@ -188,7 +188,7 @@ impl LogWorld {
     fn stands_twice(&self, member: usize) -> Option<(String, Range<u64>, Rng)> {
         let now = self.events.now();
         let machine = &self.machines[member];
-        let (path, bytes) = machine.replica.as_ref()?.wal.echoed()?;
+        let (path, bytes) = machine.replica.as_ref()?.wal.tail_copy_range()?;
         // Its own chance: what else a seed does stays the same.
         let mut rng = Rng::new(self.options.seed ^ now ^ member as u64);
         let is_quiet = machine.disk.writes_under_way().iter().all(|(_, durable_at)| *durable_at <= now);

@@ -16,7 +16,7 @@ use quorate_consensus::{
     Config, Consensus, Entry, EntryKind, HardState, Membership, Message, RestoredState, Role,
 };
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
-use quorate_wal::{MemberIdentity, Record, Wal, WalError};
+use quorate_wal::{MemberIdentity, WalRecord, Wal, WalError};
 
 use crate::disk::{CrashKind, DiskFaults, Latency, Lie, SimDisk};
 use crate::events::{EventHash, Events};
@@ -87,7 +87,7 @@ enum Event {
 type LogEnd = (Term, LogIndex);
 
 struct Batch {
-    records: Vec<Record>,
+    records: Vec<WalRecord>,
     hard_state: Option<HardState>,
     ready: Option<u64>,
     messages: Vec<Message>,

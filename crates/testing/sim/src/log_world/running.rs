@@ -79,7 +79,7 @@ impl LogWorld {
             let Some(ready) = replica.consensus.ready() else { break };
             assert!(ready.snapshot.is_none(), "nothing here makes snapshots");
             for entry in &ready.entries {
-                replica.next.records.push(Record::Entry {
+                replica.next.records.push(WalRecord::Entry {
                     index: entry.index,
                     term: entry.term,
                     tag: None,
@@ -121,10 +121,10 @@ impl LogWorld {
         let mut records = std::mem::take(&mut batch.records);
         if let Some(HardState { term, vote, commit }) = batch.hard_state {
             let vote = vote.unwrap_or(MemberId::ZERO);
-            records.push(Record::HardState(quorate_wal::HardState { term, vote, commit }));
+            records.push(WalRecord::HardState(quorate_wal::HardState { term, vote, commit }));
         }
         let end = records.iter().rev().find_map(|record| match record {
-            Record::Entry { index, term, .. } => Some((*term, *index)),
+            WalRecord::Entry { index, term, .. } => Some((*term, *index)),
             _ => None,
         });
         machine.disk.begin(now);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_disk::Disk;
-use quorate_wal::{Recovered, Wal};
+use quorate_wal::{RecoveredWal, Wal};
 
 use super::Script;
 use crate::disk::{CrashKind, Latency, Past, SimDisk};
@@ -18,7 +18,7 @@ const STARTS_MAX: usize = 100;
 /// What the next start of a member that is down will find.
 #[derive(Debug)]
 pub struct Left {
-    pub log: Recovered,
+    pub log: RecoveredWal,
     /// It says that a cluster of one is to be made.
     pub is_noted: bool,
 }
