@@ -1,6 +1,6 @@
 //! The kinds of alarms that a member can raise.
 
-/// The numbers that alarms have in the log.
+/// The numbers that identify the alarms in the log.
 pub const ALARM_NO_SPACE: u8 = 1;
 pub const ALARM_CORRUPT: u8 = 2;
 

@@ -1,8 +1,13 @@
-//! `POST /admin/backup`: all that the cluster has, of every model, as one file (`docs/formats/backup.md`).
+//! `POST /admin/backup` returns all data of all models as one file (see `docs/formats/backup.md`).
 //!
-//! It is a checkpoint of this member's store, sent as it lies on the disk. Invariants: it has all that was acknowledged anywhere
-//! before it was asked for; where there are users, or the port demands some, it is for those alone who may do everything; one is sent at a
-//! time, and a client that takes nothing for [`STALLED_TIME_MAX`] is cut off, because its files stay on the disk.
+//! The backup is a checkpoint of this member's store, streamed as it is stored on disk.
+//!
+//! Invariants:
+//!
+//! - The backup contains every write that was acknowledged by any member before the request.
+//! - If authentication is enabled, or the port requires it, only users with full access get a backup.
+//! - One backup is sent at a time. A client that reads nothing for [`STALL_TIMEOUT`] is disconnected, because
+//!   a backup keeps its files from being deleted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,50 +26,52 @@ use quorate_replica::RequestError;
 use quorate_store::{CheckpointExport, CHUNK_BYTES};
 use tokio::sync::Semaphore;
 
-/// Where it is asked for.
+/// The path of the backup endpoint.
 pub const PATH: &str = "/admin/backup";
-const STALLED_TIME_MAX: Duration = Duration::from_secs(60);
-/// A busy member may need longer for a checkpoint than a request has.
-const CHECKPOINT_TRIES: usize = 10;
-/// The role that may do everything.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of attempts to wait for a checkpoint, which can take longer than a request timeout on a busy
+/// member.
+const CHECKPOINT_ATTEMPTS: usize = 10;
+/// The role with full access.
 const ROOT: &str = "root";
 
-/// Who gets a backup on a port.
+/// The authentication settings of the backup endpoint on one port.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// Nobody does before there are accounts.
-    pub asks: bool,
-    /// The common name of a client's certificate is its user.
-    pub takes_certificates: bool,
+    /// If set, all requests are rejected until accounts exist.
+    pub requires_auth: bool,
+    /// Whether the common name of a client certificate identifies the user.
+    pub accepts_certificates: bool,
 }
 
-/// The face.
-pub struct Backups(Arc<Shared>);
+/// The backup API.
+pub struct BackupApi(Arc<BackupState>);
 
-struct Shared {
+struct BackupState {
     handle: MemberHandle,
     config: Config,
     passwords: Passwords,
-    turn: Arc<Semaphore>,
+    permit: Arc<Semaphore>,
 }
 
-impl Backups {
+impl BackupApi {
     #[must_use]
     pub fn new(handle: MemberHandle, config: Config) -> Self {
-        let (passwords, turn) = (Passwords::new(COST_DEFAULT), Arc::new(Semaphore::new(1)));
-        Self(Arc::new(Shared { handle, config, passwords, turn }))
+        let (passwords, permit) = (Passwords::new(COST_DEFAULT), Arc::new(Semaphore::new(1)));
+        Self(Arc::new(BackupState { handle, config, passwords, permit }))
     }
 }
 
-impl Face for Backups {
+impl Face for BackupApi {
     fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
-        Arc::new(OnThread(Arc::clone(&self.0), stopping.clone()))
+        Arc::new(BackupHandler(Arc::clone(&self.0), stopping.clone()))
     }
 }
 
-struct OnThread(Arc<Shared>, Stopping);
+/// The backup API's handler on one network thread.
+struct BackupHandler(Arc<BackupState>, Stopping);
 
-impl ThreadFace for OnThread {
+impl ThreadFace for BackupHandler {
     fn traced_as(&self) -> Option<&'static str> {
         Some("backup")
     }
@@ -74,14 +81,14 @@ impl ThreadFace for OnThread {
     }
 
     fn call(&self, request: Request<RequestBody>) -> Answering {
-        let answering = Arc::clone(&self.0).answer(request.into_parts().0, self.1.clone());
-        let failed = |error| reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{error}\n"));
-        Box::pin(async move { answering.await.unwrap_or_else(failed) })
+        let response = Arc::clone(&self.0).respond(request.into_parts().0, self.1.clone());
+        let unavailable = |error| reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{error}\n"));
+        Box::pin(async move { response.await.unwrap_or_else(unavailable) })
     }
 }
 
-impl Shared {
-    async fn answer(
+impl BackupState {
+    async fn respond(
         self: Arc<Self>,
         head: Parts,
         stopping: Stopping,
@@ -90,27 +97,28 @@ impl Shared {
             return Ok(not_allowed("POST"));
         }
         if head.headers.contains_key(ORIGIN) {
-            return Ok(reply(StatusCode::FORBIDDEN, TEXT, "a backup is not given to pages in a browser\n"));
+            return Ok(reply(StatusCode::FORBIDDEN, TEXT, "backups cannot be requested from a web page\n"));
         }
         self.handle.read_index().await?;
-        if !self.allows(&head).await {
-            let text = "a backup needs name and password of a user in $admins, or with etcd v3's role root\n";
+        if !self.is_authorized(&head).await {
+            let text = "a backup requires the name and password of a user in $admins or with the etcd v3 role \
+                 root\n";
             return Ok(reply(StatusCode::UNAUTHORIZED, TEXT, text));
         }
-        let Ok(turn) = Arc::clone(&self.turn).try_acquire_owned() else {
-            let text = "this member sends a backup already: ask later, or another one\n";
+        let Ok(permit) = Arc::clone(&self.permit).try_acquire_owned() else {
+            let text = "this member is already sending a backup; retry later or use another member\n";
             return Ok(reply(StatusCode::TOO_MANY_REQUESTS, TEXT, text));
         };
         let export = Arc::new(self.export().await?);
-        let (first, (outgoing, body)) = (export.backup_header(), outgoing());
-        let bytes = first.len() as u64 + export.files().iter().map(|file| file.len).sum::<u64>();
-        outgoing.push(first);
+        let (header, (outgoing, body)) = (export.backup_header(), outgoing());
+        let bytes = header.len() as u64 + export.files().iter().map(|file| file.len).sum::<u64>();
+        outgoing.push(header);
         tokio::spawn(async move {
             let sent = tokio::select! {
                 sent = self.send(&export, &outgoing) => sent,
-                () = stopping.begun() => Err("the member stops".to_owned()),
+                () = stopping.begun() => Err("the member is shutting down".to_owned()),
             };
-            drop(turn);
+            drop(permit);
             match sent {
                 Ok(()) => {
                     tracing::info!(bytes, index = %export.meta().applied_index, "sent a backup");
@@ -118,7 +126,7 @@ impl Shared {
                     outgoing.close();
                 }
                 Err(reason) => {
-                    tracing::warn!("a backup was broken off: {reason}");
+                    tracing::warn!("aborted a backup: {reason}");
                     outgoing.break_off(reason);
                 }
             }
@@ -128,32 +136,32 @@ impl Shared {
         Ok(response)
     }
 
-    async fn allows(&self, head: &Parts) -> bool {
-        let asked = self.handle.feed().auth_check();
-        if !asked.enabled {
-            return !self.config.asks && !is_auth_enabled(&self.handle.store().read());
+    async fn is_authorized(&self, head: &Parts) -> bool {
+        let auth_state = self.handle.feed().auth_check();
+        if !auth_state.enabled {
+            return !self.config.requires_auth && !is_auth_enabled(&self.handle.store().read());
         }
         let root = |name: &str| {
             let user = accounts::user(&self.handle.store().read(), name);
             user.filter(|user| !user.is_disabled && user.roles.iter().any(|role| role == ROOT))
         };
         let Some((name, password)) = basic(&head.headers) else {
-            let names = head.extensions.get::<ClientNames>().filter(|_| self.config.takes_certificates);
+            let names = head.extensions.get::<ClientNames>().filter(|_| self.config.accepts_certificates);
             return names.and_then(|names| root(names.0.first()?)).is_some();
         };
         let Some(hash) = root(&name).and_then(|user| user.password) else {
             let _ = self.passwords.check_in_vain(&name).await;
             return false;
         };
-        matches!(self.passwords.check(asked.revision, &name, &password, &hash).await, Ok(true))
+        matches!(self.passwords.check(auth_state.revision, &name, &password, &hash).await, Ok(true))
     }
 
-    /// A checkpoint with all that is applied now.
+    /// Returns a checkpoint that contains everything applied so far.
     async fn export(&self) -> Result<CheckpointExport, RequestError> {
-        let wanted = self.handle.visible().borrow().index;
-        for _ in 0..CHECKPOINT_TRIES {
+        let applied_index = self.handle.visible().borrow().index;
+        for _ in 0..CHECKPOINT_ATTEMPTS {
             match self.handle.checkpoint().await {
-                _ if self.handle.store().durable_index() >= wanted => {
+                _ if self.handle.store().durable_index() >= applied_index => {
                     return Ok(self.handle.store().export());
                 }
                 Ok(_) | Err(RequestError::TimedOut) => {}
@@ -167,16 +175,16 @@ impl Shared {
         for file in export.files() {
             let mut crc = 0;
             for offset in (0..file.len).step_by(CHUNK_BYTES) {
-                if tokio::time::timeout(STALLED_TIME_MAX, outgoing.below(CHUNK_BYTES)).await != Ok(true) {
-                    return Err("the client takes no more of it".to_owned());
+                if tokio::time::timeout(STALL_TIMEOUT, outgoing.below(CHUNK_BYTES)).await != Ok(true) {
+                    return Err("the client stopped reading".to_owned());
                 }
                 let (export, name) = (Arc::clone(export), file.name.clone());
                 let chunk =
                     self.handle.blocking(move |_| export.read_chunk(&name, offset, CHUNK_BYTES)).await;
-                let bytes = chunk.ok_or("the member stops")?.map_err(|error| error.to_string())?.bytes;
+                let bytes = chunk.ok_or("the member is shutting down")?.map_err(|error| error.to_string())?.bytes;
                 crc = crc32c::crc32c_append(crc, &bytes);
                 if offset + bytes.len() as u64 == file.len && crc != file.crc {
-                    return Err(format!("the file {} is damaged: take it from another member", file.name));
+                    return Err(format!("the file {} is corrupt; take the backup from another member", file.name));
                 }
                 outgoing.push(bytes);
             }

@@ -1,4 +1,4 @@
-//! The metric that tells when the certificates of a member's ports end.
+//! The metric that reports when the certificates of a member's ports expire.
 
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -9,39 +9,40 @@ use prometheus::{IntGaugeVec, Opts};
 use quorate_member::MemberHandle;
 use quorate_tls::Acceptor;
 
-/// Asks the ports at each scrape, so that a renewed certificate counts once it is in use.
+/// A collector that queries the ports on each scrape, so that a renewed certificate is reported as soon as it
+/// is in use.
 #[derive(Clone)]
-pub struct Expiries {
+pub struct CertificateExpiryCollector {
     gauges: IntGaugeVec,
     ports: [(&'static str, Vec<Arc<Acceptor>>); 2],
 }
 
-impl Expiries {
+impl CertificateExpiryCollector {
     #[must_use]
     pub fn new(clients: Vec<Arc<Acceptor>>, peers: Option<Arc<Acceptor>>) -> Self {
         let opts = Opts::new(
             "quorate_certificate_expiry_timestamp_seconds",
-            "When the first certificate ends that these ports show.",
+            "Earliest expiry of the certificates served on these ports, in seconds since the Unix epoch.",
         );
-        let gauges = IntGaugeVec::new(opts, &["port"]).expect("the names are valid");
+        let gauges = IntGaugeVec::new(opts, &["port"]).expect("the metric and label names are valid");
         Self { gauges, ports: [("client", clients), ("peer", Vec::from_iter(peers))] }
     }
 
-    /// Adds it to the metrics of a member, unless they have it.
+    /// Registers the collector with a member's metrics, unless it is already registered.
     pub fn register(&self, handle: &MemberHandle) {
         let _ = handle.metrics().registry.register(Box::new(self.clone()));
     }
 }
 
-impl Collector for Expiries {
+impl Collector for CertificateExpiryCollector {
     fn desc(&self) -> Vec<&Desc> {
         self.gauges.desc()
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
         for (port, acceptors) in &self.ports {
-            if let Some(first) = acceptors.iter().filter_map(|acceptor| acceptor.expiry()).min() {
-                let seconds = first.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+            if let Some(earliest) = acceptors.iter().filter_map(|acceptor| acceptor.expiry()).min() {
+                let seconds = earliest.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
                 self.gauges.with_label_values(&[port]).set(seconds.cast_signed());
             }
         }

@@ -1,5 +1,5 @@
-//! Administration that every API offers in the same way: the backup endpoint, the names of alarms, and the Prometheus metrics for
-//! the store, the process and certificate expiry.
+//! Administration that every API offers in the same way: the backup endpoint, the names of alarms, and the
+//! Prometheus metrics for the store, the process and certificate expiry.
 
 #![forbid(unsafe_code)]
 

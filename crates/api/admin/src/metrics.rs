@@ -10,7 +10,7 @@ pub fn add<M: prometheus::core::Collector + Clone + 'static>(
     registry: &Registry,
     metric: prometheus::Result<M>,
 ) -> M {
-    let metric = metric.expect("a metric's name and labels are constants that are valid");
-    registry.register(Box::new(metric.clone())).expect("a registry of our own holds each name once");
+    let metric = metric.expect("metric names and labels are valid constants");
+    registry.register(Box::new(metric.clone())).expect("each metric name is registered only once");
     metric
 }

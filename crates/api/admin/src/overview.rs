@@ -1,6 +1,7 @@
-//! Metrics of the whole that every `/metrics` has, whichever clients its port is for.
+//! Summary metrics that every `/metrics` endpoint includes, regardless of which API its port serves.
 //!
-//! Invariant: they are sums without the names of streams, groups or colonies, because some ports show them to anybody.
+//! Invariant: the metrics are totals and contain no names of streams, subscriptions or colonies, because some
+//! ports serve them without authentication.
 
 use std::ops::ControlFlow;
 
@@ -11,26 +12,26 @@ use quorate_store::Tables;
 
 use crate::metrics::add;
 
-/// In the order of [`jobs::Counts`].
+/// The state labels, in the order of [`jobs::Counts`].
 const STATES: [&str; 5] = ["waiting", "running", "successful", "failed", "cancelled"];
 
-/// A registry with what holds now. Nobody but this member is asked.
-pub fn overview(handle: &MemberHandle) -> Registry {
-    let gauges = Gauges(Registry::new());
-    gauges.by("quorate_build_info", "The version of Quorate.", "version", [(env!("CARGO_PKG_VERSION"), 1)]);
-    gauges.one(
+/// Returns a registry with the current values, read from this member's local state.
+pub fn summary_metrics(handle: &MemberHandle) -> Registry {
+    let gauges = GaugeRegistry(Registry::new());
+    gauges.add_labeled_gauges("quorate_build_info", "The version of Quorate.", "version", [(env!("CARGO_PKG_VERSION"), 1)]);
+    gauges.add_gauge(
         "quorate_disk_full",
-        "Whether this member's disk is full: 1 or 0.",
+        "Whether this member's disk is full (1) or not (0).",
         handle.status().no_space.into(),
     );
     let members = handle.members();
     let learners = members.iter().filter(|member| member.is_learner).count() as u64;
     let roles = [("voter", members.len() as u64 - learners), ("learner", learners)];
-    gauges.by("quorate_members", "Members in the list, up or not.", "role", roles);
+    gauges.add_labeled_gauges("quorate_members", "Number of members in the member list, whether or not they are running.", "role", roles);
     let bytes = keys::data_bytes(&handle.store().read());
-    gauges.one("quorate_store_live_bytes", "Bytes of data that are still needed, of all models.", bytes);
-    gauges.of_streams(&handle.store().read());
-    gauges.of_jobs(&handle.store().read());
+    gauges.add_gauge("quorate_store_live_bytes", "Bytes of live data across all models.", bytes);
+    gauges.add_stream_gauges(&handle.store().read());
+    gauges.add_job_gauges(&handle.store().read());
     gauges.0
 }
 
@@ -44,30 +45,30 @@ pub fn all_colonies(tables: &Tables) -> Vec<jobs::StoredObject<jobs::Colony>> {
     colonies
 }
 
-struct Gauges(Registry);
+struct GaugeRegistry(Registry);
 
-impl Gauges {
-    fn one(&self, name: &str, help: &str, value: u64) {
+impl GaugeRegistry {
+    fn add_gauge(&self, name: &str, help: &str, value: u64) {
         add(&self.0, IntGauge::new(name, help)).set(value.cast_signed());
     }
 
-    fn by(&self, name: &str, help: &str, label: &str, values: impl IntoIterator<Item = (&'static str, u64)>) {
+    fn add_labeled_gauges(&self, name: &str, help: &str, label: &str, values: impl IntoIterator<Item = (&'static str, u64)>) {
         let gauges = add(&self.0, IntGaugeVec::new(Opts::new(name, help), &[label]));
-        for (of, value) in values {
-            gauges.with_label_values(&[of]).set(value.cast_signed());
+        for (label_value, value) in values {
+            gauges.with_label_values(&[label_value]).set(value.cast_signed());
         }
     }
 
-    fn of_streams(&self, tables: &Tables) {
-        self.one(
+    fn add_stream_gauges(&self, tables: &Tables) {
+        self.add_gauge(
             "quorate_events_last_position",
-            "Events that were ever appended.",
+            "Total number of events ever appended.",
             streams::last_position(tables),
         );
-        self.one("quorate_streams", "Streams and lists.", tables.len(streams::tables::STREAMS));
+        self.add_gauge("quorate_streams", "Number of streams, including virtual streams.", tables.len(streams::tables::STREAMS));
     }
 
-    fn of_jobs(&self, tables: &Tables) {
+    fn add_job_gauges(&self, tables: &Tables) {
         let mut processes = STATES.map(|state| (state, 0));
         let (mut workflows, mut executors) = (processes, 0);
         for colony in all_colonies(tables) {
@@ -78,8 +79,8 @@ impl Gauges {
                 workflows[state].1 += counts.graphs[state];
             }
         }
-        self.one("quorate_colonies_executors", "Executors of all colonies, whatever their state.", executors);
-        self.by("quorate_colonies_processes", "Processes that all colonies keep.", "state", processes);
-        self.by("quorate_colonies_workflows", "Workflows that all colonies keep.", "state", workflows);
+        self.add_gauge("quorate_colonies_executors", "Number of executors in all colonies, in any state.", executors);
+        self.add_labeled_gauges("quorate_colonies_processes", "Number of processes stored in all colonies.", "state", processes);
+        self.add_labeled_gauges("quorate_colonies_workflows", "Number of workflows stored in all colonies.", "state", workflows);
     }
 }

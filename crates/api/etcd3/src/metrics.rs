@@ -14,7 +14,7 @@ use prometheus::{
 };
 use quorate_admin::alarms::alarm_name;
 use quorate_admin::metrics::add;
-use quorate_admin::process_metrics::Process;
+use quorate_admin::process_metrics::ProcessMetrics;
 use quorate_member::MemberHandle;
 use quorate_models::{accounts, keys};
 use quorate_net::grpc;
@@ -51,7 +51,7 @@ pub struct Metrics {
     events: IntCounter,
     health_successes: IntCounter,
     health_failures: IntCounter,
-    process: Process,
+    process: ProcessMetrics,
 }
 
 /// What went to watchers. It is summed first, for all threads share the counters.
@@ -100,7 +100,7 @@ impl Metrics {
             ),
             health_successes: counter("etcd_server_health_success", "Times that /health said true."),
             health_failures: counter("etcd_server_health_failures", "Times that /health said false."),
-            process: Process::new(&registry),
+            process: ProcessMetrics::new(&registry),
             registry,
         }
     }
@@ -125,13 +125,13 @@ impl Metrics {
 
     /// Everything that the member and this face count, in Prometheus' text format. Of two of one name, the member's.
     pub fn text(&self, handle: &MemberHandle) -> Result<Vec<u8>, prometheus::Error> {
-        self.process.look();
+        self.process.refresh();
         let mut families = handle.metrics().registry.gather();
         let theirs: std::collections::BTreeSet<_> =
             families.iter().map(|family| family.name().to_owned()).collect();
         let ours = self.registry.gather().into_iter().chain(of_store(handle).gather());
         families.extend(ours.filter(|family| !theirs.contains(family.name())));
-        families.extend(quorate_admin::overview::overview(handle).gather());
+        families.extend(quorate_admin::overview::summary_metrics(handle).gather());
         families.sort_by(|a, b| a.name().cmp(b.name()));
         let mut text = Vec::new();
         TextEncoder::new().encode(&families, &mut text)?;

@@ -3,7 +3,7 @@
 use ::http::{Response, StatusCode};
 use prometheus::{IntGaugeVec, Opts, TextEncoder};
 use quorate_admin::metrics::add;
-use quorate_admin::process_metrics::Process;
+use quorate_admin::process_metrics::ProcessMetrics;
 use quorate_net::listener::{Body, reply};
 
 use super::Call;
@@ -30,8 +30,8 @@ impl Call {
     /// Answered without the other nodes: it is needed most where they are gone.
     pub(super) async fn metrics_page(&self) -> Result<Response<Body>, Refused> {
         self.allow(&OPERATES).await?;
-        let registry = quorate_admin::overview::overview(&self.handle);
-        Process::new(&registry).look();
+        let registry = quorate_admin::overview::summary_metrics(&self.handle);
+        ProcessMetrics::new(&registry).refresh();
         let groups = figures(&self.handle.store().read());
         for (at, (name, help)) in OF_GROUPS.into_iter().enumerate() {
             let gauges = add(&registry, IntGaugeVec::new(Opts::new(name, help), &["stream", "group"]));

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_admin::certificates::Expiries;
+use quorate_admin::certificates::CertificateExpiryCollector;
 use quorate_ids::{ClusterId, MemberId};
 use quorate_member::{MemberHandle, ShutdownDrain, ListenAddress, RunningMember, with_current_subscriber};
 use quorate_net::listener::{self, Face, ListenConfig, ListenError, LocalPort, Serving};
@@ -132,7 +132,7 @@ impl Server {
             None => return Err(ConfigError::MissingFeature { setting: "console", feature: "console" }.into()),
         };
         let of_clients = listen.ports.iter().filter_map(|port| port.tls.clone()).collect();
-        let expiries = Expiries::new(of_clients, member.peer_tls.acceptor.clone());
+        let expiries = CertificateExpiryCollector::new(of_clients, member.peer_tls.acceptor.clone());
         let shows = Box::new(move |member: &RunningMember| {
             expiries.register(&member.handle());
             shows.show(member)

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_admin::backup::{self, Backups};
+use quorate_admin::backup::{self, BackupApi};
 use quorate_member::{MemberHandle, RunningMember};
 use quorate_net::listener::{Face, Faces, ListenConfig, Only};
 use quorate_net::traces::Traces;
@@ -101,8 +101,8 @@ fn etcd_faces(
         |(place, _): &(quorate_member::ListenAddress, _)| place.addr().is_some_and(|addr| !addr.ip().is_loopback());
     let asks =
         !plan.server.listen_faces.is_empty() && plan.server.listen_client.places.iter().any(is_exposed);
-    let of_backups = backup::Config { asks, takes_certificates: client_cert_auth };
-    let mut faces: Vec<Arc<dyn Face>> = vec![Arc::new(Backups::new(handle.clone(), of_backups))];
+    let of_backups = backup::Config { requires_auth, accepts_certificates: client_cert_auth };
+    let mut faces: Vec<Arc<dyn Face>> = vec![Arc::new(BackupApi::new(handle.clone(), of_backups))];
     // These take their own paths alone; etcd3 takes the rest.
     if let Some(make) = others.v2.filter(|_| plan.config.enable_v2) {
         faces.push(make(handle, &plan.server, plan.config.v2_history_events));

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_admin::backup::{self, Backups};
+use quorate_admin::backup::{self, BackupApi};
 use quorate_member::{InitialState, JoinConfig, RunningMember};
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_net::listener::{ByOwnNames, Face, Faces, ListenPort, Spoken};
@@ -419,7 +419,7 @@ impl Shows for NodePorts {
         let handle = member.handle();
         self.local.replace(self.shared.in_process_apis(&handle, &self.plan));
         let backups =
-            Backups::new(handle.clone(), backup::Config { asks: self.face.asks, takes_certificates: true });
+            BackupApi::new(handle.clone(), backup::Config { requires_auth: self.face.asks, accepts_certificates: true });
         let face = Arc::new(EventStore::new(handle, self.face.clone()));
         self.spoken.replace(face.tcp());
         let guarded = |face: Arc<dyn Face>| -> Arc<dyn Face> {
