@@ -8,10 +8,10 @@ use crate::server::SHARED_APIS;
 use crate::{Server, StartError};
 
 pub use quorate_api_balsa::server::Settings;
-pub use quorate_api_balsa::{Quiet, Sink};
+pub use quorate_api_balsa::{NullSink, ConsoleSink};
 
 /// Starts a node: opens its data, or founds or joins a cluster; binds its ports. Returns before a leader is known. It may
 /// block for the disk, and for other nodes where it has to ask them.
-pub fn start(settings: &Settings, sink: Arc<dyn Sink>) -> Result<Server, StartError> {
+pub fn start(settings: &Settings, sink: Arc<dyn ConsoleSink>) -> Result<Server, StartError> {
     quorate_api_balsa::server::start(settings, sink, SHARED_APIS).map(Server)
 }

@@ -1,7 +1,8 @@
-//! What people see of a node on its console: the lines that balsa's users know, with their fields in their order.
+//! A node's console output, in the format and field order that balsa's users know.
 //!
-//! Raft's own lines are made from the member's events, so that each tells of something that happened. Texts of others
-//! (names, keys) are quoted where they could pass for something else; no line has a second one in it.
+//! The Raft lines are generated from the member's events, so each reports something that really happened.
+//! Untrusted strings such as names and keys are quoted where they could be mistaken for other fields, and no
+//! line contains a line break.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,71 +12,72 @@ use quorate_member::EventReceiver;
 use quorate_replica::MemberEvent;
 use quorate_replica::event::{MembershipChange, Observation, PeerInfo};
 
-/// Where lines go.
-pub trait Sink: Send + Sync + 'static {
-    /// What a program prints.
+/// The destination of console output.
+pub trait ConsoleSink: Send + Sync + 'static {
+    /// Writes a line of regular output.
     fn out(&self, line: &str);
-    /// What it logs.
+    /// Writes a log line.
     fn log(&self, line: &str);
 }
 
-/// Nobody looks.
-pub struct Quiet;
+/// A sink that discards all output.
+pub struct NullSink;
 
-impl Sink for Quiet {
+impl ConsoleSink for NullSink {
     fn out(&self, _: &str) {}
     fn log(&self, _: &str) {}
 }
 
-/// One node's console.
-pub struct Console {
-    sink: Arc<dyn Sink>,
-    /// Where this node listens for the others, as its lines name it.
+/// The console of one node.
+pub struct BalsaConsole {
+    sink: Arc<dyn ConsoleSink>,
+    /// This node's Raft address, as it appears in the output.
     address: String,
     started: Instant,
 }
 
-impl Console {
+impl BalsaConsole {
     #[must_use]
-    pub fn new(sink: Arc<dyn Sink>, address: String) -> Self {
+    pub fn new(sink: Arc<dyn ConsoleSink>, address: String) -> Self {
         Self { sink, address, started: Instant::now() }
     }
 
-    /// A line as it is.
-    pub fn say(&self, text: &str) {
-        self.sink.out(&one_line(text));
+    /// Prints a line without a prefix.
+    pub fn print(&self, text: &str) {
+        self.sink.out(&strip_control_chars(text));
     }
 
-    /// A line with date and time.
+    /// Logs a line with the date and time.
     pub fn log(&self, text: &str) {
-        self.sink.log(&format!("{} {}", Timestamp::now().strftime("%Y/%m/%d %H:%M:%S"), one_line(text)));
+        self.sink.log(&format!("{} {}", Timestamp::now().strftime("%Y/%m/%d %H:%M:%S"), strip_control_chars(text)));
     }
 
-    /// A line with the seconds since the start, and where in the program it comes from.
+    /// Logs a line with the seconds since startup and a source location.
     pub fn info(&self, text: &str, source: &str) {
         let seconds = self.started.elapsed().as_secs();
-        self.sink.log(&format!("INFO[{seconds:04}] {} source=\"{source}\"", one_line(text)));
+        self.sink.log(&format!("INFO[{seconds:04}] {} source=\"{source}\"", strip_control_chars(text)));
     }
 
-    /// Shows events until there will be no more.
+    /// Prints events until the event channel closes.
     pub fn follow(&self, events: &EventReceiver) {
-        let (mut begun, mut again) = (false, false);
+        let (mut has_started, mut is_restart) = (false, false);
         while let Some(event) = events.wait() {
-            // A node that is joined begins anew in another cluster, and for people it is still the same one.
+            // A merged node restarts in another cluster. To the operator it is still the same node, so omit
+            // the repeated startup lines.
             match &event {
                 MemberEvent::InitialConfiguration { .. } => {
-                    again = begun;
-                    begun = true;
+                    is_restart = has_started;
+                    has_started = true;
                 }
                 MemberEvent::Consensus(Observation::Follower { leader: None }) => {}
-                _ => again = false,
+                _ => is_restart = false,
             }
-            if again {
+            if is_restart {
                 continue;
             }
             let (level, text) = self.line(&event);
-            let at = with_millis(Timestamp::now());
-            self.sink.log(&format!("{at} [{level}] raft: {text}"));
+            let timestamp = format_timestamp(Timestamp::now());
+            self.sink.log(&format!("{timestamp} [{level}] raft: {text}"));
         }
     }
 
@@ -83,13 +85,13 @@ impl Console {
         format!("\"Node at {} [{state}]\"", self.address)
     }
 
-    /// An event's line: how much it matters, and what it says.
+    /// Returns the log level and text for an event.
     fn line(&self, event: &MemberEvent) -> (&'static str, String) {
         let address =
             |peer: &Option<PeerInfo>| peer.as_ref().map(|peer| field(&peer.address)).unwrap_or_default();
         match event {
             MemberEvent::InitialConfiguration { index, servers } => {
-                ("INFO", format!("initial configuration: index={index} servers={}", field(&list(servers))))
+                ("INFO", format!("initial configuration: index={index} servers={}", field(&format_peers(servers))))
             }
             MemberEvent::Consensus(Observation::Follower { leader }) => {
                 let (node, leader) = (self.node("Follower"), address(leader));
@@ -121,7 +123,7 @@ impl Console {
                 ("INFO", format!("entering leader state: leader={}", self.node("Leader")))
             }
             MemberEvent::UpdatingConfiguration { change, server, servers } => {
-                ("INFO", updating(*change, server, servers))
+                ("INFO", format_config_change(*change, server, servers))
             }
             MemberEvent::AddedPeer { peer } => {
                 ("INFO", format!("added peer, starting replication: peer={}", name(peer)))
@@ -147,15 +149,15 @@ impl Console {
                 ("WARN", format!("previous log term mis-match: ours={ours} remote={theirs}"))
             }
             MemberEvent::Lost { count } | MemberEvent::Consensus(Observation::Lost { count }) => {
-                ("WARN", format!("events came too fast to be shown: count={count}"))
+                ("WARN", format!("dropped events that arrived too fast to print: count={count}"))
             }
         }
     }
 }
 
-fn updating(change: MembershipChange, server: &PeerInfo, servers: &[PeerInfo]) -> String {
+fn format_config_change(change: MembershipChange, server: &PeerInfo, servers: &[PeerInfo]) -> String {
     let (command, address) = match change {
-        // Whoever is to vote is brought up to date first.
+        // A future voter first catches up, which balsa calls staging.
         MembershipChange::AddLearner(_) if server.auto_promote => ("AddStaging", field(&server.address)),
         MembershipChange::AddLearner(_) => ("AddNonvoter", field(&server.address)),
         MembershipChange::AddVoter(_) => ("AddStaging", field(&server.address)),
@@ -163,20 +165,20 @@ fn updating(change: MembershipChange, server: &PeerInfo, servers: &[PeerInfo]) -
         MembershipChange::Remove(_) => ("RemoveServer", String::new()),
         MembershipChange::Demote(_) => ("DemoteVoter", String::new()),
     };
-    let (name, servers) = (name(server), field(&list(servers)));
+    let (name, servers) = (name(server), field(&format_peers(servers)));
     format!(
         "updating configuration: command={command} server-id={name} server-addr={address} servers={servers}"
     )
 }
 
-/// What a node is for the cluster.
+/// Returns balsa's name for a node's voting status.
 pub(super) fn suffrage(votes: bool) -> &'static str {
     if votes { "Voter" } else { "Nonvoter" }
 }
 
-/// A configuration: whether each node votes, its name, and its address.
+/// Formats a cluster configuration from each node's voting status, name and address.
 pub(super) fn servers<'a>(all: impl Iterator<Item = (bool, &'a str, &'a str)>) -> String {
-    // By name: their order by id would tell nobody anything.
+    // Sort by name, because the order of the IDs means nothing to a reader.
     let mut all: Vec<_> = all.collect();
     all.sort_by_key(|(_, name, _)| *name);
     let all = all.into_iter().map(|(votes, name, address)| {
@@ -185,12 +187,12 @@ pub(super) fn servers<'a>(all: impl Iterator<Item = (bool, &'a str, &'a str)>) -
     format!("[{}]", all.collect::<Vec<_>>().join(" "))
 }
 
-/// Whether a node votes, or will as soon as it is up to date.
+/// Returns whether a node is a voter or will become one once it has caught up.
 fn votes(peer: &PeerInfo) -> bool {
     !peer.is_learner || peer.auto_promote
 }
 
-fn list(peers: &[PeerInfo]) -> String {
+fn format_peers(peers: &[PeerInfo]) -> String {
     servers(peers.iter().map(|peer| (votes(peer), &*peer.name, &*peer.address)))
 }
 
@@ -198,24 +200,24 @@ fn server(peer: &PeerInfo) -> String {
     field(&format!("{{{} {} {}}}", suffrage(votes(peer)), peer.name, peer.address))
 }
 
-/// The name of a node; its id as long as it has none.
+/// Returns a node's name, or its ID if it has not published a name yet.
 fn name(peer: &PeerInfo) -> String {
     if peer.name.is_empty() { peer.id.to_string() } else { field(&peer.name) }
 }
 
-/// A field's value: quoted where it holds anything that ends a value or a line.
+/// Formats a field value, quoting it if it contains a character that could end a value or a line.
 fn field(value: &str) -> String {
     let plain = |c: char| !c.is_whitespace() && !c.is_control() && !matches!(c, '"' | '=');
     if value.chars().all(plain) { value.to_owned() } else { format!("{value:?}") }
 }
 
-fn one_line(text: &str) -> String {
+fn strip_control_chars(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
-/// A moment in UTC, as raft's lines begin with it.
-fn with_millis(at: Timestamp) -> String {
-    format!("{}.{:03}+0000", at.strftime("%Y-%m-%dT%H:%M:%S"), at.as_millisecond() % 1000)
+/// Formats a UTC timestamp as it appears at the start of a Raft line.
+fn format_timestamp(timestamp: Timestamp) -> String {
+    format!("{}.{:03}+0000", timestamp.strftime("%Y-%m-%dT%H:%M:%S"), timestamp.as_millisecond() % 1000)
 }
 
 #[cfg(test)]
@@ -230,14 +232,14 @@ mod tests {
         PeerInfo { id: MemberId(number), name, address, is_learner, auto_promote: false }
     }
 
-    fn shown(event: &MemberEvent) -> String {
-        let console = Console::new(Arc::new(Quiet), "127.0.0.1:9000".to_owned());
+    fn rendered(event: &MemberEvent) -> String {
+        let console = BalsaConsole::new(Arc::new(NullSink), "127.0.0.1:9000".to_owned());
         let (level, text) = console.line(event);
         format!("[{level}] raft: {text}")
     }
 
     #[test]
-    fn raft_tells_in_the_words_that_people_know() {
+    fn raft_events_use_balsa_log_format() {
         let n2 = peer(2, false);
         let staged = PeerInfo { auto_promote: true, ..peer(2, true) };
         for (event, expected) in [
@@ -306,17 +308,17 @@ mod tests {
                 "[WARN] raft: failed to get previous log: previous-index=3 last-index=2 error=\"log not found\"",
             ),
         ] {
-            assert_eq!(shown(&event), expected);
+            assert_eq!(rendered(&event), expected);
         }
     }
 
-    /// Keeps what it is told.
+    /// A sink that records its lines.
     #[derive(Default)]
-    struct Kept(std::sync::Mutex<Vec<String>>);
+    struct RecordingSink(std::sync::Mutex<Vec<String>>);
 
-    impl Sink for Kept {
+    impl ConsoleSink for RecordingSink {
         fn out(&self, line: &str) {
-            self.0.lock().expect("no panic").push(line.to_owned());
+            self.0.lock().expect("the lock is not poisoned").push(line.to_owned());
         }
 
         fn log(&self, line: &str) {
@@ -325,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_joined_does_not_begin_a_second_time() {
+    fn merged_node_does_not_repeat_its_startup_lines() {
         let (observer, events) = quorate_member::observer(16);
         let initial = |servers| MemberEvent::InitialConfiguration { index: LogIndex(0), servers };
         for event in [
@@ -341,9 +343,9 @@ mod tests {
             observer.notify(event);
         }
         drop(observer);
-        let kept = Arc::new(Kept::default());
-        Console::new(kept.clone(), "127.0.0.1:9001".to_owned()).follow(&events);
-        let lines = kept.0.lock().expect("no panic").clone();
+        let sink = Arc::new(RecordingSink::default());
+        BalsaConsole::new(sink.clone(), "127.0.0.1:9001".to_owned()).follow(&events);
+        let lines = sink.0.lock().expect("the lock is not poisoned").clone();
         let starts: Vec<&str> =
             lines.iter().filter_map(|line| line.split("raft: ").nth(1)?.split([':', '=']).next()).collect();
         assert_eq!(
@@ -360,26 +362,26 @@ mod tests {
     }
 
     #[test]
-    fn a_name_cannot_pass_for_a_line_or_a_field() {
+    fn node_name_cannot_inject_a_line_or_a_field() {
         let forged = PeerInfo { name: "n2\nfrom=n9 tally=5".to_owned(), ..peer(2, true) };
-        let line = shown(&MemberEvent::Consensus(Observation::VoteGranted {
+        let line = rendered(&MemberEvent::Consensus(Observation::VoteGranted {
             from: forged.clone(),
             term: Term(2),
             tally: 1,
         }));
         assert_eq!(line, "[DEBUG] raft: vote granted: from=\"n2\\nfrom=n9 tally=5\" term=2 tally=1");
-        assert!(!shown(&MemberEvent::Consensus(Observation::Pipelining { peer: forged })).contains('\n'));
-        assert_eq!(one_line("a\r\nb"), "a\u{fffd}\u{fffd}b");
+        assert!(!rendered(&MemberEvent::Consensus(Observation::Pipelining { peer: forged })).contains('\n'));
+        assert_eq!(strip_control_chars("a\r\nb"), "a\u{fffd}\u{fffd}b");
     }
 
     #[test]
-    fn moments_are_told_as_people_write_them() {
-        let at = |seconds: i64, millis: i64| {
-            with_millis(Timestamp::from_millisecond(seconds * 1000 + millis).expect("a moment"))
+    fn timestamps_are_formatted_with_milliseconds() {
+        let timestamp = |seconds: i64, millis: i64| {
+            format_timestamp(Timestamp::from_millisecond(seconds * 1000 + millis).expect("the timestamp is in range"))
         };
-        assert_eq!(at(0, 0), "1970-01-01T00:00:00.000+0000");
-        assert_eq!(at(1_612_249_288, 7), "2021-02-02T07:01:28.007+0000");
-        assert_eq!(at(951_782_400, 0), "2000-02-29T00:00:00.000+0000");
-        assert_eq!(at(4_107_542_399, 999), "2100-02-28T23:59:59.999+0000");
+        assert_eq!(timestamp(0, 0), "1970-01-01T00:00:00.000+0000");
+        assert_eq!(timestamp(1_612_249_288, 7), "2021-02-02T07:01:28.007+0000");
+        assert_eq!(timestamp(951_782_400, 0), "2000-02-29T00:00:00.000+0000");
+        assert_eq!(timestamp(4_107_542_399, 999), "2100-02-28T23:59:59.999+0000");
     }
 }

@@ -1,9 +1,10 @@
-//! What fuzzers call: the pure parts of this face, on any bytes.
+//! Fuzzing entry points that run the pure parts of the balsa API on arbitrary bytes.
 
 use super::parameters::Parameters;
 use super::{members, snapshot};
 
-/// Reads the parameters of a request, and from them what any endpoint would; true where they are well-formed.
+/// Parses a request's parameters and reads them as the endpoints would. Returns `true` if they are
+/// well-formed.
 #[must_use]
 pub fn parameters(form: &[u8], query: &[u8]) -> bool {
     let mut parameters = Parameters::default();
@@ -11,7 +12,7 @@ pub fn parameters(form: &[u8], query: &[u8]) -> bool {
         return false;
     }
     for name in ["key", "ttl", "limit", "forward"] {
-        let _ = parameters.needed(name);
+        let _ = parameters.required(name);
         let _ = parameters.text(name);
         let _ = parameters.flag(name, true);
         if let Ok(Some(number)) = parameters.number(name, 1, 1 << 40) {
@@ -19,11 +20,11 @@ pub fn parameters(form: &[u8], query: &[u8]) -> bool {
         }
     }
     let _ =
-        (parameters.only(&["key", "value"]), members::node_id(&parameters), members::address(&parameters));
+        (parameters.allow_only(&["key", "value"]), members::node_id(&parameters), members::address(&parameters));
     true
 }
 
-/// Reads an uploaded snapshot; true where it is one.
+/// Parses an uploaded snapshot. Returns `true` if it is valid.
 #[must_use]
 pub fn snapshot(body: &[u8]) -> bool {
     snapshot::parse(body).is_ok()

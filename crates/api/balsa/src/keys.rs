@@ -1,4 +1,4 @@
-//! `/set`, `/get`, `/keys` and `/remove` of a key.
+//! The key endpoints: `/set`, `/get`, `/keys`, and `/remove` with a key.
 
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
@@ -16,66 +16,68 @@ use serde_json::json;
 
 use super::members::http_address;
 use super::parameters::Parameters;
-use super::{Answer, Shared};
+use super::{BalsaResponse, BalsaState};
 
-/// Keys in one answer, if not asked for fewer, and at most; and about how many bytes of them.
+/// The default number of keys in a `/keys` response. The next two constants limit their number and
+/// approximate total size.
 const KEYS_DEFAULT: u64 = 1000;
 const KEYS_MAX: u64 = 10_000;
 const KEYS_BYTES_MAX: usize = 4 << 20;
-/// The longest time to live, in seconds; etcd's bound.
+/// The maximum TTL in seconds, which is etcd's limit.
 const TTL_SECONDS_MAX: u64 = 9_000_000_000;
-/// Lease ids that are tried where another face took one.
-const LEASE_TRIES_MAX: usize = 16;
+/// The number of lease IDs to try if another API has already used one.
+const LEASE_ATTEMPTS_MAX: usize = 16;
 
-/// How fresh a read has to be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Level {
-    /// What this node has applied.
+enum ReadConsistency {
+    /// Reads whatever this node has applied.
     Local,
-    /// What a node that believes to lead has applied; on another node as `Linearizable`.
+    /// Reads locally on a node that believes it is the leader. On other nodes it is the same as
+    /// `Linearizable`.
     Leader,
-    /// Everything that was acknowledged anywhere before.
+    /// Includes every write that any node acknowledged before the read.
     Linearizable,
-    /// Everything that was acknowledged anywhere longer ago than this.
-    Within(Duration),
+    /// Includes every write that any node acknowledged more than this long ago.
+    MaxStaleness(Duration),
 }
 
-pub(super) fn unexpected(reply: &KeysResult) -> Answer {
-    Answer::error(
+pub(super) fn unexpected_result(reply: &KeysResult) -> BalsaResponse {
+    BalsaResponse::error(
         StatusCode::INTERNAL_SERVER_ERROR,
-        format!("the model answered a command with {reply:?}, which makes no sense"),
+        format!("the model returned an unexpected result: {reply:?}"),
     )
 }
 
-/// Keys and values as JSON shows them.
-pub(super) fn shown(bytes: &[u8]) -> String {
+/// Converts a key or value to a string for JSON, replacing invalid UTF-8.
+pub(super) fn lossy_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-impl Shared {
-    /// A key of a client as the model knows it.
-    pub(super) fn key(&self, key: &[u8]) -> Bytes {
-        [self.config.prefix.as_bytes(), key].concat().into()
+impl BalsaState {
+    /// Returns the stored key for a client's key, by prepending the prefix.
+    pub(super) fn stored_key(&self, stored_key: &[u8]) -> Bytes {
+        [self.config.prefix.as_bytes(), stored_key].concat().into()
     }
 
-    /// The key that a request names. Those of a restore that is under way are nobody's business.
-    fn named_key<'a>(&self, parameters: &'a Parameters) -> Result<&'a [u8], Answer> {
-        let key = parameters.needed("key")?;
-        if self.is_hidden(key) {
-            let reason = format!("key {:?} begins as keys of a restore do: take another name", shown(key));
-            return Err(Answer::bad_request(&reason));
+    /// Returns the key that a request names. The staging keys of a restore are not accessible.
+    fn requested_key<'a>(&self, parameters: &'a Parameters) -> Result<&'a [u8], BalsaResponse> {
+        let stored_key = parameters.required("key")?;
+        if self.is_hidden(stored_key) {
+            let reason = format!("key {:?} begins with the prefix reserved for restores; use another name", lossy_string(stored_key));
+            return Err(BalsaResponse::bad_request(&reason));
         }
-        Ok(key)
+        Ok(stored_key)
     }
 
-    /// Has a command carried out; a refusal of the model is an error.
-    pub(super) async fn propose(&self, command: &Command) -> Result<AppliedResult<KeysResult>, Answer> {
+    /// Proposes a command and waits until it is applied. A rejection by the model is returned as an error.
+    pub(super) async fn propose(&self, command: &Command) -> Result<AppliedResult<KeysResult>, BalsaResponse> {
         let command = keys::encode(command);
         let bytes_max = self.config.request_bytes_max;
         if command.len() > bytes_max {
             let bytes = command.len();
-            return Err(Answer::too_large(&format!(
-                "the request has {bytes} bytes as a command; at most {bytes_max} are allowed"
+            return Err(BalsaResponse::too_large(&format!(
+                "the encoded request is {bytes} bytes; the limit is {bytes_max}"
             )));
         }
         let applied = self.handle.propose::<Keys>(command).await?;
@@ -85,18 +87,18 @@ impl Shared {
         }
     }
 
-    /// Says on the console where what only the leader does goes from a node that does not lead. An answer: it goes
-    /// nowhere.
-    pub(super) fn forward(&self, parameters: &Parameters) -> Result<(), Answer> {
-        let forward = parameters.flag("forward", true)?;
+    /// On a follower, logs to the console that a write is being forwarded to the leader. Returns an error if
+    /// the client disabled forwarding.
+    pub(super) fn check_forwarding(&self, parameters: &Parameters) -> Result<(), BalsaResponse> {
+        let check_forwarding = parameters.flag("forward", true)?;
         if self.handle.status().is_leader {
             return Ok(());
         }
         let leader = self.leader_member();
         let address = leader.as_ref().map(http_address);
-        if !forward {
+        if !check_forwarding {
             self.config.console.log("Not a leader, do nothing");
-            return Err(Answer::not_leader(address.as_deref()));
+            return Err(BalsaResponse::not_leader(address.as_deref()));
         }
         match leader.zip(address) {
             Some((leader, address)) => {
@@ -107,164 +109,164 @@ impl Shared {
         Ok(())
     }
 
-    /// An alarm of etcd's face stops writes of every face.
-    pub(super) fn check_space(&self) -> Result<(), Answer> {
+    /// Fails if etcd's `NOSPACE` alarm is active, which blocks writes through all APIs.
+    pub(super) fn check_space(&self) -> Result<(), BalsaResponse> {
         const NO_SPACE: u8 = 1;
         let alarms = keys::alarms(&self.handle.store().read());
         if alarms.iter().any(|(_, alarm)| *alarm == NO_SPACE) {
-            let reason = "the data has reached its quota: remove keys, compact, and clear the alarm";
-            return Err(Answer::error(StatusCode::INSUFFICIENT_STORAGE, reason));
+            let reason = "the storage quota is exceeded; remove keys, compact, and clear the alarm";
+            return Err(BalsaResponse::error(StatusCode::INSUFFICIENT_STORAGE, reason));
         }
         Ok(())
     }
 
-    pub(super) async fn set(&self, parameters: &Parameters) -> Result<Answer, Answer> {
-        self.config.console.say("Set handler called");
-        parameters.only(&["key", "value", "ttl", "forward"])?;
-        let key = self.named_key(parameters)?;
+    pub(super) async fn set(&self, parameters: &Parameters) -> Result<BalsaResponse, BalsaResponse> {
+        self.config.console.print("Set handler called");
+        parameters.allow_only(&["key", "value", "ttl", "forward"])?;
+        let stored_key = self.requested_key(parameters)?;
         let value = parameters.get("value").unwrap_or_default();
         let ttl = parameters.number("ttl", 1, TTL_SECONDS_MAX)?;
-        self.forward(parameters)?;
+        self.check_forwarding(parameters)?;
         self.check_space()?;
         let lease = match ttl {
-            Some(seconds) => Some(self.lease_for(seconds).await?),
+            Some(seconds) => Some(self.grant_lease(seconds).await?),
             None => None,
         };
-        let put = Put::new(self.key(key), Bytes::copy_from_slice(value), lease.map_or(0, |(id, _)| id));
-        let done = self.propose(&Command::Put(put)).await?;
-        let KeysResult::Put(_) = done.reply else { return Err(unexpected(&done.reply)) };
-        let mut answer = json!({ "key": shown(key), "index": done.index.0, "term": done.term.0 });
+        let put = Put::new(self.stored_key(stored_key), Bytes::copy_from_slice(value), lease.map_or(0, |(id, _)| id));
+        let applied = self.propose(&Command::Put(put)).await?;
+        let KeysResult::Put(_) = applied.reply else { return Err(unexpected_result(&applied.reply)) };
+        let mut response = json!({ "key": lossy_string(stored_key), "index": applied.index.0, "term": applied.term.0 });
         if let Some((_, seconds)) = lease {
-            answer["ttl"] = seconds.into();
+            response["ttl"] = seconds.into();
         }
-        Ok(Answer::ok(&answer))
+        Ok(BalsaResponse::ok(&response))
     }
 
-    /// A lease: its id, and how many seconds it got.
-    pub(super) async fn lease_for(&self, seconds: u64) -> Result<(i64, i64), Answer> {
+    /// Grants a lease. Returns its ID and the granted TTL in seconds.
+    pub(super) async fn grant_lease(&self, seconds: u64) -> Result<(i64, i64), BalsaResponse> {
         let seconds_min = lease::ttl_seconds_min(self.config.election_timeout);
         let ttl_seconds = i64::try_from(seconds).unwrap_or(i64::MAX).max(seconds_min);
-        for _ in 0..LEASE_TRIES_MAX {
+        for _ in 0..LEASE_ATTEMPTS_MAX {
             let grant =
                 keys::encode(&Command::LeaseGrant { id: lease::next_id(&self.lease_ids), ttl_seconds });
             match self.handle.propose::<Keys>(grant).await?.reply {
                 KeysResult::LeaseGrant { id, ttl_seconds, .. } => return Ok((id, ttl_seconds)),
                 KeysResult::Rejected { error: KeysError::LeaseExists { .. }, .. } => {}
                 KeysResult::Rejected { error, .. } => return Err(error.into()),
-                other => return Err(unexpected(&other)),
+                other => return Err(unexpected_result(&other)),
             }
         }
-        Err(Answer::error(StatusCode::INTERNAL_SERVER_ERROR, "no lease could be granted; try again"))
+        Err(BalsaResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "cannot grant a lease; try again"))
     }
 
-    async fn read_at(&self, level: Level) -> Result<(), Answer> {
-        let local = match level {
-            Level::Local => true,
-            Level::Leader => self.handle.status().is_leader,
-            Level::Within(age) => self.round_began().is_some_and(|began| began.elapsed() <= age),
-            Level::Linearizable => false,
+    async fn wait_for_consistency(&self, parse_consistency: ReadConsistency) -> Result<(), BalsaResponse> {
+        let local = match parse_consistency {
+            ReadConsistency::Local => true,
+            ReadConsistency::Leader => self.handle.status().is_leader,
+            ReadConsistency::MaxStaleness(age) => self.last_quorum_round().is_some_and(|began| began.elapsed() <= age),
+            ReadConsistency::Linearizable => false,
         };
         if !local {
-            return self.round().await;
+            return self.run_quorum_round().await;
         }
         self.handle.check_serving()?;
         Ok(self.handle.replayed().await?)
     }
 
-    /// When the newest quorum round began that this node has applied everything of: nothing that was acknowledged before
-    /// is missing here.
-    fn round_began(&self) -> Option<Instant> {
-        *self.round_began.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Returns the start time of the latest quorum round whose result this node has applied. Every write
+    /// acknowledged before that time is visible here.
+    fn last_quorum_round(&self) -> Option<Instant> {
+        *self.last_quorum_round.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn round(&self) -> Result<(), Answer> {
+    async fn run_quorum_round(&self) -> Result<(), BalsaResponse> {
         let began = Instant::now();
         self.handle.read_index().await?;
-        let mut newest = self.round_began.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.last_quorum_round.lock().unwrap_or_else(PoisonError::into_inner);
         *newest = (*newest).max(Some(began));
         Ok(())
     }
 
-    fn level(parameters: &Parameters) -> Result<Level, Answer> {
-        let (level, age) = (parameters.text("level")?, parameters.duration("max_stale")?);
-        match (level, age) {
-            (None | Some("local"), Some(age)) => Ok(Level::Within(age)),
-            (Some(other), Some(_)) => Err(Answer::bad_request(&format!(
-                "max_stale belongs to level=local: a read at level {other:?} is not stale"
+    fn parse_consistency(parameters: &Parameters) -> Result<ReadConsistency, BalsaResponse> {
+        let (parse_consistency, age) = (parameters.text("level")?, parameters.duration("max_stale")?);
+        match (parse_consistency, age) {
+            (None | Some("local"), Some(age)) => Ok(ReadConsistency::MaxStaleness(age)),
+            (Some(other), Some(_)) => Err(BalsaResponse::bad_request(&format!(
+                "max_stale requires level=local; a read at level {other:?} is never stale"
             ))),
-            (None | Some("linearizable"), None) => Ok(Level::Linearizable),
-            (Some("leader"), None) => Ok(Level::Leader),
-            (Some("local"), None) => Ok(Level::Local),
+            (None | Some("linearizable"), None) => Ok(ReadConsistency::Linearizable),
+            (Some("leader"), None) => Ok(ReadConsistency::Leader),
+            (Some("local"), None) => Ok(ReadConsistency::Local),
             (Some(other), None) => {
-                Err(Answer::bad_request(&format!("level: {other:?} is none of local, leader, linearizable")))
+                Err(BalsaResponse::bad_request(&format!("level: {other:?} is not one of local, leader, linearizable")))
             }
         }
     }
 
-    pub(super) async fn get(&self, parameters: &Parameters) -> Result<Answer, Answer> {
-        parameters.only(&["key", "level", "max_stale"])?;
-        let key = self.named_key(parameters)?;
-        self.read_at(Self::level(parameters)?).await?;
-        let query = RangeQuery::point(self.key(key));
+    pub(super) async fn get(&self, parameters: &Parameters) -> Result<BalsaResponse, BalsaResponse> {
+        parameters.allow_only(&["key", "level", "max_stale"])?;
+        let stored_key = self.requested_key(parameters)?;
+        self.wait_for_consistency(Self::parse_consistency(parameters)?).await?;
+        let query = RangeQuery::point(self.stored_key(stored_key));
         let _pin = self.handle.store().pin();
         let mut resume = RangeResume::default();
         {
             let tables = self.handle.store().read();
-            let at = resolve_revision(&tables, Revision::ZERO)?;
-            range_slice(&tables, &query, at, &mut resume, RANGE_SLICE_KEYS)?;
+            let revision = resolve_revision(&tables, Revision::ZERO)?;
+            range_slice(&tables, &query, revision, &mut resume, RANGE_SLICE_KEYS)?;
         }
-        let Some(found) = resume.take_results().pop() else {
-            let reason = format!("there is no key {:?}", shown(key));
-            return Err(Answer::error(StatusCode::NOT_FOUND, reason));
+        let Some(entry) = resume.take_results().pop() else {
+            let reason = format!("key {:?} not found", lossy_string(stored_key));
+            return Err(BalsaResponse::error(StatusCode::NOT_FOUND, reason));
         };
-        let answer = Answer::value(answers::value(&self.handle, found.value).await?);
-        Ok(answer.with_header("x-revision", &found.meta.mod_revision.0.to_string()))
+        let response = BalsaResponse::value(answers::value(&self.handle, entry.value).await?);
+        Ok(response.with_header("x-revision", &entry.meta.mod_revision.0.to_string()))
     }
 
-    pub(super) async fn keys(&self, parameters: &Parameters) -> Result<Answer, Answer> {
-        parameters.only(&["prefix", "limit", "after", "level", "max_stale"])?;
+    pub(super) async fn keys(&self, parameters: &Parameters) -> Result<BalsaResponse, BalsaResponse> {
+        parameters.allow_only(&["prefix", "limit", "after", "level", "max_stale"])?;
         let limit = parameters.number("limit", 1, KEYS_MAX)?.unwrap_or(KEYS_DEFAULT);
-        let prefix = self.key(parameters.get("prefix").unwrap_or_default());
-        self.read_at(Self::level(parameters)?).await?;
+        let prefix = self.stored_key(parameters.get("prefix").unwrap_or_default());
+        self.wait_for_consistency(Self::parse_consistency(parameters)?).await?;
         let mut query = RangeQuery::new(prefix.clone(), RangeEnd::for_prefix(&prefix));
         query.keys_only = true;
         if let Some(after) = parameters.get("after") {
-            let next: Bytes = [&self.key(after)[..], b"\0"].concat().into();
+            let next: Bytes = [&self.stored_key(after)[..], b"\0"].concat().into();
             query.key = query.key.max(next);
         }
-        let strip = self.config.prefix.len();
-        let (mut found, mut bytes, mut more) = (Vec::new(), 0, false);
+        let prefix_len = self.config.prefix.len();
+        let (mut names, mut bytes, mut more) = (Vec::new(), 0, false);
         let _pin = self.handle.store().pin();
-        let at = resolve_revision(&self.handle.store().read(), Revision::ZERO)?;
+        let revision = resolve_revision(&self.handle.store().read(), Revision::ZERO)?;
         let mut resume = RangeResume::default();
         let mut progress = ScanProgress::More;
         while progress == ScanProgress::More && !more {
-            progress = range_slice(&self.handle.store().read(), &query, at, &mut resume, RANGE_SLICE_KEYS)?;
+            progress = range_slice(&self.handle.store().read(), &query, revision, &mut resume, RANGE_SLICE_KEYS)?;
             for kv in resume.take_results().into_iter().filter(|kv| !self.is_hidden(&kv.key)) {
-                if found.len() as u64 == limit || bytes > KEYS_BYTES_MAX {
+                if names.len() as u64 == limit || bytes > KEYS_BYTES_MAX {
                     more = true;
                     break;
                 }
                 bytes += kv.key.len();
-                found.push(shown(&kv.key[strip..]));
+                names.push(lossy_string(&kv.key[prefix_len..]));
             }
             tokio::task::yield_now().await;
         }
-        Ok(Answer::ok(&json!({ "keys": found, "more": more })))
+        Ok(BalsaResponse::ok(&json!({ "keys": names, "more": more })))
     }
 
-    pub(super) async fn remove_key(&self, parameters: &Parameters) -> Result<Answer, Answer> {
-        parameters.only(&["key", "forward"])?;
-        let key = self.named_key(parameters)?;
-        self.forward(parameters)?;
-        let delete = DeleteRange { key: self.key(key), end: RangeEnd::Single, prev_kv: false };
-        let done = self.propose(&Command::DeleteRange(delete)).await?;
-        let KeysResult::DeleteRange(reply) = &done.reply else { return Err(unexpected(&done.reply)) };
-        Ok(Answer::ok(&json!({
-            "key": shown(key),
+    pub(super) async fn remove_key(&self, parameters: &Parameters) -> Result<BalsaResponse, BalsaResponse> {
+        parameters.allow_only(&["key", "forward"])?;
+        let stored_key = self.requested_key(parameters)?;
+        self.check_forwarding(parameters)?;
+        let delete = DeleteRange { key: self.stored_key(stored_key), end: RangeEnd::Single, prev_kv: false };
+        let applied = self.propose(&Command::DeleteRange(delete)).await?;
+        let KeysResult::DeleteRange(reply) = &applied.reply else { return Err(unexpected_result(&applied.reply)) };
+        Ok(BalsaResponse::ok(&json!({
+            "key": lossy_string(stored_key),
             "removed": reply.deleted,
-            "index": done.index.0,
-            "term": done.term.0,
+            "index": applied.index.0,
+            "term": applied.term.0,
         })))
     }
 }

@@ -1,17 +1,19 @@
 //! balsa's face: a key-value store and its cluster by plain HTTP, simple enough for curl.
 //!
-//! Each endpoint takes any method, with its parameters in the query or in a form ([`parameters`]). What it answers is
-//! JSON but for a key's value, which comes as it is. Its keys are keys of the keys model under a prefix, so that etcd's
-//! clients see them, too. [`console`] tells people what goes on, in the lines that balsa's users know.
+//! Each endpoint takes any method, with its parameters in the query or in a form ([`parameters`]). What it
+//! answers is JSON but for a key's value, which comes as it is. Its keys are keys of the keys model under a
+//! prefix, so that etcd's clients see them, too. [`console`] tells people what goes on, in the lines that
+//! balsa's users know.
 //!
-//! Invariants: a `/set` is answered only after its command is committed and applied; nothing that a client sends ends the
-//! process; a parameter that an endpoint does not know is refused, so that no slip of the pen passes for a request.
+//! Invariants: a `/set` is answered only after its command is committed and applied; nothing that a client
+//! sends ends the process; a parameter that an endpoint does not know is refused, so that no slip of the pen
+//! passes for a request.
 //!
 //! [`server`] configures and starts a node, and [`settings`] reads balsa's environment variables.
 
 #![forbid(unsafe_code)]
 
-mod answer;
+mod response;
 mod console;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -36,24 +38,24 @@ use quorate_net::listener::{
 
 use parameters::Parameters;
 
-pub use answer::Answer;
-pub use console::{Console, Quiet, Sink};
+pub use response::BalsaResponse;
+pub use console::{BalsaConsole, NullSink, ConsoleSink};
 
-/// What may be set.
+/// The configuration of the balsa API.
 #[derive(Clone)]
 pub struct Config {
-    /// Stands before every key.
+    /// The prefix prepended to every key.
     pub prefix: String,
-    /// What requests have to show, all but the looks at this node's health.
+    /// The token that all requests must present, except health checks.
     pub token: Option<String>,
-    /// A command is at most this long.
+    /// The maximum size of a command, in bytes.
     pub request_bytes_max: usize,
-    /// No time to live is shorter than one and a half of these.
+    /// The election timeout. The minimum TTL is one and a half times this value.
     pub election_timeout: Duration,
-    /// The scheme of the nodes' raft addresses.
+    /// Whether the nodes' Raft addresses use `https`.
     pub raft_https: bool,
-    pub console: Arc<Console>,
-    /// The memory for what clients send.
+    pub console: Arc<BalsaConsole>,
+    /// The memory budget for request bodies.
     pub bodies: BodyBudget,
 }
 
@@ -65,43 +67,45 @@ impl Default for Config {
             request_bytes_max: 1536 * 1024,
             election_timeout: Duration::from_secs(1),
             raft_https: false,
-            console: Arc::new(Console::new(Arc::new(Quiet), String::new())),
+            console: Arc::new(BalsaConsole::new(Arc::new(NullSink), String::new())),
             bodies: BodyBudget::default(),
         }
     }
 }
 
-/// How long a client may take to send a request's body.
+/// The time that a client may take to send a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The largest body: a snapshot that is to be restored.
+/// The maximum size of a body. The largest bodies are snapshots to restore.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
 /// The face. On a port with etcd3's it comes first. Both have `/readyz`: where that is to be etcd's, its
 /// [`Observation`](quorate_api_etcd3::Observation) comes before this one.
 #[derive(Clone)]
-pub struct Balsa(Arc<Shared>);
+pub struct BalsaApi(Arc<BalsaState>);
 
-struct Shared {
+/// The state that the balsa API shares across network threads.
+struct BalsaState {
     handle: MemberHandle,
     config: Config,
     lease_ids: AtomicU64,
-    /// See [`Shared::round_began`].
-    round_began: Mutex<Option<Instant>>,
+    /// The start of the latest completed quorum round; see [`BalsaState::last_quorum_round`].
+    last_quorum_round: Mutex<Option<Instant>>,
 }
 
-impl Balsa {
+impl BalsaApi {
     #[must_use]
     pub fn new(handle: MemberHandle, config: Config) -> Self {
-        // Far from those of etcd3's face on the same member, which begins to count in the same moment.
-        const OWN_RANGE: u64 = 1 << 47;
+        // Keep these lease IDs far from those of the etcd v3 API on the same member, whose counter starts at
+        // the same time.
+        const LEASE_ID_OFFSET: u64 = 1 << 47;
         let lease_ids =
-            AtomicU64::new(quorate_api_etcd3::lease::first_id(handle.identity().member) ^ OWN_RANGE);
-        let round_began = Mutex::new(None);
-        Self(Arc::new(Shared { handle, config, lease_ids, round_began }))
+            AtomicU64::new(quorate_api_etcd3::lease::first_id(handle.identity().member) ^ LEASE_ID_OFFSET);
+        let last_quorum_round = Mutex::new(None);
+        Self(Arc::new(BalsaState { handle, config, lease_ids, last_quorum_round }))
     }
 }
 
-impl Face for Balsa {
+impl Face for BalsaApi {
     fn api(&self) -> Option<Api> {
         Some(Api::Balsa)
     }
@@ -111,18 +115,18 @@ impl Face for Balsa {
     }
 }
 
-impl ThreadFace for Balsa {
+impl ThreadFace for BalsaApi {
     fn traced_as(&self) -> Option<&'static str> {
         Some("balsa")
     }
 
     fn takes(&self, path: &str) -> bool {
-        Endpoint::at(path).is_some()
+        Endpoint::from_path(path).is_some()
     }
 
     fn call(&self, request: Request<RequestBody>) -> Answering {
-        let shared = Arc::clone(&self.0);
-        Box::pin(async move { shared.answer(request).await })
+        let state = Arc::clone(&self.0);
+        Box::pin(async move { state.respond(request).await })
     }
 }
 
@@ -145,8 +149,8 @@ enum Endpoint {
 }
 
 impl Endpoint {
-    fn at(path: &str) -> Option<Self> {
-        // balsa's router takes a path as it is; people add slashes all the same.
+    fn from_path(path: &str) -> Option<Self> {
+        // balsa's router matches paths exactly, but a trailing slash is common enough to accept.
         Some(match path.strip_suffix('/').unwrap_or(path) {
             "/join" => Self::Join,
             "/set" => Self::Set,
@@ -174,19 +178,20 @@ impl Endpoint {
         }
     }
 
-    /// Whoever looks after processes has no token.
-    fn is_open(self) -> bool {
+    /// Returns whether the endpoint needs no token. Health checks are public because process supervisors have
+    /// no token.
+    fn is_public(self) -> bool {
         matches!(self, Self::Healthz | Self::Readyz)
     }
 }
 
-impl Shared {
-    async fn answer(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
-        let Some(endpoint) = Endpoint::at(request.uri().path()) else {
-            return Answer::error(StatusCode::NOT_FOUND, "404 page not found").into_response();
+impl BalsaState {
+    async fn respond(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
+        let Some(endpoint) = Endpoint::from_path(request.uri().path()) else {
+            return BalsaResponse::error(StatusCode::NOT_FOUND, "404 page not found").into_response();
         };
         match self.serve(endpoint, request).await {
-            Ok(answer) | Err(answer) => answer.into_response(),
+            Ok(respond) | Err(respond) => respond.into_response(),
         }
     }
 
@@ -194,64 +199,68 @@ impl Shared {
         self: &Arc<Self>,
         endpoint: Endpoint,
         request: Request<RequestBody>,
-    ) -> Result<Answer, Answer> {
+    ) -> Result<BalsaResponse, BalsaResponse> {
         let (head, body) = request.into_parts();
         let mut parameters = Parameters::default();
         parameters.add(head.uri.query().unwrap_or("").as_bytes())?;
-        if !endpoint.is_open() && !self.may_pass(&head.headers, &parameters) {
-            return Err(Answer::unauthorized());
+        if !endpoint.is_public() && !self.has_valid_token(&head.headers, &parameters) {
+            return Err(BalsaResponse::unauthorized());
         }
         let is_form = parameters::is_form(&head.headers)?;
-        // Held until the answer is there: so long the body, or what was made of it, is in memory.
+        // Hold the budget share until the response is ready, because the body or data derived from it stays
+        // in memory until then.
         let share = self.config.bodies.share();
-        let body = self.read(body, is_form, &share).await?;
+        let body = self.read_body(body, is_form, &share).await?;
         if is_form {
             parameters.add_form(&body)?;
         }
-        if !endpoint.is_open() && !self.may_pass(&head.headers, &parameters) {
-            return Err(Answer::unauthorized());
+        if !endpoint.is_public() && !self.has_valid_token(&head.headers, &parameters) {
+            return Err(BalsaResponse::unauthorized());
         }
-        if !endpoint.is_open() {
-            self.refuse_where_users_are_asked()?;
+        if !endpoint.is_public() {
+            self.reject_if_etcd_auth_enabled()?;
         }
         if endpoint.changes_cluster(&parameters) {
-            self.refuse_strangers().await?;
+            self.reject_if_any_auth_enabled().await?;
         }
-        let answer = self.carry_out(endpoint, &parameters, is_form, body).await;
-        // What was shown or refused meanwhile may come from after users were asked for.
-        if !endpoint.is_open() {
-            self.refuse_where_users_are_asked()?;
+        let respond = self.dispatch(endpoint, &parameters, is_form, body).await;
+        // Check again: authentication may have been enabled while the request ran, and the result could
+        // reflect later state.
+        if !endpoint.is_public() {
+            self.reject_if_etcd_auth_enabled()?;
         }
-        answer
+        respond
     }
 
-    /// This dialect has no users: where etcd v3's clients are asked who they are, the same keys are not open here.
-    fn refuse_where_users_are_asked(&self) -> Result<(), Answer> {
+    /// Rejects the request if etcd v3 authentication is enabled. balsa has no users, and it must not expose
+    /// keys that etcd protects.
+    fn reject_if_etcd_auth_enabled(&self) -> Result<(), BalsaResponse> {
         if self.handle.feed().enforced_auth_revision() == quorate_models::AuthRevision(0) {
             return Ok(());
         }
-        let reason = "this cluster asks its clients who they are: take a client of etcd v3, with a user";
-        Err(Answer::error(StatusCode::FORBIDDEN, reason))
+        let reason = "this cluster requires authentication; use an etcd v3 client with a user";
+        Err(BalsaResponse::error(StatusCode::FORBIDDEN, reason))
     }
 
-    /// Who changes the cluster gets all that it has: not where clients of any API are asked who they are.
-    async fn refuse_strangers(&self) -> Result<(), Answer> {
+    /// Rejects a membership change if authentication is enabled for any API, because adding a member gives
+    /// access to all data.
+    async fn reject_if_any_auth_enabled(&self) -> Result<(), BalsaResponse> {
         self.handle.read_index().await?;
         if !quorate_models::is_auth_enabled(&self.handle.store().read()) {
             return Ok(());
         }
         let reason =
-            "this cluster asks its clients who they are: its root changes the members, through etcd's API";
-        Err(Answer::error(StatusCode::FORBIDDEN, reason))
+            "this cluster requires authentication; change the membership as root through the etcd API";
+        Err(BalsaResponse::error(StatusCode::FORBIDDEN, reason))
     }
 
-    async fn carry_out(
+    async fn dispatch(
         self: &Arc<Self>,
         endpoint: Endpoint,
         parameters: &Parameters,
         is_form: bool,
         body: Bytes,
-    ) -> Result<Answer, Answer> {
+    ) -> Result<BalsaResponse, BalsaResponse> {
         match endpoint {
             Endpoint::Join => self.join(parameters).await,
             Endpoint::Set => self.set(parameters).await,
@@ -272,32 +281,32 @@ impl Shared {
         }
     }
 
-    /// Whether the request shows the token, if there is one.
-    fn may_pass(&self, headers: &http::HeaderMap, parameters: &Parameters) -> bool {
+    /// Returns whether the request presents the token, or no token is required.
+    fn has_valid_token(&self, headers: &http::HeaderMap, parameters: &Parameters) -> bool {
         let Some(token) = &self.config.token else { return true };
-        let shown = headers
+        let presented = headers
             .get(http::header::AUTHORIZATION)
             .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "))
             .or_else(|| parameters.get("token"));
-        // In a form the token is seen only once the body was read.
-        match shown {
-            Some(shown) => same(shown, token.as_bytes()),
-            None => parameters::has_form(headers) && !parameters.holds_form(),
+        // A token in a form is visible only after the body has been read.
+        match presented {
+            Some(presented) => constant_time_eq(presented, token.as_bytes()),
+            None => parameters::has_form(headers) && !parameters.includes_form(),
         }
     }
 
-    async fn read(&self, body: RequestBody, is_form: bool, share: &Share) -> Result<Bytes, Answer> {
-        // A form may write each byte as three.
+    async fn read_body(&self, body: RequestBody, is_form: bool, share: &Share) -> Result<Bytes, BalsaResponse> {
+        // Form encoding can expand each byte to three.
         let form_bytes_max = self.config.request_bytes_max.saturating_mul(3);
         let bytes_max = if is_form { form_bytes_max } else { BODY_BYTES_MAX };
         match tokio::time::timeout(BODY_TIMEOUT, whole(body, bytes_max, share)).await {
-            Ok(read) => read.map_err(Answer::from),
-            Err(_) => Err(Answer::error(StatusCode::REQUEST_TIMEOUT, "the body did not come in time")),
+            Ok(result) => result.map_err(BalsaResponse::from),
+            Err(_) => Err(BalsaResponse::error(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body")),
         }
     }
 }
 
-/// Compares in a time that does not tell how much of it is right.
-fn same(shown: &[u8], token: &[u8]) -> bool {
-    shown.len() == token.len() && shown.iter().zip(token).fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
+/// Compares in constant time, so that timing does not reveal how much of the token is correct.
+fn constant_time_eq(presented: &[u8], token: &[u8]) -> bool {
+    presented.len() == token.len() && presented.iter().zip(token).fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
 }

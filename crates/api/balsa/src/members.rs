@@ -1,4 +1,5 @@
-//! `/join`, `/remove` of a node, `/members`, `/leader`, `/transfer`, `/status`, and health.
+//! The cluster endpoints: `/join`, `/remove` with a node, `/members`, `/leader`, `/transfer`, `/status`, and
+//! the health checks.
 
 use std::time::Duration;
 
@@ -13,70 +14,71 @@ use tokio::time::Instant;
 
 use super::console::{servers, suffrage};
 use super::parameters::Parameters;
-use super::{Answer, Shared};
+use super::{BalsaResponse, BalsaState};
 
-/// The longest name of a node, in bytes.
+/// The maximum length of a node's name, in bytes.
 const NODE_ID_BYTES_MAX: usize = 256;
-/// What the line of a join names as its place in the program: as balsa does, for those who read its logs.
+/// The source location printed in the join log line. It matches balsa's, for tools that parse its logs.
 const JOINING_SOURCE: &str = "handler.go:28";
-/// How long `/join` waits until the newcomer votes; it goes on becoming a voter after that.
-const VOTES_PATIENCE: Duration = Duration::from_secs(10);
-/// How long a removal is tried that a new leader refuses because it does not know yet who is there.
-const REMOVE_PATIENCE: Duration = Duration::from_secs(3);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// How long `/readyz` may take.
-const READY_PATIENCE: Duration = Duration::from_secs(2);
+/// How long `/join` waits for the joining node to become a voter. The promotion continues after the timeout.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a removal is retried while a new leader rejects it because it does not yet know which members are
+/// up.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The timeout of `/readyz`.
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where a node that is to join listens for the others.
+/// The Raft address of a node that is to join.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Address {
+pub(super) struct RaftAddress {
     host: String,
     port: u16,
 }
 
-fn host_of(text: &str) -> Result<String, Answer> {
-    let good = !text.is_empty()
+fn parse_host(text: &str) -> Result<String, BalsaResponse> {
+    let has_valid_chars = !text.is_empty()
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_' | b':'));
     let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
     match bare {
         Some(bare) if bare.parse::<std::net::Ipv6Addr>().is_ok() => Ok(text.to_owned()),
         None if text.parse::<std::net::Ipv6Addr>().is_ok() => Ok(format!("[{text}]")),
-        None if good && !text.contains(':') => Ok(text.to_owned()),
-        _ => Err(Answer::bad_request(&format!("{text:?} is no host: a name or an IP address is needed"))),
+        None if has_valid_chars && !text.contains(':') => Ok(text.to_owned()),
+        _ => Err(BalsaResponse::bad_request(&format!("{text:?} is not a host name or an IP address"))),
     }
 }
 
-fn port_of(name: &str, text: &str) -> Result<u16, Answer> {
+fn parse_port(name: &str, text: &str) -> Result<u16, BalsaResponse> {
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let port = digits.then(|| text.parse::<u16>().ok()).flatten().filter(|port| *port > 0);
-    port.ok_or_else(|| Answer::bad_request(&format!("{name}: {text:?} is no port: a number from 1 to 65535")))
+    port.ok_or_else(|| BalsaResponse::bad_request(&format!("{name}: {text:?} is not a port: use a number between 1 and 65535")))
 }
 
-/// `raftAddr`, or `raftPort` with `raftHost`.
-pub(super) fn address(parameters: &Parameters) -> Result<Address, Answer> {
+/// Parses the Raft address from `raftAddr`, or from `raftPort` and `raftHost`.
+pub(super) fn address(parameters: &Parameters) -> Result<RaftAddress, BalsaResponse> {
     if let Some(addr) = parameters.text("raftAddr")? {
         if parameters.has("raftPort") || parameters.has("raftHost") {
-            return Err(Answer::bad_request("give raftAddr, or raftPort with raftHost, not both"));
+            return Err(BalsaResponse::bad_request("set either raftAddr, or raftPort with raftHost, but not both"));
         }
         let split = addr.rsplit_once(':');
         let (host, port) = split.ok_or_else(|| {
-            Answer::bad_request(&format!("raftAddr: {addr:?} does not have the form host:port"))
+            BalsaResponse::bad_request(&format!("raftAddr: {addr:?} does not have the form host:port"))
         })?;
-        return Ok(Address { host: host_of(host)?, port: port_of("raftAddr", port)? });
+        return Ok(RaftAddress { host: parse_host(host)?, port: parse_port("raftAddr", port)? });
     }
-    let port = port_of("raftPort", parameters.needed_text("raftPort")?)?;
-    let host = host_of(parameters.text("raftHost")?.unwrap_or("127.0.0.1"))?;
-    Ok(Address { host, port })
+    let port = parse_port("raftPort", parameters.required_text("raftPort")?)?;
+    let host = parse_host(parameters.text("raftHost")?.unwrap_or("127.0.0.1"))?;
+    Ok(RaftAddress { host, port })
 }
 
-/// A node's name: what fits into one line, and into a list of members.
-pub(super) fn node_id(parameters: &Parameters) -> Result<&str, Answer> {
-    let name = parameters.needed_text("nodeId")?;
+/// Parses a node's name, which must fit on one line and in a member list.
+pub(super) fn node_id(parameters: &Parameters) -> Result<&str, BalsaResponse> {
+    let name = parameters.required_text("nodeId")?;
     if name.len() > NODE_ID_BYTES_MAX {
-        return Err(Answer::bad_request(&format!("nodeId: it has more than {NODE_ID_BYTES_MAX} bytes")));
+        return Err(BalsaResponse::bad_request(&format!("nodeId: must not be longer than {NODE_ID_BYTES_MAX} bytes")));
     }
     if name.chars().any(|c| c.is_control() || matches!(c, ',' | '=')) {
-        return Err(Answer::bad_request("nodeId: it must not hold ',', '=' or control characters"));
+        return Err(BalsaResponse::bad_request("nodeId: must not contain ',', '=' or control characters"));
     }
     Ok(name)
 }
@@ -86,34 +88,34 @@ fn raft_address(member: &Member) -> &str {
     url.split_once("://").map_or(url, |(_, address)| address)
 }
 
-/// Where a node takes requests; empty until it said so itself.
+/// Returns the URL at which a node serves clients. It is empty until the node has published it.
 pub(super) fn http_address(member: &Member) -> String {
     member.client_urls.first().cloned().unwrap_or_default()
 }
 
-fn join_failed(error: JoinError) -> Answer {
+fn join_error_response(error: JoinError) -> BalsaResponse {
     match error {
-        JoinError::Unreachable { .. } => Answer::error(StatusCode::BAD_GATEWAY, error),
-        JoinError::Rejected(JoinRejection::MissingNameOrUrl) => Answer::bad_request(&error.to_string()),
+        JoinError::Unreachable { .. } => BalsaResponse::error(StatusCode::BAD_GATEWAY, error),
+        JoinError::Rejected(JoinRejection::MissingNameOrUrl) => BalsaResponse::bad_request(&error.to_string()),
         JoinError::Rejected(
-            refusal @ JoinRejection::Cluster(
+            rejection @ JoinRejection::Cluster(
                 MembershipRejection::InProgress
                 | MembershipRejection::TooManyJoining
                 | MembershipRejection::Unhealthy,
             ),
-        ) => Answer::error(StatusCode::SERVICE_UNAVAILABLE, format!("{refusal}; try again")),
-        JoinError::Rejected(refusal) => Answer::conflict(refusal),
+        ) => BalsaResponse::error(StatusCode::SERVICE_UNAVAILABLE, format!("{rejection}; try again")),
+        JoinError::Rejected(rejection) => BalsaResponse::conflict(rejection),
         JoinError::Request(error) => error.into(),
     }
 }
 
-impl Shared {
+impl BalsaState {
     pub(super) fn leader_member(&self) -> Option<Member> {
         let leader = self.handle.status().leader?;
         self.handle.members().iter().find(|member| member.id == leader).cloned()
     }
 
-    fn shown(&self, member: &Member, leader: Option<MemberId>) -> Value {
+    fn member_json(&self, member: &Member, leader: Option<MemberId>) -> Value {
         json!({
             "node_id": member.name,
             "member_id": member.id.to_string(),
@@ -124,30 +126,30 @@ impl Shared {
         })
     }
 
-    fn all_shown(&self) -> Vec<Value> {
+    fn members_json(&self) -> Vec<Value> {
         let leader = self.handle.status().leader;
         let mut members = self.handle.members().to_vec();
-        members.sort_by(|one, other| one.name.cmp(&other.name));
-        members.iter().map(|member| self.shown(member, leader)).collect()
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        members.iter().map(|member| self.member_json(member, leader)).collect()
     }
 
-    fn named(&self, name: &str) -> Result<Member, Answer> {
+    fn find_member(&self, name: &str) -> Result<Member, BalsaResponse> {
         let members = self.handle.members();
         let found = members.iter().find(|member| member.name == name);
         let found = found.or_else(|| members.iter().find(|member| member.id.to_string() == name));
         found.cloned().ok_or_else(|| {
-            Answer::error(StatusCode::NOT_FOUND, format!("there is no node {name:?} in this cluster"))
+            BalsaResponse::error(StatusCode::NOT_FOUND, format!("node {name:?} is not a member of this cluster"))
         })
     }
 
-    pub(super) async fn join(&self, parameters: &Parameters) -> Result<Answer, Answer> {
+    pub(super) async fn join(&self, parameters: &Parameters) -> Result<BalsaResponse, BalsaResponse> {
         let console = &self.config.console;
-        console.say("Join handler called");
-        parameters.only(&["nodeId", "raftPort", "raftHost", "raftAddr", "voter"])?;
+        console.print("Join handler called");
+        parameters.allow_only(&["nodeId", "raftPort", "raftHost", "raftAddr", "voter"])?;
         let name = node_id(parameters)?;
         let voter = parameters.flag("voter", true)?;
         console.log(&format!("node is {name}"));
-        let Address { host, port } = address(parameters)?;
+        let RaftAddress { host, port } = address(parameters)?;
         console.info(&format!("Joining node {name} on host {host}:{port}"), JOINING_SOURCE);
         if let Some(leader) = self.leader_member().filter(|_| !self.handle.status().is_leader) {
             let address = http_address(&leader);
@@ -157,97 +159,98 @@ impl Shared {
         let admitted = self.handle.merge(name, &format!("{scheme}://{host}:{port}"), voter).await;
         let admitted = admitted.map_err(|error| {
             console.log(&format!("Invalid voter: {error}"));
-            join_failed(error)
+            join_error_response(error)
         })?;
         let settled = async {
             while !self.handle.has_finished_joining(admitted.member) {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let settled = tokio::time::timeout(VOTES_PATIENCE, settled).await.is_ok();
-        Ok(Answer::ok(&json!({
+        let settled = tokio::time::timeout(PROMOTION_TIMEOUT, settled).await.is_ok();
+        Ok(BalsaResponse::ok(&json!({
             "cluster_id": admitted.cluster.to_string(),
             "leader": self.leader_member().map(|leader| leader.name),
-            "members": self.all_shown(),
+            "members": self.members_json(),
             "settled": settled,
         })))
     }
 
-    /// `own`: without a name it is this node that goes.
-    pub(super) async fn remove_node(&self, parameters: &Parameters, own: bool) -> Result<Answer, Answer> {
-        parameters.only(&["nodeId"])?;
-        let id = match own && !parameters.has("nodeId") {
+    /// Removes a node. If `defaults_to_self` is set and the request names no node, this node is removed.
+    pub(super) async fn remove_node(&self, parameters: &Parameters, defaults_to_self: bool) -> Result<BalsaResponse, BalsaResponse> {
+        parameters.allow_only(&["nodeId"])?;
+        let id = match defaults_to_self && !parameters.has("nodeId") {
             true => self.handle.identity().member,
             false if !parameters.has("nodeId") => {
-                return Err(Answer::bad_request("the parameter \"key\" or \"nodeId\" is missing"));
+                return Err(BalsaResponse::bad_request("the parameter \"key\" or \"nodeId\" is missing"));
             }
             false => {
-                // The list may be behind on a node that was away.
+                // Catch up first, because the member list may be stale on a node that was disconnected.
                 self.handle.read_index().await?;
-                self.named(node_id(parameters)?)?.id
+                self.find_member(node_id(parameters)?)?.id
             }
         };
         match self.remove(id).await {
-            Ok(()) => Ok(Answer::ok(&json!({ "removed": id.to_string(), "members": self.all_shown() }))),
+            Ok(()) => Ok(BalsaResponse::ok(&json!({ "removed": id.to_string(), "members": self.members_json() }))),
             Err(RequestError::Rejected { reason: MembershipRejection::NotFound }) => {
-                Err(Answer::error(StatusCode::NOT_FOUND, "there is no such node in this cluster any more"))
+                Err(BalsaResponse::error(StatusCode::NOT_FOUND, "the node is no longer a member of this cluster"))
             }
             Err(RequestError::Rejected {
                 reason: reason @ (MembershipRejection::InProgress | MembershipRejection::Unhealthy),
-            }) => Err(Answer::error(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}; try again"))),
+            }) => Err(BalsaResponse::error(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}; try again"))),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// A new leader does not know at once who is there; what it refuses for that is asked again.
+    /// Removes a member, retrying transient rejections. A new leader does not immediately know which members
+    /// are up.
     async fn remove(&self, id: MemberId) -> Result<(), RequestError> {
-        let deadline = Instant::now() + REMOVE_PATIENCE;
+        let deadline = Instant::now() + REMOVE_TIMEOUT;
         loop {
-            let refusal = match self.handle.change_membership(MembershipRequest::Remove { id }).await {
+            let rejection = match self.handle.change_membership(MembershipRequest::Remove { id }).await {
                 Ok(_) => return Ok(()),
-                Err(refusal) => refusal,
+                Err(rejection) => rejection,
             };
-            let passes = matches!(
-                refusal,
+            let is_transient = matches!(
+                rejection,
                 RequestError::Rejected {
                     reason: MembershipRejection::NotEnoughStarted
                         | MembershipRejection::Unhealthy
                         | MembershipRejection::InProgress
                 }
             );
-            if !passes || Instant::now() > deadline {
-                return Err(refusal);
+            if !is_transient || Instant::now() > deadline {
+                return Err(rejection);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    pub(super) fn members(&self, parameters: &Parameters) -> Result<Answer, Answer> {
-        parameters.only(&[])?;
-        Ok(Answer::ok(&Value::Array(self.all_shown())))
+    pub(super) fn members(&self, parameters: &Parameters) -> Result<BalsaResponse, BalsaResponse> {
+        parameters.allow_only(&[])?;
+        Ok(BalsaResponse::ok(&Value::Array(self.members_json())))
     }
 
-    pub(super) fn leader(&self, parameters: &Parameters) -> Result<Answer, Answer> {
-        parameters.only(&[])?;
+    pub(super) fn leader(&self, parameters: &Parameters) -> Result<BalsaResponse, BalsaResponse> {
+        parameters.allow_only(&[])?;
         match self.leader_member() {
-            Some(leader) => Ok(Answer::ok(&self.shown(&leader, Some(leader.id)))),
-            None => Err(Answer::no_leader()),
+            Some(leader) => Ok(BalsaResponse::ok(&self.member_json(&leader, Some(leader.id)))),
+            None => Err(BalsaResponse::no_leader()),
         }
     }
 
-    pub(super) async fn transfer(&self, parameters: &Parameters) -> Result<Answer, Answer> {
-        parameters.only(&["to", "forward"])?;
-        let to = parameters.needed_text("to")?;
-        self.forward(parameters)?;
-        // The list may be behind on a node that was away.
+    pub(super) async fn transfer(&self, parameters: &Parameters) -> Result<BalsaResponse, BalsaResponse> {
+        parameters.allow_only(&["to", "forward"])?;
+        let to = parameters.required_text("to")?;
+        self.check_forwarding(parameters)?;
+        // Catch up first, because the member list may be stale on a node that was disconnected.
         self.handle.read_index().await?;
-        let to = self.named(to)?;
+        let to = self.find_member(to)?;
         self.handle.transfer_leadership(to.id).await?;
-        Ok(Answer::ok(&self.shown(&to, Some(to.id))))
+        Ok(BalsaResponse::ok(&self.member_json(&to, Some(to.id))))
     }
 
-    pub(super) fn status(&self, parameters: &Parameters) -> Result<Answer, Answer> {
-        parameters.only(&[])?;
+    pub(super) fn status(&self, parameters: &Parameters) -> Result<BalsaResponse, BalsaResponse> {
+        parameters.allow_only(&[])?;
         let (identity, status) = (self.handle.identity(), self.handle.status());
         let members = self.handle.members();
         let me = members.iter().find(|member| member.id == identity.member);
@@ -269,7 +272,7 @@ impl Shared {
             (keys::current_revision(&tables).0, count)
         };
         let leader = members.iter().find(|member| Some(member.id) == status.leader);
-        Ok(Answer::ok(&json!({
+        Ok(BalsaResponse::ok(&json!({
             "node_id": me.map(|me| me.name.clone()),
             "member_id": identity.member.to_string(),
             "cluster_id": identity.cluster.to_string(),
@@ -294,18 +297,18 @@ impl Shared {
         })))
     }
 
-    pub(super) fn healthz(&self) -> Result<Answer, Answer> {
+    pub(super) fn healthz(&self) -> Result<BalsaResponse, BalsaResponse> {
         match self.handle.status().failed {
-            None => Ok(Answer::ok(&json!({ "status": "ok" }))),
-            Some(reason) => Err(Answer::error(StatusCode::SERVICE_UNAVAILABLE, reason)),
+            None => Ok(BalsaResponse::ok(&json!({ "status": "ok" }))),
+            Some(reason) => Err(BalsaResponse::error(StatusCode::SERVICE_UNAVAILABLE, reason)),
         }
     }
 
-    pub(super) async fn readyz(&self) -> Result<Answer, Answer> {
-        match tokio::time::timeout(READY_PATIENCE, self.handle.read_index()).await {
-            Ok(Ok(_)) => Ok(Answer::ok(&json!({ "status": "ok" }))),
-            Ok(Err(error)) => Err(Answer::error(StatusCode::SERVICE_UNAVAILABLE, error)),
-            Err(_) => Err(Answer::no_leader()),
+    pub(super) async fn readyz(&self) -> Result<BalsaResponse, BalsaResponse> {
+        match tokio::time::timeout(READY_TIMEOUT, self.handle.read_index()).await {
+            Ok(Ok(_)) => Ok(BalsaResponse::ok(&json!({ "status": "ok" }))),
+            Ok(Err(error)) => Err(BalsaResponse::error(StatusCode::SERVICE_UNAVAILABLE, error)),
+            Err(_) => Err(BalsaResponse::no_leader()),
         }
     }
 }
@@ -314,31 +317,31 @@ impl Shared {
 mod tests {
     use super::*;
 
-    fn parsed(query: &str) -> Option<Address> {
+    fn parsed(query: &str) -> Option<RaftAddress> {
         let mut parameters = Parameters::default();
         parameters.add(query.as_bytes()).ok()?;
         address(&parameters).ok()
     }
 
     #[test]
-    fn a_port_alone_is_on_this_machine() {
-        let local = |port| Some(Address { host: "127.0.0.1".to_owned(), port });
+    fn port_without_a_host_means_loopback() {
+        let local = |port| Some(RaftAddress { host: "127.0.0.1".to_owned(), port });
         assert_eq!(parsed("raftPort=9001"), local(9001));
-        for wrong in ["0", "", "65536", "-1", "9001x", "+9001", "%209001", "9e3"] {
-            assert_eq!(parsed(&format!("raftPort={wrong}")), None, "{wrong}");
+        for invalid in ["0", "", "65536", "-1", "9001x", "+9001", "%209001", "9e3"] {
+            assert_eq!(parsed(&format!("raftPort={invalid}")), None, "{invalid}");
         }
         assert_eq!(parsed("nodeId=n2"), None);
     }
 
     #[test]
-    fn hosts_are_names_or_addresses_and_nothing_that_changes_the_url() {
-        let on = |host: &str| Some(Address { host: host.to_owned(), port: 9001 });
+    fn host_must_be_a_name_or_address_without_url_syntax() {
+        let on = |host: &str| Some(RaftAddress { host: host.to_owned(), port: 9001 });
         assert_eq!(parsed("raftAddr=node-2.example:9001"), on("node-2.example"));
         assert_eq!(parsed("raftHost=10.0.0.2&raftPort=9001"), on("10.0.0.2"));
         assert_eq!(parsed("raftAddr=[::1]:9001"), on("[::1]"));
         assert_eq!(parsed("raftHost=::1&raftPort=9001"), on("[::1]"));
-        for wrong in ["a/b:9001", "a@b:9001", ":9001", "a:b:9001", "a%20b:9001", "9001", "[x]:9001"] {
-            assert_eq!(parsed(&format!("raftAddr={wrong}")), None, "{wrong}");
+        for invalid in ["a/b:9001", "a@b:9001", ":9001", "a:b:9001", "a%20b:9001", "9001", "[x]:9001"] {
+            assert_eq!(parsed(&format!("raftAddr={invalid}")), None, "{invalid}");
         }
         assert_eq!(parsed("raftAddr=a:1&raftPort=1"), None);
     }

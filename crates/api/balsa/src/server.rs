@@ -1,6 +1,8 @@
-//! A balsa node: a member that founds a cluster of its own or joins one by request, with balsa's face on its HTTP port.
+//! A balsa node: a member that serves the balsa API on its HTTP port and either bootstraps its own cluster or
+//! asks to join an existing one.
 //!
-//! It is a [`Server`] like any other, with balsa's face, and a console that tells people what goes on.
+//! The node is an ordinary [`Server`] with the balsa API and a console that prints cluster events for the
+//! operator.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -20,56 +22,61 @@ use quorate_server::tls;
 use quorate_server::traces::Exporter;
 use quorate_tls::Settings as TlsSettings;
 
-use crate::{Balsa, Console, Sink};
+use crate::{BalsaApi, BalsaConsole, ConsoleSink};
 
-/// Events that may wait for the console.
-const EVENTS_WAITING_MAX: usize = 4096;
-/// Learners that a cluster may have: nodes that join at the same time are learners all.
+/// The maximum number of events queued for the console.
+const QUEUED_EVENTS_MAX: usize = 4096;
+/// The maximum number of learners in a cluster. Nodes that join concurrently are all learners at first.
 const LEARNERS_MAX: usize = 16;
-/// How long a node asks to be admitted while no peer answers.
-const JOIN_PATIENCE: Duration = Duration::from_secs(60);
-/// In the volume: what keeps this founding apart from any other.
+/// How long a node retries its join request while no peer responds.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The file in the volume that holds the token that distinguishes this bootstrap from any other.
 const TOKEN_FILE: &str = "founding";
 
-/// What a node is started with. [`Settings::new`] has the defaults.
+/// The settings of a balsa node. [`Settings::new`] provides the defaults.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// No two nodes of a cluster have the same.
+    /// The node's name, which must be unique in the cluster.
     pub node_id: String,
+    /// The data directory.
     pub volume_dir: PathBuf,
+    /// The address to listen on for HTTP clients.
     pub http_addr: SocketAddr,
-    /// `host:port` that clients are told.
+    /// The `host:port` advertised to clients.
     pub http_advertise: String,
+    /// The address to listen on for the other nodes.
     pub raft_addr: SocketAddr,
-    /// `host:port` that the other nodes are told.
+    /// The `host:port` advertised to the other nodes.
     pub raft_advertise: String,
-    /// `host:port` of raft listeners of a running cluster. Not empty: a node without data asks these to admit it,
-    /// instead of founding a cluster of its own.
+    /// The Raft addresses (`host:port`) of nodes in a running cluster. If the list is not empty, a node
+    /// without data asks to join through them instead of bootstrapping its own cluster.
     pub join: Vec<String>,
-    /// A node that joins becomes a voter; else it stays a learner.
+    /// Whether a joining node becomes a voter. Otherwise it remains a learner.
     pub voter: bool,
-    /// Admits nobody who asks, and joins no cluster that names this node. Nodes are then joined by who has the token, where
-    /// there is one.
+    /// If set, the node rejects join requests and does not join a cluster that adds it to its member list. If
+    /// [`Settings::token`] is set, a client that presents the token can still add nodes.
     pub closed: bool,
-    /// Stands before every key.
+    /// The prefix prepended to every key.
     pub key_prefix: String,
-    /// What requests have to show. With one, etcd's clients are not served on the port: they could not show it.
+    /// The token that requests must present. If it is set, the HTTP port does not serve the etcd API, because
+    /// etcd clients cannot send the token.
     pub token: Option<String>,
-    /// With a certificate, the port has TLS.
+    /// TLS settings for the HTTP port. TLS is enabled if they include a certificate.
     pub http_tls: TlsSettings,
+    /// TLS settings for the Raft port. TLS is enabled if they include a certificate.
     pub raft_tls: TlsSettings,
-    /// A checkpoint is cut after this many entries, at the latest.
+    /// The maximum number of log entries between two checkpoints.
     pub snapshot_entries: u64,
-    /// Log kept for nodes that lag, beyond what a checkpoint needs.
+    /// The number of bytes of log retained for lagging nodes, beyond what the checkpoint requires.
     pub log_retained_bytes: usize,
     /// Where the console for browsers is: see [`ServerConfig::console`].
     pub console: String,
-    /// Where traces of calls go; `None`: nothing is traced.
+    /// Where to export request traces. `None` disables tracing.
     pub traces: Option<quorate_server::traces::TraceSettings>,
 }
 
 impl Settings {
-    /// A node on this machine alone.
+    /// Returns the default settings for a single-node cluster that advertises the addresses it listens on.
     #[must_use]
     pub fn new(node_id: &str, volume_dir: impl Into<PathBuf>, http: SocketAddr, raft: SocketAddr) -> Self {
         Self {
@@ -119,91 +126,105 @@ impl Settings {
         config
     }
 
-    /// Checks everything that can be checked without opening a socket or changing a file.
+    /// Validates the settings without opening a socket or modifying a file.
+    ///
+    /// # Errors
+    /// Returns a [`ConfigError`] that names the invalid setting. Correct it and try again.
     pub fn check(&self) -> Result<(), ConfigError> {
         self.config("checked").check().map(|_| ())
     }
 }
 
-/// Starts a node: opens its data, or founds or joins a cluster; binds its ports. Returns before a leader is known. It may
-/// block for the disk, and for other nodes where it has to ask them.
-pub fn start(settings: &Settings, sink: Arc<dyn Sink>, shared: SharedApis) -> Result<Server, StartError> {
+/// Starts a node: opens its data, or bootstraps or joins a cluster, and binds its ports. Console output goes
+/// to `sink`.
+///
+/// Returns before a leader is known. The call may block on disk I/O and, when joining, on other nodes.
+///
+/// # Errors
+/// Returns a [`StartError`] if the settings are invalid, the volume cannot be used, a port cannot be bound,
+/// or the join fails. Fix the cause named in the message and call it again.
+pub fn start(settings: &Settings, sink: Arc<dyn ConsoleSink>, shared: SharedApis) -> Result<Server, StartError> {
     settings.check()?;
     refuse(&settings.volume_dir, "balsa")?;
-    let token = founding_token(&settings.volume_dir).map_err(|source| {
-        let what = format!("the folder {}", settings.volume_dir.display());
+    let token = bootstrap_token(&settings.volume_dir).map_err(|source| {
+        let what = format!("the directory {}", settings.volume_dir.display());
         quorate_member::StartError::Io { context: what, source }
     })?;
-    let plan = settings.config(&token).check()?;
-    let client_tls = tls::client(&plan).map_err(ConfigError::from)?;
-    let peer_tls = tls::peers(&plan).map_err(ConfigError::from)?;
+    let validated = settings.config(&token).check()?;
+    let client_tls = tls::client(&validated).map_err(ConfigError::from)?;
+    let peer_tls = tls::peers(&validated).map_err(ConfigError::from)?;
     let raft_https = settings.raft_tls.has_certificate();
-    let console = Arc::new(Console::new(sink, settings.raft_advertise.clone()));
-    let mut member = plan.member(peer_tls);
-    member.observer = Some(told_on(Arc::clone(&console))?);
-    // People are to see an election as Raft tells it: first nobody is heard of for a while.
+    let console = Arc::new(BalsaConsole::new(sink, settings.raft_advertise.clone()));
+    let mut member = validated.member(peer_tls);
+    member.observer = Some(spawn_console_thread(Arc::clone(&console))?);
+    // Show the operator a textbook Raft election, which begins with a full election timeout.
     member.early_first_election = false;
     member.log_retained_bytes = settings.log_retained_bytes;
     if !settings.join.is_empty() {
         let scheme = if raft_https { "https" } else { "http" };
         let peers = settings.join.iter().map(|address| format!("{scheme}://{address}"));
         let join = JoinConfig::new(peers);
-        member.join = Some(JoinConfig { auto_promote: settings.voter, timeout: JOIN_PATIENCE, ..join });
+        member.join = Some(JoinConfig { auto_promote: settings.voter, timeout: JOIN_TIMEOUT, ..join });
     }
-    let face = crate::Config {
+    let api_settings = crate::Config {
         prefix: settings.key_prefix.clone(),
         token: settings.token.clone(),
         raft_https,
         console,
         ..crate::Config::default()
     };
-    // What the HTTP port shows, and what this program itself sees.
+    // The APIs served on the HTTP port, and those served to in-process clients.
     let (port, local) = (Faces::default(), Faces::default());
-    let mut listen = listen_config(&plan, client_tls.as_ref(), &port);
+    let mut listen = listen_config(&validated, client_tls.as_ref(), &port);
     listen.local = local.clone();
-    let of_faces = plan.clone();
-    let shows = Box::new(move |member: &RunningMember| {
-        let etcd = default_apis(&member.handle(), &of_faces);
-        let mut faces: Vec<Arc<dyn Face>> = vec![Arc::new(Balsa::new(member.handle(), face.clone()))];
-        // Clients of etcd could not show a token.
-        if face.token.is_none() {
-            faces.extend(etcd.iter().cloned());
+    let api_config = validated.clone();
+    let api_binder = Box::new(move |member: &RunningMember| {
+        let etcd = default_apis(&member.handle(), &api_config);
+        let mut apis: Vec<Arc<dyn Face>> = vec![Arc::new(BalsaApi::new(member.handle(), api_settings.clone()))];
+        // etcd clients cannot send the token, so they are served only if none is required.
+        if api_settings.token.is_none() {
+            apis.extend(etcd.iter().cloned());
         }
-        port.replace(faces);
+        port.replace(apis);
         local.replace(etcd);
         Ok(())
     });
-    let exporter = Exporter::of(&plan)?;
+    let exporter = Exporter::of(&validated)?;
     Server::compose(Composition { plan, member, listen, shows, exporter, shared })
 }
 
 /// Creates the balsa API for the client ports of an etcd v3 server. `prefix` is prepended to every key.
 #[must_use]
-pub fn api_with_prefix(handle: &MemberHandle, plan: &Plan, prefix: &str) -> Arc<dyn Face> {
+pub fn api_with_prefix(handle: &MemberHandle, validated: &Plan, prefix: &str) -> Arc<dyn Face> {
     let config = crate::Config {
         prefix: prefix.to_owned(),
-        request_bytes_max: plan.config.member.request_bytes_max,
-        election_timeout: plan.config.member.election_timeout,
-        raft_https: plan.listen_peer.has_tls(),
-        bodies: plan.bodies.clone(),
+        request_bytes_max: validated.config.member.request_bytes_max,
+        election_timeout: validated.config.member.election_timeout,
+        raft_https: validated.listen_peer.has_tls(),
+        bodies: validated.bodies.clone(),
         ..crate::Config::default()
     };
-    Arc::new(Balsa::new(handle.clone(), config))
+    Arc::new(BalsaApi::new(handle.clone(), config))
 }
 
-/// Lets a console tell what it hears of a member, on a thread of its own. That ends with the last of the member's observers;
-/// a console that hangs is not waited for at exit.
-fn told_on(console: Arc<Console>) -> Result<Observer, quorate_member::StartError> {
-    let (observer, events) = observer(EVENTS_WAITING_MAX);
+/// Spawns a thread that feeds the member's events to `console`, and returns the observer to install in the
+/// member.
+///
+/// The thread exits when the last observer is dropped. It is not joined, so a blocked console cannot delay
+/// process exit.
+fn spawn_console_thread(console: Arc<BalsaConsole>) -> Result<Observer, quorate_member::StartError> {
+    let (observer, events) = observer(QUEUED_EVENTS_MAX);
     let thread = std::thread::Builder::new().name("quorate-console".to_owned());
-    let failed = |source| quorate_member::StartError::Io { context: "starting the console".to_owned(), source };
-    thread.spawn(move || console.follow(&events)).map_err(failed)?;
+    let to_start_error = |source| quorate_member::StartError::Io { context: "starting the console".to_owned(), source };
+    thread.spawn(move || console.follow(&events)).map_err(to_start_error)?;
     Ok(observer)
 }
 
-/// The token with which this volume founds its cluster: new for each empty volume, so that a node that was wiped never
-/// founds the cluster anew that it once was of. It stays until the founding is complete, whatever crashes.
-fn founding_token(volume: &Path) -> std::io::Result<String> {
+/// Returns the cluster token with which this volume bootstraps, creating it if necessary.
+///
+/// Each empty volume gets a new token, so a wiped node never bootstraps a second cluster with the identity of
+/// its former one. The token is stored durably and survives a crash during bootstrap.
+fn bootstrap_token(volume: &Path) -> std::io::Result<String> {
     match std::fs::read_to_string(volume.join(TOKEN_FILE)) {
         Ok(token) if !token.is_empty() => return Ok(token),
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
@@ -219,13 +240,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_volume_gets_a_token_of_its_own_and_keeps_it() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (one, other) = (folder.path().join("a/b"), folder.path().join("c"));
-        let token = founding_token(&one).expect("made");
-        assert_eq!(founding_token(&one).expect("read"), token);
-        assert_ne!(founding_token(&other).expect("made"), token);
-        std::fs::remove_dir_all(&one).expect("wiped");
-        assert_ne!(founding_token(&one).expect("made"), token);
+    fn empty_volume_gets_a_unique_persistent_token() {
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
+        let (first, second) = (dir.path().join("a/b"), dir.path().join("c"));
+        let token = bootstrap_token(&first).expect("made");
+        assert_eq!(bootstrap_token(&first).expect("read"), token);
+        assert_ne!(bootstrap_token(&second).expect("made"), token);
+        std::fs::remove_dir_all(&first).expect("wiped");
+        assert_ne!(bootstrap_token(&first).expect("made"), token);
     }
 }

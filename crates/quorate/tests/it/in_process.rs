@@ -90,7 +90,7 @@ async fn a_node_of_balsa_is_its_programs_own_whatever_its_port_demands() {
         token: Some("secret".to_owned()),
         ..balsa::Settings::new("n1", folder.path(), port(), port())
     };
-    let node = balsa::start(&settings, Arc::new(balsa::Quiet)).expect("a node");
+    let node = balsa::start(&settings, Arc::new(balsa::NullSink)).expect("a node");
     node.ready().await.expect("ready");
     node.client().put("balsa/k", "v").await.expect("put");
     let outside = quorate::Client::new([node.client_addrs()[0].to_string()]).expect("a client");

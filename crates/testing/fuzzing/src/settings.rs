@@ -99,7 +99,7 @@ fn balsa_variables(text: &str) -> bool {
     }
     let variables = variables(text);
     let find = |name: &str| variables.iter().find(|(known, _)| known == name).map(|(_, text)| text.into());
-    balsa::Environment::read(find).is_ok()
+    balsa::BalsaEnvironment::read(find).is_ok()
 }
 
 fn url(text: &str) -> bool {

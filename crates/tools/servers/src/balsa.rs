@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use quorate::balsa::{self, Sink};
-use quorate_api_balsa::settings::Environment;
+use quorate::balsa::{self, ConsoleSink};
+use quorate_api_balsa::settings::BalsaEnvironment;
 use quorate_command::logging::{self, Format};
 use quorate_command::{print, process, version};
 use tracing::{error, info};
@@ -67,7 +67,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
     let variable = |name: &str| {
         console.filter(|_| name == "CONSOLE_ADDR").map(Into::into).or_else(|| std::env::var_os(name))
     };
-    let environment = match Environment::read(variable) {
+    let environment = match BalsaEnvironment::read(variable) {
         Ok(environment) => environment,
         Err(problems) => {
             for problem in problems {
@@ -86,7 +86,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
 /// The terminal that the process was started on. A line that can't be written must not stop the node.
 struct Terminal;
 
-impl Sink for Terminal {
+impl ConsoleSink for Terminal {
     fn out(&self, line: &str) {
         let _ = writeln!(std::io::stdout().lock(), "{line}");
     }
@@ -96,7 +96,7 @@ impl Sink for Terminal {
     }
 }
 
-fn run(environment: &Environment) -> anyhow::Result<ExitCode> {
+fn run(environment: &BalsaEnvironment) -> anyhow::Result<ExitCode> {
     logging::install(&logging::on_stderr(environment.log_level, Format::Console))?;
     process::serve(async |signals| {
         let mut settings = environment.settings.clone();

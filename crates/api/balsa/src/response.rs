@@ -1,4 +1,4 @@
-//! What goes back: JSON, or a value as it is; and what each error is in HTTP.
+//! Responses of the balsa API, which are JSON or a raw value, and the mapping of errors to HTTP.
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
@@ -9,22 +9,22 @@ use quorate_net::listener::{Body, BodyFault, JSON};
 use quorate_replica::RequestError;
 use serde_json::{Value, json};
 
-/// An answer.
-pub struct Answer {
+/// A response of the balsa API.
+pub struct BalsaResponse {
     status: StatusCode,
     body: Body,
     headers: Vec<(HeaderName, HeaderValue)>,
 }
 
-impl std::fmt::Debug for Answer {
+impl std::fmt::Debug for BalsaResponse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Answer").field("status", &self.status).finish_non_exhaustive()
+        f.debug_struct("BalsaResponse").field("status", &self.status).finish_non_exhaustive()
     }
 }
 
-impl Answer {
-    fn new(status: StatusCode, kind: &'static str, body: Body) -> Self {
-        Self { status, body, headers: vec![(CONTENT_TYPE, HeaderValue::from_static(kind))] }
+impl BalsaResponse {
+    fn new(status: StatusCode, content_type: &'static str, body: Body) -> Self {
+        Self { status, body, headers: vec![(CONTENT_TYPE, HeaderValue::from_static(content_type))] }
     }
 
     pub(super) fn json(status: StatusCode, value: &Value) -> Self {
@@ -35,14 +35,14 @@ impl Answer {
         Self::json(StatusCode::OK, value)
     }
 
-    /// A value as it is.
+    /// Returns a response whose body is a raw value.
     pub(super) fn value(bytes: Bytes) -> Self {
         Self::new(StatusCode::OK, "application/octet-stream", Body::whole(bytes))
     }
 
-    /// An answer that is written bit by bit.
-    pub(super) fn stream(kind: &'static str, body: Body) -> Self {
-        Self::new(StatusCode::OK, kind, body)
+    /// Returns a response with a streamed body.
+    pub(super) fn stream(content_type: &'static str, body: Body) -> Self {
+        Self::new(StatusCode::OK, content_type, body)
     }
 
     pub(super) fn with_header(mut self, name: &'static str, value: &str) -> Self {
@@ -69,33 +69,35 @@ impl Answer {
     }
 
     pub(super) fn unauthorized() -> Self {
-        let reason = "this node wants a token: send 'Authorization: Bearer TOKEN', or the parameter token";
+        let reason = "this node requires a token: send 'Authorization: Bearer TOKEN' or the parameter token";
         Self::error(StatusCode::UNAUTHORIZED, reason).with_header("www-authenticate", "Bearer")
     }
 
-    /// Only the leader does this; `leader` is its HTTP address, where it is known.
+    /// Returns the error for an operation that only the leader performs. `leader` is the leader's HTTP
+    /// address, if it is known.
     pub(super) fn not_leader(leader: Option<&str>) -> Self {
         let value = json!({ "error": "not the leader", "leader": leader });
-        let answer = Self::json(StatusCode::MISDIRECTED_REQUEST, &value);
-        if let Some(leader) = leader { answer.with_header("location", leader) } else { answer }
+        let response = Self::json(StatusCode::MISDIRECTED_REQUEST, &value);
+        if let Some(leader) = leader { response.with_header("location", leader) } else { response }
     }
 
     fn unavailable(value: &Value) -> Self {
         Self::json(StatusCode::SERVICE_UNAVAILABLE, value).with_header("retry-after", "1")
     }
 
-    /// As `self`, for a part of something that becomes visible only later: whatever became of it, nothing was changed.
-    pub(super) fn changed_nothing(self) -> Self {
+    /// Converts an unknown outcome to a retryable error. Use it for a step of an operation that becomes
+    /// visible only later, so that nothing has changed whatever the step's outcome.
+    pub(super) fn into_retryable(self) -> Self {
         match self.status {
             StatusCode::GATEWAY_TIMEOUT => Self::unavailable(
-                &json!({ "error": "the leader changed or was silent; nothing was changed, try again" }),
+                &json!({ "error": "the leader changed or did not respond; nothing was changed, try again" }),
             ),
             _ => self,
         }
     }
 
-    /// It can't be told whether it happened.
-    pub(super) fn unknown(value: &Value) -> Self {
+    /// Returns the error for a request that may or may not have been applied.
+    pub(super) fn unknown_outcome(value: &Value) -> Self {
         Self::json(StatusCode::GATEWAY_TIMEOUT, value)
     }
 
@@ -111,36 +113,36 @@ impl Answer {
     }
 }
 
-impl From<RequestError> for Answer {
+impl From<RequestError> for BalsaResponse {
     fn from(error: RequestError) -> Self {
         let text = error.to_string();
         match error.http_status() {
             _ if error == RequestError::NoLeader => Self::no_leader(),
-            StatusCode::GATEWAY_TIMEOUT => Self::unknown(&json!({ "error": text, "outcome": "unknown" })),
+            StatusCode::GATEWAY_TIMEOUT => Self::unknown_outcome(&json!({ "error": text, "outcome": "unknown" })),
             StatusCode::SERVICE_UNAVAILABLE => Self::unavailable(&json!({ "error": text })),
             status => Self::error(status, text),
         }
     }
 }
 
-impl From<BodyFault> for Answer {
-    fn from(fault: BodyFault) -> Self {
-        match fault.http_status() {
-            StatusCode::SERVICE_UNAVAILABLE => Self::unavailable(&json!({ "error": fault.to_string() })),
-            status => Self::error(status, fault),
+impl From<BodyFault> for BalsaResponse {
+    fn from(error: BodyFault) -> Self {
+        match error.http_status() {
+            StatusCode::SERVICE_UNAVAILABLE => Self::unavailable(&json!({ "error": error.to_string() })),
+            status => Self::error(status, error),
         }
     }
 }
 
-impl From<KeysError> for Answer {
+impl From<KeysError> for BalsaResponse {
     fn from(error: KeysError) -> Self {
         match error {
             KeysError::MoveOntoKeys { .. } => Self::conflict(
-                "there are keys already: remove them, or give replace=true to put those of the snapshot in their place; \
-                 nothing was changed",
+                "the store already contains keys; remove them, or pass replace=true to replace them with \
+                 the snapshot's keys; nothing was changed",
             ),
             KeysError::MoveIncomplete { .. } | KeysError::LeaseNotFound { .. } => Self::unavailable(&json!({
-                "error": "it took so long that a part of it was given up; nothing was changed, try again",
+                "error": "the operation took so long that part of it expired; nothing was changed, try again",
             })),
             KeysError::KeyTooLong { .. } | KeysError::ValueTooLong { .. } => {
                 Self::error(StatusCode::PAYLOAD_TOO_LARGE, error)
