@@ -11,7 +11,7 @@ use crate::api::Counters;
 
 type Error = Box<dyn std::error::Error>;
 
-const PORT: &str = "listen-counter-urls";
+const API_PORT_SETTING: &str = "listen-counter-urls";
 const ANY: [&str; 1] = ["http://127.0.0.1:0"];
 
 #[tokio::main(flavor = "current_thread")]
@@ -25,7 +25,7 @@ async fn main() -> Result<(), Error> {
     let mut members = Vec::new();
     for (name, url) in peers {
         let config = Config::new(name)
-            .face_port(FacePort::new(PORT, ANY, |handle, _| Counters(handle.clone())))
+            .face_port(FacePort::new(API_PORT_SETTING, ANY, |handle, _| Counters(handle.clone())))
             .memory_only()
             .listen_client_urls(ANY)
             .listen_peer_urls([url])
@@ -47,7 +47,7 @@ async fn main() -> Result<(), Error> {
 
 /// The body of the answer.
 fn ask(member: &Server, request: &str) -> Result<String, Error> {
-    let mut stream = TcpStream::connect(member.face_addrs(PORT)[0])?;
+    let mut stream = TcpStream::connect(member.face_addrs(API_PORT_SETTING)[0])?;
     write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;

@@ -14,31 +14,31 @@
 
 use std::net::SocketAddr;
 
-use quorate_api_colonies::server::{PORT, server_config};
+use quorate_api_colonies::server::{API_PORT_SETTING, server_config};
 use quorate_api_etcd3::server::with_default_options;
 
 use crate::{MemberStopped, StartError, server};
 
-pub use quorate_api_colonies::server::{NotReady, Settings};
+pub use quorate_api_colonies::server::{NotReadyError, Settings};
 pub use quorate_api_colonies::{
-    Census, FoundingError, History, HistoryError, Mark, Nonces, Page, ServerPorts, Terms,
+    ColonyCensus, BootstrapError, HistoryBacklog, HistoryError, HistoryMark, NoncePolicy, HistoryPage, ServerPorts, ClusterSettings,
 };
 
 /// A running server. Dropped without [`Server::shutdown`], it stops at once.
 pub struct Server {
     member: server::Server,
-    terms: Terms,
+    terms: ClusterSettings,
 }
 
 impl Server {
     /// Starts a server. Returns before a leader is known; see [`Server::ready`]. It may block for the disk.
     pub fn start(settings: &Settings) -> Result<Self, StartError> {
         let member = server::Server::start(with_default_options(server_config(settings)))?;
-        Ok(Self { member, terms: settings.terms.clone() })
+        Ok(Self { member, terms: settings.policy.clone() })
     }
 
     /// Waits until the server serves: a leader is known, and the cluster is its owner's.
-    pub async fn ready(&self) -> Result<(), NotReady> {
+    pub async fn ready(&self) -> Result<(), NotReadyError> {
         self.member.ready().await?;
         own(&self.member, &self.terms).await
     }
@@ -56,13 +56,13 @@ impl Server {
     /// Where the API is listened for.
     #[must_use]
     pub fn api_addrs(&self) -> &[SocketAddr] {
-        self.member.face_addrs(PORT)
+        self.member.face_addrs(API_PORT_SETTING)
     }
 
     /// What waits to be written to a history, where [`Terms::backlog_max`] asks for one.
     #[must_use]
-    pub fn history(&self) -> History {
-        History::new(self.member.handle())
+    pub fn history(&self) -> HistoryBacklog {
+        HistoryBacklog::new(self.member.handle())
     }
 
     /// The member that the server is.
@@ -78,6 +78,6 @@ impl Server {
 }
 
 /// Tells a cluster whose it is and what holds for all its servers, until it has heard.
-pub async fn own(member: &server::Server, terms: &Terms) -> Result<(), NotReady> {
-    quorate_api_colonies::server::own(&member.0, terms).await
+pub async fn own(member: &server::Server, terms: &ClusterSettings) -> Result<(), NotReadyError> {
+    quorate_api_colonies::server::bootstrap_cluster(&member.0, terms).await
 }

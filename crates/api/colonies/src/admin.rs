@@ -1,4 +1,4 @@
-//! Calls about the server, the cluster and its colonies.
+//! Handlers for requests about the server, the cluster and colonies.
 
 use std::ops::ControlFlow;
 
@@ -8,55 +8,55 @@ use quorate_models::jobs::{self, JobsAction, ExecutorState, ObjectNumber, JobsRe
 use quorate_store::Tables;
 use serde_json::json;
 
-use super::call::{Answer, Call};
-use super::envelope::Reply;
+use super::dispatch::{HandlerResult, SignedCall};
+use super::envelope::ResponsePayload;
 use super::message::identity;
-use super::refused::Refused;
-use super::{ServerPorts, Shared};
+use super::error::ColoniesError;
+use super::{ServerPorts, ColoniesState};
 
-pub(super) fn show_colony(colony: &jobs::Colony) -> objects::Colony {
+pub(super) fn render_colony(colony: &jobs::Colony) -> objects::Colony {
     objects::Colony { colonyid: colony.id.to_string(), name: colony.name.to_string() }
 }
 
-impl Shared {
-    pub(super) fn version(&self) -> Answer {
-        let (version, built) = (&self.config.version, &self.config.built);
-        Ok(Reply::json(&json!({ "buildversion": version, "buildtime": built, "msgtype": "versionmsg" })))
+impl ColoniesState {
+    pub(super) fn version(&self) -> HandlerResult {
+        let (version, build_time) = (&self.config.version, &self.config.build_time);
+        Ok(ResponsePayload::json(&json!({ "buildversion": version, "buildtime": build_time, "msgtype": "versionmsg" })))
     }
 
-    pub(super) fn server_info(&self) -> Answer {
-        let reached = &self.config.advertised;
+    pub(super) fn server_info(&self) -> HandlerResult {
+        let advertised = &self.config.advertised;
         let backend = Backend {
             kind: "http".to_owned(),
-            port: reached.port,
-            host: reached.host.clone(),
-            tls: reached.tls,
+            port: advertised.port,
+            host: advertised.host.clone(),
+            tls: advertised.tls,
             insecure: false,
         };
-        let (buildversion, buildtime) = (self.config.version.clone(), self.config.built.clone());
-        Ok(Reply::json(&ServerInfo { buildversion, buildtime, backends: vec![backend] }))
+        let (buildversion, buildtime) = (self.config.version.clone(), self.config.build_time.clone());
+        Ok(ResponsePayload::json(&ServerInfo { buildversion, buildtime, backends: vec![backend] }))
     }
 
-    pub(super) async fn for_server_owner(&self, call: &Call) -> Result<(), Refused> {
-        self.fresh().await?;
-        Ok(jobs::check_server_owner(&self.handle.store().read(), call.by)?)
+    pub(super) async fn require_server_owner(&self, call: &SignedCall) -> Result<(), ColoniesError> {
+        self.read_index().await?;
+        Ok(jobs::check_server_owner(&self.handle.store().read(), call.signer)?)
     }
 
-    /// Who is in the cluster, and who leads. Servers that are gone stay in the list.
-    pub(super) async fn cluster(&self, call: &Call) -> Answer {
-        // It is asked for where no majority is left, too.
-        jobs::check_server_owner(&self.handle.store().read(), call.by)?;
+    /// Returns the cluster's servers and its leader. Servers that are down are still listed.
+    pub(super) async fn cluster(&self, call: &SignedCall) -> HandlerResult {
+        // This skips the read index, so that it also works without a quorum.
+        jobs::check_server_owner(&self.handle.store().read(), call.signer)?;
         let (members, status) = (self.handle.members(), self.handle.status());
         let nodes: Vec<Node> = members.iter().map(|member| self.node(member)).collect();
         let leader = members.iter().position(|member| Some(member.id) == status.leader);
-        let leader = leader.map(|place| nodes[place].clone()).unwrap_or_default();
-        Ok(Reply::json(&objects::Cluster { nodes, leader, applied: status.applied.0 }))
+        let leader = leader.map(|index| nodes[index].clone()).unwrap_or_default();
+        Ok(ResponsePayload::json(&objects::Cluster { nodes, leader, applied: status.applied.0 }))
     }
 
     fn node(&self, member: &quorate_replica::Member) -> Node {
-        let given = self.config.servers.iter().find(|server| server.name == member.name);
-        // It was added since this server was started.
-        let ports = given.cloned().unwrap_or_else(|| {
+        let configured = self.config.servers.iter().find(|server| server.name == member.name);
+        // A member that is not in the configuration was added after this server started.
+        let ports = configured.cloned().unwrap_or_else(|| {
             let url = member.peer_urls.first().and_then(|url| url.parse::<http::Uri>().ok());
             let host = url.as_ref().and_then(http::Uri::host).unwrap_or_default().to_owned();
             ServerPorts { name: member.name.clone(), host, ..ServerPorts::default() }
@@ -76,134 +76,134 @@ impl Shared {
         }
     }
 
-    pub(super) async fn change_server(&self, call: &Call) -> Answer {
+    pub(super) async fn change_server(&self, call: &SignedCall) -> HandlerResult {
         let id = call.message.text("serverid");
         if id.is_empty() {
-            return Err(Refused::bad_request("Failed to change colony Id, colony Id is empty"));
+            return Err(ColoniesError::bad_request("Failed to change colony Id, colony Id is empty"));
         }
         let to = identity(id, "Failed to change server Id, new server Id is not 64 characters")?;
-        self.act(call.by, JobsAction::ChangeServer { to }).await?;
-        Ok(Reply::json(&json!({ "serverid": id, "msgtype": call.kind })))
+        self.propose(call.signer, JobsAction::ChangeServer { to }).await?;
+        Ok(ResponsePayload::json(&json!({ "serverid": id, "msgtype": call.kind })))
     }
 
-    pub(super) async fn add_colony(&self, call: &Call) -> Answer {
+    pub(super) async fn add_colony(&self, call: &SignedCall) -> HandlerResult {
         let colony: objects::Colony = call
             .message
             .object("colony")?
-            .ok_or_else(|| Refused::bad_request("Failed to add colony, colony is <nil>"))?;
+            .ok_or_else(|| ColoniesError::bad_request("Failed to add colony, colony is <nil>"))?;
         let id = identity(&colony.colonyid, "Failed to add colony, invalid colony Id length")?;
         if colony.name.is_empty() {
-            return Err(Refused::bad_request("Failed to add colony, it has no name"));
+            return Err(ColoniesError::bad_request("Failed to add colony, colony name is empty"));
         }
         let name = super::message::name("name", &colony.name)?;
-        let added = self.make(call.by, JobsAction::AddColony { name, id }).await;
+        let added = self.propose_stored(call.signer, JobsAction::AddColony { name, id }).await;
         added.map_err(|failure| {
-            failure.say(|refusal| match refusal {
+            failure.into_error_with(|rejection| match rejection {
                 JobsRejection::Exists(_) => {
-                    Some(Refused::bad_request(format!("A Colony with name <{}> already exists", colony.name)))
+                    Some(ColoniesError::bad_request(format!("A Colony with name <{}> already exists", colony.name)))
                 }
                 _ => None,
             })
         })?;
-        Ok(Reply::json(&colony))
+        Ok(ResponsePayload::json(&colony))
     }
 
-    pub(super) async fn remove_colony(&self, call: &Call) -> Answer {
+    pub(super) async fn remove_colony(&self, call: &SignedCall) -> HandlerResult {
         let name = call.message.name("colonyname")?;
-        let removed = self.act(call.by, JobsAction::RemoveColony { name: name.clone() }).await;
+        let removed = self.propose(call.signer, JobsAction::RemoveColony { name: name.clone() }).await;
         removed.map_err(|failure| {
-            failure.say(|refusal| match refusal {
+            failure.into_error_with(|rejection| match rejection {
                 JobsRejection::NotFound(_) => {
-                    Some(Refused::bad_request(format!("Colony with name <{name}> not found")))
+                    Some(ColoniesError::bad_request(format!("Colony with name <{name}> not found")))
                 }
                 _ => None,
             })
         })?;
-        Ok(Reply::done())
+        Ok(ResponsePayload::done())
     }
 
-    pub(super) async fn colonies(&self, call: &Call) -> Answer {
-        self.for_server_owner(call).await?;
+    pub(super) async fn colonies(&self, call: &SignedCall) -> HandlerResult {
+        self.require_server_owner(call).await?;
         let colonies = all_colonies(&self.handle.store().read());
-        Ok(Reply::json(&colonies.iter().map(|colony| show_colony(&colony.value)).collect::<Vec<_>>()))
+        Ok(ResponsePayload::json(&colonies.iter().map(|colony| render_colony(&colony.value)).collect::<Vec<_>>()))
     }
 
-    pub(super) async fn colony(&self, call: &Call) -> Answer {
+    pub(super) async fn colony(&self, call: &SignedCall) -> HandlerResult {
         let name = call.message.name("colonyname")?;
-        self.fresh().await?;
-        let (colony, _) = jobs::member(&self.handle.store().read(), &name, call.by, true)?;
-        Ok(Reply::json(&show_colony(&colony.value)))
+        self.read_index().await?;
+        let (colony, _) = jobs::member(&self.handle.store().read(), &name, call.signer, true)?;
+        Ok(ResponsePayload::json(&render_colony(&colony.value)))
     }
 
-    pub(super) async fn change_colony(&self, call: &Call) -> Answer {
+    pub(super) async fn change_colony(&self, call: &SignedCall) -> HandlerResult {
         let (name, id) = (call.message.name("colonyname")?, call.message.text("colonyid"));
         if id.is_empty() {
-            return Err(Refused::bad_request("Failed to change colony Id, colony Id is empty"));
+            return Err(ColoniesError::bad_request("Failed to change colony Id, colony Id is empty"));
         }
         let to = identity(id, "Failed to change colony Id, new colony Id is not 64 characters")?;
-        self.make(call.by, JobsAction::ChangeColony { name: name.clone(), to }).await?;
-        Ok(Reply::json(&json!({ "colonyname": name.as_str(), "colonyid": id, "msgtype": call.kind })))
+        self.propose_stored(call.signer, JobsAction::ChangeColony { name: name.clone(), to }).await?;
+        Ok(ResponsePayload::json(&json!({ "colonyname": name.as_str(), "colonyid": id, "msgtype": call.kind })))
     }
 
-    pub(super) async fn pause(&self, call: &Call, paused: bool) -> Answer {
+    pub(super) async fn pause(&self, call: &SignedCall, paused: bool) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
-        self.make(call.by, JobsAction::Pause { colony, paused }).await?;
-        Ok(Reply::done())
+        self.propose_stored(call.signer, JobsAction::Pause { colony, paused }).await?;
+        Ok(ResponsePayload::done())
     }
 
-    pub(super) async fn is_paused(&self, call: &Call) -> Answer {
+    pub(super) async fn is_paused(&self, call: &SignedCall) -> HandlerResult {
         let name = call.message.name("colonyname")?;
-        self.fresh().await?;
-        let (colony, _) = jobs::member(&self.handle.store().read(), &name, call.by, false)?;
+        self.read_index().await?;
+        let (colony, _) = jobs::member(&self.handle.store().read(), &name, call.signer, false)?;
         let kind = "pausestatusreplymsg";
         let json = json!({ "colonyname": name.as_str(), "ispaused": colony.value.paused, "msgtype": kind });
-        Ok(Reply::json(&json).of_kind(kind.to_owned()))
+        Ok(ResponsePayload::json(&json).with_default_kind(kind.to_owned()))
     }
 
-    pub(super) async fn statistics(&self, call: &Call) -> Answer {
-        self.for_server_owner(call).await?;
+    pub(super) async fn statistics(&self, call: &SignedCall) -> HandlerResult {
+        self.require_server_owner(call).await?;
         let tables = self.handle.store().read();
         let colonies = all_colonies(&tables);
-        let mut all = Statistics { colonies: colonies.len() as u64, ..Statistics::default() };
+        let mut totals = Statistics { colonies: colonies.len() as u64, ..Statistics::default() };
         for colony in colonies {
-            count(&tables, colony.number, &mut all);
+            add_colony_statistics(&tables, colony.number, &mut totals);
         }
-        Ok(Reply::json(&all))
+        Ok(ResponsePayload::json(&totals))
     }
 
-    pub(super) async fn colony_statistics(&self, call: &Call) -> Answer {
+    pub(super) async fn colony_statistics(&self, call: &SignedCall) -> HandlerResult {
         let name = call.message.name("colonyname")?;
-        self.fresh().await?;
+        self.read_index().await?;
         let tables = self.handle.store().read();
-        let (colony, _) = jobs::member(&tables, &name, call.by, true)?;
+        let (colony, _) = jobs::member(&tables, &name, call.signer, true)?;
         let mut statistics = Statistics::default();
-        count(&tables, colony.number, &mut statistics);
-        Ok(Reply::json(&statistics))
+        add_colony_statistics(&tables, colony.number, &mut statistics);
+        Ok(ResponsePayload::json(&statistics))
     }
 }
 
-/// Adds what a colony has.
-pub(super) fn count(tables: &Tables, colony: ObjectNumber, all: &mut Statistics) {
-    all.executors += jobs::count_objects(tables, ObjectKind::Executor, colony);
+/// Adds a colony's counts to `totals`.
+pub(super) fn add_colony_statistics(tables: &Tables, colony: ObjectNumber, totals: &mut Statistics) {
+    totals.executors += jobs::count_objects(tables, ObjectKind::Executor, colony);
     jobs::list::<jobs::Executor>(tables, colony, b"", |executor| {
         match executor.value.state {
-            ExecutorState::Approved => all.activeexecutors += 1,
-            ExecutorState::Unregistered => all.unregisteredexecutors += 1,
+            ExecutorState::Approved => totals.activeexecutors += 1,
+            ExecutorState::Unregistered => totals.unregisteredexecutors += 1,
             ExecutorState::Pending | ExecutorState::Rejected => {}
         }
         ControlFlow::Continue(())
     });
     let jobs::ColonyCounts { processes, graphs } = jobs::counts(tables, colony);
     let [waiting, running, successful, failed, cancelled] = processes;
-    all.waitingprocesses += waiting;
-    all.runningprocesses += running;
-    all.successfulprocesses += successful;
-    all.failedprocesses += failed;
-    all.cancelledprocesses += cancelled;
+    totals.waitingprocesses += waiting;
+    totals.runningprocesses += running;
+    totals.successfulprocesses += successful;
+    totals.failedprocesses += failed;
+    totals.cancelledprocesses += cancelled;
     let [waiting, running, successful, failed, cancelled] = graphs;
-    all.waitingworkflows += waiting;
-    all.runningworkflows += running;
-    all.successfulworkflows += successful;
-    all.failedworkflows += failed;
-    all.cancelledworkflows += cancelled;
+    totals.waitingworkflows += waiting;
+    totals.runningworkflows += running;
+    totals.successfulworkflows += successful;
+    totals.failedworkflows += failed;
+    totals.cancelledworkflows += cancelled;
 }

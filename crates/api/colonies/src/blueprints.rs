@@ -1,4 +1,4 @@
-//! Calls about blueprints: what somebody wants to be there, and who looks after it.
+//! Handlers for blueprints, which describe desired state, and for their definitions and reconciliation.
 
 use quorate_colonies_wire::objects::{
     self, BlueprintDefinition, BlueprintHistory, FunctionSpec, Handler, WorkflowSpec,
@@ -11,20 +11,20 @@ use quorate_store::BodyLocation;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::call::{Answer, Call};
-use super::envelope::Reply;
+use super::dispatch::{HandlerResult, SignedCall};
+use super::envelope::ResponsePayload;
 use super::message::name;
-use super::parties::kept;
-use super::refused::Refused;
-use super::{Shared, schema, specs};
+use super::registrations::to_document;
+use super::error::ColoniesError;
+use super::{ColoniesState, schema, specs};
 
-/// Between two runs of what looks after a kind of blueprints.
-const RECONCILED_EVERY_SECS: i64 = 60;
-/// Entries of a history, if not asked for fewer.
+/// The interval between periodic reconciliations of one kind of blueprint.
+const RECONCILE_INTERVAL_SECS: i64 = 60;
+/// The default and maximum number of history entries in a response.
 const HISTORY_MAX: usize = 100;
 
-/// A function that looks after blueprints of a kind.
-fn caring(colony: &Name, location: &str, executor_type: &str, function: &str, kwargs: Value) -> FunctionSpec {
+/// Returns the specification of a function that handles blueprints.
+fn handler_spec(colony: &Name, location: &str, executor_type: &str, function: &str, kwargs: Value) -> FunctionSpec {
     let mut spec = FunctionSpec {
         nodename: format!("{executor_type}-{function}"),
         funcname: function.to_owned(),
@@ -41,34 +41,35 @@ fn caring(colony: &Name, location: &str, executor_type: &str, function: &str, kw
     spec
 }
 
-impl Shared {
-    /// What this face wrote down of a thing, whose fields may be in camel case. `free` names those with the user's own data.
-    async fn kept_object<T: DeserializeOwned + Default>(
+impl ColoniesState {
+    /// Loads a stored document whose field names may be in camel case. `user_defined` lists the fields with
+    /// user-defined content.
+    async fn load_normalized<T: DeserializeOwned + Default>(
         &self,
-        at: Option<BodyLocation>,
-        free: &[&str],
-    ) -> Result<T, Refused> {
-        let value: Value = self.document(at).await?;
-        Ok(serde_json::from_value(folded(value, free)).unwrap_or_default())
+        location: Option<BodyLocation>,
+        user_defined: &[&str],
+    ) -> Result<T, ColoniesError> {
+        let value: Value = self.document(location).await?;
+        Ok(serde_json::from_value(folded(value, user_defined)).unwrap_or_default())
     }
 
-    // ---- definitions ----
+    // ---- Definitions ----
 
-    async fn show_definition(
+    async fn render_definition(
         &self,
         colony: &Name,
-        found: &StoredObject<BlueprintDefinition>,
-    ) -> Result<BlueprintDefinition, Refused> {
-        let mut shown: BlueprintDefinition = self.kept_object(found.body, &[]).await?;
-        shown.blueprintdefinitionid = self.id(found.number);
-        shown.metadata.colonyname = colony.to_string();
-        Ok(dated(shown))
+        stored: &StoredObject<BlueprintDefinition>,
+    ) -> Result<BlueprintDefinition, ColoniesError> {
+        let mut rendered: BlueprintDefinition = self.load_normalized(stored.body, &[]).await?;
+        rendered.blueprintdefinitionid = self.id(stored.number);
+        rendered.metadata.colonyname = colony.to_string();
+        Ok(with_valid_times(rendered))
     }
 
-    pub(super) async fn add_definition(&self, call: &Call) -> Answer {
+    pub(super) async fn add_definition(&self, call: &SignedCall) -> HandlerResult {
         let definition: BlueprintDefinition =
             call.message.object("blueprintdefinition")?.ok_or_else(|| {
-                Refused::bad_request("Failed to add blueprint definition, blueprint definition is nil")
+                ColoniesError::bad_request("Failed to add blueprint definition, blueprint definition is nil")
             })?;
         let colony = name("colonyname", &definition.metadata.colonyname)?;
         let row = BlueprintDefinition {
@@ -76,168 +77,168 @@ impl Shared {
             kind: name("kind", &definition.spec.names.kind)?,
             ..BlueprintDefinition::default()
         };
-        let action = JobsAction::AddDefinition { colony, definition: row, document: kept(&definition) };
-        let number = self.make(call.by, action).await.map_err(|failure| {
-            failure.say(|refusal| match refusal {
-                JobsRejection::Exists(_) => Some(Refused::new(
+        let action = JobsAction::AddDefinition { colony, definition: row, document: to_document(&definition) };
+        let number = self.propose_stored(call.signer, action).await.map_err(|failure| {
+            failure.into_error_with(|rejection| match rejection {
+                JobsRejection::Exists(_) => Some(ColoniesError::new(
                     409,
                     format!("BlueprintDefinition '{}' already exists", definition.metadata.name),
                 )),
                 _ => None,
             })
         })?;
-        Ok(Reply::json(&dated(BlueprintDefinition { blueprintdefinitionid: self.id(number), ..definition })))
+        Ok(ResponsePayload::json(&with_valid_times(BlueprintDefinition { blueprintdefinitionid: self.id(number), ..definition })))
     }
 
-    pub(super) async fn definition(&self, call: &Call) -> Answer {
+    pub(super) async fn definition(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("name")?);
-        self.fresh().await?;
-        let found = self.found::<BlueprintDefinition>(self.member_or_owner(call.by, &colony)?, &name);
-        let found = found.ok_or_else(|| Refused::not_found("Blueprint definition not found"))?;
-        Ok(Reply::json(&self.show_definition(&colony, &found).await?))
+        self.read_index().await?;
+        let stored = self.find_object::<BlueprintDefinition>(self.member_or_owner(call.signer, &colony)?, &name);
+        let stored = stored.ok_or_else(|| ColoniesError::not_found("Blueprint definition not found"))?;
+        Ok(ResponsePayload::json(&self.render_definition(&colony, &stored).await?))
     }
 
-    pub(super) async fn definitions(&self, call: &Call) -> Answer {
+    pub(super) async fn definitions(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
-        self.fresh().await?;
-        let mut shown = Vec::new();
-        for definition in self.all::<BlueprintDefinition>(self.member_or_owner(call.by, &colony)?, b"") {
-            shown.push(self.show_definition(&colony, &definition).await?);
+        self.read_index().await?;
+        let mut rendered = Vec::new();
+        for definition in self.list_objects::<BlueprintDefinition>(self.member_or_owner(call.signer, &colony)?, b"") {
+            rendered.push(self.render_definition(&colony, &definition).await?);
         }
-        Ok(Reply::json(&shown))
+        Ok(ResponsePayload::json(&rendered))
     }
 
-    pub(super) async fn remove_definition(&self, call: &Call) -> Answer {
+    pub(super) async fn remove_definition(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("namespace")?, call.message.name("name")?);
         let removed =
-            self.act(call.by, JobsAction::RemoveDefinition { colony: colony.clone(), name: name.clone() }).await;
+            self.propose(call.signer, JobsAction::RemoveDefinition { colony: colony.clone(), name: name.clone() }).await;
         let kind =
-            || Some(self.found::<BlueprintDefinition>(self.member_or_owner(call.by, &colony).ok()?, &name)?.value.kind);
+            || Some(self.find_object::<BlueprintDefinition>(self.member_or_owner(call.signer, &colony).ok()?, &name)?.value.kind);
         removed.map_err(|failure| {
-            failure.say(|refusal| match refusal {
-                JobsRejection::NotFound(_) => Some(Refused::not_found(format!(
+            failure.into_error_with(|rejection| match rejection {
+                JobsRejection::NotFound(_) => Some(ColoniesError::not_found(format!(
                     "BlueprintDefinition '{name}' not found in namespace '{colony}'"
                 ))),
-                JobsRejection::InUse(count) => Some(Refused::new(
+                JobsRejection::InUse(count) => Some(ColoniesError::new(
                     409,
                     format!("cannot remove BlueprintDefinition '{name}': {count} blueprint(s) of kind '{}' still exist", kind().unwrap_or_default()),
                 )),
                 _ => None,
             })
         })?;
-        Ok(Reply::done())
+        Ok(ResponsePayload::done())
     }
 
-    /// The definition of a kind of blueprints.
+    /// Returns the definition of a kind of blueprint.
     async fn definition_of(
         &self,
         number: ObjectNumber,
         colony: &Name,
         kind: &str,
-    ) -> Result<BlueprintDefinition, Refused> {
+    ) -> Result<BlueprintDefinition, ColoniesError> {
         if kind.is_empty() {
-            return Err(Refused::bad_request("blueprint kind is required"));
+            return Err(ColoniesError::bad_request("blueprint kind is required"));
         }
-        let found =
-            self.all::<BlueprintDefinition>(number, b"").into_iter().find(|found| found.value.kind.as_str() == kind);
-        let found = found.ok_or_else(|| {
-            Refused::bad_request(format!(
+        let stored =
+            self.list_objects::<BlueprintDefinition>(number, b"").into_iter().find(|stored| stored.value.kind.as_str() == kind);
+        let stored = stored.ok_or_else(|| {
+            ColoniesError::bad_request(format!(
                 "BlueprintDefinition for kind '{kind}' not found in namespace '{colony}'"
             ))
         })?;
-        self.show_definition(colony, &found).await
+        self.render_definition(colony, &stored).await
     }
 
-    // ---- blueprints ----
+    // ---- Blueprints ----
 
-    async fn show_blueprint(
+    async fn render_blueprint(
         &self,
         colony: &Name,
-        found: &StoredObject<jobs::Blueprint>,
-    ) -> Result<objects::Blueprint, Refused> {
-        let mut shown: objects::Blueprint = self.kept_object(found.body, &["spec"]).await?;
-        let blueprint = &found.value;
-        shown.blueprintid = self.id(found.number);
-        shown.kind = blueprint.kind.to_string();
-        shown.metadata.name = blueprint.name.to_string();
-        shown.metadata.colonyname = colony.to_string();
-        shown.metadata.generation = i64::try_from(blueprint.generation).unwrap_or(i64::MAX);
-        shown.metadata.created_at = time(blueprint.created);
-        shown.metadata.updated_at = time(blueprint.updated);
-        Ok(shown)
+        stored: &StoredObject<jobs::Blueprint>,
+    ) -> Result<objects::Blueprint, ColoniesError> {
+        let mut rendered: objects::Blueprint = self.load_normalized(stored.body, &["spec"]).await?;
+        let blueprint = &stored.value;
+        rendered.blueprintid = self.id(stored.number);
+        rendered.kind = blueprint.kind.to_string();
+        rendered.metadata.name = blueprint.name.to_string();
+        rendered.metadata.colonyname = colony.to_string();
+        rendered.metadata.generation = i64::try_from(blueprint.generation).unwrap_or(i64::MAX);
+        rendered.metadata.created_at = time(blueprint.created);
+        rendered.metadata.updated_at = time(blueprint.updated);
+        Ok(rendered)
     }
 
-    async fn shown_blueprint(&self, colony: &Name, number: ObjectNumber) -> Answer {
-        let found = jobs::get(&self.handle.store().read(), number);
-        let found = found.ok_or_else(|| Refused::not_found("Blueprint not found"))?;
-        Ok(Reply::json(&self.show_blueprint(colony, &found).await?))
+    async fn blueprint_response(&self, colony: &Name, number: ObjectNumber) -> HandlerResult {
+        let stored = jobs::get(&self.handle.store().read(), number);
+        let stored = stored.ok_or_else(|| ColoniesError::not_found("Blueprint not found"))?;
+        Ok(ResponsePayload::json(&self.render_blueprint(colony, &stored).await?))
     }
 
-    /// The blueprint of a call, checked by the definition of its kind.
-    async fn checked(
+    /// Parses the blueprint in a request and validates it against the definition of its kind.
+    async fn validated_blueprint(
         &self,
-        call: &Call,
+        call: &SignedCall,
         verb: &str,
-    ) -> Result<(Name, ObjectNumber, objects::Blueprint, Handler), Refused> {
+    ) -> Result<(Name, ObjectNumber, objects::Blueprint, Handler), ColoniesError> {
         let blueprint: objects::Blueprint = call
             .message
             .object("blueprint")?
-            .ok_or_else(|| Refused::bad_request(format!("Failed to {verb} blueprint, blueprint is nil")))?;
+            .ok_or_else(|| ColoniesError::bad_request(format!("Failed to {verb} blueprint, blueprint is nil")))?;
         let colony = name("colonyname", &blueprint.metadata.colonyname)?;
-        self.fresh().await?;
-        let number = self.member_or_owner(call.by, &colony)?;
+        self.read_index().await?;
+        let number = self.member_or_owner(call.signer, &colony)?;
         let definition = self.definition_of(number, &colony, &blueprint.kind).await?;
         if let Some(schema) = &definition.spec.schema {
             schema::check(&blueprint.spec, schema)
-                .map_err(|why| Refused::bad_request(format!("blueprint validation failed: {why}")))?;
+                .map_err(|reason| ColoniesError::bad_request(format!("blueprint validation failed: {reason}")))?;
         }
         Ok((colony, number, blueprint, definition.spec.handler))
     }
 
-    /// What is to run for a blueprint that is new, or another than before.
-    fn looking_after(
+    /// Returns the job that reconciles a new or changed blueprint.
+    fn reconcile_job(
         &self,
         colony: &Name,
         blueprint: &objects::Blueprint,
         handler: &Handler,
-    ) -> Result<Option<JobSpec>, Refused> {
+    ) -> Result<Option<JobSpec>, ColoniesError> {
         if handler.executor_type.is_empty() || handler.function_name.is_empty() {
             return Ok(None);
         }
         let kwargs = serde_json::json!({ "kind": blueprint.kind, "blueprintName": blueprint.metadata.name });
         let location = &blueprint.metadata.locationname;
-        specs::job(caring(colony, location, &handler.executor_type, &handler.function_name, kwargs)).map(Some)
+        specs::job(handler_spec(colony, location, &handler.executor_type, &handler.function_name, kwargs)).map(Some)
     }
 
-    /// The cron that looks after a kind of blueprints at a location.
-    fn reconciler(
+    /// Returns the cron that reconciles the blueprints of one kind at one location.
+    fn reconcile_cron(
         &self,
         colony: &Name,
         blueprint: &objects::Blueprint,
         handler: &Handler,
-    ) -> Result<Option<NewCron>, Refused> {
+    ) -> Result<Option<NewCron>, ColoniesError> {
         if handler.executor_type.is_empty() || handler.function_name.is_empty() {
             return Ok(None);
         }
         let location = &blueprint.metadata.locationname;
         let kwargs = serde_json::json!({ "kind": blueprint.kind });
-        let function = caring(colony, location, &handler.executor_type, &handler.function_name, kwargs);
+        let function = handler_spec(colony, location, &handler.executor_type, &handler.function_name, kwargs);
         let workflow = WorkflowSpec { colonyname: colony.to_string(), functionspecs: vec![function] };
-        let text = serde_json::to_string(&workflow).expect("a specification can be written");
-        let every = objects::Cron { interval: RECONCILED_EVERY_SECS, ..objects::Cron::default() };
+        let text = serde_json::to_string(&workflow).expect("the specification is serializable");
+        let every = objects::Cron { interval: RECONCILE_INTERVAL_SECS, ..objects::Cron::default() };
         let (schedule, next) = self.schedule(&every)?;
         let cron = reconcile_cron_name(&name("kind", &blueprint.kind)?, &name("locationname", location)?);
         Ok(Some(NewCron {
             colony: colony.clone(),
-            name: cron.map_err(|error| Refused::bad_request(error.to_string()))?,
+            name: cron.map_err(|error| ColoniesError::bad_request(error.to_string()))?,
             schedule,
             next_run_ns: next,
             waits_for_previous: true,
-            workflow: specs::recurring(&text, colony)?,
+            workflow: specs::workflow_template(&text, colony)?,
         }))
     }
 
-    pub(super) fn row(blueprint: &objects::Blueprint, generation: u64) -> Result<jobs::Blueprint, Refused> {
+    pub(super) fn blueprint_row(blueprint: &objects::Blueprint, generation: u64) -> Result<jobs::Blueprint, ColoniesError> {
         Ok(jobs::Blueprint {
             name: name("name", &blueprint.metadata.name)?,
             kind: name("kind", &blueprint.kind)?,
@@ -247,22 +248,22 @@ impl Shared {
         })
     }
 
-    pub(super) async fn add_blueprint(&self, call: &Call) -> Answer {
-        let (colony, _, blueprint, handler) = self.checked(call, "add").await?;
+    pub(super) async fn add_blueprint(&self, call: &SignedCall) -> HandlerResult {
+        let (colony, _, blueprint, handler) = self.validated_blueprint(call, "add").await?;
         let new = NewBlueprint {
             colony: colony.clone(),
-            blueprint: Self::row(
+            blueprint: Self::blueprint_row(
                 &blueprint,
                 u64::try_from(blueprint.metadata.generation.max(1)).unwrap_or(1),
             )?,
-            document: kept(&blueprint),
-            change: kept(&changed(&blueprint, "create")),
-            cron: self.reconciler(&colony, &blueprint, &handler)?,
-            job: self.looking_after(&colony, &blueprint, &handler)?,
+            document: to_document(&blueprint),
+            change: to_document(&history_entry(&blueprint, "create")),
+            cron: self.reconcile_cron(&colony, &blueprint, &handler)?,
+            job: self.reconcile_job(&colony, &blueprint, &handler)?,
         };
-        let number = self.make(call.by, JobsAction::AddBlueprint(new)).await.map_err(|failure| {
-            failure.say(|refusal| match refusal {
-                JobsRejection::Exists(_) => Some(Refused::new(
+        let number = self.propose_stored(call.signer, JobsAction::AddBlueprint(new)).await.map_err(|failure| {
+            failure.into_error_with(|rejection| match rejection {
+                JobsRejection::Exists(_) => Some(ColoniesError::new(
                     409,
                     format!(
                         "blueprint with name '{}' already exists in colony '{colony}'",
@@ -272,19 +273,19 @@ impl Shared {
                 _ => None,
             })
         })?;
-        self.shown_blueprint(&colony, number).await
+        self.blueprint_response(&colony, number).await
     }
 
-    pub(super) async fn update_blueprint(&self, call: &Call) -> Answer {
-        let (colony, number, mut blueprint, handler) = self.checked(call, "update").await?;
-        let before = self.found::<jobs::Blueprint>(number, &name("name", &blueprint.metadata.name)?);
+    pub(super) async fn update_blueprint(&self, call: &SignedCall) -> HandlerResult {
+        let (colony, number, mut blueprint, handler) = self.validated_blueprint(call, "update").await?;
+        let before = self.find_object::<jobs::Blueprint>(number, &name("name", &blueprint.metadata.name)?);
         let before = before.ok_or_else(|| {
-            Refused::not_found(format!(
+            ColoniesError::not_found(format!(
                 "blueprint '{}' not found in namespace '{colony}'",
                 blueprint.metadata.name
             ))
         })?;
-        let old = self.show_blueprint(&colony, &before).await?;
+        let old = self.render_blueprint(&colony, &before).await?;
         if blueprint.status.is_empty() {
             blueprint.status = old.status;
         }
@@ -292,69 +293,69 @@ impl Shared {
         let generation = before.value.generation + u64::from(is_new);
         let new = NewBlueprint {
             colony: colony.clone(),
-            blueprint: Self::row(&blueprint, generation)?,
-            document: kept(&blueprint),
-            change: kept(&changed(&blueprint, "update")),
+            blueprint: Self::blueprint_row(&blueprint, generation)?,
+            document: to_document(&blueprint),
+            change: to_document(&history_entry(&blueprint, "update")),
             cron: None,
-            job: self.looking_after(&colony, &blueprint, &handler)?,
+            job: self.reconcile_job(&colony, &blueprint, &handler)?,
         };
-        let number = self.make(call.by, JobsAction::UpdateBlueprint(new)).await?;
-        self.shown_blueprint(&colony, number).await
+        let number = self.propose_stored(call.signer, JobsAction::UpdateBlueprint(new)).await?;
+        self.blueprint_response(&colony, number).await
     }
 
-    pub(super) async fn blueprint(&self, call: &Call) -> Answer {
+    pub(super) async fn blueprint(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("namespace")?, call.message.name("name")?);
-        self.fresh().await?;
-        let found = self.found::<jobs::Blueprint>(self.member_or_owner(call.by, &colony)?, &name);
-        let found = found.ok_or_else(|| Refused::not_found("Blueprint not found"))?;
-        Ok(Reply::json(&self.show_blueprint(&colony, &found).await?))
+        self.read_index().await?;
+        let stored = self.find_object::<jobs::Blueprint>(self.member_or_owner(call.signer, &colony)?, &name);
+        let stored = stored.ok_or_else(|| ColoniesError::not_found("Blueprint not found"))?;
+        Ok(ResponsePayload::json(&self.render_blueprint(&colony, &stored).await?))
     }
 
-    pub(super) async fn blueprints(&self, call: &Call) -> Answer {
+    pub(super) async fn blueprints(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("namespace")?;
-        self.fresh().await?;
-        let number = self.member_or_owner(call.by, &colony)?;
+        self.read_index().await?;
+        let number = self.member_or_owner(call.signer, &colony)?;
         let (kind, location) = (call.message.text("kind"), call.message.text("locationname"));
-        let is_wanted = |blueprint: &jobs::Blueprint| {
+        let is_match = |blueprint: &jobs::Blueprint| {
             (kind.is_empty() || blueprint.kind.as_str() == kind)
                 && (location.is_empty() || blueprint.location.as_str() == location)
         };
-        let mut shown = Vec::new();
-        for blueprint in self.all::<jobs::Blueprint>(number, b"") {
-            if is_wanted(&blueprint.value) {
-                shown.push(self.show_blueprint(&colony, &blueprint).await?);
+        let mut rendered = Vec::new();
+        for blueprint in self.list_objects::<jobs::Blueprint>(number, b"") {
+            if is_match(&blueprint.value) {
+                rendered.push(self.render_blueprint(&colony, &blueprint).await?);
             }
         }
-        Ok(Reply::json(&shown))
+        Ok(ResponsePayload::json(&rendered))
     }
 
-    pub(super) async fn update_blueprint_status(&self, call: &Call) -> Answer {
+    pub(super) async fn update_blueprint_status(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("blueprintname")?);
-        self.fresh().await?;
-        let (number, _) = self.member(call.by, &colony, true)?;
-        let missing = || Refused::not_found("Blueprint not found");
-        let found = self.found::<jobs::Blueprint>(number, &name).ok_or_else(missing)?;
-        let mut blueprint = self.show_blueprint(&colony, &found).await?;
+        self.read_index().await?;
+        let (number, _) = self.member(call.signer, &colony, true)?;
+        let missing = || ColoniesError::not_found("Blueprint not found");
+        let stored = self.find_object::<jobs::Blueprint>(number, &name).ok_or_else(missing)?;
+        let mut blueprint = self.render_blueprint(&colony, &stored).await?;
         blueprint.status = call.message.object::<Map<String, Value>>("status")?.unwrap_or_default();
-        self.act(call.by, JobsAction::DescribeBlueprint { colony, name, document: kept(&blueprint) }).await?;
-        Ok(Reply::done())
+        self.propose(call.signer, JobsAction::DescribeBlueprint { colony, name, document: to_document(&blueprint) }).await?;
+        Ok(ResponsePayload::done())
     }
 
-    pub(super) async fn remove_blueprint(&self, call: &Call) -> Answer {
+    pub(super) async fn remove_blueprint(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("namespace")?, call.message.name("name")?);
-        self.fresh().await?;
-        let number = self.member_or_owner(call.by, &colony)?;
-        let missing = || Refused::not_found("Blueprint not found");
-        let found = self.found::<jobs::Blueprint>(number, &name).ok_or_else(missing)?;
-        // Where its definition is gone, nobody is left to clean up.
-        let job = match self.definition_of(number, &colony, found.value.kind.as_str()).await {
+        self.read_index().await?;
+        let number = self.member_or_owner(call.signer, &colony)?;
+        let missing = || ColoniesError::not_found("Blueprint not found");
+        let stored = self.find_object::<jobs::Blueprint>(number, &name).ok_or_else(missing)?;
+        // If the definition no longer exists, there is no handler to run the cleanup.
+        let job = match self.definition_of(number, &colony, stored.value.kind.as_str()).await {
             Ok(definition) if !definition.spec.handler.executor_type.is_empty() => {
                 let kwargs =
-                    serde_json::json!({ "kind": found.value.kind.as_str(), "blueprintName": name.as_str() });
+                    serde_json::json!({ "kind": stored.value.kind.as_str(), "blueprintName": name.as_str() });
                 let executor_type = &definition.spec.handler.executor_type;
-                Some(specs::job(caring(
+                Some(specs::job(handler_spec(
                     &colony,
-                    found.value.location.as_str(),
+                    stored.value.location.as_str(),
                     executor_type,
                     "cleanup",
                     kwargs,
@@ -362,25 +363,25 @@ impl Shared {
             }
             _ => None,
         };
-        let removed = self.act(call.by, JobsAction::RemoveBlueprint { colony, name, job }).await;
+        let removed = self.propose(call.signer, JobsAction::RemoveBlueprint { colony, name, job }).await;
         removed
-            .map_err(|failure| failure.say(|refusal| matches!(refusal, JobsRejection::NotFound(_)).then(missing)))?;
-        Ok(Reply::done())
+            .map_err(|failure| failure.into_error_with(|rejection| matches!(rejection, JobsRejection::NotFound(_)).then(missing)))?;
+        Ok(ResponsePayload::done())
     }
 
-    pub(super) async fn blueprint_history(&self, call: &Call) -> Answer {
-        let missing = || Refused::not_found("Blueprint not found");
-        self.fresh().await?;
+    pub(super) async fn blueprint_history(&self, call: &SignedCall) -> HandlerResult {
+        let missing = || ColoniesError::not_found("Blueprint not found");
+        self.read_index().await?;
         let id = call.message.text("blueprintid");
-        let found = self.object_by_id::<jobs::Blueprint>(id).ok_or_else(missing)?;
-        let colony = self.name_of(found.value.colony);
-        self.member_or_owner(call.by, &colony)?;
+        let stored = self.object_by_id::<jobs::Blueprint>(id).ok_or_else(missing)?;
+        let colony = self.colony_name(stored.value.colony);
+        self.member_or_owner(call.signer, &colony)?;
         let limit = usize::try_from(call.message.number("limit")?).unwrap_or(0);
         let limit = if limit == 0 { HISTORY_MAX } else { limit.min(HISTORY_MAX) };
-        let mut shown = Vec::new();
-        for change in self.all::<BlueprintChange>(found.value.colony, &found.number.key()).iter().rev().take(limit) {
-            let document: BlueprintHistory = self.kept_object(change.body, &["spec"]).await?;
-            shown.push(BlueprintHistory {
+        let mut rendered = Vec::new();
+        for change in self.list_objects::<BlueprintChange>(stored.value.colony, &stored.number.key()).iter().rev().take(limit) {
+            let document: BlueprintHistory = self.load_normalized(change.body, &["spec"]).await?;
+            rendered.push(BlueprintHistory {
                 historyid: self.id(change.number),
                 blueprintid: id.to_owned(),
                 namespace: colony.to_string(),
@@ -390,64 +391,64 @@ impl Shared {
                 ..document
             });
         }
-        Ok(Reply::json(&shown))
+        Ok(ResponsePayload::json(&rendered))
     }
 
-    /// Has a blueprint looked after at once; where forced, as a new generation.
-    pub(super) async fn reconcile_blueprint(&self, call: &Call) -> Answer {
+    /// Starts a reconciliation immediately. If forced, the blueprint first gets a new generation.
+    pub(super) async fn reconcile_blueprint(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("namespace")?, call.message.name("name")?);
         let force = call.message.flag("force");
-        self.fresh().await?;
-        let (number, _) = self.member(call.by, &colony, true)?;
-        let missing = || Refused::not_found("Blueprint not found");
-        let found = self.found::<jobs::Blueprint>(number, &name).ok_or_else(missing)?;
-        let blueprint = self.show_blueprint(&colony, &found).await?;
+        self.read_index().await?;
+        let (number, _) = self.member(call.signer, &colony, true)?;
+        let missing = || ColoniesError::not_found("Blueprint not found");
+        let stored = self.find_object::<jobs::Blueprint>(number, &name).ok_or_else(missing)?;
+        let blueprint = self.render_blueprint(&colony, &stored).await?;
         let handler = self.definition_of(number, &colony, &blueprint.kind).await?.spec.handler;
         for (what, is_missing) in [
             ("executor type", handler.executor_type.is_empty()),
             ("function name", handler.function_name.is_empty()),
         ] {
             if is_missing {
-                return Err(Refused::bad_request(format!("Blueprint has no handler with {what} defined")));
+                return Err(ColoniesError::bad_request(format!("Blueprint has no handler with {what} defined")));
             }
         }
         if force {
             let new = NewBlueprint {
                 colony: colony.clone(),
-                blueprint: Self::row(&blueprint, found.value.generation + 1)?,
-                document: kept(&blueprint),
-                change: kept(&changed(&blueprint, "update")),
+                blueprint: Self::blueprint_row(&blueprint, stored.value.generation + 1)?,
+                document: to_document(&blueprint),
+                change: to_document(&history_entry(&blueprint, "update")),
                 cron: None,
                 job: None,
             };
-            self.make(call.by, JobsAction::UpdateBlueprint(new)).await?;
+            self.propose_stored(call.signer, JobsAction::UpdateBlueprint(new)).await?;
         }
         let mut kwargs = serde_json::json!({ "kind": blueprint.kind, "blueprintName": name.as_str() });
         if force {
             kwargs["force"] = true.into();
         }
-        let location = found.value.location.as_str();
+        let location = stored.value.location.as_str();
         let job =
-            specs::job(caring(&colony, location, &handler.executor_type, &handler.function_name, kwargs))?;
-        let process = self.make(call.by, JobsAction::Submit { colony, job }).await?;
-        self.shown_process(process, missing()).await
+            specs::job(handler_spec(&colony, location, &handler.executor_type, &handler.function_name, kwargs))?;
+        let process = self.propose_stored(call.signer, JobsAction::Submit { colony, job }).await?;
+        self.process_response(process, missing()).await
     }
 }
 
-/// An entry of a blueprint's history, without what the model knows of it.
-fn changed(blueprint: &objects::Blueprint, how: &str) -> BlueprintHistory {
+/// Returns a history entry for a blueprint, without the fields that the model stores itself.
+fn history_entry(blueprint: &objects::Blueprint, change_type: &str) -> BlueprintHistory {
     BlueprintHistory {
         kind: blueprint.kind.clone(),
         name: blueprint.metadata.name.clone(),
         spec: blueprint.spec.clone(),
         status: blueprint.status.clone(),
-        changetype: how.to_owned(),
+        changetype: change_type.to_owned(),
         ..BlueprintHistory::default()
     }
 }
 
-/// Clients in Go read no object in which a time is an empty text.
-fn dated(mut definition: BlueprintDefinition) -> BlueprintDefinition {
+/// Normalizes the timestamps, because Go clients cannot parse an object with an empty time string.
+fn with_valid_times(mut definition: BlueprintDefinition) -> BlueprintDefinition {
     for text in [&mut definition.metadata.created_at, &mut definition.metadata.updated_at] {
         *text = time(quorate_colonies_wire::nanos(text));
     }

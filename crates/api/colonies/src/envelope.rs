@@ -1,4 +1,4 @@
-//! What stands around each call and each answer.
+//! The envelope that wraps every request and response.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,88 +15,89 @@ use quorate_net::listener::{Body, Share};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::call::Call;
-use super::message::Message;
-use super::refused::Refused;
-use super::signers::Signers;
+use super::dispatch::SignedCall;
+use super::message::RequestMessage;
+use super::error::ColoniesError;
+use super::signers::SignerCache;
 
-/// Calls that anybody may make.
+/// The message types that need no signature.
 const UNSIGNED: [&str; 2] = ["versionmsg", "getserverinfomsg"];
-/// In these, `spec` is the user's own.
-const OWN_SPEC: [&str; 2] = ["addblueprintmsg", "updateblueprintmsg"];
+/// The message types in which `spec` is user-defined.
+const USER_DEFINED_SPEC: [&str; 2] = ["addblueprintmsg", "updateblueprintmsg"];
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Envelope {
+struct RequestEnvelope {
     payloadtype: String,
     payload: String,
     signature: String,
 }
 
 #[derive(Serialize)]
-struct Sent<'a> {
+struct ResponseEnvelope<'a> {
     payloadtype: &'a str,
     payload: String,
     error: bool,
 }
 
-/// What goes back.
+/// The payload of a successful response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Reply {
+pub(super) struct ResponsePayload {
     kind: String,
     json: String,
 }
 
-impl Reply {
+impl ResponsePayload {
     pub fn json(value: &impl Serialize) -> Self {
-        let json = serde_json::to_string(value).expect("what is shown can be written");
+        let json = serde_json::to_string(value).expect("the response is serializable");
         Self { kind: String::new(), json }
     }
 
-    /// For calls that are answered with no more than that it was done.
+    /// Returns the empty payload that only acknowledges a request.
     pub fn done() -> Self {
         Self { kind: String::new(), json: "{}".to_owned() }
     }
 
-    /// Answers are of the kind of their call, but for those that say another.
-    pub fn of_kind(self, kind: String) -> Self {
+    /// Sets the payload type, unless one is already set. By default a response has the type of its request.
+    pub fn with_default_kind(self, kind: String) -> Self {
         if self.kind.is_empty() { Self { kind, ..self } } else { self }
     }
 
-    fn sent(&self, error: bool) -> String {
-        let sent = Sent { payloadtype: &self.kind, payload: STANDARD.encode(&self.json), error };
-        serde_json::to_string(&sent).expect("texts can be written")
+    fn to_envelope(&self, error: bool) -> String {
+        let envelope = ResponseEnvelope { payloadtype: &self.kind, payload: STANDARD.encode(&self.json), error };
+        serde_json::to_string(&envelope).expect("strings are serializable")
     }
 }
 
-/// An answer as text.
-pub(super) fn text(outcome: &Result<Reply, Refused>) -> String {
+/// Serializes a response or an error in its envelope.
+pub(super) fn serialize(outcome: &Result<ResponsePayload, ColoniesError>) -> String {
     match outcome {
-        Ok(reply) => reply.sent(false),
-        Err(Refused { status, message }) => Reply::json(&json!({ "status": status, "message": message }))
-            .of_kind("error".to_owned())
-            .sent(true),
+        Ok(payload) => payload.to_envelope(false),
+        Err(ColoniesError { status, message }) => ResponsePayload::json(&json!({ "status": status, "message": message }))
+            .with_default_kind("error".to_owned())
+            .to_envelope(true),
     }
 }
 
-/// Anybody can sign, so what is made of a text counts in the memory for bodies before it is made.
-async fn make_room(text: &[u8], share: &Share) -> Result<(), Refused> {
+/// Reserves memory for the parsed form of a JSON text before parsing it. This is needed because anyone can
+/// sign a request.
+async fn reserve_for_parsing(json: &[u8], share: &Share) -> Result<(), ColoniesError> {
     const WAITED_FOR_BYTES_MAX: usize = 1 << 20;
-    let bytes = tree_bytes(text);
-    let made =
+    let bytes = tree_bytes(json);
+    let reserved =
         if bytes > WAITED_FOR_BYTES_MAX { share.try_grow_to(bytes) } else { share.grow_to(bytes).await };
-    made.map_err(|fault| Refused::new(503, fault.to_string()))
+    reserved.map_err(|error| ColoniesError::new(503, error.to_string()))
 }
 
-/// A call out of its envelope, with who signed it. Its memory is counted in `share`.
-pub(super) async fn open(body: &[u8], signers: &Signers, share: &Share) -> Result<Call, Refused> {
-    make_room(body, share).await?;
-    let unreadable =
-        |error: serde_json::Error| Refused::bad_request(format!("the request is no JSON: {error}"));
-    let envelope: Value = serde_json::from_slice(body).map_err(unreadable)?;
-    let Envelope { payloadtype: kind, payload, signature } =
-        serde_json::from_value(folded(envelope, &[])).map_err(unreadable)?;
-    let by = if UNSIGNED.contains(&kind.as_str()) {
+/// Unwraps a request and recovers its signer. The memory used is counted in `share`.
+pub(super) async fn open(body: &[u8], signers: &SignerCache, share: &Share) -> Result<SignedCall, ColoniesError> {
+    reserve_for_parsing(body, share).await?;
+    let invalid_json =
+        |error: serde_json::Error| ColoniesError::bad_request(format!("the request is not valid JSON: {error}"));
+    let envelope: Value = serde_json::from_slice(body).map_err(invalid_json)?;
+    let RequestEnvelope { payloadtype: kind, payload, signature } =
+        serde_json::from_value(folded(envelope, &[])).map_err(invalid_json)?;
+    let identity = if UNSIGNED.contains(&kind.as_str()) {
         Identity::default()
     } else {
         let signer = if kind == "assignprocessmsg" {
@@ -104,43 +105,44 @@ pub(super) async fn open(body: &[u8], signers: &Signers, share: &Share) -> Resul
         } else {
             recover(&payload, &signature)
         };
-        signer.map(Identity).map_err(|error| Refused::new(403, error.to_string()))?
+        signer.map(Identity).map_err(|error| ColoniesError::new(403, error.to_string()))?
     };
     let payload = STANDARD
         .decode(payload.trim())
-        .map_err(|error| Refused::bad_request(format!("the payload is no base64: {error}")))?;
-    make_room(&payload, share).await?;
+        .map_err(|error| ColoniesError::bad_request(format!("the payload is not valid base64: {error}")))?;
+    reserve_for_parsing(&payload, share).await?;
     let message: Value = serde_json::from_slice(&payload)
-        .map_err(|error| Refused::bad_request(format!("the payload is no JSON: {error}")))?;
-    let free: &[&str] = match kind.as_str() {
+        .map_err(|error| ColoniesError::bad_request(format!("the payload is not valid JSON: {error}")))?;
+    let user_defined: &[&str] = match kind.as_str() {
         "importmsg" => &["records"],
-        kind if OWN_SPEC.contains(&kind) => &["spec"],
+        kind if USER_DEFINED_SPEC.contains(&kind) => &["spec"],
         _ => &[],
     };
-    let message = Message::new(folded(message, free));
+    let message = RequestMessage::new(folded(message, user_defined));
     if message.text("msgtype") != kind {
-        return Err(Refused::bad_request(format!(
+        return Err(ColoniesError::bad_request(format!(
             "Failed to handle {kind}, msg.MsgType does not match payloadType"
         )));
     }
-    Ok(Call { kind, by, message })
+    Ok(SignedCall { kind, signer: identity, message })
 }
 
-pub(super) fn answer(text: Bytes) -> Response<Body> {
-    plain(StatusCode::OK, text)
+pub(super) fn ok_response(body: Bytes) -> Response<Body> {
+    plain(StatusCode::OK, body)
 }
 
-pub(super) fn refusal(refused: &Refused) -> Response<Body> {
-    let status = StatusCode::from_u16(refused.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    plain(status, text(&Err(refused.clone())))
+pub(super) fn error_response(error: &ColoniesError) -> Response<Body> {
+    let status = StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    plain(status, serialize(&Err(error.clone())))
 }
 
-fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
-    let mut response = Response::new(Body::whole(text.into()));
+fn plain(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
+    let mut response = Response::new(Body::whole(body.into()));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    // Each call is signed: a page of anybody can do no more than its user's key can.
+    // Any origin is allowed because every request is signed. A web page can do only what its user's key
+    // permits.
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
     response
 }
@@ -153,7 +155,7 @@ pub(super) fn not_found() -> Response<Body> {
     plain(StatusCode::NOT_FOUND, "404 page not found".to_owned())
 }
 
-pub(super) fn allowed() -> Response<Body> {
+pub(super) fn preflight_response() -> Response<Body> {
     let mut response = plain(StatusCode::NO_CONTENT, String::new());
     let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, OPTIONS"));

@@ -1,4 +1,5 @@
-//! Calls by which the server's owner brings things from another system. They are checked as those of any client.
+//! Handlers with which the server owner imports data from another system. The records are validated like any
+//! client's input.
 
 use std::collections::HashMap;
 
@@ -9,20 +10,20 @@ use quorate_models::jobs::import::{ImportBatch, ImportItem, ImportedProcess, Imp
 use quorate_models::jobs::{self, JobsAction, ExecutorState, GraphBody, ProcessOutcome, JobsRejection, DurationStats};
 use serde_json::Value;
 
-use super::call::{Answer, Call};
-use super::envelope::Reply;
+use super::dispatch::{HandlerResult, SignedCall};
+use super::envelope::ResponsePayload;
 use super::message::{identity, name};
-use super::parties::{executor_row, kept};
+use super::registrations::{executor_row, to_document};
 use super::processes::state_of;
 use super::recurring::new_generator;
-use super::refused::Refused;
-use super::{Shared, specs};
+use super::error::ColoniesError;
+use super::{ColoniesState, specs};
 
-impl Shared {
-    pub(super) async fn import_progress(&self, call: &Call) -> Answer {
-        self.for_server_owner(call).await?;
+impl ColoniesState {
+    pub(super) async fn import_progress(&self, call: &SignedCall) -> HandlerResult {
+        self.require_server_owner(call).await?;
         let progress = progress(&self.handle.store().read());
-        Ok(Reply::json(&wire::Progress {
+        Ok(ResponsePayload::json(&wire::Progress {
             source: progress.source.into(),
             done: progress.processed,
             leftout: progress.skipped,
@@ -30,91 +31,91 @@ impl Shared {
         }))
     }
 
-    pub(super) async fn import(&self, call: &Call) -> Answer {
-        self.for_server_owner(call).await?;
+    pub(super) async fn import(&self, call: &SignedCall) -> HandlerResult {
+        self.require_server_owner(call).await?;
         let records: Vec<Value> = call.message.object("records")?.unwrap_or_default();
         if records.len() > RECORDS_MAX {
-            return Err(Refused::bad_request(format!(
-                "at most {RECORDS_MAX} records are possible in one call"
+            return Err(ColoniesError::bad_request(format!(
+                "a request may contain at most {RECORDS_MAX} records"
             )));
         }
         let batch = ImportBatch {
             source: call.message.name("source")?,
             after: call.message.object("after")?.unwrap_or_default(),
-            items: records.into_iter().map(|json| self.item(&record(json)?)).collect::<Result<_, _>>()?,
+            items: records.into_iter().map(|json| self.import_item(&record(json)?)).collect::<Result<_, _>>()?,
         };
-        self.act(call.by, JobsAction::Import(batch)).await.map_err(|failure| {
-            failure.say(|refusal| match refusal {
+        self.propose(call.signer, JobsAction::Import(batch)).await.map_err(|failure| {
+            failure.into_error_with(|rejection| match rejection {
                 JobsRejection::Exists(_) => {
-                    Some(Refused::new(412, "the cluster has a colony of that name already"))
+                    Some(ColoniesError::new(412, "the cluster already has a colony with that name"))
                 }
-                other => Some(Refused::new(409, other.to_string())),
+                other => Some(ColoniesError::new(409, other.to_string())),
             })
         })?;
-        Ok(Reply::done())
+        Ok(ResponsePayload::done())
     }
 
-    fn item(&self, record: &Record) -> Result<Option<ImportItem>, Refused> {
-        let (colony, id, thing): (&str, &str, _) = match record {
+    fn import_item(&self, record: &Record) -> Result<Option<ImportItem>, ColoniesError> {
+        let (colony, id, object): (&str, &str, _) = match record {
             Record::LeftOut => return Ok(None),
-            Record::Colony(one) => {
-                (&one.name, "", ImportedObject::Colony { owner: identity(&one.colonyid, "invalid colony Id")? })
+            Record::Colony(source) => {
+                (&source.name, "", ImportedObject::Colony { owner: identity(&source.colonyid, "invalid colony Id")? })
             }
-            Record::User(one) => (&one.colonyname, "", user(one)?),
-            Record::Executor(one) => (&one.colonyname, "", executor(one)?),
-            Record::Location(one) => {
-                let row = jobs::Location { name: name("name", &one.name)?, ..Default::default() };
-                (&one.colonyname, &one.locationid, ImportedObject::Location(row, kept(one)))
+            Record::User(source) => (&source.colonyname, "", user(source)?),
+            Record::Executor(source) => (&source.colonyname, "", executor(source)?),
+            Record::Location(source) => {
+                let row = jobs::Location { name: name("name", &source.name)?, ..Default::default() };
+                (&source.colonyname, &source.locationid, ImportedObject::Location(row, to_document(source)))
             }
-            Record::Function(one) => (&one.colonyname, &one.functionid, function(one)?),
-            Record::File(one) => {
-                let (label, name) = (name("label", &one.label)?, name("name", &one.name)?);
-                let row = jobs::File { label, name, added: nanos(&one.added), ..Default::default() };
-                (&one.colonyname, &one.fileid, ImportedObject::File(row, kept(one)))
+            Record::Function(source) => (&source.colonyname, &source.functionid, function(source)?),
+            Record::File(source) => {
+                let (label, name) = (name("label", &source.label)?, name("name", &source.name)?);
+                let row = jobs::File { label, name, added: nanos(&source.added), ..Default::default() };
+                (&source.colonyname, &source.fileid, ImportedObject::File(row, to_document(source)))
             }
-            Record::Snapshot(one) => {
-                let (label, name) = (name("label", &one.label)?, name("name", &one.name)?);
-                let row = jobs::Snapshot { label, name, added: nanos(&one.added), ..Default::default() };
-                let files = one.fileids.iter().filter_map(|id| known_by(id)).collect();
-                (&one.colonyname, &one.snapshotid, ImportedObject::Snapshot { row, files })
+            Record::Snapshot(source) => {
+                let (label, name) = (name("label", &source.label)?, name("name", &source.name)?);
+                let row = jobs::Snapshot { label, name, added: nanos(&source.added), ..Default::default() };
+                let files = source.fileids.iter().filter_map(|id| imported_id(id)).collect();
+                (&source.colonyname, &source.snapshotid, ImportedObject::Snapshot { row, files })
             }
-            Record::Definition(one) => {
-                let (kind, name) = (name("kind", &one.spec.names.kind)?, name("name", &one.metadata.name)?);
+            Record::Definition(source) => {
+                let (kind, name) = (name("kind", &source.spec.names.kind)?, name("name", &source.metadata.name)?);
                 let row = jobs::BlueprintDefinition { name, kind, ..Default::default() };
-                (&one.metadata.colonyname, &one.blueprintdefinitionid, ImportedObject::Definition(row, kept(one)))
+                (&source.metadata.colonyname, &source.blueprintdefinitionid, ImportedObject::Definition(row, to_document(source)))
             }
-            Record::Blueprint(one) => {
-                let row = Self::row(one, one.metadata.generation.max(0).unsigned_abs())?;
-                let (created, updated) = (nanos(&one.metadata.created_at), nanos(&one.metadata.updated_at));
+            Record::Blueprint(source) => {
+                let row = Self::blueprint_row(source, source.metadata.generation.max(0).unsigned_abs())?;
+                let (created, updated) = (nanos(&source.metadata.created_at), nanos(&source.metadata.updated_at));
                 let row = jobs::Blueprint { created, updated, ..row };
-                (&one.metadata.colonyname, &one.blueprintid, ImportedObject::Blueprint(row, kept(one)))
+                (&source.metadata.colonyname, &source.blueprintid, ImportedObject::Blueprint(row, to_document(source)))
             }
-            Record::Change(one) => (&one.namespace, &one.historyid, change(one)),
-            Record::Process(one) => {
-                let process = &one.process;
-                (&process.spec.conditions.colonyname, &process.processid, ImportedObject::Process(Box::new(run(one)?)))
+            Record::Change(source) => (&source.namespace, &source.historyid, change(source)),
+            Record::Process(source) => {
+                let process = &source.process;
+                (&process.spec.conditions.colonyname, &process.processid, ImportedObject::Process(Box::new(run(source)?)))
             }
             Record::Workflow { graph, members } => {
                 (&graph.colonyname, &graph.processgraphid, workflow(graph, members)?)
             }
-            Record::Log(one) => {
+            Record::Log(source) => {
                 let (process, executor) =
-                    (known_by(&one.processid), name("executorname", &one.executorname)?);
-                let message = one.message.clone();
-                (&one.colonyname, "", ImportedObject::Log { process, executor, time_ns: one.timestamp, message })
+                    (imported_id(&source.processid), name("executorname", &source.executorname)?);
+                let message = source.message.clone();
+                (&source.colonyname, "", ImportedObject::Log { process, executor, time_ns: source.timestamp, message })
             }
-            Record::Generator(one) => (&one.colonyname, &one.generatorid, generator(one)?),
+            Record::Generator(source) => (&source.colonyname, &source.generatorid, generator(source)?),
             Record::Argument { colonyname, generatorid, arg } => {
-                let generator = known_by(generatorid).unwrap_or_default();
-                (colonyname, "", ImportedObject::Argument { generator, argument: kept(arg).0 })
+                let generator = imported_id(generatorid).unwrap_or_default();
+                (colonyname, "", ImportedObject::Argument { generator, argument: to_document(arg).0 })
             }
-            Record::Cron(one) => (&one.colonyname, &one.cronid, self.imported_cron(one)?),
+            Record::Cron(source) => (&source.colonyname, &source.cronid, self.imported_cron(source)?),
         };
-        Ok(Some(ImportItem { colony: name("colonyname", colony)?, id: known_by(id), object }))
+        Ok(Some(ImportItem { colony: name("colonyname", colony)?, id: imported_id(id), object }))
     }
 
-    /// A run that was due while nobody served is made up for.
-    fn imported_cron(&self, cron: &objects::Cron) -> Result<ImportedObject, Refused> {
+    /// Converts a cron. A run that became due during the migration is still performed.
+    fn imported_cron(&self, cron: &objects::Cron) -> Result<ImportedObject, ColoniesError> {
         let (schedule, first) = self.schedule(cron)?;
         let row = jobs::Cron {
             colony: jobs::ObjectNumber(0),
@@ -127,56 +128,57 @@ impl Shared {
             previous: None,
             waits_for_previous: cron.waitforprevprocessgraph,
         };
-        let starts = specs::recurring(&cron.workflowspec, &name("colonyname", &cron.colonyname)?)?;
-        Ok(ImportedObject::Cron { row, previous: known_by(&cron.prevprocessgraphid), workflow: template })
+        let template = specs::workflow_template(&cron.workflowspec, &name("colonyname", &cron.colonyname)?)?;
+        Ok(ImportedObject::Cron { row, previous: imported_id(&cron.prevprocessgraphid), workflow: template })
     }
 }
 
-/// An id that a client chose freely becomes its hash, so that what refers to it still does.
-fn known_by(id: &str) -> Option<jobs::ObjectId> {
+/// Parses an ID. An ID in a client's own format is replaced by its hash, so that references to it still
+/// match.
+fn imported_id(id: &str) -> Option<jobs::ObjectId> {
     (!id.is_empty())
         .then(|| id.parse().unwrap_or_else(|_| jobs::ObjectId(quorate_colonies_wire::hash(id.as_bytes()))))
 }
 
-fn record(json: Value) -> Result<Record, Refused> {
-    let has_own_spec = json.get("blueprint").or(json.get("change")).is_some();
-    serde_json::from_value(folded(json, if has_own_spec { &["spec"] } else { &[] }))
-        .map_err(|error| Refused::bad_request(format!("a record can't be read: {error}")))
+fn record(json: Value) -> Result<Record, ColoniesError> {
+    let has_user_defined_spec = json.get("blueprint").or(json.get("change")).is_some();
+    serde_json::from_value(folded(json, if has_user_defined_spec { &["spec"] } else { &[] }))
+        .map_err(|error| ColoniesError::bad_request(format!("cannot parse a record: {error}")))
 }
 
-fn user(user: &objects::User) -> Result<ImportedObject, Refused> {
+fn user(user: &objects::User) -> Result<ImportedObject, ColoniesError> {
     let (name, id) = (name("name", &user.name)?, identity(&user.userid, "invalid user Id")?);
-    Ok(ImportedObject::User(jobs::User { name, id, ..Default::default() }, kept(user)))
+    Ok(ImportedObject::User(jobs::User { name, id, ..Default::default() }, to_document(user)))
 }
 
-fn executor(executor: &objects::Executor) -> Result<ImportedObject, Refused> {
+fn executor(executor: &objects::Executor) -> Result<ImportedObject, ColoniesError> {
     use ExecutorState::{Approved, Pending, Rejected, Unregistered};
     let state =
         [Pending, Approved, Rejected, Unregistered].into_iter().find(|state| *state as i64 == executor.state);
     let row = jobs::Executor {
-        state: state.ok_or_else(|| Refused::bad_request("there is no such state of executors"))?,
+        state: state.ok_or_else(|| ColoniesError::bad_request("invalid executor state"))?,
         commissioned: nanos(&executor.commissiontime),
         last_seen: nanos(&executor.lastheardfromtime),
         ..executor_row(executor)?
     };
-    Ok(ImportedObject::Executor(row, kept(executor)))
+    Ok(ImportedObject::Executor(row, to_document(executor)))
 }
 
-fn function(function: &objects::Function) -> Result<ImportedObject, Refused> {
+fn function(function: &objects::Function) -> Result<ImportedObject, ColoniesError> {
     let calls = function.counter.min(u32::MAX.into());
-    let spread = |least: f64, greatest: f64, mean: f64| {
-        let [least, greatest, sum] = [least, greatest, mean * calls as f64].map(|secs| (secs * 1e9) as u64);
+    let stats = |min: f64, max: f64, mean: f64| {
+        let [min, max, sum] = [min, max, mean * calls as f64].map(|secs| (secs * 1e9) as u64);
         DurationStats { min, max, sum }
     };
     let row = jobs::Function {
         executor: name("executorname", &function.executorname)?,
         name: name("funcname", &function.funcname)?,
         calls,
-        wait_time: spread(function.minwaittime, function.maxwaittime, function.avgwaittime),
-        run_time: spread(function.minexectime, function.maxexectime, function.avgexectime),
+        wait_time: stats(function.minwaittime, function.maxwaittime, function.avgwaittime),
+        run_time: stats(function.minexectime, function.maxexectime, function.avgexectime),
         ..Default::default()
     };
-    Ok(ImportedObject::Function(row, kept(function)))
+    Ok(ImportedObject::Function(row, to_document(function)))
 }
 
 fn change(change: &objects::BlueprintHistory) -> ImportedObject {
@@ -188,12 +190,12 @@ fn change(change: &objects::BlueprintHistory) -> ImportedObject {
     };
     ImportedObject::Change {
         row,
-        blueprint: known_by(&change.blueprintid).unwrap_or_default(),
-        document: kept(change),
+        blueprint: imported_id(&change.blueprintid).unwrap_or_default(),
+        document: to_document(change),
     }
 }
 
-fn generator(generator: &objects::Generator) -> Result<ImportedObject, Refused> {
+fn generator(generator: &objects::Generator) -> Result<ImportedObject, ColoniesError> {
     let new = new_generator(generator)?;
     let row = jobs::Generator {
         colony: jobs::ObjectNumber(0),
@@ -215,21 +217,22 @@ fn times(texts: [&str; 3]) -> ProcessTimes {
     ProcessTimes { submitted, started, ended }
 }
 
-fn run(wire::Run { process, executorname }: &wire::Run) -> Result<ImportedProcess, Refused> {
+fn run(wire::Run { process, executorname }: &wire::Run) -> Result<ImportedProcess, ColoniesError> {
     let state =
-        state_of(process.state).ok_or_else(|| Refused::bad_request("there is no such state of processes"))?;
+        state_of(process.state).ok_or_else(|| ColoniesError::bad_request("invalid process state"))?;
     let outcome = if state == jobs::ProcessState::Failed && !process.errors.is_empty() {
-        Some(ProcessOutcome::Failure { errors: kept(&process.errors).0 })
+        Some(ProcessOutcome::Failure { errors: to_document(&process.errors).0 })
     } else {
-        (!process.out.is_empty()).then(|| ProcessOutcome::Success { output: kept(&process.out).0 })
+        (!process.out.is_empty()).then(|| ProcessOutcome::Success { output: to_document(&process.out).0 })
     };
-    let attribute = |one: &objects::Attribute| {
-        let kind = u8::try_from(one.attributetype)
-            .map_err(|_| Refused::bad_request("there is no such type of attributes"))?;
-        Ok((kind, name("key", &one.key)?, one.value.clone()))
+    let attribute = |source: &objects::Attribute| {
+        let kind = u8::try_from(source.attributetype)
+            .map_err(|_| ColoniesError::bad_request("invalid attribute type"))?;
+        Ok((kind, name("key", &source.key)?, source.value.clone()))
     };
-    // Variables are shown from the specification, and what parents hand on from these.
-    let attributes = process.attributes.iter().filter(|one| one.attributetype != attribute_type::ENV);
+    // Environment attributes are derived from the specification, and inputs from the parents' outputs, so
+    // neither is stored.
+    let attributes = process.attributes.iter().filter(|source| source.attributetype != attribute_type::ENV);
     let has_own_input = process.parents.is_empty() && !process.input.is_empty();
     Ok(ImportedProcess {
         job: specs::job(process.spec.clone())?,
@@ -239,22 +242,23 @@ fn run(wire::Run { process, executorname }: &wire::Run) -> Result<ImportedProces
         times: times([&process.submissiontime, &process.starttime, &process.endtime]),
         executor: name("executorname", executorname)?,
         retries: u32::try_from(process.retries).unwrap_or_default(),
-        input: if has_own_input { kept(&process.input).0 } else { String::new() },
+        input: if has_own_input { to_document(&process.input).0 } else { String::new() },
         outcome,
-        attributes: attributes.map(attribute).collect::<Result<_, Refused>>()?,
+        attributes: attributes.map(attribute).collect::<Result<_, ColoniesError>>()?,
     })
 }
 
-fn workflow(graph: &objects::ProcessGraph, members: &[wire::Run]) -> Result<ImportedObject, Refused> {
-    let places: HashMap<&String, u32> =
+fn workflow(graph: &objects::ProcessGraph, members: &[wire::Run]) -> Result<ImportedObject, ColoniesError> {
+    let indexes: HashMap<&String, u32> =
         members.iter().map(|member| &member.process.processid).zip(0..).collect();
     let member = |member: &wire::Run| {
         let mut run = run(member)?;
-        // A parent that is gone had succeeded: no others go for their age.
-        run.job.parents = specs::each_once(
-            member.process.parents.iter().filter_map(|id| places.get(id).copied()).collect(),
+        // A parent that no longer exists must have succeeded, because retention removes only successful
+        // processes.
+        run.job.parents = specs::dedup_parents(
+            member.process.parents.iter().filter_map(|id| indexes.get(id).copied()).collect(),
         );
-        Ok((known_by(&member.process.processid), run))
+        Ok((imported_id(&member.process.processid), run))
     };
     Ok(ImportedObject::Graph {
         initiator: GraphBody {
@@ -262,6 +266,6 @@ fn workflow(graph: &objects::ProcessGraph, members: &[wire::Run]) -> Result<Impo
             initiator_name: name("initiatorname", &graph.initiatorname)?,
         },
         times: times([&graph.submissiontime, &graph.starttime, &graph.endtime]),
-        members: members.iter().map(member).collect::<Result<_, Refused>>()?,
+        members: members.iter().map(member).collect::<Result<_, ColoniesError>>()?,
     })
 }

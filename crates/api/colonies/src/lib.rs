@@ -1,40 +1,43 @@
-//! The face for clients and executors of Colonies: signed calls as JSON by `POST /api`, and subscriptions by WebSocket.
+//! The face for clients and executors of Colonies: signed calls as JSON by `POST /api`, and subscriptions by
+//! WebSocket.
 //!
-//! Each call is a message that names its kind, and a signature of it. Who signed is found here; whether that one may is judged by
-//! the model: for changes in the log, for reads by the tables that are read. Any member takes any call.
+//! Each call is a message that names its kind, and a signature of it. Who signed is found here; whether that
+//! one may is judged by the model: for changes in the log, for reads by the tables that are read. Any member
+//! takes any call.
 //!
-//! Invariants: nothing is shown that was not committed, nor anything older than what was acknowledged anywhere before; whoever
-//! waits for work waits here, so that a change of leader loses nobody; a signature or a private key is in no log and no error.
+//! Invariants: nothing is shown that was not committed, nor anything older than what was acknowledged
+//! anywhere before; whoever waits for work waits here, so that a change of leader loses nobody; a signature
+//! or a private key is in no log and no error.
 //!
-//! [`server`] configures a server, and [`settings`] reads the environment variables of Colonies. Keys, signatures and the JSON
-//! objects are in the nested crate `quorate-colonies-wire`.
+//! [`server`] configures a server, and [`settings`] reads the environment variables of Colonies. Keys,
+//! signatures and the JSON objects are in the nested crate `quorate-colonies-wire`.
 
 #![forbid(unsafe_code)]
 
 mod admin;
-mod answers;
+mod response_budget;
 mod blueprints;
-mod call;
+mod dispatch;
 mod channels;
 mod envelope;
 mod files;
-mod founding;
+mod bootstrap;
 mod graphs;
 mod history;
 mod import;
-mod lobby;
+mod waiters;
 mod logs;
 mod message;
-mod parties;
+mod registrations;
 mod processes;
 mod pubsub;
 mod recurring;
-mod refused;
+mod error;
 mod replays;
 mod schema;
 pub mod server;
 pub mod settings;
-mod show;
+mod render;
 mod signers;
 mod specs;
 
@@ -51,34 +54,34 @@ use quorate_net::listener::{
     Answering, Api, Body, BodyBudget, Budget, Face, RequestBody, Share, SpanName, Stopping, ThreadFace, whole,
 };
 
-use envelope::Reply;
-use lobby::Lobby;
-use refused::{Failure, Refused};
+use envelope::ResponsePayload;
+use waiters::WaiterRegistry;
+use error::{ProposalError, ColoniesError};
 
-pub use founding::{FoundingError, Terms, found};
-pub use history::{Census, History, HistoryError, Mark, Page};
-pub use replays::Nonces;
+pub use bootstrap::{BootstrapError, ClusterSettings, bootstrap};
+pub use history::{ColonyCensus, HistoryBacklog, HistoryError, HistoryMark, HistoryPage};
+pub use replays::NoncePolicy;
 
 /// How long a client may take to send a request's body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What may be set.
+/// The configuration of the Colonies API.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// A request is at most this long.
+    /// The maximum size of a request.
     pub request_bytes_max: usize,
-    /// Where crons have their times, by its name in the time zone database; empty: UTC.
+    /// The time zone of cron expressions, as a name from the time zone database. Empty means UTC.
     pub timezone: String,
-    /// The servers of the cluster, as they were given at the start.
+    /// The servers of the cluster, as configured at startup.
     pub servers: Vec<ServerPorts>,
-    /// What `versionmsg` says.
+    /// The build version reported by `versionmsg`.
     pub version: String,
-    pub built: String,
-    /// Where clients reach this server, for those who ask.
-    pub advertised: Advertised,
-    /// The memory for what clients send.
+    pub build_time: String,
+    /// The address reported by `getserverinfomsg`.
+    pub advertised: AdvertisedAddress,
+    /// The memory budget for request bodies.
     pub bodies: BodyBudget,
-    pub nonces: Nonces,
+    pub nonces: NoncePolicy,
 }
 
 impl Default for Config {
@@ -88,10 +91,10 @@ impl Default for Config {
             timezone: String::new(),
             servers: Vec::new(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            built: String::new(),
-            advertised: Advertised::default(),
+            build_time: String::new(),
+            advertised: AdvertisedAddress::default(),
             bodies: BodyBudget::default(),
-            nonces: Nonces::default(),
+            nonces: NoncePolicy::default(),
         }
     }
 }
@@ -106,30 +109,31 @@ pub struct ServerPorts {
     pub relay: u16,
 }
 
-/// Where clients reach a server.
+/// The address at which clients reach a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Advertised {
+pub struct AdvertisedAddress {
     pub host: String,
     pub port: u16,
     pub tls: bool,
 }
 
-/// The face.
+/// The Colonies API.
 pub struct Colonies {
-    shared: Arc<Shared>,
+    shared: Arc<ColoniesState>,
 }
 
-struct Shared {
+/// The state shared by all threads that serve the Colonies API.
+struct ColoniesState {
     handle: MemberHandle,
     config: Config,
-    lobby: Lobby,
-    signers: signers::Signers,
+    waiters: WaiterRegistry,
+    signers: signers::SignerCache,
     sockets: Sockets,
-    answers: Budget,
-    /// One thread hands out what happens.
-    has_host: AtomicBool,
-    /// The cluster has an owner, which it keeps.
-    is_founded: AtomicBool,
+    response_budget: Budget,
+    /// Whether the task that dispatches events to waiters has been started. Only one thread runs it.
+    dispatcher_started: AtomicBool,
+    /// Caches that the cluster has an owner, which never reverts.
+    is_bootstrapped: AtomicBool,
 }
 
 impl Colonies {
@@ -138,20 +142,20 @@ impl Colonies {
         if !config.timezone.is_empty() && jiff::tz::TimeZone::get(&config.timezone).is_err() {
             tracing::warn!(
                 TZ = config.timezone,
-                "there is no such time zone: this server refuses crons with an expression"
+                "unknown time zone; this server will reject crons that have a cron expression"
             );
         }
-        let lobby = Lobby::default();
+        let waiters = WaiterRegistry::default();
         Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(ColoniesState {
                 handle,
                 config,
-                lobby,
-                signers: signers::Signers::default(),
+                waiters,
+                signers: signers::SignerCache::default(),
                 sockets: Sockets::default(),
-                answers: Budget::new(answers::ANSWER_BYTES_MAX),
-                has_host: AtomicBool::new(false),
-                is_founded: AtomicBool::new(false),
+                response_budget: Budget::new(response_budget::RESPONSE_BYTES_MAX),
+                dispatcher_started: AtomicBool::new(false),
+                is_bootstrapped: AtomicBool::new(false),
             }),
         }
     }
@@ -163,17 +167,17 @@ impl Face for Colonies {
     }
 
     fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
-        if !self.shared.has_host.swap(true, Ordering::Relaxed) {
+        if !self.shared.dispatcher_started.swap(true, Ordering::Relaxed) {
             let visible = self.shared.handle.visible();
-            tokio::spawn(lobby::run(Arc::downgrade(&self.shared), visible));
+            tokio::spawn(waiters::run_dispatcher(Arc::downgrade(&self.shared), visible));
         }
-        Arc::new(OnThread(Arc::clone(&self.shared)))
+        Arc::new(ColoniesThreadApi(Arc::clone(&self.shared)))
     }
 }
 
-struct OnThread(Arc<Shared>);
+struct ColoniesThreadApi(Arc<ColoniesState>);
 
-impl ThreadFace for OnThread {
+impl ThreadFace for ColoniesThreadApi {
     fn traced_as(&self) -> Option<&'static str> {
         Some("colonies")
     }
@@ -184,20 +188,20 @@ impl ThreadFace for OnThread {
 
     fn call(&self, request: Request<RequestBody>) -> Answering {
         let shared = Arc::clone(&self.0);
-        Box::pin(async move { shared.answer(request).await })
+        Box::pin(async move { shared.handle_http(request).await })
     }
 }
 
-impl Shared {
-    async fn answer(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
+impl ColoniesState {
+    async fn handle_http(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
         match (request.method(), request.uri().path()) {
             (&Method::POST, "/api") => {}
-            // Browsers ask before they call from another page.
-            (&Method::OPTIONS, _) => return envelope::allowed(),
+            // Browsers send a CORS preflight request before a cross-origin call.
+            (&Method::OPTIONS, _) => return envelope::preflight_response(),
             (_, "/health") => {
                 return self
-                    .check_founded()
-                    .map_or_else(|refused| envelope::refusal(&refused), |()| envelope::healthy());
+                    .check_bootstrapped()
+                    .map_or_else(|error| envelope::error_response(&error), |()| envelope::healthy());
             }
             (_, "/pubsub") if websocket::is_asked_for(request.headers()) => {
                 let shared = Arc::clone(&self);
@@ -207,51 +211,52 @@ impl Shared {
             _ => return envelope::not_found(),
         }
         let span = request.extensions().get::<SpanName>().cloned();
-        // Held until the answer is there: so long the body, or what was made of it, is in memory.
+        // The reservation is held until the response is ready, because the body or its parsed form stays in
+        // memory until then.
         let share = self.config.bodies.share();
         let reading = whole(request.into_body(), self.config.request_bytes_max.saturating_mul(2), &share);
         let read = match tokio::time::timeout(BODY_TIMEOUT, reading).await {
-            Ok(read) => read.map_err(|fault| Refused::bad_request(fault.to_string())),
-            Err(_) => Err(Refused::new(408, "the request did not come in time")),
+            Ok(read) => read.map_err(|body_error| ColoniesError::bad_request(body_error.to_string())),
+            Err(_) => Err(ColoniesError::new(408, "timed out while reading the request body")),
         };
-        let answer = async { self.open(&read?, &share, span).await };
-        answer.await.map_or_else(|refused| envelope::refusal(&refused), envelope::answer)
+        let response = async { self.handle_body(&read?, &share, span).await };
+        response.await.map_or_else(|error| envelope::error_response(&error), envelope::ok_response)
     }
 
-    /// Until a cluster has an owner it knows nobody, and serves nobody.
-    fn check_founded(&self) -> Result<(), Refused> {
-        if self.is_founded.load(Ordering::Relaxed) {
+    /// Fails until the cluster has an owner. Before that it knows no identities and serves no requests.
+    fn check_bootstrapped(&self) -> Result<(), ColoniesError> {
+        if self.is_bootstrapped.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let is_founded = jobs::meta(&self.handle.store().read()).is_some_and(|meta| meta.is_bootstrapped());
-        self.is_founded.store(is_founded, Ordering::Relaxed);
-        if is_founded { Ok(()) } else { Err(Failure::Refused(JobsRejection::NoOwner).into()) }
+        let is_bootstrapped = jobs::meta(&self.handle.store().read()).is_some_and(|meta| meta.is_bootstrapped());
+        self.is_bootstrapped.store(is_bootstrapped, Ordering::Relaxed);
+        if is_bootstrapped { Ok(()) } else { Err(ProposalError::Rejected(JobsRejection::NoOwner).into()) }
     }
 
-    async fn admit(&self, body: &[u8], share: &Share) -> Result<call::Call, Refused> {
+    async fn admit(&self, body: &[u8], share: &Share) -> Result<dispatch::SignedCall, ColoniesError> {
         let call = envelope::open(body, &self.signers, share).await?;
-        self.check_founded()?;
-        self.refuse_replay(&call).await?;
+        self.check_bootstrapped()?;
+        self.reject_replay(&call).await?;
         Ok(call)
     }
 
-    async fn open(
+    async fn handle_body(
         self: &Arc<Self>,
         body: &[u8],
         share: &Share,
         span: Option<SpanName>,
-    ) -> Result<Bytes, Refused> {
+    ) -> Result<Bytes, ColoniesError> {
         let call = self.admit(body, share).await?;
         if let Some(SpanName(name)) = span {
             name.get_or_init(|| format!("colonies/{}", call.kind));
         }
-        self.heard_of(&call).await;
+        self.renew_leases_if_due(&call).await;
         let kind = call.kind.clone();
-        let text = |reply: Reply| Bytes::from(envelope::text(&Ok(reply.of_kind(kind))));
-        if !call.only_reads() {
-            return self.carry_out(call).await.map(text);
+        let text = |payload: ResponsePayload| Bytes::from(envelope::serialize(&Ok(payload.with_default_kind(kind))));
+        if !call.is_read_only() {
+            return self.dispatch(call).await.map(text);
         }
-        let text = text(answers::counting(Box::pin(self.carry_out(call))).await?);
-        Ok(self.answers.take(text.len())?.holding(text))
+        let text = text(response_budget::with_accounting(Box::pin(self.dispatch(call))).await?);
+        Ok(self.response_budget.take(text.len())?.holding(text))
     }
 }

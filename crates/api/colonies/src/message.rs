@@ -1,28 +1,29 @@
-//! The fields of a call. What is missing is empty, as in all messages of this protocol; what is of the wrong kind is an error.
+//! Access to the fields of a request. As everywhere in this protocol, a missing field is empty. A field of
+//! the wrong type is an error.
 
 use quorate_models::jobs::{Identity, Name};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::refused::Refused;
+use super::error::ColoniesError;
 
-pub(super) struct Message(Value);
+pub(super) struct RequestMessage(Value);
 
-impl Message {
+impl RequestMessage {
     pub fn new(fields: Value) -> Self {
         Self(fields)
     }
 
-    /// Empty where there is no such text.
+    /// Returns a string field, or an empty string if there is none.
     pub fn text(&self, field: &str) -> &str {
         self.0.get(field).and_then(Value::as_str).unwrap_or_default()
     }
 
-    pub fn number(&self, field: &str) -> Result<i64, Refused> {
+    pub fn number(&self, field: &str) -> Result<i64, ColoniesError> {
         match self.0.get(field) {
             None => Ok(0),
             Some(value) => {
-                value.as_i64().ok_or_else(|| Refused::bad_request(format!("{field} is no whole number")))
+                value.as_i64().ok_or_else(|| ColoniesError::bad_request(format!("{field} must be an integer")))
             }
         }
     }
@@ -31,18 +32,18 @@ impl Message {
         self.0.get(field).and_then(Value::as_bool).unwrap_or_default()
     }
 
-    pub fn name(&self, field: &str) -> Result<Name, Refused> {
+    pub fn name(&self, field: &str) -> Result<Name, ColoniesError> {
         name(field, self.text(field))
     }
 
-    /// `None`: the field is missing.
-    pub fn object<T: DeserializeOwned>(&self, field: &str) -> Result<Option<T>, Refused> {
+    /// Parses a field. Returns `None` if it is missing.
+    pub fn object<T: DeserializeOwned>(&self, field: &str) -> Result<Option<T>, ColoniesError> {
         let Some(value) = self.0.get(field) else { return Ok(None) };
         let object = T::deserialize(value);
-        object.map(Some).map_err(|error| Refused::bad_request(format!("{field} can't be read: {error}")))
+        object.map(Some).map_err(|error| ColoniesError::bad_request(format!("cannot parse {field}: {error}")))
     }
 
-    /// A value as JSON; empty where it is missing.
+    /// Returns a field as JSON, or an empty string if it is missing.
     pub fn json(&self, field: &str) -> String {
         self.0.get(field).map(Value::to_string).unwrap_or_default()
     }
@@ -52,12 +53,12 @@ impl Message {
     }
 }
 
-/// A name of a field that may have some other kind of value around it.
-pub(super) fn name(field: &str, text: &str) -> Result<Name, Refused> {
-    text.try_into().map_err(|error| Refused::bad_request(format!("{field}: {error}")))
+/// Converts `text` to a name. `field` identifies it in the error.
+pub(super) fn name(field: &str, text: &str) -> Result<Name, ColoniesError> {
+    text.try_into().map_err(|error| ColoniesError::bad_request(format!("{field}: {error}")))
 }
 
-/// Somebody's id; `what` is said where it is none.
-pub(super) fn identity(text: &str, what: &str) -> Result<Identity, Refused> {
-    text.parse().map_err(|_| Refused::bad_request(what))
+/// Parses an identity. `error_message` is the error message if it is invalid.
+pub(super) fn identity(text: &str, error_message: &str) -> Result<Identity, ColoniesError> {
+    text.parse().map_err(|_| ColoniesError::bad_request(error_message))
 }

@@ -1,7 +1,7 @@
-//! Subscriptions by WebSocket: each message of a client is a signed call, each answer a message.
+//! Subscriptions over WebSocket. Each client message is a signed request, and each response is one message.
 //!
-//! A subscription goes on until its time is over, which ends the socket. What happened is looked up in the tables where this
-//! server could not follow, so nobody who waits for a state misses it.
+//! A subscription lasts until its timeout, which closes the socket. If this server has lost events, it
+//! rereads the tables, so a client that waits for a process's state does not miss it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,46 +14,46 @@ use tokio::sync::{broadcast, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::Shared;
-use super::answers::counting;
-use super::call::Call;
-use super::envelope::{self, Reply};
+use super::ColoniesState;
+use super::response_budget::with_accounting;
+use super::dispatch::SignedCall;
+use super::envelope::{self, ResponsePayload};
 use super::processes::state_of;
-use super::refused::Refused;
+use super::error::ColoniesError;
 
-/// A message names a few things, and no more.
+/// The maximum size of a subscription request, which contains only a few names.
 pub(super) const MESSAGE_BYTES_MAX: usize = 8 << 10;
-/// Subscriptions of one socket.
+/// The maximum number of subscriptions per socket.
 const SUBSCRIPTIONS_MAX: usize = 100;
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// Both kinds of subscriptions for processes are answered under this name.
-const OF_PROCESS: &str = "subscribeprocessmsg";
-/// Entries of a channel in one message.
+/// The payload type of the responses to both kinds of process subscription.
+const PROCESS_PAYLOAD_TYPE: &str = "subscribeprocessmsg";
+/// The maximum number of channel entries in one message.
 const ENTRIES_MAX: usize = 1000;
 
-/// Why a subscription goes no further.
-enum End {
-    /// Its time is over, or the client gone: the socket ends.
-    Over,
-    /// The client is told, and may ask for something else.
-    Refused(Refused),
+/// The reason why a subscription ended.
+enum SubscriptionEnd {
+    /// It timed out or the client disconnected. The socket is closed.
+    Closed,
+    /// It failed. The error is sent to the client, and the socket stays open.
+    Failed(ColoniesError),
 }
 
-impl From<ClientGone> for End {
+impl From<ClientGone> for SubscriptionEnd {
     fn from(_: ClientGone) -> Self {
-        Self::Over
+        Self::Closed
     }
 }
 
-impl From<Refused> for End {
-    fn from(refused: Refused) -> Self {
-        Self::Refused(refused)
+impl From<ColoniesError> for SubscriptionEnd {
+    fn from(error: ColoniesError) -> Self {
+        Self::Failed(error)
     }
 }
 
-/// Serves a socket until either side ends it.
-pub(super) async fn serve(shared: Arc<Shared>, mut from: FromClient, to: ToClient) {
+/// Serves a socket until either side closes it.
+pub(super) async fn serve(shared: Arc<ColoniesState>, mut from: FromClient, to: ToClient) {
     let (sender, mut messages) = mpsc::channel::<Bytes>(1);
     let reading = async {
         while let Some(message) = from.next().await {
@@ -62,161 +62,161 @@ pub(super) async fn serve(shared: Arc<Shared>, mut from: FromClient, to: ToClien
             }
         }
     };
-    let answering = async {
+    let responding = async {
         let mut subscriptions = JoinSet::new();
         loop {
-            let refused = tokio::select! {
+            let error = tokio::select! {
                 Some(message) = messages.recv() => match admit(&shared, &message, subscriptions.len()).await {
                     Ok(call) => {
                         subscriptions.spawn(subscribe(Arc::clone(&shared), call, to.clone()));
                         continue;
                     }
-                    Err(refused) => refused,
+                    Err(error) => error,
                 },
                 Some(ended) = subscriptions.join_next() => match ended {
-                    Ok(Err(End::Refused(refused))) => refused,
+                    Ok(Err(SubscriptionEnd::Failed(error))) => error,
                     _ => return,
                 },
             };
-            // Who does not take his refusals is not read on.
-            if to.text(envelope::text(&Err(refused)).as_bytes()).await.is_err() {
+            // This provides backpressure: no further requests are read until the client accepts the error.
+            if to.text(envelope::serialize(&Err(error)).as_bytes()).await.is_err() {
                 return;
             }
         }
     };
     tokio::select! {
         () = reading => {}
-        () = answering => to.close().await,
+        () = responding => to.close().await,
     }
 }
 
-async fn admit(shared: &Shared, message: &[u8], open: usize) -> Result<Call, Refused> {
+async fn admit(shared: &ColoniesState, message: &[u8], open: usize) -> Result<SignedCall, ColoniesError> {
     let call = shared.admit(message, &shared.config.bodies.share()).await?;
     if open >= SUBSCRIPTIONS_MAX {
-        return Err(Refused::new(429, format!("at most {SUBSCRIPTIONS_MAX} subscriptions are possible")));
+        return Err(ColoniesError::new(429, format!("a socket may have at most {SUBSCRIPTIONS_MAX} subscriptions")));
     }
     Ok(call)
 }
 
-async fn subscribe(shared: Arc<Shared>, call: Call, to: ToClient) -> Result<(), End> {
+async fn subscribe(shared: Arc<ColoniesState>, call: SignedCall, to: ToClient) -> Result<(), SubscriptionEnd> {
     match call.kind.as_str() {
-        OF_PROCESS => shared.follow_process(&call, &to).await,
+        PROCESS_PAYLOAD_TYPE => shared.follow_process(&call, &to).await,
         "subscribeprocessesmsg" => shared.follow_processes(&call, &to).await,
         "subscribechannelmsg" => shared.follow_channel(&call, &to).await,
-        other => Err(Refused::new(403, format!("{other:?} is no subscription")).into()),
+        other => Err(ColoniesError::new(403, format!("{other:?} is not a subscription type")).into()),
     }
 }
 
-/// What happens, until a subscription's time is over.
-struct Following<'a> {
-    shared: &'a Shared,
+/// The events of one subscription, until its deadline.
+struct EventSubscription<'a> {
+    shared: &'a ColoniesState,
     events: broadcast::Receiver<Arc<JobsEvent>>,
     deadline: Instant,
 }
 
-impl<'a> Following<'a> {
-    fn new(shared: &'a Shared, call: &Call) -> Result<Self, Refused> {
+impl<'a> EventSubscription<'a> {
+    fn new(shared: &'a ColoniesState, call: &SignedCall) -> Result<Self, ColoniesError> {
         let secs = u64::try_from(call.message.number("timeout")?).unwrap_or(0);
         let timeout = if secs == 0 { TIMEOUT_DEFAULT } else { Duration::from_secs(secs).min(TIMEOUT_MAX) };
-        Ok(Self { shared, events: shared.lobby.subscribe(shared), deadline: Instant::now() + timeout })
+        Ok(Self { shared, events: shared.waiters.subscribe(shared), deadline: Instant::now() + timeout })
     }
 
-    /// `None`: something may have been missed, so the tables have to be looked at.
-    async fn next(&mut self) -> Result<Option<Arc<JobsEvent>>, End> {
+    /// Returns the next event, or `None` if events may have been missed and the tables must be reread.
+    async fn next(&mut self) -> Result<Option<Arc<JobsEvent>>, SubscriptionEnd> {
         match tokio::time::timeout_at(self.deadline, self.events.recv()).await {
             Ok(Ok(event)) => Ok(Some(event)),
             Ok(Err(_)) => {
-                self.events = self.shared.lobby.subscribe(self.shared);
+                self.events = self.shared.waiters.subscribe(self.shared);
                 Ok(None)
             }
-            Err(_) => Err(End::Over),
+            Err(_) => Err(SubscriptionEnd::Closed),
         }
     }
 }
 
-impl Shared {
-    /// A subscriber may have lost its place in the colony since it subscribed.
-    fn may_still_see(&self, call: &Call, process: ObjectNumber) -> Result<(), Refused> {
+impl ColoniesState {
+    /// Checks that the subscriber is still a member of the process's colony.
+    fn check_still_authorized(&self, call: &SignedCall, process: ObjectNumber) -> Result<(), ColoniesError> {
         let process = jobs::get_process(&self.handle.store().read(), process);
-        process.map_or(Ok(()), |process| self.member(call.by, &self.name_of(process.colony), true).map(drop))
+        process.map_or(Ok(()), |process| self.member(call.signer, &self.colony_name(process.colony), true).map(drop))
     }
 
-    async fn send_process(&self, call: &Call, process: ObjectNumber, to: &ToClient) -> Result<(), End> {
-        self.may_still_see(call, process)?;
-        let Some(process) = counting(self.show_process(process)).await? else { return Ok(()) };
-        self.send(process, OF_PROCESS, to).await
+    async fn send_process(&self, call: &SignedCall, process: ObjectNumber, to: &ToClient) -> Result<(), SubscriptionEnd> {
+        self.check_still_authorized(call, process)?;
+        let Some(process) = with_accounting(self.render_process(process)).await? else { return Ok(()) };
+        self.send(process, PROCESS_PAYLOAD_TYPE, to).await
     }
 
-    /// What waits for a slow subscriber counts among the answers.
-    async fn send(&self, shown: impl Serialize, kind: &str, to: &ToClient) -> Result<(), End> {
-        let text = envelope::text(&Ok(Reply::json(&shown).of_kind(kind.to_owned())));
-        drop(shown);
-        let _held = self.answers.take(text.len()).map_err(Refused::from)?;
+    /// Sends a message. It counts against the response budget while it waits for a slow subscriber.
+    async fn send(&self, payload: impl Serialize, kind: &str, to: &ToClient) -> Result<(), SubscriptionEnd> {
+        let text = envelope::serialize(&Ok(ResponsePayload::json(&payload).with_default_kind(kind.to_owned())));
+        drop(payload);
+        let _reservation = self.response_budget.take(text.len()).map_err(ColoniesError::from)?;
         Ok(to.text(text.as_bytes()).await?)
     }
 
-    /// Tells when a process is in a state, and each time that it comes to it again.
-    async fn follow_process(&self, call: &Call, to: &ToClient) -> Result<(), End> {
-        let missing = || Refused::not_found("Failed to get process, process not found");
-        let mut following = Following::new(self, call)?;
-        let wanted = wanted_state(call)?;
-        let (number, _) = self.members_process(call, missing()).await?;
-        let is_there = || {
+    /// Sends the process if it is in the requested state, and again each time that it enters that state.
+    async fn follow_process(&self, call: &SignedCall, to: &ToClient) -> Result<(), SubscriptionEnd> {
+        let missing = || ColoniesError::not_found("Failed to get process, process not found");
+        let mut subscription = EventSubscription::new(self, call)?;
+        let target = requested_state(call)?;
+        let (number, _) = self.authorized_process(call, missing()).await?;
+        let is_in_state = || {
             let process = jobs::get_process(&self.handle.store().read(), number);
-            process.map(|process| process.state == wanted).ok_or_else(missing)
+            process.map(|process| process.state == target).ok_or_else(missing)
         };
-        let mut told = is_there()?;
-        if told {
+        let mut was_sent = is_in_state()?;
+        if was_sent {
             self.send_process(call, number, to).await?;
         }
         loop {
-            let is_there = match following.next().await?.as_deref() {
-                None => is_there()?,
+            let is_in_state = match subscription.next().await?.as_deref() {
+                None => is_in_state()?,
                 Some(JobsEvent { kind: JobsEventKind::ProcessChanged { process, state, .. }, .. })
                     if *process == number =>
                 {
-                    *state == wanted
+                    *state == target
                 }
                 Some(_) => continue,
             };
-            if is_there && !told {
+            if is_in_state && !was_sent {
                 self.send_process(call, number, to).await?;
             }
-            told = is_there;
+            was_sent = is_in_state;
         }
     }
 
-    /// Tells of each process for a type of executors that comes to a state from now on.
-    async fn follow_processes(&self, call: &Call, to: &ToClient) -> Result<(), End> {
-        let mut following = Following::new(self, call)?;
+    /// Sends each process of an executor type that enters the requested state from now on.
+    async fn follow_processes(&self, call: &SignedCall, to: &ToClient) -> Result<(), SubscriptionEnd> {
+        let mut subscription = EventSubscription::new(self, call)?;
         let (name, executor_type) = (call.message.name("colonyname")?, call.message.name("executortype")?);
-        let wanted = wanted_state(call)?;
-        self.fresh().await?;
-        let (colony, _) = self.member(call.by, &name, true)?;
+        let target = requested_state(call)?;
+        self.read_index().await?;
+        let (colony, _) = self.member(call.signer, &name, true)?;
         loop {
-            let Some(event) = following.next().await? else { continue };
-            if let JobsEventKind::ProcessChanged { process, executor_type: of, state, .. } = &event.kind
+            let Some(event) = subscription.next().await? else { continue };
+            if let JobsEventKind::ProcessChanged { process, executor_type: event_value, state, .. } = &event.kind
                 && event.colony == colony
-                && *of == executor_type
-                && *state == wanted
+                && *event_value == executor_type
+                && *state == target
             {
                 self.send_process(call, *process, to).await?;
             }
         }
     }
 
-    /// Sends what was said on a channel, and all that is said from now on.
-    async fn follow_channel(&self, call: &Call, to: &ToClient) -> Result<(), End> {
-        let mut following = Following::new(self, call)?;
+    /// Sends a channel's existing entries, and then each new one.
+    async fn follow_channel(&self, call: &SignedCall, to: &ToClient) -> Result<(), SubscriptionEnd> {
+        let mut subscription = EventSubscription::new(self, call)?;
         let (process, channel) = self.readable_channel(call).await?;
         let mut after = u64::try_from(call.message.number("afterseq")?).unwrap_or(0);
         loop {
             after += self.send_entries(call, process, &channel, after, to).await?;
-            let is_said =
-                |event: &JobsEvent| matches!(event.kind, JobsEventKind::ChannelAppended { process: of } if of == process);
+            let is_append =
+                |event: &JobsEvent| matches!(event.kind, JobsEventKind::ChannelAppended { process: event_value } if event_value == process);
             loop {
-                match following.next().await {
-                    Ok(Some(event)) if !is_said(&event) => {}
+                match subscription.next().await {
+                    Ok(Some(event)) if !is_append(&event) => {}
                     Ok(_) => break,
                     Err(end) => {
                         self.send([0_u8; 0], &call.kind, to).await?;
@@ -227,19 +227,19 @@ impl Shared {
         }
     }
 
-    /// Sends the entries after so many; how many there were.
+    /// Sends the entries after the first `after`, and returns how many were sent.
     async fn send_entries(
         &self,
-        call: &Call,
+        call: &SignedCall,
         process: ObjectNumber,
         channel: &Name,
         after: u64,
         to: &ToClient,
-    ) -> Result<u64, End> {
+    ) -> Result<u64, SubscriptionEnd> {
         let mut sent = 0;
         loop {
-            self.may_still_see(call, process)?;
-            let entries = counting(self.show_entries(process, channel, after + sent, ENTRIES_MAX)).await?;
+            self.check_still_authorized(call, process)?;
+            let entries = with_accounting(self.render_entries(process, channel, after + sent, ENTRIES_MAX)).await?;
             if entries.is_empty() {
                 return Ok(sent);
             }
@@ -249,6 +249,6 @@ impl Shared {
     }
 }
 
-fn wanted_state(call: &Call) -> Result<ProcessState, Refused> {
-    state_of(call.message.number("state")?).ok_or_else(|| Refused::bad_request("there is no such state"))
+fn requested_state(call: &SignedCall) -> Result<ProcessState, ColoniesError> {
+    state_of(call.message.number("state")?).ok_or_else(|| ColoniesError::bad_request("invalid process state"))
 }

@@ -1,4 +1,4 @@
-//! Calls about crons and generators.
+//! Handlers for crons and generators.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -8,40 +8,41 @@ use quorate_models::jobs::{
     self, JobsAction, StoredObject, Name, NewCron, NewGenerator, ObjectNumber, NamedObject, WorkflowTemplate, JobsRejection, Schedule,
 };
 
-use super::call::{Answer, Call};
-use super::envelope::Reply;
+use super::dispatch::{HandlerResult, SignedCall};
+use super::envelope::ResponsePayload;
 use super::message::name;
 use super::processes::count;
-use super::refused::Refused;
-use super::{Shared, specs};
+use super::error::ColoniesError;
+use super::{ColoniesState, specs};
 
-/// Arguments that a generator may collect.
+/// The maximum number of arguments that a generator may collect.
 const TRIGGER_MAX: i64 = 10_000;
-/// Each first process of its workflow gets a copy of them all: so long may these copies be together, in bytes.
+/// The maximum total size of a generator's arguments, summed over the copies that the root processes receive.
 const ARGUMENTS_BYTES_MAX: usize = 64 << 20;
-/// How often servers looked for what is due, in milliseconds, which is still shown. Here nothing waits for a look.
+/// The polling period of the Colonies server in milliseconds. It is still reported to clients, although
+/// Quorate does not poll.
 const CHECKER_PERIOD: i64 = 1000;
 
-/// This machine's wall clock, in nanoseconds since 1970.
-pub(super) fn now() -> u64 {
+/// Returns the local wall clock time in nanoseconds since the Unix epoch.
+pub(super) fn now_nanos() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
-impl Shared {
-    /// When a cron runs, and the first time.
-    pub(super) fn schedule(&self, cron: &objects::Cron) -> Result<(Schedule, u64), Refused> {
+impl ColoniesState {
+    /// Returns a cron's schedule and the time of its first run.
+    pub(super) fn schedule(&self, cron: &objects::Cron) -> Result<(Schedule, u64), ColoniesError> {
         if cron.interval == 0 || cron.interval < -1 {
-            return Err(Refused::bad_request("Cron interval must be -1 (disabled) or larger than 0"));
+            return Err(ColoniesError::bad_request("Cron interval must be -1 (disabled) or larger than 0"));
         }
         if cron.interval == -1 && cron.random {
-            return Err(Refused::bad_request("Random cron is only supported when specifying intervals"));
+            return Err(ColoniesError::bad_request("Random cron is only supported when specifying intervals"));
         }
         let schedule = Schedule {
             interval_secs: u32::try_from(cron.interval.max(0)).unwrap_or(u32::MAX),
             random: cron.random,
             expression: name("cronexpression", &cron.cronexpression)?,
-            // It means nothing to intervals.
+            // The time zone does not affect intervals.
             timezone: if cron.interval > 0 {
                 Name::default()
             } else {
@@ -49,24 +50,25 @@ impl Shared {
             },
         };
         let next =
-            schedule.next_after(WallTime(now())).map_err(|error| Refused::bad_request(error.to_string()))?;
+            schedule.next_after(WallTime(now_nanos())).map_err(|error| ColoniesError::bad_request(error.to_string()))?;
         Ok((schedule, next.0))
     }
 
-    /// The log judges this too; but a stranger's workflows and cron lines are not worth reading.
-    async fn may_plan(&self, call: &Call, colony: &Name) -> Result<(), Refused> {
-        self.fresh().await?;
-        self.member(call.by, colony, true).map(drop)
+    /// Checks membership early. The model checks it too, but this avoids parsing the workflows and cron
+    /// expressions of unauthorized clients.
+    async fn check_membership(&self, call: &SignedCall, colony: &Name) -> Result<(), ColoniesError> {
+        self.read_index().await?;
+        self.member(call.signer, colony, true).map(drop)
     }
 
-    pub(super) async fn add_cron(&self, call: &Call) -> Answer {
+    pub(super) async fn add_cron(&self, call: &SignedCall) -> HandlerResult {
         let cron: objects::Cron = call
             .message
             .object("cron")?
-            .ok_or_else(|| Refused::bad_request("Failed to add cron, msg.Cron is nil"))?;
+            .ok_or_else(|| ColoniesError::bad_request("Failed to add cron, msg.Cron is nil"))?;
         let colony = name("colonyname", &cron.colonyname)?;
-        self.may_plan(call, &colony).await?;
-        let starts = specs::recurring(&cron.workflowspec, &colony)?;
+        self.check_membership(call, &colony).await?;
+        let workflow = specs::workflow_template(&cron.workflowspec, &colony)?;
         let (schedule, next) = self.schedule(&cron)?;
         let new = NewCron {
             colony: colony.clone(),
@@ -76,15 +78,15 @@ impl Shared {
             waits_for_previous: cron.waitforprevprocessgraph,
             workflow,
         };
-        let number = self.make(call.by, JobsAction::AddCron(new)).await?;
-        self.shown_cron(&colony, number).await
+        let number = self.propose_stored(call.signer, JobsAction::AddCron(new)).await?;
+        self.cron_response(&colony, number).await
     }
 
-    async fn show_cron(&self, colony: &Name, found: &StoredObject<jobs::Cron>) -> Result<objects::Cron, Refused> {
-        let cron = &found.value;
+    async fn render_cron(&self, colony: &Name, stored: &StoredObject<jobs::Cron>) -> Result<objects::Cron, ColoniesError> {
+        let cron = &stored.value;
         let interval = i64::from(cron.schedule.interval_secs);
         Ok(objects::Cron {
-            cronid: self.id(found.number),
+            cronid: self.id(stored.number),
             initiatorid: cron.creator.to_string(),
             initiatorname: cron.creator_name.to_string(),
             colonyname: colony.to_string(),
@@ -94,108 +96,108 @@ impl Shared {
             random: cron.schedule.random,
             nextrun: time(cron.next_run),
             lastrun: time(cron.last_run),
-            workflowspec: self.started_by(found).await?,
+            workflowspec: self.workflow_spec_of(stored).await?,
             prevprocessgraphid: cron.previous.map(|graph| self.id(graph)).unwrap_or_default(),
             waitforprevprocessgraph: cron.waits_for_previous,
             checkerperiod: CHECKER_PERIOD,
         })
     }
 
-    async fn started_by<O>(&self, found: &StoredObject<O>) -> Result<String, Refused> {
-        match found.body {
+    async fn workflow_spec_of<O>(&self, stored: &StoredObject<O>) -> Result<String, ColoniesError> {
+        match stored.body {
             Some(body) => Ok(WorkflowTemplate::decode(&self.load(body).await?).spec),
             None => Ok(String::new()),
         }
     }
 
-    async fn shown_cron(&self, colony: &Name, number: ObjectNumber) -> Answer {
+    async fn cron_response(&self, colony: &Name, number: ObjectNumber) -> HandlerResult {
         let cron = jobs::get(&self.handle.store().read(), number);
-        let cron = cron.ok_or_else(|| Refused::new(500, "Failed to get cron, cron is nil"))?;
-        Ok(Reply::json(&self.show_cron(colony, &cron).await?))
+        let cron = cron.ok_or_else(|| ColoniesError::new(500, "Failed to get cron, cron is nil"))?;
+        Ok(ResponsePayload::json(&self.render_cron(colony, &cron).await?))
     }
 
-    /// A thing that a call names by its id, for a member of its colony.
-    async fn members_own<O: NamedObject>(
+    /// Returns the object that a request identifies by ID, if the caller is a member of its colony.
+    async fn authorized_object<O: NamedObject>(
         &self,
-        call: &Call,
+        call: &SignedCall,
         id: &str,
         missing: &str,
-    ) -> Result<(Name, StoredObject<O>), Refused> {
-        self.fresh().await?;
-        let found = self.object_by_id::<O>(call.message.text(id));
-        let found = found.ok_or_else(|| Refused::new(500, missing))?;
-        let colony = self.name_of(found.value.colony());
-        self.member(call.by, &colony, true)?;
-        Ok((colony, found))
+    ) -> Result<(Name, StoredObject<O>), ColoniesError> {
+        self.read_index().await?;
+        let stored = self.object_by_id::<O>(call.message.text(id));
+        let stored = stored.ok_or_else(|| ColoniesError::new(500, missing))?;
+        let colony = self.colony_name(stored.value.colony());
+        self.member(call.signer, &colony, true)?;
+        Ok((colony, stored))
     }
 
-    pub(super) async fn cron(&self, call: &Call) -> Answer {
-        let (colony, cron) = self.members_own(call, "cronid", "Failed to get cron, cron is nil").await?;
-        Ok(Reply::json(&self.show_cron(&colony, &cron).await?))
+    pub(super) async fn cron(&self, call: &SignedCall) -> HandlerResult {
+        let (colony, cron) = self.authorized_object(call, "cronid", "Failed to get cron, cron is nil").await?;
+        Ok(ResponsePayload::json(&self.render_cron(&colony, &cron).await?))
     }
 
-    pub(super) async fn crons(&self, call: &Call) -> Answer {
+    pub(super) async fn crons(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
-        self.fresh().await?;
-        let (number, _) = self.member(call.by, &colony, true)?;
-        let mut shown = Vec::new();
-        for cron in self.all::<jobs::Cron>(number, b"").iter().take(count(call)?) {
-            shown.push(self.show_cron(&colony, cron).await?);
+        self.read_index().await?;
+        let (number, _) = self.member(call.signer, &colony, true)?;
+        let mut rendered = Vec::new();
+        for cron in self.list_objects::<jobs::Cron>(number, b"").iter().take(count(call)?) {
+            rendered.push(self.render_cron(&colony, cron).await?);
         }
-        Ok(Reply::json(&shown))
+        Ok(ResponsePayload::json(&rendered))
     }
 
-    /// Starts nothing where the cron waits for a workflow that is not over.
-    pub(super) async fn run_cron(&self, call: &Call) -> Answer {
+    /// Runs a cron now, unless it is waiting for its previous workflow to finish.
+    pub(super) async fn run_cron(&self, call: &SignedCall) -> HandlerResult {
         let missing = "Failed to run cron, cron is nil";
-        let (colony, cron) = self.members_own::<jobs::Cron>(call, "cronid", missing).await?;
+        let (colony, cron) = self.authorized_object::<jobs::Cron>(call, "cronid", missing).await?;
         let awaited = cron.value.previous.filter(|_| cron.value.waits_for_previous);
         let awaited = awaited.and_then(|graph| jobs::get_graph(&self.handle.store().read(), graph));
         if awaited.is_none_or(|graph| graph.is_finished()) {
-            let run = self.act(call.by, JobsAction::RunCron { cron: cron.number }).await;
-            run.map_err(|failure| failure.say(|refusal| gone(refusal, missing)))?;
+            let run = self.propose(call.signer, JobsAction::RunCron { cron: cron.number }).await;
+            run.map_err(|failure| failure.into_error_with(|rejection| not_found_error(rejection, missing)))?;
         }
-        self.shown_cron(&colony, cron.number).await
+        self.cron_response(&colony, cron.number).await
     }
 
-    pub(super) async fn remove_cron(&self, call: &Call) -> Answer {
-        let cron = self.numbered(call.message.text("cronid"));
-        let removed = self.act(call.by, JobsAction::RemoveCron { cron }).await;
+    pub(super) async fn remove_cron(&self, call: &SignedCall) -> HandlerResult {
+        let cron = self.resolve_id(call.message.text("cronid"));
+        let removed = self.propose(call.signer, JobsAction::RemoveCron { cron }).await;
         removed
-            .map_err(|failure| failure.say(|refusal| gone(refusal, "Failed to remove cron, cron is nil")))?;
-        Ok(Reply::done())
+            .map_err(|failure| failure.into_error_with(|rejection| not_found_error(rejection, "Failed to remove cron, cron is nil")))?;
+        Ok(ResponsePayload::done())
     }
 
-    // ---- generators ----
+    // ---- Generators ----
 
-    pub(super) async fn add_generator(&self, call: &Call) -> Answer {
+    pub(super) async fn add_generator(&self, call: &SignedCall) -> HandlerResult {
         let generator: objects::Generator = call
             .message
             .object("generator")?
-            .ok_or_else(|| Refused::bad_request("Failed to add generator, msg.Generator is nil"))?;
-        self.may_plan(call, &name("colonyname", &generator.colonyname)?).await?;
+            .ok_or_else(|| ColoniesError::bad_request("Failed to add generator, msg.Generator is nil"))?;
+        self.check_membership(call, &name("colonyname", &generator.colonyname)?).await?;
         let new = new_generator(&generator)?;
         let colony = new.colony.clone();
-        let number = self.make(call.by, JobsAction::AddGenerator(new)).await?;
-        let found = jobs::get(&self.handle.store().read(), number);
-        let found =
-            found.ok_or_else(|| Refused::new(500, "Failed to add generator, addedGenerator is nil"))?;
-        Ok(Reply::json(&self.show_generator(&colony, &found).await?))
+        let number = self.propose_stored(call.signer, JobsAction::AddGenerator(new)).await?;
+        let stored = jobs::get(&self.handle.store().read(), number);
+        let stored =
+            stored.ok_or_else(|| ColoniesError::new(500, "Failed to add generator, addedGenerator is nil"))?;
+        Ok(ResponsePayload::json(&self.render_generator(&colony, &stored).await?))
     }
 
-    async fn show_generator(
+    async fn render_generator(
         &self,
         colony: &Name,
-        found: &StoredObject<jobs::Generator>,
-    ) -> Result<objects::Generator, Refused> {
-        let generator = &found.value;
+        stored: &StoredObject<jobs::Generator>,
+    ) -> Result<objects::Generator, ColoniesError> {
+        let generator = &stored.value;
         Ok(objects::Generator {
-            generatorid: self.id(found.number),
+            generatorid: self.id(stored.number),
             initiatorid: generator.creator.to_string(),
             initiatorname: generator.creator_name.to_string(),
             colonyname: colony.to_string(),
             name: generator.name.to_string(),
-            workflowspec: self.started_by(found).await?,
+            workflowspec: self.workflow_spec_of(stored).await?,
             trigger: i64::from(generator.trigger),
             timeout: if generator.timeout_secs == 0 { -1 } else { generator.timeout_secs.into() },
             firstpack: time(generator.first_pack),
@@ -205,85 +207,85 @@ impl Shared {
         })
     }
 
-    pub(super) async fn generator(&self, call: &Call) -> Answer {
+    pub(super) async fn generator(&self, call: &SignedCall) -> HandlerResult {
         let missing = "Failed to get generator, generator is nil";
-        let (colony, generator) = self.members_own(call, "generatorid", missing).await?;
-        Ok(Reply::json(&self.show_generator(&colony, &generator).await?))
+        let (colony, generator) = self.authorized_object(call, "generatorid", missing).await?;
+        Ok(ResponsePayload::json(&self.render_generator(&colony, &generator).await?))
     }
 
-    pub(super) async fn resolve_generator(&self, call: &Call) -> Answer {
+    pub(super) async fn resolve_generator(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("generatorname")?);
-        self.fresh().await?;
-        let (number, _) = self.member(call.by, &colony, true)?;
-        let generators = self.all::<jobs::Generator>(number, &name.key());
+        self.read_index().await?;
+        let (number, _) = self.member(call.signer, &colony, true)?;
+        let generators = self.list_objects::<jobs::Generator>(number, &name.key());
         let generator = generators.first();
         let generator =
-            generator.ok_or_else(|| Refused::new(500, "Failed to resolve generator, generator is nil"))?;
-        Ok(Reply::json(&self.show_generator(&colony, generator).await?))
+            generator.ok_or_else(|| ColoniesError::new(500, "Failed to resolve generator, generator is nil"))?;
+        Ok(ResponsePayload::json(&self.render_generator(&colony, generator).await?))
     }
 
-    pub(super) async fn generators(&self, call: &Call) -> Answer {
+    pub(super) async fn generators(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
-        self.fresh().await?;
-        let (number, _) = self.member(call.by, &colony, true)?;
-        let mut shown = Vec::new();
-        for generator in self.all::<jobs::Generator>(number, b"").iter().take(count(call)?) {
-            shown.push(self.show_generator(&colony, generator).await?);
+        self.read_index().await?;
+        let (number, _) = self.member(call.signer, &colony, true)?;
+        let mut rendered = Vec::new();
+        for generator in self.list_objects::<jobs::Generator>(number, b"").iter().take(count(call)?) {
+            rendered.push(self.render_generator(&colony, generator).await?);
         }
-        Ok(Reply::json(&shown))
+        Ok(ResponsePayload::json(&rendered))
     }
 
-    async fn check_argument(&self, call: &Call, bytes: usize) -> Result<(), Refused> {
+    async fn check_argument(&self, call: &SignedCall, bytes: usize) -> Result<(), ColoniesError> {
         let missing = "Failed to increment generator, generator is nil";
-        let (_, found) = self.members_own::<jobs::Generator>(call, "generatorid", missing).await?;
-        let roots = match found.body {
-            Some(body) => WorkflowTemplate::decode(&self.look_at(body).await?).root_count(),
+        let (_, stored) = self.authorized_object::<jobs::Generator>(call, "generatorid", missing).await?;
+        let roots = match stored.body {
+            Some(body) => WorkflowTemplate::decode(&self.load_uncounted(body).await?).root_count(),
             None => 1,
         };
-        let collects = found.value.trigger.max(1);
-        let bytes_max = ARGUMENTS_BYTES_MAX / collects as usize / roots;
+        let trigger = stored.value.trigger.max(1);
+        let bytes_max = ARGUMENTS_BYTES_MAX / trigger as usize / roots;
         if bytes > bytes_max {
-            return Err(Refused::bad_request(format!(
-                "the argument has {bytes} bytes; a generator that hands {collects} of them to {roots} processes takes at \
-                 most {bytes_max} each"
+            return Err(ColoniesError::bad_request(format!(
+                "the argument is {bytes} bytes long; a generator that passes {trigger} arguments to \
+                 {roots} processes accepts at most {bytes_max} bytes each"
             )));
         }
         Ok(())
     }
 
-    pub(super) async fn pack(&self, call: &Call) -> Answer {
-        let generator = self.numbered(call.message.text("generatorid"));
-        let argument = serde_json::to_string(call.message.text("arg")).expect("a text can be written");
-        let known = jobs::get::<jobs::Generator>(&self.handle.store().read(), generator);
-        let collects = known.map_or(TRIGGER_MAX as usize, |found| found.value.trigger.max(1) as usize);
-        if argument.len() > ARGUMENTS_BYTES_MAX / collects / jobs::GRAPH_PROCESSES_MAX {
+    pub(super) async fn pack(&self, call: &SignedCall) -> HandlerResult {
+        let generator = self.resolve_id(call.message.text("generatorid"));
+        let argument = serde_json::to_string(call.message.text("arg")).expect("a string is serializable");
+        let existing = jobs::get::<jobs::Generator>(&self.handle.store().read(), generator);
+        let trigger = existing.map_or(TRIGGER_MAX as usize, |stored| stored.value.trigger.max(1) as usize);
+        if argument.len() > ARGUMENTS_BYTES_MAX / trigger / jobs::GRAPH_PROCESSES_MAX {
             self.check_argument(call, argument.len()).await?;
         }
-        let packed = self.act(call.by, JobsAction::Pack { generator, argument }).await;
+        let packed = self.propose(call.signer, JobsAction::Pack { generator, argument }).await;
         packed.map_err(|failure| {
-            failure.say(|refusal| gone(refusal, "Failed to increment generator, generator is nil"))
+            failure.into_error_with(|rejection| not_found_error(rejection, "Failed to increment generator, generator is nil"))
         })?;
-        Ok(Reply::done())
+        Ok(ResponsePayload::done())
     }
 
-    pub(super) async fn remove_generator(&self, call: &Call) -> Answer {
-        let generator = self.numbered(call.message.text("generatorid"));
-        let removed = self.act(call.by, JobsAction::RemoveGenerator { generator }).await;
+    pub(super) async fn remove_generator(&self, call: &SignedCall) -> HandlerResult {
+        let generator = self.resolve_id(call.message.text("generatorid"));
+        let removed = self.propose(call.signer, JobsAction::RemoveGenerator { generator }).await;
         removed.map_err(|failure| {
-            failure.say(|refusal| gone(refusal, "Failed to remove generator, generator is nil"))
+            failure.into_error_with(|rejection| not_found_error(rejection, "Failed to remove generator, generator is nil"))
         })?;
-        Ok(Reply::done())
+        Ok(ResponsePayload::done())
     }
 }
 
-fn gone(refusal: &JobsRejection, why: &str) -> Option<Refused> {
-    matches!(refusal, JobsRejection::NotFound(_)).then(|| Refused::new(500, why))
+fn not_found_error(rejection: &JobsRejection, message: &str) -> Option<ColoniesError> {
+    matches!(rejection, JobsRejection::NotFound(_)).then(|| ColoniesError::new(500, message))
 }
 
-pub(super) fn new_generator(generator: &objects::Generator) -> Result<NewGenerator, Refused> {
+pub(super) fn new_generator(generator: &objects::Generator) -> Result<NewGenerator, ColoniesError> {
     let colony = name("colonyname", &generator.colonyname)?;
     if !(1..=TRIGGER_MAX).contains(&generator.trigger) {
-        return Err(Refused::bad_request(format!(
+        return Err(ColoniesError::bad_request(format!(
             "Failed to add generator, trigger must be from 1 to {TRIGGER_MAX}"
         )));
     }
@@ -292,6 +294,6 @@ pub(super) fn new_generator(generator: &objects::Generator) -> Result<NewGenerat
         name: name("name", &generator.name)?,
         trigger: generator.trigger as u32,
         timeout_secs: u32::try_from(generator.timeout.max(0)).unwrap_or(u32::MAX),
-        workflow: specs::recurring(&generator.workflowspec, &colony)?,
+        workflow: specs::workflow_template(&generator.workflowspec, &colony)?,
     })
 }

@@ -1,20 +1,21 @@
-//! Calls that somebody recorded and sends again.
+//! Protection against replayed requests.
 //!
-//! The protocol has no nonce, and its signatures are deterministic: a client that submits the same twice sends the same bytes twice,
-//! which nobody can tell from a replay. So clients may add `nonce` and `issuedat` to the message that they sign, which servers of
-//! Colonies pass over. A change that has them is taken once in the whole cluster; a setting says which calls must have them.
+//! The protocol has no nonce and its signatures are deterministic, so a client that submits the same request
+//! twice sends identical bytes, which cannot be distinguished from a replay. Clients may therefore add
+//! `nonce` and `issuedat` to the signed message; Colonies servers ignore these fields. A write that has them
+//! is accepted only once in the whole cluster. A setting determines which requests must have them.
 
 use quorate_colonies_wire::hash;
 use quorate_models::jobs::{self, JobsAction, AssignAttempt, Identity, Nonce, JobsRejection};
 
-use super::Shared;
-use super::call::Call;
-use super::refused::Refused;
+use super::ColoniesState;
+use super::dispatch::SignedCall;
+use super::error::ColoniesError;
 
-/// How far the time of a call may be from this server's.
+/// The maximum difference between a request's time and this server's clock.
 const WINDOW_SECS: u64 = 300;
 
-/// What gives or takes rights, holds a colony up, or removes wholesale.
+/// The message types that grant or revoke rights, pause a colony, or remove data in bulk.
 const ADMINISTRATIVE: [&str; 18] = [
     "changeserveridmsg",
     "changecolonyidmsg",
@@ -36,64 +37,65 @@ const ADMINISTRATIVE: [&str; 18] = [
     "removeallsnapshotmsg",
 ];
 
-/// Which calls are refused without a nonce.
+/// Which requests must have a nonce.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Nonces {
-    /// None: the SDKs send none.
+pub enum NoncePolicy {
+    /// No request needs one. This is the default because the SDKs send none.
     #[default]
     Optional,
-    /// Those that give or take rights, pause, or remove wholesale.
+    /// Requests that grant or revoke rights, pause a colony, or remove data in bulk.
     Admin,
-    /// All that are signed.
+    /// All signed requests.
     All,
 }
 
-impl Shared {
-    /// Refuses a call that was seen before, is too old to tell, or lacks a nonce that it must have.
-    pub(super) async fn refuse_replay(&self, call: &Call) -> Result<(), Refused> {
+impl ColoniesState {
+    /// Rejects a request that was seen before, is too old to check, or lacks a required nonce.
+    pub(super) async fn reject_replay(&self, call: &SignedCall) -> Result<(), ColoniesError> {
         let (kind, nonce) = (call.kind.as_str(), call.message.text("nonce"));
-        let is_demanded = match self.config.nonces {
-            Nonces::Optional => false,
-            Nonces::Admin => ADMINISTRATIVE.contains(&kind),
-            Nonces::All => true,
+        let is_required = match self.config.nonces {
+            NoncePolicy::Optional => false,
+            NoncePolicy::Admin => ADMINISTRATIVE.contains(&kind),
+            NoncePolicy::All => true,
         };
-        if call.by == Identity::default() || (!is_demanded && (nonce.is_empty() || call.only_reads())) {
+        if call.signer == Identity::default() || (!is_required && (nonce.is_empty() || call.is_read_only())) {
             return Ok(());
         }
         if nonce.is_empty() {
-            let why =
-                "has no nonce, which this server demands (COLONIES_NONCES): add nonce and issuedat to it";
-            return Err(Refused::new(403, format!("The message {why}")));
+            let reason =
+                "has no nonce, which this server requires (COLONIES_NONCES); add nonce and issuedat to it";
+            return Err(ColoniesError::new(403, format!("The message {reason}")));
         }
-        let now = super::recurring::now() / 1_000_000_000;
+        let now = super::recurring::now_nanos() / 1_000_000_000;
         let issued = u64::try_from(call.message.number("issuedat")?).unwrap_or(0);
         if now.abs_diff(issued) > WINDOW_SECS {
-            let why = format!(
-                "more than {WINDOW_SECS} s from the server's {now}: it is replayed, or a clock is wrong"
+            let reason = format!(
+                "more than {WINDOW_SECS} s from the server's time {now}; either it is replayed or a \
+                 clock is wrong"
             );
-            return Err(Refused::new(403, format!("The message was issued at {issued}, {why}")));
+            return Err(ColoniesError::new(403, format!("The message was issued at {issued}, {reason}")));
         }
-        if call.only_reads() || !self.keeps_nonce(call.by).await? {
+        if call.is_read_only() || !self.should_store_nonce(call.signer).await? {
             return Ok(());
         }
         let mut attempt = AssignAttempt::default();
-        getrandom::fill(&mut attempt.0).map_err(|error| Refused::new(500, error.to_string()))?;
-        let digest = hash(&[&call.by.0, nonce.as_bytes()].concat());
-        let digest = *digest.first_chunk().expect("half of it");
-        // Twice as long: the clocks of servers differ, too.
+        getrandom::fill(&mut attempt.0).map_err(|error| ColoniesError::new(500, error.to_string()))?;
+        let digest = hash(&[&call.signer.0, nonce.as_bytes()].concat());
+        let digest = *digest.first_chunk().expect("the hash has at least 16 bytes");
+        // Retain nonces for twice the window, because the servers' clocks also differ.
         let nonce = Nonce { issued, digest, attempt, forget_before: now.saturating_sub(2 * WINDOW_SECS) };
-        let replayed = |refusal: &JobsRejection| {
-            (*refusal == JobsRejection::Replayed).then(|| Refused::new(403, refusal.to_string()))
+        let replayed = |rejection: &JobsRejection| {
+            (*rejection == JobsRejection::Replayed).then(|| ColoniesError::new(403, rejection.to_string()))
         };
-        self.insist(call.by, JobsAction::UseNonce(nonce)).await.map(drop).map_err(|failure| failure.say(replayed))
+        self.propose_with_retries(call.signer, JobsAction::UseNonce(nonce)).await.map(drop).map_err(|failure| failure.into_error_with(replayed))
     }
 
     /// Nonces are stored only for known identities; the request itself rejects all others.
-    async fn keeps_nonce(&self, of: Identity) -> Result<bool, Refused> {
-        let keeps = || jobs::is_known_identity(&self.handle.store().read(), of);
-        if !keeps() {
-            self.fresh().await?;
+    async fn should_store_nonce(&self, signer: Identity) -> Result<bool, ColoniesError> {
+        let should_store = || jobs::is_known_identity(&self.handle.store().read(), signer);
+        if !should_store() {
+            self.read_index().await?;
         }
-        Ok(keeps())
+        Ok(should_store())
     }
 }

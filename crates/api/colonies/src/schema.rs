@@ -1,13 +1,14 @@
-//! Whether a blueprint has what its definition asks for.
+//! Validates a blueprint against the schema in its definition.
 
 use serde_json::{Map, Value};
 
-/// What is looked at within each other.
+/// The maximum nesting depth that is validated.
 const DEPTH_MAX: usize = 32;
-/// Values that are compared and bytes of names that are put together, in all: long lists times long enums would hold a thread up.
+/// The maximum work for one validation, counted as values compared plus bytes of field paths built. Without
+/// it, a long list checked against a long enum could block a thread.
 const STEPS_MAX: usize = 4_000_000;
 
-/// Checks the fields that a schema names; others may be anything.
+/// Validates the fields that the schema names. Other fields may have any value.
 pub(super) fn check(spec: &Map<String, Value>, schema: &Value) -> Result<(), String> {
     let required = schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
     for field in required {
@@ -15,25 +16,25 @@ pub(super) fn check(spec: &Map<String, Value>, schema: &Value) -> Result<(), Str
             return Err(format!("required field '{field}' is missing"));
         }
     }
-    fields(spec, &schema["properties"], "", 0, &mut 0)
+    check_fields(spec, &schema["properties"], "", 0, &mut 0)
 }
 
-fn fields(
+fn check_fields(
     spec: &Map<String, Value>,
     properties: &Value,
-    above: &str,
+    path_prefix: &str,
     depth: usize,
     steps: &mut usize,
 ) -> Result<(), String> {
     for (field, value) in spec {
         if let Some(property) = properties.get(field) {
-            check_field(&format!("{above}{field}"), value, property, depth, steps)?;
+            check_field(&format!("{path_prefix}{field}"), value, property, depth, steps)?;
         }
     }
     Ok(())
 }
 
-/// The steps of comparing another value with it, at most.
+/// Returns an upper bound on the steps needed to compare another value with this one.
 fn size(value: &Value) -> usize {
     1 + match value {
         Value::String(text) => text.len() / 64,
@@ -51,11 +52,11 @@ fn check_field(
     steps: &mut usize,
 ) -> Result<(), String> {
     if depth > DEPTH_MAX {
-        return Err(format!("field '{field}' lies too deep"));
+        return Err(format!("field '{field}' is nested too deeply"));
     }
     *steps += field.len() + property["enum"].as_array().map_or(0, |values| values.len().max(1) * size(value));
     if *steps > STEPS_MAX {
-        return Err("the blueprint is too large to be checked by its definition".to_owned());
+        return Err("the blueprint is too large to validate against its definition".to_owned());
     }
     let (article, kind) = match property["type"].as_str() {
         Some("string") if !value.is_string() => ("a", "string"),
@@ -73,11 +74,11 @@ fn check_field(
     {
         return Err(format!("field '{field}' must be one of {}, got {value}", property["enum"]));
     }
-    for (place, item) in value.as_array().into_iter().flatten().enumerate() {
-        check_field(&format!("{field}[{place}]"), item, &property["items"], depth + 1, steps)?;
+    for (index, item) in value.as_array().into_iter().flatten().enumerate() {
+        check_field(&format!("{field}[{index}]"), item, &property["items"], depth + 1, steps)?;
     }
     match value.as_object() {
-        Some(object) => fields(object, &property["properties"], &format!("{field}."), depth + 1, steps),
+        Some(object) => check_fields(object, &property["properties"], &format!("{field}."), depth + 1, steps),
         None => Ok(()),
     }
 }
@@ -89,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_definition_asks_for_has_to_be_there() {
+    fn required_fields_types_and_enums_are_enforced() {
         let schema = json!({
             "required": ["image"],
             "properties": {
@@ -99,14 +100,14 @@ mod tests {
                 "in": { "type": "object", "properties": { "x": { "type": "boolean" } } },
             },
         });
-        let fault =
-            |spec: Value| check(spec.as_object().expect("an object"), &schema).err().unwrap_or_default();
-        assert_eq!(fault(json!({ "image": "i", "other": 1, "ports": [80], "in": { "x": true } })), "");
-        assert_eq!(fault(json!({})), "required field 'image' is missing");
-        assert_eq!(fault(json!({ "image": 1 })), "field 'image' must be a string");
-        assert_eq!(fault(json!({ "image": "", "ports": [1, "x"] })), "field 'ports[1]' must be a number");
-        assert_eq!(fault(json!({ "image": "", "in": { "x": 1 } })), "field 'in.x' must be a boolean");
-        assert!(fault(json!({ "image": "", "mode": "c" })).starts_with("field 'mode' must be one of"));
+        let error_of =
+            |spec: Value| check(spec.as_object().expect("the value is an object"), &schema).err().unwrap_or_default();
+        assert_eq!(error_of(json!({ "image": "i", "other": 1, "ports": [80], "in": { "x": true } })), "");
+        assert_eq!(error_of(json!({})), "required field 'image' is missing");
+        assert_eq!(error_of(json!({ "image": 1 })), "field 'image' must be a string");
+        assert_eq!(error_of(json!({ "image": "", "ports": [1, "x"] })), "field 'ports[1]' must be a number");
+        assert_eq!(error_of(json!({ "image": "", "in": { "x": 1 } })), "field 'in.x' must be a boolean");
+        assert!(error_of(json!({ "image": "", "mode": "c" })).starts_with("field 'mode' must be one of"));
     }
 
     #[test]
@@ -114,8 +115,8 @@ mod tests {
         let many = vec![1; 3000];
         for list in [json!(many), json!(vec![&many; 50])] {
             let schema = json!({ "properties": { "list": { "items": { "enum": list } } } });
-            let checked = check(json!({ "list": list }).as_object().expect("an object"), &schema);
-            assert!(checked.is_err_and(|why| why.contains("too large")));
+            let checked = check(json!({ "list": list }).as_object().expect("the value is an object"), &schema);
+            assert!(checked.is_err_and(|error| error.contains("too large")));
         }
     }
 }

@@ -10,62 +10,71 @@ use quorate_server::ports::FacePort;
 use quorate_server::server::{self, MemberStopped};
 use quorate_tls::Settings as TlsSettings;
 
-use crate::{Colonies, FoundingError, Nonces, ServerPorts, Terms, found};
+use crate::{Colonies, BootstrapError, NoncePolicy, ServerPorts, ClusterSettings, bootstrap};
 
-/// The setting that the port of the API is called by.
-pub const PORT: &str = "port";
-/// Between two tries to tell the cluster what this server was started with.
-const FOUND_RETRY: Duration = Duration::from_millis(100);
+/// The name of the setting that identifies the API port.
+pub const API_PORT_SETTING: &str = "port";
+/// The delay between attempts to replicate this server's cluster-wide settings.
+const BOOTSTRAP_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a server is started with. [`Settings::new`] has the defaults.
+/// The settings of a Colonies server. [`Settings::new`] provides the defaults.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// No two servers of a cluster have the same.
+    /// The server's name, which must be unique in the cluster.
     pub name: String,
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// Where the API is listened for; beyond this machine, too.
+    /// The host on which the Colonies API listens. It may be reachable from other machines.
     pub api_host: String,
+    /// The port of the Colonies API (50080 by default).
     pub api_port: u16,
-    /// Where all other ports are listened on.
+    /// The host on which all other ports listen.
     pub host: String,
-    /// For clients of etcd.
+    /// The port for etcd clients.
     pub client_port: u16,
+    /// The port for the other servers.
     pub peer_port: u16,
-    /// All servers of the cluster, this one among them; none: this one alone.
+    /// All servers of the cluster, including this one. An empty list means a single-server cluster.
     pub servers: Vec<ServerPorts>,
-    /// Whether a server without data founds the cluster with the others, or was added to one that runs.
+    /// Whether a server without data bootstraps the cluster with the others or joins a running cluster to
+    /// which it has been added.
     pub initial_state: InitialState,
     /// See `Config::force_new_cluster`.
     pub force_new_cluster: bool,
     /// See `Config::give_up_data`.
     pub give_up_data: bool,
-    /// With a certificate, the API has TLS.
+    /// TLS settings for the Colonies API. TLS is enabled if they include a certificate.
     pub tls: TlsSettings,
-    /// With a certificate, the ports for etcd's clients and for the other servers have TLS.
+    /// TLS settings for the etcd client port and the peer port. TLS is enabled if they include a certificate.
     pub etcd_tls: TlsSettings,
-    pub nonces: Nonces,
-    /// Where crons have their times, by its name in the time zone database; empty: UTC.
+    /// How request nonces are checked for replay protection.
+    pub nonces: NoncePolicy,
+    /// The time zone in which cron schedules are evaluated, as an IANA time zone name. An empty string means
+    /// UTC.
     pub timezone: String,
-    /// What a call may bring, in bytes.
+    /// The maximum size of a request, in bytes.
     pub request_bytes_max: usize,
-    pub terms: Terms,
+    /// The server's owner and the settings that apply to all servers of the cluster.
+    pub policy: ClusterSettings,
     /// Where the console for browsers is: see [`ServerConfig::console`].
     pub console: String,
-    /// Where traces of calls go; `None`: nothing is traced.
+    /// Where to export request traces. `None` disables tracing.
     pub traces: Option<quorate_server::traces::TraceSettings>,
 }
 
-/// Why a server will never be ready.
+/// The reason why a server will never become ready.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotReady {
+pub enum NotReadyError {
+    /// The member stopped.
     #[error(transparent)]
     Stopped(#[from] MemberStopped),
+    /// The cluster's owner or cluster-wide settings could not be recorded.
     #[error(transparent)]
-    Founding(FoundingError),
+    Bootstrap(BootstrapError),
 }
 
 impl Settings {
-    /// A cluster of one on this machine.
+    /// Returns the default settings: a single-server cluster that listens on loopback only.
     #[must_use]
     pub fn new(name: impl Into<String>, data_dir: impl Into<PathBuf>) -> Self {
         Self {
@@ -82,16 +91,16 @@ impl Settings {
             give_up_data: false,
             tls: TlsSettings::default(),
             etcd_tls: TlsSettings::default(),
-            nonces: Nonces::default(),
+            nonces: NoncePolicy::default(),
             timezone: String::new(),
             request_bytes_max: crate::Config::default().request_bytes_max,
-            terms: Terms::default(),
+            policy: ClusterSettings::default(),
             console: String::new(),
             traces: None,
         }
     }
 
-    /// The port of the API for a member that has others, too.
+    /// Returns the Colonies API port, for adding to a member that also serves other APIs.
     #[must_use]
     pub fn port(&self) -> FacePort {
         let scheme = if self.tls.has_certificate() { "https" } else { "http" };
@@ -101,20 +110,23 @@ impl Settings {
             timezone: self.timezone.clone(),
             nonces: self.nonces,
             servers: self.servers.clone(),
-            advertised: crate::Advertised {
+            advertised: crate::AdvertisedAddress {
                 host: self.api_host.clone(),
                 port: self.api_port,
                 tls: self.tls.has_certificate(),
             },
             ..crate::Config::default()
         };
-        FacePort::new(PORT, urls, move |handle, bodies| {
+        FacePort::new(API_PORT_SETTING, urls, move |handle, bodies| {
             Colonies::new(handle.clone(), crate::Config { bodies: bodies.clone(), ..config.clone() })
         })
         .tls(self.tls.clone())
     }
 
-    /// Checks everything that can be checked without opening a socket or changing a file.
+    /// Validates the settings without opening a socket or modifying a file.
+    ///
+    /// # Errors
+    /// Returns a [`ConfigError`] that names the invalid setting. Correct it and try again.
     pub fn check(&self) -> Result<(), ConfigError> {
         server_config(self).check().map(|_| ())
     }
@@ -141,27 +153,31 @@ pub fn server_config(settings: &Settings) -> ServerConfig {
     config.member.force_new_cluster = settings.force_new_cluster;
     config.member.discard_data = settings.give_up_data;
     config.member.request_bytes_max = settings.request_bytes_max;
-    if let Some(own) = settings.servers.iter().find(|server| server.name == settings.name) {
-        let founders =
+    if let Some(bootstrap_cluster) = settings.servers.iter().find(|server| server.name == settings.name) {
+        let initial_members =
             settings.servers.iter().map(|one| format!("{}={}", one.name, url(&one.host, one.peer)));
-        config.advertise_peer_urls = Some(vec![url(&own.host, own.peer)]);
-        config.advertise_client_urls = Some(vec![url(&own.host, settings.client_port)]);
-        config.initial_cluster = Some(founders.collect::<Vec<_>>().join(","));
+        config.advertise_peer_urls = Some(vec![url(&bootstrap_cluster.host, bootstrap_cluster.peer)]);
+        config.advertise_client_urls = Some(vec![url(&bootstrap_cluster.host, settings.client_port)]);
+        config.initial_cluster = Some(initial_members.collect::<Vec<_>>().join(","));
     }
     config
 }
 
-/// Tells a cluster whose it is and what holds for all its servers, until it has heard.
-pub async fn own(member: &server::Server, terms: &Terms) -> Result<(), NotReady> {
+/// Records the cluster's owner and its cluster-wide settings, retrying until the cluster accepts them.
+///
+/// # Errors
+/// Returns [`NotReadyError`] if the member stopped or the cluster rejected the settings. Retrying does not
+/// help; fix the cause and restart the server.
+pub async fn bootstrap_cluster(member: &server::Server, policy: &ClusterSettings) -> Result<(), NotReadyError> {
     loop {
         let handle: MemberHandle = member.handle();
-        match found(&handle, terms).await {
+        match bootstrap(&handle, policy).await {
             Ok(()) => return Ok(()),
-            Err(FoundingError::Request(_)) if handle.status().failed.is_none() => {
-                tokio::time::sleep(FOUND_RETRY).await;
+            Err(BootstrapError::Request(_)) if handle.status().failed.is_none() => {
+                tokio::time::sleep(BOOTSTRAP_RETRY_INTERVAL).await;
             }
-            Err(FoundingError::Request(_)) => return Err(member.stopped().await.into()),
-            Err(error) => return Err(NotReady::Founding(error)),
+            Err(BootstrapError::Request(_)) => return Err(member.stopped().await.into()),
+            Err(error) => return Err(NotReadyError::Bootstrap(error)),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Specifications of functions and workflows: as clients write them, and as the model has to know them.
+//! Converts clients' function and workflow specifications to the form that the model needs.
 
 use std::collections::{HashMap, HashSet};
 
@@ -7,23 +7,25 @@ use quorate_colonies_wire::{cpu_millis, cpu_text, memory_bytes, memory_text};
 use quorate_models::jobs::{GRAPH_PROCESSES_MAX, JobSpec, ProcessLimits, Name, Resources, Placement, WorkflowTemplate};
 
 use super::message::name;
-use super::refused::Refused;
+use super::error::ColoniesError;
 
 const PRIORITY_MAX: i64 = 50_000;
-/// Each variable of a function is shown as an attribute, each dependency of a workflow as an edge: a hundred times what was sent.
+/// Limits on environment variables and dependencies. Responses render each variable as an attribute and each
+/// dependency as an edge, which is about a hundred times larger than the request.
 const VARIABLES_MAX: usize = 10_000;
 const DEPENDENCIES_MAX: usize = 100_000;
-/// A process waits in a lane for each executor that it names: so many in a whole workflow, and a tenth for one function.
+/// The maximum number of executor names in a workflow; one function may have a tenth of it. A process is
+/// queued once for each executor that it names.
 const EXECUTOR_NAMES_MAX: usize = 10_000;
 
-fn check_count(whose: &str, count: usize, what: &str, max: usize) -> Result<(), Refused> {
+fn check_count(subject: &str, count: usize, items: &str, max: usize) -> Result<(), ColoniesError> {
     if count <= max {
         return Ok(());
     }
-    Err(Refused::bad_request(format!("the {whose} has {count} {what}; at most {max} are possible")))
+    Err(ColoniesError::bad_request(format!("the {subject} has {count} {items}; the limit is {max}")))
 }
 
-/// Seconds; 0 is as good as no limit.
+/// Normalizes a time limit in seconds, treating 0 or less as unlimited (-1).
 fn seconds(secs: &mut i64) -> i32 {
     if *secs <= 0 {
         *secs = -1;
@@ -31,32 +33,33 @@ fn seconds(secs: &mut i64) -> i32 {
     i32::try_from(*secs).unwrap_or(i32::MAX)
 }
 
-/// A specification for the model. What is shown of it later is written as servers write it.
-pub(super) fn job(mut spec: FunctionSpec) -> Result<JobSpec, Refused> {
+/// Converts a function specification to a job. The stored specification is normalized in the same way as the
+/// Colonies server does it.
+pub(super) fn job(mut spec: FunctionSpec) -> Result<JobSpec, ColoniesError> {
     if !(-PRIORITY_MAX..=PRIORITY_MAX).contains(&spec.priority) {
-        return Err(Refused::bad_request(format!(
+        return Err(ColoniesError::bad_request(format!(
             "Failed to submit function spec, priority outside range [-{PRIORITY_MAX}, {PRIORITY_MAX}]"
         )));
     }
     check_count("function", spec.env.len(), "variables", VARIABLES_MAX)?;
-    let wrong = |error: quorate_colonies_wire::QuantityError| Refused::bad_request(error.to_string());
+    let invalid = |error: quorate_colonies_wire::QuantityError| ColoniesError::bad_request(error.to_string());
     let conditions = &mut spec.conditions;
     let needs = Resources {
-        cpu_millis: cpu_millis(&conditions.cpu).map_err(wrong)?,
-        memory_bytes: memory_bytes(&conditions.mem).map_err(wrong)?,
-        storage_bytes: memory_bytes(&conditions.storage).map_err(wrong)?,
+        cpu_millis: cpu_millis(&conditions.cpu).map_err(invalid)?,
+        memory_bytes: memory_bytes(&conditions.mem).map_err(invalid)?,
+        storage_bytes: memory_bytes(&conditions.storage).map_err(invalid)?,
     };
     conditions.cpu = cpu_text(needs.cpu_millis);
     conditions.mem = memory_text(needs.memory_bytes);
     conditions.storage = memory_text(needs.storage_bytes);
-    let names = |field: &str, texts: &[String]| -> Result<Vec<Name>, Refused> {
+    let names = |field: &str, texts: &[String]| -> Result<Vec<Name>, ColoniesError> {
         texts.iter().map(|text| name(field, text)).collect()
     };
     let any = conditions.executornames.iter().any(|name| name == "*");
     let mut executors = if any { Vec::new() } else { names("executornames", &conditions.executornames)? };
     executors.sort_unstable();
     executors.dedup();
-    check_count("function", executors.len(), "names of executors", EXECUTOR_NAMES_MAX / 10)?;
+    check_count("function", executors.len(), "executor names", EXECUTOR_NAMES_MAX / 10)?;
     let placement = Placement {
         executor_type: name("executortype", &conditions.executortype)?,
         location: name("locationname", &conditions.locationname)?,
@@ -76,21 +79,21 @@ pub(super) fn job(mut spec: FunctionSpec) -> Result<JobSpec, Refused> {
         label: name("label", &spec.label)?,
         channels: names("channels", &spec.channels)?,
         parents: Vec::new(),
-        spec: serde_json::to_string(&spec).expect("a specification can be written"),
+        spec: serde_json::to_string(&spec).expect("the specification is serializable"),
     })
 }
 
-/// The processes of a workflow, each with the places of those that it depends on.
-pub(super) fn jobs(workflow: WorkflowSpec) -> Result<Vec<JobSpec>, Refused> {
+/// Converts a workflow to jobs, each with the indexes of its parents.
+pub(super) fn jobs(workflow: WorkflowSpec) -> Result<Vec<JobSpec>, ColoniesError> {
     let WorkflowSpec { colonyname, functionspecs } = workflow;
     check_count("workflow", functionspecs.len(), "functions", GRAPH_PROCESSES_MAX)?;
-    let mut places = HashMap::new();
-    for (place, spec) in functionspecs.iter().enumerate() {
+    let mut indexes = HashMap::new();
+    for (index, spec) in functionspecs.iter().enumerate() {
         if spec.nodename.is_empty() {
-            return Err(Refused::bad_request("Nodename is missing, check function spec for errors"));
+            return Err(ColoniesError::bad_request("Nodename is missing, check function spec for errors"));
         }
-        if places.insert(spec.nodename.clone(), place as u32).is_some() {
-            return Err(Refused::bad_request(format!("Duplicate nodename: {}", spec.nodename)));
+        if indexes.insert(spec.nodename.clone(), index as u32).is_some() {
+            return Err(ColoniesError::bad_request(format!("Duplicate nodename: {}", spec.nodename)));
         }
     }
     let unknown = "Failed to submit workflow, invalid dependencies, are you depending on a nodename that does not exits?";
@@ -98,8 +101,8 @@ pub(super) fn jobs(workflow: WorkflowSpec) -> Result<Vec<JobSpec>, Refused> {
     for mut spec in functionspecs {
         spec.conditions.colonyname.clone_from(&colonyname);
         let parents: Option<Vec<u32>> =
-            spec.conditions.dependencies.iter().map(|parent| places.get(parent).copied()).collect();
-        let parents = each_once(parents.ok_or_else(|| Refused::bad_request(unknown))?);
+            spec.conditions.dependencies.iter().map(|parent| indexes.get(parent).copied()).collect();
+        let parents = dedup_parents(parents.ok_or_else(|| ColoniesError::bad_request(unknown))?);
         jobs.push(JobSpec { parents, ..job(spec)? });
     }
     check_count(
@@ -111,55 +114,55 @@ pub(super) fn jobs(workflow: WorkflowSpec) -> Result<Vec<JobSpec>, Refused> {
     check_count(
         "workflow",
         jobs.iter().map(|job| job.executors.len()).sum(),
-        "names of executors",
+        "executor names",
         EXECUTOR_NAMES_MAX,
     )?;
     if has_cycle(&jobs) {
-        return Err(Refused::bad_request(
-            "Failed to submit workflow, its functions depend on each other in a circle",
+        return Err(ColoniesError::bad_request(
+            "Failed to submit workflow, its dependencies contain a cycle",
         ));
     }
     Ok(jobs)
 }
 
-/// A parent that is named again would hand its output on again.
-pub(super) fn each_once(mut parents: Vec<u32>) -> Vec<u32> {
-    let mut named = HashSet::new();
-    parents.retain(|parent| named.insert(*parent));
+/// Removes duplicate parents, which would pass on their output more than once.
+pub(super) fn dedup_parents(mut parents: Vec<u32>) -> Vec<u32> {
+    let mut seen = HashSet::new();
+    parents.retain(|parent| seen.insert(*parent));
     parents
 }
 
 fn has_cycle(jobs: &[JobSpec]) -> bool {
     let mut missing: Vec<usize> = jobs.iter().map(|job| job.parents.len()).collect();
     let mut children = vec![Vec::new(); jobs.len()];
-    for (place, job) in jobs.iter().enumerate() {
-        job.parents.iter().for_each(|parent| children[*parent as usize].push(place));
+    for (index, job) in jobs.iter().enumerate() {
+        job.parents.iter().for_each(|parent| children[*parent as usize].push(index));
     }
-    let mut free: Vec<usize> = (0..jobs.len()).filter(|place| missing[*place] == 0).collect();
+    let mut ready: Vec<usize> = (0..jobs.len()).filter(|index| missing[*index] == 0).collect();
     let mut started = 0;
-    while let Some(place) = free.pop() {
+    while let Some(index) = ready.pop() {
         started += 1;
-        for child in &children[place] {
+        for child in &children[index] {
             missing[*child] -= 1;
             if missing[*child] == 0 {
-                free.push(*child);
+                ready.push(*child);
             }
         }
     }
     started < jobs.len()
 }
 
-/// What a cron or a generator starts, from the text that its client sent.
-pub(super) fn recurring(text: &str, colony: &Name) -> Result<WorkflowTemplate, Refused> {
-    let unreadable = |error: serde_json::Error| {
-        Refused::bad_request(format!("the workflow specification can't be read: {error}"))
+/// Parses the workflow specification of a cron or generator.
+pub(super) fn workflow_template(text: &str, colony: &Name) -> Result<WorkflowTemplate, ColoniesError> {
+    let invalid_json = |error: serde_json::Error| {
+        ColoniesError::bad_request(format!("cannot parse the workflow specification: {error}"))
     };
-    let value: serde_json::Value = serde_json::from_str(text).map_err(unreadable)?;
+    let value: serde_json::Value = serde_json::from_str(text).map_err(invalid_json)?;
     let mut workflow: WorkflowSpec =
-        serde_json::from_value(quorate_colonies_wire::folded(value, &[])).map_err(unreadable)?;
+        serde_json::from_value(quorate_colonies_wire::folded(value, &[])).map_err(invalid_json)?;
     workflow.colonyname = colony.as_str().to_owned();
     if workflow.functionspecs.is_empty() {
-        return Err(Refused::bad_request("the workflow specification has no functions"));
+        return Err(ColoniesError::bad_request("the workflow specification has no functions"));
     }
     Ok(WorkflowTemplate { spec: text.to_owned(), jobs: jobs(workflow)? })
 }
@@ -178,40 +181,40 @@ mod tests {
     }
 
     #[test]
-    fn workflows_that_can_never_end_are_refused() {
-        let made = jobs(workflow(&[("c", &["a", "b", "a"]), ("a", &[]), ("b", &["a"])])).expect("a workflow");
+    fn invalid_workflows_are_rejected() {
+        let converted = jobs(workflow(&[("c", &["a", "b", "a"]), ("a", &[]), ("b", &["a"])])).expect("the workflow is valid");
         assert_eq!(
-            made.iter().map(|job| job.parents.clone()).collect::<Vec<_>>(),
+            converted.iter().map(|job| job.parents.clone()).collect::<Vec<_>>(),
             [vec![1, 2], vec![], vec![1]]
         );
-        for (nodes, why) in [
-            (&[("a", &["b"][..]), ("b", &["a"])][..], "circle"),
-            (&[("a", &["a"])], "circle"),
+        for (nodes, expected) in [
+            (&[("a", &["b"][..]), ("b", &["a"])][..], "cycle"),
+            (&[("a", &["a"])], "cycle"),
             (&[("a", &["x"])], "invalid dependencies"),
             (&[("a", &[]), ("a", &[])], "Duplicate nodename: a"),
             (&[("", &[])], "Nodename is missing"),
         ] {
-            let refused = jobs(workflow(nodes)).expect_err(why);
-            assert!(refused.status == 400 && refused.message.contains(why), "{refused:?}");
+            let error = jobs(workflow(nodes)).expect_err(expected);
+            assert!(error.status == 400 && error.message.contains(expected), "{error:?}");
         }
     }
 
     #[test]
-    fn what_is_shown_a_hundred_times_larger_is_bounded() {
-        let names: Vec<String> = (0..=VARIABLES_MAX).map(|one| one.to_string()).collect();
+    fn variables_executor_names_and_dependencies_are_limited() {
+        let names: Vec<String> = (0..=VARIABLES_MAX).map(|number| number.to_string()).collect();
         let env = names.iter().map(|name| (name.clone(), String::new())).collect();
-        let refused = job(FunctionSpec { env, ..FunctionSpec::default() }).expect_err("too many");
-        assert!(refused.message.contains("10001 variables"), "{refused:?}");
-        let mut picky = FunctionSpec::default();
-        picky.conditions.executornames = names[..1001].to_vec();
-        assert!(job(picky).expect_err("too many").message.contains("1001 names of executors"));
+        let error = job(FunctionSpec { env, ..FunctionSpec::default() }).expect_err("too many");
+        assert!(error.message.contains("10001 variables"), "{error:?}");
+        let mut many_executors = FunctionSpec::default();
+        many_executors.conditions.executornames = names[..1001].to_vec();
+        assert!(job(many_executors).expect_err("too many").message.contains("1001 executor names"));
         let names: Vec<&str> = names[..450].iter().map(String::as_str).collect();
-        let dense: Vec<_> = names.iter().enumerate().map(|(at, name)| (*name, &names[..at])).collect();
+        let dense: Vec<_> = names.iter().enumerate().map(|(index, name)| (*name, &names[..index])).collect();
         assert!(jobs(workflow(&dense)).expect_err("too many").message.contains("101025 dependencies"));
     }
 
     #[test]
-    fn absurd_numbers_are_refused_or_without_limit() {
+    fn out_of_range_numbers_are_rejected_or_unlimited() {
         let spec = |priority, maxexectime| FunctionSpec { priority, maxexectime, ..FunctionSpec::default() };
         assert!(job(spec(50_001, 0)).is_err());
         assert_eq!(job(spec(0, 0)).expect("fine").limits.run_secs, -1);

@@ -132,7 +132,7 @@ impl Start {
         if self.initdb || self.datadir.is_some() || self.dbtype.is_some() {
             info!("--dbtype, --datadir and --initdb are not needed, and change nothing");
         }
-        let flags = settings::Flags {
+        let flags = settings::ServerStartFlags {
             port: self.port,
             console: self.console,
             relay_port: self.relayport,
@@ -150,8 +150,8 @@ impl Start {
             tls_key: self.tlskey,
             etcd_tls: [self.etcdtlscert, self.etcdtlskey, self.etcdtlsca],
             store: self.store.map(|store| match store {
-                Store::Cluster => settings::Store::Cluster,
-                Store::Postgres => settings::Store::Postgres,
+                Store::Cluster => settings::HistoryStore::Cluster,
+                Store::Postgres => settings::HistoryStore::Postgres,
             }),
         };
         let mut start =

@@ -6,7 +6,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
-use quorate::colonies::{History, Mark, Page};
+use quorate::colonies::{HistoryBacklog, HistoryMark, HistoryPage};
 use quorate_colonies_wire::time;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -45,7 +45,7 @@ pub struct Target {
 }
 
 struct Writer {
-    history: History,
+    history: HistoryBacklog,
     target: Target,
     connection: Option<Connection>,
     /// The minute since 1970 whose statistics were written last.
@@ -53,7 +53,7 @@ struct Writer {
 }
 
 /// Never returns. What fails is said once, and tried again.
-pub async fn write(history: History, target: Target) {
+pub async fn write(history: HistoryBacklog, target: Target) {
     let mut writer = Writer { history, target, connection: None, counted: 0 };
     let mut said = None;
     loop {
@@ -146,13 +146,13 @@ async fn partition_logs(transaction: &Transaction<'_>) -> anyhow::Result<()> {
     Ok(transaction.batch_execute(&partition).await?)
 }
 
-async fn write_page(client: &mut Client, history: &History) -> anyhow::Result<()> {
+async fn write_page(client: &mut Client, history: &HistoryBacklog) -> anyhow::Result<()> {
     let (transaction, cluster) = (begin(client).await?, history.cluster());
     let lock = "SELECT position, time_nanos FROM quorate_history WHERE cluster = $1 FOR UPDATE";
     let row = transaction.query_one(lock, &[&cluster]).await?;
     let (position, at): (i64, i64) = (row.try_get(0)?, row.try_get(1)?);
-    let mark = Mark { position: position.try_into()?, at: at.cast_unsigned() };
-    let Page { through, mark, missed, processes, graphs, logs } = history.page(mark).await?;
+    let mark = HistoryMark { position: position.try_into()?, time_ns: at.cast_unsigned() };
+    let HistoryPage { through, mark, missed, processes, graphs, logs } = history.page(mark).await?;
     if !processes.is_empty() {
         // A process that was imported while it was open has left some here, under other ids.
         let ids: Vec<&String> = processes
@@ -171,7 +171,7 @@ async fn write_page(client: &mut Client, history: &History) -> anyhow::Result<()
     insert(&transaction, &GRAPHS, graphs.iter().map(|graph| json!(graph)).collect()).await?;
     insert(&transaction, &LOGS, logs.iter().map(|log| added(log, &time(log.timestamp))).collect()).await?;
     let advance = "UPDATE quorate_history SET position = $2, time_nanos = $3 WHERE cluster = $1";
-    transaction.execute(advance, &[&cluster, &i64::try_from(mark.position)?, &mark.at.cast_signed()]).await?;
+    transaction.execute(advance, &[&cluster, &i64::try_from(mark.position)?, &mark.time_ns.cast_signed()]).await?;
     transaction.commit().await?;
     if missed > 0 {
         warn!(
@@ -179,10 +179,10 @@ async fn write_page(client: &mut Client, history: &History) -> anyhow::Result<()
              or this database is another or an older one than was written to"
         );
     }
-    Ok(history.written(through).await?)
+    Ok(history.mark_written(through).await?)
 }
 
-async fn write_census(client: &mut Client, history: &History, minute: &str) -> anyhow::Result<()> {
+async fn write_census(client: &mut Client, history: &HistoryBacklog, minute: &str) -> anyhow::Result<()> {
     let (all, transaction) = (history.census().await?, begin(client).await?);
     for census in all {
         let mut statistics = added(&census.statistics, minute);

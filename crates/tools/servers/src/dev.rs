@@ -148,7 +148,7 @@ fn run(options: &Options) -> anyhow::Result<ExitCode> {
             for server in &servers {
                 server.ready().await?;
             }
-            let terms = colonies::Terms { server_id: Some(trial.server_id()), ..colonies::Terms::default() };
+            let terms = colonies::ClusterSettings { server_id: Some(trial.server_id()), ..colonies::ClusterSettings::default() };
             colonies::own(&servers[0], &terms).await?;
             trial.settle(table[0].colonies).await
         };

@@ -1,4 +1,5 @@
-//! Calls by their names, and what all of them need: the log, the tables, ids.
+//! Dispatches requests by message type, and provides the helpers that all handlers use for the log, the
+//! tables and IDs.
 
 use std::sync::Arc;
 
@@ -6,30 +7,30 @@ use bytes::Bytes;
 use quorate_models::jobs::{self, JobsAction, Command, ObjectId, Identity, Jobs, ColonyMember, Name, ObjectNumber, Salt};
 use quorate_store::BodyLocation;
 
-use super::Shared;
-use super::envelope::Reply;
-use super::message::Message;
-use super::refused::{Failure, Refused};
+use super::ColoniesState;
+use super::envelope::ResponsePayload;
+use super::message::RequestMessage;
+use super::error::{ProposalError, ColoniesError};
 
-/// A call, and who signed it.
-pub(super) struct Call {
+/// A request whose signer has been recovered.
+pub(super) struct SignedCall {
     pub kind: String,
-    pub by: Identity,
-    pub message: Message,
+    pub signer: Identity,
+    pub message: RequestMessage,
 }
 
-impl Call {
-    pub fn only_reads(&self) -> bool {
+impl SignedCall {
+    pub fn is_read_only(&self) -> bool {
         ["get", "search", "resolve", "subscribe", "channelread"]
             .iter()
             .any(|verb| self.kind.starts_with(verb))
     }
 }
 
-pub(super) type Answer = Result<Reply, Refused>;
+pub(super) type HandlerResult = Result<ResponsePayload, ColoniesError>;
 
-impl Shared {
-    pub(super) async fn carry_out(self: &Arc<Self>, call: Call) -> Answer {
+impl ColoniesState {
+    pub(super) async fn dispatch(self: &Arc<Self>, call: SignedCall) -> HandlerResult {
         let call = &call;
         match call.kind.as_str() {
             "versionmsg" => self.version(),
@@ -49,8 +50,8 @@ impl Shared {
             "resumeassignmentsmsg" => self.pause(call, false).await,
             "getpausestatusmsg" => self.is_paused(call).await,
             "addexecutormsg" => self.add_executor(call).await,
-            "approveexecutormsg" => self.judge_executor(call, true).await,
-            "rejectexecutormsg" => self.judge_executor(call, false).await,
+            "approveexecutormsg" => self.set_executor_approval(call, true).await,
+            "rejectexecutormsg" => self.set_executor_approval(call, false).await,
             "removeexecutormsg" => self.remove_executor(call).await,
             "getexecutorsmsg" => self.executors(call).await,
             "getexecutormsg" => self.executor(call).await,
@@ -128,60 +129,60 @@ impl Shared {
             "reconcileblueprintmsg" => self.reconcile_blueprint(call).await,
             "channelappendmsg" => self.channel_append(call).await,
             "channelreadmsg" => self.channel_read(call).await,
-            "" => Err(Refused::new(
+            "" => Err(ColoniesError::new(
                 403,
                 "invalid rpcMsg.PayloadType: empty (this usually means the client is misconfigured - check that \
                  COLONIES_PRVKEY and other environment variables are set correctly)",
             )),
-            other => Err(Refused::new(403, format!("invalid rpcMsg.PayloadType: {other}"))),
+            other => Err(ColoniesError::new(403, format!("invalid rpcMsg.PayloadType: {other}"))),
         }
     }
 
-    /// Has an action carried out in the log.
-    pub(super) async fn act(&self, by: Identity, action: JobsAction) -> Result<jobs::JobsResult, Failure> {
+    /// Proposes an action and waits until it is applied.
+    pub(super) async fn propose(&self, signer: Identity, action: JobsAction) -> Result<jobs::JobsResult, ProposalError> {
         if matches!(
             action,
             JobsAction::RemoveProcesses(_) | JobsAction::RemoveGraphs(_) | JobsAction::RemoveColony { .. }
         ) {
-            Box::pin(self.let_history_follow()).await;
+            Box::pin(self.wait_for_history()).await;
         }
         let command = jobs::encode(&Command { sender: signer, action });
         match self.handle.propose::<Jobs>(command).await {
             Ok(applied) => match applied.reply {
-                jobs::JobsResult::Rejected(refusal) => Err(Failure::Refused(refusal)),
-                reply => Ok(reply),
+                jobs::JobsResult::Rejected(rejection) => Err(ProposalError::Rejected(rejection)),
+                result => Ok(result),
             },
-            Err(error) => Err(Failure::Other(error.into())),
+            Err(error) => Err(ProposalError::Other(error.into())),
         }
     }
 
-    /// The same for actions that make something.
-    pub(super) async fn make(&self, by: Identity, action: JobsAction) -> Result<ObjectNumber, Failure> {
-        match self.act(by, action).await? {
+    /// Proposes an action that creates or changes an object, and returns the object's number.
+    pub(super) async fn propose_stored(&self, signer: Identity, action: JobsAction) -> Result<ObjectNumber, ProposalError> {
+        match self.propose(signer, action).await? {
             jobs::JobsResult::Stored(number) => Ok(number),
-            other => unreachable!("an action that makes something answered {other:?}"),
+            other => unreachable!("an action that creates an object returned {other:?}"),
         }
     }
 
-    /// Everything that was acknowledged anywhere is visible here from now on.
-    pub(super) async fn fresh(&self) -> Result<(), Refused> {
+    /// Waits until everything acknowledged by any member is visible on this one.
+    pub(super) async fn read_index(&self) -> Result<(), ColoniesError> {
         Ok(self.handle.read_index().await.map(drop)?)
     }
 
-    /// A body that goes into the answer.
-    pub(super) async fn load(&self, at: BodyLocation) -> Result<Bytes, Refused> {
-        self.count_loaded(at.len as usize)?;
-        self.look_at(at).await
+    /// Loads a body for the response, counting it against the response budget.
+    pub(super) async fn load(&self, location: BodyLocation) -> Result<Bytes, ColoniesError> {
+        self.reserve_loaded(location.len as usize)?;
+        self.load_uncounted(location).await
     }
 
-    /// A body that is not kept.
-    pub(super) async fn look_at(&self, at: BodyLocation) -> Result<Bytes, Refused> {
-        let loaded = self.handle.load(at).await;
-        loaded.map_err(|error| Refused::new(500, format!("what is asked for can't be read: {error}")))
+    /// Loads a body that is only inspected, without counting it against the response budget.
+    pub(super) async fn load_uncounted(&self, location: BodyLocation) -> Result<Bytes, ColoniesError> {
+        let loaded = self.handle.load(location).await;
+        loaded.map_err(|error| ColoniesError::new(500, format!("cannot read the requested data: {error}")))
     }
 
-    pub(super) async fn load_text(&self, at: BodyLocation) -> Result<String, Refused> {
-        Ok(String::from_utf8_lossy(&self.load(at).await?).into_owned())
+    pub(super) async fn load_text(&self, location: BodyLocation) -> Result<String, ColoniesError> {
+        Ok(String::from_utf8_lossy(&self.load(location).await?).into_owned())
     }
 
     pub(super) fn salt(&self) -> Salt {
@@ -193,8 +194,9 @@ impl Shared {
         jobs::id_of(&self.handle.store().read(), salt, number).to_string()
     }
 
-    /// The number that an id stands for; 0, which nothing has, for what is no id of this cluster.
-    pub(super) fn numbered(&self, id: &str) -> ObjectNumber {
+    /// Resolves an ID to its object number. Returns 0, which matches no object, if the ID is not from this
+    /// cluster.
+    pub(super) fn resolve_id(&self, id: &str) -> ObjectNumber {
         let Ok(id) = id.parse::<ObjectId>() else { return ObjectNumber(0) };
         id.number(self.salt())
             .or_else(|| jobs::number_by_alias(&self.handle.store().read(), id))
@@ -204,27 +206,27 @@ impl Shared {
     /// Returns the object with the given ID, if it exists.
     pub(super) fn object_by_id<O: jobs::NamedObject>(&self, id: &str) -> Option<jobs::StoredObject<O>> {
         // Resolving the ID locks the tables, so it must finish before they are locked for the lookup.
-        let number = self.numbered(id);
+        let number = self.resolve_id(id);
         jobs::get(&self.handle.store().read(), number)
     }
 
-    /// The colony in which the caller is a member.
+    /// Checks that the caller is a member of the colony, and returns the colony's number and the member.
     pub(super) fn member(
         &self,
-        by: Identity,
+        signer: Identity,
         colony: &Name,
         approved: bool,
-    ) -> Result<(ObjectNumber, ColonyMember), Refused> {
-        let (colony, member) = jobs::member(&self.handle.store().read(), colony, by, approved)?;
+    ) -> Result<(ObjectNumber, ColonyMember), ColoniesError> {
+        let (colony, member) = jobs::member(&self.handle.store().read(), colony, signer, approved)?;
         Ok((colony.number, member))
     }
 
-    /// The colony in which the caller is a member, or which is the caller's own.
-    pub(super) fn member_or_owner(&self, by: Identity, colony: &Name) -> Result<ObjectNumber, Refused> {
+    /// Checks that the caller is a member or the owner of the colony, and returns the colony's number.
+    pub(super) fn member_or_owner(&self, signer: Identity, colony: &Name) -> Result<ObjectNumber, ColoniesError> {
         let tables = self.handle.store().read();
-        match jobs::member(&tables, colony, by, true) {
+        match jobs::member(&tables, colony, signer, true) {
             Ok((colony, _)) => Ok(colony.number),
-            Err(_) => Ok(jobs::check_colony_owner(&tables, colony, by)?.number),
+            Err(_) => Ok(jobs::check_colony_owner(&tables, colony, signer)?.number),
         }
     }
 }
