@@ -11,7 +11,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use quorate_colonies_wire::import::RECORDS_MAX;
 use quorate_colonies_wire::objects::{Statistics, state};
-use quorate_colonies_wire::{Key, time};
+use quorate_colonies_wire::{PrivateKey, format_time};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -111,7 +111,7 @@ impl Executor {
 struct Bench {
     servers: Servers,
     /// Owns the servers and the colony.
-    owner: Key,
+    owner: PrivateKey,
     executors: usize,
     /// Processes that have to be closed by now.
     closed: u64,
@@ -163,7 +163,7 @@ async fn compare(options: &Options, peer: &Path, postgres: &Path, folder: &Path)
 
 impl Bench {
     async fn start(program: &Path, folder: &Path, database: Option<Postgres>) -> anyhow::Result<Self> {
-        let owner = Key::generate()?;
+        let owner = PrivateKey::generate()?;
         let colony = json!({ "colony": { "name": COLONY, "colonyid": hex::encode(owner.identity()) } });
         let servers = Servers::start(program, folder, &owner, database).await?;
         let bench = Self { servers, owner, executors: 0, closed: 0 };
@@ -176,7 +176,7 @@ impl Bench {
     }
 
     async fn executor(&mut self, kind: &str) -> anyhow::Result<Executor> {
-        let (key, name, mut owner) = (Key::generate()?, format!("e{}", self.executors), self.owner().await?);
+        let (key, name, mut owner) = (PrivateKey::generate()?, format!("e{}", self.executors), self.owner().await?);
         self.executors += 1;
         let id = hex::encode(key.identity());
         let told =
@@ -266,7 +266,7 @@ impl Bench {
     async fn fill(&mut self, processes: usize) -> anyhow::Result<()> {
         let (mut owner, start) = (self.owner().await?, Instant::now());
         for after in (0..processes).step_by(RECORDS_MAX) {
-            let now = time(SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos().try_into()?);
+            let now = format_time(SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos().try_into()?);
             let waiting = json!({ "spec": spec(WORKER), "initiatorname": "e0", "submissiontime": now });
             let mut closed = waiting.clone();
             (closed["state"], closed["out"]) = (json!(state::SUCCESS), json!(["hello"]));

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quorate_colonies_wire::Key;
+use quorate_colonies_wire::PrivateKey;
 use quorate_http::{HttpConnection, read_body};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -44,7 +44,7 @@ impl Servers {
     pub async fn start(
         program: &Path,
         folder: &Path,
-        owner: &Key,
+        owner: &PrivateKey,
         database: Option<Postgres>,
     ) -> anyhow::Result<Self> {
         std::fs::create_dir_all(folder)?;
@@ -104,7 +104,7 @@ impl Servers {
     }
 
     /// Callers are spread over the servers by their numbers.
-    pub async fn caller(&self, number: usize, key: Key) -> anyhow::Result<Caller> {
+    pub async fn caller(&self, number: usize, key: PrivateKey) -> anyhow::Result<Caller> {
         let stream = TcpStream::connect(&self.apis[number % SERVERS])
             .await
             .context("no connection (see ulimit -n)")?;
@@ -141,7 +141,7 @@ impl Drop for Servers {
 /// Somebody with a key and a connection.
 pub struct Caller {
     connection: HttpConnection,
-    key: Key,
+    key: PrivateKey,
 }
 
 impl Caller {

@@ -3,7 +3,7 @@
 use quorate_colonies_wire::objects::{
     self, BlueprintDefinition, BlueprintHistory, FunctionSpec, Handler, WorkflowSpec,
 };
-use quorate_colonies_wire::{folded, time};
+use quorate_colonies_wire::{normalize_json, format_time};
 use quorate_models::jobs::{
     self, JobsAction, BlueprintChange, BlueprintDefinition, StoredObject, JobSpec, Name, NewBlueprint, NewCron, ObjectNumber, JobsRejection, reconcile_cron_name,
 };
@@ -50,7 +50,7 @@ impl ColoniesState {
         user_defined: &[&str],
     ) -> Result<T, ColoniesError> {
         let value: Value = self.document(location).await?;
-        Ok(serde_json::from_value(folded(value, user_defined)).unwrap_or_default())
+        Ok(serde_json::from_value(normalize_json(value, user_defined)).unwrap_or_default())
     }
 
     // ---- Definitions ----
@@ -163,8 +163,8 @@ impl ColoniesState {
         rendered.metadata.name = blueprint.name.to_string();
         rendered.metadata.colonyname = colony.to_string();
         rendered.metadata.generation = i64::try_from(blueprint.generation).unwrap_or(i64::MAX);
-        rendered.metadata.created_at = time(blueprint.created);
-        rendered.metadata.updated_at = time(blueprint.updated);
+        rendered.metadata.created_at = format_time(blueprint.created);
+        rendered.metadata.updated_at = format_time(blueprint.updated);
         Ok(rendered)
     }
 
@@ -386,7 +386,7 @@ impl ColoniesState {
                 blueprintid: id.to_owned(),
                 namespace: colony.to_string(),
                 generation: i64::try_from(change.value.generation).unwrap_or(i64::MAX),
-                timestamp: time(change.value.time_ns),
+                timestamp: format_time(change.value.time_ns),
                 changedby: change.value.author.to_string(),
                 ..document
             });
@@ -450,7 +450,7 @@ fn history_entry(blueprint: &objects::Blueprint, change_type: &str) -> Blueprint
 /// Normalizes the timestamps, because Go clients cannot parse an object with an empty time string.
 fn with_valid_times(mut definition: BlueprintDefinition) -> BlueprintDefinition {
     for text in [&mut definition.metadata.created_at, &mut definition.metadata.updated_at] {
-        *text = time(quorate_colonies_wire::nanos(text));
+        *text = format_time(quorate_colonies_wire::parse_time_nanos(text));
     }
     definition
 }

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate_colonies_wire::objects::MsgEntry;
-use quorate_colonies_wire::time;
+use quorate_colonies_wire::format_time;
 use quorate_models::jobs::{
     JobsAction, CHANNEL_PAYLOAD_BYTES_MAX, Identity, ColonyMember, Name, ObjectNumber, Process, JobsRejection, ProcessBody, entries,
     process_and_body,
@@ -108,7 +108,7 @@ impl ColoniesState {
             rendered.push(MsgEntry {
                 sequence: entry.sequence,
                 inreplyto: entry.in_reply_to,
-                timestamp: time(entry.time_ns),
+                timestamp: format_time(entry.time_ns),
                 senderid: entry.sender.to_string(),
                 payload: STANDARD.encode(self.load(payload).await?),
                 kind: entry.kind.to_string(),

@@ -8,7 +8,7 @@ use http::header::{
     HeaderValue,
 };
 use http::{Response, StatusCode};
-use quorate_colonies_wire::{folded, recover};
+use quorate_colonies_wire::{normalize_json, recover};
 use quorate_models::jobs::Identity;
 use quorate_net::json::tree_bytes;
 use quorate_net::listener::{Body, Share};
@@ -96,7 +96,7 @@ pub(super) async fn open(body: &[u8], signers: &SignerCache, share: &Share) -> R
         |error: serde_json::Error| ColoniesError::bad_request(format!("the request is not valid JSON: {error}"));
     let envelope: Value = serde_json::from_slice(body).map_err(invalid_json)?;
     let RequestEnvelope { payloadtype: kind, payload, signature } =
-        serde_json::from_value(folded(envelope, &[])).map_err(invalid_json)?;
+        serde_json::from_value(normalize_json(envelope, &[])).map_err(invalid_json)?;
     let identity = if UNSIGNED.contains(&kind.as_str()) {
         Identity::default()
     } else {
@@ -118,7 +118,7 @@ pub(super) async fn open(body: &[u8], signers: &SignerCache, share: &Share) -> R
         kind if USER_DEFINED_SPEC.contains(&kind) => &["spec"],
         _ => &[],
     };
-    let message = RequestMessage::new(folded(message, user_defined));
+    let message = RequestMessage::new(normalize_json(message, user_defined));
     if message.text("msgtype") != kind {
         return Err(ColoniesError::bad_request(format!(
             "Failed to handle {kind}, msg.MsgType does not match payloadType"

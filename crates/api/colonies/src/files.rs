@@ -1,7 +1,7 @@
 //! Handlers for files and snapshots. Only metadata is stored here; it refers to content that is stored
 //! elsewhere.
 
-use quorate_colonies_wire::{objects, time};
+use quorate_colonies_wire::{objects, format_time};
 use quorate_models::jobs::{self, JobsAction, StoredObject, JsonDocument, Name, JobsRejection, files, labels};
 
 use super::ColoniesState;
@@ -19,7 +19,7 @@ impl ColoniesState {
             label: file.value.label.to_string(),
             name: file.value.name.to_string(),
             sequencenr: file.number.0,
-            added: time(file.value.added),
+            added: format_time(file.value.added),
             ..document
         })
     }
@@ -139,7 +139,7 @@ impl ColoniesState {
             label: stored.value.label.to_string(),
             name: stored.value.name.to_string(),
             fileids: files.into_iter().map(|file| self.id(file)).collect(),
-            added: time(stored.value.added),
+            added: format_time(stored.value.added),
         })
     }
 

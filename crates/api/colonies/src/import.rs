@@ -3,9 +3,9 @@
 
 use std::collections::HashMap;
 
-use quorate_colonies_wire::import::{self as wire, RECORDS_MAX, Record};
+use quorate_colonies_wire::import::{self as wire, RECORDS_MAX, ImportRecord};
 use quorate_colonies_wire::objects::{self, attribute_type};
-use quorate_colonies_wire::{folded, nanos};
+use quorate_colonies_wire::{normalize_json, parse_time_nanos};
 use quorate_models::jobs::import::{ImportBatch, ImportItem, ImportedProcess, ImportedObject, ProcessTimes, progress};
 use quorate_models::jobs::{self, JobsAction, ExecutorState, GraphBody, ProcessOutcome, JobsRejection, DurationStats};
 use serde_json::Value;
@@ -23,7 +23,7 @@ impl ColoniesState {
     pub(super) async fn import_progress(&self, call: &SignedCall) -> HandlerResult {
         self.require_server_owner(call).await?;
         let progress = progress(&self.handle.store().read());
-        Ok(ResponsePayload::json(&wire::Progress {
+        Ok(ResponsePayload::json(&wire::ImportStatus {
             source: progress.source.into(),
             done: progress.processed,
             leftout: progress.skipped,
@@ -55,61 +55,61 @@ impl ColoniesState {
         Ok(ResponsePayload::done())
     }
 
-    fn import_item(&self, record: &Record) -> Result<Option<ImportItem>, ColoniesError> {
+    fn import_item(&self, record: &ImportRecord) -> Result<Option<ImportItem>, ColoniesError> {
         let (colony, id, object): (&str, &str, _) = match record {
-            Record::LeftOut => return Ok(None),
-            Record::Colony(source) => {
+            ImportRecord::LeftOut => return Ok(None),
+            ImportRecord::Colony(source) => {
                 (&source.name, "", ImportedObject::Colony { owner: identity(&source.colonyid, "invalid colony Id")? })
             }
-            Record::User(source) => (&source.colonyname, "", user(source)?),
-            Record::Executor(source) => (&source.colonyname, "", executor(source)?),
-            Record::Location(source) => {
+            ImportRecord::User(source) => (&source.colonyname, "", user(source)?),
+            ImportRecord::Executor(source) => (&source.colonyname, "", executor(source)?),
+            ImportRecord::Location(source) => {
                 let row = jobs::Location { name: name("name", &source.name)?, ..Default::default() };
                 (&source.colonyname, &source.locationid, ImportedObject::Location(row, to_document(source)))
             }
-            Record::Function(source) => (&source.colonyname, &source.functionid, function(source)?),
-            Record::File(source) => {
+            ImportRecord::Function(source) => (&source.colonyname, &source.functionid, function(source)?),
+            ImportRecord::File(source) => {
                 let (label, name) = (name("label", &source.label)?, name("name", &source.name)?);
-                let row = jobs::File { label, name, added: nanos(&source.added), ..Default::default() };
+                let row = jobs::File { label, name, added: parse_time_nanos(&source.added), ..Default::default() };
                 (&source.colonyname, &source.fileid, ImportedObject::File(row, to_document(source)))
             }
-            Record::Snapshot(source) => {
+            ImportRecord::Snapshot(source) => {
                 let (label, name) = (name("label", &source.label)?, name("name", &source.name)?);
-                let row = jobs::Snapshot { label, name, added: nanos(&source.added), ..Default::default() };
+                let row = jobs::Snapshot { label, name, added: parse_time_nanos(&source.added), ..Default::default() };
                 let files = source.fileids.iter().filter_map(|id| imported_id(id)).collect();
                 (&source.colonyname, &source.snapshotid, ImportedObject::Snapshot { row, files })
             }
-            Record::Definition(source) => {
+            ImportRecord::Definition(source) => {
                 let (kind, name) = (name("kind", &source.spec.names.kind)?, name("name", &source.metadata.name)?);
                 let row = jobs::BlueprintDefinition { name, kind, ..Default::default() };
                 (&source.metadata.colonyname, &source.blueprintdefinitionid, ImportedObject::Definition(row, to_document(source)))
             }
-            Record::Blueprint(source) => {
+            ImportRecord::Blueprint(source) => {
                 let row = Self::blueprint_row(source, source.metadata.generation.max(0).unsigned_abs())?;
-                let (created, updated) = (nanos(&source.metadata.created_at), nanos(&source.metadata.updated_at));
+                let (created, updated) = (parse_time_nanos(&source.metadata.created_at), parse_time_nanos(&source.metadata.updated_at));
                 let row = jobs::Blueprint { created, updated, ..row };
                 (&source.metadata.colonyname, &source.blueprintid, ImportedObject::Blueprint(row, to_document(source)))
             }
-            Record::Change(source) => (&source.namespace, &source.historyid, change(source)),
-            Record::Process(source) => {
+            ImportRecord::Change(source) => (&source.namespace, &source.historyid, change(source)),
+            ImportRecord::Process(source) => {
                 let process = &source.process;
                 (&process.spec.conditions.colonyname, &process.processid, ImportedObject::Process(Box::new(run(source)?)))
             }
-            Record::Workflow { graph, members } => {
+            ImportRecord::Workflow { graph, members } => {
                 (&graph.colonyname, &graph.processgraphid, workflow(graph, members)?)
             }
-            Record::Log(source) => {
+            ImportRecord::Log(source) => {
                 let (process, executor) =
                     (imported_id(&source.processid), name("executorname", &source.executorname)?);
                 let message = source.message.clone();
                 (&source.colonyname, "", ImportedObject::Log { process, executor, time_ns: source.timestamp, message })
             }
-            Record::Generator(source) => (&source.colonyname, &source.generatorid, generator(source)?),
-            Record::Argument { colonyname, generatorid, arg } => {
+            ImportRecord::Generator(source) => (&source.colonyname, &source.generatorid, generator(source)?),
+            ImportRecord::Argument { colonyname, generatorid, arg } => {
                 let generator = imported_id(generatorid).unwrap_or_default();
                 (colonyname, "", ImportedObject::Argument { generator, argument: to_document(arg).0 })
             }
-            Record::Cron(source) => (&source.colonyname, &source.cronid, self.imported_cron(source)?),
+            ImportRecord::Cron(source) => (&source.colonyname, &source.cronid, self.imported_cron(source)?),
         };
         Ok(Some(ImportItem { colony: name("colonyname", colony)?, id: imported_id(id), object }))
     }
@@ -123,8 +123,8 @@ impl ColoniesState {
             creator: cron.initiatorid.parse().unwrap_or_default(),
             creator_name: name("initiatorname", &cron.initiatorname)?,
             schedule,
-            next_run: Some(nanos(&cron.nextrun)).filter(|next| *next > 0).unwrap_or(first),
-            last_run: nanos(&cron.lastrun),
+            next_run: Some(parse_time_nanos(&cron.nextrun)).filter(|next| *next > 0).unwrap_or(first),
+            last_run: parse_time_nanos(&cron.lastrun),
             previous: None,
             waits_for_previous: cron.waitforprevprocessgraph,
         };
@@ -140,9 +140,9 @@ fn imported_id(id: &str) -> Option<jobs::ObjectId> {
         .then(|| id.parse().unwrap_or_else(|_| jobs::ObjectId(quorate_colonies_wire::hash(id.as_bytes()))))
 }
 
-fn record(json: Value) -> Result<Record, ColoniesError> {
+fn record(json: Value) -> Result<ImportRecord, ColoniesError> {
     let has_user_defined_spec = json.get("blueprint").or(json.get("change")).is_some();
-    serde_json::from_value(folded(json, if has_user_defined_spec { &["spec"] } else { &[] }))
+    serde_json::from_value(normalize_json(json, if has_user_defined_spec { &["spec"] } else { &[] }))
         .map_err(|error| ColoniesError::bad_request(format!("cannot parse a record: {error}")))
 }
 
@@ -157,8 +157,8 @@ fn executor(executor: &objects::Executor) -> Result<ImportedObject, ColoniesErro
         [Pending, Approved, Rejected, Unregistered].into_iter().find(|state| *state as i64 == executor.state);
     let row = jobs::Executor {
         state: state.ok_or_else(|| ColoniesError::bad_request("invalid executor state"))?,
-        commissioned: nanos(&executor.commissiontime),
-        last_seen: nanos(&executor.lastheardfromtime),
+        commissioned: parse_time_nanos(&executor.commissiontime),
+        last_seen: parse_time_nanos(&executor.lastheardfromtime),
         ..executor_row(executor)?
     };
     Ok(ImportedObject::Executor(row, to_document(executor)))
@@ -184,7 +184,7 @@ fn function(function: &objects::Function) -> Result<ImportedObject, ColoniesErro
 fn change(change: &objects::BlueprintHistory) -> ImportedObject {
     let row = jobs::BlueprintChange {
         generation: change.generation.max(0).unsigned_abs(),
-        time_ns: nanos(&change.timestamp),
+        time_ns: parse_time_nanos(&change.timestamp),
         author: change.changedby.parse().unwrap_or_default(),
         ..Default::default()
     };
@@ -206,18 +206,18 @@ fn generator(generator: &objects::Generator) -> Result<ImportedObject, ColoniesE
         timeout_secs: new.timeout_secs,
         packed: 0,
         first_pack: 0,
-        last_run: nanos(&generator.lastrun),
+        last_run: parse_time_nanos(&generator.lastrun),
         deadline: 0,
     };
     Ok(ImportedObject::Generator(row, new.workflow))
 }
 
 fn times(texts: [&str; 3]) -> ProcessTimes {
-    let [submitted, started, ended] = texts.map(nanos);
+    let [submitted, started, ended] = texts.map(parse_time_nanos);
     ProcessTimes { submitted, started, ended }
 }
 
-fn run(wire::Run { process, executorname }: &wire::Run) -> Result<ImportedProcess, ColoniesError> {
+fn run(wire::ProcessRecord { process, executorname }: &wire::ProcessRecord) -> Result<ImportedProcess, ColoniesError> {
     let state =
         state_of(process.state).ok_or_else(|| ColoniesError::bad_request("invalid process state"))?;
     let outcome = if state == jobs::ProcessState::Failed && !process.errors.is_empty() {
@@ -248,10 +248,10 @@ fn run(wire::Run { process, executorname }: &wire::Run) -> Result<ImportedProces
     })
 }
 
-fn workflow(graph: &objects::ProcessGraph, members: &[wire::Run]) -> Result<ImportedObject, ColoniesError> {
+fn workflow(graph: &objects::ProcessGraph, members: &[wire::ProcessRecord]) -> Result<ImportedObject, ColoniesError> {
     let indexes: HashMap<&String, u32> =
         members.iter().map(|member| &member.process.processid).zip(0..).collect();
-    let member = |member: &wire::Run| {
+    let member = |member: &wire::ProcessRecord| {
         let mut run = run(member)?;
         // A parent that no longer exists must have succeeded, because retention removes only successful
         // processes.

@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quorate_colonies_wire::{objects, time};
+use quorate_colonies_wire::{objects, format_time};
 use quorate_ids::WallTime;
 use quorate_models::jobs::{
     self, JobsAction, StoredObject, Name, NewCron, NewGenerator, ObjectNumber, NamedObject, WorkflowTemplate, JobsRejection, Schedule,
@@ -94,8 +94,8 @@ impl ColoniesState {
             cronexpression: cron.schedule.expression.to_string(),
             interval: if interval == 0 { -1 } else { interval },
             random: cron.schedule.random,
-            nextrun: time(cron.next_run),
-            lastrun: time(cron.last_run),
+            nextrun: format_time(cron.next_run),
+            lastrun: format_time(cron.last_run),
             workflowspec: self.workflow_spec_of(stored).await?,
             prevprocessgraphid: cron.previous.map(|graph| self.id(graph)).unwrap_or_default(),
             waitforprevprocessgraph: cron.waits_for_previous,
@@ -200,8 +200,8 @@ impl ColoniesState {
             workflowspec: self.workflow_spec_of(stored).await?,
             trigger: i64::from(generator.trigger),
             timeout: if generator.timeout_secs == 0 { -1 } else { generator.timeout_secs.into() },
-            firstpack: time(generator.first_pack),
-            lastrun: time(generator.last_run),
+            firstpack: format_time(generator.first_pack),
+            lastrun: format_time(generator.last_run),
             queuesize: i64::from(generator.packed),
             checkerperiod: CHECKER_PERIOD,
         })

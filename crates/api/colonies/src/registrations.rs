@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use quorate_colonies_wire::objects::{self, Allocations, Capabilities};
-use quorate_colonies_wire::time;
+use quorate_colonies_wire::format_time;
 use quorate_models::jobs::{self, JobsAction, StoredObject, JsonDocument, Name, ObjectNumber, NamedObject, JobsRejection, DurationStats, find};
 use quorate_store::BodyLocation;
 use serde::de::DeserializeOwned;
@@ -67,8 +67,8 @@ impl ColoniesState {
             executorname: executor.name.to_string(),
             colonyname: colony.to_string(),
             state: executor.state as i64,
-            commissiontime: time(executor.commissioned),
-            lastheardfromtime: time(executor.last_seen),
+            commissiontime: format_time(executor.commissioned),
+            lastheardfromtime: format_time(executor.last_seen),
             locationname: executor.location.to_string(),
             ..document
         })

@@ -7,7 +7,7 @@ use quorate_colonies_wire::objects::{
     Attribute, FunctionSpec, GraphEdge, GraphNode, NodeData, NodeStyle, Position, ProcessGraph,
     attribute_type,
 };
-use quorate_colonies_wire::time;
+use quorate_colonies_wire::format_time;
 use quorate_models::jobs::{
     self, Executor, ProcessGraph, GraphBody, ObjectId, Identity, ObjectNumber, ProcessOutcome, Process, Salt, ProcessState, ProcessBody,
 };
@@ -135,11 +135,11 @@ impl ColoniesState {
             isassigned: process.executor.is_some(),
             state: process.state as i64,
             prioritytime: process.priority_time,
-            submissiontime: time(process.submitted),
-            starttime: time(process.started),
-            endtime: time(process.ended),
-            waitdeadline: time(deadline_after(process.queued, process.limits.wait_secs)),
-            execdeadline: time(deadline_after(process.started, process.limits.run_secs)),
+            submissiontime: format_time(process.submitted),
+            starttime: format_time(process.started),
+            endtime: format_time(process.ended),
+            waitdeadline: format_time(deadline_after(process.queued, process.limits.wait_secs)),
+            execdeadline: format_time(deadline_after(process.started, process.limits.run_secs)),
             retries: process.retries,
             attributes,
             spec: raw(&spec),
@@ -365,9 +365,9 @@ fn lay_out(
         colonyname: colony.to_owned(),
         rootprocessids: roots.iter().map(id).collect(),
         state: graph.state() as i64,
-        submissiontime: time(graph.submitted),
-        starttime: time(graph.started),
-        endtime: time(graph.ended),
+        submissiontime: format_time(graph.submitted),
+        starttime: format_time(graph.started),
+        endtime: format_time(graph.ended),
         processids: members.iter().map(|node| id(&node.number)).collect(),
         nodes: rendered,
         edges: members

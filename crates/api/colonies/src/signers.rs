@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn cached_signature_does_not_validate_another_payload() {
-        let (key, signers) = (quorate_colonies_wire::Key::generate().unwrap(), SignerCache::default());
+        let (key, signers) = (quorate_colonies_wire::PrivateKey::generate().unwrap(), SignerCache::default());
         let signature = key.sign("mine");
         for payload in ["mine", "mine", "forged", "forged", "mine"] {
             assert_eq!(signers.recover(payload, &signature) == Ok(key.identity()), payload == "mine");

@@ -159,7 +159,7 @@ pub(super) fn workflow_template(text: &str, colony: &Name) -> Result<WorkflowTem
     };
     let value: serde_json::Value = serde_json::from_str(text).map_err(invalid_json)?;
     let mut workflow: WorkflowSpec =
-        serde_json::from_value(quorate_colonies_wire::folded(value, &[])).map_err(invalid_json)?;
+        serde_json::from_value(quorate_colonies_wire::normalize_json(value, &[])).map_err(invalid_json)?;
     workflow.colonyname = colony.as_str().to_owned();
     if workflow.functionspecs.is_empty() {
         return Err(ColoniesError::bad_request("the workflow specification has no functions"));

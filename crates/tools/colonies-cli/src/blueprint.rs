@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, read_json};
-use quorate_colonies_wire::{Key, objects};
+use quorate_colonies_wire::{PrivateKey, objects};
 use serde_json::{Value, json};
 use tracing::info;
 
@@ -228,7 +228,7 @@ impl Blueprint {
 /// What is there for blueprints: their kinds, executors and crons.
 struct Look<'a> {
     session: &'a Session,
-    key: &'a Key,
+    key: &'a PrivateKey,
     colony: &'a str,
     definitions: Vec<Value>,
     executors: Vec<objects::Executor>,
@@ -241,7 +241,7 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 const CRONS_MAX: i64 = 100;
 
 impl<'a> Look<'a> {
-    async fn new(session: &'a Session, key: &'a Key, colony: &'a str) -> anyhow::Result<Self> {
+    async fn new(session: &'a Session, key: &'a PrivateKey, colony: &'a str) -> anyhow::Result<Self> {
         let in_colony = || json!({ "colonyname": colony });
         let crons = json!({ "colonyname": colony, "count": CRONS_MAX });
         Ok(Self {
@@ -286,7 +286,7 @@ impl<'a> Look<'a> {
             let line = |log: &objects::Log| {
                 format!(
                     "{} {}: {}",
-                    quorate_colonies_wire::time(log.timestamp),
+                    quorate_colonies_wire::format_time(log.timestamp),
                     log.executorname,
                     log.message
                 )
@@ -369,7 +369,7 @@ enum Ill {
     Unplanned,
 }
 
-async fn get(session: &Session, key: &Key, message: Value) -> anyhow::Result<Value> {
+async fn get(session: &Session, key: &PrivateKey, message: Value) -> anyhow::Result<Value> {
     session.ask("getblueprintmsg", key, message).await
 }
 

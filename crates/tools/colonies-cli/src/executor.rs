@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, read_json, variable};
 use quorate_colonies_wire::objects::{self, FunctionSpec};
-use quorate_colonies_wire::{Key, folded};
+use quorate_colonies_wire::{PrivateKey, normalize_json};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use tracing::info;
@@ -138,7 +138,7 @@ impl New {
     ) -> anyhow::Result<()> {
         let key = session.key(self.colonyprvkey.as_deref(), Signer::Colony)?;
         let mut executor: objects::Executor = match &self.spec {
-            Some(spec) => serde_json::from_value(folded(read_json(spec)?, &[]))?,
+            Some(spec) => serde_json::from_value(normalize_json(read_json(spec)?, &[]))?,
             None => objects::Executor::default(),
         };
         let chosen = |flag: Option<String>, of_file: String, name: &str| {
@@ -167,7 +167,7 @@ fn state_of(executor: &objects::Executor) -> String {
     name.map_or_else(|| executor.state.to_string(), |&name| name.to_owned())
 }
 
-async fn judge(session: &Session, key: &Key, kind: &str, name: &str) -> anyhow::Result<()> {
+async fn judge(session: &Session, key: &PrivateKey, kind: &str, name: &str) -> anyhow::Result<()> {
     session.tell(kind, key, json!({ "colonyname": colony(None)?, "executorname": name })).await
 }
 
@@ -184,7 +184,7 @@ impl Executor {
                 new.add(&session, id, || Ok(())).await
             }
             Command::Create { new, keypath, idpath } => {
-                let key = Key::generate()?;
+                let key = PrivateKey::generate()?;
                 // What is in those files may be the key of an executor of this name: it goes only once the new one is added.
                 let draft = drafted(&keypath, &key.reveal())?;
                 let keep = || {
@@ -421,7 +421,7 @@ impl Function {
                 submit(&session, spec, then).await
             }
             FunctionCommand::Submit { spec, then } => {
-                let spec: FunctionSpec = serde_json::from_value(folded(read_json(&spec)?, &[]))
+                let spec: FunctionSpec = serde_json::from_value(normalize_json(read_json(&spec)?, &[]))
                     .with_context(|| format!("{} is no specification of a function", spec.display()))?;
                 submit(&session, spec, then).await
             }
@@ -471,7 +471,7 @@ async fn submit(session: &Session, mut spec: FunctionSpec, then: Then) -> anyhow
         spec.label = label;
     }
     for mount in spec.fs.snapshots.iter_mut().filter(|_| then.snapshot) {
-        let name = id_of(&Key::generate()?);
+        let name = id_of(&PrivateKey::generate()?);
         let message = json!({ "colonyname": spec.conditions.colonyname, "label": mount.label, "name": name });
         mount.snapshotid =
             session.ask::<objects::Snapshot>("createsnapshotmsg", &key, message).await?.snapshotid;

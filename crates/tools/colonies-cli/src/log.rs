@@ -131,6 +131,6 @@ async fn ask(session: &Session, kind: &str, mut message: Value) -> anyhow::Resul
 
 fn show(session: &Session, logs: &[objects::Log]) -> anyhow::Result<()> {
     session.rows(logs, &["TIME", "EXECUTOR", "MESSAGE"], |log| {
-        vec![quorate_colonies_wire::time(log.timestamp), log.executorname.clone(), log.message.clone()]
+        vec![quorate_colonies_wire::format_time(log.timestamp), log.executorname.clone(), log.message.clone()]
     })
 }

@@ -15,7 +15,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode, header};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_colonies_client::session::{At, Session, Signer, Ways, variable};
-use quorate_colonies_wire::Key;
+use quorate_colonies_wire::PrivateKey;
 use quorate_colonies_wire::objects::Statistics;
 use quorate_command::process::StopSignals;
 use serde_json::json;
@@ -52,7 +52,7 @@ enum Command {
 
 struct Source {
     session: Session,
-    key: Key,
+    key: PrivateKey,
     interval: Duration,
     /// What was heard last, and when.
     last: Mutex<Option<(Instant, Option<Statistics>)>>,

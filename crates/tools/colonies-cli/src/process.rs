@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, state_text};
-use quorate_colonies_wire::Key;
+use quorate_colonies_wire::PrivateKey;
 use quorate_colonies_wire::objects::{self, state};
 use serde_json::{Value, json};
 use tracing::info;
@@ -255,7 +255,7 @@ impl Own {
 }
 
 impl One {
-    fn key(&self, session: &Session) -> anyhow::Result<Key> {
+    fn key(&self, session: &Session) -> anyhow::Result<PrivateKey> {
         session.key(self.prvkey.as_deref(), Signer::Member)
     }
 
@@ -314,7 +314,7 @@ fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-async fn get(session: &Session, key: &Key, id: &str) -> anyhow::Result<objects::Process> {
+async fn get(session: &Session, key: &PrivateKey, id: &str) -> anyhow::Result<objects::Process> {
     session.ask("getprocessmsg", key, json!({ "processid": id })).await
 }
 
@@ -324,7 +324,7 @@ fn print_output(session: &Session, process: &objects::Process) -> anyhow::Result
 }
 
 /// Waits for the end of a process. A failure is the command's, too.
-pub async fn finished(session: &Session, key: &Key, id: &str, output: bool) -> anyhow::Result<()> {
+pub async fn finished(session: &Session, key: &PrivateKey, id: &str, output: bool) -> anyhow::Result<()> {
     loop {
         let process = get(session, key, id).await?;
         match process.state {
@@ -341,7 +341,7 @@ pub async fn finished(session: &Session, key: &Key, id: &str, output: bool) -> a
 }
 
 /// Prints the logs of a process until it ends.
-pub async fn follow(session: &Session, key: &Key, id: &str, mut since: u64) -> anyhow::Result<()> {
+pub async fn follow(session: &Session, key: &PrivateKey, id: &str, mut since: u64) -> anyhow::Result<()> {
     loop {
         let is_over = get(session, key, id).await?.state >= state::SUCCESS;
         let message = json!({ "processid": id, "count": LOGS_MAX, "since": since });

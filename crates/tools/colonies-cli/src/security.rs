@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use quorate_colonies_client::session::{Ways, either, variable};
-use quorate_colonies_wire::{Key, KeyError};
+use quorate_colonies_wire::{PrivateKey, KeyError};
 use quorate_command::table::Table;
 use serde_json::json;
 use tracing::info;
@@ -21,7 +21,7 @@ pub enum Security {
 }
 
 /// The id that clients and servers know somebody by.
-pub fn id_of(key: &Key) -> String {
+pub fn id_of(key: &PrivateKey) -> String {
     hex::encode(key.identity())
 }
 
@@ -29,7 +29,7 @@ impl Security {
     pub fn run(self, ways: &Ways) -> anyhow::Result<()> {
         match self {
             Self::Generate => {
-                let key = Key::generate()?;
+                let key = PrivateKey::generate()?;
                 let (prvkey, id) = (key.reveal(), id_of(&key));
                 either(
                     ways.json,
@@ -38,7 +38,7 @@ impl Security {
                 )
             }
             Self::Id { prvkey } => {
-                let key: Key =
+                let key: PrivateKey =
                     prvkey.parse().map_err(|error: KeyError| anyhow::anyhow!("--prvkey: {error}"))?;
                 either(ways.json, &json!({ "id": id_of(&key) }), id_of(&key) + "\n")
             }
@@ -113,7 +113,7 @@ pub fn config(ways: &Ways) -> anyhow::Result<()> {
     for name in VARIABLES {
         let value = match variable(name) {
             None => "(not set)".to_owned(),
-            Some(text) if name.ends_with("PRVKEY") => match text.trim().parse::<Key>() {
+            Some(text) if name.ends_with("PRVKEY") => match text.trim().parse::<PrivateKey>() {
                 Ok(key) => format!("(a key of {})", id_of(&key)),
                 Err(error) => format!("({error})"),
             },

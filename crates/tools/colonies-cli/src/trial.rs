@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
 use quorate_colonies_client::client::{Address, Client};
-use quorate_colonies_wire::Key;
+use quorate_colonies_wire::PrivateKey;
 use serde_json::json;
 
 use super::security::id_of;
@@ -24,9 +24,9 @@ const EXECUTOR_KEY: &str = "COLONIES_PRVKEY";
 /// The keys of a colony to try things out in. They are made once, and lie in a file that only its owner reads.
 pub struct Trial {
     pub path: PathBuf,
-    server: Key,
-    colony: Key,
-    executor: Key,
+    server: PrivateKey,
+    colony: PrivateKey,
+    executor: PrivateKey,
 }
 
 impl Trial {
@@ -35,8 +35,8 @@ impl Trial {
         let path = folder.join("colonies.env");
         let before = std::fs::read_to_string(&path).unwrap_or_default();
         let key = |name: &str| match value(&before, name) {
-            Some(text) => text.parse::<Key>().map_err(|error| anyhow!("{}: {name}: {error}", path.display())),
-            None => Key::generate().context("the system gives no random numbers"),
+            Some(text) => text.parse::<PrivateKey>().map_err(|error| anyhow!("{}: {name}: {error}", path.display())),
+            None => PrivateKey::generate().context("the system gives no random numbers"),
         };
         let (server, colony, executor) = (key(SERVER_KEY)?, key(COLONY_KEY)?, key(EXECUTOR_KEY)?);
         let text = format!(

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use quorate_colonies_client::session::{At, Session, Signer, Ways, colony, read_json, state_text};
-use quorate_colonies_wire::folded;
+use quorate_colonies_wire::normalize_json;
 use quorate_colonies_wire::objects::{self, WorkflowSpec, state};
 use serde_json::{Value, json};
 use tracing::info;
@@ -93,7 +93,7 @@ enum Command {
 
 /// A workflow from a file: a list of functions, or an object that has one.
 pub fn read_workflow(path: &Path) -> anyhow::Result<WorkflowSpec> {
-    let value = folded(read_json(path)?, &[]);
+    let value = normalize_json(read_json(path)?, &[]);
     let value = if value.is_array() { json!({ "functionspecs": value }) } else { value };
     let mut workflow: WorkflowSpec = serde_json::from_value(value)
         .with_context(|| format!("{} is no list of specifications of functions", path.display()))?;
@@ -175,7 +175,7 @@ impl Workflow {
 
 async fn get(
     session: &Session,
-    key: &quorate_colonies_wire::Key,
+    key: &quorate_colonies_wire::PrivateKey,
     id: &str,
 ) -> anyhow::Result<objects::ProcessGraph> {
     session.ask("getprocessgraphmsg", key, json!({ "processgraphid": id })).await

@@ -12,7 +12,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, header};
 use quorate::client::ClientTls;
-use quorate_colonies_wire::Key;
+use quorate_colonies_wire::PrivateKey;
 use quorate_http::{read_body, send};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -46,7 +46,7 @@ impl Client {
     }
 
     /// Calls, and returns what the answer says. Each field of `message` is one of the call's.
-    pub async fn call(&self, kind: &str, key: Option<&Key>, message: Value) -> anyhow::Result<Value> {
+    pub async fn call(&self, kind: &str, key: Option<&PrivateKey>, message: Value) -> anyhow::Result<Value> {
         let (first, mut servers) = (self.first.load(Ordering::Relaxed), Vec::from_iter(&self.servers));
         servers.rotate_left(first);
         let (last, others) = servers.split_last().context("no server is named")?;
@@ -73,7 +73,7 @@ impl Client {
         &self,
         server: &Address,
         kind: &str,
-        key: Option<&Key>,
+        key: Option<&PrivateKey>,
         message: &Value,
     ) -> anyhow::Result<Value> {
         let mut message = message.clone();

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow};
 use clap::Args;
 use quorate::client::ClientTls;
-use quorate_colonies_wire::Key;
+use quorate_colonies_wire::PrivateKey;
 use quorate_colonies_wire::objects::Log;
 use quorate_command::print::write;
 use quorate_command::table::Table;
@@ -119,7 +119,7 @@ impl Session {
     }
 
     /// The key that was given, or that of the environment.
-    pub fn key(&self, given: Option<&str>, signer: Signer) -> anyhow::Result<Key> {
+    pub fn key(&self, given: Option<&str>, signer: Signer) -> anyhow::Result<PrivateKey> {
         let variables = signer.variables();
         let text = given.map(str::to_owned).or_else(|| first_of(variables));
         let text = text.with_context(|| format!("whose key signs this? Set {}", variables.join(" or ")))?;
@@ -130,7 +130,7 @@ impl Session {
     }
 
     /// Calls as somebody, and reads what comes back.
-    pub async fn ask<T: DeserializeOwned>(&self, kind: &str, key: &Key, message: Value) -> anyhow::Result<T> {
+    pub async fn ask<T: DeserializeOwned>(&self, kind: &str, key: &PrivateKey, message: Value) -> anyhow::Result<T> {
         let answer = self.client.call(kind, Some(key), message).await?;
         // Lists that are empty may come as null.
         let answer = if answer.is_null() { Value::Array(Vec::new()) } else { answer };
@@ -141,7 +141,7 @@ impl Session {
     pub async fn make<T: DeserializeOwned + Serialize>(
         &self,
         kind: &str,
-        key: &Key,
+        key: &PrivateKey,
         message: Value,
     ) -> anyhow::Result<T> {
         let made = self.ask(kind, key, message).await?;
@@ -150,7 +150,7 @@ impl Session {
     }
 
     /// Calls as somebody where no more than the success matters.
-    pub async fn tell(&self, kind: &str, key: &Key, message: Value) -> anyhow::Result<()> {
+    pub async fn tell(&self, kind: &str, key: &PrivateKey, message: Value) -> anyhow::Result<()> {
         self.client.call(kind, Some(key), message).await.map(drop)
     }
 

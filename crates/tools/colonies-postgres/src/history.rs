@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
 use quorate::colonies::{HistoryBacklog, HistoryMark, HistoryPage};
-use quorate_colonies_wire::time;
+use quorate_colonies_wire::format_time;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio_postgres::{Client, Transaction};
@@ -93,7 +93,7 @@ impl Writer {
         }
         let minute = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() / 60;
         if minute != self.counted {
-            write_census(client, &self.history, &time(minute * 60_000_000_000)).await?;
+            write_census(client, &self.history, &format_time(minute * 60_000_000_000)).await?;
             self.counted = minute;
         }
         Ok(())
@@ -169,7 +169,7 @@ async fn write_page(client: &mut Client, history: &HistoryBacklog) -> anyhow::Re
     insert(&transaction, &PROCESSES, processes.iter().map(|process| json!(process)).collect()).await?;
     insert(&transaction, &ATTRIBUTES, attributes).await?;
     insert(&transaction, &GRAPHS, graphs.iter().map(|graph| json!(graph)).collect()).await?;
-    insert(&transaction, &LOGS, logs.iter().map(|log| added(log, &time(log.timestamp))).collect()).await?;
+    insert(&transaction, &LOGS, logs.iter().map(|log| added(log, &format_time(log.timestamp))).collect()).await?;
     let advance = "UPDATE quorate_history SET position = $2, time_nanos = $3 WHERE cluster = $1";
     transaction.execute(advance, &[&cluster, &i64::try_from(mark.position)?, &mark.time_ns.cast_signed()]).await?;
     transaction.commit().await?;

@@ -9,8 +9,8 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use quorate_colonies_client::client::Refused;
 use quorate_colonies_client::session::{At, Session, Signer, Ways};
-use quorate_colonies_wire::Key;
-use quorate_colonies_wire::import::{Progress, RECORDS_MAX, Record};
+use quorate_colonies_wire::PrivateKey;
+use quorate_colonies_wire::import::{ImportStatus, RECORDS_MAX, ImportRecord};
 use quorate_command::{print, process};
 use serde_json::{Value, json};
 use tokio_postgres::{IsolationLevel, Transaction};
@@ -76,9 +76,9 @@ impl Migrate {
         let ways = Ways { insecure: self.insecure, skip_tls_verify: self.skip_tls_verify, ..Ways::default() };
         let session = Session::new(&self.at, &ways)?;
         let key = session.key(None, Signer::Server)?;
-        let mut progress: Progress = session.ask("getimportmsg", &key, json!({})).await?;
+        let mut progress: ImportStatus = session.ask("getimportmsg", &key, json!({})).await?;
         if progress.source != source || self.restart {
-            progress = Progress { source, done: 0, leftout: 0, ..progress };
+            progress = ImportStatus { source, done: 0, leftout: 0, ..progress };
         } else {
             say(&format!("resuming after {} records", progress.done))?;
         }
@@ -88,7 +88,7 @@ impl Migrate {
             import.part(&reading, part, before, count).await?;
             before += count;
         }
-        let Progress { done, leftout, .. } = import.progress;
+        let ImportStatus { done, leftout, .. } = import.progress;
         say(&format!("done     {} records are in the cluster, {leftout} were left out", done - leftout))
     }
 }
@@ -117,8 +117,8 @@ async fn survey(reading: &Transaction<'_>) -> anyhow::Result<(String, Vec<(&'sta
 
 struct Import {
     session: Session,
-    key: Key,
-    progress: Progress,
+    key: PrivateKey,
+    progress: ImportStatus,
     skip_invalid: bool,
 }
 
@@ -180,7 +180,7 @@ impl Import {
                         "{fault}. Run this again with --skip-invalid to go on without it"
                     );
                     say(&format!("skipped  {fault}"))?;
-                    let refused = self.send(vec![json!(Record::LeftOut)]).await?;
+                    let refused = self.send(vec![json!(ImportRecord::LeftOut)]).await?;
                     ensure!(refused.is_none(), "the cluster takes no record at all");
                 }
                 (Some(_), _) => open.extend(rows.rchunks(rows.len().div_ceil(2))),
@@ -191,7 +191,7 @@ impl Import {
 
     /// Returns what is wrong with the records, if they were not taken.
     async fn send(&mut self, records: Vec<Value>) -> anyhow::Result<Option<String>> {
-        let Progress { source, done: after, bytesmax, .. } = self.progress.clone();
+        let ImportStatus { source, done: after, bytesmax, .. } = self.progress.clone();
         let through = after + records.len() as u64;
         let message = json!({ "source": source, "after": after, "records": records });
         let bytes = message.to_string().len();
@@ -212,7 +212,7 @@ impl Import {
                 _ => {}
             }
             // A call that failed may have been taken all the same.
-            match self.session.ask::<Progress>("getimportmsg", &self.key, json!({})).await {
+            match self.session.ask::<ImportStatus>("getimportmsg", &self.key, json!({})).await {
                 Ok(progress) if progress.source == source && progress.done == through => {
                     self.progress = progress;
                     return Ok(None);

@@ -1,36 +1,37 @@
-//! What an import says to a server, and hears: `importmsg` and `getimportmsg`, which only Quorate knows.
+//! The payloads of `importmsg` and `getimportmsg`, two Quorate extensions for importing data from another
+//! Colonies server.
 
 use serde::{Deserialize, Serialize};
 
 use crate::objects;
 
-/// Records in one call.
+/// The maximum number of records in one request.
 pub const RECORDS_MAX: usize = 500;
 
-/// How far an import has come.
+/// The progress of an import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
-    /// What the importer calls that which it reads.
+pub struct ImportStatus {
+    /// The importer's name for its data source.
     pub source: String,
-    /// Records that are done with.
+    /// The number of records processed.
     pub done: u64,
-    /// Those of them that are not in the cluster.
+    /// The number of processed records that were not imported.
     pub leftout: u64,
-    /// How long the records of one call may be together, as JSON.
+    /// The maximum total JSON size of the records in one request.
     pub bytesmax: usize,
 }
 
-/// A process, and the name of the executor that has or had it.
+/// A process, and the name of the executor that runs or ran it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Run {
+pub struct ProcessRecord {
     pub process: objects::Process,
     pub executorname: String,
 }
 
-/// One thing of another system, as that would show it.
+/// One object to import, in the form in which the source system serializes it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Record {
+pub enum ImportRecord {
     Colony(objects::Colony),
     User(objects::User),
     Location(objects::Location),
@@ -41,10 +42,10 @@ pub enum Record {
     Definition(Box<objects::BlueprintDefinition>),
     Blueprint(objects::Blueprint),
     Change(objects::BlueprintHistory),
-    Process(Box<Run>),
+    Process(Box<ProcessRecord>),
     Workflow {
         graph: objects::ProcessGraph,
-        members: Vec<Run>,
+        members: Vec<ProcessRecord>,
     },
     Log(objects::Log),
     Generator(objects::Generator),
@@ -54,6 +55,6 @@ pub enum Record {
         arg: String,
     },
     Cron(objects::Cron),
-    /// In place of one that can't be taken.
+    /// A placeholder for a record that cannot be imported.
     LeftOut,
 }

@@ -1,9 +1,10 @@
-//! Keys: whoever has one signs with it, and is known by the hash of its public part.
+//! Signing keys. A client signs requests with its private key, and is identified by the hash of its public
+//! key.
 //!
-//! The curve is secp256k1, the hash SHA3-256. What is signed is a text; its signature is 65 bytes, r, s and which of the possible
-//! public keys it was, as hexadecimal digits.
+//! The curve is secp256k1 and the hash is SHA3-256. The signed message is a string. A signature is 65 bytes
+//! (r, s and the recovery ID), written as hexadecimal digits.
 //!
-//! Invariant: no private key is shown by `Debug` or an error.
+//! Invariant: private keys never appear in `Debug` output or errors.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,32 +14,32 @@ use secp256k1::{Message, PublicKey, SecretKey};
 use sha3::{Digest, Sha3_256};
 
 const SIGNATURE_BYTES: usize = 65;
-/// A signature as text.
+/// The length of a signature in hexadecimal digits.
 pub const SIGNATURE_DIGITS: usize = 2 * SIGNATURE_BYTES;
 
 /// A private key.
 #[derive(Clone)]
-pub struct Key(SecretKey);
+pub struct PrivateKey(SecretKey);
 
-/// A text is no private key. It is not shown.
+/// The error for a string that is not a private key. It deliberately omits the string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a private key has 64 hexadecimal digits")]
+#[error("a private key must have 64 hexadecimal digits")]
 pub struct KeyError;
 
-/// Why nobody can be told from a signature.
+/// The reason why no signer can be recovered from a signature.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum SignatureError {
     #[error("Invalid signature: {0}")]
     NotHex(hex::FromHexError),
     #[error("Invalid signature length")]
     Length,
-    #[error("Failed to recover public key: the signature is of no key")]
+    #[error("Failed to recover public key: the signature matches no key")]
     Unrecoverable,
     #[error("Failed verify signature: Signature s value is over half the order")]
     Malleable,
 }
 
-/// The hash of a text, as ids of things are made.
+/// Returns the SHA3-256 hash, from which Colonies derives IDs.
 #[must_use]
 pub fn hash(text: &[u8]) -> [u8; 32] {
     Sha3_256::digest(text).into()
@@ -48,31 +49,31 @@ fn digest(text: &str) -> Message {
     Message::from_digest(hash(text.as_bytes()))
 }
 
-/// Who has this public key: the hash of its digits, not of its bytes.
+/// Returns the identity of a public key: the hash of its hexadecimal digits, not of its bytes.
 fn identity(public: &PublicKey) -> [u8; 32] {
     hash(hex::encode(public.serialize_uncompressed()).as_bytes())
 }
 
-impl Key {
-    /// A new one, from the system's random numbers.
+impl PrivateKey {
+    /// Generates a key from the operating system's random number generator.
     pub fn generate() -> Result<Self, getrandom::Error> {
         loop {
             let mut bytes = [0; 32];
             getrandom::fill(&mut bytes)?;
-            // One in 2^128 is none.
+            // About one in 2^128 values is not a valid key.
             if let Ok(key) = SecretKey::from_secret_bytes(bytes) {
                 return Ok(Self(key));
             }
         }
     }
 
-    /// The key as text, for whoever is to keep it.
+    /// Returns the private key as hexadecimal digits, so that its owner can store it.
     #[must_use]
     pub fn reveal(&self) -> String {
         hex::encode(self.0.to_secret_bytes())
     }
 
-    /// Who signs with it.
+    /// Returns the identity of the key's owner.
     #[must_use]
     pub fn identity(&self) -> [u8; 32] {
         identity(&PublicKey::from_secret_key(&self.0))
@@ -89,7 +90,7 @@ impl Key {
     }
 }
 
-impl FromStr for Key {
+impl FromStr for PrivateKey {
     type Err = KeyError;
 
     fn from_str(text: &str) -> Result<Self, KeyError> {
@@ -99,13 +100,13 @@ impl FromStr for Key {
     }
 }
 
-impl fmt::Debug for Key {
+impl fmt::Debug for PrivateKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Key of {}", hex::encode(self.identity()))
     }
 }
 
-/// Who signed a text.
+/// Recovers the identity that signed `text`.
 pub fn recover(text: &str, signature: &str) -> Result<[u8; 32], SignatureError> {
     if signature.len() != SIGNATURE_DIGITS {
         return Err(SignatureError::Length);
@@ -118,7 +119,7 @@ pub fn recover(text: &str, signature: &str) -> Result<[u8; 32], SignatureError> 
     }
     let signature =
         RecoverableSignature::from_compact(&bytes[..64], id).map_err(|_| SignatureError::Unrecoverable)?;
-    // Each signature has a twin that anybody can make of it.
+    // Anyone can derive a second valid signature by negating s, so only the low-s form is accepted.
     let standard = signature.to_standard();
     let mut lower = standard;
     lower.normalize_s();
@@ -133,7 +134,7 @@ pub fn recover(text: &str, signature: &str) -> Result<[u8; 32], SignatureError> 
 mod tests {
     use super::*;
 
-    /// Known from the documentation of others.
+    /// Keys and their IDs, taken from the documentation of other implementations.
     const KEYS: [(&str, &str); 4] = [
         (
             "fcc79953d8a751bf41db661592dc34d30004b1a651ffa0725b03ac227641499d",
@@ -155,12 +156,12 @@ mod tests {
     const HELLO: &str = "887d6a2291487951e99ea07c3a15a37e29971856c85ff732d8d6cd087c525a5a1019ef841dc4880f8a592e5d45cbddfcd94b3ca2c9651b4c990f2b959793adc701";
 
     #[test]
-    fn keys_have_the_ids_that_others_give_them() {
+    fn identities_match_other_implementations() {
         for (key, id) in KEYS {
-            let key: Key = key.parse().expect("a key");
+            let key: PrivateKey = key.parse().expect("the key is valid");
             assert_eq!(hex::encode(key.identity()), id);
             assert_eq!(recover("text", &key.sign("text")), Ok(key.identity()));
-            assert!(!format!("{key:?}").contains(&key.reveal()), "a key is never shown");
+            assert!(!format!("{key:?}").contains(&key.reveal()), "Debug must not reveal the key");
         }
         assert_eq!(
             hex::encode(hash(b"hello world")),
@@ -169,22 +170,22 @@ mod tests {
     }
 
     #[test]
-    fn signatures_are_those_that_others_make() {
-        let key: Key = KEYS[2].0.parse().expect("a key");
+    fn signatures_match_other_implementations() {
+        let key: PrivateKey = KEYS[2].0.parse().expect("the key is valid");
         assert_eq!(key.sign("hello"), HELLO);
         assert_eq!(recover("hello", HELLO), Ok(key.identity()));
     }
 
     #[test]
-    fn forged_signatures_are_nobodys_or_somebody_elses() {
-        let key: Key = KEYS[2].0.parse().expect("a key");
+    fn forged_signatures_fail_or_recover_another_identity() {
+        let key: PrivateKey = KEYS[2].0.parse().expect("the key is valid");
         assert_ne!(recover("hallo", HELLO), Ok(key.identity()));
         assert_eq!(recover("hello", &HELLO[2..]), Err(SignatureError::Length));
         assert!(matches!(recover("hello", &HELLO.replace('8', "x")), Err(SignatureError::NotHex(_))));
         assert_eq!(recover("hello", &"0".repeat(130)), Err(SignatureError::Unrecoverable));
         assert_eq!(recover("hello", &format!("{}09", &HELLO[..128])), Err(SignatureError::Unrecoverable));
-        // The same with s taken from the order of the curve.
-        let twin = "887d6a2291487951e99ea07c3a15a37e29971856c85ff732d8d6cd087c525a5aefe6107be23b77f075a6d1a2ba342031e16338b3e55c52c4265c3ae9a92a937a00";
-        assert_eq!(recover("hello", twin), Err(SignatureError::Malleable));
+        // The same signature with s subtracted from the order of the curve.
+        let high_s = "887d6a2291487951e99ea07c3a15a37e29971856c85ff732d8d6cd087c525a5aefe6107be23b77f075a6d1a2ba342031e16338b3e55c52c4265c3ae9a92a937a00";
+        assert_eq!(recover("hello", high_s), Err(SignatureError::Malleable));
     }
 }

@@ -1,26 +1,27 @@
-//! JSON as servers in Go read it: the case of a field's name does not matter, and `null` is as good as nothing.
+//! Parses JSON as leniently as Go servers do: field names are case-insensitive, and `null` is the same as a
+//! missing field.
 //!
-//! What users put into maps and lists of their own is left as it is.
+//! User-defined maps and lists are left unchanged.
 
 use serde_json::Value;
 
-/// Fields whose content is the user's own.
-const FREE: [&str; 10] =
+/// The fields whose content is user-defined.
+const USER_DEFINED_FIELDS: [&str; 10] =
     ["projects", "args", "kwargs", "env", "in", "out", "status", "labels", "annotations", "schema"];
 
-/// A message in which each field has its name in small letters, and no field is `null`. `free` names further fields with
-/// content that is the user's own.
+/// Returns the message with its field names in lowercase and its `null` fields removed. `user_defined` lists
+/// additional fields with user-defined content.
 #[must_use]
-pub fn folded(mut message: Value, free: &[&str]) -> Value {
-    fold(&mut message, free);
+pub fn normalize_json(mut message: Value, user_defined: &[&str]) -> Value {
+    normalize_in_place(&mut message, user_defined);
     message
 }
 
-fn fold(value: &mut Value, free: &[&str]) {
+fn normalize_in_place(value: &mut Value, user_defined: &[&str]) {
     match value {
         Value::Object(fields) => {
             fields.retain(|_, value| !value.is_null());
-            // SDKs write small letters, so most maps stay where they are.
+            // The SDKs send lowercase names, so most maps need not be rebuilt.
             if fields
                 .keys()
                 .flat_map(|name| name.bytes())
@@ -32,12 +33,12 @@ fn fold(value: &mut Value, free: &[&str]) {
                     .collect();
             }
             for (name, value) in fields {
-                if !FREE.contains(&name.as_str()) && !free.contains(&name.as_str()) {
-                    fold(value, free);
+                if !USER_DEFINED_FIELDS.contains(&name.as_str()) && !user_defined.contains(&name.as_str()) {
+                    normalize_in_place(value, user_defined);
                 }
             }
         }
-        Value::Array(values) => values.iter_mut().for_each(|value| fold(value, free)),
+        Value::Array(values) => values.iter_mut().for_each(|value| normalize_in_place(value, user_defined)),
         _ => {}
     }
 }
@@ -49,11 +50,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_found_in_any_case_and_users_data_stays() {
+    fn field_names_are_lowercased_and_user_data_is_unchanged() {
         let message =
             json!({ "ColonyName": "c", "x": null, "Spec": { "KwArgs": { "Aa": null }, "A": [{ "B": 1 }] } });
         let expected = json!({ "colonyname": "c", "spec": { "kwargs": { "Aa": null }, "a": [{ "b": 1 }] } });
-        assert_eq!(folded(message, &[]), expected);
-        assert_eq!(folded(json!({ "Spec": { "A": null } }), &["spec"]), json!({ "spec": { "A": null } }));
+        assert_eq!(normalize_json(message, &[]), expected);
+        assert_eq!(normalize_json(json!({ "Spec": { "A": null } }), &["spec"]), json!({ "spec": { "A": null } }));
     }
 }

@@ -1,5 +1,4 @@
-//! What Colonies' clients and servers say to each other: keys and signatures, the objects on the wire, and how their JSON is
-//! read.
+//! The Colonies wire protocol: keys and signatures, the message objects, and lenient parsing of their JSON.
 
 #![forbid(unsafe_code)]
 
@@ -10,7 +9,7 @@ pub mod objects;
 mod quantities;
 mod times;
 
-pub use keys::{Key, KeyError, SIGNATURE_DIGITS, SignatureError, hash, recover};
-pub use lenient::folded;
+pub use keys::{PrivateKey, KeyError, SIGNATURE_DIGITS, SignatureError, hash, recover};
+pub use lenient::normalize_json;
 pub use quantities::{QuantityError, cpu_millis, cpu_text, memory_bytes, memory_text};
-pub use times::{ZERO_TIME, nanos, time};
+pub use times::{ZERO_TIME, parse_time_nanos, format_time};

@@ -1,23 +1,23 @@
-//! The objects on the wire, field by field. What is not there is empty; lists are never `null`, since several clients can't read
-//! that.
+//! The objects of the wire protocol. Missing fields default to empty. Lists are never serialized as `null`,
+//! because several clients cannot parse that.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// States of processes and workflows, by their numbers.
+/// The numeric states of processes and workflows.
 pub mod state {
     pub const WAITING: i64 = 0;
     pub const RUNNING: i64 = 1;
     pub const SUCCESS: i64 = 2;
     pub const FAILED: i64 = 3;
     pub const CANCELLED: i64 = 4;
-    /// Whatever the state.
+    /// Matches any state.
     pub const ANY: i64 = -1;
 }
 
-/// Kinds of attributes, by their numbers.
+/// The numeric types of attributes.
 pub mod attribute_type {
     pub const IN: i64 = 0;
     pub const OUT: i64 = 1;
@@ -97,7 +97,7 @@ objects! {
         usedstorage: i64,
     }
     Allocations {
-        /// Clients in Go tell none from an empty map.
+        /// Go clients distinguish a missing map from an empty one.
         projects: Option<BTreeMap<String, Project>>,
     }
     Executor {
@@ -129,7 +129,7 @@ objects! {
         #[serde(rename = "enum", skip_serializing_if = "is_empty")]
         values: Vec<String>,
     }
-    /// A function that an executor says it can run. Times are seconds.
+    /// A function that an executor has registered. Times are in seconds.
     Function {
         functionid: String,
         executorname: String,
@@ -192,7 +192,7 @@ objects! {
         snapshots: Vec<SnapshotMount>,
         dirs: Vec<SyncDirMount>,
     }
-    /// What is to run. Times are seconds, -1 is no limit.
+    /// The specification of a function call. Times are in seconds, and -1 means unlimited.
     FunctionSpec {
         nodename: String,
         funcname: String,
@@ -387,11 +387,11 @@ objects! {
         failedworkflows: u64,
         cancelledworkflows: u64,
     }
-    /// A server of the cluster.
+    /// A server in the cluster.
     Node {
         name: String,
         host: String,
-        /// For clients of etcd.
+        /// The port for etcd clients.
         port: u16,
         peerport: u16,
         relayport: u16,
@@ -400,7 +400,7 @@ objects! {
     Cluster {
         nodes: Vec<Node>,
         leader: Node,
-        /// How much of the log the server that answers has applied.
+        /// The applied log index of the responding server.
         applied: u64,
     }
     Backend {
@@ -419,7 +419,7 @@ objects! {
         buildtime: String,
         backends: Vec<Backend>,
     }
-    /// An entry of a channel; `payload` is base64, and read from a list of numbers, too.
+    /// A channel entry. `payload` is base64; a list of byte values is also accepted as input.
     MsgEntry {
         sequence: i64,
         #[serde(skip_serializing_if = "is_empty")]
@@ -517,24 +517,24 @@ objects! {
     }
 }
 
-/// A list that older clients write as its one element.
+/// A list that older clients send as a single element without the array.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(from = "Written<T>", into = "Vec<T>")]
+#[serde(from = "OneOrMoreRepr<T>", into = "Vec<T>")]
 #[serde(bound(serialize = "T: Clone + Serialize", deserialize = "T: Deserialize<'de>"))]
 pub struct OneOrMore<T>(pub Vec<T>);
 
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Written<T> {
+enum OneOrMoreRepr<T> {
     More(Vec<T>),
     One(T),
 }
 
-impl<T> From<Written<T>> for OneOrMore<T> {
-    fn from(written: Written<T>) -> Self {
-        Self(match written {
-            Written::More(list) => list,
-            Written::One(one) => vec![one],
+impl<T> From<OneOrMoreRepr<T>> for OneOrMore<T> {
+    fn from(json: OneOrMoreRepr<T>) -> Self {
+        Self(match json {
+            OneOrMoreRepr::More(list) => list,
+            OneOrMoreRepr::One(item) => vec![item],
         })
     }
 }
@@ -554,24 +554,24 @@ impl<T> Default for OneOrMore<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::folded;
+    use crate::normalize_json;
 
     #[test]
-    fn what_is_missing_or_null_is_empty_and_lists_are_lists() {
-        let written =
+    fn missing_or_null_fields_default_and_lists_are_never_null() {
+        let json =
             serde_json::json!({ "funcName": "f", "args": null, "conditions": { "executorNames": null } });
-        let spec: FunctionSpec = serde_json::from_value(folded(written, &[])).expect("a specification");
+        let spec: FunctionSpec = serde_json::from_value(normalize_json(json, &[])).expect("the specification parses");
         assert_eq!(spec.funcname, "f");
         let text = serde_json::to_string(&spec).expect("written");
         assert!(!text.contains("null") && text.contains("\"executornames\":[]"), "{text}");
     }
 
     #[test]
-    fn camel_case_comes_back_as_it_went() {
+    fn camel_case_fields_round_trip() {
         let handler = Handler { executor_type: "t".to_owned(), ..Handler::default() };
-        let written = serde_json::to_value(&handler).expect("written");
-        assert_eq!(written["executorType"], "t");
-        assert_eq!(serde_json::from_value::<Handler>(folded(written, &[])).expect("read"), handler);
+        let json = serde_json::to_value(&handler).expect("written");
+        assert_eq!(json["executorType"], "t");
+        assert_eq!(serde_json::from_value::<Handler>(normalize_json(json, &[])).expect("read"), handler);
     }
 
     #[test]

@@ -1,14 +1,14 @@
-//! Processors and memory as texts: `1500m` is one and a half, `64Mi` is memory in units of 1024.
+//! Parses and formats CPU and memory quantities. `1500m` is one and a half CPUs, and `64Mi` is 64 mebibytes.
 
-/// A text that is no quantity.
+/// The error for a string that is not a valid quantity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no {what}")]
+#[error("{text:?} is not a valid {what}")]
 pub struct QuantityError {
     text: String,
     what: &'static str,
 }
 
-/// Thousandths of a processor. Without its `m`, a number says nothing: 0.
+/// Parses a CPU quantity into millicores. A value without the `m` suffix is ignored and yields 0.
 pub fn cpu_millis(text: &str) -> Result<u64, QuantityError> {
     let Some(number) = text.strip_suffix('m') else { return Ok(0) };
     number.parse().map_err(|_| QuantityError { text: text.to_owned(), what: "number of processors" })
@@ -19,9 +19,9 @@ pub fn cpu_text(millis: u64) -> String {
     format!("{millis}m")
 }
 
-/// Bytes; nothing is 0.
+/// Parses a memory quantity into bytes. An empty string yields 0.
 pub fn memory_bytes(text: &str) -> Result<u64, QuantityError> {
-    let wrong = || QuantityError { text: text.to_owned(), what: "amount of memory" };
+    let invalid = || QuantityError { text: text.to_owned(), what: "amount of memory" };
     if text.is_empty() {
         return Ok(0);
     }
@@ -35,10 +35,10 @@ pub fn memory_bytes(text: &str) -> Result<u64, QuantityError> {
         "m" | "mb" => (1000, 2),
         "g" | "gb" => (1000, 3),
         "t" | "tb" => (1000, 4),
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
-    let number: u64 = digits.parse().map_err(|_| wrong())?;
-    number.checked_mul(u64::pow(base, power)).ok_or_else(wrong)
+    let number: u64 = digits.parse().map_err(|_| invalid())?;
+    number.checked_mul(u64::pow(base, power)).ok_or_else(invalid)
 }
 
 #[must_use]
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantities_as_people_write_them() {
+    fn common_quantity_formats_parse() {
         assert_eq!((cpu_millis("1500m"), cpu_millis("2"), cpu_millis("")), (Ok(1500), Ok(0), Ok(0)));
         assert!(cpu_millis("xm").is_err() && cpu_millis("-1m").is_err());
         for (text, bytes) in

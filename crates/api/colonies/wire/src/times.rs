@@ -1,24 +1,24 @@
-//! Times as RFC 3339 has them, to the microsecond: several clients can't read more.
+//! RFC 3339 timestamps with microsecond precision. Several clients cannot parse more digits.
 
 use jiff::Timestamp;
 
-/// What stands for no time at all.
+/// The timestamp that represents an unset time.
 pub const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 
-/// The text of a time in nanoseconds since 1970; 0 is none.
+/// Formats a time in nanoseconds since the Unix epoch. 0 is formatted as [`ZERO_TIME`].
 #[must_use]
-pub fn time(nanos: u64) -> String {
+pub fn format_time(nanos: u64) -> String {
     let micros = i64::try_from(nanos / 1000).unwrap_or(i64::MAX);
     match Timestamp::from_microsecond(micros) {
-        Ok(time) if nanos > 0 => time.to_string(),
+        Ok(timestamp) if nanos > 0 => timestamp.to_string(),
         _ => ZERO_TIME.to_owned(),
     }
 }
 
-/// Nanoseconds since 1970; 0 for what is no time, or before.
+/// Parses a timestamp into nanoseconds since the Unix epoch. Returns 0 if it is invalid or before the epoch.
 #[must_use]
-pub fn nanos(text: &str) -> u64 {
-    text.parse::<Timestamp>().ok().and_then(|time| u64::try_from(time.as_nanosecond()).ok()).unwrap_or(0)
+pub fn parse_time_nanos(text: &str) -> u64 {
+    text.parse::<Timestamp>().ok().and_then(|timestamp| u64::try_from(timestamp.as_nanosecond()).ok()).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -26,10 +26,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_written_short_and_read_back() {
-        assert_eq!(time(0), ZERO_TIME);
-        assert_eq!(time(1_700_000_000_500_000_999), "2023-11-14T22:13:20.5Z");
-        assert_eq!(nanos("2023-11-14T23:13:20.5+01:00"), 1_700_000_000_500_000_000);
-        assert_eq!((nanos(ZERO_TIME), nanos("")), (0, 0));
+    fn timestamps_are_truncated_to_microseconds_and_parse() {
+        assert_eq!(format_time(0), ZERO_TIME);
+        assert_eq!(format_time(1_700_000_000_500_000_999), "2023-11-14T22:13:20.5Z");
+        assert_eq!(parse_time_nanos("2023-11-14T23:13:20.5+01:00"), 1_700_000_000_500_000_000);
+        assert_eq!((parse_time_nanos(ZERO_TIME), parse_time_nanos("")), (0, 0));
     }
 }

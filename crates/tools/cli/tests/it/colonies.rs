@@ -7,13 +7,13 @@ use std::process::{Command, Output};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quorate_colonies_wire::Key;
+use quorate_colonies_wire::PrivateKey;
 use quorate_interop::{Ca, Process, WAIT_MAX, free_ports, wait_until};
 use serde_json::{Value, json};
 
 use super::{binary, curl, quorate, scratch};
 
-fn signed(key: &Key, message: &Value) -> String {
+fn signed(key: &PrivateKey, message: &Value) -> String {
     let payload = STANDARD.encode(message.to_string());
     json!({ "payloadtype": message["msgtype"], "signature": key.sign(&payload), "payload": payload })
         .to_string()
@@ -27,7 +27,7 @@ fn said(answer: &str) -> String {
 }
 
 /// The status and the text of the answer to a signed message.
-fn call(port: u16, key: &Key, message: &Value) -> (u16, String) {
+fn call(port: u16, key: &PrivateKey, message: &Value) -> (u16, String) {
     let (status, answer) = curl(&["-kd", &signed(key, message), &format!("https://127.0.0.1:{port}/api")]);
     (status, said(&answer))
 }
@@ -35,7 +35,7 @@ fn call(port: u16, key: &Key, message: &Value) -> (u16, String) {
 #[test]
 fn two_servers_demand_certificates_and_take_a_call_once() {
     let (_guard, folder) = scratch();
-    let (ca, owner, base) = (Ca::new(&folder, "ca"), Key::generate().expect("a key"), free_ports(8));
+    let (ca, owner, base) = (Ca::new(&folder, "ca"), PrivateKey::generate().expect("a key"), free_ports(8));
     let ((cert, key), id) = (ca.sign(&folder, "server"), hex::encode(owner.identity()));
     let [ca, cert, key] = [&ca.file, &cert, &key].map(|path| path.display().to_string());
     let [lenient, strict] = [base, base + 4];
@@ -262,7 +262,7 @@ impl Socket {
 #[test]
 fn a_subscriber_that_was_rejected_hears_of_no_more_processes() {
     let (_guard, folder) = scratch();
-    let (trial, key) = (Trial::start(&folder), Key::generate().expect("a key"));
+    let (trial, key) = (Trial::start(&folder), PrivateKey::generate().expect("a key"));
     trial.json(&format!(
         "executor add --name e --type t --approve --executorid {}",
         hex::encode(key.identity())
@@ -283,7 +283,7 @@ fn a_subscriber_that_was_rejected_hears_of_no_more_processes() {
 #[test]
 fn servers_that_lost_their_folders_are_replaced_as_the_pages_say() {
     let (_guard, folder) = scratch();
-    let (owner, base) = (Key::generate().expect("a key"), free_ports(6));
+    let (owner, base) = (PrivateKey::generate().expect("a key"), free_ports(6));
     let (id, key) = (hex::encode(owner.identity()), owner.reveal());
     let all = format!("a=127.0.0.1:{}:1:{base},b=127.0.0.1:{}:1:{}", base + 2, base + 5, base + 3);
     let start = |name: &str, api: u16, more: &str| {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use quorate_colonies_client::session::Session;
-use quorate_colonies_wire::Key;
+use quorate_colonies_wire::PrivateKey;
 use quorate_colonies_wire::objects::{self, FileData, Reference};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ pub const PARTIAL: &str = ".cfs-partial";
 /// The files of a colony, as one of its members sees them.
 pub struct Files {
     pub session: Session,
-    pub key: Key,
+    pub key: PrivateKey,
     pub colony: String,
 }
 
@@ -48,7 +48,7 @@ impl Files {
     /// Adds a revision. An empty file has no object.
     pub async fn upload(&self, store: &Store, path: &Path, label: &str, name: &str) -> anyhow::Result<()> {
         let mut from = Hashing(File::open(path)?, Sha256::new());
-        let (size, object) = (from.0.metadata()?.len(), hex::encode(Key::generate()?.identity()));
+        let (size, object) = (from.0.metadata()?.len(), hex::encode(PrivateKey::generate()?.identity()));
         if size > 0 {
             store.put(&object, &mut from, size).await?;
         }
