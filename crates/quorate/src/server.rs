@@ -19,7 +19,7 @@ pub(crate) const SHARED_APIS: SharedApis = SharedApis {
     #[cfg(not(feature = "etcd3"))]
     in_process: None,
     #[cfg(feature = "console")]
-    console: Some(quorate_api_console::port::add),
+    console: Some(quorate_api_console::port::add_console_port),
     #[cfg(not(feature = "console"))]
     console: None,
 };

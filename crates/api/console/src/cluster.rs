@@ -1,6 +1,8 @@
-//! The cluster as this member sees it, and how each member was during the last hour.
+//! The cluster overview: this member's view of the cluster, and samples of each member's status over the last
+//! hour.
 //!
-//! Invariant: the others are asked at a pace of their own, however many look; a request waits for none of them.
+//! Invariant: the other members are polled at a fixed pace, regardless of the number of viewers. A request
+//! never waits for them.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError, Weak};
@@ -17,74 +19,77 @@ use quorate_replica::Member;
 use quorate_replica::joining::PeerStatus;
 use serde_json::{Value, json};
 
-/// Between two samples; the first ones follow each other sooner.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
-const KEPT_MILLIS: i64 = 60 * 60 * 1000;
+/// The interval between samples starts at this minimum and doubles up to the maximum.
+const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(500);
+const SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(5);
+const RETENTION_MILLIS: i64 = 60 * 60 * 1000;
 
-/// Samples as JSON behind a comma, oldest first, by their milliseconds since 1970.
+/// The samples of the last hour, oldest first. Each is a Unix timestamp in milliseconds and a JSON object
+/// prefixed with a comma.
 #[derive(Default)]
-pub(super) struct Hour(Mutex<VecDeque<(i64, Bytes)>>);
+pub(super) struct StatusHistory(Mutex<VecDeque<(i64, Bytes)>>);
 
-/// Goes on for as long as the hour is there.
-pub(super) async fn sample(handle: MemberHandle, hour: Weak<Hour>) {
-    // Times only go forward, whatever is done to the wall clock.
-    let (began, began_at) = (Instant::now(), jiff::Timestamp::now().as_millisecond());
-    let mut pause = PAUSE_MIN;
+/// Records samples until `history` is dropped.
+pub(super) async fn sample(handle: MemberHandle, history: Weak<StatusHistory>) {
+    // Derive timestamps from the monotonic clock, so that they never go backward when the wall clock is
+    // adjusted.
+    let (started, started_at_ms) = (Instant::now(), jiff::Timestamp::now().as_millisecond());
+    let mut interval = SAMPLE_INTERVAL_MIN;
     loop {
-        let members = ask_all(&handle).await;
-        let at = began_at + began.elapsed().as_millis() as i64;
-        match hour.upgrade() {
-            Some(hour) => hour.add(at, &members),
+        let members = poll_members(&handle).await;
+        let timestamp_ms = started_at_ms + started.elapsed().as_millis() as i64;
+        match history.upgrade() {
+            Some(history) => history.add(timestamp_ms, &members),
             None => return,
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        tokio::time::sleep(interval).await;
+        interval = (interval * 2).min(SAMPLE_INTERVAL_MAX);
     }
 }
 
-/// By id, those that answer. A member lags by what was known to be committed before it was asked.
-async fn ask_all(handle: &MemberHandle) -> Value {
-    let (members, own, committed) = (handle.members(), handle.identity().member, handle.status().committed.0);
+/// Returns the status of each member that responds, keyed by ID. A member's lag is measured against the
+/// commit index known before it was polled.
+async fn poll_members(handle: &MemberHandle) -> Value {
+    let (members, local, committed) = (handle.members(), handle.identity().member, handle.status().committed.0);
     let peers: Vec<&Member> =
-        members.iter().filter(|peer| peer.id != own && handle.is_connected(peer.id)).collect();
-    let answers = join_all(peers.iter().map(|peer| handle.peer_status_report(peer))).await;
-    let newest = answers.iter().flatten().map(|vitals| vitals.committed).fold(committed, u64::max);
-    let own = shown(own, &handle.status_report().await, newest);
+        members.iter().filter(|peer| peer.id != local && handle.is_connected(peer.id)).collect();
+    let responses = join_all(peers.iter().map(|peer| handle.peer_status_report(peer))).await;
+    let newest = responses.iter().flatten().map(|status| status.committed).fold(committed, u64::max);
+    let local = status_json(local, &handle.status_report().await, newest);
     let peers =
-        peers.iter().zip(answers).filter_map(|(peer, vitals)| Some(shown(peer.id, &vitals?, committed)));
-    Value::Object(peers.chain([own]).collect())
+        peers.iter().zip(responses).filter_map(|(peer, status)| Some(status_json(peer.id, &status?, committed)));
+    Value::Object(peers.chain([local]).collect())
 }
 
-fn shown(id: MemberId, vitals: &PeerStatus, committed: u64) -> (String, Value) {
-    let figures = json!({
-        "version": vitals.version,
-        "trouble": vitals.problem,
-        "applied": vitals.applied,
-        "lag": committed.saturating_sub(vitals.applied),
-        "data": vitals.data_bytes,
-        "free": Some(vitals.free_bytes).filter(|bytes| *bytes < u64::MAX),
-        "memory": Some(vitals.resident_bytes).filter(|bytes| *bytes > 0),
-        "syncs": vitals.syncs,
-        "syncMicros": vitals.sync_micros,
+fn status_json(id: MemberId, status: &PeerStatus, committed: u64) -> (String, Value) {
+    let json = json!({
+        "version": status.version,
+        "trouble": status.problem,
+        "applied": status.applied,
+        "lag": committed.saturating_sub(status.applied),
+        "data": status.data_bytes,
+        "free": Some(status.free_bytes).filter(|bytes| *bytes < u64::MAX),
+        "memory": Some(status.resident_bytes).filter(|bytes| *bytes > 0),
+        "syncs": status.syncs,
+        "syncMicros": status.sync_micros,
     });
-    (id.to_string(), figures)
+    (id.to_string(), json)
 }
 
-impl Hour {
-    fn add(&self, at: i64, members: &Value) {
+impl StatusHistory {
+    fn add(&self, timestamp_ms: i64, members: &Value) {
         let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        samples.retain(|(then, _)| at - then < KEPT_MILLIS);
-        samples.push_back((at, format!(",{}", json!({ "at": at, "members": members })).into()));
+        samples.retain(|(sampled_at, _)| timestamp_ms - sampled_at < RETENTION_MILLIS);
+        samples.push_back((timestamp_ms, format!(",{}", json!({ "at": timestamp_ms, "members": members })).into()));
     }
 
-    fn after(&self, time: i64) -> Vec<Bytes> {
+    fn samples_after(&self, time: i64) -> Vec<Bytes> {
         let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        samples.iter().filter(|(at, _)| *at > time).map(|(_, sample)| sample.clone()).collect()
+        samples.iter().filter(|(timestamp_ms, _)| *timestamp_ms > time).map(|(_, sample)| sample.clone()).collect()
     }
 
-    /// How the cluster is now, and the samples that are newer than `after`.
-    pub fn page(&self, handle: &MemberHandle, after: i64) -> Body {
+    /// Returns the current cluster state and the samples newer than `samples_after`.
+    pub fn overview_body(&self, handle: &MemberHandle, samples_after: i64) -> Body {
         let (identity, status) = (handle.identity(), handle.status());
         let member = |member: &Member| {
             json!({
@@ -107,11 +112,12 @@ impl Hour {
             "members": handle.members().iter().map(member).collect::<Vec<_>>(),
             "alarms": alarms.into_iter().map(alarm).collect::<Vec<_>>(),
         });
-        // In pieces that all answers share: who asks and does not read holds no copy of the hour.
+        // Send the samples as shared chunks, so that a client that does not read its response holds no
+        // private copy of the history.
         let (out, body) = outgoing();
         out.push(format!(r#"{{"cluster":{cluster},"samples":["#).into());
-        for (place, sample) in self.after(after).iter().enumerate() {
-            out.push(sample.slice(usize::from(place == 0)..));
+        for (index, sample) in self.samples_after(samples_after).iter().enumerate() {
+            out.push(sample.slice(usize::from(index == 0)..));
         }
         out.push("]}".into());
         out.close();
@@ -124,9 +130,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_hour_is_kept_and_no_more() {
-        let hour = Hour::default();
-        (1..=1000).for_each(|number| hour.add(number * 5000, &Value::Null));
-        assert_eq!((hour.after(0).len(), hour.after(998 * 5000).len()), (720, 2));
+    fn history_retains_exactly_one_hour() {
+        let history = StatusHistory::default();
+        (1..=1000).for_each(|number| history.add(number * 5000, &Value::Null));
+        assert_eq!((history.samples_after(0).len(), history.samples_after(998 * 5000).len()), (720, 2));
     }
 }

@@ -1,4 +1,4 @@
-//! The files of `page/`, as they are: nothing is built of them.
+//! The static files in `page/`, which are served unchanged, without a build step.
 
 use http::{Response, StatusCode};
 use quorate_net::listener::{Body, TEXT, not_found, reply};
@@ -16,15 +16,15 @@ static FILES: &[(&str, &str)] = files! {
     "vendor/dagre.js" "vendor/secp256k1.js" "vendor/sha3.js" "vendor/utils.js"
 };
 
-pub(super) fn at(path: &str) -> Response<Body> {
+pub(super) fn serve_file(path: &str) -> Response<Body> {
     let path = if path == "/" { "/index.html" } else { path };
     let Some((_, text)) = FILES.iter().find(|(name, _)| *name == path) else { return not_found() };
-    let kind = match path.rsplit('.').next() {
+    let content_type = match path.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("js") => "text/javascript; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
         Some("svg") => "image/svg+xml",
         _ => TEXT,
     };
-    reply(StatusCode::OK, kind, *text)
+    reply(StatusCode::OK, content_type, *text)
 }

@@ -1,21 +1,23 @@
-//! What keeps other sites, and what is stored, from acting in the name of who has the console open.
+//! Prevents other sites and stored data from acting on behalf of the console's user.
 //!
-//! - A site can make its own name lead to this port (DNS rebinding): without TLS, only names that it can't have are answered.
-//! - A site can make a browser send requests, with its user's certificate (CSRF): calls need a header that no page can send to another
-//!   site without that one's leave, which is never given.
-//! - What is stored may be HTML: answers of faces are bytes of no type, and the pages run no script but their own files.
+//! - DNS rebinding: a site can point its own name at this port. Without TLS, the console accepts only host
+//!   names that such a site cannot have.
+//! - CSRF: a site can make a browser send requests with the user's certificate. API calls require a custom
+//!   header, which a cross-origin page can send only with CORS permission, and the console never grants it.
+//! - Stored XSS: stored data may be HTML. API responses are served as untyped bytes, and the pages run only
+//!   their own script files.
 
 use http::header::{CONTENT_TYPE, HeaderValue, UPGRADE};
 use http::{HeaderMap, Request, Response, StatusCode};
 use quorate_net::listener::{Body, RequestBody, TEXT, host, is_grpc, is_own, reply};
 
-use super::Hosts;
+use super::AllowedHosts;
 
-const OWN_PAGE: &str = "quorate-console";
-/// Watches of etcd's tree go on from it.
-const TREE_INDEX: &str = "x-etcd-index";
+const CONSOLE_HEADER: &str = "quorate-console";
+/// The header with the index from which watches on the etcd v2 tree resume.
+const TREE_INDEX_HEADER: &str = "x-etcd-index";
 
-const ALWAYS: [(&str, &str); 6] = [
+const SECURITY_HEADERS: [(&str, &str); 6] = [
     (
         "content-security-policy",
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; \
@@ -28,49 +30,52 @@ const ALWAYS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
 ];
 
-impl Hosts {
-    fn have(&self, host: &str) -> bool {
+impl AllowedHosts {
+    fn allows(&self, host: &str) -> bool {
         let Self::Named(names) = self else { return true };
         is_own(names, host)
     }
 }
 
-/// The answer to a request that goes no further. `is_call`: it asks for more than a file.
-pub(super) fn refusal(
+/// Returns the error response if the request must be rejected. `is_api_call` is set unless the request is for
+/// a static file.
+pub(super) fn check_request(
     request: &Request<RequestBody>,
-    hosts: &Hosts,
-    is_call: bool,
+    hosts: &AllowedHosts,
+    is_api_call: bool,
 ) -> Option<Response<Body>> {
     let headers = request.headers();
-    let is_foreign = headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin");
-    let (status, why) = if !hosts.have(host(request)) {
-        let why =
-            "without TLS the console is called by its address, as localhost, or by the name in --console\n";
-        (StatusCode::MISDIRECTED_REQUEST, why)
-    } else if is_call && (is_foreign || !headers.contains_key(OWN_PAGE)) {
-        (StatusCode::FORBIDDEN, "this is for the console's own pages: programs have the ports for clients\n")
-    } else if is_call && (is_grpc(headers) || headers.contains_key(UPGRADE)) {
-        // gRPC refuses with status 200, which must not pass for a yes.
-        (StatusCode::BAD_REQUEST, "the console speaks neither gRPC nor WebSocket\n")
+    let is_cross_site = headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin");
+    let (status, message) = if !hosts.allows(host(request)) {
+        let message =
+            "without TLS, the console must be accessed by its IP address, as localhost, or by the name \
+             given in --console\n";
+        (StatusCode::MISDIRECTED_REQUEST, message)
+    } else if is_api_call && (is_cross_site || !headers.contains_key(CONSOLE_HEADER)) {
+        (StatusCode::FORBIDDEN, "this endpoint is only for the console's pages; programs must use the client ports\n")
+    } else if is_api_call && (is_grpc(headers) || headers.contains_key(UPGRADE)) {
+        // gRPC reports errors with HTTP status 200, which must not be mistaken for success.
+        (StatusCode::BAD_REQUEST, "the console does not support gRPC or WebSocket\n")
     } else {
         return None;
     };
-    Some(reply(status, TEXT, why))
+    Some(reply(status, TEXT, message))
 }
 
-/// A face's answer without what it would tell a browser: its type, who may read it, where to go, to ask for a password.
-pub(super) fn as_data(mut response: Response<Body>) -> Response<Body> {
+/// Strips from an API response the headers that a browser would act on: content type, CORS, redirects and
+/// password prompts.
+pub(super) fn into_opaque_response(mut response: Response<Body>) -> Response<Body> {
     let mut headers = HeaderMap::new();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-    if let Some(index) = response.headers().get(TREE_INDEX) {
-        headers.insert(TREE_INDEX, index.clone());
+    if let Some(index) = response.headers().get(TREE_INDEX_HEADER) {
+        headers.insert(TREE_INDEX_HEADER, index.clone());
     }
     *response.headers_mut() = headers;
     response
 }
 
-pub(super) fn secured(mut response: Response<Body>) -> Response<Body> {
-    for (name, value) in ALWAYS {
+pub(super) fn with_security_headers(mut response: Response<Body>) -> Response<Body> {
+    for (name, value) in SECURITY_HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     response

@@ -1,10 +1,14 @@
-//! The console: pages for a browser, on a port of their own (`docs/console.md`).
+//! The web console, which is served on its own port (see `docs/console.md`).
 //!
-//! The pages are clients like any others. What they ask below `/api/NAME/` is handed to the face of that [`Api`] that the member shows
-//! on another port, with the caller's own token, password, signature or certificate. Only the view of the whole cluster is made here.
+//! The console's pages are ordinary clients. A request under `/api/NAME/` is passed to the [`ApiKind`] of
+//! that name that the member serves on another port, with the caller's own token, password, signature or
+//! certificate. Only the cluster overview is produced here.
 //!
-//! Invariants: the console has no rights, users or sessions of its own; no page of another site can make it do or tell anything
-//! ([`guard`]); a browser takes nothing that is stored for a page or a script.
+//! Invariants:
+//!
+//! - The console has no permissions, users or sessions of its own.
+//! - A page on another site cannot make it perform or disclose anything (see [`guard`]).
+//! - A browser never interprets stored data as a page or a script.
 
 #![forbid(unsafe_code)]
 
@@ -23,72 +27,73 @@ use quorate_net::listener::{
 };
 use serde_json::json;
 
-use cluster::Hour;
+use cluster::StatusHistory;
 
-/// By which names the port may be called.
+/// The host names that the console's port accepts.
 #[derive(Clone, Debug)]
-pub enum Hosts {
-    /// It has TLS: its certificate says so.
+pub enum AllowedHosts {
+    /// Any name. The port uses TLS, so its certificate restricts the names.
     Certified,
-    /// By addresses, as `localhost`, and by these.
+    /// IP addresses, `localhost`, and the listed names.
     Named(Vec<String>),
 }
 
-/// The face.
-pub struct Console(Arc<Shared>);
+/// The API that serves the web console.
+pub struct WebConsole(Arc<ConsoleState>);
 
-struct Shared {
+struct ConsoleState {
     handle: MemberHandle,
-    hosts: Hosts,
-    /// In the order of [`Api`].
-    faces: Vec<(Api, Arc<dyn Face>)>,
-    hour: Arc<Hour>,
+    hosts: AllowedHosts,
+    /// The available APIs, sorted by [`ApiKind`].
+    apis: Vec<(Api, Arc<dyn Face>)>,
+    history: Arc<StatusHistory>,
     sampling: Once,
 }
 
-impl Console {
-    /// A console for those of `faces` that have an [`Api`].
+impl WebConsole {
+    /// Creates a console for those of `apis` that identify themselves with an [`ApiKind`].
     #[must_use]
-    pub fn new(handle: MemberHandle, hosts: Hosts, faces: Vec<Arc<dyn Face>>) -> Self {
-        let mut faces: Vec<_> = faces.into_iter().filter_map(|face| Some((face.api()?, face))).collect();
-        faces.sort_by_key(|(api, _)| *api);
-        faces.dedup_by_key(|(api, _)| *api);
-        Self(Arc::new(Shared { handle, hosts, faces, hour: Arc::default(), sampling: Once::new() }))
+    pub fn new(handle: MemberHandle, hosts: AllowedHosts, apis: Vec<Arc<dyn Face>>) -> Self {
+        let mut apis: Vec<_> = apis.into_iter().filter_map(|handler| Some((handler.api()?, handler))).collect();
+        apis.sort_by_key(|(api, _)| *api);
+        apis.dedup_by_key(|(api, _)| *api);
+        Self(Arc::new(ConsoleState { handle, hosts, apis, history: Arc::default(), sampling: Once::new() }))
     }
 }
 
-impl Face for Console {
+impl Face for WebConsole {
     fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
-        let shared = Arc::clone(&self.0);
-        shared.sampling.call_once(|| {
-            tokio::spawn(cluster::sample(shared.handle.clone(), Arc::downgrade(&shared.hour)));
+        let state = Arc::clone(&self.0);
+        state.sampling.call_once(|| {
+            tokio::spawn(cluster::sample(state.handle.clone(), Arc::downgrade(&state.history)));
         });
-        let begun = shared.faces.iter().map(|_| OnceLock::new()).collect();
-        Arc::new(OnThread(Arc::new(Thread { shared, begun, stopping: stopping.clone() })))
+        let handlers = state.apis.iter().map(|_| OnceLock::new()).collect();
+        Arc::new(ConsoleHandler(Arc::new(ConsoleThread { state, handlers, stopping: stopping.clone() })))
     }
 }
 
-struct Thread {
-    shared: Arc<Shared>,
-    /// Each face begins here when it is first asked.
-    begun: Vec<OnceLock<Arc<dyn ThreadFace>>>,
+/// The console's state on one network thread.
+struct ConsoleThread {
+    state: Arc<ConsoleState>,
+    /// This thread's handler for each API, created on first use.
+    handlers: Vec<OnceLock<Arc<dyn ThreadFace>>>,
     stopping: Stopping,
 }
 
-struct OnThread(Arc<Thread>);
+struct ConsoleHandler(Arc<ConsoleThread>);
 
-impl ThreadFace for OnThread {
+impl ThreadFace for ConsoleHandler {
     fn takes(&self, _: &str) -> bool {
         true
     }
 
     fn call(&self, request: Request<RequestBody>) -> Answering {
         let thread = Arc::clone(&self.0);
-        Box::pin(async move { guard::secured(thread.answer(request).await) })
+        Box::pin(async move { guard::with_security_headers(thread.respond(request).await) })
     }
 }
 
-fn name(api: Api) -> &'static str {
+fn api_name(api: Api) -> &'static str {
     match api {
         Api::Etcd3 => "etcd3",
         Api::EventStore => "eventstore",
@@ -98,8 +103,8 @@ fn name(api: Api) -> &'static str {
     }
 }
 
-/// The call by which an API tells how its member is. None of them needs a leader.
-fn status_call(api: Api) -> Option<(Method, &'static str)> {
+/// Returns the request with which an API reports its member's status. None of these requests needs a leader.
+fn status_request(api: Api) -> Option<(Method, &'static str)> {
     match api {
         Api::Etcd3 => Some((Method::POST, "/v3/maintenance/status")),
         Api::EventStore => Some((Method::GET, "/stats")),
@@ -109,45 +114,45 @@ fn status_call(api: Api) -> Option<(Method, &'static str)> {
     }
 }
 
-impl Thread {
-    async fn answer(&self, request: Request<RequestBody>) -> Response<Body> {
+impl ConsoleThread {
+    async fn respond(&self, request: Request<RequestBody>) -> Response<Body> {
         let uri = request.uri().clone();
         let call = uri.path_and_query().and_then(|all| all.as_str().strip_prefix("/api/"));
-        if let Some(refusal) = guard::refusal(&request, &self.shared.hosts, call.is_some()) {
-            return refusal;
+        if let Some(rejection) = guard::check_request(&request, &self.state.hosts, call.is_some()) {
+            return rejection;
         }
         match (uri.path(), call, request.method()) {
             ("/api/about", ..) => self.about(),
             ("/api/cluster", ..) => self.cluster(request).await,
             (_, Some(call), _) => {
-                let (called, path) = call.split_at(call.find('/').unwrap_or(0));
-                let place = self.shared.faces.iter().position(|(api, _)| name(*api) == called);
-                match place.zip(path.parse().ok()) {
-                    Some((place, uri)) => self.hand_on(place, uri, request).await,
+                let (requested_api, path) = call.split_at(call.find('/').unwrap_or(0));
+                let index = self.state.apis.iter().position(|(api, _)| api_name(*api) == requested_api);
+                match index.zip(path.parse().ok()) {
+                    Some((index, uri)) => self.forward(index, uri, request).await,
                     None => not_found(),
                 }
             }
-            (path, None, &Method::GET) => files::at(path),
-            (path, None, &Method::HEAD) => head_of(files::at(path)),
+            (path, None, &Method::GET) => files::serve_file(path),
+            (path, None, &Method::HEAD) => head_of(files::serve_file(path)),
             _ => not_allowed("GET, HEAD"),
         }
     }
 
-    async fn hand_on(&self, place: usize, uri: Uri, mut request: Request<RequestBody>) -> Response<Body> {
-        let face = self.begun[place].get_or_init(|| self.shared.faces[place].1.on_thread(&self.stopping));
-        if !face.takes(uri.path()) {
+    async fn forward(&self, index: usize, uri: Uri, mut request: Request<RequestBody>) -> Response<Body> {
+        let handler = self.handlers[index].get_or_init(|| self.state.apis[index].1.on_thread(&self.stopping));
+        if !handler.takes(uri.path()) {
             return not_found();
         }
         *request.uri_mut() = uri;
         request.extensions_mut().insert(FromConsole);
-        guard::as_data(face.call(request).await)
+        guard::into_opaque_response(handler.call(request).await)
     }
 
-    /// What anybody learns at the other ports, too.
+    /// Returns basic information that the other ports also disclose without authentication.
     fn about(&self) -> Response<Body> {
-        let Shared { handle, faces, .. } = &*self.shared;
+        let ConsoleState { handle, apis, .. } = &*self.state;
         let about = json!({
-            "apis": faces.iter().map(|(api, _)| name(*api)).collect::<Vec<_>>(),
+            "apis": apis.iter().map(|(api, _)| api_name(*api)).collect::<Vec<_>>(),
             "asks": handle.feed().auth_check().enabled,
             "hasLeader": handle.status().leader.is_some(),
             "now": jiff::Timestamp::now().as_millisecond(),
@@ -155,18 +160,18 @@ impl Thread {
         reply(StatusCode::OK, JSON, about.to_string())
     }
 
-    /// For whom the first API tells how its member is.
+    /// Returns the cluster overview, if the caller is authorized to make the first API's status request.
     async fn cluster(&self, mut request: Request<RequestBody>) -> Response<Body> {
-        let Shared { handle, faces, hour, .. } = &*self.shared;
-        let Some((method, path)) = faces.first().and_then(|(api, _)| status_call(*api)) else {
+        let ConsoleState { handle, apis, history, .. } = &*self.state;
+        let Some((method, path)) = apis.first().and_then(|(api, _)| status_request(*api)) else {
             return not_found();
         };
         let after = request.uri().query().and_then(|query| query.strip_prefix("after=")?.parse().ok());
         *request.method_mut() = method;
-        let told = self.hand_on(0, Uri::from_static(path), request).await;
-        if told.status() != StatusCode::OK {
-            return told;
+        let status_response = self.forward(0, Uri::from_static(path), request).await;
+        if status_response.status() != StatusCode::OK {
+            return status_response;
         }
-        reply(StatusCode::OK, JSON, "").map(|_| hour.page(handle, after.unwrap_or(0)))
+        reply(StatusCode::OK, JSON, "").map(|_| history.overview_body(handle, after.unwrap_or(0)))
     }
 }

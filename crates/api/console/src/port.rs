@@ -1,7 +1,7 @@
-//! The port of the console, which any server may have.
+//! The optional port of the web console.
 //!
-//! Invariant: it is no way around the other ports. It shows their faces alone, has their TLS, and is not listened on where one
-//! of them can't be reached.
+//! Invariant: the console cannot be used to bypass the other ports. It exposes only their APIs, uses their
+//! TLS settings, and never listens on an address from which one of them is unreachable.
 
 use std::sync::Arc;
 
@@ -11,40 +11,43 @@ use quorate_server::console::ConsoleAddress;
 use quorate_server::plan::Plan;
 use quorate_server::server::{Shows, StartError};
 
-use crate::{Console, Hosts};
+use crate::{WebConsole, AllowedHosts};
 
-/// Connections that it may have when clients fill the member.
-const RESERVE: usize = 32;
+/// The number of connections reserved for the console when clients have exhausted the connection limit.
+const RESERVED_CONNECTIONS: usize = 32;
 
-struct WithConsole {
-    others: Box<dyn Shows>,
-    /// What the other ports show.
-    shown: Vec<Faces>,
-    own: Faces,
-    hosts: Hosts,
+/// Binds the APIs of the other ports and then the console, which is a client of them.
+struct ConsoleApiBinder {
+    inner: Box<dyn Shows>,
+    /// The APIs of the other ports.
+    port_apis: Vec<Faces>,
+    console_apis: Faces,
+    hosts: AllowedHosts,
 }
 
-impl Shows for WithConsole {
+impl Shows for ConsoleApiBinder {
     fn show(&self, member: &RunningMember) -> Result<(), StartError> {
-        self.others.show(member)?;
-        let faces = self.shown.iter().flat_map(Faces::current).collect();
-        self.own.replace(vec![Arc::new(Console::new(member.handle(), self.hosts.clone(), faces))]);
+        self.inner.show(member)?;
+        let apis = self.port_apis.iter().flat_map(Faces::current).collect();
+        self.console_apis.replace(vec![Arc::new(WebConsole::new(member.handle(), self.hosts.clone(), apis))]);
         Ok(())
     }
 }
 
-/// Adds the console's port as the last one, if there is to be one.
-pub fn add(plan: &Plan, listen: &mut ListenConfig, others: Box<dyn Shows>) -> Box<dyn Shows> {
-    let Some(ConsoleAddress { addr, host }) = plan.console.clone() else { return others };
-    // Those for etcd's clients come first: they may demand certificates where another does not.
+/// Appends the console's port to `listen` if the console is enabled, and returns a binder that also serves
+/// it.
+pub fn add_console_port(config: &Plan, listen: &mut ListenConfig, inner: Box<dyn Shows>) -> Box<dyn Shows> {
+    let Some(ConsoleAddress { addr, host }) = config.console.clone() else { return inner };
+    // Use the TLS settings of the first port that has any. The etcd client ports come first, and they may
+    // require client certificates when other ports do not.
     let tls = listen.ports.iter().find_map(|port| port.tls.clone());
-    let names = plan.config.clients.web.hosts.iter().cloned().chain([host]);
-    let hosts = if tls.is_some() { Hosts::Certified } else { Hosts::Named(names.collect()) };
-    let (shown, own) = (listen.ports.iter().map(|port| port.faces.clone()).collect(), Faces::default());
+    let names = config.config.clients.web.hosts.iter().cloned().chain([host]);
+    let hosts = if tls.is_some() { AllowedHosts::Certified } else { AllowedHosts::Named(names.collect()) };
+    let (port_apis, console_apis) = (listen.ports.iter().map(|port| port.faces.clone()).collect(), Faces::default());
     listen.ports.push(ListenPort {
         tls,
-        reserve: RESERVE,
-        ..ListenPort::plain(ListenAddress::Tcp(addr), own.clone())
+        reserve: RESERVED_CONNECTIONS,
+        ..ListenPort::plain(ListenAddress::Tcp(addr), console_apis.clone())
     });
-    Box::new(WithConsole { others, shown, own, hosts })
+    Box::new(ConsoleApiBinder { inner, port_apis, console_apis, hosts })
 }
