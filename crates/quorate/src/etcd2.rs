@@ -6,7 +6,7 @@ use crate::server::SHARED_APIS;
 
 pub use quorate_api_etcd2::peer::ClusterSettings;
 pub use quorate_api_etcd2::server::{
-    AddressError, Config, ConfigError, DiscoveryError, StartError, TlsFiles, port_beside, wipe,
+    AddressError, Config, ConfigError, DiscoveryError, StartError, TlsFiles, extra_port, wipe,
 };
 
 /// Starts a machine: checks its settings, finds its cluster, opens its data, binds its ports. A machine that starts for the

@@ -1,7 +1,8 @@
-//! Who leads, and where the machines are.
+//! Looks up the leader and the addresses of the machines.
 //!
-//! In 0.4 the machines stand in the tree, under `/_etcd/machines`, where clients read them too; a machine that is not
-//! there (yet), and all of 2.x, is known from the list of members.
+//! In etcd 0.4, machines are listed in the key tree under `/_etcd/machines`, where clients also read them. A
+//! machine that is not listed there yet, and every member in the 2.x dialect, is looked up in the member
+//! list.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Instant, SystemTime};
@@ -10,25 +11,25 @@ use quorate_ids::MemberId;
 use quorate_models::tree;
 use quorate_replica::Member;
 
-use super::errors::{Code, DURING_ELECTION, Error, RAFT_INTERNAL};
+use super::errors::{ErrorCode, DURING_ELECTION, Error, RAFT_INTERNAL};
 use super::form::Form;
-use super::{Answer, Dialect, Thread, keys, text};
+use super::{HandlerResult, Dialect, Etcd2Thread, keys, text};
 
-/// Where machines stand in the tree.
+/// The tree directory that lists the machines.
 const MACHINES: &[u8] = b"/_etcd/machines";
-/// More than this is no list of machines.
+/// The size limit for reading the machine directory. Anything larger is not a valid list of machines.
 const MACHINES_BYTES_MAX: usize = 256 * 1024;
 
-/// A machine of the cluster, as it is told to clients.
+/// A machine of the cluster, as reported to clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Machine {
+pub(super) struct MachineInfo {
     pub name: String,
     pub client_url: String,
     pub peer_url: String,
 }
 
-impl Machine {
-    fn of(member: &Member) -> Self {
+impl MachineInfo {
+    fn from_member(member: &Member) -> Self {
         let first = |urls: &[String]| urls.first().cloned().unwrap_or_default();
         Self {
             name: member.name.clone(),
@@ -37,8 +38,8 @@ impl Machine {
         }
     }
 
-    /// From what stands in the tree: `etcd=<client URL>&raft=<peer URL>`, escaped.
-    fn registered(name: &str, value: &[u8]) -> Option<Self> {
+    /// Parses a machine's entry in the tree: `etcd=<client URL>&raft=<peer URL>`, percent-encoded.
+    fn from_tree_entry(name: &str, value: &[u8]) -> Option<Self> {
         let mut form = Form::default();
         form.read(value).ok()?;
         let url = |key| String::from_utf8(form.bytes(key)?.to_vec()).ok();
@@ -46,94 +47,94 @@ impl Machine {
     }
 }
 
-/// Since when the leader leads, as far as this machine saw it.
+/// The current leader, and the time at which this machine first observed it.
 #[derive(Default)]
-pub(super) struct Leadership(Mutex<Option<(MemberId, Instant, SystemTime)>>);
+pub(super) struct LeaderTracker(Mutex<Option<(MemberId, Instant, SystemTime)>>);
 
-impl Leadership {
-    /// Takes note of who leads now, and tells since when.
-    pub(super) fn look(&self, leader: MemberId) -> (Instant, SystemTime) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match *known {
-            Some((who, since, wall)) if who == leader => (since, wall),
+impl LeaderTracker {
+    /// Records the current leader, and returns the time at which it was first observed.
+    pub(super) fn observe(&self, leader: MemberId) -> (Instant, SystemTime) {
+        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match *current {
+            Some((id, since, wall)) if id == leader => (since, wall),
             _ => {
                 let now = (Instant::now(), SystemTime::now());
-                *known = Some((leader, now.0, now.1));
+                *current = Some((leader, now.0, now.1));
                 now
             }
         }
     }
 }
 
-impl Thread {
-    /// The machine that leads, as far as this one knows.
-    pub(super) async fn leader(&self) -> Option<Machine> {
+impl Etcd2Thread {
+    /// Returns the leader, if this machine knows one.
+    pub(super) async fn leader(&self) -> Option<MachineInfo> {
         let leader = self.handle().status().leader?;
-        self.shared.leadership.look(leader);
+        self.shared.leadership.observe(leader);
         let members = self.handle().members();
         let member = members.iter().find(|member| member.id == leader)?;
         Some(self.machine(member).await)
     }
 
-    /// What is known of a member.
-    async fn machine(&self, member: &Member) -> Machine {
+    /// Returns a member's name and addresses, preferring its entry in the tree.
+    async fn machine(&self, member: &Member) -> MachineInfo {
         if self.dialect() == Dialect::V04 && !member.name.is_empty() {
             let key = [MACHINES, b"/", member.name.as_bytes()].concat();
-            if let Some(machine) = self.registered(&key).await.into_iter().next() {
+            if let Some(machine) = self.registered_machines(&key).await.into_iter().next() {
                 return machine;
             }
         }
-        Machine::of(member)
+        MachineInfo::from_member(member)
     }
 
-    /// The machine that stands at a key, or those that stand in it.
-    async fn registered(&self, key: &[u8]) -> Vec<Machine> {
-        let Ok(path) = keys::path_of(key) else { return Vec::new() };
+    /// Returns the machine stored at `key`, or the machines in the directory `key`.
+    async fn registered_machines(&self, key: &[u8]) -> Vec<MachineInfo> {
+        let Ok(path) = keys::parse_path(key) else { return Vec::new() };
         let get = tree::GetQuery { path, recursive: false, bytes_max: MACHINES_BYTES_MAX };
-        // Small, and read from memory but for its values.
+        // The directory is small, and everything except its values is read from memory.
         let Ok(reply) = tree::get(self.handle().store(), &get) else { return Vec::new() };
         let mut machines = Vec::new();
         for node in std::iter::once(&reply.node).chain(&reply.descendants) {
             let name = String::from_utf8_lossy(node.path.name()).into_owned();
             if let Ok(Some(value)) = self.value(&node.value).await {
-                machines.extend(Machine::registered(&name, &value));
+                machines.extend(MachineInfo::from_tree_entry(&name, &value));
             }
         }
         machines
     }
 
-    /// Where the leader takes clients' requests.
-    pub(super) async fn leader_client_url(&self, code_without_leader: Code) -> Result<String, Error> {
+    /// Returns the leader's client URL.
+    pub(super) async fn leader_client_url(&self, code_without_leader: ErrorCode) -> Result<String, Error> {
         let leader = self.leader().await.ok_or_else(|| Error::new(code_without_leader, ""))?;
         if leader.client_url.is_empty() {
-            return Err(Error::new(RAFT_INTERNAL, "the leader has not told its client address yet"));
+            return Err(Error::new(RAFT_INTERNAL, "the leader has not published its client address yet"));
         }
         Ok(leader.client_url)
     }
 
-    /// All machines, the leader first.
-    async fn machines(&self) -> Vec<Machine> {
+    /// Returns all machines. In the 0.4 dialect, the leader comes first.
+    async fn machines(&self) -> Vec<MachineInfo> {
         let leader = self.leader().await;
         let mut machines = match self.dialect() {
-            Dialect::V04 => self.registered(MACHINES).await,
+            Dialect::V04 => self.registered_machines(MACHINES).await,
             Dialect::V2 => Vec::new(),
         };
         if machines.is_empty() {
-            machines = self.handle().members().iter().map(Machine::of).collect();
-            machines.sort_by(|one, other| one.name.cmp(&other.name));
+            machines = self.handle().members().iter().map(MachineInfo::from_member).collect();
+            machines.sort_by(|a, b| a.name.cmp(&b.name));
         }
         if self.dialect() == Dialect::V04
             && let Some(leader) = leader
         {
-            // Sorting keeps the order of the others.
+            // The sort is stable, so the other machines keep their order.
             machines.sort_by_key(|machine| machine.name != leader.name);
         }
         machines
     }
 
-    pub(super) async fn leader_text(&self) -> Answer {
+    pub(super) async fn leader_text(&self) -> HandlerResult {
         let leader = self.leader().await;
-        let leader = leader.ok_or_else(|| Error::new(DURING_ELECTION, "").at(self.index()))?;
+        let leader = leader.ok_or_else(|| Error::new(DURING_ELECTION, "").at_index(self.index()))?;
         Ok(text(leader.peer_url))
     }
 
@@ -148,8 +149,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_is_read_as_it_stands_in_the_tree() {
-        let machine = Machine {
+    fn machine_is_parsed_from_its_tree_entry() {
+        let machine = MachineInfo {
             name: "m1".to_owned(),
             client_url: "http://127.0.0.1:4001".to_owned(),
             peer_url: "http://127.0.0.1:7001".to_owned(),
@@ -158,10 +159,10 @@ mod tests {
             "etcd=http%3A%2F%2F127.0.0.1%3A4001&raft=http%3A%2F%2F127.0.0.1%3A7001",
             "raft=http://127.0.0.1:7001&etcd=http://127.0.0.1:4001",
         ] {
-            assert_eq!(Machine::registered("m1", value.as_bytes()), Some(machine.clone()));
+            assert_eq!(MachineInfo::from_tree_entry("m1", value.as_bytes()), Some(machine.clone()));
         }
-        for broken in ["", "etcd=http://a", "etcd=%zz&raft=b"] {
-            assert_eq!(Machine::registered("m1", broken.as_bytes()), None, "{broken}");
+        for malformed in ["", "etcd=http://a", "etcd=%zz&raft=b"] {
+            assert_eq!(MachineInfo::from_tree_entry("m1", malformed.as_bytes()), None, "{malformed}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Which web pages may call: the headers that browsers look for.
+//! The CORS headers of the etcd v2 API.
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, ORIGIN,
@@ -9,7 +9,7 @@ use super::Dialect;
 
 const METHODS: &str = "POST, GET, OPTIONS, PUT, DELETE";
 
-/// What is added to the answer to a request with these headers, where `origins` may call.
+/// Returns the CORS headers for the response to a request, or `None` if its origin is not in `origins`.
 pub(super) fn headers(dialect: Dialect, origins: &[String], request: &HeaderMap) -> Option<HeaderMap> {
     let is_allowed = |origin: &[u8]| origins.iter().any(|allowed| allowed.as_bytes() == origin);
     let origin = if is_allowed(b"*") {
@@ -32,7 +32,7 @@ pub(super) fn headers(dialect: Dialect, origins: &[String], request: &HeaderMap)
 mod tests {
     use super::*;
 
-    fn asked(cors: &[&str], origin: Option<&'static str>) -> Option<String> {
+    fn allowed_origin(cors: &[&str], origin: Option<&'static str>) -> Option<String> {
         let origins: Vec<String> = cors.iter().map(ToString::to_string).collect();
         let mut request = HeaderMap::new();
         if let Some(origin) = origin {
@@ -44,11 +44,11 @@ mod tests {
     }
 
     #[test]
-    fn only_allowed_origins_are_told_so() {
-        assert_eq!(asked(&[], Some("http://a")), None);
-        assert_eq!(asked(&["*"], None).as_deref(), Some("*"));
-        assert_eq!(asked(&["http://a", "http://b"], Some("http://b")).as_deref(), Some("http://b"));
-        assert_eq!(asked(&["http://a"], Some("http://c")), None);
-        assert_eq!(asked(&["http://a"], None), None);
+    fn only_allowed_origins_get_cors_headers() {
+        assert_eq!(allowed_origin(&[], Some("http://a")), None);
+        assert_eq!(allowed_origin(&["*"], None).as_deref(), Some("*"));
+        assert_eq!(allowed_origin(&["http://a", "http://b"], Some("http://b")).as_deref(), Some("http://b"));
+        assert_eq!(allowed_origin(&["http://a"], Some("http://c")), None);
+        assert_eq!(allowed_origin(&["http://a"], None), None);
     }
 }

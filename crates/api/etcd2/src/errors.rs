@@ -1,7 +1,7 @@
-//! The numbered errors of the v2 protocol, and how each dialect puts them on the wire.
+//! The numbered errors of the v2 protocol, and their wire format in each dialect.
 //!
-//! Codes, messages and statuses are those that clients of 0.4 and 2.x tell failures apart by; a code never changes its
-//! message.
+//! Clients of etcd 0.4 and 2.x distinguish failures by these codes, messages and HTTP statuses. The message
+//! of a code must never change.
 
 use std::borrow::Cow;
 
@@ -12,54 +12,54 @@ use quorate_replica::RequestError;
 
 use super::{Dialect, json};
 
-/// A number that the protocol has for a failure, and the message that goes with it.
+/// A v2 error code and its fixed message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Code(u16, &'static str);
+pub struct ErrorCode(u16, &'static str);
 
-pub const KEY_NOT_FOUND: Code = Code(100, "Key not found");
-pub const COMPARE_FAILED: Code = Code(101, "Compare failed");
-pub const NOT_A_FILE: Code = Code(102, "Not a file");
-pub const NOT_A_DIRECTORY: Code = Code(104, "Not a directory");
-pub const KEY_EXISTS: Code = Code(105, "Key already exists");
-pub const ROOT_READ_ONLY: Code = Code(107, "Root is read only");
-pub const DIRECTORY_NOT_EMPTY: Code = Code(108, "Directory not empty");
-pub const UNAUTHORISED: Code = Code(110, "The request requires user authentication");
-pub const VALUE_REQUIRED: Code = Code(200, "Value is Required in POST form");
-pub const PREV_VALUE_REQUIRED: Code = Code(201, "PrevValue is Required in POST form");
-pub const TTL_NOT_A_NUMBER: Code = Code(202, "The given TTL in POST form is not a number");
-pub const INDEX_NOT_A_NUMBER: Code = Code(203, "The given index in POST form is not a number");
-pub const VALUE_OR_TTL_REQUIRED: Code = Code(204, "Value or TTL is required in POST form");
-pub const TIMEOUT_NOT_A_NUMBER: Code = Code(205, "The given timeout in POST form is not a number");
-pub const NAME_REQUIRED: Code = Code(206, "Name is required in POST form");
-pub const INDEX_OR_VALUE_REQUIRED: Code = Code(207, "Index or value is required");
-pub const INDEX_AND_VALUE: Code = Code(208, "Index and value cannot both be specified");
-pub const INVALID_FIELD: Code = Code(209, "Invalid field");
-pub const INVALID_FORM: Code = Code(210, "Invalid POST form");
-pub const REFRESH_WITH_VALUE: Code = Code(211, "Value provided on refresh");
-pub const REFRESH_WITHOUT_TTL: Code = Code(212, "A TTL must be provided on refresh");
-pub const RAFT_INTERNAL: Code = Code(300, "Raft Internal Error");
-pub const DURING_ELECTION: Code = Code(301, "During Leader Election");
-pub const EVENT_INDEX_CLEARED: Code = Code(401, "The event in requested index is outdated and cleared");
-pub const PROMOTION_FAILED: Code = Code(405, "Standby promotion error");
+pub const KEY_NOT_FOUND: ErrorCode = ErrorCode(100, "Key not found");
+pub const COMPARE_FAILED: ErrorCode = ErrorCode(101, "Compare failed");
+pub const NOT_A_FILE: ErrorCode = ErrorCode(102, "Not a file");
+pub const NOT_A_DIRECTORY: ErrorCode = ErrorCode(104, "Not a directory");
+pub const KEY_EXISTS: ErrorCode = ErrorCode(105, "Key already exists");
+pub const ROOT_READ_ONLY: ErrorCode = ErrorCode(107, "Root is read only");
+pub const DIRECTORY_NOT_EMPTY: ErrorCode = ErrorCode(108, "Directory not empty");
+pub const UNAUTHORISED: ErrorCode = ErrorCode(110, "The request requires user authentication");
+pub const VALUE_REQUIRED: ErrorCode = ErrorCode(200, "Value is Required in POST form");
+pub const PREV_VALUE_REQUIRED: ErrorCode = ErrorCode(201, "PrevValue is Required in POST form");
+pub const TTL_NOT_A_NUMBER: ErrorCode = ErrorCode(202, "The given TTL in POST form is not a number");
+pub const INDEX_NOT_A_NUMBER: ErrorCode = ErrorCode(203, "The given index in POST form is not a number");
+pub const VALUE_OR_TTL_REQUIRED: ErrorCode = ErrorCode(204, "Value or TTL is required in POST form");
+pub const TIMEOUT_NOT_A_NUMBER: ErrorCode = ErrorCode(205, "The given timeout in POST form is not a number");
+pub const NAME_REQUIRED: ErrorCode = ErrorCode(206, "Name is required in POST form");
+pub const INDEX_OR_VALUE_REQUIRED: ErrorCode = ErrorCode(207, "Index or value is required");
+pub const INDEX_AND_VALUE: ErrorCode = ErrorCode(208, "Index and value cannot both be specified");
+pub const INVALID_FIELD: ErrorCode = ErrorCode(209, "Invalid field");
+pub const INVALID_FORM: ErrorCode = ErrorCode(210, "Invalid POST form");
+pub const REFRESH_WITH_VALUE: ErrorCode = ErrorCode(211, "Value provided on refresh");
+pub const REFRESH_WITHOUT_TTL: ErrorCode = ErrorCode(212, "A TTL must be provided on refresh");
+pub const RAFT_INTERNAL: ErrorCode = ErrorCode(300, "Raft Internal Error");
+pub const DURING_ELECTION: ErrorCode = ErrorCode(301, "During Leader Election");
+pub const EVENT_INDEX_CLEARED: ErrorCode = ErrorCode(401, "The event in requested index is outdated and cleared");
+pub const PROMOTION_FAILED: ErrorCode = ErrorCode(405, "Standby promotion error");
 
-/// A failure, as clients see it.
+/// An error as it is returned to clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
-    pub code: Code,
+    pub code: ErrorCode,
     pub cause: Cow<'static, str>,
-    /// The tree's index when it happened; 0 where a request was refused before the tree was looked at.
+    /// The tree's index at the time of the error, or 0 if the request was rejected before the tree was read.
     pub index: u64,
-    /// Another status than the code's own.
+    /// An HTTP status that overrides the code's default.
     status: Option<StatusCode>,
 }
 
 impl Error {
-    pub fn new(code: Code, cause: impl Into<Cow<'static, str>>) -> Self {
+    pub fn new(code: ErrorCode, cause: impl Into<Cow<'static, str>>) -> Self {
         Self { code, cause: cause.into(), index: 0, status: None }
     }
 
     #[must_use]
-    pub fn at(mut self, index: u64) -> Self {
+    pub fn at_index(mut self, index: u64) -> Self {
         self.index = index;
         self
     }
@@ -82,14 +82,14 @@ impl Error {
         })
     }
 
-    /// The body, without the line's end.
+    /// Returns the JSON body, without a trailing newline.
     #[must_use]
     pub fn body(&self) -> String {
         let mut out = format!("{{\"errorCode\":{},\"message\":", self.code.0);
-        json::string(&mut out, self.code.1.as_bytes());
+        json::write_string(&mut out, self.code.1.as_bytes());
         if !self.cause.is_empty() {
             out.push_str(",\"cause\":");
-            json::string(&mut out, self.cause.as_bytes());
+            json::write_string(&mut out, self.cause.as_bytes());
         }
         out.push_str(&format!(",\"index\":{}}}", self.index));
         out
@@ -97,17 +97,18 @@ impl Error {
 
     #[must_use]
     pub fn response(&self, dialect: Dialect) -> Response<Body> {
-        let kind = match dialect {
+        let content_type = match dialect {
             Dialect::V04 => TEXT,
             Dialect::V2 => JSON,
         };
-        let mut response = reply(self.status(), kind, self.body() + "\n");
+        let mut response = reply(self.status(), content_type, self.body() + "\n");
         response.headers_mut().insert(HeaderName::from_static("x-etcd-index"), HeaderValue::from(self.index));
         response
     }
 }
 
-/// What became of a request that the member did not carry out. The cause says whether the outcome is known.
+/// Converts the error of a request that the member did not complete. The cause says whether the outcome is
+/// known.
 impl From<RequestError> for Error {
     fn from(error: RequestError) -> Self {
         let cause = error.to_string();
@@ -125,18 +126,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_is_written_field_by_field() {
-        let missing = Error::new(KEY_NOT_FOUND, "/none").at(3);
+    fn error_is_serialized_in_protocol_field_order() {
+        let missing = Error::new(KEY_NOT_FOUND, "/none").at_index(3);
         assert_eq!(
             missing.body(),
             r#"{"errorCode":100,"message":"Key not found","cause":"/none","index":3}"#
         );
         assert_eq!(missing.status(), StatusCode::NOT_FOUND);
-        let election = Error::new(DURING_ELECTION, "").at(9);
+        let election = Error::new(DURING_ELECTION, "").at_index(9);
         assert_eq!(
             election.body(),
             r#"{"errorCode":301,"message":"During Leader Election","index":9}"#,
-            "a cause that there is not is left out"
+            "an empty cause is omitted"
         );
         assert_eq!(election.status(), StatusCode::INTERNAL_SERVER_ERROR);
         let quoted = Error::new(TTL_NOT_A_NUMBER, "invalid value for \"ttl\"");
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_are_those_of_the_protocol() {
+    fn http_statuses_match_the_protocol() {
         for (code, number, status) in [
             (KEY_NOT_FOUND, 100, 404),
             (COMPARE_FAILED, 101, 412),
@@ -170,20 +171,20 @@ mod tests {
     }
 
     #[test]
-    fn the_dialects_differ_in_the_content_type_alone() {
-        let error = Error::new(NOT_A_FILE, "/d").at(7);
-        for (dialect, kind) in
+    fn dialects_differ_only_in_content_type() {
+        let error = Error::new(NOT_A_FILE, "/d").at_index(7);
+        for (dialect, content_type) in
             [(Dialect::V04, "text/plain; charset=utf-8"), (Dialect::V2, "application/json")]
         {
             let response = error.response(dialect);
             assert_eq!(response.status(), StatusCode::FORBIDDEN);
-            assert_eq!(response.headers()[http::header::CONTENT_TYPE], kind);
+            assert_eq!(response.headers()[http::header::CONTENT_TYPE], content_type);
             assert_eq!(response.headers()["x-etcd-index"], "7");
         }
     }
 
     #[test]
-    fn a_request_that_is_too_long_is_told_so_by_its_status() {
+    fn oversized_request_gets_status_413() {
         let error = Error::from(RequestError::TooLarge { bytes: 9, bytes_max: 8 });
         assert_eq!(error.status(), StatusCode::PAYLOAD_TOO_LARGE);
         assert_eq!(error.cause, "the request has 9 bytes; at most 8 are allowed");

@@ -1,7 +1,9 @@
-//! The parameters of a request, from behind the question mark and from the form in its body.
+//! The parameters of a request, from its query string and its form body.
 //!
-//! Invariants: what is in the body comes first, so that it wins over the query; of several values of one name the first
-//! counts; nothing of a form that can't be read is used.
+//! Invariants:
+//!
+//! - The first value of a name wins. Body parameters come first, so they override the query string.
+//! - No part of a malformed form is used.
 
 use bytes::Bytes;
 use http::{Method, request};
@@ -11,14 +13,14 @@ use quorate_net::listener::{self, BodyFault, Share};
 
 use super::errors::{Error, INVALID_FORM, RAFT_INTERNAL};
 
-/// The parameters, in order.
+/// The parameters of a request, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Form {
     pairs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Form {
-    /// Reads `name=value` pairs that are separated by `&` and escaped as in URLs, behind those that are there already.
+    /// Appends percent-encoded `name=value` pairs that are separated by `&`.
     pub fn read(&mut self, text: &[u8]) -> Result<(), Error> {
         for (name, value) in pairs(text) {
             self.pairs.push((unescape(name, true)?, unescape(value, true)?));
@@ -26,11 +28,11 @@ impl Form {
         Ok(())
     }
 
-    /// The first value of a parameter; `None`: it is not there.
+    /// Returns the first value of a parameter, or `None` if it is absent.
     #[must_use]
     pub fn bytes(&self, name: &str) -> Option<&[u8]> {
-        let found = self.pairs.iter().find(|(known, _)| known == name.as_bytes());
-        found.map(|(_, value)| &value[..])
+        let pair = self.pairs.iter().find(|(candidate, _)| candidate == name.as_bytes());
+        pair.map(|(_, value)| &value[..])
     }
 
     #[must_use]
@@ -38,7 +40,8 @@ impl Form {
         self.bytes(name).is_some()
     }
 
-    /// The first value as text, empty where there is none. What is no text does not read as a number or a flag.
+    /// Returns the first value as text, or an empty string if it is absent. Invalid UTF-8 is replaced, so it
+    /// never parses as a number or a boolean.
     #[must_use]
     pub fn text(&self, name: &str) -> std::borrow::Cow<'_, str> {
         String::from_utf8_lossy(self.bytes(name).unwrap_or_default())
@@ -46,14 +49,14 @@ impl Form {
 }
 
 impl From<BadEscape> for Error {
-    fn from(BadEscape(shown): BadEscape) -> Self {
-        Self::new(INVALID_FORM, format!("invalid URL escape \"%{shown}\""))
+    fn from(BadEscape(escape): BadEscape) -> Self {
+        Self::new(INVALID_FORM, format!("invalid URL escape \"%{escape}\""))
     }
 }
 
-/// Reads the parameters of a request. A body counts with PUT and POST alone, as it does for all servers of this
-/// protocol; one that is no form is refused rather than left unread.
-pub async fn of<B>(head: &request::Parts, body: B, bytes_max: usize, share: &Share) -> Result<Form, Error>
+/// Reads the parameters of a request. As in all servers of this protocol, the body is used only with `PUT`
+/// and `POST`. A body that is not a form is rejected instead of being ignored.
+pub async fn read_form<B>(head: &request::Parts, body: B, bytes_max: usize, share: &Share) -> Result<Form, Error>
 where
     B: http_body::Body + Send,
     B::Data: Send,
@@ -61,12 +64,12 @@ where
 {
     let mut form = Form::default();
     if head.method == Method::PUT || head.method == Method::POST {
-        let body = whole(body, bytes_max, share).await?;
+        let body = read_body(body, bytes_max, share).await?;
         if !body.is_empty() {
-            let kind = media_type(&head.headers);
-            if kind != "application/x-www-form-urlencoded" {
+            let content_type = media_type(&head.headers);
+            if content_type != "application/x-www-form-urlencoded" {
                 let cause = format!(
-                    "the body has the content type \"{kind}\"; send application/x-www-form-urlencoded"
+                    "the body has the content type \"{content_type}\"; send application/x-www-form-urlencoded"
                 );
                 return Err(Error::new(INVALID_FORM, cause));
             }
@@ -77,16 +80,16 @@ where
     Ok(form)
 }
 
-/// The whole body, if it has at most `bytes_max` bytes.
-pub async fn whole<B>(body: B, bytes_max: usize, share: &Share) -> Result<Bytes, Error>
+/// Reads the complete body, and fails if it exceeds `bytes_max` bytes.
+pub async fn read_body<B>(body: B, bytes_max: usize, share: &Share) -> Result<Bytes, Error>
 where
     B: http_body::Body + Send,
     B::Data: Send,
     B::Error: std::fmt::Display,
 {
-    listener::whole(body, bytes_max, share).await.map_err(|fault| {
-        let code = if matches!(fault, BodyFault::NoRoom { .. }) { RAFT_INTERNAL } else { INVALID_FORM };
-        Error::new(code, fault.to_string()).with_status(fault.http_status())
+    listener::whole(body, bytes_max, share).await.map_err(|error| {
+        let code = if matches!(error, BodyFault::NoRoom { .. }) { RAFT_INTERNAL } else { INVALID_FORM };
+        Error::new(code, error.to_string()).with_status(error.http_status())
     })
 }
 
@@ -96,12 +99,12 @@ mod tests {
 
     fn form(text: &str) -> Form {
         let mut form = Form::default();
-        form.read(text.as_bytes()).expect("a form");
+        form.read(text.as_bytes()).expect("the form is valid");
         form
     }
 
     #[test]
-    fn values_are_unescaped_and_the_first_counts() {
+    fn values_are_unescaped_and_the_first_wins() {
         let form = form("value=a+b%26c%3D&dir&value=z&n%61me=x=y&&empty=");
         assert_eq!(form.bytes("value"), Some(&b"a b&c="[..]));
         assert_eq!(form.bytes("dir"), Some(&b""[..]));
@@ -111,31 +114,31 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_escape_is_shown() {
-        for (text, shown) in [("value=%zz", "%zz"), ("a=1&value=%4", "%4"), ("%", "%")] {
+    fn error_quotes_the_invalid_escape() {
+        for (text, escape) in [("value=%zz", "%zz"), ("a=1&value=%4", "%4"), ("%", "%")] {
             let error = Form::default().read(text.as_bytes()).expect_err(text);
-            assert_eq!(error.cause, format!("invalid URL escape \"{shown}\""));
+            assert_eq!(error.cause, format!("invalid URL escape \"{escape}\""));
             assert_eq!(error.code, INVALID_FORM);
         }
     }
 
-    fn head(method: Method, uri: &str, kind: Option<&str>) -> request::Parts {
+    fn head(method: Method, uri: &str, content_type: Option<&str>) -> request::Parts {
         let mut builder = http::Request::builder().method(method).uri(uri);
-        if let Some(kind) = kind {
-            builder = builder.header(http::header::CONTENT_TYPE, kind);
+        if let Some(content_type) = content_type {
+            builder = builder.header(http::header::CONTENT_TYPE, content_type);
         }
-        builder.body(()).expect("a request").into_parts().0
+        builder.body(()).expect("the request is valid").into_parts().0
     }
 
     async fn read(head: &request::Parts, body: &'static str) -> Result<Form, Error> {
         let share = listener::BodyBudget::default().share();
-        of(head, http_body_util::Full::new(Bytes::from_static(body.as_bytes())), 64, &share).await
+        read_form(head, http_body_util::Full::new(Bytes::from_static(body.as_bytes())), 64, &share).await
     }
 
     const FORM: Option<&str> = Some("application/x-www-form-urlencoded; charset=utf-8");
 
     #[tokio::test]
-    async fn the_body_wins_over_the_query_and_counts_with_put_and_post_alone() {
+    async fn body_overrides_the_query_and_is_used_only_with_put_and_post() {
         let put = read(&head(Method::PUT, "/v2/keys/a?value=q&ttl=5", FORM), "value=b").await.expect("fine");
         assert_eq!((put.text("value"), put.text("ttl")), ("b".into(), "5".into()));
         let delete = read(&head(Method::DELETE, "/v2/keys/a?dir=true", FORM), "dir=no").await.expect("fine");
@@ -143,14 +146,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_that_is_no_form_or_too_long_is_refused() {
+    async fn non_form_or_oversized_body_is_rejected() {
         let json = head(Method::PUT, "/", Some("application/json"));
-        assert_eq!(read(&json, "{}").await.expect_err("no form").code, INVALID_FORM);
-        assert!(read(&json, "").await.is_ok(), "nothing is left unread");
+        assert_eq!(read(&json, "{}").await.expect_err("the body is not a form").code, INVALID_FORM);
+        assert!(read(&json, "").await.is_ok(), "an empty body is accepted with any content type");
         let bare = head(Method::POST, "/", None);
-        assert!(read(&bare, "value=1").await.expect_err("no form").cause.contains("content type \"\""));
+        assert!(read(&bare, "value=1").await.expect_err("the body is not a form").cause.contains("content type \"\""));
         const LONG: &str = "value=0123456789012345678901234567890123456789012345678901234567890123456789";
-        let long = read(&head(Method::PUT, "/", FORM), LONG).await.expect_err("too long");
+        let long = read(&head(Method::PUT, "/", FORM), LONG).await.expect_err("the body is too long");
         assert_eq!(long.status(), http::StatusCode::PAYLOAD_TOO_LARGE);
     }
 }

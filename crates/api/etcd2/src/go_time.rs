@@ -1,12 +1,12 @@
-//! Times and durations in the texts that clients of a Go server expect.
+//! Formats times and durations as the clients of a Go server expect them.
 
-/// Nanoseconds since 1970-01-01 UTC as RFC 3339 with as many digits behind the point as it needs.
+/// Formats nanoseconds since the Unix epoch as RFC 3339, without trailing zeros in the fraction.
 #[must_use]
 pub fn rfc3339_nano(nanos: u64) -> String {
-    jiff::Timestamp::from_nanosecond(nanos.into()).expect("64 bits end in the year 2554").to_string()
+    jiff::Timestamp::from_nanosecond(nanos.into()).expect("a u64 of nanoseconds ends in the year 2554, which is in range").to_string()
 }
 
-/// A duration as Go prints it: `1h2m3.5s`, `150ms`, `0s`.
+/// Formats a duration as Go does: `1h2m3.5s`, `150ms`, `0s`.
 #[must_use]
 pub fn duration(nanos: u128) -> String {
     const SECOND: u128 = 1_000_000_000;
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_the_digits_that_they_need() {
+    fn times_omit_trailing_zeros() {
         for (nanos, text) in [
             (0, "1970-01-01T00:00:00Z"),
             (951_782_400_000_000_000, "2000-02-29T00:00:00Z"),
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_those_of_go() {
+    fn durations_match_go_format() {
         for (nanos, text) in [
             (0, "0s"),
             (1, "1ns"),

@@ -1,4 +1,4 @@
-//! `/v2/keys`: reads and writes of the tree.
+//! The `/v2/keys` endpoint, which reads and writes the key tree.
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
@@ -9,20 +9,20 @@ use quorate_net::listener::{Body, JSON};
 use quorate_replica::AppliedResult;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::auth::{self, Need};
+use super::auth::{self, RequiredPermission};
 use super::errors::{
-    COMPARE_FAILED, Code, DIRECTORY_NOT_EMPTY, DURING_ELECTION, EVENT_INDEX_CLEARED, Error, INVALID_FIELD,
+    COMPARE_FAILED, ErrorCode, DIRECTORY_NOT_EMPTY, DURING_ELECTION, EVENT_INDEX_CLEARED, Error, INVALID_FIELD,
     INVALID_FORM, KEY_EXISTS, KEY_NOT_FOUND, NOT_A_DIRECTORY, NOT_A_FILE, RAFT_INTERNAL, ROOT_READ_ONLY,
     TTL_NOT_A_NUMBER,
 };
 use super::json::{self, Lifetime};
-use super::params::{Change, Get, New, Write};
+use super::params::{WriteOperation, GetOptions, NodeContents, WriteRequest};
 use super::stats::unix_nanos;
-use super::{Answer, Dialect, Thread, set};
+use super::{HandlerResult, Dialect, Etcd2Thread, set_header};
 
-/// A read up to this size is done by the net thread itself; a larger one by a thread that may take its time.
+/// Reads up to this size run on the network thread. Larger ones run on a blocking thread.
 const SMALL_READ_BYTES_MAX: usize = 16 * 1024;
-/// A listing is at most this large.
+/// The maximum size of a directory listing.
 const LISTING_BYTES_MAX: usize = 32 << 20;
 
 impl From<tree::TreeError> for Error {
@@ -53,71 +53,71 @@ impl From<tree::TreeError> for Error {
     }
 }
 
-/// What was asked for and what is there, for each condition that does not hold.
+/// Formats the expected and actual values of each failed condition.
 fn compare_cause(failure: &tree::CompareFailure) -> String {
-    let value = failure.value.as_ref().map(|(asked, there)| {
-        format!("[{} != {}]", String::from_utf8_lossy(asked), String::from_utf8_lossy(there))
+    let value = failure.value.as_ref().map(|(expected, actual)| {
+        format!("[{} != {}]", String::from_utf8_lossy(expected), String::from_utf8_lossy(actual))
     });
-    let index = failure.index.map(|(asked, there)| format!("[{asked} != {there}]"));
+    let index = failure.index.map(|(expected, actual)| format!("[{expected} != {actual}]"));
     value.into_iter().chain(index).collect::<Vec<_>>().join(" ")
 }
 
-/// The path that a request's key means.
-pub(super) fn path_of(key: &[u8]) -> Result<tree::Path, Error> {
+/// Converts a request's key to a normalized tree path.
+pub(super) fn parse_path(key: &[u8]) -> Result<tree::Path, Error> {
     tree::Path::clean(key).map_err(|error| Error::new(INVALID_FIELD, error.to_string()))
 }
 
-/// The command for a change of this dialect.
-pub(super) fn command(dialect: Dialect, path: tree::Path, change: Change) -> tree::Command {
-    let write = |path, new: New| tree::NodeWrite {
+/// Builds the command for a change in the given dialect.
+pub(super) fn command(dialect: Dialect, path: tree::Path, change: WriteOperation) -> tree::Command {
+    let write = |path, contents: NodeContents| tree::NodeWrite {
         path,
-        value: if new.dir { Bytes::new() } else { new.value.into() },
-        dir: new.dir,
-        ttl_seconds: new.ttl_seconds,
-        refresh: new.refresh,
+        value: if contents.dir { Bytes::new() } else { contents.value.into() },
+        dir: contents.dir,
+        ttl_seconds: contents.ttl_seconds,
+        refresh: contents.refresh,
     };
     match change {
-        Change::Set(new) => tree::Command::Set(write(path, new)),
-        Change::Create(new) => tree::Command::Create(write(path, new)),
-        Change::CreateInOrder(new) => {
+        WriteOperation::Set(contents) => tree::Command::Set(write(path, contents)),
+        WriteOperation::Create(contents) => tree::Command::Create(write(path, contents)),
+        WriteOperation::CreateInOrder(contents) => {
             let style = match dialect {
                 Dialect::V04 => tree::NameStyle::Plain,
                 Dialect::V2 => tree::NameStyle::Padded,
             };
-            tree::Command::CreateInOrder { write: write(path, new), style }
+            tree::Command::CreateInOrder { write: write(path, contents), style }
         }
-        Change::Update(new) => tree::Command::Update(write(path, new)),
-        Change::CompareAndSwap(new, conditions) => {
-            tree::Command::CompareAndSwap { write: write(path, new), conditions }
+        WriteOperation::Update(contents) => tree::Command::Update(write(path, contents)),
+        WriteOperation::CompareAndSwap(contents, conditions) => {
+            tree::Command::CompareAndSwap { write: write(path, contents), conditions }
         }
-        Change::Delete { dir, recursive } => tree::Command::Delete { path, dir, recursive },
-        Change::CompareAndDelete(conditions) => tree::Command::CompareAndDelete { path, conditions },
+        WriteOperation::Delete { dir, recursive } => tree::Command::Delete { path, dir, recursive },
+        WriteOperation::CompareAndDelete(conditions) => tree::Command::CompareAndDelete { path, conditions },
     }
 }
 
-/// An event whose values are in memory, as it is shown.
-pub(super) fn shown(dialect: Dialect, event: &tree::TreeEvent) -> json::Event {
-    let at = |node: &tree::Node| {
+/// Converts an event whose values are in memory to its response form.
+pub(super) fn to_event_json(dialect: Dialect, event: &tree::TreeEvent) -> json::EventJson {
+    let convert = |node: &tree::Node| {
         let value = match &node.value {
             tree::Value::Inline(value) => Some(value.clone()),
             tree::Value::Stored(_) | tree::Value::Absent => None,
         };
-        shown_node(node, value, event.wall_time.0)
+        to_node_json(node, value, event.wall_time.0)
     };
-    let mut node = at(&event.node);
+    let mut node = convert(&event.node);
     if dialect == Dialect::V04 && node.dir {
         match event.action {
-            // 0.4 shows these two as if they were files.
+            // etcd 0.4 reports directory updates and expirations as if the directory were a file.
             tree::TreeAction::Update => (node.dir, node.value) = (false, Some(Bytes::new())),
             tree::TreeAction::Expire => node.dir = false,
             _ => {}
         }
     }
-    json::Event { action: event.action.name(), node: Some(node), previous: event.previous.as_ref().map(at) }
+    json::EventJson { action: event.action.name(), node: Some(node), previous: event.previous.as_ref().map(convert) }
 }
 
-fn shown_node(node: &tree::Node, value: Option<Bytes>, now: u64) -> json::Node {
-    json::Node {
+fn to_node_json(node: &tree::Node, value: Option<Bytes>, now: u64) -> json::NodeJson {
+    json::NodeJson {
         key: node.path.as_bytes().clone(),
         value,
         dir: node.dir,
@@ -128,96 +128,96 @@ fn shown_node(node: &tree::Node, value: Option<Bytes>, now: u64) -> json::Node {
     }
 }
 
-/// Nodes in the order of a walk, each with how deep it lies below the first: put into one another.
-fn nested(nodes: impl Iterator<Item = (usize, json::Node)>) -> Option<json::Node> {
-    fn close(open: &mut Vec<json::Node>, depth: usize) {
-        while open.len() > depth.max(1) {
-            let inner = open.pop().expect("more than one is open");
-            open.last_mut().expect("one is left").nodes.push(inner);
+/// Builds a tree from nodes in depth-first order, each with its depth below the first.
+fn build_tree(nodes: impl Iterator<Item = (usize, json::NodeJson)>) -> Option<json::NodeJson> {
+    fn close(stack: &mut Vec<json::NodeJson>, depth: usize) {
+        while stack.len() > depth.max(1) {
+            let inner = stack.pop().expect("the stack has more than one node");
+            stack.last_mut().expect("the stack still has a parent node").nodes.push(inner);
         }
     }
-    let mut open: Vec<json::Node> = Vec::new();
+    let mut stack: Vec<json::NodeJson> = Vec::new();
     for (depth, node) in nodes {
-        close(&mut open, depth);
-        open.push(node);
+        close(&mut stack, depth);
+        stack.push(node);
     }
-    close(&mut open, 1);
-    open.pop()
+    close(&mut stack, 1);
+    stack.pop()
 }
 
-/// An answer that holds its share of the memory for large ones until the connection has taken it.
-struct Held {
+/// A response body that holds its large-read permit until the connection has consumed it.
+struct PermitBody {
     text: String,
-    _share: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for PermitBody {
     fn as_ref(&self) -> &[u8] {
         self.text.as_bytes()
     }
 }
 
-/// What was read, and what it holds.
-pub(super) struct Read {
+/// The result of a read, with the large-read permit that it holds, if any.
+pub(super) struct ReadResult {
     pub index: TreeIndex,
-    pub event: json::Event,
-    share: Option<OwnedSemaphorePermit>,
+    pub event: json::EventJson,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Thread {
-    /// The tree's index now.
+impl Etcd2Thread {
+    /// Returns the tree's current index.
     pub(super) fn index(&self) -> u64 {
         tree::current_index(&self.handle().store().read()).0
     }
 
-    /// The headers of an answer about the tree.
+    /// Returns the headers of a response about the tree.
     pub(super) async fn headers(&self, index: u64, raft: Option<(LogIndex, Term)>) -> HeaderMap {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
         if self.dialect() == Dialect::V2 {
-            set(&mut headers, "x-etcd-cluster-id", &self.handle().identity().cluster.to_string());
+            set_header(&mut headers, "x-etcd-cluster-id", &self.handle().identity().cluster.to_string());
         }
         let (log_index, term) = raft.unwrap_or_else(|| {
             let visible = self.visible.borrow();
             (visible.index, visible.term)
         });
-        set(&mut headers, "x-etcd-index", &index.to_string());
-        set(&mut headers, "x-raft-index", &log_index.to_string());
-        set(&mut headers, "x-raft-term", &term.to_string());
+        set_header(&mut headers, "x-etcd-index", &index.to_string());
+        set_header(&mut headers, "x-raft-index", &log_index.to_string());
+        set_header(&mut headers, "x-raft-term", &term.to_string());
         self.leader_headers(&mut headers).await;
         headers
     }
 
-    /// 0.4 says with each answer where the leader is.
+    /// Adds the leader's URLs, which etcd 0.4 includes in every response.
     pub(super) async fn leader_headers(&self, headers: &mut HeaderMap) {
         if self.dialect() == Dialect::V04
             && let Some(leader) = self.leader().await
         {
-            set(headers, "x-leader-client-url", &leader.client_url);
-            set(headers, "x-leader-peer-url", &leader.peer_url);
+            set_header(headers, "x-leader-client-url", &leader.client_url);
+            set_header(headers, "x-leader-peer-url", &leader.peer_url);
         }
     }
 
     pub(super) fn check_serving(&self) -> Result<(), Error> {
-        self.handle().check_serving().map_err(|error| Error::from(error).at(self.index()))
+        self.handle().check_serving().map_err(|error| Error::from(error).at_index(self.index()))
     }
 
-    /// Waits until this member's tree, users and roles may be shown without asking the others.
-    pub(super) async fn may_read(&self) -> Result<(), Error> {
-        self.handle().replayed().await.map_err(|error| Error::from(error).at(self.index()))
+    /// Waits until this member has replayed its log, so that its tree, users and roles can be read locally.
+    pub(super) async fn wait_until_readable(&self) -> Result<(), Error> {
+        self.handle().replayed().await.map_err(|error| Error::from(error).at_index(self.index()))
     }
 
-    /// Reads a node and what is in it.
-    pub(super) async fn read(&self, path: tree::Path, recursive: bool) -> Result<Read, Error> {
+    /// Reads a node and its children.
+    pub(super) async fn read(&self, path: tree::Path, recursive: bool) -> Result<ReadResult, Error> {
         self.check_serving()?;
         let index = || self.index();
         let small = tree::GetQuery { path, recursive, bytes_max: SMALL_READ_BYTES_MAX };
-        let mut share = None;
+        let mut permit = None;
         let reply = match tree::get(self.handle().store(), &small) {
             Err(tree::TreeError::ListingTooLarge { .. }) => {
                 let large = tree::GetQuery { bytes_max: LISTING_BYTES_MAX, ..small };
-                // Closed never: the face outlives its calls.
-                share = self.shared.large_reads.clone().acquire_owned().await.ok();
+                // The semaphore is never closed, because the API outlives its requests.
+                permit = self.shared.large_reads.clone().acquire_owned().await.ok();
                 let read = self.handle().blocking(move |store| tree::get(store, &large)).await;
                 read.ok_or_else(|| Error::new(RAFT_INTERNAL, "the member is stopping"))?
             }
@@ -225,55 +225,56 @@ impl Thread {
         };
         let reply = reply.map_err(|error| {
             self.shared.count_read(false);
-            Error::from(error).at(index())
+            Error::from(error).at_index(index())
         })?;
         let now = unix_nanos(std::time::SystemTime::now());
         let depth = reply.node.path.depth();
         let mut nodes = Vec::with_capacity(1 + reply.descendants.len());
         for node in std::iter::once(&reply.node).chain(&reply.descendants) {
             let value = self.value(&node.value).await?;
-            nodes.push((node.path.depth() - depth, shown_node(node, value, now)));
+            nodes.push((node.path.depth() - depth, to_node_json(node, value, now)));
         }
         self.shared.count_read(true);
-        let event = json::Event { action: "get", node: nested(nodes.into_iter()), previous: None };
-        Ok(Read { index: reply.index, event, share })
+        let event = json::EventJson { action: "get", node: build_tree(nodes.into_iter()), previous: None };
+        Ok(ReadResult { index: reply.index, event, permit })
     }
 
-    /// A value, read where it lies.
+    /// Returns a value, loading it from disk if necessary.
     pub(super) async fn value(&self, value: &tree::Value) -> Result<Option<Bytes>, Error> {
         match value {
             tree::Value::Absent => Ok(None),
             tree::Value::Inline(value) => Ok(Some(value.clone())),
-            tree::Value::Stored(at) => match self.handle().load(*at).await {
+            tree::Value::Stored(location) => match self.handle().load(*location).await {
                 Ok(value) => Ok(Some(value)),
-                Err(error) => Err(Error::new(RAFT_INTERNAL, format!("a value can't be read: {error}"))),
+                Err(error) => Err(Error::new(RAFT_INTERNAL, format!("cannot read a value: {error}"))),
             },
         }
     }
 
-    /// Answers a get.
-    pub(super) async fn get(&self, head: &request::Parts, path: tree::Path, get: Get, need: &Need) -> Answer {
+    /// Handles a get request.
+    pub(super) async fn get(&self, head: &request::Parts, path: tree::Path, get: GetOptions, permission: &RequiredPermission) -> HandlerResult {
         if get.consistent
             && let Some(redirect) = self.redirect_to_leader(head, DURING_ELECTION).await?
         {
             return Ok(redirect);
         }
         if get.quorum || get.consistent {
-            self.handle().read_index().await.map_err(|error| Error::from(error).at(self.index()))?;
+            self.handle().read_index().await.map_err(|error| Error::from(error).at_index(self.index()))?;
         }
-        self.authorise(head, need).await?;
-        let Read { index, event, share } = self.read(path, get.recursive).await?;
-        let text = event.text(self.dialect());
-        let mut response = Response::new(Body::whole(Bytes::from_owner(Held { text, _share: share })));
+        self.authorize(head, permission).await?;
+        let ReadResult { index, event, permit } = self.read(path, get.recursive).await?;
+        let text = event.to_json(self.dialect());
+        let mut response = Response::new(Body::whole(Bytes::from_owner(PermitBody { text, _permit: permit })));
         *response.headers_mut() = self.headers(index.0, None).await;
         Ok(response)
     }
 
-    /// 0.4's followers answer this way what only the leader may answer. `None`: this machine may.
+    /// Returns the redirect with which an etcd 0.4 follower responds to a leader-only request, or `None` if
+    /// this machine can handle it.
     pub(super) async fn redirect_to_leader(
         &self,
         head: &request::Parts,
-        code_without_leader: Code,
+        code_without_leader: ErrorCode,
     ) -> Result<Option<Response<Body>>, Error> {
         let is_console = head.extensions.get::<quorate_net::listener::FromConsole>().is_some();
         if self.shared.config.forward || is_console || self.handle().status().is_leader {
@@ -281,113 +282,116 @@ impl Thread {
         }
         match self.leader_client_url(code_without_leader).await {
             Ok(url) => Ok(Some(Self::redirect(&url, head))),
-            Err(error) => Err(error.at(self.index())),
+            Err(error) => Err(error.at_index(self.index())),
         }
     }
 
-    /// Carries a command out: answered once it is committed and applied here.
+    /// Proposes a command and waits until it is committed and applied on this member.
     pub(super) async fn propose(&self, command: &tree::Command) -> Result<AppliedResult<tree::TreeResult>, Error> {
-        // Before the first change, not beside it: the task that does so at the start may be slower.
-        if let Some(begin) = self.shared.beginning() {
-            let begun = self.handle().propose::<Tree>(tree::encode(&begin)).await;
-            begun.map_err(|error| Error::from(error).at(self.index()))?;
+        // Set the initial index before the first change, because the startup task that does so may not have
+        // finished.
+        if let Some(begin) = self.shared.initial_index_command() {
+            let init_result = self.handle().propose::<Tree>(tree::encode(&begin)).await;
+            init_result.map_err(|error| Error::from(error).at_index(self.index()))?;
         }
-        let outcome = self.handle().propose::<Tree>(tree::encode(command)).await;
-        outcome.map_err(|error| Error::from(error).at(self.index()))
+        let result = self.handle().propose::<Tree>(tree::encode(command)).await;
+        result.map_err(|error| Error::from(error).at_index(self.index()))
     }
 
-    /// The same for a command that changes a node: the event, with its values.
+    /// Proposes a command that changes a node, and returns the event with its values loaded.
     pub(super) async fn change(&self, command: &tree::Command) -> Result<AppliedResult<tree::TreeEvent>, Error> {
         let applied = self.propose(command).await?;
-        self.changed(applied).await
+        self.into_change_event(applied).await
     }
 
-    async fn changed(&self, applied: AppliedResult<tree::TreeResult>) -> Result<AppliedResult<tree::TreeEvent>, Error> {
+    async fn into_change_event(&self, applied: AppliedResult<tree::TreeResult>) -> Result<AppliedResult<tree::TreeEvent>, Error> {
         let AppliedResult { index, term, reply, pin } = applied;
         match reply {
             tree::TreeResult::Changed(event) => {
-                let reply = self.loaded(&event).await?;
+                let reply = self.load_event_values(&event).await?;
                 Ok(AppliedResult { index, term, reply, pin })
             }
-            tree::TreeResult::Rejected { index, error } => Err(Error::from(error).at(index.0)),
-            other => Err(Error::new(RAFT_INTERNAL, "the answer is not one of a change").at(other.index().0)),
+            tree::TreeResult::Rejected { index, error } => Err(Error::from(error).at_index(index.0)),
+            other => Err(Error::new(RAFT_INTERNAL, "the command returned an unexpected result").at_index(other.index().0)),
         }
     }
 
-    /// An event with its values in memory.
-    pub(super) async fn loaded(&self, event: &tree::TreeEvent) -> Result<tree::TreeEvent, Error> {
+    /// Returns a copy of `event` with its values loaded into memory.
+    pub(super) async fn load_event_values(&self, event: &tree::TreeEvent) -> Result<tree::TreeEvent, Error> {
         let on_disk = |node: &tree::Node| matches!(node.value, tree::Value::Stored(_));
         if !on_disk(&event.node) && !event.previous.as_ref().is_some_and(on_disk) {
             return Ok(event.clone());
         }
         let load = || async {
             let event = event.clone();
-            let loaded = self.handle().blocking(move |store| tree::load_event(store, &event)).await;
-            loaded.ok_or_else(|| Error::new(RAFT_INTERNAL, "the member is stopping"))
+            let result = self.handle().blocking(move |store| tree::load_event(store, &event)).await;
+            result.ok_or_else(|| Error::new(RAFT_INTERNAL, "the member is stopping"))
         };
-        let mut loaded = load().await?;
-        if let Err(tree::TreeError::Unreadable { .. }) = loaded {
-            // Reading a damaged value by itself waits for its mending.
+        let mut result = load().await?;
+        if let Err(tree::TreeError::Unreadable { .. }) = result {
+            // Loading a corrupt value individually waits until it has been repaired.
             for node in [Some(&event.node), event.previous.as_ref()].into_iter().flatten() {
-                if let tree::Value::Stored(at) = node.value {
-                    let _ = self.handle().load(at).await;
+                if let tree::Value::Stored(location) = node.value {
+                    let _ = self.handle().load(location).await;
                 }
             }
-            loaded = load().await?;
+            result = load().await?;
         }
-        loaded.map_err(|error| Error::from(error).at(event.index.0))
+        result.map_err(|error| Error::from(error).at_index(event.index.0))
     }
 
-    /// The same on a client's behalf. Where users change on the way, the client is judged anew.
-    async fn change_for(
+    /// Proposes a change on behalf of a client. If the users change while it is in flight, the client is
+    /// authorized again.
+    async fn change_as_client(
         &self,
         head: &request::Parts,
-        need: &Need,
+        permission: &RequiredPermission,
         command: tree::Command,
     ) -> Result<AppliedResult<tree::TreeEvent>, Error> {
         let mut command = Box::new(command);
-        for _ in 0..auth::TRIES_MAX {
-            let authority = self.authorise(head, need).await?;
-            let carried = tree::Command::Authorized { authority, command };
-            let applied = self.propose(&carried).await?;
+        for _ in 0..auth::AUTH_ATTEMPTS_MAX {
+            let authority = self.authorize(head, permission).await?;
+            let authorized = tree::Command::Authorized { authority, command };
+            let applied = self.propose(&authorized).await?;
             if !matches!(applied.reply, tree::TreeResult::StaleAuth { .. }) {
-                return self.changed(applied).await;
+                return self.into_change_event(applied).await;
             }
-            let tree::Command::Authorized { command: again, .. } = carried else {
-                unreachable!("it was made two lines above")
+            let tree::Command::Authorized { command: inner, .. } = authorized else {
+                unreachable!("the command was wrapped in Authorised above")
             };
-            command = again;
+            command = inner;
         }
-        let cause = "users and roles change faster than this can be judged; ask again";
-        Err(Error::new(RAFT_INTERNAL, cause).at(self.index()))
+        let cause = "users or roles kept changing while the request was being authorized; try again";
+        Err(Error::new(RAFT_INTERNAL, cause).at_index(self.index()))
     }
 
-    /// Answers a write.
+    /// Handles a write request.
     pub(super) async fn write(
         &self,
         head: &request::Parts,
         path: tree::Path,
-        write: Write,
-        need: &Need,
-    ) -> Answer {
+        write: WriteRequest,
+        permission: &RequiredPermission,
+    ) -> HandlerResult {
         if let Some(redirect) = self.redirect_to_leader(head, RAFT_INTERNAL).await? {
             return Ok(redirect);
         }
-        // To all servers of this protocol the root is no file, where it is compared, before it is read only.
-        let compares_root = path.is_root() && matches!(write.change, Change::CompareAndDelete(_));
-        let no_file = if self.dialect() == Dialect::V04 { "/" } else { "" };
+        // All servers of this protocol reject a compare-and-delete of the root with "Not a file" instead of
+        // "Root is read only".
+        let compares_root = path.is_root() && matches!(write.change, WriteOperation::CompareAndDelete(_));
+        let cause = if self.dialect() == Dialect::V04 { "/" } else { "" };
         let command = command(self.dialect(), path, write.change);
-        let changed = self.change_for(head, need, command).await;
-        let AppliedResult { index, term, reply: event, .. } = changed.map_err(|error| match error.code {
-            ROOT_READ_ONLY if compares_root => Error::new(NOT_A_FILE, no_file).at(error.index),
+        let result = self.change_as_client(head, permission, command).await;
+        let AppliedResult { index, term, reply: event, .. } = result.map_err(|error| match error.code {
+            ROOT_READ_ONLY if compares_root => Error::new(NOT_A_FILE, cause).at_index(error.index),
             _ => error,
         })?;
-        let mut shown = shown(self.dialect(), &event);
-        let status = if shown.created() { StatusCode::CREATED } else { StatusCode::OK };
+        let mut event_json = to_event_json(self.dialect(), &event);
+        let status = if event_json.created() { StatusCode::CREATED } else { StatusCode::OK };
         if write.no_value && !event.action.deletes() {
-            (shown.node, shown.previous) = (None, None);
+            (event_json.node, event_json.previous) = (None, None);
         }
-        let mut response = Response::new(Body::whole(shown.text(self.dialect()).into()));
+        let mut response = Response::new(Body::whole(event_json.to_json(self.dialect()).into()));
         *response.status_mut() = status;
         *response.headers_mut() = self.headers(event.index.0, Some((index, term))).await;
         Ok(response)
@@ -401,31 +405,31 @@ mod tests {
     use super::*;
 
     fn path(text: &str) -> tree::Path {
-        tree::Path::clean(text.as_bytes()).expect("a path")
+        tree::Path::clean(text.as_bytes()).expect("the path is valid")
     }
 
-    fn node(text: &str) -> json::Node {
-        json::Node { key: Bytes::copy_from_slice(text.as_bytes()), ..json::Node::default() }
+    fn node(text: &str) -> json::NodeJson {
+        json::NodeJson { key: Bytes::copy_from_slice(text.as_bytes()), ..json::NodeJson::default() }
     }
 
-    fn keys(node: &json::Node) -> String {
+    fn keys(node: &json::NodeJson) -> String {
         let inner: Vec<String> = node.nodes.iter().map(keys).collect();
         let key = String::from_utf8_lossy(&node.key).into_owned();
         if inner.is_empty() { key } else { format!("{key}({})", inner.join(" ")) }
     }
 
     #[test]
-    fn a_walk_is_put_into_one_another() {
+    fn depth_first_nodes_are_nested_into_a_tree() {
         let walk = ["/", "/a", "/a/b", "/a/b/c", "/a/d", "/e", "/f", "/f/g"];
         let nodes = walk.map(|text| (path(text).depth(), node(text)));
-        let root = nested(nodes.into_iter()).expect("a root");
+        let root = build_tree(nodes.into_iter()).expect("the tree has a root");
         assert_eq!(keys(&root), "/(/a(/a/b(/a/b/c) /a/d) /e /f(/f/g))");
-        assert_eq!(nested([(0, node("/x"))].into_iter()).map(|node| keys(&node)).as_deref(), Some("/x"));
-        assert_eq!(nested(std::iter::empty()), None);
+        assert_eq!(build_tree([(0, node("/x"))].into_iter()).map(|node| keys(&node)).as_deref(), Some("/x"));
+        assert_eq!(build_tree(std::iter::empty()), None);
     }
 
     #[test]
-    fn compare_causes_name_what_does_not_hold() {
+    fn compare_cause_lists_the_failed_conditions() {
         let value = Some((Bytes::from_static(b"z"), Bytes::from_static(b"1")));
         let index = Some((TreeIndex(9999), TreeIndex(11)));
         for (value, index, cause) in [
@@ -439,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_whose_lifetime_changed_is_shown_as_each_dialect_shows_it() {
+    fn directory_ttl_update_is_reported_differently_per_dialect() {
         const SECOND: u64 = 1_000_000_000;
         let dir = tree::Node {
             path: path("/d"),
@@ -458,7 +462,7 @@ mod tests {
             wall_time: WallTime(10 * SECOND),
             refresh: false,
         };
-        let text = |dialect| shown(dialect, &event).text(dialect);
+        let text = |dialect| to_event_json(dialect, &event).to_json(dialect);
         assert_eq!(
             text(Dialect::V04),
             r#"{"action":"update","node":{"key":"/d","value":"","expiration":"1970-01-01T00:01:00Z","ttl":50,"modifiedIndex":7,"createdIndex":4},"prevNode":{"key":"/d","dir":true,"modifiedIndex":4,"createdIndex":4}}"#
@@ -467,8 +471,8 @@ mod tests {
     }
 
     #[test]
-    fn names_in_order_are_padded_in_one_dialect() {
-        let style = |dialect| match command(dialect, path("/q"), Change::CreateInOrder(New::default())) {
+    fn in_order_names_are_padded_only_in_2_x() {
+        let style = |dialect| match command(dialect, path("/q"), WriteOperation::CreateInOrder(NodeContents::default())) {
             tree::Command::CreateInOrder { style, .. } => style,
             other => panic!("{other:?}"),
         };

@@ -1,11 +1,11 @@
-//! etcd's v2 API over HTTP, in the two dialects that its clients know: that of etcd 0.4, where followers redirect to
-//! the leader, and that of 2.x, which later servers speak beside v3.
+//! etcd's v2 API over HTTP, in the two dialects that its clients know: that of etcd 0.4, where followers
+//! redirect to the leader, and that of 2.x, which later servers speak beside v3.
 //!
-//! [`params`] turns a request into a wish, [`json`] and [`errors`] write what comes back; both are pure. No write is
-//! answered before it is committed and applied here.
+//! [`params`] turns a request into a wish, [`json`] and [`errors`] write what comes back; both are pure. No
+//! write is answered before it is committed and applied here.
 //!
-//! [`server`] starts a member as etcd 0.4 does, including discovery, and `settings` reads the flags, environment variables and
-//! configuration file of etcd 0.4.
+//! [`server`] starts a member as etcd 0.4 does, including discovery, and `settings` reads the flags,
+//! environment variables and configuration file of etcd 0.4.
 
 #![forbid(unsafe_code)]
 
@@ -13,7 +13,7 @@ mod auth;
 mod cluster;
 mod cors;
 mod errors;
-mod first_version;
+mod v1;
 mod form;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -49,47 +49,48 @@ use tokio::sync::Semaphore;
 
 use self::errors::Error;
 
-/// The version of etcd 0.4 whose interface this is, as it tells it.
+/// The version string of the etcd 0.4 release whose API is implemented here.
 pub const VERSION_04: &str = "etcd 0.3.0+git";
 
-/// Which servers' clients are spoken to.
+/// The etcd version whose clients are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// etcd 0.4 and before: everything on the client port.
+    /// etcd 0.4 and earlier. This API serves all paths on the client port.
     V04,
-    /// etcd 2.x, and 3.x with `--enable-v2`: `/v2` on a port where another face has the rest.
+    /// etcd 2.x, and 3.x with `--enable-v2`. This API serves `/v2`, and another API serves the other paths.
     V2,
 }
 
-/// What may be set.
+/// The configuration of the etcd v2 API.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub dialect: Dialect,
     /// This machine's name.
     pub name: String,
-    /// Carry requests to the leader rather than redirect clients to it. 2.x always does.
+    /// Whether to forward requests to the leader instead of redirecting clients to it. The 2.x dialect always
+    /// forwards.
     pub forward: bool,
-    /// Web origins that may call; `*`: all.
+    /// The origins allowed by CORS. `*` allows all.
     pub cors_origins: Vec<String>,
-    /// Events that are kept for watchers that start in the past; `None`: as many as the tree keeps by itself.
+    /// The number of past events retained for watchers. `None` keeps the tree's current setting.
     pub history_events: Option<u64>,
-    /// Indices that a tree leaves out which was never changed. Clients that list and then watch take an index of 0 for
-    /// "from now on", so it must not be the index of anything: etcd 2.x never shows it.
-    pub begins_after: u64,
-    /// Goes into the ids of members that are added.
+    /// The index after which an unmodified tree starts. Clients that list and then watch treat index 0 as
+    /// "from now on", so no state may have index 0, and etcd 2.x never reports it.
+    pub initial_index: u64,
+    /// The cluster token, which is an input to the IDs of added members.
     pub initial_cluster_token: String,
-    /// A request is at most this long once it is a command.
+    /// The maximum size of a request once it is encoded as a command, in bytes.
     pub request_bytes_max: usize,
-    /// How long a client may take to send a request.
+    /// The time that a client may take to send a request.
     pub request_timeout: Duration,
-    /// A client that says nothing of itself is the user that its certificate names.
+    /// Whether a client without other credentials is authenticated as the user named in its certificate.
     pub client_cert_auth: bool,
-    /// The memory for what clients send.
+    /// The memory budget for request bodies.
     pub bodies: BodyBudget,
 }
 
 impl Config {
-    /// The defaults of a dialect.
+    /// Returns the default configuration of a dialect.
     #[must_use]
     pub fn new(dialect: Dialect, name: impl Into<String>) -> Self {
         Self {
@@ -101,7 +102,7 @@ impl Config {
                 Dialect::V2 => vec!["*".to_owned()],
             },
             history_events: None,
-            begins_after: 0,
+            initial_index: 0,
             initial_cluster_token: CLUSTER_TOKEN_DEFAULT.to_owned(),
             request_bytes_max: 1536 * 1024,
             request_timeout: Duration::from_secs(300),
@@ -111,88 +112,91 @@ impl Config {
     }
 }
 
-/// Large answers that are put together at a time, those of all clients together.
+/// The maximum number of large responses built concurrently, across all clients.
 const LARGE_READS_MAX: usize = 8;
-/// Between two tries to set what the whole cluster shares.
-const SETTING_RETRY: Duration = Duration::from_millis(500);
+/// The delay between attempts to apply a cluster-wide setting.
+const SETTING_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The face. Register it with [`quorate_net::listener::serve`]; in 2.x's dialect, before the face that has the other paths.
-pub struct Etcd2 {
-    shared: Arc<Shared>,
+/// The face. Register it with [`quorate_net::listener::serve`]; in 2.x's dialect, before the face that has
+/// the other paths.
+pub struct Etcd2Api {
+    shared: Arc<Etcd2State>,
 }
 
-struct Shared {
+/// The state that the etcd v2 API shares across network threads.
+struct Etcd2State {
     handle: MemberHandle,
     config: Config,
     started: SystemTime,
-    leadership: cluster::Leadership,
+    leadership: cluster::LeaderTracker,
     large_reads: Arc<Semaphore>,
     passwords: Passwords,
     reads: AtomicU64,
     failed_reads: AtomicU64,
-    /// The watchers of each net thread.
-    watchers: Mutex<Vec<Weak<watch::Watchers>>>,
-    /// The tasks that one face has once are running.
+    /// The watchers of each network thread.
+    watchers: Mutex<Vec<Weak<watch::WatcherRegistry>>>,
+    /// Whether the background tasks, which run once per API instance, have been started.
     tasks_started: AtomicBool,
 }
 
-impl Shared {
+impl Etcd2State {
     fn count_read(&self, found: bool) {
         let counter = if found { &self.reads } else { &self.failed_reads };
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How many watch now.
-    fn watching(&self) -> usize {
+    /// Returns the current number of watchers.
+    fn watcher_count(&self) -> usize {
         let watchers = self.watchers.lock().unwrap_or_else(PoisonError::into_inner);
         watchers.iter().filter_map(Weak::upgrade).map(|watchers| watchers.len()).sum()
     }
 
-    /// The command with which a tree that was never changed leaves out its first indices, where it is to.
-    fn beginning(&self) -> Option<tree::Command> {
-        let index = self.config.begins_after;
-        let begins = index > 0 && tree::current_index(&self.handle.store().read()).0 == 0;
-        begins.then_some(tree::Command::Begin { index: quorate_ids::TreeIndex(index) })
+    /// Returns the command that sets the initial index, if one is configured and the tree has never been
+    /// modified.
+    fn initial_index_command(&self) -> Option<tree::Command> {
+        let index = self.config.initial_index;
+        let is_needed = index > 0 && tree::current_index(&self.handle.store().read()).0 == 0;
+        is_needed.then_some(tree::Command::Begin { index: quorate_ids::TreeIndex(index) })
     }
 
-    /// Lets the tree begin, once there is a leader.
-    async fn begin(self: Arc<Self>) {
-        while let Some(command) = self.beginning() {
+    /// Sets the tree's initial index, retrying until there is a leader.
+    async fn set_initial_index(self: Arc<Self>) {
+        while let Some(command) = self.initial_index_command() {
             match self.handle.propose::<Tree>(tree::encode(&command)).await {
                 Ok(_) | Err(RequestError::Stopped { .. }) => return,
-                // A second one changes nothing.
-                Err(_) => tokio::time::sleep(SETTING_RETRY).await,
+                // The command is idempotent, so retry.
+                Err(_) => tokio::time::sleep(SETTING_RETRY_INTERVAL).await,
             }
         }
     }
 
-    /// Sees to it that history keeps as many events as it was asked for.
-    async fn keep_history(self: Arc<Self>, events: u64) {
+    /// Sets the cluster's history window to `events`, unless it already has that value.
+    async fn set_history_window(self: Arc<Self>, events: u64) {
         while tree::history_window(&self.handle.store().read()) != events {
             let command = tree::encode(&tree::Command::SetHistoryWindow { events });
             match self.handle.propose::<Tree>(command).await {
                 Ok(applied) => {
                     if let tree::TreeResult::Rejected { error, .. } = applied.reply {
-                        tracing::error!(events, %error, "history keeps as many events as before");
+                        tracing::error!(events, %error, "cannot change the history window; keeping the previous value");
                         return;
                     }
                 }
                 Err(RequestError::Stopped { .. }) => return,
-                // No leader yet; the same again changes nothing.
-                Err(_) => tokio::time::sleep(SETTING_RETRY).await,
+                // There may be no leader yet. The command is idempotent, so retry.
+                Err(_) => tokio::time::sleep(SETTING_RETRY_INTERVAL).await,
             }
         }
     }
 }
 
-impl Etcd2 {
+impl Etcd2Api {
     #[must_use]
     pub fn new(handle: MemberHandle, config: Config) -> Self {
-        let shared = Shared {
+        let shared = Etcd2State {
             handle,
             config,
             started: SystemTime::now(),
-            leadership: cluster::Leadership::default(),
+            leadership: cluster::LeaderTracker::default(),
             large_reads: Arc::new(Semaphore::new(LARGE_READS_MAX)),
             passwords: Passwords::new(COST_DEFAULT),
             reads: AtomicU64::new(0),
@@ -204,7 +208,7 @@ impl Etcd2 {
     }
 }
 
-impl Face for Etcd2 {
+impl Face for Etcd2Api {
     fn api(&self) -> Option<Api> {
         Some(Api::Etcd2)
     }
@@ -212,30 +216,30 @@ impl Face for Etcd2 {
     fn on_thread(&self, stopping: &Stopping) -> Arc<dyn ThreadFace> {
         let shared = Arc::clone(&self.shared);
         if !shared.tasks_started.swap(true, Ordering::Relaxed) {
-            tokio::spawn(Arc::clone(&shared).begin());
+            tokio::spawn(Arc::clone(&shared).set_initial_index());
             if let Some(events) = shared.config.history_events {
-                tokio::spawn(Arc::clone(&shared).keep_history(events));
+                tokio::spawn(Arc::clone(&shared).set_history_window(events));
             }
         }
-        let watchers = Arc::new(watch::Watchers::default());
+        let watchers = Arc::new(watch::WatcherRegistry::default());
         shared.watchers.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&watchers));
         tokio::spawn(Arc::clone(&watchers).run(shared.handle.clone(), shared.handle.visible()));
         let visible = shared.handle.visible();
-        Arc::new(OnThread(Arc::new(Thread { shared, visible, watchers, stopping: stopping.clone() })))
+        Arc::new(Etcd2Handler(Arc::new(Etcd2Thread { shared, visible, watchers, stopping: stopping.clone() })))
     }
 }
 
-/// What one net thread has.
-struct Thread {
-    shared: Arc<Shared>,
+/// The API's state on one network thread.
+struct Etcd2Thread {
+    shared: Arc<Etcd2State>,
     visible: tokio::sync::watch::Receiver<VisibleState>,
-    watchers: Arc<watch::Watchers>,
+    watchers: Arc<watch::WatcherRegistry>,
     stopping: Stopping,
 }
 
-struct OnThread(Arc<Thread>);
+struct Etcd2Handler(Arc<Etcd2Thread>);
 
-impl ThreadFace for OnThread {
+impl ThreadFace for Etcd2Handler {
     fn traced_as(&self) -> Option<&'static str> {
         Some("etcd2")
     }
@@ -249,14 +253,14 @@ impl ThreadFace for OnThread {
 
     fn call(&self, request: Request<RequestBody>) -> Answering {
         let thread = Arc::clone(&self.0);
-        Box::pin(async move { thread.answer(request).await })
+        Box::pin(async move { thread.respond(request).await })
     }
 }
 
-/// What a request comes to.
-type Answer = Result<Response<Body>, Error>;
+/// The result of handling a request.
+type HandlerResult = Result<Response<Body>, Error>;
 
-/// Text; what is empty is of no type, as servers in Go have it.
+/// Returns a plain-text response. An empty body has no content type, as with Go servers.
 fn text(body: impl Into<bytes::Bytes>) -> Response<Body> {
     let body = body.into();
     let is_empty = body.is_empty();
@@ -267,7 +271,7 @@ fn text(body: impl Into<bytes::Bytes>) -> Response<Body> {
     response
 }
 
-/// Where no methods are named that the path has.
+/// Returns a 405 response without an `Allow` header.
 fn method_not_allowed() -> Response<Body> {
     reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n")
 }
@@ -276,14 +280,14 @@ fn is_read(method: &Method) -> bool {
     method == Method::GET || method == Method::HEAD
 }
 
-fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
-    // What is no header value, a URL with a line's end in it for one, is left out.
+fn set_header(headers: &mut HeaderMap, name: &'static str, value: &str) {
+    // Omit a value that is not valid in a header, such as a URL that contains a line break.
     if let Ok(value) = HeaderValue::from_str(value) {
         headers.insert(HeaderName::from_static(name), value);
     }
 }
 
-impl Thread {
+impl Etcd2Thread {
     fn handle(&self) -> &MemberHandle {
         &self.shared.handle
     }
@@ -292,22 +296,23 @@ impl Thread {
         self.shared.config.dialect
     }
 
-    async fn answer(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
+    async fn respond(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
         let (mut head, body) = request.into_parts();
-        // Held until the answer is there: so long its body, or what was made of it, is in memory.
+        // Hold the budget share until the response is ready, because the body or data derived from it stays
+        // in memory until then.
         head.extensions.insert(self.shared.config.bodies.share());
         let (dialect, origins) = (self.dialect(), &self.shared.config.cors_origins);
-        let allowed = cors::headers(dialect, origins, &head.headers);
+        let cors_headers = cors::headers(dialect, origins, &head.headers);
         let mut response = if head.method == Method::OPTIONS && !origins.is_empty() {
             Response::new(Body::empty())
         } else {
-            let answer = match dialect {
+            let respond = match dialect {
                 Dialect::V04 => self.route_04(&head, body).await,
                 Dialect::V2 => self.route_2(&head, body).await,
             };
-            answer.unwrap_or_else(|error| error.response(dialect))
+            respond.unwrap_or_else(|error| error.response(dialect))
         };
-        response.headers_mut().extend(allowed.unwrap_or_default());
+        response.headers_mut().extend(cors_headers.unwrap_or_default());
         response
     }
 }

@@ -1,8 +1,13 @@
-//! The lock and the leader module of 0.4.
+//! The lock and leader modules of etcd 0.4.
 //!
-//! Who wants a lock makes an in-order file in the lock's directory; the first file holds it. Invariants: who waits keeps
-//! its file alive; it is deleted when its client goes away or its time is over; nobody is told that it has the lock
-//! before its file is the first one.
+//! A client claims a lock by creating an in-order file in the lock's directory. The first file holds the
+//! lock.
+//!
+//! Invariants:
+//!
+//! - A waiting request keeps renewing its file.
+//! - The file is deleted when the waiting client disconnects or its TTL expires.
+//! - A client is granted the lock only after its file has become the first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,104 +24,104 @@ use super::errors::{
 };
 use super::form::Form;
 use super::params::signed;
-use super::{Answer, Thread, keys, text};
+use super::{HandlerResult, Etcd2Thread, keys, text};
 
-/// Where locks are, in the tree.
+/// The tree directory that contains the locks.
 const LOCKS: &[u8] = b"/_etcd/mod/lock/";
-/// What a lock without a value has.
+/// The value stored for a lock that was requested without one.
 const NO_VALUE: &[u8] = b"-";
-/// A file that is kept alive is renewed at least this long before half its time is over.
+/// The minimum interval between renewals of a waiting claim, which is otherwise renewed at half its TTL.
 const RENEW_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
-/// One who has a lock or waits for it.
+/// A client that holds a lock or is waiting for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Claim {
+struct LockClaim {
     index: u64,
     value: Bytes,
-    /// The last index that changed it.
+    /// The index of the claim's last modification.
     modified: u64,
 }
 
-/// How long a claim may wait.
+/// How long a request waits for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Patience {
-    Once,
+enum LockTimeout {
+    NoWait,
     Until(Duration),
-    ForEver,
+    Unlimited,
 }
 
-fn patience(form: &Form) -> Result<Patience, Error> {
+fn parse_timeout(form: &Form) -> Result<LockTimeout, Error> {
     let text = form.text("timeout");
     if text.is_empty() {
-        return Ok(Patience::ForEver);
+        return Ok(LockTimeout::Unlimited);
     }
     match signed(&text) {
         None => Err(Error::new(TIMEOUT_NOT_A_NUMBER, "Acquire")),
-        Some(0) => Ok(Patience::Once),
+        Some(0) => Ok(LockTimeout::NoWait),
         Some(seconds) => {
-            Ok(u64::try_from(seconds).map_or(Patience::ForEver, |s| Patience::Until(Duration::from_secs(s))))
+            Ok(u64::try_from(seconds).map_or(LockTimeout::Unlimited, |s| LockTimeout::Until(Duration::from_secs(s))))
         }
     }
 }
 
 fn ttl(form: &Form, cause: &'static str) -> Result<u64, Error> {
     let seconds = signed(&form.text("ttl")).ok_or_else(|| Error::new(TTL_NOT_A_NUMBER, cause))?;
-    u64::try_from(seconds).map_err(|_| Error::new(TTL_NOT_A_NUMBER, "a lock's TTL is not below zero"))
+    u64::try_from(seconds).map_err(|_| Error::new(TTL_NOT_A_NUMBER, "a lock's TTL must not be negative"))
 }
 
 fn lock_path(key: &[u8]) -> Result<tree::Path, Error> {
-    // Cleaned by itself first, so that no `..` leads out of the locks.
-    let key = keys::path_of(key)?;
+    // Normalize the key on its own first, so that `..` cannot escape the lock directory.
+    let key = keys::parse_path(key)?;
     if key.is_root() {
         return Err(Error::new(INVALID_FIELD, "a lock needs a name"));
     }
-    keys::path_of(&[LOCKS, key.as_bytes()].concat())
+    keys::parse_path(&[LOCKS, key.as_bytes()].concat())
 }
 
-/// Where the claim of an index is.
+/// Returns the path of the claim with the given index.
 fn claim_path(path: &tree::Path, index: u64) -> Result<tree::Path, Error> {
     path.child(index.to_string().as_bytes()).map_err(|error| Error::new(INVALID_FIELD, error.to_string()))
 }
 
-fn failed(message: &str) -> Response<Body> {
+fn internal_error(message: &str) -> Response<Body> {
     reply(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{message}\n"))
 }
 
-/// Deletes a claim whose client went away before it was told that it has the lock.
-struct Withdrawn {
-    thread: Arc<Thread>,
+/// A guard that deletes a claim if its request ends before the lock is granted.
+struct ClaimGuard {
+    thread: Arc<Etcd2Thread>,
     path: Option<tree::Path>,
 }
 
-impl Withdrawn {
-    fn keep(mut self) {
+impl ClaimGuard {
+    fn disarm(mut self) {
         self.path = None;
     }
 }
 
-impl Drop for Withdrawn {
+impl Drop for ClaimGuard {
     fn drop(&mut self) {
         let Some(path) = self.path.take() else { return };
         let thread = Arc::clone(&self.thread);
         let withdraw = async move {
             let delete = tree::Command::Delete { path, dir: false, recursive: false };
-            // Where it fails, the claim ends by itself with its TTL.
+            // If the delete fails, the claim expires with its TTL.
             if let Err(error) = thread.change(&delete).await
                 && error.code != KEY_NOT_FOUND
             {
-                tracing::warn!(error = error.body(), "a lock's claim that nobody waits for was not deleted");
+                tracing::warn!(error = error.body(), "cannot delete an abandoned lock claim");
             }
         };
-        // Outside a runtime the process is ending, and the TTL does it.
+        // Without a runtime the process is exiting, and the claim expires with its TTL.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(withdraw);
         }
     }
 }
 
-impl Thread {
-    /// Answers `/mod/v2/lock/<key>`.
-    pub(super) async fn lock(self: &Arc<Self>, method: &Method, key: &[u8], form: &Form) -> Answer {
+impl Etcd2Thread {
+    /// Handles `/mod/v2/lock/<key>`.
+    pub(super) async fn lock(self: &Arc<Self>, method: &Method, key: &[u8], form: &Form) -> HandlerResult {
         let path = lock_path(key)?;
         match *method {
             Method::GET | Method::HEAD => self.lock_holder(&path, &form.text("field")).await,
@@ -130,8 +135,8 @@ impl Thread {
         }
     }
 
-    /// Answers `/mod/v2/leader/<key>`: a lock whose value is a name.
-    pub(super) async fn elect(self: &Arc<Self>, method: &Method, key: &[u8], form: &Form) -> Answer {
+    /// Handles `/mod/v2/leader/<key>`, which is a lock whose value is the leader's name.
+    pub(super) async fn elect(self: &Arc<Self>, method: &Method, key: &[u8], form: &Form) -> HandlerResult {
         let path = lock_path(key)?;
         let name = form.bytes("name").unwrap_or_default();
         match *method {
@@ -144,24 +149,24 @@ impl Thread {
         }
     }
 
-    /// All claims, the holder first, as every machine that acknowledged one knows them.
-    async fn claims(&self, path: &tree::Path) -> Result<Vec<Claim>, Error> {
-        self.handle().read_index().await.map_err(|error| Error::from(error).at(self.index()))?;
+    /// Returns all claims, the holder first. The read is linearizable.
+    async fn claims(&self, path: &tree::Path) -> Result<Vec<LockClaim>, Error> {
+        self.handle().read_index().await.map_err(|error| Error::from(error).at_index(self.index()))?;
         let read = self.read(path.clone(), false).await?;
         let nodes = read.event.node.map(|node| node.nodes).unwrap_or_default();
-        let mut claims: Vec<Claim> = nodes
+        let mut claims: Vec<LockClaim> = nodes
             .into_iter()
             .filter_map(|node| {
                 let name = node.key.rsplit(|byte| *byte == b'/').next()?;
                 let index = std::str::from_utf8(name).ok()?.parse().ok()?;
-                Some(Claim { index, value: node.value?, modified: node.modified })
+                Some(LockClaim { index, value: node.value?, modified: node.modified })
             })
             .collect();
         claims.sort_by_key(|claim| claim.index);
         Ok(claims)
     }
 
-    async fn lock_holder(&self, path: &tree::Path, field: &str) -> Answer {
+    async fn lock_holder(&self, path: &tree::Path, field: &str) -> HandlerResult {
         let claims = self.claims(path).await?;
         let Some(holder) = claims.into_iter().next() else { return Ok(text("")) };
         match field {
@@ -171,22 +176,22 @@ impl Thread {
         }
     }
 
-    async fn acquire(self: &Arc<Self>, path: tree::Path, value: Bytes, form: &Form) -> Answer {
-        let patience = patience(form)?;
+    async fn acquire(self: &Arc<Self>, path: tree::Path, value: Bytes, form: &Form) -> HandlerResult {
+        let lock_timeout = parse_timeout(form)?;
         let ttl_seconds = ttl(form, "Acquire")?;
-        let mut known = None;
+        let mut existing = None;
         if !value.is_empty() {
             let claims = match self.claims(&path).await {
                 Ok(claims) => claims,
                 Err(error) if error.code == KEY_NOT_FOUND => Vec::new(),
                 Err(error) => return Err(error),
             };
-            known = claims.into_iter().find(|claim| claim.value == value);
+            existing = claims.into_iter().find(|claim| claim.value == value);
         }
         let value = if value.is_empty() { Bytes::from_static(NO_VALUE) } else { value };
         let write =
             |path| tree::NodeWrite { ttl_seconds: Some(ttl_seconds), ..tree::NodeWrite::file(path, value.clone()) };
-        let index = match &known {
+        let index = match &existing {
             Some(claim) => claim.index,
             None => {
                 let style = tree::NameStyle::Plain;
@@ -194,32 +199,33 @@ impl Thread {
                 self.change(&create).await?.reply.index.0
             }
         };
-        let own = claim_path(&path, index)?;
-        // Who joins a claim that another call made leaves it to that call.
-        let withdrawn = Withdrawn { thread: Arc::clone(self), path: known.is_none().then(|| own.clone()) };
-        let renew = tree::Command::Update(write(own));
-        let waiting = self.until_first(&path, index, patience == Patience::Once, &renew, ttl_seconds);
-        let waited = match patience {
-            Patience::Until(time) => {
+        let own_path = claim_path(&path, index)?;
+        // A request that joins an existing claim leaves its cleanup to the request that created it.
+        let guard = ClaimGuard { thread: Arc::clone(self), path: existing.is_none().then(|| own_path.clone()) };
+        let renew = tree::Command::Update(write(own_path));
+        let waiting = self.wait_until_first(&path, index, lock_timeout == LockTimeout::NoWait, &renew, ttl_seconds);
+        let waited = match lock_timeout {
+            LockTimeout::Until(time) => {
                 tokio::time::timeout(time, waiting).await.unwrap_or(Ok(Some("lock watch closed")))
             }
-            Patience::Once | Patience::ForEver => waiting.await,
+            LockTimeout::NoWait | LockTimeout::Unlimited => waiting.await,
         };
         if let Some(message) = waited? {
-            return Ok(failed(message));
+            return Ok(internal_error(message));
         }
-        // From here on it has its whole time.
+        // Renew the claim so that the holder gets the full TTL from now.
         self.change(&renew).await?;
-        withdrawn.keep();
+        guard.disarm();
         Ok(text(index.to_string()))
     }
 
-    /// Waits until a claim is the first, and keeps it alive meanwhile. A message: why it never will be.
-    async fn until_first(
+    /// Waits until a claim is first in line, renewing it meanwhile. Returns a message if the lock cannot be
+    /// acquired.
+    async fn wait_until_first(
         self: &Arc<Self>,
         path: &tree::Path,
         index: u64,
-        once: bool,
+        no_wait: bool,
         renew: &tree::Command,
         ttl_seconds: u64,
     ) -> Result<Option<&'static str>, Error> {
@@ -227,22 +233,23 @@ impl Thread {
         let mut renew_at = Instant::now() + interval;
         loop {
             let claims = self.claims(path).await?;
-            let Some(place) = claims.iter().position(|claim| claim.index == index) else {
+            let Some(position) = claims.iter().position(|claim| claim.index == index) else {
                 return Ok(Some("the lock's claim has expired"));
             };
-            let Some(before) = place.checked_sub(1).map(|place| &claims[place]) else { return Ok(None) };
-            if once {
+            let Some(predecessor) = position.checked_sub(1).map(|position| &claims[position]) else { return Ok(None) };
+            if no_wait {
                 return Ok(Some("failed to acquire lock"));
             }
-            let before_path = claim_path(path, before.index)?;
-            let watch = tree::Watch { path: before_path, recursive: false };
-            let changed = self.await_event(watch, before.modified + 1);
+            let predecessor_path = claim_path(path, predecessor.index)?;
+            let watch = tree::Watch { path: predecessor_path, recursive: false };
+            let changed = self.await_event(watch, predecessor.modified + 1);
             tokio::pin!(changed);
             loop {
                 tokio::select! {
                     event = &mut changed => match event {
                         Err(error) if error.code != super::errors::EVENT_INDEX_CLEARED => return Err(error),
-                        // Where too much happened to know what, the claims say it.
+                        // If the event is no longer in the history, reading the claims again gives the
+                        // current state.
                         _ => break,
                     },
                     () = tokio::time::sleep_until(renew_at) => {
@@ -254,48 +261,48 @@ impl Thread {
         }
     }
 
-    /// The claim that a request names by its index or its value.
-    async fn claim(
+    /// Finds the claim that a request identifies by its index or its value.
+    async fn find_claim(
         &self,
         path: &tree::Path,
         index: &str,
         value: &[u8],
         cause: &'static str,
-    ) -> Result<Claim, Error> {
+    ) -> Result<LockClaim, Error> {
         let claims = self.claims(path).await?;
-        let found = claims.into_iter().find(|claim| {
+        let matching = claims.into_iter().find(|claim| {
             if index.is_empty() { claim.value == value } else { claim.index.to_string() == index }
         });
-        found.ok_or_else(|| Error::new(KEY_NOT_FOUND, cause))
+        matching.ok_or_else(|| Error::new(KEY_NOT_FOUND, cause))
     }
 
-    async fn renew(&self, path: &tree::Path, form: &Form) -> Answer {
+    async fn renew(&self, path: &tree::Path, form: &Form) -> HandlerResult {
         let ttl_seconds = ttl(form, "Renew")?;
         let (index, value) = (form.text("index"), form.bytes("value").unwrap_or_default());
         if index.is_empty() && value.is_empty() {
             return Err(Error::new(INDEX_OR_VALUE_REQUIRED, "Renew"));
         }
-        let claim = self.claim(path, &index, value, "Renew").await?;
+        let claim = self.find_claim(path, &index, value, "Renew").await?;
         let value = if value.is_empty() { claim.value } else { Bytes::copy_from_slice(value) };
-        let own = claim_path(path, claim.index)?;
-        let write = tree::NodeWrite { ttl_seconds: Some(ttl_seconds), ..tree::NodeWrite::file(own, value) };
+        let own_path = claim_path(path, claim.index)?;
+        let write = tree::NodeWrite { ttl_seconds: Some(ttl_seconds), ..tree::NodeWrite::file(own_path, value) };
         self.change(&tree::Command::Update(write)).await?;
         Ok(Response::new(Body::empty()))
     }
 
-    async fn release(&self, path: &tree::Path, index: &str, value: Option<&[u8]>) -> Answer {
+    async fn release(&self, path: &tree::Path, index: &str, value: Option<&[u8]>) -> HandlerResult {
         let value = value.unwrap_or_default();
         match (index.is_empty(), value.is_empty()) {
             (true, true) => return Err(Error::new(INDEX_OR_VALUE_REQUIRED, "Release")),
             (false, false) => return Err(Error::new(INDEX_AND_VALUE, "Release")),
             _ => {}
         }
-        let claim = self.claim(path, index, value, "Release").await?;
-        let own = claim_path(path, claim.index)?;
-        match self.change(&tree::Command::Delete { path: own, dir: false, recursive: false }).await {
+        let claim = self.find_claim(path, index, value, "Release").await?;
+        let own_path = claim_path(path, claim.index)?;
+        match self.change(&tree::Command::Delete { path: own_path, dir: false, recursive: false }).await {
             Ok(_) => Ok(Response::new(Body::empty())),
             Err(error) if error.code == RAFT_INTERNAL => Err(error),
-            Err(error) => Err(Error::new(error.code, "Release").at(error.index)),
+            Err(error) => Err(Error::new(error.code, "Release").at_index(error.index)),
         }
     }
 }
@@ -306,33 +313,33 @@ mod tests {
 
     fn form(text: &str) -> Form {
         let mut form = Form::default();
-        form.read(text.as_bytes()).expect("a form");
+        form.read(text.as_bytes()).expect("the form is valid");
         form
     }
 
     #[test]
-    fn times_are_read() {
-        assert_eq!(patience(&form("")), Ok(Patience::ForEver));
-        assert_eq!(patience(&form("timeout=0")), Ok(Patience::Once));
-        assert_eq!(patience(&form("timeout=7")), Ok(Patience::Until(Duration::from_secs(7))));
-        assert_eq!(patience(&form("timeout=-1")), Ok(Patience::ForEver));
-        assert_eq!(patience(&form("timeout=x")), Err(Error::new(TIMEOUT_NOT_A_NUMBER, "Acquire")));
+    fn timeout_and_ttl_are_parsed() {
+        assert_eq!(parse_timeout(&form("")), Ok(LockTimeout::Unlimited));
+        assert_eq!(parse_timeout(&form("timeout=0")), Ok(LockTimeout::NoWait));
+        assert_eq!(parse_timeout(&form("timeout=7")), Ok(LockTimeout::Until(Duration::from_secs(7))));
+        assert_eq!(parse_timeout(&form("timeout=-1")), Ok(LockTimeout::Unlimited));
+        assert_eq!(parse_timeout(&form("timeout=x")), Err(Error::new(TIMEOUT_NOT_A_NUMBER, "Acquire")));
         assert_eq!(ttl(&form("ttl=20"), "Acquire"), Ok(20));
         assert_eq!(ttl(&form(""), "Renew"), Err(Error::new(TTL_NOT_A_NUMBER, "Renew")));
-        assert_eq!(ttl(&form("ttl=-1"), "Renew").expect_err("below zero").code, TTL_NOT_A_NUMBER);
+        assert_eq!(ttl(&form("ttl=-1"), "Renew").expect_err("the TTL is negative").code, TTL_NOT_A_NUMBER);
     }
 
     #[test]
-    fn a_lock_stays_among_the_locks() {
+    fn lock_path_cannot_escape_the_lock_directory() {
         for (key, path) in [
             ("/a", "/_etcd/mod/lock/a"),
             ("a/b/", "/_etcd/mod/lock/a/b"),
             ("/../../../a", "/_etcd/mod/lock/a"),
         ] {
-            assert_eq!(lock_path(key.as_bytes()).expect("a path").to_string(), path);
+            assert_eq!(lock_path(key.as_bytes()).expect("the path is valid").to_string(), path);
         }
-        for nothing in ["", "/", "/a/.."] {
-            assert_eq!(lock_path(nothing.as_bytes()).expect_err("no name").code, INVALID_FIELD);
+        for empty in ["", "/", "/a/.."] {
+            assert_eq!(lock_path(empty.as_bytes()).expect_err("the lock has no name").code, INVALID_FIELD);
         }
     }
 }

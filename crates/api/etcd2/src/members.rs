@@ -1,4 +1,4 @@
-//! 2.x's member list over HTTP.
+//! The members API of etcd 2.x.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -10,15 +10,15 @@ use quorate_net::listener::{Body, JSON, RequestBody, Share, not_allowed, reply};
 use quorate_replica::membership::member_id;
 use quorate_replica::{Member, MembershipRejection, MembershipRequest, RequestError};
 
-use super::auth::{Need, Refused};
+use super::auth::{RequiredPermission, StatusError};
 use super::json::{array, quoted};
-use super::routes::said;
-use super::{Thread, form, method_not_allowed};
+use super::routes::message_response;
+use super::{Etcd2Thread, form, method_not_allowed};
 
-/// A request that changes members is at most this long.
+/// The maximum body size of a membership request.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
-impl From<RequestError> for Refused {
+impl From<RequestError> for StatusError {
     fn from(error: RequestError) -> Self {
         let (status, message) = match &error {
             RequestError::Rejected { reason } => match reason {
@@ -35,56 +35,56 @@ impl From<RequestError> for Refused {
     }
 }
 
-fn write(member: &Member) -> String {
+fn member_json(member: &Member) -> String {
     let (id, name) = (member.id, quoted(&member.name));
     let [peer, client] = [&member.peer_urls, &member.client_urls].map(|urls| array(urls.iter().map(quoted)));
     format!(r#"{{"id":"{id}","name":{name},"peerURLs":{peer},"clientURLs":{client}}}"#)
 }
 
-impl Thread {
-    /// Answers `/v2/members` and what is below it.
+impl Etcd2Thread {
+    /// Handles `/v2/members` and the paths under it.
     pub(super) async fn members(&self, head: &request::Parts, body: RequestBody) -> Response<Body> {
-        let below = head.uri.path()["/v2/members".len()..].trim_start_matches('/');
-        let changes = [Method::POST, Method::PUT, Method::DELETE].contains(&head.method);
-        if changes && let Err(error) = self.authorise_anew(head, &Need::Root).await {
-            return said(error.status(), &error.cause);
+        let subpath = head.uri.path()["/v2/members".len()..].trim_start_matches('/');
+        let is_change = [Method::POST, Method::PUT, Method::DELETE].contains(&head.method);
+        if is_change && let Err(error) = self.authorize_linearizable(head, &RequiredPermission::Root).await {
+            return message_response(error.status(), &error.cause);
         }
-        if changes && self.handle().feed().enforced_auth_revision() != quorate_models::AuthRevision(0) {
-            let why =
-                "this cluster asks clients of the v3 API who they are: its root changes the members there";
-            return said(StatusCode::FORBIDDEN, why);
+        if is_change && self.handle().feed().enforced_auth_revision() != quorate_models::AuthRevision(0) {
+            let reason =
+                "this cluster requires v3 authentication; change the membership as root through the v3 API";
+            return message_response(StatusCode::FORBIDDEN, reason);
         }
         let response = match head.method {
-            Method::GET => self.list_members(below),
-            // What stands below does not count, as in etcd.
+            Method::GET => self.list_members(subpath),
+            // The rest of the path is ignored, as in etcd.
             Method::POST => self.add_member(head, body).await,
-            Method::PUT | Method::DELETE if !below.is_empty() => self.change_member(head, below, body).await,
+            Method::PUT | Method::DELETE if !subpath.is_empty() => self.change_member(head, subpath, body).await,
             Method::PUT | Method::DELETE => Ok(method_not_allowed()),
             _ => return not_allowed("GET,POST,DELETE,PUT"),
         }
-        .unwrap_or_else(|Refused(status, message)| said(status, &message));
-        self.of_cluster(response)
+        .unwrap_or_else(|StatusError(status, message)| message_response(status, &message));
+        self.with_cluster_id(response)
     }
 
-    fn list_members(&self, below: &str) -> Result<Response<Body>, Refused> {
+    fn list_members(&self, subpath: &str) -> Result<Response<Body>, StatusError> {
         let members = self.handle().members();
-        match below {
+        match subpath {
             "" => {
-                let list = array(members.iter().map(write));
+                let list = array(members.iter().map(member_json));
                 Ok(reply(StatusCode::OK, JSON, format!("{{\"members\":{list}}}\n")))
             }
             "leader" => {
                 let leader = self.handle().status().leader;
                 let leader = members.iter().find(|member| Some(member.id) == leader);
                 let leader = leader
-                    .ok_or_else(|| Refused(StatusCode::SERVICE_UNAVAILABLE, "During election".to_owned()))?;
-                Ok(reply(StatusCode::OK, JSON, write(leader) + "\n"))
+                    .ok_or_else(|| StatusError(StatusCode::SERVICE_UNAVAILABLE, "During election".to_owned()))?;
+                Ok(reply(StatusCode::OK, JSON, member_json(leader) + "\n"))
             }
-            _ => Err(Refused(StatusCode::NOT_FOUND, "Not found".to_owned())),
+            _ => Err(StatusError(StatusCode::NOT_FOUND, "Not found".to_owned())),
         }
     }
 
-    async fn add_member(&self, head: &request::Parts, body: RequestBody) -> Result<Response<Body>, Refused> {
+    async fn add_member(&self, head: &request::Parts, body: RequestBody) -> Result<Response<Body>, StatusError> {
         let peer_urls = peer_urls(head, body, &self.share(head)).await?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
         let id = member_id(&peer_urls, &self.shared.config.initial_cluster_token, Some(now));
@@ -92,9 +92,9 @@ impl Thread {
         let members = self.handle().change_membership(add).await?;
         let added = members.iter().find(|member| member.id == id);
         let added = added.ok_or_else(|| {
-            Refused(StatusCode::INTERNAL_SERVER_ERROR, "the member was removed again at once".to_owned())
+            StatusError(StatusCode::INTERNAL_SERVER_ERROR, "the member was removed immediately after it was added".to_owned())
         })?;
-        Ok(reply(StatusCode::CREATED, JSON, write(added) + "\n"))
+        Ok(reply(StatusCode::CREATED, JSON, member_json(added) + "\n"))
     }
 
     async fn change_member(
@@ -102,8 +102,8 @@ impl Thread {
         head: &request::Parts,
         text: &str,
         body: RequestBody,
-    ) -> Result<Response<Body>, Refused> {
-        let unknown = || Refused(StatusCode::NOT_FOUND, format!("No such member: {text}"));
+    ) -> Result<Response<Body>, StatusError> {
+        let unknown = || StatusError(StatusCode::NOT_FOUND, format!("No such member: {text}"));
         let id = MemberId(u64::from_str_radix(text, 16).map_err(|_| unknown())?);
         let request = if head.method == Method::DELETE {
             MembershipRequest::Remove { id }
@@ -119,7 +119,7 @@ impl Thread {
             Err(RequestError::Rejected { reason: MembershipRejection::NotFound })
                 if self.handle().was_removed(id) =>
             {
-                Err(Refused(StatusCode::GONE, format!("Member permanently removed: {id}")))
+                Err(StatusError(StatusCode::GONE, format!("Member permanently removed: {id}")))
             }
             Err(RequestError::Rejected { reason: MembershipRejection::NotFound }) => Err(unknown()),
             Err(error) => Err(error.into()),
@@ -127,27 +127,27 @@ impl Thread {
     }
 }
 
-/// The peer URLs of a request, checked and sorted.
-async fn peer_urls(head: &request::Parts, body: RequestBody, share: &Share) -> Result<Vec<String>, Refused> {
-    let kind = media_type(&head.headers);
-    if kind != JSON {
-        let message = format!("Bad Content-Type {kind}, accept application/json");
-        return Err(Refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
+/// Reads a request's peer URLs, and returns them validated and sorted.
+async fn peer_urls(head: &request::Parts, body: RequestBody, share: &Share) -> Result<Vec<String>, StatusError> {
+    let content_type = media_type(&head.headers);
+    if content_type != JSON {
+        let message = format!("Bad Content-Type {content_type}, accept application/json");
+        return Err(StatusError(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
-    let body = form::whole(body, REQUEST_BYTES_MAX, share).await?;
-    read_peer_urls(&body).map_err(|why| Refused(StatusCode::BAD_REQUEST, why))
+    let body = form::read_body(body, REQUEST_BYTES_MAX, share).await?;
+    read_peer_urls(&body).map_err(|reason| StatusError(StatusCode::BAD_REQUEST, reason))
 }
 
 fn read_peer_urls(body: &[u8]) -> Result<Vec<String>, String> {
-    let read: serde_json::Value = serde_json::from_slice(body).map_err(|error| error.to_string())?;
-    let urls = match read.get("peerURLs") {
+    let json: serde_json::Value = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+    let urls = match json.get("peerURLs") {
         Some(serde_json::Value::Array(urls)) => urls.as_slice(),
         _ => &[],
     };
     let mut checked = urls
         .iter()
         .map(|url| {
-            let url = url.as_str().ok_or("peerURLs: a URL is a string")?.trim();
+            let url = url.as_str().ok_or("peerURLs: each URL must be a string")?.trim();
             check_url(url).map(|()| url.to_owned())
         })
         .collect::<Result<Vec<String>, String>>()?;
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_written_field_by_field() {
+    fn member_is_serialized_in_protocol_field_order() {
         let member = Member {
             id: MemberId(0xddd6_7b31_2462_fd7b),
             name: "default".to_owned(),
@@ -190,7 +190,7 @@ mod tests {
             ..Member::default()
         };
         assert_eq!(
-            write(&member),
+            member_json(&member),
             r#"{"id":"ddd67b312462fd7b","name":"default","peerURLs":["http://127.0.0.1:2380"],"clientURLs":[]}"#
         );
     }
@@ -208,7 +208,7 @@ mod tests {
             (r#"{"peerURLs":["bad"]}"#, "URL scheme must be http, https, unix, or unixs: bad"),
             (r#"{"peerURLs":["http://a"]}"#, "URL address does not have the form \"host:port\": http://a"),
             (r#"{"peerURLs":["http://a:1/x"]}"#, "URL must not contain a path: http://a:1/x"),
-            (r#"{"peerURLs":[7]}"#, "peerURLs: a URL is a string"),
+            (r#"{"peerURLs":[7]}"#, "peerURLs: each URL must be a string"),
         ] {
             assert_eq!(read(text), Err(error.to_owned()), "{text}");
         }

@@ -1,6 +1,6 @@
-//! What a request for `/v2/keys` asks for: each dialect's own order of checks, and its own texts where one fails.
+//! Parses a `/v2/keys` request into an operation, with each dialect's own validation order and error texts.
 //!
-//! Pure: parameters in, a wish or an error out.
+//! This module is pure: it maps parameters to an operation or an error.
 
 use bytes::Bytes;
 use http::Method;
@@ -9,96 +9,99 @@ use quorate_models::tree::Conditions;
 
 use super::Dialect;
 use super::errors::{
-    Code, Error, INDEX_NOT_A_NUMBER, INVALID_FIELD, PREV_VALUE_REQUIRED, REFRESH_WITH_VALUE,
+    ErrorCode, Error, INDEX_NOT_A_NUMBER, INVALID_FIELD, PREV_VALUE_REQUIRED, REFRESH_WITH_VALUE,
     REFRESH_WITHOUT_TTL, TTL_NOT_A_NUMBER, VALUE_OR_TTL_REQUIRED,
 };
 use super::form::Form;
 
-/// What a client wants of a key.
+/// The operation that a client requests on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wish {
-    Get(Get),
-    Watch(Watch),
-    Write(Write),
+pub enum KeysRequest {
+    Get(GetOptions),
+    Watch(WatchOptions),
+    Write(WriteRequest),
 }
 
-impl Wish {
-    /// Whether it is for all that lies below the key.
+impl KeysRequest {
+    /// Returns whether the operation covers the whole subtree under the key.
     #[must_use]
     pub fn is_recursive(&self) -> bool {
         match self {
             Self::Get(get) => get.recursive,
             Self::Watch(watch) => watch.recursive,
-            Self::Write(write) => matches!(write.change, Change::Delete { recursive: true, .. }),
+            Self::Write(write) => matches!(write.change, WriteOperation::Delete { recursive: true, .. }),
         }
     }
 }
 
+/// The options of a get request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Get {
+pub struct GetOptions {
     pub recursive: bool,
-    /// Everything that was acknowledged before must show.
+    /// Whether the read must include every write that was acknowledged before it.
     pub quorum: bool,
-    /// 0.4: the leader answers.
+    /// In the 0.4 dialect, whether the leader must handle the request.
     pub consistent: bool,
 }
 
+/// The options of a watch request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Watch {
+pub struct WatchOptions {
     pub recursive: bool,
     pub stream: bool,
-    /// The first index that counts; 0: what comes next.
+    /// The first index to report. 0 means the next event.
     pub index: u64,
-    /// 0.4: the leader answers.
+    /// In the 0.4 dialect, whether the leader must handle the request.
     pub consistent: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Write {
-    pub change: Change,
-    /// 2.x: the answer tells no nodes.
+pub struct WriteRequest {
+    pub change: WriteOperation,
+    /// In the 2.x dialect, whether the response omits the nodes.
     pub no_value: bool,
 }
 
+/// The kind of write, with its arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    Set(New),
-    Create(New),
-    CreateInOrder(New),
-    Update(New),
-    CompareAndSwap(New, Conditions),
+pub enum WriteOperation {
+    Set(NodeContents),
+    Create(NodeContents),
+    CreateInOrder(NodeContents),
+    Update(NodeContents),
+    CompareAndSwap(NodeContents, Conditions),
     Delete { dir: bool, recursive: bool },
     CompareAndDelete(Conditions),
 }
 
-/// What is written.
+/// The contents and TTL to write to a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct New {
+pub struct NodeContents {
     pub value: Vec<u8>,
     pub dir: bool,
     pub ttl_seconds: Option<u64>,
     pub refresh: bool,
 }
 
-/// A number without a sign, as Go reads it.
+/// Parses an unsigned integer as Go does.
 #[must_use]
 pub fn unsigned(text: &str) -> Option<u64> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
 }
 
-/// A number with a sign or without, as Go reads it.
+/// Parses an integer with an optional sign as Go does.
 #[must_use]
 pub fn signed(text: &str) -> Option<i64> {
     text.parse().ok()
 }
 
-/// 0.4's flags: true, in any case, or false.
+/// Parses an etcd 0.4 boolean: `true` in any capitalization is true, and everything else is false.
 #[must_use]
 pub fn is_true(form: &Form, name: &str) -> bool {
     form.text(name).eq_ignore_ascii_case("true")
 }
 
-/// 0.4's TTL: seconds, and one below zero is over at once. Empty: none.
+/// Parses an etcd 0.4 TTL in seconds. A negative TTL expires immediately, and an empty one means no TTL.
 pub fn ttl_04(form: &Form, cause: &'static str) -> Result<Option<u64>, Error> {
     let text = form.text("ttl");
     if text.is_empty() {
@@ -108,70 +111,70 @@ pub fn ttl_04(form: &Form, cause: &'static str) -> Result<Option<u64>, Error> {
     Ok(Some(u64::try_from(seconds).unwrap_or(0)))
 }
 
-/// Reads a wish from a request of this dialect.
-pub fn wish(dialect: Dialect, method: &Method, form: &Form) -> Result<Wish, Error> {
+/// Parses a request in the given dialect.
+pub fn parse_request(dialect: Dialect, method: &Method, form: &Form) -> Result<KeysRequest, Error> {
     match dialect {
-        Dialect::V04 => wish_04(method, form),
-        Dialect::V2 => wish_2(method, form),
+        Dialect::V04 => parse_request_04(method, form),
+        Dialect::V2 => parse_request_2(method, form),
     }
 }
 
-fn wish_04(method: &Method, form: &Form) -> Result<Wish, Error> {
+fn parse_request_04(method: &Method, form: &Form) -> Result<KeysRequest, Error> {
     let flag = |name| is_true(form, name);
-    let write = |change| Ok(Wish::Write(Write { change, no_value: false }));
+    let write = |change| Ok(KeysRequest::Write(WriteRequest { change, no_value: false }));
     if method == Method::PUT {
         return write(put_04(form)?);
     }
     if method == Method::POST {
         let ttl_seconds = ttl_04(form, "Create")?;
-        return write(Change::CreateInOrder(new(form, flag("dir"), ttl_seconds)));
+        return write(WriteOperation::CreateInOrder(node_contents(form, flag("dir"), ttl_seconds)));
     }
     if method == Method::DELETE {
         if !form.has("prevValue") && !form.has("prevIndex") {
-            return write(Change::Delete { dir: flag("dir"), recursive: flag("recursive") });
+            return write(WriteOperation::Delete { dir: flag("dir"), recursive: flag("recursive") });
         }
-        return write(Change::CompareAndDelete(conditions_04(form, "CompareAndDelete")?));
+        return write(WriteOperation::CompareAndDelete(conditions_04(form, "CompareAndDelete")?));
     }
     let (recursive, consistent) = (flag("recursive"), flag("consistent"));
     if !flag("wait") {
-        return Ok(Wish::Get(Get { recursive, quorum: flag("quorum"), consistent }));
+        return Ok(KeysRequest::Get(GetOptions { recursive, quorum: flag("quorum"), consistent }));
     }
     let text = form.text("waitIndex");
     let index = match &*text {
         "" => 0,
         text => unsigned(text).ok_or_else(|| Error::new(INDEX_NOT_A_NUMBER, "Watch From Index"))?,
     };
-    Ok(Wish::Watch(Watch { recursive, stream: flag("stream"), index, consistent }))
+    Ok(KeysRequest::Watch(WatchOptions { recursive, stream: flag("stream"), index, consistent }))
 }
 
-fn new(form: &Form, dir: bool, ttl_seconds: Option<u64>) -> New {
+fn node_contents(form: &Form, dir: bool, ttl_seconds: Option<u64>) -> NodeContents {
     let value = form.bytes("value").unwrap_or_default().to_vec();
-    New { value, dir, ttl_seconds, refresh: false }
+    NodeContents { value, dir, ttl_seconds, refresh: false }
 }
 
-fn put_04(form: &Form) -> Result<Change, Error> {
+fn put_04(form: &Form) -> Result<WriteOperation, Error> {
     let ttl_seconds = ttl_04(form, "Update")?;
-    let new = new(form, is_true(form, "dir"), ttl_seconds);
+    let contents = node_contents(form, is_true(form, "dir"), ttl_seconds);
     let compares = form.has("prevValue") || form.has("prevIndex");
     if !compares && !form.has("prevExist") {
-        return Ok(Change::Set(new));
+        return Ok(WriteOperation::Set(contents));
     }
     let exists = form.text("prevExist");
     if exists.eq_ignore_ascii_case("false") {
-        // The other conditions do not count.
-        return Ok(Change::Create(new));
+        // The other conditions are ignored.
+        return Ok(WriteOperation::Create(contents));
     }
     if exists.eq_ignore_ascii_case("true") && !compares {
-        if new.value.is_empty() && new.ttl_seconds.is_none() {
+        if contents.value.is_empty() && contents.ttl_seconds.is_none() {
             return Err(Error::new(VALUE_OR_TTL_REQUIRED, "Update"));
         }
-        return Ok(Change::Update(New { dir: false, ..new }));
+        return Ok(WriteOperation::Update(NodeContents { dir: false, ..contents }));
     }
     let conditions = conditions_04(form, "CompareAndSwap")?;
-    Ok(Change::CompareAndSwap(New { dir: false, ..new }, conditions))
+    Ok(WriteOperation::CompareAndSwap(NodeContents { dir: false, ..contents }, conditions))
 }
 
-/// The index comes first; an index of 0 always matches.
+/// Parses etcd 0.4's compare conditions. The index is validated first, and an index of 0 always matches.
 fn conditions_04(form: &Form, cause: &'static str) -> Result<Conditions, Error> {
     let mut conditions = Conditions::default();
     if form.has("prevIndex") {
@@ -188,11 +191,11 @@ fn conditions_04(form: &Form, cause: &'static str) -> Result<Conditions, Error> 
     Ok(conditions)
 }
 
-/// The parameters of 2.x that have to be read before it is known which count.
-struct Read2<'a>(&'a Form);
+/// A reader for the 2.x parameters, which must be parsed before it is known which of them apply.
+struct ParamReader<'a>(&'a Form);
 
-impl Read2<'_> {
-    fn number(&self, name: &str, code: Code) -> Result<u64, Error> {
+impl ParamReader<'_> {
+    fn number(&self, name: &str, code: ErrorCode) -> Result<u64, Error> {
         if !self.0.has(name) {
             return Ok(0);
         }
@@ -215,18 +218,18 @@ impl Read2<'_> {
     }
 }
 
-/// Everything is read and checked, whatever the method, before it is used.
-fn wish_2(method: &Method, form: &Form) -> Result<Wish, Error> {
-    let read = Read2(form);
-    let prev_index = read.number("prevIndex", INDEX_NOT_A_NUMBER)?;
-    let wait_index = read.number("waitIndex", INDEX_NOT_A_NUMBER)?;
-    let recursive = read.flag("recursive")?;
-    // Listings are always sorted here.
-    read.flag("sorted")?;
-    let wait = read.flag("wait")?;
-    let dir = read.flag("dir")?;
-    let quorum = read.flag("quorum")?;
-    let stream = read.flag("stream")?;
+/// Parses a 2.x request. All parameters are validated first, regardless of the method.
+fn parse_request_2(method: &Method, form: &Form) -> Result<KeysRequest, Error> {
+    let reader = ParamReader(form);
+    let prev_index = reader.number("prevIndex", INDEX_NOT_A_NUMBER)?;
+    let wait_index = reader.number("waitIndex", INDEX_NOT_A_NUMBER)?;
+    let recursive = reader.flag("recursive")?;
+    // Listings are always sorted, so the value is only validated.
+    reader.flag("sorted")?;
+    let wait = reader.flag("wait")?;
+    let dir = reader.flag("dir")?;
+    let quorum = reader.flag("quorum")?;
+    let stream = reader.flag("stream")?;
     if wait && method != Method::GET {
         return Err(Error::new(INVALID_FIELD, "\"wait\" can only be used with GET requests"));
     }
@@ -234,58 +237,58 @@ fn wish_2(method: &Method, form: &Form) -> Result<Wish, Error> {
     if prev_value.as_ref().is_some_and(Bytes::is_empty) {
         return Err(Error::new(PREV_VALUE_REQUIRED, "\"prevValue\" cannot be empty"));
     }
-    let no_value = read.flag("noValueOnSuccess")?;
+    let no_value = reader.flag("noValueOnSuccess")?;
     let has_ttl = !form.text("ttl").is_empty();
-    let ttl_seconds = if has_ttl { Some(read.number("ttl", TTL_NOT_A_NUMBER)?) } else { None };
-    let exists = read.flag_or("prevExist", || "invalid value for prevExist".to_owned())?;
-    let refresh = read.flag_or("refresh", || "invalid value for refresh".to_owned())?.unwrap_or_default();
+    let ttl_seconds = if has_ttl { Some(reader.number("ttl", TTL_NOT_A_NUMBER)?) } else { None };
+    let exists = reader.flag_or("prevExist", || "invalid value for prevExist".to_owned())?;
+    let refresh = reader.flag_or("refresh", || "invalid value for refresh".to_owned())?.unwrap_or_default();
     if refresh && form.bytes("value").is_some_and(|value| !value.is_empty()) {
         return Err(Error::new(REFRESH_WITH_VALUE, "A value was provided on a refresh"));
     }
     if refresh && ttl_seconds.is_none() {
         return Err(Error::new(REFRESH_WITHOUT_TTL, "No TTL value set"));
     }
-    let new = New { refresh, ..new(form, dir, ttl_seconds) };
+    let contents = NodeContents { refresh, ..node_contents(form, dir, ttl_seconds) };
     let conditions =
         Conditions { value: prev_value, index: (prev_index > 0).then_some(TreeIndex(prev_index)) };
     let compares = conditions != Conditions::default();
     let change = match *method {
         Method::PUT => match (exists, compares) {
-            (Some(false), _) => Change::Create(New { refresh: false, ..new }),
-            (_, true) => Change::CompareAndSwap(New { dir: false, ..new }, conditions),
-            (Some(true), false) => Change::Update(New { dir: false, ..new }),
-            (None, false) => Change::Set(new),
+            (Some(false), _) => WriteOperation::Create(NodeContents { refresh: false, ..contents }),
+            (_, true) => WriteOperation::CompareAndSwap(NodeContents { dir: false, ..contents }, conditions),
+            (Some(true), false) => WriteOperation::Update(NodeContents { dir: false, ..contents }),
+            (None, false) => WriteOperation::Set(contents),
         },
-        Method::POST => Change::CreateInOrder(New { refresh: false, ..new }),
-        Method::DELETE if compares => Change::CompareAndDelete(conditions),
-        Method::DELETE => Change::Delete { dir, recursive },
+        Method::POST => WriteOperation::CreateInOrder(NodeContents { refresh: false, ..contents }),
+        Method::DELETE if compares => WriteOperation::CompareAndDelete(conditions),
+        Method::DELETE => WriteOperation::Delete { dir, recursive },
         _ if wait => {
-            return Ok(Wish::Watch(Watch { recursive, stream, index: wait_index, consistent: false }));
+            return Ok(KeysRequest::Watch(WatchOptions { recursive, stream, index: wait_index, consistent: false }));
         }
-        _ => return Ok(Wish::Get(Get { recursive, quorum, consistent: false })),
+        _ => return Ok(KeysRequest::Get(GetOptions { recursive, quorum, consistent: false })),
     };
-    Ok(Wish::Write(Write { change, no_value }))
+    Ok(KeysRequest::Write(WriteRequest { change, no_value }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn ask(dialect: Dialect, method: Method, text: &str) -> Result<Wish, Error> {
+    fn parse(dialect: Dialect, method: Method, text: &str) -> Result<KeysRequest, Error> {
         let mut form = Form::default();
-        form.read(text.as_bytes()).expect("a form");
-        wish(dialect, &method, &form)
+        form.read(text.as_bytes()).expect("the form is valid");
+        parse_request(dialect, &method, &form)
     }
 
-    fn change(dialect: Dialect, method: Method, text: &str) -> Change {
-        match ask(dialect, method, text).expect(text) {
-            Wish::Write(write) => write.change,
+    fn change(dialect: Dialect, method: Method, text: &str) -> WriteOperation {
+        match parse(dialect, method, text).expect(text) {
+            KeysRequest::Write(write) => write.change,
             other => panic!("{text}: {other:?}"),
         }
     }
 
-    fn value(text: &str) -> New {
-        New { value: text.as_bytes().to_vec(), ..New::default() }
+    fn value(text: &str) -> NodeContents {
+        NodeContents { value: text.as_bytes().to_vec(), ..NodeContents::default() }
     }
 
     fn conditions(value: Option<&str>, index: Option<u64>) -> Conditions {
@@ -293,41 +296,41 @@ mod tests {
     }
 
     #[test]
-    fn put_decides_by_its_conditions_in_order() {
+    fn put_selects_the_operation_from_its_conditions() {
         use Dialect::{V2, V04};
         for dialect in [V04, V2] {
             let put = |text| change(dialect, Method::PUT, text);
-            assert_eq!(put("value=1"), Change::Set(value("1")));
-            assert_eq!(put("value=1&prevExist=false&prevIndex=9&prevValue=z"), Change::Create(value("1")));
-            assert_eq!(put("value=1&prevExist=true"), Change::Update(value("1")));
+            assert_eq!(put("value=1"), WriteOperation::Set(value("1")));
+            assert_eq!(put("value=1&prevExist=false&prevIndex=9&prevValue=z"), WriteOperation::Create(value("1")));
+            assert_eq!(put("value=1&prevExist=true"), WriteOperation::Update(value("1")));
             assert_eq!(
                 put("value=1&prevExist=true&prevIndex=9"),
-                Change::CompareAndSwap(value("1"), conditions(None, Some(9)))
+                WriteOperation::CompareAndSwap(value("1"), conditions(None, Some(9)))
             );
             assert_eq!(
                 put("value=1&prevValue=z&prevIndex=9"),
-                Change::CompareAndSwap(value("1"), conditions(Some("z"), Some(9)))
+                WriteOperation::CompareAndSwap(value("1"), conditions(Some("z"), Some(9)))
             );
             assert_eq!(
                 put("ttl=5&dir=true"),
-                Change::Set(New { dir: true, ttl_seconds: Some(5), ..value("") })
+                WriteOperation::Set(NodeContents { dir: true, ttl_seconds: Some(5), ..value("") })
             );
-            assert_eq!(put("value=1&ttl="), Change::Set(value("1")));
+            assert_eq!(put("value=1&ttl="), WriteOperation::Set(value("1")));
         }
-        let always = Change::CompareAndSwap(value("1"), Conditions::default());
+        let always = WriteOperation::CompareAndSwap(value("1"), Conditions::default());
         assert_eq!(change(V04, Method::PUT, "value=1&prevIndex=0"), always);
         assert_eq!(change(V04, Method::PUT, "value=1&prevExist=maybe"), always);
-        assert_eq!(change(V2, Method::PUT, "value=1&prevIndex=0"), Change::Set(value("1")));
-        assert_eq!(change(V2, Method::PUT, "prevExist=true"), Change::Update(value("")));
-        assert_eq!(change(V2, Method::PUT, "prevExist=0&value=1"), Change::Create(value("1")));
+        assert_eq!(change(V2, Method::PUT, "value=1&prevIndex=0"), WriteOperation::Set(value("1")));
+        assert_eq!(change(V2, Method::PUT, "prevExist=true"), WriteOperation::Update(value("")));
+        assert_eq!(change(V2, Method::PUT, "prevExist=0&value=1"), WriteOperation::Create(value("1")));
     }
 
     #[test]
-    fn flags_are_read_as_each_dialect_reads_them() {
-        let get = |dialect, text| ask(dialect, Method::GET, text);
-        let recursive = Wish::Get(Get { recursive: true, ..Get::default() });
+    fn booleans_are_parsed_per_dialect() {
+        let get = |dialect, text| parse(dialect, Method::GET, text);
+        let recursive = KeysRequest::Get(GetOptions { recursive: true, ..GetOptions::default() });
         assert_eq!(get(Dialect::V04, "recursive=TRUE"), Ok(recursive.clone()));
-        assert_eq!(get(Dialect::V04, "recursive=1"), Ok(Wish::Get(Get::default())));
+        assert_eq!(get(Dialect::V04, "recursive=1"), Ok(KeysRequest::Get(GetOptions::default())));
         assert_eq!(get(Dialect::V2, "recursive=1"), Ok(recursive));
         assert_eq!(
             get(Dialect::V2, "recursive=yes"),
@@ -337,75 +340,75 @@ mod tests {
             get(Dialect::V2, "recursive"),
             Err(Error::new(INVALID_FIELD, "invalid value for \"recursive\""))
         );
-        let leader = Get { consistent: true, quorum: true, ..Get::default() };
-        assert_eq!(get(Dialect::V04, "consistent=true&quorum=true"), Ok(Wish::Get(leader)));
+        let leader = GetOptions { consistent: true, quorum: true, ..GetOptions::default() };
+        assert_eq!(get(Dialect::V04, "consistent=true&quorum=true"), Ok(KeysRequest::Get(leader)));
     }
 
     #[test]
-    fn watches_are_read() {
+    fn watch_parameters_are_parsed() {
         for dialect in [Dialect::V04, Dialect::V2] {
-            let watch = Watch { recursive: true, stream: true, index: 7, consistent: false };
-            let asked = ask(dialect, Method::GET, "wait=true&waitIndex=7&recursive=true&stream=true");
-            assert_eq!(asked, Ok(Wish::Watch(watch)));
+            let watch = WatchOptions { recursive: true, stream: true, index: 7, consistent: false };
+            let parsed = parse(dialect, Method::GET, "wait=true&waitIndex=7&recursive=true&stream=true");
+            assert_eq!(parsed, Ok(KeysRequest::Watch(watch)));
         }
-        let wait = |dialect, text: &str| ask(dialect, Method::GET, &format!("wait=true&waitIndex={text}"));
-        for wrong in ["x", "-1", "+1", "1.5", "18446744073709551616"] {
-            let error = wait(Dialect::V04, wrong).expect_err(wrong);
+        let wait = |dialect, text: &str| parse(dialect, Method::GET, &format!("wait=true&waitIndex={text}"));
+        for invalid in ["x", "-1", "+1", "1.5", "18446744073709551616"] {
+            let error = wait(Dialect::V04, invalid).expect_err(invalid);
             assert_eq!(error, Error::new(INDEX_NOT_A_NUMBER, "Watch From Index"));
-            let error = wait(Dialect::V2, wrong).expect_err(wrong);
+            let error = wait(Dialect::V2, invalid).expect_err(invalid);
             assert_eq!(error, Error::new(INDEX_NOT_A_NUMBER, "invalid value for \"waitIndex\""));
         }
-        assert_eq!(wait(Dialect::V04, ""), Ok(Wish::Watch(Watch::default())));
-        let put = ask(Dialect::V2, Method::PUT, "wait=true");
+        assert_eq!(wait(Dialect::V04, ""), Ok(KeysRequest::Watch(WatchOptions::default())));
+        let put = parse(Dialect::V2, Method::PUT, "wait=true");
         assert_eq!(put, Err(Error::new(INVALID_FIELD, "\"wait\" can only be used with GET requests")));
     }
 
     #[test]
     fn malformed_numbers_name_their_parameter() {
-        for wrong in ["abc", "5s", "1.5", " 5", "99999999999999999999"] {
-            let text = format!("value=1&ttl={}", wrong.replace(' ', "+"));
-            assert_eq!(ask(Dialect::V04, Method::PUT, &text), Err(Error::new(TTL_NOT_A_NUMBER, "Update")));
-            assert_eq!(ask(Dialect::V04, Method::POST, &text), Err(Error::new(TTL_NOT_A_NUMBER, "Create")));
-            let error = ask(Dialect::V2, Method::PUT, &text).expect_err(wrong);
+        for invalid in ["abc", "5s", "1.5", " 5", "99999999999999999999"] {
+            let text = format!("value=1&ttl={}", invalid.replace(' ', "+"));
+            assert_eq!(parse(Dialect::V04, Method::PUT, &text), Err(Error::new(TTL_NOT_A_NUMBER, "Update")));
+            assert_eq!(parse(Dialect::V04, Method::POST, &text), Err(Error::new(TTL_NOT_A_NUMBER, "Create")));
+            let error = parse(Dialect::V2, Method::PUT, &text).expect_err(invalid);
             assert_eq!(error, Error::new(TTL_NOT_A_NUMBER, "invalid value for \"ttl\""));
         }
-        let over = New { ttl_seconds: Some(0), ..value("1") };
-        assert_eq!(change(Dialect::V04, Method::PUT, "value=1&ttl=-5"), Change::Set(over));
-        assert!(ask(Dialect::V2, Method::PUT, "value=1&ttl=-5").is_err());
+        let expired = NodeContents { ttl_seconds: Some(0), ..value("1") };
+        assert_eq!(change(Dialect::V04, Method::PUT, "value=1&ttl=-5"), WriteOperation::Set(expired));
+        assert!(parse(Dialect::V2, Method::PUT, "value=1&ttl=-5").is_err());
         for (method, cause) in [(Method::PUT, "CompareAndSwap"), (Method::DELETE, "CompareAndDelete")] {
-            let index = ask(Dialect::V04, method.clone(), "prevIndex=x");
+            let index = parse(Dialect::V04, method.clone(), "prevIndex=x");
             assert_eq!(index, Err(Error::new(INDEX_NOT_A_NUMBER, cause)));
-            let empty = ask(Dialect::V04, method.clone(), "prevValue=");
+            let empty = parse(Dialect::V04, method.clone(), "prevValue=");
             assert_eq!(empty, Err(Error::new(PREV_VALUE_REQUIRED, cause)));
-            let empty = ask(Dialect::V2, method, "prevValue=");
+            let empty = parse(Dialect::V2, method, "prevValue=");
             assert_eq!(empty, Err(Error::new(PREV_VALUE_REQUIRED, "\"prevValue\" cannot be empty")));
         }
         assert_eq!(
-            ask(Dialect::V04, Method::PUT, "prevExist=true"),
+            parse(Dialect::V04, Method::PUT, "prevExist=true"),
             Err(Error::new(VALUE_OR_TTL_REQUIRED, "Update"))
         );
     }
 
     #[test]
     fn a_refresh_has_a_ttl_and_no_value() {
-        let put = |text| ask(Dialect::V2, Method::PUT, text);
-        assert_eq!(put("refresh=true&value=1&ttl=5").expect_err("a value").code, REFRESH_WITH_VALUE);
-        assert_eq!(put("refresh=true").expect_err("no TTL").code, REFRESH_WITHOUT_TTL);
-        assert_eq!(put("refresh=maybe").expect_err("no flag").cause, "invalid value for refresh");
-        let refresh = New { refresh: true, ttl_seconds: Some(5), ..value("") };
-        assert_eq!(change(Dialect::V2, Method::PUT, "refresh=true&ttl=5"), Change::Set(refresh));
+        let put = |text| parse(Dialect::V2, Method::PUT, text);
+        assert_eq!(put("refresh=true&value=1&ttl=5").expect_err("a refresh must not have a value").code, REFRESH_WITH_VALUE);
+        assert_eq!(put("refresh=true").expect_err("a refresh requires a TTL").code, REFRESH_WITHOUT_TTL);
+        assert_eq!(put("refresh=maybe").expect_err("the value is not a boolean").cause, "invalid value for refresh");
+        let refresh = NodeContents { refresh: true, ttl_seconds: Some(5), ..value("") };
+        assert_eq!(change(Dialect::V2, Method::PUT, "refresh=true&ttl=5"), WriteOperation::Set(refresh));
     }
 
     #[test]
-    fn deletes_compare_where_they_are_asked_to() {
+    fn delete_with_conditions_becomes_compare_and_delete() {
         for dialect in [Dialect::V04, Dialect::V2] {
             let delete = |text| change(dialect, Method::DELETE, text);
-            assert_eq!(delete(""), Change::Delete { dir: false, recursive: false });
-            assert_eq!(delete("recursive=true"), Change::Delete { dir: false, recursive: true });
-            assert_eq!(delete("prevValue=z"), Change::CompareAndDelete(conditions(Some("z"), None)));
-            assert_eq!(delete("prevIndex=4"), Change::CompareAndDelete(conditions(None, Some(4))));
+            assert_eq!(delete(""), WriteOperation::Delete { dir: false, recursive: false });
+            assert_eq!(delete("recursive=true"), WriteOperation::Delete { dir: false, recursive: true });
+            assert_eq!(delete("prevValue=z"), WriteOperation::CompareAndDelete(conditions(Some("z"), None)));
+            assert_eq!(delete("prevIndex=4"), WriteOperation::CompareAndDelete(conditions(None, Some(4))));
         }
-        let nothing = Change::Delete { dir: false, recursive: false };
-        assert_eq!(change(Dialect::V2, Method::DELETE, "prevIndex=0"), nothing);
+        let unconditional = WriteOperation::Delete { dir: false, recursive: false };
+        assert_eq!(change(Dialect::V2, Method::DELETE, "prevIndex=0"), unconditional);
     }
 }

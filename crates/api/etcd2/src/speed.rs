@@ -1,4 +1,4 @@
-//! `/v2/speedTest`: writes one key many times, as 0.4 does, to see that it can.
+//! The `/v2/speedTest` endpoint of etcd 0.4, which writes one key many times as a simple load test.
 
 use std::sync::Arc;
 
@@ -7,16 +7,16 @@ use quorate_models::tree;
 use tokio::task::JoinSet;
 
 use super::errors::Error;
-use super::{Answer, Thread, keys, text};
+use super::{HandlerResult, Etcd2Thread, keys, text};
 
-/// Writes in all, by so many writers at a time.
+/// The total number of writes. The next constant is the number of concurrent writers.
 const WRITES: usize = 10_000;
 const WRITERS: usize = 250;
 
-impl Thread {
-    pub(super) async fn speed_test(self: &Arc<Self>) -> Answer {
-        let set = tree::Command::Set(tree::NodeWrite::file(keys::path_of(b"/foo")?, Bytes::from_static(b"bar")));
-        // Dropped with its client, it stops.
+impl Etcd2Thread {
+    pub(super) async fn speed_test(self: &Arc<Self>) -> HandlerResult {
+        let set = tree::Command::Set(tree::NodeWrite::file(keys::parse_path(b"/foo")?, Bytes::from_static(b"bar")));
+        // If the client disconnects, the set is dropped and the writers stop.
         let mut writers = JoinSet::new();
         for _ in 0..WRITERS {
             let (thread, set) = (Arc::clone(self), set.clone());
@@ -27,9 +27,9 @@ impl Thread {
                 Ok::<(), Error>(())
             });
         }
-        while let Some(outcome) = writers.join_next().await {
-            // A writer that panicked has said so in the log.
-            outcome.unwrap_or(Ok(()))?;
+        while let Some(result) = writers.join_next().await {
+            // A writer's panic has already been logged.
+            result.unwrap_or(Ok(()))?;
         }
         Ok(text("speed test success"))
     }

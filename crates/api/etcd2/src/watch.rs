@@ -1,8 +1,11 @@
-//! Watches: one answer when something happens, or a stream of all that happens.
+//! etcd v2 watches, which return the next matching event or stream all matching events.
 //!
-//! Invariants: who waits costs one entry and no work until an event matches; a watcher sees each event once and in
-//! order, also while it moves from history to what happens now; one that goes away, or does not take its events, leaves
-//! nothing behind.
+//! Invariants:
+//!
+//! - An idle watcher costs one registry entry and no work until an event matches.
+//! - A watcher sees each event exactly once and in order, including when it switches from the history to live
+//!   events.
+//! - A watcher that disconnects or falls behind leaves no state behind.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,80 +20,81 @@ use quorate_replica::VisibleState;
 use tokio::sync::Notify;
 
 use super::errors::{DURING_ELECTION, Error, RAFT_INTERNAL};
-use super::params::Watch;
-use super::{Answer, Thread, keys};
+use super::params::WatchOptions;
+use super::{HandlerResult, Etcd2Thread, keys};
 
-/// Events that wait for one stream; a slower client's stream ends.
+/// The maximum number of events queued for one stream. The stream of a slower client is closed.
 const STREAM_EVENTS_MAX: usize = 100;
-/// Bytes that wait for one stream's connection.
+/// The maximum number of bytes buffered for one stream's connection.
 const STREAM_BYTES_MAX: usize = 1 << 20;
-/// Events taken from the feed, or looked at in history, at a time.
+/// The number of events read from the feed, or scanned in the history, in one step.
 const SLICE_EVENTS: usize = 256;
 
-/// What a watcher is handed.
-enum Handed {
+/// A message delivered to a watcher.
+enum WatchMessage {
     Event(Arc<FeedEvent>),
-    /// Events were missed: history has them, if anything has.
+    /// Events were missed and must be read from the history, if it still has them.
     Missed,
-    /// It did not take what was there.
+    /// The watcher's queue overflowed.
     TooSlow,
 }
 
-struct Sink {
+/// The live events queued for one watcher.
+struct WatcherQueue {
     from: TreeIndex,
     queue: VecDeque<Arc<FeedEvent>>,
-    /// How many may wait.
+    /// The capacity of `queue`.
     events_max: usize,
-    end: Option<Handed>,
+    end: Option<WatchMessage>,
     arrived: Arc<Notify>,
 }
 
 #[derive(Default)]
-struct State {
+struct WatchersState {
     set: WatchSet,
-    sinks: BTreeMap<WatchId, Sink>,
-    /// The next event to hand out.
+    queues: BTreeMap<WatchId, WatcherQueue>,
+    /// The index of the next event to dispatch.
     next: TreeIndex,
 }
 
-/// The watchers of one net thread.
+/// The watchers of one network thread.
 #[derive(Default)]
-pub(super) struct Watchers {
-    state: Mutex<State>,
-    /// Somebody waits where nobody did: until then the thread is not woken by writes.
-    first: Notify,
+pub(super) struct WatcherRegistry {
+    state: Mutex<WatchersState>,
+    /// Notified when the first watcher is added. While there are no watchers, writes do not wake this thread.
+    first_added: Notify,
 }
 
-impl Watchers {
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl WatcherRegistry {
+    fn lock(&self) -> MutexGuard<'_, WatchersState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many wait.
+    /// Returns the number of watchers.
     pub(super) fn len(&self) -> usize {
         self.lock().set.len()
     }
 
-    /// Hands events out as they happen, until the member ends.
+    /// Dispatches events as they are applied, until the member stops.
     pub(super) async fn run(
         self: Arc<Self>,
         handle: MemberHandle,
         mut visible: tokio::sync::watch::Receiver<VisibleState>,
     ) {
         loop {
-            while self.hand_out(&handle) {
+            while self.dispatch_batch(&handle) {
                 tokio::task::yield_now().await;
             }
             if self.len() == 0 {
-                self.first.notified().await;
+                self.first_added.notified().await;
             } else if visible.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    /// Hands out some events; false: there are none.
-    fn hand_out(&self, handle: &MemberHandle) -> bool {
+    /// Dispatches one batch of events. Returns `false` if there were none.
+    fn dispatch_batch(&self, handle: &MemberHandle) -> bool {
         let feed = handle.tree_feed();
         let mut state = self.lock();
         let state = &mut *state;
@@ -103,8 +107,8 @@ impl Watchers {
                 for event in &events {
                     state.next = event.event.index.next();
                     for id in state.set.matches(&event.event) {
-                        if let Some(sink) = state.sinks.get_mut(&id) {
-                            sink.hand(event);
+                        if let Some(watcher) = state.queues.get_mut(&id) {
+                            watcher.push(event);
                         }
                     }
                 }
@@ -112,64 +116,64 @@ impl Watchers {
             }
             Err(_) => {
                 state.next = feed.next();
-                for sink in state.sinks.values_mut() {
-                    sink.queue.clear();
-                    sink.end = Some(Handed::Missed);
-                    sink.arrived.notify_one();
+                for watcher in state.queues.values_mut() {
+                    watcher.queue.clear();
+                    watcher.end = Some(WatchMessage::Missed);
+                    watcher.arrived.notify_one();
                 }
                 true
             }
         }
     }
 
-    /// From now on, events from `from` on are kept for the one who waits.
-    fn add(self: &Arc<Self>, handle: &MemberHandle, watch: tree::Watch, from: TreeIndex, stream: bool) -> Waiting {
+    /// Registers a watcher. Live events with an index of at least `from` are queued for it.
+    fn add(self: &Arc<Self>, handle: &MemberHandle, watch: tree::Watch, from: TreeIndex, stream: bool) -> WatchRegistration {
         let mut state = self.lock();
         if state.set.is_empty() {
             state.next = handle.tree_feed().next();
-            self.first.notify_one();
+            self.first_added.notify_one();
         }
         let arrived = Arc::new(Notify::new());
         let events_max = if stream { STREAM_EVENTS_MAX } else { 1 };
-        let sink =
-            Sink { from, queue: VecDeque::new(), events_max, end: None, arrived: Arc::clone(&arrived) };
+        let watcher =
+            WatcherQueue { from, queue: VecDeque::new(), events_max, end: None, arrived: Arc::clone(&arrived) };
         let id = state.set.add(watch);
-        state.sinks.insert(id, sink);
-        Waiting { watchers: Arc::clone(self), id, arrived }
+        state.queues.insert(id, watcher);
+        WatchRegistration { watchers: Arc::clone(self), id, arrived }
     }
 }
 
-impl Sink {
-    fn hand(&mut self, event: &Arc<FeedEvent>) {
+impl WatcherQueue {
+    fn push(&mut self, event: &Arc<FeedEvent>) {
         if event.event.index < self.from || self.end.is_some() {
             return;
         }
         if self.queue.len() < self.events_max {
             self.queue.push_back(Arc::clone(event));
         } else if self.events_max > 1 {
-            self.end = Some(Handed::TooSlow);
+            self.end = Some(WatchMessage::TooSlow);
         }
         self.arrived.notify_one();
     }
 }
 
-/// One who waits. Dropped, it is forgotten.
-struct Waiting {
-    watchers: Arc<Watchers>,
+/// A watcher's registration, which is removed on drop.
+struct WatchRegistration {
+    watchers: Arc<WatcherRegistry>,
     id: WatchId,
     arrived: Arc<Notify>,
 }
 
-impl Waiting {
-    async fn next(&self) -> Handed {
+impl WatchRegistration {
+    async fn next(&self) -> WatchMessage {
         loop {
             {
                 let mut state = self.watchers.lock();
-                let sink = state.sinks.get_mut(&self.id).expect("it is there until this is dropped");
-                if let Some(event) = sink.queue.pop_front() {
-                    return Handed::Event(event);
+                let watcher = state.queues.get_mut(&self.id).expect("the queue exists until the registration is dropped");
+                if let Some(event) = watcher.queue.pop_front() {
+                    return WatchMessage::Event(event);
                 }
-                if let Some(end) = sink.end.take() {
+                if let Some(end) = watcher.end.take() {
                     return end;
                 }
             }
@@ -178,55 +182,55 @@ impl Waiting {
     }
 }
 
-impl Drop for Waiting {
+impl Drop for WatchRegistration {
     fn drop(&mut self) {
         let mut state = self.watchers.lock();
         state.set.remove(self.id);
-        state.sinks.remove(&self.id);
+        state.queues.remove(&self.id);
     }
 }
 
-/// An event for a watcher.
-enum Happened {
-    Past(Box<tree::TreeEvent>),
-    Now(Arc<FeedEvent>),
+/// An event for a watcher, from the history or live.
+enum WatchEvent {
+    History(Box<tree::TreeEvent>),
+    Live(Arc<FeedEvent>),
 }
 
-impl Happened {
+impl WatchEvent {
     fn event(&self) -> &tree::TreeEvent {
         match self {
-            Self::Past(event) => event,
-            Self::Now(event) => &event.event,
+            Self::History(event) => event,
+            Self::Live(event) => &event.event,
         }
     }
 }
 
-/// A watcher on its way through history and on.
-struct Following {
-    thread: Arc<Thread>,
+/// A watcher's position, which advances through the history and then through live events.
+struct WatchCursor {
+    thread: Arc<Etcd2Thread>,
     watch: tree::Watch,
-    waiting: Waiting,
+    registration: WatchRegistration,
     next: TreeIndex,
-    /// History has to be looked at from `next` on.
-    behind: bool,
-    /// Taken from history, and not given yet.
-    first: Option<Happened>,
+    /// Whether the history must still be scanned from `next`.
+    is_behind: bool,
+    /// An event that was read from the history but not yet returned.
+    pending: Option<WatchEvent>,
 }
 
-impl Following {
-    /// The next event of history. `None`: there is none, what is next happens from now on.
-    async fn past(&mut self) -> Result<Option<Happened>, Error> {
-        while self.behind {
-            let found = {
+impl WatchCursor {
+    /// Returns the next matching event from the history, or `None` if the watcher has caught up.
+    async fn next_from_history(&mut self) -> Result<Option<WatchEvent>, Error> {
+        while self.is_behind {
+            let scan = {
                 let tables = self.thread.handle().store().read();
                 let current = tree::current_index(&tables);
                 tree::first_match(&tables, &self.watch, self.next, SLICE_EVENTS)
-                    .map_err(|error| Error::from(error).at(current.0))?
+                    .map_err(|error| Error::from(error).at_index(current.0))?
             };
-            match found {
+            match scan {
                 HistorySearch::Event(event) => {
                     self.next = event.index.next();
-                    return Ok(Some(Happened::Past(event)));
+                    return Ok(Some(WatchEvent::History(event)));
                 }
                 HistorySearch::More(next) => {
                     self.next = next;
@@ -234,57 +238,58 @@ impl Following {
                 }
                 HistorySearch::NoMatch(next) => {
                     self.next = next;
-                    self.behind = false;
+                    self.is_behind = false;
                 }
             }
         }
         Ok(None)
     }
 
-    /// The next event, whenever it happens. `None`: the watcher was too slow, or there is a stop.
-    async fn next(&mut self) -> Result<Option<Happened>, Error> {
-        if self.first.is_some() {
-            return Ok(self.first.take());
+    /// Waits for the next event. Returns `None` if the watcher was too slow or the server is stopping.
+    async fn next(&mut self) -> Result<Option<WatchEvent>, Error> {
+        if self.pending.is_some() {
+            return Ok(self.pending.take());
         }
         loop {
-            if let Some(event) = self.past().await? {
+            if let Some(event) = self.next_from_history().await? {
                 return Ok(Some(event));
             }
-            let handed = tokio::select! {
-                handed = self.waiting.next() => handed,
+            let message = tokio::select! {
+                message = self.registration.next() => message,
                 () = self.thread.stopping.begun() => return Ok(None),
             };
-            match handed {
-                // Seen in history already.
-                Handed::Event(event) if event.event.index < self.next => {}
-                Handed::Event(event) => {
+            match message {
+                // This event was already returned from the history.
+                WatchMessage::Event(event) if event.event.index < self.next => {}
+                WatchMessage::Event(event) => {
                     self.next = event.event.index.next();
-                    return Ok(Some(Happened::Now(event)));
+                    return Ok(Some(WatchEvent::Live(event)));
                 }
-                Handed::Missed => self.behind = true,
-                Handed::TooSlow => return Ok(None),
+                WatchMessage::Missed => self.is_behind = true,
+                WatchMessage::TooSlow => return Ok(None),
             }
         }
     }
 
-    /// The next event as it goes on the wire. One form for all who watch the same.
+    /// Waits for the next event and returns it serialized. All watchers of a live event share one
+    /// serialization.
     async fn next_text(&mut self) -> Result<Option<Bytes>, Error> {
-        let Some(happened) = &self.next().await? else { return Ok(None) };
-        if let Happened::Now(event) = happened
+        let Some(watch_event) = &self.next().await? else { return Ok(None) };
+        if let WatchEvent::Live(event) = watch_event
             && let Some(text) = event.encoded(|_| None)
         {
             return Ok(Some(text));
         }
-        let event = self.thread.loaded(happened.event()).await?;
+        let event = self.thread.load_event_values(watch_event.event()).await?;
         let dialect = self.thread.dialect();
-        let text = Bytes::from(keys::shown(dialect, &event).text(dialect));
-        if let Happened::Now(event) = happened {
+        let text = Bytes::from(keys::to_event_json(dialect, &event).to_json(dialect));
+        if let WatchEvent::Live(event) = watch_event {
             event.encoded(|_| Some(text.clone()));
         }
         Ok(Some(text))
     }
 
-    /// Fills a body with events until it ends.
+    /// Writes events to the response body until the watch ends.
     async fn send(mut self, outgoing: Outgoing, stream: bool) {
         loop {
             let next = tokio::select! {
@@ -306,53 +311,54 @@ impl Following {
     }
 }
 
-impl Thread {
-    fn follow(self: &Arc<Self>, watch: tree::Watch, asked: u64, stream: bool) -> (u64, Following) {
+impl Etcd2Thread {
+    fn open_cursor(self: &Arc<Self>, watch: tree::Watch, wait_index: u64, stream: bool) -> (u64, WatchCursor) {
         let index = self.index();
-        let from = TreeIndex(if asked == 0 { index + 1 } else { asked });
-        let waiting = self.watchers.add(self.handle(), watch.clone(), from, stream);
+        let from = TreeIndex(if wait_index == 0 { index + 1 } else { wait_index });
+        let registration = self.watchers.add(self.handle(), watch.clone(), from, stream);
         let thread = Arc::clone(self);
-        (index, Following { thread, watch, waiting, next: from, behind: true, first: None })
+        (index, WatchCursor { thread, watch, registration, next: from, is_behind: true, pending: None })
     }
 
-    /// The first event at or after `asked` (0: the next one) that a watch wants.
+    /// Waits for the first matching event at or after `wait_index`. An index of 0 means the next event.
     pub(super) async fn await_event(
         self: &Arc<Self>,
         watch: tree::Watch,
-        asked: u64,
+        wait_index: u64,
     ) -> Result<tree::TreeEvent, Error> {
         self.check_serving()?;
-        let (index, mut following) = self.follow(watch, asked, false);
-        match following.next().await? {
-            Some(happened) => self.loaded(happened.event()).await,
-            None => Err(Error::new(RAFT_INTERNAL, "the watcher was too slow, or the server stops").at(index)),
+        let (index, mut cursor) = self.open_cursor(watch, wait_index, false);
+        match cursor.next().await? {
+            Some(watch_event) => self.load_event_values(watch_event.event()).await,
+            None => Err(Error::new(RAFT_INTERNAL, "the watcher fell too far behind, or the server is stopping").at_index(index)),
         }
     }
 
-    /// Answers a watch.
+    /// Handles a watch request.
     pub(super) async fn watch(
         self: &Arc<Self>,
         head: &request::Parts,
         path: tree::Path,
-        asked: Watch,
-    ) -> Answer {
-        if asked.consistent
+        options: WatchOptions,
+    ) -> HandlerResult {
+        if options.consistent
             && let Some(redirect) = self.redirect_to_leader(head, DURING_ELECTION).await?
         {
             return Ok(redirect);
         }
         self.check_serving()?;
-        let watch = tree::Watch { path, recursive: asked.recursive };
-        let (index, mut following) = self.follow(watch, asked.index, asked.stream);
+        let watch = tree::Watch { path, recursive: options.recursive };
+        let (index, mut cursor) = self.open_cursor(watch, options.index, options.stream);
         let headers = self.headers(index, None).await;
-        // What history says is said before the answer begins: an index that is too old is an error of its own.
-        following.first = following.past().await?;
-        let body = if asked.stream || self.dialect() == super::Dialect::V2 {
+        // Check the history before the response starts, so that an index that is too old gets a proper error
+        // response.
+        cursor.pending = cursor.next_from_history().await?;
+        let body = if options.stream || self.dialect() == super::Dialect::V2 {
             let (outgoing, body) = outgoing();
-            tokio::spawn(following.send(outgoing, asked.stream));
+            tokio::spawn(cursor.send(outgoing, options.stream));
             body
         } else {
-            following.next_text().await?.map_or_else(Body::empty, Body::whole)
+            cursor.next_text().await?.map_or_else(Body::empty, Body::whole)
         };
         let mut response = Response::new(body);
         *response.headers_mut() = headers;

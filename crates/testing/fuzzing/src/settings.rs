@@ -73,8 +73,8 @@ fn server_yaml(text: &str) -> bool {
 const NO_FILE: &str = "/dev/null/none";
 
 fn machine(arguments: &[String], variables: Vec<(String, String)>) -> bool {
-    let gathered = etcd2::Values::gather(arguments, variables, Path::new(NO_FILE));
-    gathered.is_ok_and(|values| etcd2::machine(&values).is_ok())
+    let gathered = etcd2::FlagValues::gather(arguments, variables, Path::new(NO_FILE));
+    gathered.is_ok_and(|values| etcd2::machine_config(&values).is_ok())
 }
 
 fn etcd2_arguments(text: &str) -> bool {
@@ -89,8 +89,8 @@ fn etcd2_toml(text: &str) -> bool {
     if names_files(text) {
         return false;
     }
-    let read = etcd2::Values::in_text(text, Path::new("etcd.conf"));
-    read.is_ok_and(|values| etcd2::machine(&values).is_ok())
+    let read = etcd2::FlagValues::from_file_text(text, Path::new("etcd.conf"));
+    read.is_ok_and(|values| etcd2::machine_config(&values).is_ok())
 }
 
 fn balsa_variables(text: &str) -> bool {

@@ -161,9 +161,9 @@ fn server() -> Command {
 fn etcd2() -> Command {
     let flags = etcd2::table::FLAGS.iter().filter(|flag| !matches!(flag.name, "h" | "help"));
     let flags = flags.map(|flag| {
-        let arg = Arg::new(flag.name).long(flag.name).help(etcd2::text_of(flag));
+        let arg = Arg::new(flag.name).long(flag.name).help(etcd2::flag_help(flag));
         match flag.kind {
-            etcd2::table::Kind::Bool => arg.action(ArgAction::SetTrue),
+            etcd2::table::ValueKind::Bool => arg.action(ArgAction::SetTrue),
             kind => arg.value_name(kind.placeholder().trim_start()),
         }
     });

@@ -183,7 +183,7 @@ fn configs(options: &Options, table: &[Ports]) -> Vec<Config> {
             .initial_cluster(&founders)
             .initial_cluster_token("quorate-dev")
             .balsa("balsa/")
-            .face_port(etcd2::port_beside(&name(number), [url(ports.etcd2)]))
+            .face_port(etcd2::extra_port(&name(number), [url(ports.etcd2)]))
             .face_port(colonies_port(table, ports))
             .face_port(eventstore_port(table, ports))
             .console(ports.console.to_string())

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use quorate::Server;
 use quorate::etcd2::{self, Config, wipe};
-use quorate_api_etcd2::settings::{SYSTEM_FILE, Values, log, machine, page};
+use quorate_api_etcd2::settings::{SYSTEM_FILE, FlagValues, log_settings, machine_config, page};
 use quorate_command::process::{self, StopSignals};
 use quorate_command::{logging, print};
 use quorate_server::settings::Notice;
@@ -14,7 +14,7 @@ use tracing::{error, info, warn};
 
 /// Runs the command. `chosen` says why it runs, where the program's name decided.
 pub fn main(arguments: &[String], chosen: Option<Notice>) -> ExitCode {
-    let values = match Values::gather(arguments, process::variables(), Path::new(SYSTEM_FILE)) {
+    let values = match FlagValues::gather(arguments, process::variables(), Path::new(SYSTEM_FILE)) {
         Ok(values) => values,
         // As etcd 0.4: the page, then what is wrong.
         Err(error) => {
@@ -28,8 +28,8 @@ pub fn main(arguments: &[String], chosen: Option<Notice>) -> ExitCode {
     if values.bool("version") {
         return print::line(&quorate_command::version::text());
     }
-    values.older_names().iter().for_each(|older| eprintln!("{older}"));
-    let config = match machine(&values) {
+    values.deprecation_warnings().iter().for_each(|older| eprintln!("{older}"));
+    let config = match machine_config(&values) {
         Ok(config) => config,
         Err(error) => {
             eprintln!("quorate etcd2: {error}\nRun 'quorate etcd2 -help' for the flags.");
@@ -42,8 +42,8 @@ pub fn main(arguments: &[String], chosen: Option<Notice>) -> ExitCode {
     })
 }
 
-fn run(values: &Values, config: &Config, chosen: Option<Notice>) -> anyhow::Result<ExitCode> {
-    if let Err(error) = logging::install(&log(values)) {
+fn run(values: &FlagValues, config: &Config, chosen: Option<Notice>) -> anyhow::Result<ExitCode> {
+    if let Err(error) = logging::install(&log_settings(values)) {
         eprintln!("quorate etcd2: {error}");
         return Ok(ExitCode::FAILURE);
     }

@@ -1,8 +1,11 @@
-//! Who a client is, and whether it may do what it asks for.
+//! Authentication and authorization for the etcd v2 API.
 //!
-//! Invariants: the records are looked at under one hold of the tables' lock, and what is allowed names their revision;
-//! nobody is turned away for records that this member has not caught up with; while authentication is off, nothing but
-//! the revision is looked at.
+//! Invariants:
+//!
+//! - The records are read under one acquisition of the tables' lock, and a successful result carries their
+//!   auth revision.
+//! - A client is never rejected because this member has not caught up with the records.
+//! - While authentication is disabled, only the revision is read.
 
 use http::header::AUTHORIZATION;
 use http::request;
@@ -11,16 +14,16 @@ use quorate_net::listener::ClientNames;
 use quorate_net::passwords::{Busy, basic};
 
 use super::super::errors::{Error, RAFT_INTERNAL, UNAUTHORISED};
-use super::super::{Thread, is_read};
-use super::{role_named, rules};
+use super::super::{Etcd2Thread, is_read};
+use super::{find_role, rules};
 
-/// How often records that change while they are looked at are looked at again.
-pub const TRIES_MAX: usize = 16;
+/// The maximum number of attempts when the records change during authorization.
+pub const AUTH_ATTEMPTS_MAX: usize = 16;
 
-/// What a request needs a right for.
+/// The permission that a request requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Need {
-    /// Everything.
+pub enum RequiredPermission {
+    /// The root role.
     Root,
     Key {
         key: Vec<u8>,
@@ -29,170 +32,171 @@ pub enum Need {
     },
 }
 
-impl Need {
-    /// What a request for a key needs. `key` is the path as it was asked for: one that ends in a slash is another one to
-    /// patterns, as it always was to servers of this protocol. `path` is what it means.
-    pub fn of_key(head: &request::Parts, key: &[u8], path: &tree::Path, recursive: bool) -> Self {
-        let mut named = if key.is_empty() { Vec::new() } else { path.as_bytes().to_vec() };
+impl RequiredPermission {
+    /// Returns the permission that a key request requires. `key` is the path as requested, and `path` is its
+    /// normalized form. A trailing slash is preserved, because all servers of this protocol treat it as
+    /// significant when matching patterns.
+    pub fn for_key(head: &request::Parts, key: &[u8], path: &tree::Path, recursive: bool) -> Self {
+        let mut match_key = if key.is_empty() { Vec::new() } else { path.as_bytes().to_vec() };
         if key.ends_with(b"/") && !path.is_root() {
-            named.push(b'/');
+            match_key.push(b'/');
         }
-        Self::Key { key: named, write: !is_read(&head.method), recursive }
+        Self::Key { key: match_key, write: !is_read(&head.method), recursive }
     }
 }
 
-/// Why somebody is turned away.
+/// The reason why a client is denied access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Denied {
-    Unauthorised,
+pub enum AccessDenied {
+    Unauthorized,
     Busy,
 }
 
-impl From<Busy> for Denied {
+impl From<Busy> for AccessDenied {
     fn from(_: Busy) -> Self {
         Self::Busy
     }
 }
 
-impl From<Denied> for Error {
-    fn from(denied: Denied) -> Self {
+impl From<AccessDenied> for Error {
+    fn from(denied: AccessDenied) -> Self {
         match denied {
-            Denied::Unauthorised => Self::new(UNAUTHORISED, "Insufficient credentials"),
-            Denied::Busy => Self::new(RAFT_INTERNAL, "too many passwords are being checked; ask again"),
+            AccessDenied::Unauthorized => Self::new(UNAUTHORISED, "Insufficient credentials"),
+            AccessDenied::Busy => Self::new(RAFT_INTERNAL, "too many passwords are being checked; try again"),
         }
     }
 }
 
-/// What a client says of itself.
+/// The credentials that a client presents.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Claim {
-    Nothing,
+enum Credentials {
+    Anonymous,
     Password {
         user: String,
         password: Vec<u8>,
     },
-    /// The names in its certificate, which was checked when it connected.
+    /// The names in its certificate, which was verified when it connected.
     Certificate(Vec<String>),
-    /// What it says makes no sense.
-    Unreadable,
+    /// The `Authorization` header is malformed.
+    Malformed,
 }
 
-impl Claim {
-    fn of(head: &request::Parts, certificates_count: bool) -> Self {
+impl Credentials {
+    fn from_request(head: &request::Parts, accepts_certificates: bool) -> Self {
         if head.headers.get(AUTHORIZATION).is_some_and(|value| !value.is_empty()) {
             return match basic(&head.headers) {
                 Some((user, password)) => Self::Password { user, password },
-                None => Self::Unreadable,
+                None => Self::Malformed,
             };
         }
-        match head.extensions.get::<ClientNames>().filter(|_| certificates_count) {
+        match head.extensions.get::<ClientNames>().filter(|_| accepts_certificates) {
             Some(names) => Self::Certificate(names.0.to_vec()),
-            None => Self::Nothing,
+            None => Self::Anonymous,
         }
     }
 }
 
-/// Who a client turned out to be.
-enum Who {
-    /// Nobody is asked.
-    Anybody,
-    Nobody,
+/// The identity that a client's credentials resolve to.
+enum Principal {
+    /// Authentication is disabled.
+    Unrestricted,
+    Unknown,
     Guest(Option<Role>),
     User {
         user: User,
         roles: Vec<Role>,
-        proven: bool,
+        is_verified: bool,
     },
 }
 
-impl Thread {
-    /// What the records say of a client, and their revision.
-    fn known(&self, claim: &Claim) -> (AuthRevision, Who) {
+impl Etcd2Thread {
+    /// Resolves credentials against the records, and returns the result with their auth revision.
+    fn resolve_principal(&self, credentials: &Credentials) -> (AuthRevision, Principal) {
         let tables = self.handle().store().read();
         let state = tree::auth_state(&tables);
-        let named = |name: &str, proven| {
+        let find_user = |name: &str, is_verified| {
             let user = rules::with_root_role(tree::user(&tables, name)?);
-            let roles = user.roles.iter().flatten().filter_map(|name| role_named(&tables, name));
-            Some(Who::User { roles: roles.collect(), user, proven })
+            let roles = user.roles.iter().flatten().filter_map(|name| find_role(&tables, name));
+            Some(Principal::User { roles: roles.collect(), user, is_verified })
         };
-        let guest = || Who::Guest(tree::role(&tables, rules::GUEST));
-        let who = match claim {
-            _ if !state.enabled => Who::Anybody,
-            Claim::Nothing => guest(),
-            Claim::Unreadable => Who::Nobody,
-            Claim::Password { user, .. } => named(user, false).unwrap_or(Who::Nobody),
-            Claim::Certificate(names) => {
-                names.iter().find_map(|name| named(name, true)).unwrap_or_else(guest)
+        let guest = || Principal::Guest(tree::role(&tables, rules::GUEST));
+        let principal = match credentials {
+            _ if !state.enabled => Principal::Unrestricted,
+            Credentials::Anonymous => guest(),
+            Credentials::Malformed => Principal::Unknown,
+            Credentials::Password { user, .. } => find_user(user, false).unwrap_or(Principal::Unknown),
+            Credentials::Certificate(names) => {
+                names.iter().find_map(|name| find_user(name, true)).unwrap_or_else(guest)
             }
         };
-        (state.revision, who)
+        (state.revision, principal)
     }
 
-    async fn judge(&self, claim: &Claim, need: &Need) -> (AuthRevision, Result<Option<String>, Denied>) {
-        let (revision, who) = self.known(claim);
-        if let (Who::Nobody, Claim::Password { user, .. }) = (&who, claim)
+    async fn check_access(&self, credentials: &Credentials, permission: &RequiredPermission) -> (AuthRevision, Result<Option<String>, AccessDenied>) {
+        let (revision, principal) = self.resolve_principal(credentials);
+        if let (Principal::Unknown, Credentials::Password { user, .. }) = (&principal, credentials)
             && let Err(busy) = self.shared.passwords.check_in_vain(user).await
         {
             return (revision, Err(busy.into()));
         }
-        let allowed = |role: &Role| match need {
-            Need::Root => role.name == rules::ROOT,
-            Need::Key { key, write, recursive } => rules::allows(role, key, *write, *recursive),
+        let allowed = |role: &Role| match permission {
+            RequiredPermission::Root => role.name == rules::ROOT,
+            RequiredPermission::Key { key, write, recursive } => rules::allows(role, key, *write, *recursive),
         };
-        let verdict = match who {
-            Who::Anybody => Ok(None),
-            Who::Nobody | Who::Guest(None) => Err(Denied::Unauthorised),
-            // To guests, one key is as good as all below it.
-            Who::Guest(Some(role)) => match need {
-                Need::Key { key, write, .. } if rules::allows(&role, key, *write, false) => Ok(None),
-                _ => Err(Denied::Unauthorised),
+        let result = match principal {
+            Principal::Unrestricted => Ok(None),
+            Principal::Unknown | Principal::Guest(None) => Err(AccessDenied::Unauthorized),
+            // For guests, access to a key also covers its subtree.
+            Principal::Guest(Some(role)) => match permission {
+                RequiredPermission::Key { key, write, .. } if rules::allows(&role, key, *write, false) => Ok(None),
+                _ => Err(AccessDenied::Unauthorized),
             },
-            Who::User { user, roles, proven } => {
-                let proven = match claim {
-                    Claim::Password { password, .. } if !proven => {
+            Principal::User { user, roles, is_verified } => {
+                let is_verified = match credentials {
+                    Credentials::Password { password, .. } if !is_verified => {
                         let passwords = &self.shared.passwords;
                         passwords.check(revision, &user.name, password, &user.password).await
                     }
-                    _ => Ok(proven),
+                    _ => Ok(is_verified),
                 };
-                match proven {
+                match is_verified {
                     Err(busy) => Err(busy.into()),
                     Ok(true) if roles.iter().any(allowed) => Ok(Some(user.name)),
-                    Ok(_) => Err(Denied::Unauthorised),
+                    Ok(_) => Err(AccessDenied::Unauthorized),
                 }
             }
         };
-        (revision, verdict)
+        (revision, result)
     }
 
-    /// Whether a client may do this: on whose behalf, and by which records.
-    pub async fn authorise(&self, head: &request::Parts, need: &Need) -> Result<Authorization, Denied> {
-        let claim = Claim::of(head, self.shared.config.client_cert_auth);
-        let mut refused_at = None;
-        for _ in 0..TRIES_MAX {
-            let (revision, verdict) = self.judge(&claim, need).await;
-            match verdict {
+    /// Authorizes a request. Returns the user and the auth revision at which it was authorized.
+    pub async fn authorize(&self, head: &request::Parts, permission: &RequiredPermission) -> Result<Authorization, AccessDenied> {
+        let credentials = Credentials::from_request(head, self.shared.config.client_cert_auth);
+        let mut rejected_at = None;
+        for _ in 0..AUTH_ATTEMPTS_MAX {
+            let (revision, result) = self.check_access(&credentials, permission).await;
+            match result {
                 Ok(user) => return Ok(Authorization { revision, user }),
-                Err(Denied::Unauthorised) if refused_at != Some(revision) => {
-                    // Others may know of a user that this member has not heard of yet.
+                Err(AccessDenied::Unauthorized) if rejected_at != Some(revision) => {
+                    // This member may lag behind a recent change to the users, so catch up before rejecting.
                     if self.handle().read_index().await.is_err() {
-                        return Err(Denied::Unauthorised);
+                        return Err(AccessDenied::Unauthorized);
                     }
-                    refused_at = Some(revision);
+                    rejected_at = Some(revision);
                     if tree::auth_state(&self.handle().store().read()).revision == revision {
-                        return Err(Denied::Unauthorised);
+                        return Err(AccessDenied::Unauthorized);
                     }
                 }
                 Err(denied) => return Err(denied),
             }
         }
-        Err(Denied::Unauthorised)
+        Err(AccessDenied::Unauthorized)
     }
 
-    /// The same, by records that hold everything which was acknowledged anywhere before.
-    pub async fn authorise_anew(&self, head: &request::Parts, need: &Need) -> Result<Authorization, Error> {
+    /// Works like [`Self::authorize`], but first catches up with all previously acknowledged writes.
+    pub async fn authorize_linearizable(&self, head: &request::Parts, permission: &RequiredPermission) -> Result<Authorization, Error> {
         self.handle().read_index().await?;
-        Ok(self.authorise(head, need).await?)
+        Ok(self.authorize(head, permission).await?)
     }
 }
 
@@ -207,43 +211,43 @@ mod tests {
         if let Some(value) = authorization {
             builder = builder.header(AUTHORIZATION, value);
         }
-        builder.body(()).expect("a request").into_parts().0
+        builder.body(()).expect("the request is valid").into_parts().0
     }
 
     #[test]
-    fn a_client_says_who_it_is_in_its_header() {
-        let said = |user: &str, password: &str| Claim::Password {
+    fn credentials_are_parsed_from_the_authorization_header() {
+        let password_of = |user: &str, password: &str| Credentials::Password {
             user: user.to_owned(),
             password: password.as_bytes().to_vec(),
         };
-        for (value, claim) in [
-            ("Basic dTpwOnE=", said("u", "p:q")),
-            ("basic Og==", said("", "")),
-            ("Basic dQ==", Claim::Unreadable),
-            ("Basic !", Claim::Unreadable),
-            ("Basic", Claim::Unreadable),
-            ("Bearer dTpw", Claim::Unreadable),
-            ("Basic /zpw", Claim::Unreadable),
+        for (value, credentials) in [
+            ("Basic dTpwOnE=", password_of("u", "p:q")),
+            ("basic Og==", password_of("", "")),
+            ("Basic dQ==", Credentials::Malformed),
+            ("Basic !", Credentials::Malformed),
+            ("Basic", Credentials::Malformed),
+            ("Bearer dTpw", Credentials::Malformed),
+            ("Basic /zpw", Credentials::Malformed),
         ] {
-            assert_eq!(Claim::of(&head(Some(value)), false), claim, "{value}");
+            assert_eq!(Credentials::from_request(&head(Some(value)), false), credentials, "{value}");
         }
-        assert_eq!(Claim::of(&head(None), true), Claim::Nothing);
-        assert_eq!(Claim::of(&head(Some("")), true), Claim::Nothing);
+        assert_eq!(Credentials::from_request(&head(None), true), Credentials::Anonymous);
+        assert_eq!(Credentials::from_request(&head(Some("")), true), Credentials::Anonymous);
     }
 
     #[test]
-    fn names_of_a_certificate_count_where_that_is_asked_for_and_nothing_else_was_said() {
-        let mut with = head(None);
-        with.extensions.insert(ClientNames(vec!["u".to_owned()].into()));
-        assert_eq!(Claim::of(&with, true), Claim::Certificate(vec!["u".to_owned()]));
-        assert_eq!(Claim::of(&with, false), Claim::Nothing);
-        with.headers.insert(AUTHORIZATION, "Basic !".parse().expect("a value"));
-        assert_eq!(Claim::of(&with, true), Claim::Unreadable);
+    fn certificate_names_are_used_only_if_enabled_and_no_header_is_sent() {
+        let mut request = head(None);
+        request.extensions.insert(ClientNames(vec!["u".to_owned()].into()));
+        assert_eq!(Credentials::from_request(&request, true), Credentials::Certificate(vec!["u".to_owned()]));
+        assert_eq!(Credentials::from_request(&request, false), Credentials::Anonymous);
+        request.headers.insert(AUTHORIZATION, "Basic !".parse().expect("the header value is valid"));
+        assert_eq!(Credentials::from_request(&request, true), Credentials::Malformed);
     }
 
     #[test]
-    fn a_key_is_matched_as_it_was_asked_for_without_its_dots() {
-        for (asked, named) in [
+    fn key_is_normalized_but_keeps_its_trailing_slash() {
+        for (requested, match_key) in [
             ("", ""),
             ("/", "/"),
             ("/a", "/a"),
@@ -252,12 +256,12 @@ mod tests {
             ("/a/..", "/"),
             ("/a/.", "/a"),
         ] {
-            let path = tree::Path::clean(asked.as_bytes()).expect("a path");
-            let need = Need::of_key(&head(None), asked.as_bytes(), &path, true);
+            let path = tree::Path::clean(requested.as_bytes()).expect("the path is valid");
+            let permission = RequiredPermission::for_key(&head(None), requested.as_bytes(), &path, true);
             assert_eq!(
-                need,
-                Need::Key { key: named.as_bytes().to_vec(), write: true, recursive: true },
-                "{asked}"
+                permission,
+                RequiredPermission::Key { key: match_key.as_bytes().to_vec(), write: true, recursive: true },
+                "{requested}"
             );
         }
     }

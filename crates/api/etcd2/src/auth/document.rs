@@ -1,14 +1,15 @@
-//! Users and roles as clients write and read them in JSON.
+//! The JSON representation of users and roles.
 //!
-//! A list that a client does not name is `null`, which is told from an empty one: servers of this protocol keep the two
-//! apart, and some clients look. Of a body the first value counts, as such servers read it.
+//! An omitted list is `null`, which is distinct from an empty list. Servers of this protocol preserve the
+//! difference, and some clients depend on it. As in those servers, only the first JSON value of a body is
+//! read.
 
 use quorate_models::tree::{Role, User};
 use serde_json::Value;
 
 use super::super::json::{array, quoted};
 
-/// What a role may do.
+/// The key patterns that a role may read and write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Permissions {
     pub read: Option<Vec<String>>,
@@ -21,12 +22,12 @@ impl Permissions {
     }
 
     fn json(&self) -> String {
-        let (read, write) = (shown_list(self.read.as_deref()), shown_list(self.write.as_deref()));
+        let (read, write) = (list_json(self.read.as_deref()), list_json(self.write.as_deref()));
         format!(r#"{{"kv":{{"read":{read},"write":{write}}}}}"#)
     }
 }
 
-/// A role, as it is asked for or told.
+/// A role as it appears in a request or a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoleDocument {
     pub role: String,
@@ -35,7 +36,7 @@ pub struct RoleDocument {
     pub revoke: Option<Permissions>,
 }
 
-/// A user, as it is asked for.
+/// A user as it appears in a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserDocument {
     pub user: String,
@@ -45,7 +46,7 @@ pub struct UserDocument {
     pub revoke: Vec<String>,
 }
 
-/// The first JSON value of a body, if it is an object.
+/// Returns the first JSON value of a body, if it is an object.
 fn object(body: &[u8]) -> Option<serde_json::Map<String, Value>> {
     match serde_json::Deserializer::from_slice(body).into_iter::<Value>().next() {
         Some(Ok(Value::Object(fields))) => Some(fields),
@@ -53,13 +54,13 @@ fn object(body: &[u8]) -> Option<serde_json::Map<String, Value>> {
     }
 }
 
-/// A field, whatever the case of its name. `null` is as good as none.
+/// Returns a field by case-insensitive name. A `null` field counts as absent.
 fn field<'a>(fields: &'a serde_json::Map<String, Value>, name: &str) -> Option<&'a Value> {
     let exact = fields.get(name);
-    let found = exact.or_else(|| {
-        fields.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+    let matching = exact.or_else(|| {
+        fields.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     });
-    found.filter(|value| !value.is_null())
+    matching.filter(|value| !value.is_null())
 }
 
 fn text(fields: &serde_json::Map<String, Value>, name: &str) -> Option<String> {
@@ -69,7 +70,7 @@ fn text(fields: &serde_json::Map<String, Value>, name: &str) -> Option<String> {
     }
 }
 
-/// `None`: it is no list of strings.
+/// Returns an optional list of strings. The outer `None` means that the field has another type.
 fn list(fields: &serde_json::Map<String, Value>, name: &str) -> Option<Option<Vec<String>>> {
     match field(fields, name) {
         None => Some(None),
@@ -88,7 +89,7 @@ fn permissions(fields: &serde_json::Map<String, Value>, name: &str) -> Option<Op
 }
 
 impl RoleDocument {
-    /// `None`: the body is no JSON, or not of this form.
+    /// Parses a request body. Returns `None` if it is not JSON of the expected shape.
     pub fn read(body: &[u8]) -> Option<Self> {
         let fields = object(body)?;
         Some(Self {
@@ -102,9 +103,9 @@ impl RoleDocument {
     pub fn json(&self) -> String {
         let mut fields =
             format!(r#""role":{},"permissions":{}"#, quoted(&self.role), self.permissions.json());
-        for (name, asked) in [("grant", &self.grant), ("revoke", &self.revoke)] {
-            if let Some(asked) = asked {
-                fields += &format!(r#","{name}":{}"#, asked.json());
+        for (name, delta) in [("grant", &self.grant), ("revoke", &self.revoke)] {
+            if let Some(delta) = delta {
+                fields += &format!(r#","{name}":{}"#, delta.json());
             }
         }
         format!("{{{fields}}}")
@@ -119,7 +120,7 @@ impl From<Role> for RoleDocument {
 }
 
 impl UserDocument {
-    /// `None`: the body is no JSON, or not of this form.
+    /// Parses a request body. Returns `None` if it is not JSON of the expected shape.
     pub fn read(body: &[u8]) -> Option<Self> {
         let fields = object(body)?;
         Some(Self {
@@ -132,22 +133,22 @@ impl UserDocument {
     }
 }
 
-fn shown_list(items: Option<&[String]>) -> String {
+fn list_json(items: Option<&[String]>) -> String {
     items.map_or_else(|| "null".to_owned(), |items| array(items.iter().map(quoted)))
 }
 
-/// A user as the answer to a change tells it: with the names of its roles.
-pub fn changed_user(user: &User) -> String {
-    format!(r#"{{"user":{},"roles":{}}}"#, quoted(&user.name), shown_list(user.roles.as_deref())) + "\n"
+/// Serializes a user for the response to a change, with only the names of its roles.
+pub fn changed_user_json(user: &User) -> String {
+    format!(r#"{{"user":{},"roles":{}}}"#, quoted(&user.name), list_json(user.roles.as_deref())) + "\n"
 }
 
-/// A user as it is shown: with its roles as wholes.
-pub fn shown_user(name: &str, roles: Vec<Role>) -> String {
-    let roles = if roles.is_empty() { String::new() } else { format!(r#","roles":{}"#, shown_roles(roles)) };
+/// Serializes a user for the response to a read, with its complete roles.
+pub fn user_json(name: &str, roles: Vec<Role>) -> String {
+    let roles = if roles.is_empty() { String::new() } else { format!(r#","roles":{}"#, roles_json(roles)) };
     format!(r#"{{"user":{}{roles}}}"#, quoted(name))
 }
 
-pub fn shown_roles(roles: Vec<Role>) -> String {
+pub fn roles_json(roles: Vec<Role>) -> String {
     array(roles.into_iter().map(|role| RoleDocument::from(role).json()))
 }
 
@@ -162,7 +163,7 @@ mod tests {
     #[test]
     fn a_role_is_read_and_written_with_lists_that_are_null_or_empty() {
         let body = br#"{"role":"r","permissions":{"kv":{"read":["/a*"],"write":[]}},"grant":{"kv":{"write":["/w"]}}} x"#;
-        let read = RoleDocument::read(body).expect("the first value counts");
+        let read = RoleDocument::read(body).expect("only the first JSON value is read");
         let expected = RoleDocument {
             role: "r".to_owned(),
             permissions: Permissions { read: texts(&["/a*"]), write: texts(&[]) },
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_another_form_is_no_document() {
+    fn json_of_the_wrong_shape_is_rejected() {
         for body in ["", "x", "[]", "7", r#"{"role":7}"#, r#"{"role":"r","permissions":[]}"#] {
             assert_eq!(RoleDocument::read(body.as_bytes()), None, "{body}");
         }
@@ -185,14 +186,14 @@ mod tests {
             assert_eq!(UserDocument::read(body.as_bytes()), None, "{body}");
         }
         assert_eq!(UserDocument::read(b"{}"), Some(UserDocument::default()));
-        let named = UserDocument::read(br#"{"User":"u","PASSWORD":"p","roles":null}"#).expect("any case");
-        assert_eq!((named.user.as_str(), named.password.as_str(), named.roles), ("u", "p", None));
+        let mixed_case = UserDocument::read(br#"{"User":"u","PASSWORD":"p","roles":null}"#).expect("field names are case-insensitive");
+        assert_eq!((mixed_case.user.as_str(), mixed_case.password.as_str(), mixed_case.roles), ("u", "p", None));
     }
 
     #[test]
-    fn a_user_without_roles_shows_none() {
-        assert_eq!(shown_user("u", Vec::new()), r#"{"user":"u"}"#);
+    fn user_without_roles_is_serialized_without_a_role_list() {
+        assert_eq!(user_json("u", Vec::new()), r#"{"user":"u"}"#);
         let user = User { name: "u".to_owned(), password: "secret".to_owned(), roles: None };
-        assert_eq!(changed_user(&user), "{\"user\":\"u\",\"roles\":null}\n");
+        assert_eq!(changed_user_json(&user), "{\"user\":\"u\",\"roles\":null}\n");
     }
 }

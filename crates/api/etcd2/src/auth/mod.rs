@@ -1,7 +1,10 @@
-//! `/v2/auth`: users, roles, and whether clients are asked who they are, as in 2.3 and 3.4.
+//! The `/v2/auth` endpoints of etcd 2.3 and 3.4: users, roles, and enabling or disabling authentication.
 //!
-//! Invariants: a change is judged by the records of one revision and takes effect on those alone; passwords are hashed
-//! before they go into the log, and none comes back in an answer.
+//! Invariants:
+//!
+//! - A change is validated against the records of one auth revision, and takes effect only if that revision
+//!   is still current.
+//! - Passwords are hashed before they enter the log, and no response contains one.
 
 mod access;
 mod document;
@@ -14,34 +17,34 @@ use quorate_net::listener::{Body, JSON, RequestBody, not_allowed, not_found, rep
 use self::document::{RoleDocument, UserDocument};
 use super::errors::Error;
 use super::json::array;
-use super::routes::said;
-use super::{Thread, form};
+use super::routes::message_response;
+use super::{Etcd2Thread, form};
 
-pub(super) use self::access::{Denied, Need, TRIES_MAX};
-pub(super) use self::rules::Refused;
+pub(super) use self::access::{AccessDenied, RequiredPermission, AUTH_ATTEMPTS_MAX};
+pub(super) use self::rules::StatusError;
 
-/// A user or a role in a request is at most this long.
+/// The maximum body size of a request for a user or a role.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-impl From<Error> for Refused {
+impl From<Error> for StatusError {
     fn from(error: Error) -> Self {
         Self(error.status(), error.cause.into_owned())
     }
 }
 
-impl From<Denied> for Refused {
-    fn from(denied: Denied) -> Self {
+impl From<AccessDenied> for StatusError {
+    fn from(denied: AccessDenied) -> Self {
         match denied {
-            Denied::Unauthorised => Self::new(StatusCode::UNAUTHORIZED, "Insufficient credentials"),
-            Denied::Busy => {
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, "too many passwords are being checked; ask again")
+            AccessDenied::Unauthorized => Self::new(StatusCode::UNAUTHORIZED, "Insufficient credentials"),
+            AccessDenied::Busy => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, "too many passwords are being checked; try again")
             }
         }
     }
 }
 
-/// What a path below `/v2/auth` names.
-enum Subject<'a> {
+/// The resource that a path under `/v2/auth` identifies.
+enum AuthResource<'a> {
     Enable,
     Users,
     User(&'a str),
@@ -49,224 +52,225 @@ enum Subject<'a> {
     Role(&'a str),
 }
 
-/// A change, and the answer once it is made.
-type Wished = Result<(AuthChange, StatusCode, String), Refused>;
+/// A validated change, with the status and body to return once it is applied.
+type PlannedChange = Result<(AuthChange, StatusCode, String), StatusError>;
 
-/// The role of this name; root's has no record.
-fn role_named(tables: &quorate_store::Tables, name: &str) -> Option<Role> {
+/// Looks up a role. The root role is built in and has no record.
+fn find_role(tables: &quorate_store::Tables, name: &str) -> Option<Role> {
     if name == rules::ROOT { Some(rules::root_role()) } else { tree::role(tables, name) }
 }
 
-impl Thread {
-    /// Answers a request for `/v2/auth` and what is below it.
+impl Etcd2Thread {
+    /// Handles `/v2/auth` and the paths under it.
     pub(super) async fn auth(&self, head: &request::Parts, path: &[u8], body: RequestBody) -> Response<Body> {
         let Ok(path) = std::str::from_utf8(path) else { return not_found() };
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
-        let (subject, methods) = match *parts {
-            ["enable"] if !path.ends_with('/') => (Subject::Enable, "GET,PUT,DELETE"),
-            ["users"] => (Subject::Users, "GET"),
-            ["users", user] => (Subject::User(user), "GET,PUT,DELETE"),
-            ["roles"] => (Subject::Roles, "GET"),
-            ["roles", role] => (Subject::Role(role), "GET,PUT,DELETE"),
-            ["users" | "roles", ..] => return said(StatusCode::BAD_REQUEST, "Invalid path"),
+        let (resource, methods) = match *parts {
+            ["enable"] if !path.ends_with('/') => (AuthResource::Enable, "GET,PUT,DELETE"),
+            ["users"] => (AuthResource::Users, "GET"),
+            ["users", user] => (AuthResource::User(user), "GET,PUT,DELETE"),
+            ["roles"] => (AuthResource::Roles, "GET"),
+            ["roles", role] => (AuthResource::Role(role), "GET,PUT,DELETE"),
+            ["users" | "roles", ..] => return message_response(StatusCode::BAD_REQUEST, "Invalid path"),
             _ => return not_found(),
         };
         if !methods.split(',').any(|method| method == head.method.as_str()) {
             return not_allowed(methods);
         }
-        match self.auth_request(head, &subject, body).await {
-            // Who has no right is told no more than that.
-            Err(Refused(status @ StatusCode::UNAUTHORIZED, message)) => said(status, &message),
-            Err(Refused(status, message)) => self.of_cluster(said(status, &message)),
-            Ok((status, body)) => self.of_cluster(reply(status, JSON, body)),
+        match self.auth_request(head, &resource, body).await {
+            // An unauthorized client does not get the cluster ID.
+            Err(StatusError(status @ StatusCode::UNAUTHORIZED, message)) => message_response(status, &message),
+            Err(StatusError(status, message)) => self.with_cluster_id(message_response(status, &message)),
+            Ok((status, body)) => self.with_cluster_id(reply(status, JSON, body)),
         }
     }
 
     async fn auth_request(
         &self,
         head: &request::Parts,
-        subject: &Subject<'_>,
+        resource: &AuthResource<'_>,
         body: RequestBody,
-    ) -> Result<(StatusCode, String), Refused> {
-        let is_public = matches!(subject, Subject::Enable) && head.method == Method::GET;
+    ) -> Result<(StatusCode, String), StatusError> {
+        let is_public = matches!(resource, AuthResource::Enable) && head.method == Method::GET;
         if head.method == Method::GET {
-            self.may_read().await?;
+            self.wait_until_readable().await?;
             if !is_public {
-                self.authorise(head, &Need::Root).await?;
+                self.authorize(head, &RequiredPermission::Root).await?;
             }
-            return self.tell(subject).map(|text| (StatusCode::OK, text));
+            return self.read_resource(resource).map(|text| (StatusCode::OK, text));
         }
-        self.authorise(head, &Need::Root).await?;
-        let asked = self.asked(head, subject, body).await?;
-        for _ in 0..TRIES_MAX {
-            // Judged by all that was acknowledged before, and refused unchanged by anything later.
-            let authority = self.authorise_anew(head, &Need::Root).await?;
-            let (change, status, text) = self.wished(&asked)?;
+        self.authorize(head, &RequiredPermission::Root).await?;
+        let request = self.parse_change(head, resource, body).await?;
+        for _ in 0..AUTH_ATTEMPTS_MAX {
+            // Validate against all previously acknowledged writes. If the records change later, the command
+            // has no effect and the loop retries.
+            let authority = self.authorize_linearizable(head, &RequiredPermission::Root).await?;
+            let (change, status, text) = self.plan_change(&request)?;
             let command = tree::Command::ChangeAuth { auth_revision: authority.revision, change };
             match self.propose(&command).await?.reply {
                 tree::TreeResult::AuthChanged { revision, .. } => {
                     tracing::info!(
                         revision = revision.0,
-                        what = asked.what(),
+                        change = request.describe(),
                         "users or roles of the v2 API changed"
                     );
                     return Ok((status, text));
                 }
                 tree::TreeResult::Rejected { error, .. } => {
-                    return Err(Refused::new(StatusCode::FORBIDDEN, format!("auth: {error}")));
+                    return Err(StatusError::new(StatusCode::FORBIDDEN, format!("auth: {error}")));
                 }
                 _ => {}
             }
         }
-        let message = "auth: users and roles change faster than this can be judged; ask again";
-        Err(Refused::new(StatusCode::SERVICE_UNAVAILABLE, message))
+        let message = "auth: users or roles kept changing while the request was being authorized; try again";
+        Err(StatusError::new(StatusCode::SERVICE_UNAVAILABLE, message))
     }
 
-    // ---- what there is ----
+    // ---- reads ----
 
-    fn tell(&self, subject: &Subject<'_>) -> Result<String, Refused> {
+    fn read_resource(&self, resource: &AuthResource<'_>) -> Result<String, StatusError> {
         let tables = self.handle().store().read();
-        let stored = |name: &str| role_named(&tables, name);
-        let missing = |what: &str, name: &str| {
-            Refused::new(StatusCode::NOT_FOUND, format!("auth: {what} {name} does not exist."))
+        let stored = |name: &str| find_role(&tables, name);
+        let missing = |kind: &str, name: &str| {
+            StatusError::new(StatusCode::NOT_FOUND, format!("auth: {kind} {name} does not exist."))
         };
-        let told = match subject {
-            Subject::Enable => format!(r#"{{"enabled":{}}}"#, tree::auth_state(&tables).enabled),
-            Subject::Role(name) => {
+        let json = match resource {
+            AuthResource::Enable => format!(r#"{{"enabled":{}}}"#, tree::auth_state(&tables).enabled),
+            AuthResource::Role(name) => {
                 RoleDocument::from(stored(name).ok_or_else(|| missing("Role", name))?).json()
             }
-            Subject::Roles => {
+            AuthResource::Roles => {
                 let mut names = tree::role_names(&tables);
                 names.push(rules::ROOT.to_owned());
                 names.sort();
                 let roles = names.iter().filter_map(|name| stored(name)).collect();
-                format!(r#"{{"roles":{}}}"#, document::shown_roles(roles))
+                format!(r#"{{"roles":{}}}"#, document::roles_json(roles))
             }
-            Subject::User(name) => {
+            AuthResource::User(name) => {
                 let user = tree::user(&tables, name).ok_or_else(|| missing("User", name))?;
                 let names = rules::with_root_role(user).roles.unwrap_or_default();
-                let roles: Result<Vec<Role>, Refused> =
+                let roles: Result<Vec<Role>, StatusError> =
                     names.iter().map(|name| stored(name).ok_or_else(|| missing("Role", name))).collect();
-                document::shown_user(name, roles?)
+                document::user_json(name, roles?)
             }
-            Subject::Users => {
+            AuthResource::Users => {
                 let names = tree::user_names(&tables);
                 let users = names.iter().map(|name| {
                     let user = tree::user(&tables, name).map(rules::with_root_role).unwrap_or_default();
-                    // A role that is not there (any more) grants nothing, and is not shown.
+                    // A role that does not exist grants nothing and is omitted.
                     let roles = user.roles.iter().flatten().filter_map(|role| stored(role)).collect();
-                    document::shown_user(name, roles)
+                    document::user_json(name, roles)
                 });
                 let users = if names.is_empty() { "null".to_owned() } else { array(users) };
                 format!(r#"{{"users":{users}}}"#)
             }
         };
-        Ok(told + "\n")
+        Ok(json + "\n")
     }
 
-    // ---- what is to change ----
+    // ---- changes ----
 
-    async fn asked<'a>(
+    async fn parse_change<'a>(
         &self,
         head: &request::Parts,
-        subject: &Subject<'a>,
+        resource: &AuthResource<'a>,
         body: RequestBody,
-    ) -> Result<Asked<'a>, Refused> {
-        let deletes = head.method == Method::DELETE;
-        let bad = |message| Err(Refused::new(StatusCode::BAD_REQUEST, message));
-        Ok(match subject {
-            Subject::Enable => Asked::Enable(!deletes),
-            Subject::User(name) if deletes => Asked::NoUser(name),
-            Subject::Role(name) if deletes => Asked::NoRole(name),
-            Subject::User(name) => {
-                let body = form::whole(body, REQUEST_BYTES_MAX, &self.share(head)).await?;
-                let Some(asked) = UserDocument::read(&body) else {
-                    return bad("Invalid JSON in request body.");
+    ) -> Result<AuthRequest<'a>, StatusError> {
+        let is_delete = head.method == Method::DELETE;
+        let bad_request = |message| Err(StatusError::new(StatusCode::BAD_REQUEST, message));
+        Ok(match resource {
+            AuthResource::Enable => AuthRequest::Enable(!is_delete),
+            AuthResource::User(name) if is_delete => AuthRequest::DeleteUser(name),
+            AuthResource::Role(name) if is_delete => AuthRequest::DeleteRole(name),
+            AuthResource::User(name) => {
+                let body = form::read_body(body, REQUEST_BYTES_MAX, &self.share(head)).await?;
+                let Some(request) = UserDocument::read(&body) else {
+                    return bad_request("Invalid JSON in request body.");
                 };
-                if asked.user != *name {
-                    return bad("User JSON name does not match the name in the URL");
+                if request.user != *name {
+                    return bad_request("User JSON name does not match the name in the URL");
                 }
-                let hash = self.hashed(&asked.password).await?;
-                Asked::User(asked, hash)
+                let hash = self.hash_password(&request.password).await?;
+                AuthRequest::PutUser(request, hash)
             }
-            Subject::Role(name) => {
-                let body = form::whole(body, REQUEST_BYTES_MAX, &self.share(head)).await?;
-                let Some(asked) = RoleDocument::read(&body) else {
-                    return bad("Invalid JSON in request body.");
+            AuthResource::Role(name) => {
+                let body = form::read_body(body, REQUEST_BYTES_MAX, &self.share(head)).await?;
+                let Some(request) = RoleDocument::read(&body) else {
+                    return bad_request("Invalid JSON in request body.");
                 };
-                if asked.role != *name {
-                    return bad("Role JSON name does not match the name in the URL");
+                if request.role != *name {
+                    return bad_request("Role JSON name does not match the name in the URL");
                 }
-                Asked::Role(asked)
+                AuthRequest::PutRole(request)
             }
-            Subject::Users | Subject::Roles => unreachable!("lists are told, not changed"),
+            AuthResource::Users | AuthResource::Roles => unreachable!("the user and role lists accept only GET"),
         })
     }
 
-    async fn hashed(&self, password: &str) -> Result<Option<String>, Refused> {
+    async fn hash_password(&self, password: &str) -> Result<Option<String>, StatusError> {
         if password.is_empty() {
             return Ok(None);
         }
-        let refused = |message| Err(Refused::new(StatusCode::BAD_REQUEST, message));
+        let bad_request = |message| Err(StatusError::new(StatusCode::BAD_REQUEST, message));
         if password.len() > rules::PASSWORD_BYTES_MAX {
-            return refused(format!(
-                "auth: the password has {} bytes; at most {} count",
+            return bad_request(format!(
+                "auth: the password has {} bytes; the limit is {}",
                 password.len(),
                 rules::PASSWORD_BYTES_MAX
             ));
         }
-        match self.shared.passwords.hash(password.to_owned()).await.map_err(Denied::from)? {
+        match self.shared.passwords.hash(password.to_owned()).await.map_err(AccessDenied::from)? {
             Some(hash) => Ok(Some(hash)),
-            None => refused("auth: the password can't be hashed; take one without zero bytes".to_owned()),
+            None => bad_request("auth: cannot hash the password; it must not contain NUL bytes".to_owned()),
         }
     }
 
-    /// What a wish comes to with the records as they are.
-    fn wished(&self, asked: &Asked<'_>) -> Wished {
+    /// Validates a request against the current records and returns the resulting change.
+    fn plan_change(&self, request: &AuthRequest<'_>) -> PlannedChange {
         let tables = self.handle().store().read();
         let state = tree::auth_state(&tables);
         let user = |name: &str| tree::user(&tables, name);
-        let nothing = String::new;
-        Ok(match asked {
-            Asked::Enable(true) => {
-                rules::enable(state, user(rules::ROOT).is_some())?;
-                (AuthChange::Enable { role: Some(rules::guest_role()) }, StatusCode::OK, nothing())
+        let empty_body = String::new;
+        Ok(match request {
+            AuthRequest::Enable(true) => {
+                rules::check_can_enable(state, user(rules::ROOT).is_some())?;
+                (AuthChange::Enable { role: Some(rules::guest_role()) }, StatusCode::OK, empty_body())
             }
-            Asked::Enable(false) if !state.enabled => {
-                return Err(Refused::new(StatusCode::CONFLICT, "auth: already disabled"));
+            AuthRequest::Enable(false) if !state.enabled => {
+                return Err(StatusError::new(StatusCode::CONFLICT, "auth: already disabled"));
             }
-            Asked::Enable(false) => (AuthChange::Disable, StatusCode::OK, nothing()),
-            Asked::NoUser(name) => {
+            AuthRequest::Enable(false) => (AuthChange::Disable, StatusCode::OK, empty_body()),
+            AuthRequest::DeleteUser(name) => {
                 if state.enabled && *name == rules::ROOT {
                     let message = "auth: Cannot delete root user while auth is enabled.";
-                    return Err(Refused::new(StatusCode::FORBIDDEN, message));
+                    return Err(StatusError::new(StatusCode::FORBIDDEN, message));
                 }
                 if user(name).is_none() {
                     let message = format!("auth: User {name} does not exist");
-                    return Err(Refused::new(StatusCode::NOT_FOUND, message));
+                    return Err(StatusError::new(StatusCode::NOT_FOUND, message));
                 }
-                (AuthChange::RemoveUser((*name).to_owned()), StatusCode::OK, nothing())
+                (AuthChange::RemoveUser((*name).to_owned()), StatusCode::OK, empty_body())
             }
-            Asked::NoRole(name) => {
-                rules::not_root(name)?;
+            AuthRequest::DeleteRole(name) => {
+                rules::check_not_root(name)?;
                 if tree::role(&tables, name).is_none() {
                     let message = format!("auth: Role {name} doesn't exist.");
-                    return Err(Refused::new(StatusCode::NOT_FOUND, message));
+                    return Err(StatusError::new(StatusCode::NOT_FOUND, message));
                 }
-                (AuthChange::RemoveRole((*name).to_owned()), StatusCode::OK, nothing())
+                (AuthChange::RemoveRole((*name).to_owned()), StatusCode::OK, empty_body())
             }
-            Asked::User(asked, hash) => {
-                let old = user(&asked.user).map(rules::with_root_role);
-                let (new, status): (User, _) = rules::user(old, asked, hash.as_deref())?;
+            AuthRequest::PutUser(request, hash) => {
+                let old = user(&request.user).map(rules::with_root_role);
+                let (new, status): (User, _) = rules::user(old, request, hash.as_deref())?;
                 rules::check_user(&new)?;
-                let text = document::changed_user(&new);
+                let text = document::changed_user_json(&new);
                 (AuthChange::PutUser(new), status, text)
             }
-            Asked::Role(asked) => {
-                let (new, status) = rules::role(tree::role(&tables, &asked.role), asked)?;
+            AuthRequest::PutRole(request) => {
+                let (new, status) = rules::role(tree::role(&tables, &request.role), request)?;
                 rules::check_role(&new)?;
                 let text = if status == StatusCode::CREATED {
-                    asked.json()
+                    request.json()
                 } else {
                     RoleDocument::from(new.clone()).json()
                 };
@@ -276,25 +280,25 @@ impl Thread {
     }
 }
 
-/// A change as it is asked for, read and hashed once.
-enum Asked<'a> {
+/// A requested change. It is parsed, and its password hashed, only once across retries.
+enum AuthRequest<'a> {
     Enable(bool),
-    NoUser(&'a str),
-    NoRole(&'a str),
-    User(UserDocument, Option<String>),
-    Role(RoleDocument),
+    DeleteUser(&'a str),
+    DeleteRole(&'a str),
+    PutUser(UserDocument, Option<String>),
+    PutRole(RoleDocument),
 }
 
-impl Asked<'_> {
-    /// For the log of this program.
-    fn what(&self) -> String {
+impl AuthRequest<'_> {
+    /// Describes the change for the log.
+    fn describe(&self) -> String {
         match self {
-            Self::Enable(true) => "authentication is on".to_owned(),
-            Self::Enable(false) => "authentication is off".to_owned(),
-            Self::NoUser(name) => format!("user {name:?} is gone"),
-            Self::NoRole(name) => format!("role {name:?} is gone"),
-            Self::User(asked, _) => format!("user {:?}", asked.user),
-            Self::Role(asked) => format!("role {:?}", asked.role),
+            Self::Enable(true) => "authentication enabled".to_owned(),
+            Self::Enable(false) => "authentication disabled".to_owned(),
+            Self::DeleteUser(name) => format!("user {name:?} removed"),
+            Self::DeleteRole(name) => format!("role {name:?} removed"),
+            Self::PutUser(request, _) => format!("user {:?}", request.user),
+            Self::PutRole(request) => format!("role {:?}", request.role),
         }
     }
 }

@@ -1,8 +1,8 @@
-//! What the leader does for the cluster: it gives standbys a vote while there is room, takes votes where there are too
-//! many or where a voter is silent, and keeps the tree's list of machines equal to the member list.
+//! The leader's duties in an etcd 0.4 cluster. It promotes standbys while the active size allows, demotes
+//! surplus or unresponsive voters, and keeps the tree's list of machines in sync with the member list.
 //!
-//! Invariant: one machine decides at a time, and each change is conditional on what it read, so that a leader that does
-//! not know yet that it was replaced changes nothing wrongly.
+//! Invariant: only the leader makes these decisions, and each change is conditional on the state that it
+//! read. A deposed leader that has not noticed yet therefore cannot make a wrong change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,37 +12,37 @@ use quorate_member::MemberHandle;
 use quorate_replica::peering::votes;
 use quorate_replica::{Member, MembershipRequest, RequestError};
 
-use super::registry::{Entry, MACHINES, Registry, RegistryError, STANDBYS, is_ours, value_of};
+use super::registry::{RegistryEntry, MACHINES, MachineRegistry, RegistryError, STANDBYS, is_entry_value, entry_value};
 use super::settings::ClusterSettings;
 
-/// Between two looks at the member list.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
-/// The tree is compared this often even where the member list has not changed.
-const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
-/// Between two looks for voters that are silent.
-const SILENCE_INTERVAL: Duration = Duration::from_secs(1);
-/// A listed machine that no member is called like goes after so long. Who removes a machine takes it off the list
-/// himself; between the removal of a machine and the admission of the one that replaces it the name stands for nobody.
-const NAMELESS_MAX: Duration = Duration::from_secs(10);
+/// The interval at which the member list is checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval at which the tree is reconciled even if the member list has not changed.
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between checks for unresponsive voters.
+const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a tree entry without a matching member is retained. An explicit removal deletes the entry itself.
+/// The delay covers the gap between removing a machine and admitting its replacement under the same name.
+const ORPHAN_RETENTION: Duration = Duration::from_secs(10);
 
-/// A listed machine is written anew once its addresses have been the same for so long: one that moved tells its peer and
-/// its client address one after the other, and both are to take one index.
-const ADDRESSES_REST: Duration = Duration::from_secs(1);
+/// How long a machine's new addresses must be stable before its entry is rewritten. A machine that moved
+/// announces its peer and client addresses separately, and both must be written with one index.
+const ADDRESS_SETTLE_TIME: Duration = Duration::from_secs(1);
 
-/// What the leader saw of machines, and since when.
+/// The pending discrepancies between the tree and the member list, with the time each was first observed.
 #[derive(Default)]
-struct Seen {
-    /// Listed machines that no member is called like.
-    nameless: BTreeMap<String, Instant>,
-    /// What is to be written of listed machines that moved.
+struct PendingUpdates {
+    /// Tree entries without a matching member.
+    orphans: BTreeMap<String, Instant>,
+    /// The new values for entries whose machines changed their addresses.
     moved: BTreeMap<String, (String, Instant)>,
 }
 
-impl Seen {
-    /// Whether the addresses of a listed machine have come to rest.
-    fn rests(&mut self, name: &str, value: &str) -> bool {
+impl PendingUpdates {
+    /// Returns whether a machine's new addresses have been stable for long enough.
+    fn is_stable(&mut self, name: &str, value: &str) -> bool {
         match self.moved.get(name) {
-            Some((known, since)) if known == value => since.elapsed() >= ADDRESSES_REST,
+            Some((previous, since)) if previous == value => since.elapsed() >= ADDRESS_SETTLE_TIME,
             _ => {
                 self.moved.insert(name.to_owned(), (value.to_owned(), Instant::now()));
                 false
@@ -51,103 +51,105 @@ impl Seen {
     }
 }
 
-/// Goes on until it is dropped.
-pub async fn keep(handle: MemberHandle, founded: ClusterSettings) {
-    let registry = Registry { handle: handle.clone() };
-    let mut settled: Option<(Arc<Vec<Member>>, Instant)> = None;
-    let mut seen = Seen::default();
-    let mut silence_looked_at = Instant::now();
+/// Performs the leader's duties whenever this machine leads. Runs until the future is dropped.
+pub async fn run_leader_duties(handle: MemberHandle, bootstrap_settings: ClusterSettings) {
+    let registry = MachineRegistry { handle: handle.clone() };
+    let mut reconciled: Option<(Arc<Vec<Member>>, Instant)> = None;
+    let mut pending = PendingUpdates::default();
+    let mut liveness_checked_at = Instant::now();
     loop {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if !handle.status().is_leader {
-            settled = None;
-            seen = Seen::default();
+            reconciled = None;
+            pending = PendingUpdates::default();
             continue;
         }
         let members = handle.members();
-        if silence_looked_at.elapsed() > SILENCE_INTERVAL {
-            silence_looked_at = Instant::now();
-            if let Err(error) = replace_silent(&registry, &members, founded).await {
-                tracing::debug!(%error, "whether a machine is silent is not known");
+        if liveness_checked_at.elapsed() > LIVENESS_CHECK_INTERVAL {
+            liveness_checked_at = Instant::now();
+            if let Err(error) = demote_unresponsive(&registry, &members, bootstrap_settings).await {
+                tracing::debug!(%error, "cannot check for unresponsive machines");
             }
         }
-        let is_settled = settled
+        let is_reconciled = reconciled
             .as_ref()
-            .is_some_and(|(known, since)| Arc::ptr_eq(known, &members) && since.elapsed() < COMPARE_INTERVAL);
-        if is_settled {
+            .is_some_and(|(previous, since)| Arc::ptr_eq(previous, &members) && since.elapsed() < RECONCILE_INTERVAL);
+        if is_reconciled {
             continue;
         }
-        match reconcile(&registry, &members, founded, &mut seen).await {
-            Ok(true) => settled = Some((members, Instant::now())),
+        match reconcile(&registry, &members, bootstrap_settings, &mut pending).await {
+            Ok(true) => reconciled = Some((members, Instant::now())),
             Ok(false) => {}
-            // Tried again at once: elections, races with another leader, and a list that changed meanwhile pass.
+            // Retry on the next iteration. Elections, races with another leader and concurrent changes are
+            // transient.
             Err(error) => tracing::debug!(%error, "the list of machines is not up to date yet"),
         }
     }
 }
 
-/// Makes the tree, and who votes, what the member list and the settings say. False: there is more to do.
+/// Brings the tree and the set of voters in line with the member list and the settings. Returns `false` if
+/// work remains.
 async fn reconcile(
-    registry: &Registry,
+    registry: &MachineRegistry,
     members: &[Member],
-    founded: ClusterSettings,
-    seen: &mut Seen,
+    bootstrap_settings: ClusterSettings,
+    pending: &mut PendingUpdates,
 ) -> Result<bool, RegistryError> {
     registry.handle.read_index().await?;
-    let settings = registry.settings(founded).await?;
-    let room_for_votes = usize::try_from(settings.active_size).unwrap_or(usize::MAX);
-    let votes = members.iter().filter(|member| !member.is_learner).count();
+    let settings = registry.settings(bootstrap_settings).await?;
+    let voters_max = usize::try_from(settings.active_size).unwrap_or(usize::MAX);
+    let voters = members.iter().filter(|member| !member.is_learner).count();
     let me = registry.handle.identity().member;
-    let changes = votes::changes_towards(members, me, room_for_votes);
+    let changes = votes::changes_towards(members, me, voters_max);
     let mut done = changes.is_empty();
-    // One that is refused has not caught up yet, or does not answer.
-    if let Some(changed) = change_one(registry, changes).await? {
+    // A change is rejected if the member has not caught up or does not respond.
+    if let Some(changed) = apply_first_change(registry, changes).await? {
         tracing::info!(
             ?changed,
-            room_for_votes,
-            "gave a machine its vote, or took one: the active size says so"
+            voters_max,
+            "promoted or demoted a machine to match the active size"
         );
     }
     let machines = registry.list(MACHINES).await?;
     let standbys = registry.list(STANDBYS).await?;
-    let is_full = votes >= room_for_votes;
+    let is_full = voters >= voters_max;
     let mut named: Vec<&Member> = members.iter().filter(|member| !member.name.is_empty()).collect();
-    named.sort_by(|one, other| one.name.cmp(&other.name));
+    named.sort_by(|a, b| a.name.cmp(&b.name));
     for member in named {
-        let Some(value) = value_of(member) else {
+        let Some(value) = entry_value(member) else {
             done = false;
             continue;
         };
         if !member.is_learner {
-            done &= write_if_it_differs(registry, MACHINES, &machines, &member.name, value, seen).await?;
+            done &= write_if_changed(registry, MACHINES, &machines, &member.name, value, pending).await?;
         } else if is_full {
-            done &= write_if_it_differs(registry, STANDBYS, &standbys, &member.name, value, seen).await?;
+            done &= write_if_changed(registry, STANDBYS, &standbys, &member.name, value, pending).await?;
         }
     }
-    let named = |entry: &Entry| members.iter().find(|member| member.name == entry.name);
+    let named = |entry: &RegistryEntry| members.iter().find(|member| member.name == entry.name);
     let listed =
         machines.iter().map(|entry| (MACHINES, entry)).chain(standbys.iter().map(|entry| (STANDBYS, entry)));
-    seen.nameless.retain(|name, _| members.iter().all(|member| member.name != *name));
-    for (directory, entry) in listed.filter(|(_, entry)| is_ours(&entry.value)) {
-        let goes = match named(entry) {
+    pending.orphans.retain(|name, _| members.iter().all(|member| member.name != *name));
+    for (directory, entry) in listed.filter(|(_, entry)| is_entry_value(&entry.value)) {
+        let should_remove = match named(entry) {
             Some(member) if directory == STANDBYS => !member.is_learner,
-            // One that is about to get its vote keeps its place, and with it the index at which it was made.
+            // A standby that is about to be promoted keeps its entry, and with it the entry's creation index.
             Some(member) => member.is_learner && is_full,
             None => {
-                let since = *seen.nameless.entry(entry.name.clone()).or_insert_with(Instant::now);
-                since.elapsed() > NAMELESS_MAX
+                let since = *pending.orphans.entry(entry.name.clone()).or_insert_with(Instant::now);
+                since.elapsed() > ORPHAN_RETENTION
             }
         };
-        if goes {
+        if should_remove {
             registry.remove(directory, &entry.name).await?;
         }
     }
     Ok(done)
 }
 
-/// Makes the first of these changes that is not refused.
-async fn change_one(
-    registry: &Registry,
+/// Applies the first of `changes` that is not rejected.
+async fn apply_first_change(
+    registry: &MachineRegistry,
     changes: Vec<MembershipRequest>,
 ) -> Result<Option<MembershipRequest>, RegistryError> {
     for request in changes {
@@ -160,45 +162,46 @@ async fn change_one(
     Ok(None)
 }
 
-/// A voter that was silent for longer than the cluster's promotion delay stands by from now on, where a standby is
-/// ready to take its place.
-async fn replace_silent(
-    registry: &Registry,
+/// Demotes a voter that has been unresponsive for longer than the promotion delay, if a standby is ready to
+/// replace it.
+async fn demote_unresponsive(
+    registry: &MachineRegistry,
     members: &[Member],
-    founded: ClusterSettings,
+    bootstrap_settings: ClusterSettings,
 ) -> Result<(), RegistryError> {
     if !members.iter().any(|member| member.is_learner) {
         return Ok(());
     }
-    let delay = Duration::from_secs_f64(registry.settings(founded).await?.promote_delay_seconds);
+    let delay = Duration::from_secs_f64(registry.settings(bootstrap_settings).await?.promote_delay_seconds);
     let silent_nanos = u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX);
     let changes = votes::demotions_of_unresponsive(members, registry.handle.identity().member, silent_nanos);
-    if let Some(changed) = change_one(registry, changes).await? {
+    if let Some(changed) = apply_first_change(registry, changes).await? {
         tracing::warn!(
             ?changed,
             ?delay,
-            "took a machine's vote: nothing was heard of it for longer than the promotion delay"
+            "demoted a machine that was unresponsive for longer than the promotion delay"
         );
     }
     Ok(())
 }
 
-/// False: it is to be written, and will be once it is what it stays.
-async fn write_if_it_differs(
-    registry: &Registry,
+/// Writes a machine's entry if it is missing or outdated. Returns `false` if the write is deferred until the
+/// addresses are stable.
+async fn write_if_changed(
+    registry: &MachineRegistry,
     directory: &'static [u8],
-    known: &[Entry],
+    existing: &[RegistryEntry],
     name: &str,
     value: String,
-    seen: &mut Seen,
+    pending: &mut PendingUpdates,
 ) -> Result<bool, RegistryError> {
-    let known = known.iter().find(|entry| entry.name == name);
-    if known.is_some_and(|known| known.value != value) && !seen.rests(name, &value) {
+    let existing = existing.iter().find(|entry| entry.name == name);
+    if existing.is_some_and(|existing| existing.value != value) && !pending.is_stable(name, &value) {
         return Ok(false);
     }
-    seen.moved.remove(name);
-    if known.is_none_or(|known| known.value != value) {
-        registry.put(directory, name, value, known).await?;
+    pending.moved.remove(name);
+    if existing.is_none_or(|existing| existing.value != value) {
+        registry.put(directory, name, value, existing).await?;
     }
     Ok(true)
 }

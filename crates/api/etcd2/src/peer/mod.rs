@@ -1,7 +1,8 @@
-//! What etcd 0.4 serves on its peer port for people: versions, the list of machines, the cluster's settings, removal.
+//! The administrative endpoints that etcd 0.4 serves on its peer port: versions, the list of machines, the
+//! cluster settings, and removal of a machine.
 //!
-//! Machines of ours join by their own protocol, on the same port. A machine of etcd 0.4 can't take part, and is told so
-//! where it asks.
+//! Quorate machines join through their own protocol on the same port. An etcd 0.4 machine cannot join, and
+//! gets an error that says so.
 
 mod leader;
 mod registry;
@@ -21,71 +22,71 @@ use serde_json::Value;
 use self::registry::{MACHINES, STANDBYS};
 use super::errors::{Error, KEY_NOT_FOUND, PROMOTION_FAILED, RAFT_INTERNAL};
 use super::json::array;
-use super::{Answer, Dialect, form, method_not_allowed, text};
+use super::{HandlerResult, Dialect, form, method_not_allowed, text};
 
-pub use self::leader::keep;
-pub use self::registry::{Registry, RegistryError, percent_encoded};
-pub use self::settings::{ClusterSettings, SettingsError};
+pub use self::leader::run_leader_duties;
+pub use self::registry::{MachineRegistry, RegistryError, percent_encoded};
+pub use self::settings::{ClusterSettings, ClusterSettingsError};
 
-/// The version of the tree's store, which 0.4's machines compare before they join.
+/// The store version, which etcd 0.4 machines compare before they join.
 const STORE_VERSION: &str = "2";
 const BODY_BYTES_MAX: usize = 64 * 1024;
-/// What those hold that have not come whole.
+/// The memory budget for partially received request bodies.
 const BODIES_BYTES_MAX: usize = 4 << 20;
 const ADMIN: &str = "/v2/admin/";
 const ADMIN_MACHINES: &str = "/v2/admin/machines";
-/// What a machine of etcd 0.4 is told.
-const NOT_OURS: &str = "this cluster runs Quorate: a machine of etcd 0.4 can't take part in it; start 'quorate etcd2' \
-                        with the same flags and an empty data folder instead";
+/// The error message for an etcd 0.4 machine that tries to take part.
+const ETCD_0_4_UNSUPPORTED: &str = "this cluster runs Quorate, which an etcd 0.4 machine cannot join; start 'quorate etcd2' with the \
+     same flags and an empty data directory instead";
 
-/// What may be set.
+/// The configuration of the peer port's HTTP API.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This machine's name.
     pub name: String,
-    /// Where clients reach this machine.
+    /// The URL at which clients reach this machine.
     pub client_url: String,
-    /// What the cluster was founded with.
-    pub founded: ClusterSettings,
-    /// Changes nothing for whoever asks.
+    /// The settings with which the cluster was bootstrapped.
+    pub bootstrap_settings: ClusterSettings,
+    /// If set, all requests that would change the cluster are rejected.
     pub closed: bool,
 }
 
-/// The face for the peer port.
+/// The HTTP API of the peer port.
 #[derive(Clone)]
-pub struct Peer(Arc<Shared>);
+pub struct PeerApi(Arc<PeerApiState>);
 
-struct Shared {
+struct PeerApiState {
     handle: MemberHandle,
-    registry: Registry,
+    registry: MachineRegistry,
     config: Config,
     bodies: BodyBudget,
 }
 
-impl Peer {
+impl PeerApi {
     #[must_use]
     pub fn new(handle: MemberHandle, config: Config) -> Self {
-        let registry = Registry { handle: handle.clone() };
-        Self(Arc::new(Shared { handle, registry, config, bodies: BodyBudget::new(BODIES_BYTES_MAX) }))
+        let registry = MachineRegistry { handle: handle.clone() };
+        Self(Arc::new(PeerApiState { handle, registry, config, bodies: BodyBudget::new(BODIES_BYTES_MAX) }))
     }
 }
 
-impl Face for Peer {
+impl Face for PeerApi {
     fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
         Arc::new(self.clone())
     }
 }
 
-impl ThreadFace for Peer {
+impl ThreadFace for PeerApi {
     fn takes(&self, _: &str) -> bool {
         true
     }
 
     fn call(&self, request: Request<RequestBody>) -> Answering {
-        let shared = Arc::clone(&self.0);
+        let state = Arc::clone(&self.0);
         Box::pin(async move {
-            let answer = shared.route(request).await;
-            answer.unwrap_or_else(|error| error.response(Dialect::V04))
+            let result = state.route(request).await;
+            result.unwrap_or_else(|error| error.response(Dialect::V04))
         })
     }
 }
@@ -94,40 +95,41 @@ fn json(body: String) -> Response<Body> {
     reply(StatusCode::OK, JSON, body)
 }
 
-impl Shared {
-    /// Nobody says who he is on this port. So it changes the cluster only where clients are not asked who they are either.
-    async fn may_change(&self) -> Result<(), Error> {
+impl PeerApiState {
+    /// Checks that the cluster may be changed through this port. The port has no authentication, so it allows
+    /// changes only if clients need none either.
+    async fn check_changes_allowed(&self) -> Result<(), Error> {
         self.handle.read_index().await.map_err(internal)?;
-        let why = if self.config.closed {
-            "this machine was started with -closed: it changes the cluster for nobody"
+        let reason = if self.config.closed {
+            "this machine was started with -closed and accepts no cluster changes"
         } else if quorate_models::is_auth_enabled(&self.handle.store().read()) {
-            "this cluster asks its clients who they are, and nobody can say so on the peer port: its members are changed by \
-             its root, on the client port"
+            "this cluster requires authentication, which the peer port does not support; change the \
+             membership as root on the client port"
         } else {
             return Ok(());
         };
-        Err(Error::new(RAFT_INTERNAL, why).with_status(StatusCode::FORBIDDEN))
+        Err(Error::new(RAFT_INTERNAL, reason).with_status(StatusCode::FORBIDDEN))
     }
 
-    async fn route(&self, request: Request<RequestBody>) -> Answer {
+    async fn route(&self, request: Request<RequestBody>) -> HandlerResult {
         let path = request.uri().path().to_owned();
         let method = request.method().clone();
-        let of_cluster = ["/promote", "/remove/", ADMIN].iter().any(|prefix| path.starts_with(prefix));
-        if of_cluster && !matches!(method, Method::GET | Method::HEAD) {
-            self.may_change().await?;
+        let is_cluster_endpoint = ["/promote", "/remove/", ADMIN].iter().any(|prefix| path.starts_with(prefix));
+        if is_cluster_endpoint && !matches!(method, Method::GET | Method::HEAD) {
+            self.check_changes_allowed().await?;
         }
         match path.as_str() {
             "/name" => return Ok(text(self.config.name.clone())),
             "/version" => return Ok(text(STORE_VERSION)),
             "/etcdURL" => return Ok(text(self.config.client_url.clone())),
-            // The store has had its newest version from the start.
+            // The store always has the latest version, so there is nothing to upgrade.
             "/upgrade" => return Ok(text("")),
             "/v2/admin/config" => return self.settings(method, request.into_body()).await,
             "/vote" | "/log" | "/log/append" | "/snapshot" | "/snapshotRecovery" => {
-                return Ok(reply(StatusCode::NOT_IMPLEMENTED, TEXT, format!("{NOT_OURS}\n")));
+                return Ok(reply(StatusCode::NOT_IMPLEMENTED, TEXT, format!("{ETCD_0_4_UNSUPPORTED}\n")));
             }
             "/join" if method == Method::POST => {
-                return Err(Error::new(RAFT_INTERNAL, NOT_OURS).with_status(StatusCode::BAD_REQUEST));
+                return Err(Error::new(RAFT_INTERNAL, ETCD_0_4_UNSUPPORTED).with_status(StatusCode::BAD_REQUEST));
             }
             "/promote" if method == Method::POST => return self.promote().await,
             "/join" | "/promote" => return Ok(method_not_allowed()),
@@ -149,7 +151,7 @@ impl Shared {
             return match method {
                 Method::GET => Ok(json(self.machine(name))),
                 Method::DELETE => self.remove(name).await,
-                Method::PUT => self.announced(name, request.into_body()).await,
+                Method::PUT => self.handle_announcement(name, request.into_body()).await,
                 _ => Ok(method_not_allowed()),
             };
         }
@@ -158,7 +160,7 @@ impl Shared {
 
     // ---- machines ----
 
-    fn described(&self, member: &Member) -> String {
+    fn machine_json(&self, member: &Member) -> String {
         let first =
             |urls: &[String]| serde_json::Value::from(urls.first().cloned().unwrap_or_default()).to_string();
         let (mode, state) = if member.is_learner {
@@ -179,8 +181,8 @@ impl Shared {
     fn machines(&self) -> String {
         let members = self.handle.members();
         let mut members: Vec<&Member> = members.iter().collect();
-        members.sort_by(|one, other| one.name.cmp(&other.name));
-        array(members.into_iter().map(|member| self.described(member)))
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        array(members.into_iter().map(|member| self.machine_json(member)))
     }
 
     fn machine(&self, name: &str) -> String {
@@ -188,18 +190,18 @@ impl Shared {
         members
             .iter()
             .find(|member| member.name == name)
-            .map_or("null".to_owned(), |member| self.described(member))
+            .map_or("null".to_owned(), |member| self.machine_json(member))
     }
 
-    async fn remove(&self, name: &str) -> Answer {
+    async fn remove(&self, name: &str) -> HandlerResult {
         self.handle.read_index().await.map_err(internal)?;
         let members = self.handle.members();
         let Some(member) = members.iter().find(|member| member.name == name) else {
             return Err(Error::new(KEY_NOT_FOUND, name.to_owned()));
         };
-        tracing::info!(name, member = %member.id, "removing a machine, as asked on the peer port");
+        tracing::info!(name, member = %member.id, "removing a machine as requested on the peer port");
         match self.handle.change_membership(MembershipRequest::Remove { id: member.id }).await {
-            // Somebody else was faster.
+            // A concurrent request may already have removed the member.
             Ok(_) | Err(RequestError::Rejected { reason: MembershipRejection::NotFound }) => {}
             Err(error) => return Err(internal(error)),
         }
@@ -209,57 +211,58 @@ impl Shared {
         Ok(text(""))
     }
 
-    /// This machine asks for its vote, if it has none.
-    async fn promote(&self) -> Answer {
-        let me = self.handle.identity().member;
+    /// Promotes this machine to a voter if it is a standby.
+    async fn promote(&self) -> HandlerResult {
+        let this = self.handle.identity().member;
         if !self.handle.status().is_learner {
             return Ok(text(""));
         }
-        match self.handle.change_membership(MembershipRequest::Promote { id: me }).await {
+        match self.handle.change_membership(MembershipRequest::Promote { id: this }).await {
             Ok(_) => Ok(text("")),
             Err(error) => Err(Error::new(PROMOTION_FAILED, error.to_string())),
         }
     }
 
-    /// A machine that came back says where it is now. Its member id shows that it is the one that it says it is.
-    async fn announced(&self, name: &str, body: RequestBody) -> Answer {
+    /// Handles a restarted machine's announcement of its current addresses. The member ID identifies the
+    /// machine.
+    async fn handle_announcement(&self, name: &str, body: RequestBody) -> HandlerResult {
         let share = self.bodies.share();
-        let body = form::whole(body, BODY_BYTES_MAX, &share).await?;
-        let refused = |status, why: String| Err(internal(why).with_status(status));
-        let Some(announced) = Announcement::read(&body) else {
-            return Err(internal(NOT_OURS).with_status(StatusCode::BAD_REQUEST));
+        let body = form::read_body(body, BODY_BYTES_MAX, &share).await?;
+        let error_with = |status, reason: String| Err(internal(reason).with_status(status));
+        let Some(announcement) = Announcement::read(&body) else {
+            return Err(internal(ETCD_0_4_UNSUPPORTED).with_status(StatusCode::BAD_REQUEST));
         };
-        let me = self.handle.identity();
-        if announced.cluster != me.cluster {
-            return refused(
+        let this = self.handle.identity();
+        if announcement.cluster != this.cluster {
+            return error_with(
                 StatusCode::CONFLICT,
-                format!("{name} is of cluster {}, this is cluster {}", announced.cluster, me.cluster),
+                format!("{name} belongs to cluster {}, but this is cluster {}", announcement.cluster, this.cluster),
             );
         }
-        // Without this a machine that lags would not know of a member that the cluster has.
+        // Catch up first, or a lagging machine could miss a member that the cluster has.
         self.handle.read_index().await.map_err(internal)?;
         let members = self.handle.members();
-        let Some(member) = members.iter().find(|member| member.id == announced.member) else {
-            return refused(
+        let Some(member) = members.iter().find(|member| member.id == announcement.member) else {
+            return error_with(
                 StatusCode::GONE,
-                format!("member {} was removed from this cluster", announced.member),
+                format!("member {} was removed from this cluster", announcement.member),
             );
         };
         if let Some(other) = members.iter().find(|other| other.name == name && other.id != member.id) {
-            return refused(StatusCode::CONFLICT, format!("{name} is the name of member {}", other.id));
+            return error_with(StatusCode::CONFLICT, format!("the name {name} is already used by member {}", other.id));
         }
-        if member.peer_urls != [announced.peer_url.clone()] {
-            tracing::info!(name, member = %member.id, url = announced.peer_url, "a machine has a new peer address");
+        if member.peer_urls != [announcement.peer_url.clone()] {
+            tracing::info!(name, member = %member.id, url = announcement.peer_url, "a machine has a new peer address");
             let update =
-                MembershipRequest::Update { id: member.id, peer_urls: vec![announced.peer_url.clone()] };
+                MembershipRequest::Update { id: member.id, peer_urls: vec![announcement.peer_url.clone()] };
             self.handle.change_membership(update).await.map_err(internal)?;
         }
-        // At once, so that the list of machines need not be written twice.
-        if member.client_urls != [announced.client_url.as_str()] {
+        // Publish the client URL immediately, so that the machine's entry in the tree is written only once.
+        if member.client_urls != [announcement.client_url.as_str()] {
             let publish = MembershipRequest::Publish {
                 id: member.id,
                 name: name.to_owned(),
-                client_urls: vec![announced.client_url],
+                client_urls: vec![announcement.client_url],
             };
             self.handle.change_membership(publish).await.map_err(internal)?;
         }
@@ -268,8 +271,8 @@ impl Shared {
 
     // ---- settings ----
 
-    async fn settings(&self, method: Method, body: RequestBody) -> Answer {
-        let stored = self.registry.settings(self.config.founded);
+    async fn settings(&self, method: Method, body: RequestBody) -> HandlerResult {
+        let stored = self.registry.settings(self.config.bootstrap_settings);
         if method == Method::GET {
             return Ok(json(stored.await.map_err(internal)?.json()));
         }
@@ -277,16 +280,16 @@ impl Shared {
             return Ok(method_not_allowed());
         }
         let share = self.bodies.share();
-        let body = form::whole(body, BODY_BYTES_MAX, &share).await?;
+        let body = form::read_body(body, BODY_BYTES_MAX, &share).await?;
         self.handle.read_index().await.map_err(internal)?;
-        let changed = stored.await.map_err(internal)?.changed_by(&body);
+        let changed = stored.await.map_err(internal)?.merged_with(&body);
         let changed = changed.map_err(|error| internal(error).with_status(StatusCode::BAD_REQUEST))?;
         self.registry.put_settings(changed).await.map_err(internal)?;
         Ok(json(changed.json()))
     }
 }
 
-/// What a machine says of itself when it comes back.
+/// The identity and addresses that a restarted machine announces.
 struct Announcement {
     cluster: ClusterId,
     member: MemberId,
@@ -310,7 +313,7 @@ impl Announcement {
     }
 }
 
-/// What a machine that came back puts at `/v2/admin/machines/NAME` of another one.
+/// Builds the body that a restarted machine sends with `PUT` to another machine's `/v2/admin/machines/NAME`.
 #[must_use]
 pub fn announcement(cluster: ClusterId, member: MemberId, peer_url: &str, client_url: &str) -> String {
     format!(
@@ -322,7 +325,7 @@ pub fn announcement(cluster: ClusterId, member: MemberId, peer_url: &str, client
     )
 }
 
-/// What the member, or its tree, did not do.
+/// Converts a failure of the member or the tree to a v2 error.
 fn internal(error: impl ToString) -> Error {
     Error::new(RAFT_INTERNAL, error.to_string())
 }
@@ -332,7 +335,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_announcement_comes_back_and_a_join_of_etcd_is_none() {
+    fn announcement_round_trips_and_etcd_join_body_is_rejected() {
         let body = announcement(ClusterId(u64::MAX), MemberId(7), "http://a:1", "http://a:2");
         let read = Announcement::read(body.as_bytes()).expect("readable");
         assert_eq!(

@@ -1,8 +1,10 @@
-//! What the tree tells of the cluster, under `/_etcd`: machines, standbys, and the cluster's settings.
+//! The cluster information stored in the key tree under `/_etcd`: machines, standbys and the cluster
+//! settings.
 //!
-//! The member list is what counts; the tree repeats it for clients. Invariant: a change of the tree is made only where
-//! it differs from the member list, and on the condition that it is as it was read. So no start, no election and no
-//! second try takes an index.
+//! The member list is authoritative, and the tree mirrors it for clients.
+//!
+//! Invariant: the tree is written only where it differs from the member list, and only if it is unchanged
+//! since it was read. Restarts, elections and retries therefore consume no tree index.
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -16,37 +18,37 @@ use super::settings::ClusterSettings;
 pub const MACHINES: &[u8] = b"/_etcd/machines";
 pub const STANDBYS: &[u8] = b"/_etcd/standbys";
 const SETTINGS: &[u8] = b"/_etcd/config";
-/// What a listing of machines may weigh.
+/// The size limit of a listing of machines.
 const LISTING_BYTES_MAX: usize = 1 << 20;
 
-/// Why the tree can't be read or changed.
+/// An error from reading or writing the tree.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     #[error(transparent)]
     Request(#[from] RequestError),
     #[error(transparent)]
     Tree(#[from] TreeError),
-    #[error("the tree answered with something else than a change")]
-    Odd,
+    #[error("the command returned an unexpected result")]
+    UnexpectedResult,
 }
 
-/// A file in the tree.
+/// A file under `/_etcd`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct RegistryEntry {
     pub name: String,
     pub value: String,
     pub modified: TreeIndex,
 }
 
-/// Keeps `/_etcd` in the tree equal to the member list.
+/// Reads and writes the cluster information under `/_etcd`.
 #[derive(Clone)]
-pub struct Registry {
+pub struct MachineRegistry {
     pub handle: MemberHandle,
 }
 
-impl Registry {
-    /// The files of a directory; none where there is no directory.
-    pub async fn list(&self, directory: &'static [u8]) -> Result<Vec<Entry>, RegistryError> {
+impl MachineRegistry {
+    /// Returns the files of a directory, or none if the directory does not exist.
+    pub async fn list(&self, directory: &'static [u8]) -> Result<Vec<RegistryEntry>, RegistryError> {
         self.read(move |store| {
             let query = GetQuery { path: path(directory)?, recursive: false, bytes_max: LISTING_BYTES_MAX };
             let reply = match tree::get(store, &query) {
@@ -59,10 +61,10 @@ impl Registry {
         .await
     }
 
-    /// One file.
-    async fn file(&self, at: Path) -> Result<Option<Entry>, RegistryError> {
+    /// Returns one file, if it exists.
+    async fn file(&self, file_path: Path) -> Result<Option<RegistryEntry>, RegistryError> {
         self.read(move |store| {
-            let query = GetQuery { path: at, recursive: false, bytes_max: LISTING_BYTES_MAX };
+            let query = GetQuery { path: file_path, recursive: false, bytes_max: LISTING_BYTES_MAX };
             match tree::get(store, &query) {
                 Err(TreeError::NotFound { .. } | TreeError::NotDirectory { .. }) => Ok(None),
                 reply => {
@@ -82,8 +84,8 @@ impl Registry {
         Ok(read.ok_or_else(|| RequestError::Stopped { reason: "the member is stopping".to_owned() })??)
     }
 
-    /// The member with this name, as the tree has it among the machines or the standbys.
-    pub async fn is_known(&self, name: &str) -> Result<bool, RegistryError> {
+    /// Returns whether the tree lists `name` as a machine or a standby.
+    pub async fn is_listed(&self, name: &str) -> Result<bool, RegistryError> {
         for directory in [MACHINES, STANDBYS] {
             if self.file(path(directory)?.child(name.as_bytes()).map_err(TreeError::from)?).await?.is_some() {
                 return Ok(true);
@@ -92,36 +94,37 @@ impl Registry {
         Ok(false)
     }
 
-    /// Makes the file of `name` have this value; `known` is what was read of it.
+    /// Sets the value of the file `name`, provided that it still matches `existing`, the entry that was read
+    /// earlier.
     pub async fn put(
         &self,
         directory: &'static [u8],
         name: &str,
         value: String,
-        known: Option<&Entry>,
+        existing: Option<&RegistryEntry>,
     ) -> Result<(), RegistryError> {
-        let at = path(directory)?.child(name.as_bytes()).map_err(TreeError::from)?;
-        self.write(at, value, known).await
+        let file_path = path(directory)?.child(name.as_bytes()).map_err(TreeError::from)?;
+        self.write(file_path, value, existing).await
     }
 
-    async fn write(&self, at: Path, value: String, known: Option<&Entry>) -> Result<(), RegistryError> {
-        let write = NodeWrite::file(at, Bytes::from(value));
-        let command = match known {
+    async fn write(&self, file_path: Path, value: String, existing: Option<&RegistryEntry>) -> Result<(), RegistryError> {
+        let write = NodeWrite::file(file_path, Bytes::from(value));
+        let command = match existing {
             None => Command::Create(write),
-            Some(known) => Command::CompareAndSwap {
+            Some(existing) => Command::CompareAndSwap {
                 write,
-                conditions: Conditions { value: None, index: Some(known.modified) },
+                conditions: Conditions { value: None, index: Some(existing.modified) },
             },
         };
         self.propose(&command).await
     }
 
-    /// Takes the file of `name` away.
+    /// Deletes the file `name` if it exists.
     pub async fn remove(&self, directory: &'static [u8], name: &str) -> Result<(), RegistryError> {
-        let at = path(directory)?.child(name.as_bytes()).map_err(TreeError::from)?;
-        match self.propose(&Command::Delete { path: at, dir: false, recursive: false }).await {
+        let file_path = path(directory)?.child(name.as_bytes()).map_err(TreeError::from)?;
+        match self.propose(&Command::Delete { path: file_path, dir: false, recursive: false }).await {
             Err(RegistryError::Tree(TreeError::NotFound { .. })) => Ok(()),
-            outcome => outcome,
+            result => result,
         }
     }
 
@@ -130,26 +133,26 @@ impl Registry {
         match applied.reply {
             TreeResult::Changed(_) => Ok(()),
             TreeResult::Rejected { error, .. } => Err(error.into()),
-            _ => Err(RegistryError::Odd),
+            _ => Err(RegistryError::UnexpectedResult),
         }
     }
 
-    /// The cluster's settings: those that were put, or else `founded`.
-    pub async fn settings(&self, founded: ClusterSettings) -> Result<ClusterSettings, RegistryError> {
+    /// Returns the stored cluster settings, or `bootstrap_settings` if none are stored.
+    pub async fn settings(&self, bootstrap_settings: ClusterSettings) -> Result<ClusterSettings, RegistryError> {
         Ok(match self.file(path(SETTINGS)?).await? {
-            Some(entry) => founded.changed_by(entry.value.as_bytes()).unwrap_or(founded),
-            None => founded,
+            Some(entry) => bootstrap_settings.merged_with(entry.value.as_bytes()).unwrap_or(bootstrap_settings),
+            None => bootstrap_settings,
         })
     }
 
     /// Stores the cluster's settings.
     pub async fn put_settings(&self, settings: ClusterSettings) -> Result<(), RegistryError> {
-        let at = path(SETTINGS)?;
-        let known = self.file(at.clone()).await?;
-        if known.as_ref().is_some_and(|known| known.value == settings.json()) {
+        let file_path = path(SETTINGS)?;
+        let existing = self.file(file_path.clone()).await?;
+        if existing.as_ref().is_some_and(|existing| existing.value == settings.json()) {
             return Ok(());
         }
-        self.write(at, settings.json(), known.as_ref()).await
+        self.write(file_path, settings.json(), existing.as_ref()).await
     }
 }
 
@@ -157,28 +160,28 @@ fn path(text: &'static [u8]) -> Result<Path, TreeError> {
     Ok(Path::clean(text)?)
 }
 
-fn entry(store: &quorate_store::Store, node: &tree::Node) -> Result<Entry, TreeError> {
-    Ok(Entry {
+fn entry(store: &quorate_store::Store, node: &tree::Node) -> Result<RegistryEntry, TreeError> {
+    Ok(RegistryEntry {
         name: String::from_utf8_lossy(node.path.name()).into_owned(),
         value: String::from_utf8_lossy(&tree::load_value(store, &node.value)?).into_owned(),
         modified: node.modified,
     })
 }
 
-/// What the tree has of a member: a form of its first client URL and its first peer URL, in this order.
+/// Returns a member's value in the tree: its first client URL and then its first peer URL, form-encoded.
 #[must_use]
-pub fn value_of(member: &Member) -> Option<String> {
+pub fn entry_value(member: &Member) -> Option<String> {
     let (client, peer) = (member.client_urls.first()?, member.peer_urls.first()?);
     Some(format!("etcd={}&raft={}", percent_encoded(client), percent_encoded(peer)))
 }
 
-/// Whether a value has the form of [`value_of`].
+/// Returns whether a value has the format that [`entry_value`] produces.
 #[must_use]
-pub fn is_ours(value: &str) -> bool {
+pub fn is_entry_value(value: &str) -> bool {
     value.starts_with("etcd=") && value.contains("&raft=")
 }
 
-/// `text` as a form or a query holds it.
+/// Percent-encodes `text` for a form or a query string.
 #[must_use]
 pub fn percent_encoded(text: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
@@ -190,16 +193,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machines_value_is_a_form_with_the_client_url_first() {
+    fn machine_value_is_a_form_with_the_client_url_first() {
         let mut member = Member {
             name: "machine1".to_owned(),
             peer_urls: vec!["http://127.0.0.1:7001".to_owned()],
             ..Member::default()
         };
-        assert_eq!(value_of(&member), None, "not before it has told where clients reach it");
+        assert_eq!(entry_value(&member), None, "there is no value until the client URL is published");
         member.client_urls = vec!["http://127.0.0.1:4001".to_owned()];
-        let value = value_of(&member).expect("both URLs are known");
+        let value = entry_value(&member).expect("both URLs are known");
         assert_eq!(value, "etcd=http%3A%2F%2F127.0.0.1%3A4001&raft=http%3A%2F%2F127.0.0.1%3A7001");
-        assert!(is_ours(&value) && !is_ours("somebody's own"));
+        assert!(is_entry_value(&value) && !is_entry_value("a client's own value"));
     }
 }

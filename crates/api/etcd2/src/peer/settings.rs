@@ -1,21 +1,22 @@
-//! The cluster's settings, as `/v2/admin/config` shows and takes them.
+//! The cluster settings that `/v2/admin/config` returns and accepts.
 
 use serde_json::Value;
 
 const ACTIVE_SIZE_MIN: u64 = 3;
 const PROMOTE_DELAY_SECONDS_MIN: f64 = 2.0;
 const SYNC_INTERVAL_SECONDS_MIN: f64 = 1.0;
-/// Ten years: more would overflow clocks.
+/// Ten years. A larger value would overflow time arithmetic.
 const SECONDS_MAX: f64 = 315_360_000.0;
 
-/// How many machines vote, and how long they may be silent.
+/// The settings of an etcd 0.4 cluster: how many machines vote, and how long they may be unresponsive.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ClusterSettings {
-    /// Machines that vote; the others are standbys.
+    /// The number of voting machines. The others are standbys.
     pub active_size: u64,
-    /// A voter that is silent for so long is replaced where a standby is there.
+    /// The time, in seconds, after which an unresponsive voter is replaced if a standby is available.
     pub promote_delay_seconds: f64,
-    /// Between two looks of a standby at the cluster. Standbys here hear of changes at once; it is kept for clients.
+    /// The interval, in seconds, at which an etcd 0.4 standby polls the cluster. Quorate's standbys receive
+    /// changes immediately, so the value is only stored for clients.
     pub sync_interval_seconds: f64,
 }
 
@@ -25,19 +26,19 @@ impl Default for ClusterSettings {
     }
 }
 
-/// Why settings can't be taken.
+/// The reason why cluster settings are invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SettingsError {
+pub enum ClusterSettingsError {
     #[error("a JSON object is expected")]
     NotAnObject,
-    #[error("{0} must be a number that is not negative")]
+    #[error("{0} must be a non-negative number")]
     NotANumber(&'static str),
 }
 
 impl ClusterSettings {
-    /// The same, with what is below its minimum raised to it.
+    /// Returns the settings with each value clamped to its allowed range.
     #[must_use]
-    pub fn raised(self) -> Self {
+    pub fn clamped(self) -> Self {
         Self {
             active_size: self.active_size.max(ACTIVE_SIZE_MIN),
             promote_delay_seconds: self.promote_delay_seconds.clamp(PROMOTE_DELAY_SECONDS_MIN, SECONDS_MAX),
@@ -45,22 +46,23 @@ impl ClusterSettings {
         }
     }
 
-    /// The same, with what a JSON object names changed. `removeDelay` is 0.4.9's name of `promoteDelay`.
-    pub fn changed_by(self, json: &[u8]) -> Result<Self, SettingsError> {
-        let given: Value = serde_json::from_slice(json).map_err(|_| SettingsError::NotAnObject)?;
-        let given = given.as_object().ok_or(SettingsError::NotAnObject)?;
-        let seconds = |name: &'static str| match given.get(name) {
+    /// Returns the settings with the fields of a JSON object applied. `removeDelay` is etcd 0.4.9's name for
+    /// `promoteDelay`.
+    pub fn merged_with(self, json: &[u8]) -> Result<Self, ClusterSettingsError> {
+        let fields: Value = serde_json::from_slice(json).map_err(|_| ClusterSettingsError::NotAnObject)?;
+        let fields = fields.as_object().ok_or(ClusterSettingsError::NotAnObject)?;
+        let seconds = |name: &'static str| match fields.get(name) {
             None | Some(Value::Null) => Ok(None),
             Some(value) => match value.as_f64() {
                 Some(seconds) if seconds >= 0.0 => Ok(Some(seconds)),
-                _ => Err(SettingsError::NotANumber(name)),
+                _ => Err(ClusterSettingsError::NotANumber(name)),
             },
         };
         let mut changed = self;
-        match given.get("activeSize") {
+        match fields.get("activeSize") {
             None | Some(Value::Null) => {}
             Some(size) => {
-                changed.active_size = size.as_u64().ok_or(SettingsError::NotANumber("activeSize"))?;
+                changed.active_size = size.as_u64().ok_or(ClusterSettingsError::NotANumber("activeSize"))?;
             }
         }
         for name in ["promoteDelay", "removeDelay"] {
@@ -71,7 +73,7 @@ impl ClusterSettings {
         if let Some(interval) = seconds("syncInterval")? {
             changed.sync_interval_seconds = interval;
         }
-        Ok(changed.raised())
+        Ok(changed.clamped())
     }
 
     #[must_use]
@@ -91,56 +93,56 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_taken_and_what_is_too_low_is_raised() {
+    fn partial_updates_are_merged_and_clamped() {
         let start = ClusterSettings::default();
         assert_eq!(
             start.json(),
             "{\"activeSize\":9,\"promoteDelay\":1800,\"removeDelay\":1800,\"syncInterval\":5}"
         );
-        assert_eq!(start.changed_by(b"{}"), Ok(start));
-        assert_eq!(start.changed_by(start.json().as_bytes()), Ok(start));
+        assert_eq!(start.merged_with(b"{}"), Ok(start));
+        assert_eq!(start.merged_with(start.json().as_bytes()), Ok(start));
         let changed =
-            start.changed_by(b"{\"activeSize\":1,\"removeDelay\":0.5,\"syncInterval\":0}").expect("fine");
+            start.merged_with(b"{\"activeSize\":1,\"removeDelay\":0.5,\"syncInterval\":0}").expect("fine");
         assert_eq!(
             changed.json(),
             "{\"activeSize\":3,\"promoteDelay\":2,\"removeDelay\":2,\"syncInterval\":1}"
         );
-        // Either name, and what comes back from a client that changed one of the two.
-        let one = br#"{"activeSize":5,"promoteDelay":60,"removeDelay":1800,"syncInterval":5}"#;
-        assert!((start.changed_by(one).expect("fine").promote_delay_seconds - 60.0).abs() < f64::EPSILON);
+        // Either name works, including when a client sends back both with only one changed.
+        let one_changed = br#"{"activeSize":5,"promoteDelay":60,"removeDelay":1800,"syncInterval":5}"#;
+        assert!((start.merged_with(one_changed).expect("fine").promote_delay_seconds - 60.0).abs() < f64::EPSILON);
     }
 
-    /// Most of these need all 17 digits; a reader that rounds loses the last bit of some.
+    /// Most of these numbers need all 17 digits, so a parser that rounds would lose the last bit of some.
     #[test]
-    fn numbers_with_many_digits_are_read_as_they_were_written() {
+    fn floats_round_trip_exactly() {
         let mut state = 0x2545_F491_4F6C_DD1D_u64;
         for _ in 0..10_000 {
             state ^= state << 13;
             state ^= state >> 7;
             state ^= state << 17;
-            let share = (state >> 11) as f64 / (1_u64 << 53) as f64;
+            let fraction = (state >> 11) as f64 / (1_u64 << 53) as f64;
             let settings = ClusterSettings {
-                promote_delay_seconds: PROMOTE_DELAY_SECONDS_MIN + share * 1e6,
-                sync_interval_seconds: SYNC_INTERVAL_SECONDS_MIN + share,
+                promote_delay_seconds: PROMOTE_DELAY_SECONDS_MIN + fraction * 1e6,
+                sync_interval_seconds: SYNC_INTERVAL_SECONDS_MIN + fraction,
                 ..ClusterSettings::default()
             };
-            let read = ClusterSettings::default().changed_by(settings.json().as_bytes());
+            let read = ClusterSettings::default().merged_with(settings.json().as_bytes());
             assert_eq!(read, Ok(settings), "{}", settings.json());
         }
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_settings_are_rejected() {
         let start = ClusterSettings::default();
         for (json, expected) in [
-            (&b""[..], SettingsError::NotAnObject),
-            (b"[]", SettingsError::NotAnObject),
-            (b"{\"activeSize\":\"9\"}", SettingsError::NotANumber("activeSize")),
-            (b"{\"activeSize\":-1}", SettingsError::NotANumber("activeSize")),
-            (b"{\"promoteDelay\":-1}", SettingsError::NotANumber("promoteDelay")),
-            (b"{\"syncInterval\":true}", SettingsError::NotANumber("syncInterval")),
+            (&b""[..], ClusterSettingsError::NotAnObject),
+            (b"[]", ClusterSettingsError::NotAnObject),
+            (b"{\"activeSize\":\"9\"}", ClusterSettingsError::NotANumber("activeSize")),
+            (b"{\"activeSize\":-1}", ClusterSettingsError::NotANumber("activeSize")),
+            (b"{\"promoteDelay\":-1}", ClusterSettingsError::NotANumber("promoteDelay")),
+            (b"{\"syncInterval\":true}", ClusterSettingsError::NotANumber("syncInterval")),
         ] {
-            assert_eq!(start.changed_by(json), Err(expected));
+            assert_eq!(start.merged_with(json), Err(expected));
         }
     }
 }

@@ -1,37 +1,44 @@
-//! Addresses as etcd 0.4's flags write them: `HOST:PORT`, without a scheme.
+//! Addresses in the format of etcd 0.4's flags: `HOST:PORT`, without a scheme.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 
 use quorate_server::url::Url;
 
-/// Why a text is no address. Settings are named as the flags are.
+/// An invalid address. Messages refer to settings by their command-line flag names.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
+    /// The address does not have the form `HOST:PORT`.
     #[error("-{setting}: {text:?} must have the form HOST:PORT, without http:// and without a path")]
     Malformed { setting: &'static str, text: String },
-    #[error("-{setting}: {text:?}: the port must be a number from 1 to 65535")]
+    /// The port is not a number between 1 and 65535.
+    #[error("-{setting}: {text:?}: the port must be a number between 1 and 65535")]
     Port { setting: &'static str, text: String },
+    /// A listen address has a port but no host.
     #[error("-{setting}: {text:?}: IP required can't use a port only")]
     PortOnly { setting: &'static str, text: String },
-    #[error("-{setting}: {text:?}: a host is needed that others can reach")]
+    /// An advertised address has no host.
+    #[error("-{setting}: {text:?}: the address must include a host that others can reach")]
     NoHost { setting: &'static str, text: String },
-    #[error("-{setting}: the host of {text:?} is not known: {reason}")]
+    /// The host name cannot be resolved.
+    #[error("-{setting}: cannot resolve the host of {text:?}: {reason}")]
     UnknownHost { setting: &'static str, text: String, reason: String },
+    /// A peer's scheme does not match the TLS setting of this machine's peer port.
     #[error(
-        "-{setting}: {text} has {found}, but this machine's peer port {wanted}: all machines must agree on it"
+        "-{setting}: {text} uses {actual}, but this machine's peer port uses {expected}; all machines \
+         must use the same"
     )]
-    Scheme { setting: &'static str, text: String, found: &'static str, wanted: &'static str },
+    Scheme { setting: &'static str, text: String, actual: &'static str, expected: &'static str },
 }
 
 /// A host and a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Address {
+pub(crate) struct HostPort {
     pub host: String,
     pub port: u16,
 }
 
-impl Address {
-    /// Reads an address that others are told.
+impl HostPort {
+    /// Parses an advertised address, which requires both a host and a port.
     pub fn advertised(setting: &'static str, text: &str) -> Result<Self, AddressError> {
         let (host, port) = split(setting, text)?;
         let port = port.ok_or_else(|| AddressError::Malformed { setting, text: text.to_owned() })?;
@@ -41,7 +48,8 @@ impl Address {
         Ok(Self { host, port })
     }
 
-    /// Where to listen: on every address where nothing is said; a host alone takes the port that others are told.
+    /// Parses a listen address. Without `text`, it is the wildcard address. The port defaults to the
+    /// advertised port.
     pub fn listen(
         setting: &'static str,
         text: Option<&str>,
@@ -59,9 +67,9 @@ impl Address {
             return Ok(SocketAddr::new(ip, port));
         }
         let unknown = |reason: String| AddressError::UnknownHost { setting, text: text.to_owned(), reason };
-        let mut found =
+        let mut resolved =
             (host.as_str(), port).to_socket_addrs().map_err(|error| unknown(error.to_string()))?;
-        found.next().ok_or_else(|| unknown("it has no address".to_owned()))
+        resolved.next().ok_or_else(|| unknown("it has no address".to_owned()))
     }
 
     pub fn url(&self, tls: bool) -> String {
@@ -69,18 +77,19 @@ impl Address {
     }
 }
 
-/// The URL of a peer that `setting` lists. A scheme may stand before it, if it is the right one.
+/// Returns the URL of a peer listed in `setting`. The address may have a scheme if it matches this machine's
+/// peer port.
 pub(crate) fn peer_url(setting: &'static str, text: &str, tls: bool) -> Result<String, AddressError> {
-    let (wanted, other) = if tls { ("https://", "http://") } else { ("http://", "https://") };
+    let (expected, other) = if tls { ("https://", "http://") } else { ("http://", "https://") };
     if text.starts_with(other) {
-        let (found, wanted) = if tls { ("none", "has") } else { ("TLS", "has none") };
-        return Err(AddressError::Scheme { setting, text: text.to_owned(), found, wanted });
+        let (actual, expected) = if tls { ("plaintext", "TLS") } else { ("TLS", "plaintext") };
+        return Err(AddressError::Scheme { setting, text: text.to_owned(), actual, expected });
     }
-    let bare = text.strip_prefix(wanted).unwrap_or(text);
-    Ok(Address::advertised(setting, bare.strip_suffix('/').unwrap_or(bare))?.url(tls))
+    let bare = text.strip_prefix(expected).unwrap_or(text);
+    Ok(HostPort::advertised(setting, bare.strip_suffix('/').unwrap_or(bare))?.url(tls))
 }
 
-/// Host without brackets, and port if there is one.
+/// Splits an address into its host, without brackets, and its optional port.
 fn split(setting: &'static str, text: &str) -> Result<(String, Option<u16>), AddressError> {
     let malformed = || AddressError::Malformed { setting, text: text.to_owned() };
     let text_trimmed = text.trim();
@@ -106,11 +115,11 @@ fn split(setting: &'static str, text: &str) -> Result<(String, Option<u16>), Add
             None => (text_trimmed, None),
         }
     };
-    let number = |digits: &str| {
+    let parse_port = |digits: &str| {
         let port = digits.parse().ok().filter(|port| *port != 0 && !digits.starts_with('+'));
         port.ok_or_else(|| AddressError::Port { setting, text: text.to_owned() })
     };
-    Ok((host.to_ascii_lowercase(), port.map(number).transpose()?))
+    Ok((host.to_ascii_lowercase(), port.map(parse_port).transpose()?))
 }
 
 #[cfg(test)]
@@ -118,16 +127,16 @@ mod tests {
     use super::*;
 
     fn advertised(text: &str) -> Result<String, String> {
-        Address::advertised("addr", text).map(|a| a.url(false)).map_err(|error| error.to_string())
+        HostPort::advertised("addr", text).map(|a| a.url(false)).map_err(|error| error.to_string())
     }
 
     fn listen(text: Option<&str>) -> Result<String, String> {
-        let addr = Address { host: "10.0.0.1".to_owned(), port: 4001 };
-        Address::listen("bind-addr", text, &addr).map(|a| a.to_string()).map_err(|error| error.to_string())
+        let addr = HostPort { host: "10.0.0.1".to_owned(), port: 4001 };
+        HostPort::listen("bind-addr", text, &addr).map(|a| a.to_string()).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn what_others_are_told() {
+    fn advertised_address_requires_host_and_port() {
         assert_eq!(advertised("127.0.0.1:4001"), Ok("http://127.0.0.1:4001".to_owned()));
         assert_eq!(advertised("Node1.example:80"), Ok("http://node1.example:80".to_owned()));
         assert_eq!(advertised("[::1]:4001"), Ok("http://[::1]:4001".to_owned()));
@@ -137,10 +146,10 @@ mod tests {
                 "-addr: \"http://h:1\" must have the form HOST:PORT, without http:// and without a path",
             ),
             ("h", "-addr: \"h\" must have the form HOST:PORT, without http:// and without a path"),
-            (":4001", "-addr: \":4001\": a host is needed that others can reach"),
-            ("h:0", "-addr: \"h:0\": the port must be a number from 1 to 65535"),
-            ("h:70000", "-addr: \"h:70000\": the port must be a number from 1 to 65535"),
-            ("h:+1", "-addr: \"h:+1\": the port must be a number from 1 to 65535"),
+            (":4001", "-addr: \":4001\": the address must include a host that others can reach"),
+            ("h:0", "-addr: \"h:0\": the port must be a number between 1 and 65535"),
+            ("h:70000", "-addr: \"h:70000\": the port must be a number between 1 and 65535"),
+            ("h:+1", "-addr: \"h:+1\": the port must be a number between 1 and 65535"),
             ("a:1:2", "-addr: \"a:1:2\" must have the form HOST:PORT, without http:// and without a path"),
         ] {
             assert_eq!(advertised(text), Err(expected.to_owned()));
@@ -148,12 +157,12 @@ mod tests {
     }
 
     #[test]
-    fn where_to_listen() {
+    fn listen_address_defaults_to_the_advertised_port() {
         assert_eq!(listen(None), Ok("0.0.0.0:4001".to_owned()));
         assert_eq!(
             listen(Some("0.0.0.0")),
             Ok("0.0.0.0:4001".to_owned()),
-            "a host alone takes the port of -addr"
+            "a host without a port uses the port of -addr"
         );
         assert_eq!(listen(Some("127.0.0.1:9")), Ok("127.0.0.1:9".to_owned()));
         assert_eq!(listen(Some("::1")), Ok("[::1]:4001".to_owned()));
@@ -164,12 +173,13 @@ mod tests {
     }
 
     #[test]
-    fn peers_may_have_a_scheme_if_it_is_the_right_one() {
+    fn peer_address_may_have_a_matching_scheme() {
         assert_eq!(peer_url("peers", "h:1", true), Ok("https://h:1".to_owned()));
         assert_eq!(peer_url("peers", "http://h:1/", false), Ok("http://h:1".to_owned()));
         assert_eq!(
             peer_url("peers", "https://h:1", false).expect_err("refused").to_string(),
-            "-peers: https://h:1 has TLS, but this machine's peer port has none: all machines must agree on it"
+            "-peers: https://h:1 uses TLS, but this machine's peer port uses plaintext; all machines \
+             must use the same"
         );
         assert!(peer_url("peers", "h", false).is_err());
     }

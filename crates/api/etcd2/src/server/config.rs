@@ -1,4 +1,5 @@
-//! The settings of a machine of an etcd 0.4 cluster, and the checks that are made before anything is opened.
+//! The configuration of a machine in an etcd 0.4 cluster, and the validation that runs before anything is
+//! opened.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -10,19 +11,23 @@ use quorate_server::config::ServerConfig;
 use quorate_server::plan;
 use quorate_tls::Settings as TlsSettings;
 
-use super::addresses::{Address, AddressError, peer_url};
+use super::addresses::{HostPort, AddressError, peer_url};
 use crate::peer::ClusterSettings;
 
-/// Certificate files of one port. With a certificate and its key the port has TLS; with a CA it demands certificates.
+/// The certificate files of one port. A certificate and its key enable TLS; a CA makes the port require
+/// client certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
+    /// The CA certificates against which the other side's certificate is verified.
     pub ca: Option<PathBuf>,
+    /// The port's certificate.
     pub cert: Option<PathBuf>,
+    /// The private key of the certificate.
     pub key: Option<PathBuf>,
 }
 
 impl TlsFiles {
-    /// Whether the port has TLS.
+    /// Returns whether these files enable TLS.
     #[must_use]
     pub fn is_tls(&self) -> bool {
         self.cert.is_some() && self.key.is_some()
@@ -42,84 +47,108 @@ impl TlsFiles {
     }
 }
 
-/// The settings of a machine. [`Config::new`] has etcd 0.4's defaults.
+/// The configuration of a machine. [`Config::new`] provides etcd 0.4's defaults.
 #[derive(Clone, Debug)]
 pub struct Config {
+    /// The machine's name, which must be unique in the cluster.
     pub name: String,
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// `HOST:PORT`, as clients reach it.
+    /// The `HOST:PORT` advertised to clients.
     pub addr: String,
-    /// Where to listen for clients; on every address, if not set.
+    /// The address to listen on for clients. Defaults to all addresses.
     pub bind_addr: Option<String>,
-    /// `HOST:PORT`, as the other machines reach it.
+    /// The `HOST:PORT` advertised to the other machines.
     pub peer_addr: String,
+    /// The address to listen on for the other machines. Defaults to all addresses.
     pub peer_bind_addr: Option<String>,
-    /// Peer addresses of machines of the cluster to join; none: found one.
+    /// The peer addresses of machines in the cluster to join. If the list is empty, the machine bootstraps a
+    /// new cluster.
     pub peers: Vec<String>,
-    /// URL at a discovery service.
+    /// The discovery URL, if a discovery service is used.
     pub discovery: Option<String>,
+    /// The certificate files of the client port.
     pub client_tls: TlsFiles,
+    /// The certificate files of the peer port.
     pub peer_tls: TlsFiles,
-    /// Origins whose pages may call the client port.
+    /// The origins that CORS allows to call the client port.
     pub cors: Vec<String>,
-    /// How often all peers are tried, and how long between two tries.
+    /// The number of rounds in which all peers are tried when joining.
     pub join_attempts: u64,
+    /// The time between two rounds of join attempts.
     pub join_interval: Duration,
+    /// The maximum number of log entries between two checkpoints.
     pub checkpoint_entries: u64,
+    /// The interval between the leader's heartbeats. It is capped at one fifth of the election timeout.
     pub heartbeat_interval: Duration,
+    /// How long a machine waits without hearing from a leader before it starts an election.
     pub election_timeout: Duration,
-    /// What the cluster is founded with; afterwards `/v2/admin/config` has it.
+    /// The settings with which a new cluster is bootstrapped. Afterwards they are managed through
+    /// `/v2/admin/config`.
     pub cluster: ClusterSettings,
-    /// How long a client may take to send a request.
+    /// The time that a client may take to send a request.
     pub read_timeout: Duration,
-    /// Admit no machine, and take no changes of the cluster on the peer port.
+    /// If set, the machine admits no other machines and accepts no cluster changes on its peer port.
     pub closed: bool,
     /// Where the console for browsers is: see [`ServerConfig::console`].
     pub console: String,
-    /// Where traces of calls go; `None`: nothing is traced.
+    /// Where to export request traces. `None` disables tracing.
     pub traces: Option<quorate_server::traces::TraceSettings>,
-    /// Pass writes on to the leader instead of telling clients where it is.
+    /// Whether to forward writes to the leader instead of redirecting clients to it.
     pub forward: bool,
-    /// Events that the whole cluster keeps for watchers that begin in the past; `None`: as many as so far, 1,000 in a
-    /// new cluster.
+    /// The number of past events that the whole cluster retains for watchers. `None` keeps the current value,
+    /// which is 1,000 in a new cluster.
     pub history_events: Option<u64>,
 }
 
-/// Why settings can't be used.
+/// An invalid machine configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
+    /// An address is invalid.
     #[error(transparent)]
     Address(#[from] AddressError),
-    #[error("-{prefix}cert-file and -{prefix}key-file belong together: give both or none")]
-    HalfACertificate { prefix: &'static str },
+    /// Only one of a certificate and its key is set.
+    #[error("-{prefix}cert-file and -{prefix}key-file must be set together")]
+    IncompleteKeyPair { prefix: &'static str },
+    /// A CA is set for a port that has no certificate.
     #[error(
-        "-{prefix}ca-file needs -{prefix}cert-file and -{prefix}key-file: without them the port has no TLS"
+        "-{prefix}ca-file needs -{prefix}cert-file and -{prefix}key-file; without them the port does not \
+         use TLS"
     )]
-    CaAlone { prefix: &'static str },
+    CaWithoutCertificate { prefix: &'static str },
+    /// The peer port uses TLS but has no CA.
     #[error(
-        "-peer-ca-file is needed with -peer-cert-file: without it no machine could check that it talks to one of its \
-         cluster"
+        "-peer-ca-file is required with -peer-cert-file; without it a machine cannot verify that a peer \
+         belongs to its cluster"
     )]
     NoPeerCa,
-    #[error("-peer-election-timeout: at least {min} ms are needed, at most {max} ms are possible")]
+    /// The election timeout is out of range. The limits are in milliseconds.
+    #[error("-peer-election-timeout: must be between {min} ms and {max} ms")]
     ElectionTimeout { min: u128, max: u128 },
-    #[error("-name: {0:?} holds a character that a machine's name can't have ('/', ',' or '=')")]
+    /// The name contains a character that is not allowed.
+    #[error("-name: {0:?} must not contain '/', ',' or '=', or start with '.'")]
     Name(String),
-    #[error("-name: a name is needed")]
+    /// The name is empty.
+    #[error("-name: must not be empty")]
     NoName,
-    #[error("-history-window: at most {max} events are possible")]
+    /// The history window is out of range.
+    #[error("-history-window: must be between 1 and {max} events")]
     HistoryWindow { max: u64 },
+    /// The number of join attempts is zero.
     #[error("-max-retry-attempts: must be at least 1")]
     NoAttempts,
+    /// The resulting member configuration is invalid.
     #[error("{0}")]
     Member(#[from] plan::ConfigError),
 }
 
-/// The shortest election timeout: heartbeats a fifth of it apart are still whole milliseconds.
+/// The minimum election timeout. One fifth of it, the heartbeat interval, is still a whole number of
+/// milliseconds.
 const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(10);
 
 impl Config {
-    /// etcd 0.4's defaults but for the election timeout, which was 200 ms there: too short for a busy disk.
+    /// Returns etcd 0.4's defaults, except for the election timeout. That is 500 ms, because etcd's 200 ms is
+    /// too short for a busy disk.
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
         let name = name.into();
@@ -150,8 +179,11 @@ impl Config {
         }
     }
 
-    /// Checks everything that can be checked without opening a socket or changing a file; it reads certificates.
-    pub fn check(&self) -> Result<Plan, ConfigError> {
+    /// Validates the configuration without opening a socket or modifying a file. Certificate files are read.
+    ///
+    /// # Errors
+    /// Returns a [`ConfigError`] for the first invalid setting. Correct it and try again.
+    pub fn check(&self) -> Result<ValidatedMachineConfig, ConfigError> {
         let is_bad_name = self.name.contains(['/', ',', '=']) || self.name.starts_with('.');
         let is_bad_window =
             self.history_events.is_some_and(|events| !(1..=HISTORY_EVENTS_MAX).contains(&events));
@@ -170,24 +202,24 @@ impl Config {
             return Err(ConfigError::NoPeerCa);
         }
         let tls = self.peer_tls.is_tls();
-        let client = Address::advertised("addr", &self.addr)?;
-        let peer = Address::advertised("peer-addr", &self.peer_addr)?;
-        let listen_client = Address::listen("bind-addr", self.bind_addr.as_deref(), &client)?;
-        let listen_peer = Address::listen("peer-bind-addr", self.peer_bind_addr.as_deref(), &peer)?;
-        let (client_url, peer_url_own) = (client.url(self.client_tls.is_tls()), peer.url(tls));
+        let client = HostPort::advertised("addr", &self.addr)?;
+        let peer = HostPort::advertised("peer-addr", &self.peer_addr)?;
+        let listen_client = HostPort::listen("bind-addr", self.bind_addr.as_deref(), &client)?;
+        let listen_peer = HostPort::listen("peer-bind-addr", self.peer_bind_addr.as_deref(), &peer)?;
+        let (client_url, own_peer_url) = (client.url(self.client_tls.is_tls()), peer.url(tls));
         let peers =
             self.peers.iter().map(|text| peer_url("peers", text, tls)).collect::<Result<Vec<_>, _>>()?;
-        let server = self.server(&client_url, &peer_url_own, listen_client, listen_peer).check()?;
-        Ok(Plan {
+        let server_config = self.server_config(&client_url, &own_peer_url, listen_client, listen_peer).check()?;
+        Ok(ValidatedMachineConfig {
             config: self.clone(),
             client_url,
-            peers: peers.into_iter().filter(|url| *url != peer_url_own).collect(),
-            peer_url: peer_url_own,
-            server,
+            peers: peers.into_iter().filter(|url| *url != own_peer_url).collect(),
+            peer_url: own_peer_url,
+            server: server_config,
         })
     }
 
-    fn server(
+    fn server_config(
         &self,
         client_url: &str,
         peer_url: &str,
@@ -195,7 +227,8 @@ impl Config {
         listen_peer: SocketAddr,
     ) -> ServerConfig {
         let url = |tls: bool, addr: SocketAddr| format!("{}://{addr}", if tls { "https" } else { "http" });
-        // More heartbeats than asked for do no harm; fewer than five in an election timeout cost leaders their place.
+        // Shorten the interval if necessary. Extra heartbeats are harmless, but fewer than five per election
+        // timeout cause needless elections.
         let heartbeat =
             self.heartbeat_interval.min(self.election_timeout / plan::HEARTBEATS_PER_ELECTION_MIN);
         let mut config = ServerConfig {
@@ -220,28 +253,29 @@ impl Config {
     }
 }
 
-/// Machines without a vote, newcomers included.
+/// The maximum number of standbys (non-voting machines), including machines that are joining.
 const STANDBYS_MAX: usize = 64;
 
-/// Sets clusters apart that are founded at the same addresses, one after the other. It only counts at a founding.
+/// Returns a token that distinguishes successive clusters bootstrapped at the same addresses. It is used only
+/// at bootstrap.
 fn random_token() -> String {
     format!("{:016x}", quorate_tls::random() as u64)
 }
 
 fn check_files(prefix: &'static str, files: &TlsFiles) -> Result<(), ConfigError> {
     plan::first_fault([
-        (files.cert.is_some() != files.key.is_some(), ConfigError::HalfACertificate { prefix }),
-        (files.ca.is_some() && !files.is_tls(), ConfigError::CaAlone { prefix }),
+        (files.cert.is_some() != files.key.is_some(), ConfigError::IncompleteKeyPair { prefix }),
+        (files.ca.is_some() && !files.is_tls(), ConfigError::CaWithoutCertificate { prefix }),
     ])
 }
 
-/// Settings that passed every check.
+/// A machine configuration that has passed validation.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct ValidatedMachineConfig {
     pub(crate) config: Config,
     pub(crate) client_url: String,
     pub(crate) peer_url: String,
-    /// URLs of the peers to join through, without this machine's own.
+    /// The URLs of the peers to join through, excluding this machine's own.
     pub(crate) peers: Vec<String>,
     pub(crate) server: plan::Plan,
 }
@@ -257,22 +291,22 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_etcds() {
-        let plan = Config::new("m").check().expect("fine");
-        assert_eq!(plan.client_url, "http://127.0.0.1:4001");
-        assert_eq!(plan.peer_url, "http://127.0.0.1:7001");
-        assert_eq!(plan.config.data_dir, PathBuf::from("m.etcd"));
+    fn defaults_match_etcd() {
+        let validated = Config::new("m").check().expect("fine");
+        assert_eq!(validated.client_url, "http://127.0.0.1:4001");
+        assert_eq!(validated.peer_url, "http://127.0.0.1:7001");
+        assert_eq!(validated.config.data_dir, PathBuf::from("m.etcd"));
     }
 
     #[test]
-    fn a_list_of_peers_may_hold_this_machine_too() {
+    fn own_address_is_dropped_from_the_peer_list() {
         let mut config = Config::new("m");
         config.peers = vec!["127.0.0.1:7001".to_owned(), "127.0.0.1:7002".to_owned()];
         assert_eq!(config.check().expect("fine").peers, ["http://127.0.0.1:7002"]);
     }
 
     #[test]
-    fn heartbeats_are_at_least_five_in_an_election_timeout() {
+    fn heartbeat_interval_is_at_most_a_fifth_of_the_election_timeout() {
         let mut config = Config::new("m");
         config.election_timeout = Duration::from_millis(200);
         assert_eq!(
@@ -282,20 +316,20 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_together_is_refused() {
+    fn inconsistent_settings_are_rejected() {
         let file = || Some(PathBuf::from("f"));
         assert_eq!(
             error(|c| c.name = "a/b".to_owned()),
-            "-name: \"a/b\" holds a character that a machine's name can't have ('/', ',' or '=')"
+            "-name: \"a/b\" must not contain '/', ',' or '=', or start with '.'"
         );
         assert!(
-            error(|c| c.client_tls.cert = file()).starts_with("-cert-file and -key-file belong together")
+            error(|c| c.client_tls.cert = file()).starts_with("-cert-file and -key-file must be set together")
         );
         assert!(error(|c| c.peer_tls.key = file()).starts_with("-peer-cert-file and -peer-key-file"));
         assert!(error(|c| c.client_tls.ca = file()).starts_with("-ca-file needs -cert-file"));
         assert!(
             error(|c| c.peer_tls = TlsFiles { ca: None, cert: file(), key: file() })
-                .starts_with("-peer-ca-file is needed")
+                .starts_with("-peer-ca-file is required")
         );
         assert!(
             error(|c| c.election_timeout = Duration::from_millis(1)).starts_with("-peer-election-timeout")

@@ -1,8 +1,8 @@
-//! etcd 0.4's discovery: machines of a new cluster write their peer URLs under a URL that they share. The first one
-//! founds the cluster, the others join it.
+//! etcd 0.4's discovery protocol. The machines of a new cluster register their peer URLs under a shared URL.
+//! The first machine bootstraps the cluster and the others join it.
 //!
-//! The protocol: put the peer URL under the machine's name; create `_state`; who creates it is the first; everybody else
-//! lists who is there.
+//! Each machine writes its peer URL under its own name and then tries to create the key `_state`. The machine
+//! that creates the key is the first. Every other machine lists the registered peers.
 
 use std::time::Duration;
 
@@ -12,46 +12,52 @@ use serde_json::Value;
 
 use crate::peer::percent_encoded;
 
-/// How long a registration lasts, in seconds: a week.
-const REGISTRATION_SECONDS: u64 = 604_800;
-/// It is renewed this often.
-pub(crate) const RENEWAL: Duration = Duration::from_secs(REGISTRATION_SECONDS / 8);
+/// The time to live of a registration, in seconds (one week).
+const REGISTRATION_TTL_SECONDS: u64 = 604_800;
+/// The interval at which a registration is renewed.
+pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(REGISTRATION_TTL_SECONDS / 8);
 
-/// Why discovery did not find a cluster.
+/// The reason why discovery failed to find a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiscoveryError {
+    /// The discovery URL is malformed.
     #[error("-discovery: {0:?} must be an http:// or https:// URL")]
     Url(String),
+    /// A request to the discovery service failed.
     #[error("discovery: {0}")]
     Web(#[from] WebError),
-    #[error("discovery: {url} answered with status {status}: {text}")]
+    /// The service responded with an unexpected HTTP status.
+    #[error("discovery: {url} responded with status {status}: {text}")]
     Status { url: String, status: u16, text: String },
-    #[error("discovery: {url} answered with something else than a list of machines")]
-    NoList { url: String },
+    /// The service's response is not a directory listing.
+    #[error("discovery: the response from {url} is not a list of machines")]
+    InvalidListing { url: String },
+    /// The cluster is already bootstrapped, but no other machine is registered.
     #[error("Discovery found an initialized cluster but no reachable peers are registered.")]
     NoPeers,
+    /// The system's CA certificates cannot be loaded.
     #[error(transparent)]
     Tls(#[from] TlsError),
 }
 
-/// What a machine is to do.
+/// The action that discovery selects for a machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
-    /// It is the first: found the cluster.
-    First,
-    /// Join through one of these.
-    Peers(Vec<String>),
+pub(crate) enum DiscoveryAction {
+    /// This machine is the first and must bootstrap the cluster.
+    Bootstrap,
+    /// This machine must join through one of these peers.
+    Join(Vec<String>),
 }
 
-/// One machine's view of a discovery URL.
-pub(crate) struct Discovery {
+/// One machine's client for a discovery URL.
+pub(crate) struct DiscoveryClient {
     base: String,
     name: String,
     peer_url: String,
     tls: Option<Connector>,
 }
 
-impl Discovery {
+impl DiscoveryClient {
     pub fn new(url: &str, name: &str, peer_url: &str) -> Result<Self, DiscoveryError> {
         let base = url.trim_end_matches('/').to_owned();
         let tls = match base.split_once("://") {
@@ -62,42 +68,42 @@ impl Discovery {
         Ok(Self { base, name: name.to_owned(), peer_url: peer_url.to_owned(), tls })
     }
 
-    /// Registers this machine and finds out what it is to do.
-    pub async fn find(&self) -> Result<Found, DiscoveryError> {
+    /// Registers this machine and determines whether it bootstraps or joins.
+    pub async fn discover(&self) -> Result<DiscoveryAction, DiscoveryError> {
         self.register().await?;
         let state = format!("{}/_state?prevExist=false", self.base);
-        let answer = Ask::put_form(&state, "value", "started").send(self.tls.as_ref()).await?;
-        match answer.status {
-            200 | 201 => return Ok(Found::First),
+        let response = Ask::put_form(&state, "value", "started").send(self.tls.as_ref()).await?;
+        match response.status {
+            200 | 201 => return Ok(DiscoveryAction::Bootstrap),
             412 => {}
-            _ => return Err(self.unexpected(&state, &answer)),
+            _ => return Err(self.unexpected_status(&state, &response)),
         }
-        let answer = Ask::get(&self.base).send(self.tls.as_ref()).await?;
-        if answer.status != 200 {
-            return Err(self.unexpected(&self.base, &answer));
+        let response = Ask::get(&self.base).send(self.tls.as_ref()).await?;
+        if response.status != 200 {
+            return Err(self.unexpected_status(&self.base, &response));
         }
-        let peers = self.others(&answer).ok_or_else(|| DiscoveryError::NoList { url: self.base.clone() })?;
-        if peers.is_empty() { Err(DiscoveryError::NoPeers) } else { Ok(Found::Peers(peers)) }
+        let peers = self.other_peer_urls(&response).ok_or_else(|| DiscoveryError::InvalidListing { url: self.base.clone() })?;
+        if peers.is_empty() { Err(DiscoveryError::NoPeers) } else { Ok(DiscoveryAction::Join(peers)) }
     }
 
-    /// Says that this machine is there; to be repeated every [`RENEWAL`].
+    /// Registers this machine's peer URL. It must be called again every [`RENEWAL_INTERVAL`].
     pub async fn register(&self) -> Result<(), DiscoveryError> {
-        let url = format!("{}/{}?ttl={REGISTRATION_SECONDS}", self.base, percent_encoded(&self.name));
-        let answer = Ask::put_form(&url, "value", &self.peer_url).send(self.tls.as_ref()).await?;
-        match answer.status {
+        let url = format!("{}/{}?ttl={REGISTRATION_TTL_SECONDS}", self.base, percent_encoded(&self.name));
+        let response = Ask::put_form(&url, "value", &self.peer_url).send(self.tls.as_ref()).await?;
+        match response.status {
             200 | 201 => Ok(()),
-            _ => Err(self.unexpected(&url, &answer)),
+            _ => Err(self.unexpected_status(&url, &response)),
         }
     }
 
-    fn unexpected(&self, url: &str, answer: &Answer) -> DiscoveryError {
-        DiscoveryError::Status { url: url.to_owned(), status: answer.status, text: answer.text() }
+    fn unexpected_status(&self, url: &str, response: &Answer) -> DiscoveryError {
+        DiscoveryError::Status { url: url.to_owned(), status: response.status, text: response.text() }
     }
 
-    /// The peer URLs of the other machines, as the directory lists them.
-    fn others(&self, answer: &Answer) -> Option<Vec<String>> {
-        let answer: Value = serde_json::from_slice(&answer.body).ok()?;
-        let node = answer.get("node")?;
+    /// Extracts the peer URLs of the other machines from a directory listing.
+    fn other_peer_urls(&self, response: &Answer) -> Option<Vec<String>> {
+        let response: Value = serde_json::from_slice(&response.body).ok()?;
+        let node = response.get("node")?;
         let Some(nodes) = node.get("nodes") else { return Some(Vec::new()) };
         let mut urls = Vec::new();
         for node in nodes.as_array()? {
@@ -115,31 +121,31 @@ impl Discovery {
 mod tests {
     use super::*;
 
-    fn discovery() -> Discovery {
-        Discovery::new("http://h:1/v2/keys/_etcd/registry/t/", "m1", "http://127.0.0.1:7001").expect("a URL")
+    fn discovery() -> DiscoveryClient {
+        DiscoveryClient::new("http://h:1/v2/keys/_etcd/registry/t/", "m1", "http://127.0.0.1:7001").expect("the URL is valid")
     }
 
-    fn others(body: &str) -> Option<Vec<String>> {
-        discovery().others(&Answer { status: 200, body: body.to_owned().into() })
+    fn other_peer_urls(body: &str) -> Option<Vec<String>> {
+        discovery().other_peer_urls(&Answer { status: 200, body: body.to_owned().into() })
     }
 
     #[test]
-    fn the_others_are_all_but_this_machine_and_what_is_hidden() {
+    fn peer_list_excludes_this_machine_and_hidden_keys() {
         let body = r#"{"action":"get","node":{"key":"/_etcd/registry/t","dir":true,"nodes":[
             {"key":"/_etcd/registry/t/m1","value":"http://127.0.0.1:7001"},
             {"key":"/_etcd/registry/t/m2","value":"http://127.0.0.1:7002"},
             {"key":"/_etcd/registry/t/_state","value":"started"}]}}"#;
-        assert_eq!(others(body), Some(vec!["http://127.0.0.1:7002".to_owned()]));
-        assert_eq!(others(r#"{"action":"get","node":{"key":"/t","dir":true}}"#), Some(Vec::new()));
-        for odd in ["", "[]", r#"{"node":{"nodes":3}}"#, r#"{"node":{"nodes":[{"key":"/a"}]}}"#] {
-            assert_eq!(others(odd), None, "{odd}");
+        assert_eq!(other_peer_urls(body), Some(vec!["http://127.0.0.1:7002".to_owned()]));
+        assert_eq!(other_peer_urls(r#"{"action":"get","node":{"key":"/t","dir":true}}"#), Some(Vec::new()));
+        for malformed in ["", "[]", r#"{"node":{"nodes":3}}"#, r#"{"node":{"nodes":[{"key":"/a"}]}}"#] {
+            assert_eq!(other_peer_urls(malformed), None, "{malformed}");
         }
     }
 
     #[test]
-    fn only_urls_of_the_web_are_taken() {
+    fn only_http_urls_are_accepted() {
         for bad in ["", "h:1", "ftp://h/x", "http://"] {
-            assert!(matches!(Discovery::new(bad, "m", "u"), Err(DiscoveryError::Url(_))), "{bad}");
+            assert!(matches!(DiscoveryClient::new(bad, "m", "u"), Err(DiscoveryError::Url(_))), "{bad}");
         }
     }
 }

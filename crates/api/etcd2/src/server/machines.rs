@@ -1,5 +1,6 @@
-//! What a machine does beside serving: it makes itself known, says where it is when it comes back, remembers where the
-//! others are, renews its registration for discovery, and does the leader's work while it leads.
+//! The background work of an etcd 0.4 machine. It publishes its name and addresses, announces a changed peer
+//! address after a restart, stores the addresses of its peers, renews its discovery registration, and
+//! performs the leader's duties while it leads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,159 +13,161 @@ use quorate_server::marker::{ETCD2_PROTOCOL, Marker};
 use quorate_tls::Connector;
 use tokio::sync::watch;
 
-use super::config::Plan;
-use super::discovery::{Discovery, RENEWAL};
-use crate::peer::{self, Registry};
+use super::config::ValidatedMachineConfig;
+use super::discovery::{DiscoveryClient, RENEWAL_INTERVAL};
+use crate::peer::{self, MachineRegistry};
 
-/// Between two tries of what did not work for want of a majority or of a peer.
-const RETRY: Duration = Duration::from_millis(100);
-const RETRY_SLOWLY: Duration = Duration::from_secs(1);
-/// The leader's work waits for so long for what this machine has to say of itself.
-const OWN_FIRST_MAX: Duration = Duration::from_secs(5);
+/// The delay before retrying an operation that failed for lack of a quorum or a reachable peer.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const SLOW_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum time for which the leader's duties wait for this machine to publish its own addresses.
+const PUBLISH_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// What is to be known of a machine for it.
-pub(crate) struct Machine {
-    pub plan: Plan,
-    /// Peers that were named at the start, or are remembered from before.
+/// The inputs to a machine's background work.
+pub(crate) struct MachineContext {
+    pub validated: ValidatedMachineConfig,
+    /// The peers given at startup or stored by an earlier run.
     pub peers: Vec<String>,
     pub tls: Option<Arc<Connector>>,
-    pub discovery: Option<Discovery>,
+    pub discovery: Option<DiscoveryClient>,
 }
 
-/// Starts the thread that does it. What comes with it turns true once the tree lists this machine, and everybody knows where it is.
+/// Starts the background thread. The returned receiver becomes `true` once the machine's addresses are
+/// published and the key tree lists it.
 pub(crate) fn start(
-    machine: Arc<Machine>,
+    machine: Arc<MachineContext>,
     handle: MemberHandle,
 ) -> std::io::Result<(Background, watch::Receiver<bool>)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (tell, known) = watch::channel(false);
-    let thread = Background::start("quorate-etcd2", "looks after the machine", move |stopping| {
+    let (listed_sender, listed) = watch::channel(false);
+    let thread = Background::start("quorate-etcd2", "runs the machine's background tasks", move |stop_signal| {
         runtime.block_on(async {
             tokio::select! {
-                () = Working { machine, handle }.run(tell) => {}
-                _ = stopping => {}
+                () = MachineTask { machine, handle }.run(listed_sender) => {}
+                _ = stop_signal => {}
             }
         });
-        // A name that does not resolve may hold a thread of the runtime up.
+        // A pending DNS lookup can block one of the runtime's threads, so do not wait for them.
         runtime.shutdown_background();
     })?;
-    Ok((thread, known))
+    Ok((thread, listed))
 }
 
-/// A machine while its member runs.
-struct Working {
-    machine: Arc<Machine>,
+/// The background task of a machine, bound to its running member.
+struct MachineTask {
+    machine: Arc<MachineContext>,
     handle: MemberHandle,
 }
 
-impl Working {
-    async fn run(self, known: watch::Sender<bool>) {
-        let (told, mut is_told) = watch::channel(false);
-        let own = async {
-            tokio::join!(self.say_where(), self.publish());
-            told.send_replace(true);
-            self.wait_until_known().await;
-            known.send_replace(true);
+impl MachineTask {
+    async fn run(self, listed: watch::Sender<bool>) {
+        let (published, mut is_published) = watch::channel(false);
+        let announce = async {
+            tokio::join!(self.announce_peer_url(), self.publish());
+            published.send_replace(true);
+            self.wait_until_listed().await;
+            listed.send_replace(true);
             std::future::pending::<()>().await;
         };
         tokio::select! {
-            () = own => {}
+            () = announce => {}
             () = async {
-                // What this machine is about to say of itself is listed once, not before and after.
-                let _ = tokio::time::timeout(OWN_FIRST_MAX, is_told.wait_for(|told| *told)).await;
-                peer::keep(self.handle.clone(), self.machine.plan.config.cluster.raised()).await;
+                // Wait for this machine's own updates first, so that its entry in the tree is written once
+                // and not both before and after them.
+                let _ = tokio::time::timeout(PUBLISH_WAIT_MAX, is_published.wait_for(|published| *published)).await;
+                peer::run_leader_duties(self.handle.clone(), self.machine.validated.config.cluster.clamped()).await;
             } => {}
-            () = self.remember_peers() => {}
-            () = self.renew() => {}
+            () = self.persist_peers() => {}
+            () = self.renew_registration() => {}
         }
     }
 
-    fn own(&self) -> Option<Member> {
-        let me = self.handle.identity().member;
-        self.handle.members().iter().find(|member| member.id == me).cloned()
+    fn own_member(&self) -> Option<Member> {
+        let this = self.handle.identity().member;
+        self.handle.members().iter().find(|member| member.id == this).cloned()
     }
 
-    /// Makes name and client URL known, where the member list has others.
+    /// Publishes this machine's name and client URL if the member list has different ones.
     async fn publish(&self) {
-        let Plan { config, client_url, .. } = &self.machine.plan;
+        let ValidatedMachineConfig { config, client_url, .. } = &self.machine.validated;
         let (name, client_urls) = (&config.name, vec![client_url.clone()]);
         loop {
             let is_current = self.handle.read_index().await.is_ok();
-            match self.own() {
-                Some(own) if own.name == *name && own.client_urls == client_urls => return,
-                Some(own) if is_current => {
+            match self.own_member() {
+                Some(member) if member.name == *name && member.client_urls == client_urls => return,
+                Some(member) if is_current => {
                     let (name, client_urls) = (name.clone(), client_urls.clone());
-                    let request = MembershipRequest::Publish { id: own.id, name, client_urls };
+                    let request = MembershipRequest::Publish { id: member.id, name, client_urls };
                     if let Err(error) = self.handle.change_membership(request).await {
-                        tracing::debug!(%error, "this machine's client address is not published yet");
+                        tracing::debug!(%error, "cannot publish this machine's client address yet");
                     }
                 }
                 _ => {}
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Where the member list has another peer URL: tells the cluster the new one. The others dial the old one, so that
-    /// this machine hears nothing of them: it asks them over HTTP.
-    async fn say_where(&self) {
-        let Plan { config, client_url, peer_url, .. } = &self.machine.plan;
-        let here = [peer_url.clone()];
-        let is_told = || self.own().is_some_and(|own| own.peer_urls == here);
-        if is_told() {
+    /// Announces this machine's peer URL if the member list has a different one. The other machines still
+    /// dial the old URL, so no Raft traffic arrives here and the announcement is sent over HTTP.
+    async fn announce_peer_url(&self) {
+        let ValidatedMachineConfig { config, client_url, peer_url, .. } = &self.machine.validated;
+        let own_urls = [peer_url.clone()];
+        let is_published = || self.own_member().is_some_and(|member| member.peer_urls == own_urls);
+        if is_published() {
             return;
         }
-        tracing::info!(url = peer_url, "this machine has a new peer address; telling the others");
-        let me = self.handle.identity();
-        let body = peer::announcement(me.cluster, me.member, peer_url, client_url);
-        let mut told_by: Option<String> = None;
-        while !is_told() {
+        tracing::info!(url = peer_url, "this machine's peer address changed; notifying the other machines");
+        let this = self.handle.identity();
+        let body = peer::announcement(this.cluster, this.member, peer_url, client_url);
+        let mut last_error: Option<String> = None;
+        while !is_published() {
             if self.handle.status().is_leader {
-                let update = MembershipRequest::Update { id: me.member, peer_urls: here.to_vec() };
+                let update = MembershipRequest::Update { id: this.member, peer_urls: own_urls.to_vec() };
                 if self.handle.change_membership(update).await.is_ok() {
                     continue;
                 }
             }
-            for url in self.others() {
+            for url in self.other_peer_urls() {
                 let url = format!("{}/v2/admin/machines/{}", url.trim_end_matches('/'), config.name);
-                let answer = Ask::put_json(&url, body.clone()).send(self.machine.tls.as_deref()).await;
-                let said = match &answer {
-                    Ok(answer) if answer.status == 200 => break,
-                    Ok(answer) => answer.text(),
+                let response = Ask::put_json(&url, body.clone()).send(self.machine.tls.as_deref()).await;
+                let message = match &response {
+                    Ok(response) if response.status == 200 => break,
+                    Ok(response) => response.text(),
                     Err(error) => error.to_string(),
                 };
-                if told_by.as_ref() != Some(&said) {
-                    tracing::warn!("the cluster did not take this machine's new peer address: {said}");
-                    told_by = Some(said);
+                if last_error.as_ref() != Some(&message) {
+                    tracing::warn!("the cluster did not accept this machine's new peer address: {message}");
+                    last_error = Some(message);
                 }
             }
-            tokio::time::sleep(RETRY_SLOWLY).await;
+            tokio::time::sleep(SLOW_RETRY_INTERVAL).await;
         }
     }
 
-    /// The peer URLs of all members but this one.
+    /// Returns the peer URLs of all members except this one.
     fn peers_among(&self, members: &[Member]) -> Vec<String> {
-        let me = self.handle.identity().member;
-        members.iter().filter(|member| member.id != me).flat_map(|member| member.peer_urls.clone()).collect()
+        let this = self.handle.identity().member;
+        members.iter().filter(|member| member.id != this).flat_map(|member| member.peer_urls.clone()).collect()
     }
 
-    /// Where other machines may be.
-    fn others(&self) -> Vec<String> {
+    /// Returns all peer URLs at which other machines may be reachable.
+    fn other_peer_urls(&self) -> Vec<String> {
         let mut urls = [self.machine.peers.clone(), self.peers_among(&self.handle.members())].concat();
         urls.sort();
         urls.dedup();
-        urls.retain(|url| *url != self.machine.plan.peer_url);
+        urls.retain(|url| *url != self.machine.validated.peer_url);
         urls
     }
 
-    async fn wait_until_known(&self) {
-        let registry = Registry { handle: self.handle.clone() };
+    async fn wait_until_listed(&self) {
+        let registry = MachineRegistry { handle: self.handle.clone() };
         let mut visible = self.handle.visible();
         loop {
-            match registry.is_known(&self.machine.plan.config.name).await {
+            match registry.is_listed(&self.machine.validated.config.name).await {
                 Ok(true) => return,
                 Ok(false) => {}
-                Err(error) => tracing::debug!(%error, "the list of machines can't be read yet"),
+                Err(error) => tracing::debug!(%error, "cannot read the list of machines yet"),
             }
             if visible.changed().await.is_err() {
                 return;
@@ -172,31 +175,31 @@ impl Working {
         }
     }
 
-    /// Keeps the marker's list of peers up to date.
-    async fn remember_peers(&self) {
+    /// Keeps the list of peers in the marker file up to date.
+    async fn persist_peers(&self) {
         let mut written: Option<Arc<Vec<Member>>> = None;
         loop {
             let members = self.handle.members();
-            if written.as_ref().is_none_or(|known| !Arc::ptr_eq(known, &members)) {
-                let (peers, folder) = (self.peers_among(&members), &self.machine.plan.config.data_dir);
-                let is_written = matches!(Marker::read(folder), Ok(Some(marker)) if marker.peers == peers);
+            if written.as_ref().is_none_or(|previous| !Arc::ptr_eq(previous, &members)) {
+                let (peers, dir) = (self.peers_among(&members), &self.machine.validated.config.data_dir);
+                let is_written = matches!(Marker::read(dir), Ok(Some(marker)) if marker.peers == peers);
                 if !is_written
-                    && let Err(error) = (Marker { peers, ..Marker::new(ETCD2_PROTOCOL) }).write(folder)
+                    && let Err(error) = (Marker { peers, ..Marker::new(ETCD2_PROTOCOL) }).write(dir)
                 {
-                    tracing::warn!(%error, "the other machines' addresses are not remembered");
+                    tracing::warn!(%error, "cannot store the addresses of the other machines");
                 }
                 written = Some(members);
             }
-            tokio::time::sleep(RETRY_SLOWLY).await;
+            tokio::time::sleep(SLOW_RETRY_INTERVAL).await;
         }
     }
 
-    async fn renew(&self) {
+    async fn renew_registration(&self) {
         let Some(discovery) = &self.machine.discovery else { return std::future::pending().await };
         loop {
-            tokio::time::sleep(RENEWAL).await;
+            tokio::time::sleep(RENEWAL_INTERVAL).await;
             if let Err(error) = discovery.register().await {
-                tracing::warn!(%error, "the registration for discovery was not renewed");
+                tracing::warn!(%error, "cannot renew the discovery registration");
             }
         }
     }

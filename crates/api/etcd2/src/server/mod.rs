@@ -1,8 +1,9 @@
-//! A member as etcd 0.4 starts one: it founds a cluster, joins one through whichever peer answers, or finds one through
-//! a discovery service, and it is known in the tree under `/_etcd/machines`.
+//! Starts a member the way etcd 0.4 does. The member bootstraps a cluster, joins one through any peer that
+//! responds, or finds one through a discovery service. It is then listed in the key tree under
+//! `/_etcd/machines`.
 
 mod addresses;
-mod beside;
+mod extra_port;
 mod config;
 mod discovery;
 mod machines;
@@ -10,7 +11,7 @@ mod ports;
 mod start;
 
 pub use addresses::AddressError;
-pub use beside::{port_beside, v2_api};
+pub use extra_port::{extra_port, v2_api};
 pub use config::{Config, ConfigError, TlsFiles};
 pub use discovery::DiscoveryError;
 pub use start::{StartError, start, wipe};

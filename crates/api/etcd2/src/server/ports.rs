@@ -1,7 +1,7 @@
-//! What a machine of an etcd 0.4 cluster shows on its ports, and what goes on beside them.
+//! The APIs on the ports of an etcd 0.4 machine, and the background thread that accompanies them.
 //!
-//! Invariant: a machine that starts for the first time takes no client before the tree lists it. So the n-th machine's
-//! join is index n, whatever clients do.
+//! Invariant: on its first start, a machine accepts no clients until the key tree lists it. The join of the
+//! n-th machine therefore has index n, regardless of client activity.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,62 +12,63 @@ use quorate_net::listener::{Faces, Handed};
 use quorate_server::background::Background;
 use quorate_server::server::{SharedApis, Shows, StartError};
 
-use super::config::Plan;
-use super::machines::{self, Machine};
+use super::config::ValidatedMachineConfig;
+use super::machines::{self, MachineContext};
 use crate as etcd2;
-use crate::{Dialect, Etcd2, peer};
+use crate::{Dialect, Etcd2Api, peer};
 
-/// Between two looks at whether the member is still there.
-const LOOK: Duration = Duration::from_millis(20);
+/// The interval for polling whether the machine is listed or its member has stopped.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Binds the client, in-process and peer APIs of a machine to its member.
 pub(crate) struct MachinePorts {
-    machine: Arc<Machine>,
+    machine: Arc<MachineContext>,
     shared: SharedApis,
     pub clients: Faces,
-    /// What this program itself sees.
+    /// The APIs served to in-process clients.
     pub local: Faces,
-    /// What other machines see, over HTTP on the peer port.
+    /// The APIs served to other machines over HTTP on the peer port.
     peers: Faces,
-    handed: Arc<Handed>,
-    /// The next member is this machine's first.
+    peer_connections: Arc<Handed>,
+    /// Whether the next member to be bound is on this machine's first start.
     is_new: AtomicBool,
     background: Mutex<Option<Background>>,
 }
 
 impl MachinePorts {
-    pub fn new(machine: Machine, is_new: bool, shared: SharedApis) -> Self {
+    pub fn new(machine: MachineContext, is_new: bool, shared: SharedApis) -> Self {
         let peers = Faces::default();
         Self {
             machine: Arc::new(machine),
             shared,
             clients: Faces::default(),
             local: Faces::default(),
-            handed: Arc::new(Handed::new(peers.clone())),
+            peer_connections: Arc::new(Handed::new(peers.clone())),
             peers,
             is_new: AtomicBool::new(is_new),
             background: Mutex::new(None),
         }
     }
 
-    /// Takes the connections to the peer port that speak HTTP.
+    /// Returns the handler for connections to the peer port that use HTTP.
     pub fn peer_http(&self) -> PeerHttp {
-        let handed = Arc::clone(&self.handed);
+        let peer_connections = Arc::clone(&self.peer_connections);
         PeerHttp(Arc::new(move |connection: HttpConnection| {
-            let handed = Arc::clone(&handed);
+            let peer_connections = Arc::clone(&peer_connections);
             Box::pin(async move {
-                handed.serve(connection.stream, connection.buffered.to_vec(), connection.from).await;
+                peer_connections.serve(connection.stream, connection.buffered.to_vec(), connection.from).await;
             })
         }))
     }
 
-    fn peer_face(&self, handle: MemberHandle) -> peer::Peer {
-        let Plan { config, client_url, .. } = &self.machine.plan;
-        let (name, client_url, founded) = (config.name.clone(), client_url.clone(), config.cluster.raised());
-        peer::Peer::new(handle, peer::Config { name, client_url, founded, closed: config.closed })
+    fn peer_api(&self, handle: MemberHandle) -> peer::PeerApi {
+        let ValidatedMachineConfig { config, client_url, .. } = &self.machine.validated;
+        let (name, client_url, bootstrap_settings) = (config.name.clone(), client_url.clone(), config.cluster.clamped());
+        peer::PeerApi::new(handle, peer::Config { name, client_url, bootstrap_settings, closed: config.closed })
     }
 
-    fn client_face(&self, handle: MemberHandle) -> Etcd2 {
-        let Plan { config, server, .. } = &self.machine.plan;
+    fn client_api(&self, handle: MemberHandle) -> Etcd2Api {
+        let ValidatedMachineConfig { config, server, .. } = &self.machine.validated;
         let config = etcd2::Config {
             forward: config.forward,
             history_events: config.history_events,
@@ -77,34 +78,34 @@ impl MachinePorts {
             bodies: server.bodies.clone(),
             ..etcd2::Config::new(Dialect::V04, config.name.clone())
         };
-        Etcd2::new(handle, config)
+        Etcd2Api::new(handle, config)
     }
 }
 
 impl Shows for MachinePorts {
     fn show(&self, member: &RunningMember) -> Result<(), StartError> {
         let handle = member.handle();
-        self.peers.replace(vec![Arc::new(self.peer_face(handle.clone()))]);
+        self.peers.replace(vec![Arc::new(self.peer_api(handle.clone()))]);
         let started = machines::start(Arc::clone(&self.machine), handle.clone());
-        let (background, known) = started.map_err(StartError::Thread)?;
+        let (background, listed) = started.map_err(StartError::Thread)?;
         *self.background.lock().unwrap_or_else(PoisonError::into_inner) = Some(background);
         if self.is_new.swap(false, Ordering::Relaxed) {
             let stopped = member.stopped();
-            while !*known.borrow() {
-                if let Some(why) = &*stopped.borrow() {
-                    return Err(StartError::Stopped { reason: format!("{why:?}") });
+            while !*listed.borrow() {
+                if let Some(reason) = &*stopped.borrow() {
+                    return Err(StartError::Stopped { reason: format!("{reason:?}") });
                 }
-                std::thread::sleep(LOOK);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
-        self.local.replace(self.shared.in_process_apis(&handle, &self.machine.plan.server));
-        self.clients.replace(vec![Arc::new(self.client_face(handle))]);
+        self.local.replace(self.shared.in_process_apis(&handle, &self.machine.validated.server));
+        self.clients.replace(vec![Arc::new(self.client_api(handle))]);
         Ok(())
     }
 }
 
 impl Drop for MachinePorts {
     fn drop(&mut self) {
-        self.handed.stop();
+        self.peer_connections.stop();
     }
 }

@@ -1,4 +1,5 @@
-//! Starts a machine of an etcd 0.4 cluster: finds out whose data folder it has, and which cluster it is to join.
+//! Starts a machine of an etcd 0.4 cluster: checks who owns the data directory and determines which cluster
+//! to join.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -12,37 +13,48 @@ use quorate_server::server::{self, Composition, Server, SharedApis};
 use quorate_server::tls;
 use quorate_server::traces::Exporter;
 
-use super::config::{Config, ConfigError, Plan};
-use super::discovery::{Discovery, DiscoveryError, Found};
-use super::machines::Machine;
+use super::config::{Config, ConfigError, ValidatedMachineConfig};
+use super::discovery::{DiscoveryClient, DiscoveryError, DiscoveryAction};
+use super::machines::MachineContext;
 use super::ports::MachinePorts;
 
-/// Where every member of ours keeps its log, in its data folder.
-const LOG_FOLDER: &str = "wal";
+/// The subdirectory of the data directory in which every Quorate member stores its log.
+const WAL_DIR: &str = "wal";
 
-/// Why a machine did not start. Nothing of it is left running.
+/// The reason why a machine failed to start. Nothing is left running after such an error.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// The TLS configuration for `url` cannot be built.
     #[error("-peer-addr {url}: {source}")]
     Tls { url: String, source: quorate_tls::TlsError },
+    /// The data directory's marker file cannot be read or written.
     #[error(transparent)]
     Marker(#[from] MarkerError),
+    /// The data directory belongs to another `quorate` subcommand.
     #[error(
-        "the data folder {folder} is of 'quorate {found}', not of 'quorate etcd2': point -data-dir at another one"
+        "the data directory {dir} belongs to 'quorate {protocol}', not to 'quorate etcd2'; point \
+         -data-dir at another directory"
     )]
-    OtherProtocol { folder: String, found: String },
+    OtherProtocol { dir: String, protocol: String },
+    /// The data directory contains etcd's own data, which must be migrated first.
     #[error(transparent)]
     Etcd(#[from] DataDirError),
-    #[error("cannot connect to existing cluster: {last}")]
-    CannotConnect { last: String },
+    /// None of the peers could be reached.
+    #[error("cannot connect to existing cluster: {last_error}")]
+    CannotConnect { last_error: String },
+    /// Discovery failed, and no peers are configured.
     #[error(
-        "the new leader, must register itself to discovery service as required: {0}; or name machines with -peers"
+        "the new leader, must register itself to discovery service as required: {0}; or list existing \
+         machines with -peers"
     )]
     Discovery(#[from] DiscoveryError),
+    /// The underlying server failed to start.
     #[error(transparent)]
     Server(Box<server::StartError>),
+    /// A local I/O operation failed.
     #[error("{what}: {source}")]
     Io { what: String, source: std::io::Error },
 }
@@ -51,33 +63,40 @@ impl From<server::StartError> for StartError {
     fn from(error: server::StartError) -> Self {
         match error {
             server::StartError::Member(quorate_member::StartError::NoPeers { last_error }) => {
-                Self::CannotConnect { last }
+                Self::CannotConnect { last_error }
             }
             error => Self::Server(Box::new(error)),
         }
     }
 }
 
-/// Starts a machine: checks its settings, finds its cluster, opens its data, binds its ports. A machine that starts for the
-/// first time blocks until its cluster knows it; with data it returns before a leader is known.
+/// Starts a machine: validates the configuration, finds its cluster, opens its data and binds its ports.
+///
+/// On its first start, the call blocks until the cluster lists the machine. If the machine has data, it
+/// returns before a leader is known.
+///
+/// # Errors
+/// - [`StartError::CannotConnect`], [`StartError::Discovery`]: the cluster could not be reached. Check the
+///   peers or the discovery URL and retry.
+/// - Any other error: fix the setting, directory or port named in the message and call it again.
 pub fn start(config: &Config, shared: SharedApis) -> Result<Server, StartError> {
-    let plan = config.check()?;
-    let tls_failed = |url: &str, source| StartError::Tls { url: url.to_owned(), source };
-    let client_tls = tls::client(&plan.server).map_err(|source| tls_failed(&plan.client_url, source))?;
-    let peer_tls = tls::peers(&plan.server).map_err(|source| tls_failed(&plan.peer_url, source))?;
-    let remembered = marked(&config.data_dir)?;
-    check_free(&plan)?;
+    let validated = config.check()?;
+    let tls_error = |url: &str, source| StartError::Tls { url: url.to_owned(), source };
+    let client_tls = tls::client(&validated.server).map_err(|source| tls_error(&validated.client_url, source))?;
+    let peer_tls = tls::peers(&validated.server).map_err(|source| tls_error(&validated.peer_url, source))?;
+    let stored_peers = claim_data_dir(&config.data_dir)?;
+    check_ports_free(&validated)?;
     let connector = peer_tls.connector.clone();
-    let mut member = plan.server.member(peer_tls);
+    let mut member = validated.server.member(peer_tls);
     let is_new = !quorate_member::has_data(&member).map_err(server::StartError::from)?;
-    let (mut peers, discovery) = discover(&plan, is_new)?;
+    let (mut peers, discovery) = discover(&validated, is_new)?;
     if !is_new {
-        peers.extend(remembered);
+        peers.extend(stored_peers);
     }
     if !peers.is_empty() {
         let attempts = u32::try_from(config.join_attempts).unwrap_or(u32::MAX);
         member.join = Some(JoinConfig {
-            // Whether there is room for its vote is the leader's business.
+            // Join as a standby. The leader decides whether the cluster has room for another voter.
             auto_promote: false,
             timeout: config.join_interval.saturating_mul(attempts),
             rejoin_if_removed: true,
@@ -85,100 +104,109 @@ pub fn start(config: &Config, shared: SharedApis) -> Result<Server, StartError> 
         });
     }
     let ports =
-        MachinePorts::new(Machine { plan: plan.clone(), peers, tls: connector, discovery }, is_new, shared);
+        MachinePorts::new(MachineContext { validated: validated.clone(), peers, tls: connector, discovery }, is_new, shared);
     member.peer_http = Some(ports.peer_http());
-    let mut listen = listen_config(&plan.server, client_tls.as_ref(), &ports.clients);
+    let mut listen = listen_config(&validated.server, client_tls.as_ref(), &ports.clients);
     listen.local = ports.local.clone();
-    let exporter = Exporter::of(&plan.server)?;
-    let composition =
-        Composition { plan: plan.server, member, listen, shows: Box::new(ports), exporter, shared };
-    Ok(Server::compose(composition)?)
+    let exporter = Exporter::of(&validated.server)?;
+    let parts =
+        Composition { plan: validated.server, member, listen, shows: Box::new(ports), exporter, shared };
+    Ok(Server::compose(parts)?)
 }
 
-/// Checks whose data folder it is, and marks a new one. Returns the peers that are remembered there.
-fn marked(folder: &Path) -> Result<Vec<String>, StartError> {
-    let other = |found| Err(StartError::OtherProtocol { folder: folder.display().to_string(), found });
-    if let Some(marker) = Marker::read(folder)? {
-        return if marker.protocol == ETCD2_PROTOCOL { Ok(marker.peers) } else { other(marker.protocol) };
+/// Checks who owns the data directory, and marks it if it is new. Returns the peers stored in the marker.
+fn claim_data_dir(dir: &Path) -> Result<Vec<String>, StartError> {
+    let other_protocol = |protocol| Err(StartError::OtherProtocol { dir: dir.display().to_string(), protocol });
+    if let Some(marker) = Marker::read(dir)? {
+        return if marker.protocol == ETCD2_PROTOCOL { Ok(marker.peers) } else { other_protocol(marker.protocol) };
     }
-    refuse(folder, ETCD2_PROTOCOL)?;
-    // Ours has its marker before its data.
-    if folder.join(LOG_FOLDER).is_dir() {
-        return other("server".to_owned());
+    refuse(dir, ETCD2_PROTOCOL)?;
+    // `quorate etcd2` writes its marker before any data, so a log without a marker belongs to
+    // `quorate server`.
+    if dir.join(WAL_DIR).is_dir() {
+        return other_protocol("server".to_owned());
     }
-    Marker::new(ETCD2_PROTOCOL).write(folder)?;
+    Marker::new(ETCD2_PROTOCOL).write(dir)?;
     Ok(Vec::new())
 }
 
-/// Removes what a machine of ours left in its data folder, so that the next start is its first.
-pub fn wipe(folder: &Path) -> Result<(), StartError> {
-    marked(folder)?;
-    let failed = |source| StartError::Io { what: format!("clearing {}", folder.display()), source };
-    for entry in std::fs::read_dir(folder).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
+/// Deletes a machine's data from its data directory, so that its next start is a first start.
+///
+/// # Errors
+/// - [`StartError::OtherProtocol`], [`StartError::Etcd`], [`StartError::Marker`]: the directory is not known
+///   to belong to `quorate etcd2`, and nothing was deleted. Check the path.
+/// - [`StartError::Io`]: some files may remain. Fix the cause and call it again.
+pub fn wipe(dir: &Path) -> Result<(), StartError> {
+    claim_data_dir(dir)?;
+    let io_error = |source| StartError::Io { what: format!("clearing {}", dir.display()), source };
+    for entry in std::fs::read_dir(dir).map_err(io_error)? {
+        let entry = entry.map_err(io_error)?;
         let name = entry.file_name();
-        // Whoever runs on this folder holds the lock: it stays, and so it is noticed.
-        // The marker stays, too: where this is cut short, what is left is still known for what it is.
+        // Keep the lock file, so that a process still running on this directory is detected. Keep the marker,
+        // so that the directory is still recognized if the wipe is interrupted.
         if name == quorate_member::LOCK_FILE || name == tls::MADE_FOLDER || name == marker::FILE {
             continue;
         }
         let path = entry.path();
         if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) }
-            .map_err(failed)?;
+            .map_err(io_error)?;
     }
     Ok(())
 }
 
-/// A port that is taken has to be known before the cluster knows this machine.
-fn check_free(plan: &Plan) -> Result<(), StartError> {
-    let console = plan.server.console.as_ref().map(|console| ListenAddress::Tcp(console.addr));
-    for place in plan.server.listen_client.places.iter().map(|(place, _)| place).chain(&console) {
-        if let ListenAddress::Tcp(addr) = place {
-            let taken = |error| server::StartError::from(ListenError::Bind { place: place.clone(), error });
-            TcpListener::bind(addr).map_err(taken)?;
+/// Checks that the client and console ports are free. A port conflict must be detected before the machine
+/// joins the cluster.
+fn check_ports_free(validated: &ValidatedMachineConfig) -> Result<(), StartError> {
+    let console = validated.server.console.as_ref().map(|console| ListenAddress::Tcp(console.addr));
+    for address in validated.server.listen_client.places.iter().map(|(address, _)| address).chain(&console) {
+        if let ListenAddress::Tcp(addr) = address {
+            let bind_error = |error| server::StartError::from(ListenError::Bind { place: address.clone(), error });
+            TcpListener::bind(addr).map_err(bind_error)?;
         }
     }
     Ok(())
 }
 
-/// The peers to join through: those that a discovery service knows, and those that were named.
-fn discover(plan: &Plan, is_new: bool) -> Result<(Vec<String>, Option<Discovery>), StartError> {
-    let named = plan.peers.clone();
-    let Some(url) = &plan.config.discovery else { return Ok((named, None)) };
-    let discovery = match Discovery::new(url, &plan.config.name, &plan.peer_url) {
+/// Returns the peers to join through, both discovered and configured, and the discovery client if there is
+/// one.
+fn discover(validated: &ValidatedMachineConfig, is_new: bool) -> Result<(Vec<String>, Option<DiscoveryClient>), StartError> {
+    let configured = validated.peers.clone();
+    let Some(url) = &validated.config.discovery else { return Ok((configured, None)) };
+    let discovery = match DiscoveryClient::new(url, &validated.config.name, &validated.peer_url) {
         Ok(discovery) => discovery,
-        Err(error) if named.is_empty() && is_new => return Err(error.into()),
+        Err(error) if configured.is_empty() && is_new => return Err(error.into()),
         Err(error) => {
-            tracing::warn!(%error, "going on without discovery");
-            return Ok((named, None));
+            tracing::warn!(%error, "continuing without discovery");
+            return Ok((configured, None));
         }
     };
     if !is_new {
-        return Ok((named, Some(discovery)));
+        return Ok((configured, Some(discovery)));
     }
-    match on_own_thread(discovery.find())? {
-        Ok(Found::First) => Ok((named, Some(discovery))),
-        Ok(Found::Peers(peers)) => Ok((peers.into_iter().chain(named).collect(), Some(discovery))),
-        Err(error) if named.is_empty() => Err(error.into()),
+    match block_on_thread(discovery.discover())? {
+        Ok(DiscoveryAction::Bootstrap) => Ok((configured, Some(discovery))),
+        Ok(DiscoveryAction::Join(peers)) => Ok((peers.into_iter().chain(configured).collect(), Some(discovery))),
+        Err(error) if configured.is_empty() => Err(error.into()),
         Err(error) => {
-            tracing::warn!(%error, "going on with -peers alone");
-            Ok((named, Some(discovery)))
+            tracing::warn!(%error, "discovery failed; continuing with -peers only");
+            Ok((configured, Some(discovery)))
         }
     }
 }
 
-/// Waits for `work` on a thread with a runtime of its own: the caller may be inside one.
-fn on_own_thread<T: Send>(work: impl Future<Output = T> + Send) -> Result<T, StartError> {
+/// Runs `work` to completion on a separate thread with its own runtime, because the caller may already be
+/// inside a runtime.
+fn block_on_thread<T: Send>(work: impl Future<Output = T> + Send) -> Result<T, StartError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|source| StartError::Io { what: "discovery".to_owned(), source })?;
     Ok(std::thread::scope(|scope| {
-        let working = scope.spawn(|| {
-            let outcome = runtime.block_on(work);
+        let thread = scope.spawn(|| {
+            let result = runtime.block_on(work);
             runtime.shutdown_background();
-            outcome
+            result
         });
-        working.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }))
 }

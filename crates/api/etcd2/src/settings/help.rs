@@ -1,4 +1,4 @@
-//! The help page of `quorate etcd2`, made from the table.
+//! The help page of `quorate etcd2`, generated from the flag table.
 
 use std::fmt::Write as _;
 
@@ -6,7 +6,7 @@ use quorate_server::settings::help::wrapped;
 
 use super::table::{ALIASES, FLAGS, Flag};
 
-/// What stands above the flags.
+/// The text that precedes the list of flags.
 pub const INTRODUCTION: &str = "\
 Run one machine of a cluster, with the flags of etcd 0.4.
 
@@ -19,10 +19,10 @@ Example: a cluster of two
     -peers 10.0.0.1:7001
 
 -flag and --flag are the same; a value follows after '=' or a space; the last of repeated flags wins. Settings come from
-/etc/etcd/etcd.conf, the file of -config, the environment and the flags; a later one of these wins.
+/etc/etcd/etcd.conf, the file of -config, the environment and the flags; later sources override earlier ones.
 ";
 
-/// The page.
+/// Returns the help page.
 #[must_use]
 pub fn page() -> String {
     let mut page = format!("{INTRODUCTION}\nFlags:\n");
@@ -33,24 +33,24 @@ pub fn page() -> String {
             default => format!(" (default {default})"),
         };
         let _ = writeln!(page, "  -{}{placeholder}{default}", flag.name);
-        let mut text = text_of(flag);
+        let mut text = flag_help(flag);
         if let Some(variable) = flag.variables().last() {
             let _ = write!(text, " {variable}.");
         }
         wrapped(&mut page, &text);
     }
-    let older: Vec<String> = ALIASES.iter().map(|(old, now)| format!("-{old} (-{now})")).collect();
-    page += "\nOlder names:\n";
-    wrapped(&mut page, &older.join(", "));
+    let aliases: Vec<String> = ALIASES.iter().map(|(old, current)| format!("-{old} (-{current})")).collect();
+    page += "\nDeprecated aliases:\n";
+    wrapped(&mut page, &aliases.join(", "));
     page
 }
 
-/// What a flag does here.
+/// Returns a flag's help text, with the reason if the flag is ignored.
 #[must_use]
-pub fn text_of(flag: &Flag) -> String {
+pub fn flag_help(flag: &Flag) -> String {
     match flag.ignored {
         None => flag.help.to_owned(),
-        Some(why) => format!("{} Accepted without effect: {why}.", flag.help),
+        Some(reason) => format!("{} Accepted but ignored: {reason}.", flag.help),
     }
 }
 
@@ -59,16 +59,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_flag_stands_on_the_page_once_and_lines_fit() {
+    fn every_flag_is_listed_once_and_lines_fit_the_width() {
         let page = page();
         for flag in FLAGS {
-            let head = format!("  -{}", flag.name);
-            let heads = page.lines().filter(|line| {
+            let heading = format!("  -{}", flag.name);
+            let headings = page.lines().filter(|line| {
                 line.split(" (").next().is_some_and(|line| {
-                    line.strip_prefix(&head).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+                    line.strip_prefix(&heading).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
                 })
             });
-            assert_eq!(heads.count(), 1, "-{}", flag.name);
+            assert_eq!(headings.count(), 1, "-{}", flag.name);
         }
         assert!(page.lines().all(|line| line.len() <= 120));
         assert!(page.contains("-C (-peers)"));

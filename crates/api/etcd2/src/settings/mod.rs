@@ -1,4 +1,5 @@
-//! The command line, the variables and the files of etcd 0.4, and the machine that they describe.
+//! Builds a machine's configuration from the command line, environment variables and configuration files of
+//! etcd 0.4.
 
 mod help;
 pub mod table;
@@ -14,13 +15,13 @@ use crate::peer::ClusterSettings;
 use crate::server::{Config, ConfigError, TlsFiles};
 use values::split_list;
 
-pub use help::{INTRODUCTION, page, text_of};
-pub use values::{SYSTEM_FILE, ValueError, Values};
+pub use help::{INTRODUCTION, page, flag_help};
+pub use values::{SYSTEM_FILE, ValueError, FlagValues};
 
-/// Why a machine can't be started with what was given.
+/// The reason why the settings do not describe a valid machine.
 #[derive(Debug, thiserror::Error)]
 pub enum MachineError {
-    #[error("-name: this host has no name; give the machine one")]
+    #[error("-name: cannot determine the host name; set a name for the machine")]
     NoName,
     #[error("-peers-file: cannot read {}: {source}", .path.display())]
     PeersFile { path: PathBuf, source: std::io::Error },
@@ -28,35 +29,35 @@ pub enum MachineError {
     Config(#[from] ConfigError),
 }
 
-/// Less would refuse requests that come in two packets.
+/// The minimum read timeout. A shorter one would reject requests that arrive in two packets.
 const READ_TIMEOUT_SECONDS_MIN: f64 = 0.1;
 
-/// The machine that the values describe, checked.
-pub fn machine(values: &Values) -> Result<Config, MachineError> {
-    let name = match values.some_text("name") {
+/// Builds and validates the machine configuration.
+pub fn machine_config(values: &FlagValues) -> Result<Config, MachineError> {
+    let name = match values.non_empty_text("name") {
         Some(name) => name.to_owned(),
         None => host_name().ok_or(MachineError::NoName)?,
     };
-    let text = |name: &str| values.some_text(name).map(str::to_owned);
+    let text = |name: &str| values.non_empty_text(name).map(str::to_owned);
     let mut config = Config::new(name);
-    if let Some(folder) = values.some_text("data-dir") {
-        config.data_dir = folder.into();
+    if let Some(dir) = values.non_empty_text("data-dir") {
+        config.data_dir = dir.into();
     }
     values.text("addr").clone_into(&mut config.addr);
     values.text("peer-addr").clone_into(&mut config.peer_addr);
     config.bind_addr = text("bind-addr");
     config.peer_bind_addr = text("peer-bind-addr");
-    config.peers = match values.some_text("peers-file") {
+    config.peers = match values.non_empty_text("peers-file") {
         Some(path) => {
-            let listed = std::fs::read_to_string(path)
+            let contents = std::fs::read_to_string(path)
                 .map_err(|source| MachineError::PeersFile { path: path.into(), source })?;
-            split_list(&listed)
+            split_list(&contents)
         }
         None => values.list("peers"),
     };
     config.discovery = text("discovery");
-    config.client_tls = files(values, "");
-    config.peer_tls = files(values, "peer-");
+    config.client_tls = tls_files(values, "");
+    config.peer_tls = tls_files(values, "peer-");
     config.cors = values.list("cors");
     config.join_attempts = values.count("max-retry-attempts");
     config.join_interval = Duration::from_secs_f64(values.seconds("retry-interval"));
@@ -78,23 +79,23 @@ pub fn machine(values: &Values) -> Result<Config, MachineError> {
     Ok(config)
 }
 
-fn files(values: &Values, prefix: &str) -> TlsFiles {
-    let path = |name: &str| values.some_text(&format!("{prefix}{name}")).map(Into::into);
+fn tls_files(values: &FlagValues, prefix: &str) -> TlsFiles {
+    let path = |name: &str| values.non_empty_text(&format!("{prefix}{name}")).map(Into::into);
     TlsFiles { ca: path("ca-file"), cert: path("cert-file"), key: path("key-file") }
 }
 
-/// The host's name, if it has one.
+/// Returns the host name, if there is one.
 pub fn host_name() -> Option<String> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
     Some(name.trim().to_owned()).filter(|name| !name.is_empty())
 }
 
-/// Where the machine logs to, and how much.
+/// Returns the machine's log settings.
 #[must_use]
-pub fn log(values: &Values) -> logging::Settings {
-    let wants_details = ["v", "vv", "vvv"].into_iter().any(|name| values.bool(name));
+pub fn log_settings(values: &FlagValues) -> logging::Settings {
+    let is_verbose = ["v", "vv", "vvv"].into_iter().any(|name| values.bool(name));
     logging::Settings {
-        level: if wants_details { LevelFilter::DEBUG } else { LevelFilter::INFO },
+        level: if is_verbose { LevelFilter::DEBUG } else { LevelFilter::INFO },
         format: Format::Console,
         outputs: vec!["stderr".to_owned()],
         rotation: None,

@@ -1,19 +1,19 @@
-//! Every flag of etcd 0.4, with its variable, its key in the configuration file and its default.
+//! The flags of etcd 0.4, with their environment variables, configuration file keys and defaults.
 
-/// What a value looks like.
+/// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ValueKind {
     Text,
-    /// Comma-separated; a list in a configuration file.
+    /// A comma-separated list, or an array in a configuration file.
     List,
     Bool,
-    /// A whole number of at least 0.
+    /// A non-negative integer.
     Count,
-    /// A number of at least 0, in seconds.
+    /// A non-negative number of seconds.
     Seconds,
 }
 
-impl Kind {
+impl ValueKind {
     pub const fn placeholder(self) -> &'static str {
         match self {
             Self::Bool => "",
@@ -25,27 +25,28 @@ impl Kind {
     }
 }
 
-/// One flag.
+/// The definition of one flag.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {
     pub name: &'static str,
-    pub kind: Kind,
+    pub kind: ValueKind,
     pub default: &'static str,
-    /// It is accepted, and the log says that it has no meaning here, for this reason.
+    /// If set, the flag is accepted but ignored, and this reason is logged.
     pub ignored: Option<&'static str>,
     pub help: &'static str,
 }
 
-const fn flag(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
+const fn flag(name: &'static str, kind: ValueKind, default: &'static str, help: &'static str) -> Flag {
     Flag { name, kind, default, ignored: None, help }
 }
 
 impl Flag {
-    const fn ignored(self, why: &'static str) -> Self {
-        Self { ignored: Some(why), ..self }
+    const fn ignored(self, reason: &'static str) -> Self {
+        Self { ignored: Some(reason), ..self }
     }
 
-    /// Its key in the configuration file, if it has one, with the section before a dot.
+    /// Returns the flag's key in the configuration file, if it has one. A key in a section has the form
+    /// `section.key`.
     pub(super) fn key(&self) -> Option<String> {
         let name = match self.name {
             "config" | "f" | "force" | "version" | "help" | "h" => return None,
@@ -59,141 +60,143 @@ impl Flag {
         Some(name.replacen('-', if in_section { "." } else { "_" }, 1).replace('-', "_"))
     }
 
-    /// Its environment variables, the one that counts most last. They are named after its key.
+    /// Returns the flag's environment variables, in increasing order of precedence. Their names are derived
+    /// from its key.
     #[must_use]
     pub fn variables(&self) -> Vec<String> {
         let Some(key) = self.key() else { return Vec::new() };
-        let own = format!("ETCD_{}", key.to_uppercase().replace('.', "_"));
+        let derived = format!("ETCD_{}", key.to_uppercase().replace('.', "_"));
         match self.name {
-            "cors" => vec!["ETCD_CORS_ORIGINS".to_owned(), own],
-            "snapshot-count" => vec![own, "ETCD_SNAPSHOTCOUNT".to_owned()],
-            _ => vec![own],
+            "cors" => vec!["ETCD_CORS_ORIGINS".to_owned(), derived],
+            "snapshot-count" => vec![derived, "ETCD_SNAPSHOTCOUNT".to_owned()],
+            _ => vec![derived],
         }
     }
 }
 
-const NO_PROFILES: &str = "there is no profiler in it; the metrics of 'quorate server' tell where time goes";
+const NO_PROFILER: &str = "there is no built-in profiler; use the metrics of 'quorate server' to see where time is spent";
 
-use Kind::{Bool, Count, List, Seconds, Text};
+use ValueKind::{Bool, Count, List, Seconds, Text};
 
 pub const FLAGS: &[Flag] = &[
-    flag("name", Text, "", "The machine's name; the host's, if not given."),
-    flag("data-dir", Text, "", "Folder of the machine's log and data; <name>.etcd, if not given."),
-    flag("addr", Text, "127.0.0.1:4001", "HOST:PORT by which clients reach it."),
+    flag("name", Text, "", "Name of this machine. Defaults to the host name."),
+    flag("data-dir", Text, "", "Directory for the machine's log and data. Defaults to <name>.etcd."),
+    flag("addr", Text, "127.0.0.1:4001", "HOST:PORT advertised to clients."),
     flag(
         "bind-addr",
         Text,
         "",
-        "HOST:PORT to listen on for clients; every address, if not given. A host alone takes the port of -addr.",
+        "HOST:PORT to listen on for clients. Defaults to all addresses. A host without a port uses the \
+         port of -addr.",
     ),
-    flag("peer-addr", Text, "127.0.0.1:7001", "HOST:PORT by which the other machines reach it."),
+    flag("peer-addr", Text, "127.0.0.1:7001", "HOST:PORT advertised to the other machines."),
     flag(
         "peer-bind-addr",
         Text,
         "",
-        "HOST:PORT to listen on for the other machines. A host alone takes the port of -peer-addr.",
+        "HOST:PORT to listen on for the other machines. A host without a port uses the port of -peer-addr.",
     ),
-    flag("peers", List, "", "Peer addresses of machines of the cluster to join. One that answers is enough."),
-    flag("peers-file", Text, "", "File with such addresses; it replaces -peers."),
+    flag("peers", List, "", "Peer addresses of machines in the cluster to join. One reachable machine is enough."),
+    flag("peers-file", Text, "", "File that lists peer addresses. Overrides -peers."),
     flag(
         "discovery",
         Text,
         "",
-        "URL at a discovery service where the machines of a new cluster find each other.",
+        "Discovery URL through which the machines of a new cluster find each other.",
     ),
     flag(
         "ca-file",
         Text,
         "",
-        "CA that clients' certificates are checked with. Given, clients have to show one.",
+        "CA file for verifying client certificates. If set, clients must present a certificate.",
     ),
-    flag("cert-file", Text, "", "Certificate for clients."),
-    flag("key-file", Text, "", "Its key."),
+    flag("cert-file", Text, "", "Certificate file of the client port."),
+    flag("key-file", Text, "", "Private key file of the client port."),
     flag(
         "peer-ca-file",
         Text,
         "",
-        "CA that the other machines' certificates are checked with, in both directions.",
+        "CA file for verifying the other machines, on incoming and outgoing connections.",
     ),
-    flag("peer-cert-file", Text, "", "Certificate between machines, for both directions."),
-    flag("peer-key-file", Text, "", "Its key."),
-    flag("cors", List, "", "Origins whose pages may call the client port."),
-    flag("max-retry-attempts", Count, "3", "How often the peers are tried before joining is given up."),
-    flag("retry-interval", Seconds, "10", "Seconds between two tries."),
-    flag("snapshot-count", Count, "10000", "Log entries after which a checkpoint is written."),
+    flag("peer-cert-file", Text, "", "Certificate file for incoming and outgoing peer connections."),
+    flag("peer-key-file", Text, "", "Private key file for peer connections."),
+    flag("cors", List, "", "Origins that CORS allows to call the client port."),
+    flag("max-retry-attempts", Count, "3", "Number of attempts to join through the peers before giving up."),
+    flag("retry-interval", Seconds, "10", "Seconds between join attempts."),
+    flag("snapshot-count", Count, "10000", "Number of log entries after which a checkpoint is written."),
     flag("snapshot", Bool, "true", "Write snapshots.")
-        .ignored("checkpoints are always written, beside the running service"),
+        .ignored("checkpoints are always written, in the background"),
     flag("max-result-buffer", Count, "1024", "Size of a result buffer.")
         .ignored("etcd 0.4 did not use it either"),
     flag(
         "peer-heartbeat-interval",
         Count,
         "50",
-        "Milliseconds between the leader's heartbeats; lowered to a fifth of the election timeout.",
+        "Milliseconds between the leader's heartbeats. Capped at one fifth of the election timeout.",
     ),
     flag(
         "peer-election-timeout",
         Count,
         "500",
-        "Milliseconds without a leader after which a machine stands for election.",
+        "Milliseconds without contact from a leader after which a machine starts an election.",
     ),
     flag(
         "cluster-active-size",
         Count,
         "9",
-        "Machines that vote. Counts where the machine founds a cluster; afterwards /v2/admin/config has it.",
+        "Number of voting machines. Applies only at bootstrap; afterwards use /v2/admin/config.",
     ),
     flag(
         "cluster-remove-delay",
         Seconds,
         "1800",
-        "Seconds after which a silent machine may be replaced. Counts where a cluster is founded.",
+        "Seconds after which an unresponsive machine may be replaced. Applies only at bootstrap.",
     ),
     flag(
         "cluster-sync-interval",
         Seconds,
         "5",
-        "Seconds between two looks of a standby at the cluster. Counts where a cluster is founded.",
+        "Seconds between a standby's synchronizations with the cluster. Applies only at bootstrap.",
     ),
     flag("console", Text, "", quorate_server::settings::CONSOLE_HELP),
     flag(
         "closed",
         Bool,
         "false",
-        "Admit no machine, and take no changes of the cluster on the peer port. For when all machines are there. etcd 0.4 \
-         does not have it.",
+        "Reject new machines and cluster changes on the peer port. Use it once all machines have joined. \
+         Not in etcd 0.4.",
     ),
     flag(
         "forward",
         Bool,
         "false",
-        "Pass clients' requests on to the leader instead of telling them where it is. etcd 0.4 does not have it.",
+        "Forward client requests to the leader instead of redirecting clients to it. Not in etcd 0.4.",
     ),
     flag(
         "history-window",
         Count,
         "0",
-        "Events that the cluster keeps for watchers that begin in the past; 0 leaves it as it is: 1000, in a new \
-         cluster. etcd 0.4 does not have it.",
+        "Number of past events that the cluster retains for watchers. 0 keeps the current value, which \
+         is 1000 in a new cluster. Not in etcd 0.4.",
     ),
     flag("http-read-timeout", Seconds, "300", "Seconds that a client may take to send a request."),
-    flag("http-write-timeout", Seconds, "300", "Seconds that an answer may take.")
-        .ignored("a watch may wait as long as its client does"),
-    flag("trace", Text, "", "Serve /debug/metrics and profiles.").ignored(NO_PROFILES),
-    flag("graphite-host", Text, "", "Send metrics there.").ignored("metrics are not pushed anywhere"),
-    flag("cpuprofile", Text, "", "Write a profile.").ignored(NO_PROFILES),
+    flag("http-write-timeout", Seconds, "300", "Seconds that writing a response may take.")
+        .ignored("a watch stays open for as long as its client waits"),
+    flag("trace", Text, "", "Serve /debug/metrics and profiles.").ignored(NO_PROFILER),
+    flag("graphite-host", Text, "", "Graphite server to send metrics to.").ignored("Quorate does not push metrics"),
+    flag("cpuprofile", Text, "", "File to write a CPU profile to.").ignored(NO_PROFILER),
     flag("config", Text, "", "Configuration file in TOML, read after /etc/etcd/etcd.conf."),
-    flag("f", Bool, "false", "Start afresh: what the data folder holds is removed."),
-    flag("force", Bool, "false", "The same."),
-    flag("v", Bool, "false", "Log details."),
-    flag("vv", Bool, "false", "The same."),
-    flag("vvv", Bool, "false", "The same; there is no finer level."),
+    flag("f", Bool, "false", "Delete the contents of the data directory and start as a new machine."),
+    flag("force", Bool, "false", "Same as -f."),
+    flag("v", Bool, "false", "Enable debug logging."),
+    flag("vv", Bool, "false", "Same as -v."),
+    flag("vvv", Bool, "false", "Same as -v; there is no more verbose level."),
     flag("version", Bool, "false", "Print the version."),
-    flag("help", Bool, "false", "Print this page."),
-    flag("h", Bool, "false", "Print this page."),
+    flag("help", Bool, "false", "Print this help."),
+    flag("h", Bool, "false", "Print this help."),
 ];
 
-/// Older names, and the flags that they stand for.
+/// Deprecated flag names, each with the current name.
 pub const ALIASES: &[(&str, &str)] = &[
     ("C", "peers"),
     ("CF", "peers-file"),
@@ -219,10 +222,10 @@ pub const ALIASES: &[(&str, &str)] = &[
     ("sync-interval", "cluster-sync-interval"),
 ];
 
-/// The flag of this name; an older name leads to the flag that it stands for.
+/// Looks up a flag by its current or deprecated name.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Flag> {
-    let name = ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, now)| now);
+    let name = ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, current)| current);
     FLAGS.iter().find(|flag| flag.name == name)
 }
 
@@ -233,18 +236,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_variables_and_keys_are_unique_and_aliases_lead_somewhere() {
+    fn names_and_variables_are_unique_and_aliases_resolve() {
         let mut seen = BTreeSet::new();
         for flag in FLAGS {
-            assert!(seen.insert(flag.name.to_owned()), "-{} is there twice", flag.name);
+            assert!(seen.insert(flag.name.to_owned()), "-{} is defined twice", flag.name);
             for variable in flag.variables() {
-                assert!(seen.insert(variable.clone()), "{variable} is there twice");
+                assert!(seen.insert(variable.clone()), "{variable} is defined twice");
             }
             assert!(!flag.help.is_empty());
         }
-        for (old, now) in ALIASES {
-            assert!(seen.insert((*old).to_owned()), "-{old} is there twice");
-            assert_eq!(find(old).map(|flag| flag.name), Some(*now));
+        for (old, current) in ALIASES {
+            assert!(seen.insert((*old).to_owned()), "-{old} is defined twice");
+            assert_eq!(find(old).map(|flag| flag.name), Some(*current));
         }
     }
 }

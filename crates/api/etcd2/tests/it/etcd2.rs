@@ -1,85 +1,85 @@
-//! What clients of the v2 API rely on, in both dialects.
+//! Tests of the behavior that v2 API clients rely on, in both the etcd 0.4 and the etcd 2.x dialect.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_api_etcd2::{Config, Dialect, Etcd2};
+use quorate_api_etcd2::{Config, Dialect, Etcd2Api};
 use quorate_member::{RunningMember, start};
 use quorate_net::listener::{BodyBudget, Faces, ListenConfig, Serving, serve};
 use quorate_raw_http::{Answered, PATIENCE, ask, read, request, until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// A member and its port.
-pub(crate) struct Machine {
+/// A member and its client listener.
+pub(crate) struct TestMember {
     running: Option<RunningMember>,
-    serving: Option<Serving>,
+    listener: Option<Serving>,
     pub(crate) addr: SocketAddr,
 }
 
-fn serving(running: &RunningMember, face: Config, port: u16) -> Serving {
-    let faces = Faces::of(Etcd2::new(running.handle(), face));
-    let mut listen = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], port))], &faces);
+fn start_listener(running: &RunningMember, api_config: Config, port: u16) -> Serving {
+    let apis = Faces::of(Etcd2Api::new(running.handle(), api_config));
+    let mut listen = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], port))], &apis);
     listen.stop_timeout = Duration::from_millis(100);
     listen.net_threads = 1;
-    serve(listen).expect("a free port")
+    serve(listen).expect("a port is available")
 }
 
-impl Machine {
-    fn start(member: quorate_member::Config, face: Config, port: u16) -> Self {
-        let running = start(member).expect("a member in memory starts");
-        let serving = serving(&running, face, port);
-        let addr = serving.addrs()[0];
-        Self { running: Some(running), serving: Some(serving), addr }
+impl TestMember {
+    fn start(member: quorate_member::Config, api_config: Config, port: u16) -> Self {
+        let running = start(member).expect("the in-memory member starts");
+        let listener = start_listener(&running, api_config, port);
+        let addr = listener.addrs()[0];
+        Self { running: Some(running), listener: Some(listener), addr }
     }
 
-    async fn alone(face: Config) -> Self {
+    async fn start_single(api_config: Config) -> Self {
         let member = quorate_member::Config {
             heartbeat_interval: Duration::from_millis(10),
             election_timeout: Duration::from_millis(100),
             ..quorate_member::Config::new("machine1")
         };
-        let machine = Self::start(member, face, 0);
-        machine.running().handle().read_index().await.expect("a cluster of one elects itself");
+        let machine = Self::start(member, api_config, 0);
+        machine.running().handle().read_index().await.expect("the only member elects itself");
         machine
     }
 
-    pub(crate) async fn of(dialect: Dialect) -> Self {
-        Self::alone(Config::new(dialect, "machine1")).await
+    pub(crate) async fn with_dialect(dialect: Dialect) -> Self {
+        Self::start_single(Config::new(dialect, "machine1")).await
     }
 
     pub(crate) fn running(&self) -> &RunningMember {
-        self.running.as_ref().expect("it runs")
+        self.running.as_ref().expect("the member is running")
     }
 
-    async fn ask(&self, method: &str, path: &str, form: &str) -> Answered {
+    async fn request(&self, method: &str, path: &str, form: &str) -> Answered {
         ask(self.addr, method, path, form).await
     }
 
-    /// The status and the body, without the line's end.
-    pub(crate) async fn said(&self, method: &str, path: &str, form: &str) -> (u16, String) {
-        let answered = self.ask(method, path, form).await;
-        (answered.status, answered.body.trim_end().to_owned())
+    /// Sends a request and returns the status and the body without its trailing newline.
+    pub(crate) async fn status_and_body(&self, method: &str, path: &str, form: &str) -> (u16, String) {
+        let response = self.request(method, path, form).await;
+        (response.status, response.body.trim_end().to_owned())
     }
 
-    async fn counted(&self, name: &str) -> u64 {
-        let (_, stats) = self.said("GET", "/v2/stats/store", "").await;
+    async fn store_stat(&self, name: &str) -> u64 {
+        let (_, stats) = self.status_and_body("GET", "/v2/stats/store", "").await;
         let stats: serde_json::Value = serde_json::from_str(&stats).expect("JSON");
-        stats[name].as_u64().expect("a count")
+        stats[name].as_u64().expect("the counter is a number")
     }
 
-    async fn until_watchers(&self, count: u64) {
-        until(&format!("{count} watchers"), async || self.counted("watchers").await == count).await;
+    async fn wait_for_watchers(&self, count: u64) {
+        until(&format!("{count} watchers"), async || self.store_stat("watchers").await == count).await;
     }
 
-    /// Another port for the same member.
-    pub(crate) fn beside(&self, face: Config) -> Serving {
-        serving(self.running(), face, 0)
+    /// Starts an additional listener for the same member.
+    pub(crate) fn add_listener(&self, api_config: Config) -> Serving {
+        start_listener(self.running(), api_config, 0)
     }
 
     fn stop(&mut self) {
-        if let Some(serving) = self.serving.take() {
-            serving.stop();
+        if let Some(listener) = self.listener.take() {
+            listener.stop();
         }
         if let Some(running) = self.running.take() {
             running.stop();
@@ -87,15 +87,15 @@ impl Machine {
     }
 }
 
-impl Drop for Machine {
+impl Drop for TestMember {
     fn drop(&mut self) {
         self.stop();
     }
 }
 
 #[tokio::test]
-async fn keys_are_written_read_and_deleted_as_0_4_does_it() {
-    let machine = Machine::of(Dialect::V04).await;
+async fn key_operations_match_etcd_0_4() {
+    let machine = TestMember::with_dialect(Dialect::V04).await;
     for (method, path, form, status, body) in [
         (
             "PUT",
@@ -180,25 +180,25 @@ async fn keys_are_written_read_and_deleted_as_0_4_does_it() {
         ("PATCH", "/v2/keys/foo", "", 404, "404 page not found"),
     ] {
         if path == "/v2/leader" {
-            let (status, url) = machine.said(method, path, form).await;
+            let (status, url) = machine.status_and_body(method, path, form).await;
             assert!(status == 200 && url.starts_with("http://127.0.0.1:"), "{url}");
             continue;
         }
-        let said = machine.said(method, path, form).await;
-        assert_eq!(said, (status, body.to_owned()), "{method} {path} {form}");
+        let actual = machine.status_and_body(method, path, form).await;
+        assert_eq!(actual, (status, body.to_owned()), "{method} {path} {form}");
     }
-    let answered = machine.ask("GET", "/v2/keys/foo", "").await;
-    assert_eq!(answered.header("X-Etcd-Index"), Some("5"), "{}", answered.head);
-    assert!(answered.header("X-Raft-Index").is_some() && answered.header("X-Raft-Term").is_some());
-    assert!(answered.header("X-Leader-Peer-Url").is_some_and(|url| url.starts_with("http://")));
-    assert_eq!(answered.header("Content-Type"), Some("application/json"));
-    let head = machine.ask("HEAD", "/v2/keys/foo", "").await;
+    let response = machine.request("GET", "/v2/keys/foo", "").await;
+    assert_eq!(response.header("X-Etcd-Index"), Some("5"), "{}", response.head);
+    assert!(response.header("X-Raft-Index").is_some() && response.header("X-Raft-Term").is_some());
+    assert!(response.header("X-Leader-Peer-Url").is_some_and(|url| url.starts_with("http://")));
+    assert_eq!(response.header("Content-Type"), Some("application/json"));
+    let head = machine.request("HEAD", "/v2/keys/foo", "").await;
     assert_eq!((head.status, head.body.as_str()), (200, ""));
 }
 
 #[tokio::test]
-async fn keys_are_written_read_and_deleted_as_2_x_does_it() {
-    let machine = Machine::of(Dialect::V2).await;
+async fn key_operations_match_etcd_2() {
+    let machine = TestMember::with_dialect(Dialect::V2).await;
     for (method, path, form, status, body) in [
         (
             "PUT",
@@ -265,22 +265,22 @@ async fn keys_are_written_read_and_deleted_as_2_x_does_it() {
         ("DELETE", "/v2/members", "", 405, "Method Not Allowed"),
         ("GET", "/v2/leader", "", 404, "404 page not found"),
     ] {
-        let said = machine.said(method, path, form).await;
-        assert_eq!(said, (status, body.to_owned()), "{method} {path} {form}");
+        let actual = machine.status_and_body(method, path, form).await;
+        assert_eq!(actual, (status, body.to_owned()), "{method} {path} {form}");
     }
-    let answered = machine.ask("PUT", "/v2/keys/foo", "value=3").await;
-    assert!(answered.body.ends_with("}\n"), "{:?}", answered.body);
-    assert_eq!(answered.header("X-Etcd-Index"), Some("4"));
+    let response = machine.request("PUT", "/v2/keys/foo", "value=3").await;
+    assert!(response.body.ends_with("}\n"), "{:?}", response.body);
+    assert_eq!(response.header("X-Etcd-Index"), Some("4"));
     let cluster = machine.running().handle().identity().cluster.to_string();
-    assert_eq!(answered.header("X-Etcd-Cluster-Id"), Some(cluster.as_str()));
-    let refreshed = machine.ask("PUT", "/v2/keys/foo", "refresh=true&ttl=100&prevExist=true").await;
+    assert_eq!(response.header("X-Etcd-Cluster-Id"), Some(cluster.as_str()));
+    let refreshed = machine.request("PUT", "/v2/keys/foo", "refresh=true&ttl=100&prevExist=true").await;
     assert!(refreshed.body.contains(r#""value":"3","expiration":""#), "{}", refreshed.body);
     assert!(refreshed.body.contains(r#""ttl":100,"#), "{}", refreshed.body);
 }
 
 #[tokio::test]
-async fn malformed_and_oversized_requests_get_the_protocols_own_errors() {
-    let machine = Machine::of(Dialect::V04).await;
+async fn malformed_and_oversized_requests_return_etcd_errors() {
+    let machine = TestMember::with_dialect(Dialect::V04).await;
     let deep = format!("/v2/keys{}", "/d".repeat(1025));
     let long = format!("/v2/keys/{}", "k".repeat(33 * 1024));
     let huge = format!("value={}", "v".repeat(1600 * 1024));
@@ -299,221 +299,221 @@ async fn malformed_and_oversized_requests_get_the_protocols_own_errors() {
         ("PUT", "/v2/keys/a", &larger, 413, 210),
         ("PUT", "/v2/keys/", "value=1", 400, 107),
     ] {
-        let (got, body) = machine.said(method, path, form).await;
-        let shown = (&path[..path.len().min(60)], &form[..form.len().min(60)]);
-        assert_eq!(got, status, "{method} {shown:?}: {body}");
+        let (actual_status, body) = machine.status_and_body(method, path, form).await;
+        let request_summary = (&path[..path.len().min(60)], &form[..form.len().min(60)]);
+        assert_eq!(actual_status, status, "{method} {request_summary:?}: {body}");
         let body: serde_json::Value = serde_json::from_str(&body).expect("JSON");
-        assert_eq!(body["errorCode"], code, "{shown:?}: {body}");
-        assert!(!body["cause"].as_str().expect("a cause").is_empty(), "{shown:?}");
+        assert_eq!(body["errorCode"], code, "{request_summary:?}: {body}");
+        assert!(!body["cause"].as_str().expect("the error has a cause").is_empty(), "{request_summary:?}");
     }
-    let answered = machine.ask("GET", "/v2/keys/a", "").await;
-    assert_eq!(answered.header("X-Etcd-Index"), Some("0"), "nothing was changed");
+    let response = machine.request("GET", "/v2/keys/a", "").await;
+    assert_eq!(response.header("X-Etcd-Index"), Some("0"), "nothing was changed");
 }
 
 #[tokio::test]
-async fn a_watch_sees_the_past_what_comes_and_what_is_below() {
-    let machine = Machine::of(Dialect::V04).await;
+async fn watch_sees_past_future_and_descendant_events() {
+    let machine = TestMember::with_dialect(Dialect::V04).await;
     for value in ["1", "2", "3"] {
-        machine.ask("PUT", "/v2/keys/w/a", &format!("value={value}")).await;
+        machine.request("PUT", "/v2/keys/w/a", &format!("value={value}")).await;
     }
-    let past = machine.said("GET", "/v2/keys/w/a?wait=true&waitIndex=2", "").await;
+    let past = machine.status_and_body("GET", "/v2/keys/w/a?wait=true&waitIndex=2", "").await;
     assert!(past.1.contains(r#""value":"2""#), "{past:?}");
-    let first = machine.said("GET", "/v2/keys/?wait=true&recursive=true&waitIndex=1", "").await;
+    let first = machine.status_and_body("GET", "/v2/keys/?wait=true&recursive=true&waitIndex=1", "").await;
     assert!(first.1.contains(r#""key":"/w/a","value":"1""#), "{first:?}");
 
-    let later = |path: &str| {
+    let spawn_watch = |path: &str| {
         let (addr, path) = (machine.addr, path.to_owned());
         tokio::spawn(async move { ask(addr, "GET", &path, "").await })
     };
-    let next = later("/v2/keys/w?wait=true&recursive=true");
-    let exact = later("/v2/keys/w/b?wait=true");
-    let future = later("/v2/keys/w?wait=true&recursive=true&waitIndex=6");
-    let parent = later("/v2/keys/w/deep/er?wait=true");
-    machine.until_watchers(4).await;
-    machine.ask("PUT", "/v2/keys/w/_hidden", "value=x").await;
-    machine.ask("PUT", "/v2/keys/w/a", "value=5").await;
-    let next = next.await.expect("an answer");
+    let next = spawn_watch("/v2/keys/w?wait=true&recursive=true");
+    let exact = spawn_watch("/v2/keys/w/b?wait=true");
+    let future = spawn_watch("/v2/keys/w?wait=true&recursive=true&waitIndex=6");
+    let parent = spawn_watch("/v2/keys/w/deep/er?wait=true");
+    machine.wait_for_watchers(4).await;
+    machine.request("PUT", "/v2/keys/w/_hidden", "value=x").await;
+    machine.request("PUT", "/v2/keys/w/a", "value=5").await;
+    let next = next.await.expect("the response can be read");
     assert!(
         next.body.contains(r#""value":"5","modifiedIndex":5"#),
-        "what is hidden is not seen: {}",
+        "hidden keys do not trigger the watch: {}",
         next.body
     );
-    assert_eq!(next.header("X-Etcd-Index"), Some("3"), "the index when it began to watch");
-    machine.until_watchers(3).await;
-    machine.ask("PUT", "/v2/keys/w/b", "value=6").await;
-    assert!(exact.await.expect("an answer").body.contains(r#""key":"/w/b","value":"6""#));
-    assert!(future.await.expect("an answer").body.contains(r#""modifiedIndex":6"#));
-    machine.ask("DELETE", "/v2/keys/w?recursive=true", "").await;
-    let parent = parent.await.expect("an answer");
+    assert_eq!(next.header("X-Etcd-Index"), Some("3"), "the header has the index at which the watch started");
+    machine.wait_for_watchers(3).await;
+    machine.request("PUT", "/v2/keys/w/b", "value=6").await;
+    assert!(exact.await.expect("the watch completes").body.contains(r#""key":"/w/b","value":"6""#));
+    assert!(future.await.expect("the watch completes").body.contains(r#""modifiedIndex":6"#));
+    machine.request("DELETE", "/v2/keys/w?recursive=true", "").await;
+    let parent = parent.await.expect("the watch completes");
     assert!(
         parent.body.starts_with(r#"{"action":"delete","node":{"key":"/w","dir":true"#),
         "{}",
         parent.body
     );
-    machine.until_watchers(0).await;
+    machine.wait_for_watchers(0).await;
 }
 
 #[tokio::test]
-async fn a_watch_of_what_history_has_forgotten_is_told_where_history_starts() {
+async fn watch_of_cleared_history_reports_oldest_index() {
     let config = Config { history_events: Some(3), ..Config::new(Dialect::V2, "machine1") };
-    let machine = Machine::alone(config).await;
+    let machine = TestMember::start_single(config).await;
     let window = || quorate_models::tree::history_window(&machine.running().handle().store().read());
-    until("the window", async || window() == 3).await;
+    until("the history window is set", async || window() == 3).await;
     for value in 0..10 {
-        machine.ask("PUT", "/v2/keys/a", &format!("value={value}")).await;
+        machine.request("PUT", "/v2/keys/a", &format!("value={value}")).await;
     }
-    let cleared = machine.said("GET", "/v2/keys/a?wait=true&waitIndex=2", "").await;
+    let cleared = machine.status_and_body("GET", "/v2/keys/a?wait=true&waitIndex=2", "").await;
     assert_eq!(
         cleared,
         (400, r#"{"errorCode":401,"message":"The event in requested index is outdated and cleared","cause":"the requested history has been cleared [8/2]","index":10}"#.to_owned())
     );
-    let kept = machine.said("GET", "/v2/keys/a?wait=true&waitIndex=8", "").await;
-    assert!(kept.1.contains(r#""modifiedIndex":8"#), "{kept:?}");
+    let retained = machine.status_and_body("GET", "/v2/keys/a?wait=true&waitIndex=8", "").await;
+    assert!(retained.1.contains(r#""modifiedIndex":8"#), "{retained:?}");
 }
 
-/// Reads events from a stream of chunks until there are `count`.
+/// Reads from a chunked stream until `count` events have arrived, and returns their modified indexes.
 async fn events(stream: &mut TcpStream, count: usize) -> Vec<u64> {
     let mut text = String::new();
     let mut buffer = [0; 4096];
     let reading = async {
         loop {
-            let found: Vec<u64> = text
+            let indexes: Vec<u64> = text
                 .split(r#""node":"#)
                 .skip(1)
                 .filter_map(|node| node.split(r#""modifiedIndex":"#).nth(1)?.split(',').next()?.parse().ok())
                 .collect();
-            if found.len() >= count {
-                return found;
+            if indexes.len() >= count {
+                return indexes;
             }
-            let read = stream.read(&mut buffer).await.expect("a stream");
+            let read = stream.read(&mut buffer).await.expect("the stream can be read");
             assert!(read > 0, "the stream ended: {text}");
             text.push_str(std::str::from_utf8(&buffer[..read]).expect("text"));
         }
     };
-    tokio::time::timeout(PATIENCE, reading).await.expect("events in time")
+    tokio::time::timeout(PATIENCE, reading).await.expect("the events arrive in time")
 }
 
 #[tokio::test]
-async fn a_stream_goes_on_from_the_past_and_ends_with_its_client() {
+async fn streaming_watch_replays_history_and_ends_on_disconnect() {
     for dialect in [Dialect::V04, Dialect::V2] {
-        let machine = Machine::of(dialect).await;
+        let machine = TestMember::with_dialect(dialect).await;
         for value in 0..5 {
-            machine.ask("PUT", "/v2/keys/s/a", &format!("value={value}")).await;
+            machine.request("PUT", "/v2/keys/s/a", &format!("value={value}")).await;
         }
         let mut stream = TcpStream::connect(machine.addr).await.expect("the port is open");
         let path = "/v2/keys/s?wait=true&stream=true&recursive=true&waitIndex=3";
         stream.write_all(request("GET", path, "").as_bytes()).await.expect("sent");
         assert_eq!(events(&mut stream, 3).await, [3, 4, 5]);
         for value in 0..20 {
-            machine.ask("PUT", "/v2/keys/s/b", &format!("value={value}")).await;
+            machine.request("PUT", "/v2/keys/s/b", &format!("value={value}")).await;
         }
         assert_eq!(events(&mut stream, 20).await, (6..=25).collect::<Vec<u64>>());
-        machine.until_watchers(1).await;
+        machine.wait_for_watchers(1).await;
         drop(stream);
-        machine.until_watchers(0).await;
+        machine.wait_for_watchers(0).await;
     }
 }
 
 #[tokio::test]
-async fn watches_whose_clients_went_away_are_forgotten() {
+async fn watches_of_disconnected_clients_are_removed() {
     const WATCHES: u64 = 300;
     const WATCHES_AT_A_TIME: u64 = 30;
     for dialect in [Dialect::V04, Dialect::V2] {
-        let machine = Machine::of(dialect).await;
+        let machine = TestMember::with_dialect(dialect).await;
         let mut streams = Vec::new();
         for number in 0..WATCHES {
             let mut stream = TcpStream::connect(machine.addr).await.expect("the port is open");
             let path = format!("/v2/keys/h/{number}?wait=true");
             stream.write_all(request("GET", &path, "").as_bytes()).await.expect("sent");
             streams.push(stream);
-            // A burst of connections could be more than wait in the system's queue on a busy machine.
+            // Connect in batches, because a burst could overflow the listen backlog on a busy host.
             if number % WATCHES_AT_A_TIME == 0 {
-                machine.until_watchers(number + 1).await;
+                machine.wait_for_watchers(number + 1).await;
             }
         }
-        machine.until_watchers(WATCHES).await;
-        // Half of them say that they send nothing more, as those do that are about to go.
+        machine.wait_for_watchers(WATCHES).await;
+        // Half of the clients shut down their sending side, as clients do just before they disconnect.
         for stream in streams.iter_mut().step_by(2) {
-            stream.shutdown().await.expect("half closed");
+            stream.shutdown().await.expect("the connection can be half-closed");
         }
-        machine.until_watchers(WATCHES / 2).await;
+        machine.wait_for_watchers(WATCHES / 2).await;
         drop(streams);
-        machine.until_watchers(0).await;
+        machine.wait_for_watchers(0).await;
     }
 }
 
 #[tokio::test]
-async fn a_lock_goes_from_one_to_the_next() {
-    let machine = Machine::of(Dialect::V04).await;
+async fn lock_passes_to_next_waiter() {
+    let machine = TestMember::with_dialect(Dialect::V04).await;
     let lock = "/mod/v2/lock/l";
-    assert_eq!(machine.said("GET", lock, "").await.0, 404);
-    let (status, first) = machine.said("POST", lock, "ttl=100&value=one").await;
+    assert_eq!(machine.status_and_body("GET", lock, "").await.0, 404);
+    let (status, first) = machine.status_and_body("POST", lock, "ttl=100&value=one").await;
     assert_eq!(status, 200);
-    assert_eq!(machine.said("GET", lock, "").await, (200, "one".to_owned()));
-    assert_eq!(machine.said("GET", &format!("{lock}?field=index"), "").await, (200, first));
-    let refused = machine.said("POST", lock, "ttl=100&value=other&timeout=0").await;
-    assert_eq!(refused, (500, "failed to acquire lock".to_owned()));
+    assert_eq!(machine.status_and_body("GET", lock, "").await, (200, "one".to_owned()));
+    assert_eq!(machine.status_and_body("GET", &format!("{lock}?field=index"), "").await, (200, first));
+    let rejected = machine.status_and_body("POST", lock, "ttl=100&value=other&timeout=0").await;
+    assert_eq!(rejected, (500, "failed to acquire lock".to_owned()));
 
     let addr = machine.addr;
     let second = tokio::spawn(async move { ask(addr, "POST", "/mod/v2/lock/l", "ttl=1&value=two").await });
     let claims =
-        async || machine.said("GET", "/v2/keys/_etcd/mod/lock/l", "").await.1.matches("value").count();
+        async || machine.status_and_body("GET", "/v2/keys/_etcd/mod/lock/l", "").await.1.matches("value").count();
     until("two claims", async || claims().await == 2).await;
-    // A third waits and goes away: nothing of it is left.
+    // A third client waits and then disconnects. Its claim must be removed.
     let mut third = TcpStream::connect(addr).await.expect("the port is open");
     third.write_all(request("POST", lock, "ttl=100&value=three").as_bytes()).await.expect("sent");
     until("three claims", async || claims().await == 3).await;
     drop(third);
     until("two claims again", async || claims().await == 2).await;
-    // The second waits for longer than its time: it is kept alive.
-    let renewed = machine.counted("updateSuccess").await;
-    until("two renewals", async || machine.counted("updateSuccess").await >= renewed + 2).await;
+    // The second client waits for longer than its TTL, so the server must renew its claim.
+    let renewed = machine.store_stat("updateSuccess").await;
+    until("two renewals", async || machine.store_stat("updateSuccess").await >= renewed + 2).await;
     assert!(!second.is_finished());
-    assert_eq!(machine.said("DELETE", &format!("{lock}?value=one"), "").await.0, 200);
-    assert_eq!(second.await.expect("an answer").status, 200);
-    // Nobody keeps the second alive any more.
-    until("a free lock", async || machine.said("GET", lock, "").await == (200, String::new())).await;
-    assert_eq!(machine.said("DELETE", &format!("{lock}?value=two"), "").await.0, 404);
+    assert_eq!(machine.status_and_body("DELETE", &format!("{lock}?value=one"), "").await.0, 200);
+    assert_eq!(second.await.expect("the watch completes").status, 200);
+    // Once the second client holds the lock, nothing renews its claim.
+    until("the lock is free", async || machine.status_and_body("GET", lock, "").await == (200, String::new())).await;
+    assert_eq!(machine.status_and_body("DELETE", &format!("{lock}?value=two"), "").await.0, 404);
 
     let leader = "/mod/v2/leader/l";
-    assert_eq!(machine.said("PUT", leader, "ttl=100").await.0, 400);
-    assert_eq!(machine.said("PUT", leader, "name=n1&ttl=100").await.0, 200);
-    assert_eq!(machine.said("GET", leader, "").await, (200, "n1".to_owned()));
-    assert_eq!(machine.said("PUT", leader, "name=n2&ttl=100&timeout=0").await.0, 500);
-    assert_eq!(machine.said("DELETE", &format!("{leader}?name=n1"), "").await.0, 200);
+    assert_eq!(machine.status_and_body("PUT", leader, "ttl=100").await.0, 400);
+    assert_eq!(machine.status_and_body("PUT", leader, "name=n1&ttl=100").await.0, 200);
+    assert_eq!(machine.status_and_body("GET", leader, "").await, (200, "n1".to_owned()));
+    assert_eq!(machine.status_and_body("PUT", leader, "name=n2&ttl=100&timeout=0").await.0, 500);
+    assert_eq!(machine.status_and_body("DELETE", &format!("{leader}?name=n1"), "").await.0, 200);
 }
 
 #[tokio::test]
-async fn web_pages_of_allowed_origins_may_call() {
+async fn cors_allows_only_configured_origins() {
     let config =
         Config { cors_origins: vec!["http://a".to_owned()], ..Config::new(Dialect::V04, "machine1") };
-    let machine = Machine::alone(config).await;
-    for (origin, told) in [("http://a", Some("http://a")), ("http://b", None)] {
+    let machine = TestMember::start_single(config).await;
+    for (origin, allowed_origin) in [("http://a", Some("http://a")), ("http://b", None)] {
         let mut stream = TcpStream::connect(machine.addr).await.expect("the port is open");
         let request = "OPTIONS /v2/keys/a HTTP/1.1\r\nHost: a\r\nConnection: close\r\nOrigin: ";
         stream.write_all(format!("{request}{origin}\r\n\r\n").as_bytes()).await.expect("sent");
         let mut text = String::new();
-        stream.read_to_string(&mut text).await.expect("an answer");
-        let answered = read(&text);
-        assert_eq!((answered.status, answered.header("Access-Control-Allow-Origin")), (200, told));
+        stream.read_to_string(&mut text).await.expect("the lock request completes");
+        let response = read(&text);
+        assert_eq!((response.status, response.header("Access-Control-Allow-Origin")), (200, allowed_origin));
     }
 }
 
-/// Three machines, each redirecting or each forwarding.
-async fn three(forward: bool) -> Vec<Machine> {
-    three_of(|name| Config { forward, ..Config::new(Dialect::V04, name) }).await
+/// Starts three members that either all forward writes to the leader or all redirect clients to it.
+async fn start_three(forward: bool) -> Vec<TestMember> {
+    start_three_with(|name| Config { forward, ..Config::new(Dialect::V04, name) }).await
 }
 
-pub(crate) async fn three_of(face: impl Fn(String) -> Config) -> Vec<Machine> {
-    // All are taken at a time, so that no two are the same.
-    let taken: Vec<_> =
-        (0..6).map(|_| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port")).collect();
+pub(crate) async fn start_three_with(api_config: impl Fn(String) -> Config) -> Vec<TestMember> {
+    // Bind all ports at the same time, so that they are distinct.
+    let listeners: Vec<_> =
+        (0..6).map(|_| std::net::TcpListener::bind("127.0.0.1:0").expect("a port is available")).collect();
     let ports: Vec<u16> =
-        taken.iter().map(|listener| listener.local_addr().expect("an address").port()).collect();
-    drop(taken);
+        listeners.iter().map(|listener| listener.local_addr().expect("the listener has an address").port()).collect();
+    drop(listeners);
     let name = |number: usize| format!("machine{}", number + 1);
     let peer_url = |number: usize| format!("http://127.0.0.1:{}", ports[number]);
-    let machines: Vec<Machine> = (0..3)
+    let machines: Vec<TestMember> = (0..3)
         .map(|number| {
             let member = quorate_member::Config {
                 heartbeat_interval: Duration::from_millis(50),
@@ -524,7 +524,7 @@ pub(crate) async fn three_of(face: impl Fn(String) -> Config) -> Vec<Machine> {
                 initial_cluster: (0..3).map(|number| (name(number), peer_url(number))).collect(),
                 ..quorate_member::Config::new(name(number))
             };
-            Machine::start(member, face(name(number)), ports[3 + number])
+            TestMember::start(member, api_config(name(number)), ports[3 + number])
         })
         .collect();
     for (number, machine) in machines.iter().enumerate() {
@@ -533,30 +533,30 @@ pub(crate) async fn three_of(face: impl Fn(String) -> Config) -> Vec<Machine> {
         until("published", async || running.handle().publish(&name(number), &url).await.is_ok()).await;
     }
     for machine in &machines {
-        until("each knows all addresses", async || machine.running().handle().read_index().await.is_ok())
+        until("every member knows all client URLs", async || machine.running().handle().read_index().await.is_ok())
             .await;
     }
     machines
 }
 
-/// The places of the leader and of a follower.
-pub(crate) async fn roles(machines: &[Machine]) -> (usize, usize) {
-    let known = |machine: &Machine| machine.running().handle().status();
+/// Returns the indexes in `machines` of the leader and of a follower.
+pub(crate) async fn find_leader_and_follower(machines: &[TestMember]) -> (usize, usize) {
+    let status = |machine: &TestMember| machine.running().handle().status();
     let leader = || {
-        let leader = machines.iter().position(|machine| known(machine).is_leader)?;
+        let leader = machines.iter().position(|machine| status(machine).is_leader)?;
         let id = machines[leader].running().handle().identity().member;
-        machines.iter().all(|machine| known(machine).leader == Some(id)).then_some(leader)
+        machines.iter().all(|machine| status(machine).leader == Some(id)).then_some(leader)
     };
-    until("one leader for all", async || leader().is_some()).await;
-    let leader = leader().expect("a leader");
+    until("all members agree on the leader", async || leader().is_some()).await;
+    let leader = leader().expect("a leader was elected");
     (leader, (leader + 1) % machines.len())
 }
 
 #[tokio::test]
-async fn followers_send_clients_to_the_leader_and_nobody_answers_without_one() {
-    let mut machines = three(false).await;
-    let (leader, follower) = roles(&machines).await;
-    let to = format!("http://{}", machines[leader].addr);
+async fn followers_redirect_to_leader_and_writes_fail_without_one() {
+    let mut machines = start_three(false).await;
+    let (leader, follower) = find_leader_and_follower(&machines).await;
+    let leader_url = format!("http://{}", machines[leader].addr);
     for (method, path, form) in [
         ("PUT", "/v2/keys/a?ttl=100", "value=1"),
         ("DELETE", "/v2/keys/a", ""),
@@ -564,18 +564,18 @@ async fn followers_send_clients_to_the_leader_and_nobody_answers_without_one() {
         ("POST", "/v1/keys/a", "value=1"),
         ("GET", "/v2/stats/leader", ""),
     ] {
-        let answered = machines[follower].ask(method, path, form).await;
-        assert_eq!(answered.status, 307, "{method} {path}: {answered:?}");
-        assert_eq!(answered.header("Location"), Some(format!("{to}{path}").as_str()));
-        assert_eq!(answered.body, "");
+        let response = machines[follower].request(method, path, form).await;
+        assert_eq!(response.status, 307, "{method} {path}: {response:?}");
+        assert_eq!(response.header("Location"), Some(format!("{leader_url}{path}").as_str()));
+        assert_eq!(response.body, "");
     }
-    assert_eq!(machines[leader].ask("PUT", "/v2/keys/a", "value=1").await.status, 201);
-    // Linearizable on the follower itself.
-    let read = machines[follower].said("GET", "/v2/keys/a?quorum=true", "").await;
+    assert_eq!(machines[leader].request("PUT", "/v2/keys/a", "value=1").await.status, 201);
+    // The follower serves a linearizable read itself.
+    let read = machines[follower].status_and_body("GET", "/v2/keys/a?quorum=true", "").await;
     assert!(read.1.contains(r#""value":"1""#), "{read:?}");
-    let (_, all) = machines[follower].said("GET", "/v2/machines", "").await;
-    assert!(all.starts_with(&to) && all.split(", ").count() == 3, "{all}");
-    let self_stats = machines[follower].said("GET", "/v2/stats/self", "").await.1;
+    let (_, all) = machines[follower].status_and_body("GET", "/v2/machines", "").await;
+    assert!(all.starts_with(&leader_url) && all.split(", ").count() == 3, "{all}");
+    let self_stats = machines[follower].status_and_body("GET", "/v2/stats/self", "").await.1;
     assert!(self_stats.contains(r#""state":"follower""#), "{self_stats}");
 
     let others: Vec<usize> = (0..3).filter(|number| *number != follower).collect();
@@ -583,82 +583,82 @@ async fn followers_send_clients_to_the_leader_and_nobody_answers_without_one() {
         machines[number].stop();
     }
     let last = &machines[follower];
-    // Whoever stopped last may have made it the leader with a vote that is still on its way.
+    // A vote that is still in flight from the member that stopped last may make this member the leader.
     assert!(last.running().handle().read_index().await.is_err());
-    until("no leader", async || last.running().handle().status().leader.is_none()).await;
-    let leader = last.said("GET", "/v2/leader", "").await;
+    until("the member has no leader", async || last.running().handle().status().leader.is_none()).await;
+    let leader = last.status_and_body("GET", "/v2/leader", "").await;
     assert_eq!(leader, (500, r#"{"errorCode":301,"message":"During Leader Election","index":1}"#.to_owned()));
-    let write = last.said("PUT", "/v2/keys/a", "value=2").await;
+    let write = last.status_and_body("PUT", "/v2/keys/a", "value=2").await;
     assert_eq!(write, (500, r#"{"errorCode":300,"message":"Raft Internal Error","index":1}"#.to_owned()));
-    let read = last.said("GET", "/v2/keys/a", "").await;
-    assert!(read.0 == 200 && read.1.contains(r#""value":"1""#), "what is here can be read: {read:?}");
+    let read = last.status_and_body("GET", "/v2/keys/a", "").await;
+    assert!(read.0 == 200 && read.1.contains(r#""value":"1""#), "local reads still succeed: {read:?}");
 }
 
 #[tokio::test]
-async fn a_follower_that_forwards_answers_on_the_spot() {
-    let machines = three(true).await;
-    let (_, follower) = roles(&machines).await;
-    let written = machines[follower].said("PUT", "/v2/keys/a", "value=1").await;
+async fn forwarding_follower_responds_without_redirect() {
+    let machines = start_three(true).await;
+    let (_, follower) = find_leader_and_follower(&machines).await;
+    let written = machines[follower].status_and_body("PUT", "/v2/keys/a", "value=1").await;
     assert_eq!(written.0, 201, "{written:?}");
-    let read = machines[follower].said("GET", "/v2/keys/a?consistent=true", "").await;
+    let read = machines[follower].status_and_body("GET", "/v2/keys/a?consistent=true", "").await;
     assert!(read.0 == 200 && read.1.contains(r#""value":"1""#), "{read:?}");
 }
 
 #[tokio::test]
-async fn a_tree_of_2_x_never_shows_an_index_of_0_to_who_lists_and_then_watches() {
-    let config = Config { begins_after: 3, ..Config::new(Dialect::V2, "machine1") };
-    let machine = Machine::alone(config).await;
+async fn v2_tree_starts_at_nonzero_index_for_list_then_watch() {
+    let config = Config { initial_index: 3, ..Config::new(Dialect::V2, "machine1") };
+    let machine = TestMember::start_single(config).await;
     let index =
-        async || machine.ask("GET", "/v2/keys/", "").await.header("X-Etcd-Index").map(ToOwned::to_owned);
-    until("it begins by itself", async || index().await.as_deref() == Some("3")).await;
-    let first = machine.said("PUT", "/v2/keys/foo", "value=bar").await;
+        async || machine.request("GET", "/v2/keys/", "").await.header("X-Etcd-Index").map(ToOwned::to_owned);
+    until("the tree is initialized without a write", async || index().await.as_deref() == Some("3")).await;
+    let first = machine.status_and_body("PUT", "/v2/keys/foo", "value=bar").await;
     let expected =
         r#"{"action":"set","node":{"key":"/foo","value":"bar","modifiedIndex":4,"createdIndex":4}}"#;
     assert_eq!(first, (201, expected.to_owned()));
-    let seen = machine.said("GET", "/v2/keys/?recursive=true&wait=true&waitIndex=4", "").await;
-    assert_eq!(seen, (200, expected.to_owned()));
-    // Another face of the same tree leaves it as it is.
-    let other = machine.beside(Config { begins_after: 90, ..Config::new(Dialect::V2, "machine1") });
+    let event = machine.status_and_body("GET", "/v2/keys/?recursive=true&wait=true&waitIndex=4", "").await;
+    assert_eq!(event, (200, expected.to_owned()));
+    // A second API instance on the same tree does not change the index.
+    let other = machine.add_listener(Config { initial_index: 90, ..Config::new(Dialect::V2, "machine1") });
     let second = ask(other.addrs()[0], "PUT", "/v2/keys/foo", "value=baz").await;
     assert!(second.body.contains("\"modifiedIndex\":5"), "{}", second.body);
     tokio::task::spawn_blocking(|| other.stop()).await.expect("stopped");
 }
 
 #[tokio::test]
-async fn a_member_that_was_removed_is_gone_and_one_that_never_was_is_not_found() {
-    let machines = three_of(|name| Config::new(Dialect::V2, name)).await;
-    let (leader, follower) = roles(&machines).await;
+async fn removed_member_is_gone_and_unknown_member_is_not_found() {
+    let machines = start_three_with(|name| Config::new(Dialect::V2, name)).await;
+    let (leader, follower) = find_leader_and_follower(&machines).await;
     let id = machines[follower].running().handle().identity().member;
     let path = format!("/v2/members/{id}");
-    until("it is removed", async || machines[leader].said("DELETE", &path, "").await.0 == 410).await;
-    let gone = machines[leader].said("DELETE", &path, "").await;
+    until("the member is removed", async || machines[leader].status_and_body("DELETE", &path, "").await.0 == 410).await;
+    let gone = machines[leader].status_and_body("DELETE", &path, "").await;
     assert_eq!(gone, (410, format!("{{\"message\":\"Member permanently removed: {id}\"}}")));
-    let unknown = machines[leader].said("DELETE", "/v2/members/123", "").await;
+    let unknown = machines[leader].status_and_body("DELETE", "/v2/members/123", "").await;
     assert_eq!(unknown, (404, r#"{"message":"No such member: 123"}"#.to_owned()));
 }
 
 #[tokio::test]
-async fn a_body_for_which_there_is_no_memory_is_refused_and_taken_later() {
+async fn body_over_memory_budget_is_rejected_and_accepted_on_retry() {
     for dialect in [Dialect::V04, Dialect::V2] {
         let budget = BodyBudget::new(1000).with_timeout(Duration::from_millis(50));
         let bodies = budget.clone();
-        let machine = Machine::alone(Config { bodies, ..Config::new(dialect, "machine1") }).await;
+        let machine = TestMember::start_single(Config { bodies, ..Config::new(dialect, "machine1") }).await;
         let slow = request("PUT", "/v2/keys/slow", &format!("value={}", "v".repeat(880)));
         let (first, last) = slow.split_at(slow.len() - 5);
         let mut stream = TcpStream::connect(machine.addr).await.expect("the port is open");
         stream.write_all(first.as_bytes()).await.expect("sent");
         let form = format!("value={}", "v".repeat(500));
-        until("the slow one holds its share", async || budget.bytes_left() < 200).await;
-        let refused = machine.ask("PUT", "/v2/keys/a", &form).await;
-        assert_eq!(refused.status, 503, "{}", refused.body);
-        assert!(refused.body.contains("\"errorCode\":300"), "{}", refused.body);
-        assert!(refused.body.contains("nothing was done, try again in a moment"), "{}", refused.body);
-        assert_eq!(machine.ask("GET", "/v2/keys/", "").await.status, 200, "what has no body is answered");
+        until("the slow request has reserved its memory", async || budget.bytes_left() < 200).await;
+        let rejected = machine.request("PUT", "/v2/keys/a", &form).await;
+        assert_eq!(rejected.status, 503, "{}", rejected.body);
+        assert!(rejected.body.contains("\"errorCode\":300"), "{}", rejected.body);
+        assert!(rejected.body.contains("nothing was changed, try again shortly"), "{}", rejected.body);
+        assert_eq!(machine.request("GET", "/v2/keys/", "").await.status, 200, "requests without a body are still served");
         stream.write_all(last.as_bytes()).await.expect("sent");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.expect("an answer");
-        assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
-        until("all of it is back", async || budget.bytes_left() == 1000).await;
-        assert_eq!(machine.said("PUT", "/v2/keys/a", &form).await.0, 201);
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.expect("the response can be read");
+        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
+        until("the entire budget is released", async || budget.bytes_left() == 1000).await;
+        assert_eq!(machine.status_and_body("PUT", "/v2/keys/a", &form).await.0, 201);
     }
 }

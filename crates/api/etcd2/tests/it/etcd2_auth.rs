@@ -1,4 +1,4 @@
-//! Users, roles and who may do what, as clients of 2.x see it.
+//! Tests of users, roles and permissions, as seen by etcd 2.x clients.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,37 +7,37 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use quorate_api_etcd2::{Config, Dialect};
 use quorate_raw_http::{Answered, send, until};
 
-use super::etcd2::{Machine, roles, three_of};
+use super::etcd2::{TestMember, find_leader_and_follower, start_three_with};
 
-/// `Authorization` of a few users, whose passwords are their names.
+/// `Authorization` header values of the test users. Each user's password is the same as the user's name.
 const ROOT: &str = "Basic cm9vdDpyb290";
 const ALICE: &str = "Basic YWxpY2U6YWxpY2U=";
-const WRONG: &str = "Basic cm9vdDp3cm9uZw==";
+const ROOT_WRONG_PASSWORD: &str = "Basic cm9vdDp3cm9uZw==";
 
-async fn ask(addr: SocketAddr, who: &str, method: &str, path: &str, body: &str) -> Answered {
-    let kind = if body.starts_with('{') { "application/json" } else { "application/x-www-form-urlencoded" };
-    let authorization = if who.is_empty() { String::new() } else { format!("Authorization: {who}\r\n") };
+async fn send_as(addr: SocketAddr, credentials: &str, method: &str, path: &str, body: &str) -> Answered {
+    let content_type = if body.starts_with('{') { "application/json" } else { "application/x-www-form-urlencoded" };
+    let authorization = if credentials.is_empty() { String::new() } else { format!("Authorization: {credentials}\r\n") };
     let request = format!(
-        "{method} {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n{authorization}Content-Type: {kind}\r\n\
+        "{method} {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n{authorization}Content-Type: {content_type}\r\n\
          Content-Length: {}\r\n\r\n{body}",
         body.len()
     );
     send(addr, &request).await
 }
 
-async fn expect(addr: SocketAddr, who: &str, method: &str, path: &str, body: &str, status: u16, said: &str) {
-    let answered = ask(addr, who, method, path, body).await;
-    let got = (answered.status, answered.body.trim_end());
-    assert_eq!(got, (status, said), "{who} {method} {path} {body}");
+async fn expect(addr: SocketAddr, credentials: &str, method: &str, path: &str, body: &str, status: u16, expected_body: &str) {
+    let response = send_as(addr, credentials, method, path, body).await;
+    let actual = (response.status, response.body.trim_end());
+    assert_eq!(actual, (status, expected_body), "{credentials} {method} {path} {body}");
 }
 
 const INSUFFICIENT: &str = r#"{"message":"Insufficient credentials"}"#;
 const KEY_INSUFFICIENT: &str = r#"{"errorCode":110,"message":"The request requires user authentication","cause":"Insufficient credentials","index":0}"#;
 
 #[tokio::test]
-async fn users_and_roles_are_made_changed_shown_and_removed() {
-    let machine = Machine::of(Dialect::V2).await;
-    for (method, path, body, status, said) in [
+async fn users_and_roles_can_be_created_updated_listed_and_deleted() {
+    let machine = TestMember::with_dialect(Dialect::V2).await;
+    for (method, path, body, status, expected_body) in [
         ("GET", "enable", "", 200, r#"{"enabled":false}"#),
         ("GET", "users", "", 200, r#"{"users":null}"#),
         (
@@ -111,19 +111,19 @@ async fn users_and_roles_are_made_changed_shown_and_removed() {
         ("PUT", "users", "", 405, "Method Not Allowed"),
         ("GET", "none", "", 404, "404 page not found"),
     ] {
-        expect(machine.addr, "", method, &format!("/v2/auth/{path}"), body, status, said).await;
+        expect(machine.addr, "", method, &format!("/v2/auth/{path}"), body, status, expected_body).await;
     }
     let long = format!(r#"{{"user":"u","password":"{}"}}"#, "p".repeat(73));
-    let refused = ask(machine.addr, "", "PUT", "/v2/auth/users/u", &long).await;
-    assert_eq!((refused.status, refused.body.contains("at most 72 count")), (400, true), "{}", refused.body);
+    let rejected = send_as(machine.addr, "", "PUT", "/v2/auth/users/u", &long).await;
+    assert_eq!((rejected.status, rejected.body.contains("the limit is 72")), (400, true), "{}", rejected.body);
     let huge = format!(r#"{{"user":"u","password":"{}"}}"#, "p".repeat(2 << 20));
-    assert_eq!(ask(machine.addr, "", "PUT", "/v2/auth/users/u", &huge).await.status, 413);
-    let keys = ask(machine.addr, "", "GET", "/v2/keys/", "").await;
-    assert_eq!(keys.header("X-Etcd-Index"), Some("0"), "none of this took an index or made a key");
+    assert_eq!(send_as(machine.addr, "", "PUT", "/v2/auth/users/u", &huge).await.status, 413);
+    let keys = send_as(machine.addr, "", "GET", "/v2/keys/", "").await;
+    assert_eq!(keys.header("X-Etcd-Index"), Some("0"), "auth changes do not consume an index or create a key");
     assert!(!keys.body.contains("nodes"), "{}", keys.body);
 }
 
-async fn guarded(addr: SocketAddr) {
+async fn enable_auth(addr: SocketAddr) {
     for (path, body) in [
         ("users/root", r#"{"user":"root","password":"root"}"#),
         ("users/alice", r#"{"user":"alice","password":"alice"}"#),
@@ -131,24 +131,24 @@ async fn guarded(addr: SocketAddr) {
         ("roles/r", r#"{"role":"r","permissions":{"kv":{"read":["/a*"],"write":["/a/w"]}}}"#),
         ("roles/guest", r#"{"role":"guest","permissions":{"kv":{"read":["/open"]}}}"#),
     ] {
-        let answered = ask(addr, "", "PUT", &format!("/v2/auth/{path}"), body).await;
-        assert!(answered.status < 300, "{path}: {}", answered.body);
+        let response = send_as(addr, "", "PUT", &format!("/v2/auth/{path}"), body).await;
+        assert!(response.status < 300, "{path}: {}", response.body);
     }
     expect(addr, "", "PUT", "/v2/auth/enable", "", 200, "").await;
 }
 
 #[tokio::test]
-async fn what_a_client_may_do_is_what_its_roles_allow() {
-    let machine = Machine::of(Dialect::V2).await;
-    guarded(machine.addr).await;
+async fn roles_determine_client_permissions() {
+    let machine = TestMember::with_dialect(Dialect::V2).await;
+    enable_auth(machine.addr).await;
     let statuses = [
-        // The right to everything.
+        // The root user may do everything.
         (ROOT, "PUT", "/v2/keys/a/w", "value=1", 201),
         (ROOT, "PUT", "/v2/keys/open", "value=1", 201),
-        (WRONG, "GET", "/v2/keys/open", "", 401),
+        (ROOT_WRONG_PASSWORD, "GET", "/v2/keys/open", "", 401),
         ("Basic !", "GET", "/v2/keys/open", "", 401),
         ("Bearer x", "GET", "/v2/keys/open", "", 401),
-        // A role of its own.
+        // Alice has her own role.
         (ALICE, "GET", "/v2/keys/a/w", "", 200),
         (ALICE, "GET", "/v2/keys/a?recursive=true", "", 200),
         (ALICE, "GET", "/v2/keys/a/w?quorum=true", "", 200),
@@ -161,13 +161,13 @@ async fn what_a_client_may_do_is_what_its_roles_allow() {
         (ALICE, "DELETE", "/v2/keys/a?recursive=true", "", 401),
         (ALICE, "DELETE", "/v2/keys/a/w?recursive=true", "", 401),
         (ALICE, "DELETE", "/v2/keys/a/w", "", 200),
-        // Guests.
+        // Requests without credentials use the guest role.
         ("", "GET", "/v2/keys/open", "", 200),
         ("", "HEAD", "/v2/keys/open", "", 200),
         ("", "GET", "/v2/keys/", "", 401),
         ("", "GET", "/v2/keys/a?wait=true", "", 401),
         ("", "PUT", "/v2/keys/open", "value=1", 401),
-        // Beside the keys.
+        // Endpoints other than keys.
         (ALICE, "GET", "/v2/auth/users", "", 401),
         (ALICE, "PUT", "/v2/auth/users/alice", r#"{"user":"alice","grant":["root"]}"#, 401),
         ("", "DELETE", "/v2/auth/enable", "", 401),
@@ -180,46 +180,46 @@ async fn what_a_client_may_do_is_what_its_roles_allow() {
         ("", "GET", "/v2/machines", "", 200),
         (ROOT, "DELETE", "/v2/auth/users/root", "", 403),
     ];
-    for (who, method, path, body, status) in statuses {
-        let answered = ask(machine.addr, who, method, path, body).await;
-        assert_eq!(answered.status, status, "{who} {method} {path} {body}: {}", answered.body);
+    for (credentials, method, path, body, status) in statuses {
+        let response = send_as(machine.addr, credentials, method, path, body).await;
+        assert_eq!(response.status, status, "{credentials} {method} {path} {body}: {}", response.body);
     }
     expect(machine.addr, "", "PUT", "/v2/keys/open", "value=1", 401, KEY_INSUFFICIENT).await;
     expect(machine.addr, "", "GET", "/v2/auth/roles", "", 401, INSUFFICIENT).await;
     expect(machine.addr, ROOT, "DELETE", "/v2/auth/enable", "", 200, "").await;
     assert_eq!(
-        ask(machine.addr, WRONG, "PUT", "/v2/keys/open", "value=1").await.status,
+        send_as(machine.addr, ROOT_WRONG_PASSWORD, "PUT", "/v2/keys/open", "value=1").await.status,
         200,
-        "nobody is asked"
+        "credentials are ignored while authentication is disabled"
     );
 }
 
 #[tokio::test]
-async fn a_changed_password_and_a_revoked_role_count_at_once() {
-    let machine = Machine::of(Dialect::V2).await;
+async fn password_change_and_role_revocation_take_effect_immediately() {
+    let machine = TestMember::with_dialect(Dialect::V2).await;
     let addr = machine.addr;
-    guarded(addr).await;
-    let reads = async |who| ask(addr, who, "GET", "/v2/keys/a?recursive=true", "").await.status;
-    assert_eq!(reads(ALICE).await, 404, "allowed, but not there");
-    assert_eq!(reads(ALICE).await, 404, "the second time, too");
+    enable_auth(addr).await;
+    let read_status = async |credentials| send_as(addr, credentials, "GET", "/v2/keys/a?recursive=true", "").await.status;
+    assert_eq!(read_status(ALICE).await, 404, "access is allowed, but the key does not exist");
+    assert_eq!(read_status(ALICE).await, 404, "the second request has the same result");
     let password = r#"{"user":"alice","password":"other"}"#;
-    assert_eq!(ask(addr, ROOT, "PUT", "/v2/auth/users/alice", password).await.status, 200);
-    assert_eq!(reads(ALICE).await, 401);
+    assert_eq!(send_as(addr, ROOT, "PUT", "/v2/auth/users/alice", password).await.status, 200);
+    assert_eq!(read_status(ALICE).await, 401);
     // alice:other
-    let anew = "Basic YWxpY2U6b3RoZXI=";
-    assert_eq!(reads(anew).await, 404);
+    let new_credentials = "Basic YWxpY2U6b3RoZXI=";
+    assert_eq!(read_status(new_credentials).await, 404);
     let revoke = r#"{"user":"alice","revoke":["r"]}"#;
-    assert_eq!(ask(addr, ROOT, "PUT", "/v2/auth/users/alice", revoke).await.status, 200);
-    assert_eq!(reads(anew).await, 401);
+    assert_eq!(send_as(addr, ROOT, "PUT", "/v2/auth/users/alice", revoke).await.status, 200);
+    assert_eq!(read_status(new_credentials).await, 401);
 }
 
 #[tokio::test]
-async fn a_port_of_0_4_beside_is_no_way_around_users() {
-    let machine = Machine::of(Dialect::V2).await;
-    guarded(machine.addr).await;
-    let beside = machine.beside(Config::new(Dialect::V04, "machine1"));
-    let addr = beside.addrs()[0];
-    for (who, method, path, body, status) in [
+async fn etcd_0_4_listener_does_not_bypass_authentication() {
+    let machine = TestMember::with_dialect(Dialect::V2).await;
+    enable_auth(machine.addr).await;
+    let v04_listener = machine.add_listener(Config::new(Dialect::V04, "machine1"));
+    let addr = v04_listener.addrs()[0];
+    for (credentials, method, path, body, status) in [
         ("", "PUT", "/v2/keys/a/w", "value=1", 401),
         ("", "POST", "/v1/keys/a/w", "value=1", 401),
         ("", "POST", "/mod/v2/lock/x", "ttl=5", 401),
@@ -229,78 +229,78 @@ async fn a_port_of_0_4_beside_is_no_way_around_users() {
         (ROOT, "POST", "/v1/keys/a/w", "value=1", 200),
         ("", "GET", "/v2/machines", "", 200),
     ] {
-        let answered = ask(addr, who, method, path, body).await;
-        assert_eq!(answered.status, status, "{who} {method} {path} {body}: {}", answered.body);
+        let response = send_as(addr, credentials, method, path, body).await;
+        assert_eq!(response.status, status, "{credentials} {method} {path} {body}: {}", response.body);
     }
-    beside.stop();
+    v04_listener.stop();
 }
 
 #[tokio::test]
-async fn no_write_of_a_guest_takes_effect_once_authentication_is_on() {
-    let machines = three_of(|name| Config::new(Dialect::V2, name)).await;
-    let (leader, follower) = roles(&machines).await;
+async fn no_guest_write_is_applied_after_authentication_is_enabled() {
+    let machines = start_three_with(|name| Config::new(Dialect::V2, name)).await;
+    let (leader, follower) = find_leader_and_follower(&machines).await;
     let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let mut writers = tokio::task::JoinSet::new();
     for (number, machine) in machines.iter().enumerate() {
         let (addr, stop, acknowledged) = (machine.addr, Arc::clone(&stop), Arc::clone(&acknowledged));
         writers.spawn(async move {
-            let mut refused = 0;
+            let mut rejected = 0;
             while !stop.load(Ordering::Relaxed) {
-                match ask(addr, "", "PUT", &format!("/v2/keys/open/{number}"), "value=1").await.status {
+                match send_as(addr, "", "PUT", &format!("/v2/keys/open/{number}"), "value=1").await.status {
                     200 | 201 => drop(acknowledged.fetch_add(1, Ordering::Relaxed)),
-                    401 => refused += 1,
-                    other => panic!("a write came to {other}"),
+                    401 => rejected += 1,
+                    other => panic!("a write returned status {other}"),
                 }
             }
-            refused
+            rejected
         });
     }
-    until("some writes", async || acknowledged.load(Ordering::Relaxed) > 30).await;
-    guarded(machines[follower].addr).await;
-    // A user that was made through one member is known to each that is asked after that.
-    let index = async |machine: &Machine| {
-        let read = ask(machine.addr, ROOT, "GET", "/v2/keys/open?quorum=true", "").await;
+    until("some writes are acknowledged", async || acknowledged.load(Ordering::Relaxed) > 30).await;
+    enable_auth(machines[follower].addr).await;
+    // A user created through one member is known to every member that is queried afterwards.
+    let index = async |machine: &TestMember| {
+        let read = send_as(machine.addr, ROOT, "GET", "/v2/keys/open?quorum=true", "").await;
         assert_eq!(read.status, 200, "{}", read.body);
-        read.header("X-Etcd-Index").expect("an index").to_owned()
+        read.header("X-Etcd-Index").expect("the response has an index").to_owned()
     };
     let before = index(&machines[leader]).await;
-    let counted = acknowledged.load(Ordering::Relaxed);
+    let acknowledged_before = acknowledged.load(Ordering::Relaxed);
     stop.store(true, Ordering::Relaxed);
-    while let Some(refused) = writers.join_next().await {
-        refused.expect("a writer that saw what it may");
+    while let Some(rejected) = writers.join_next().await {
+        rejected.expect("the writer saw only expected statuses");
     }
     for machine in &machines {
-        assert_eq!(index(machine).await, before, "nothing was written after authentication was on");
+        assert_eq!(index(machine).await, before, "nothing was written after authentication was enabled");
     }
     let after = acknowledged.load(Ordering::Relaxed);
-    assert!(after - counted <= 3, "at most what each writer had been told already: {counted} {after}");
-    let guest = ask(machines[leader].addr, "", "PUT", "/v2/keys/open/x", "value=1").await;
+    assert!(after - acknowledged_before <= 3, "at most one acknowledgement per writer was in flight: {acknowledged_before} {after}");
+    let guest = send_as(machines[leader].addr, "", "PUT", "/v2/keys/open/x", "value=1").await;
     assert_eq!(guest.status, 401, "{}", guest.body);
 }
 
 #[tokio::test]
-async fn members_are_changed_by_the_root_of_the_api_that_has_users() {
+async fn membership_changes_require_root_of_the_authenticated_api() {
     use quorate_models::accounts::{UsersChange, users_state};
     use quorate_models::keys;
-    let machine = Machine::of(Dialect::V2).await;
+    let machine = TestMember::with_dialect(Dialect::V2).await;
     let add = r#"{"peerURLs":["http://127.0.0.1:1"]}"#;
-    guarded(machine.addr).await;
-    assert_eq!(ask(machine.addr, "", "POST", "/v2/members", add).await.status, 401);
-    // Users of the v3 API alone: this one cannot ask for them.
+    enable_auth(machine.addr).await;
+    assert_eq!(send_as(machine.addr, "", "POST", "/v2/members", add).await.status, 401);
+    // With only v3 authentication enabled, the v2 API has no way to authenticate a user.
     expect(machine.addr, ROOT, "DELETE", "/v2/auth/enable", "", 200, "").await;
     let handle = machine.running().handle();
     let at = users_state(&handle.store().read()).revision;
     let change = UsersChange::Enable { secret: "secret".into() };
     let command = keys::encode(&keys::Command::ChangeUsers { auth_revision: at, change });
     handle.propose::<quorate_models::keys::Keys>(command).await.expect("done");
-    for (who, method, path, body) in [
+    for (credentials, method, path, body) in [
         ("", "POST", "/v2/members", add),
         (ROOT, "DELETE", "/v2/members/12", ""),
         ("", "PUT", "/v2/members/12", add),
     ] {
-        let answered = ask(machine.addr, who, method, path, body).await;
-        assert_eq!(answered.status, 403, "{method} {path}: {}", answered.body);
+        let response = send_as(machine.addr, credentials, method, path, body).await;
+        assert_eq!(response.status, 403, "{method} {path}: {}", response.body);
     }
     assert_eq!(handle.members().len(), 1);
-    assert_eq!(ask(machine.addr, "", "GET", "/v2/members", "").await.status, 200);
+    assert_eq!(send_as(machine.addr, "", "GET", "/v2/members", "").await.status, 200);
 }

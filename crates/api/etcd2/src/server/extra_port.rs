@@ -7,18 +7,18 @@ use quorate_net::listener::Face;
 use quorate_server::plan::Plan;
 use quorate_server::ports::FacePort;
 
-use crate::{Config, Dialect, Etcd2};
+use crate::{Config, Dialect, Etcd2Api};
 
-/// etcd 2.x and 3.4 keep their members and version in the tree of clients: alone, etcd 3.4 has taken three indices for them
-/// before its first client comes.
-const V2_BEGINS_AFTER: u64 = 3;
+/// The index after which the v2 tree starts. etcd 2.x and 3.4 store their members and version in the same
+/// tree as client data, so a single etcd 3.4 member has used three indexes before the first client request.
+const V2_INITIAL_INDEX: u64 = 3;
 
-/// Returns ports for etcd 0.4 clients at `urls`. Writes are passed on to the leader: clients can't be told to go there, because the member list has
-/// the members' other ports.
-pub fn port_beside(name: &str, urls: impl IntoIterator<Item = impl Into<String>>) -> FacePort {
+/// Returns ports for etcd 0.4 clients at `urls`. Writes are passed on to the leader: clients can't be told to
+/// go there, because the member list has the members' other ports.
+pub fn extra_port(name: &str, urls: impl IntoIterator<Item = impl Into<String>>) -> FacePort {
     let config = Config { forward: true, ..Config::new(Dialect::V04, name) };
     FacePort::new("listen-etcd2-urls", urls, move |handle, bodies| {
-        Etcd2::new(handle.clone(), Config { bodies: bodies.clone(), ..config.clone() })
+        Etcd2Api::new(handle.clone(), Config { bodies: bodies.clone(), ..config.clone() })
     })
 }
 
@@ -31,9 +31,9 @@ pub fn v2_api(handle: &MemberHandle, plan: &Plan, history_events: Option<u64>) -
         request_bytes_max: member.request_bytes_max,
         history_events,
         client_cert_auth: plan.config.client_tls.client_cert_auth,
-        begins_after: V2_BEGINS_AFTER,
+        initial_index: V2_INITIAL_INDEX,
         bodies: plan.bodies.clone(),
         ..Config::new(Dialect::V2, member.name.clone())
     };
-    Arc::new(Etcd2::new(handle.clone(), config))
+    Arc::new(Etcd2Api::new(handle.clone(), config))
 }
