@@ -25,7 +25,7 @@ async fn main() -> Result<(), Error> {
     let mut members = Vec::new();
     for (name, url) in peers {
         let config = Config::new(name)
-            .face_port(FacePort::new(API_PORT_SETTING, ANY, |handle, _| Counters(handle.clone())))
+            .api_port(FacePort::new(API_PORT_SETTING, ANY, |handle, _| Counters(handle.clone())))
             .memory_only()
             .listen_client_urls(ANY)
             .listen_peer_urls([url])

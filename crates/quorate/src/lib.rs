@@ -65,7 +65,7 @@ mod server;
 pub mod snet;
 
 #[cfg(feature = "etcd3")]
-pub use quorate_api_etcd3::server::{ClientLimits, Config, Plan};
+pub use quorate_api_etcd3::server::{ClientLimits, Config, ValidatedConfig};
 #[cfg(feature = "etcd3")]
 pub use quorate_api_etcd3::{AutoCompaction, JwtAlgorithm, JwtSettings};
 /// The client: requests, watches, leases, locks and elections.

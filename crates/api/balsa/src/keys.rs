@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::StatusCode;
-use quorate_api_etcd3::{answers, lease};
+use quorate_api_etcd3::{responses, lease};
 use quorate_ids::Revision;
 use quorate_models::keys::{
     self, Command, DeleteRange, Keys, KeysError, ScanProgress, Put, RANGE_SLICE_KEYS, RangeEnd, RangeQuery,
@@ -219,7 +219,7 @@ impl BalsaState {
             let reason = format!("key {:?} not found", lossy_string(stored_key));
             return Err(BalsaResponse::error(StatusCode::NOT_FOUND, reason));
         };
-        let response = BalsaResponse::value(answers::value(&self.handle, entry.value).await?);
+        let response = BalsaResponse::value(responses::value(&self.handle, entry.value).await?);
         Ok(response.with_header("x-revision", &entry.meta.mod_revision.0.to_string()))
     }
 

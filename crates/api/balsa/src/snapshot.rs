@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_api_etcd3::answers;
+use quorate_api_etcd3::responses;
 use quorate_ids::{LogIndex, Revision};
 use quorate_models::keys::{
     self, Command, KeyValue, Keys, KeysError, LeaseStatus, LeaseQuery, MovePrefix, Op, ScanProgress, Put, RangeEnd,
@@ -136,7 +136,7 @@ impl BalsaState {
             writer.with_ttl += 1;
             return Ok(());
         }
-        let Ok(value) = answers::value(&self.handle, kv.value).await else {
+        let Ok(value) = responses::value(&self.handle, kv.value).await else {
             return Err(format!("cannot read the value of key {:?}", lossy_string(&kv.key)));
         };
         let mut line = Map::new();

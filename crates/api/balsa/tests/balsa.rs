@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_api_balsa::{BalsaApi, Config, BalsaConsole, ConsoleSink};
-use quorate_api_etcd3::{self as etcd3, Etcd3};
+use quorate_api_etcd3::{self as etcd3, Etcd3Api};
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_etcd3_wire::etcdserverpb::kv_client::KvClient;
 use quorate_member::{RunningMember, start};
@@ -78,7 +78,7 @@ impl Node {
         let running = member().await;
         let apis: Vec<Arc<dyn Face>> = vec![
             Arc::new(BalsaApi::new(running.handle(), config)),
-            Arc::new(Etcd3::new(running.handle(), etcd3::Config::default())),
+            Arc::new(Etcd3Api::new(running.handle(), etcd3::Config::default())),
         ];
         let apis = Faces::new(apis);
         let mut listen = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], &apis);

@@ -1,7 +1,8 @@
-//! Which alarms are raised and how much data is live, looked up seldom enough that it costs a call nothing.
+//! A cache of the active alarms and the amount of live data, so that checking them adds almost nothing to a
+//! request.
 //!
-//! Invariant: an alarm that this face was told to raise or clear holds for the next call; one raised elsewhere after
-//! at most [`LOOK_EVERY`].
+//! Invariant: an alarm that is raised or cleared through this API applies to the next request. One that is
+//! raised elsewhere applies after at most [`REFRESH_INTERVAL`].
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -12,61 +13,61 @@ use quorate_models::keys;
 
 use super::errors::{CORRUPT, NO_SPACE, Status};
 
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
-pub struct Alarms {
-    known: Mutex<Known>,
+pub struct AlarmCache {
+    state: Mutex<AlarmState>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Known {
-    looked: Option<Instant>,
+struct AlarmState {
+    refreshed_at: Option<Instant>,
     no_space: bool,
     corrupt: bool,
     live_bytes: u64,
 }
 
-impl Alarms {
-    /// The next call looks.
-    pub fn forget(&self) {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).looked = None;
+impl AlarmCache {
+    /// Invalidates the cache, so that the next request reads the tables.
+    pub fn invalidate(&self) {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).refreshed_at = None;
     }
 
-    fn known(&self, handle: &MemberHandle) -> Known {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.looked.is_none_or(|looked| looked.elapsed() >= LOOK_EVERY) {
+    fn state(&self, handle: &MemberHandle) -> AlarmState {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.refreshed_at.is_none_or(|refreshed_at| refreshed_at.elapsed() >= REFRESH_INTERVAL) {
             let tables = handle.store().read();
             let raised = keys::alarms(&tables);
             let live_bytes = keys::data_bytes(&tables);
             drop(tables);
-            let any = |kind| raised.iter().any(|(_, alarm)| *alarm == kind);
-            *known = Known {
-                looked: Some(Instant::now()),
-                no_space: any(ALARM_NO_SPACE),
-                corrupt: any(ALARM_CORRUPT),
+            let is_active = |kind| raised.iter().any(|(_, alarm)| *alarm == kind);
+            *state = AlarmState {
+                refreshed_at: Some(Instant::now()),
+                no_space: is_active(ALARM_NO_SPACE),
+                corrupt: is_active(ALARM_CORRUPT),
                 live_bytes,
             };
         }
-        *known
+        *state
     }
 
-    /// Bytes of the data that something still needs, as of the last look.
+    /// Returns the bytes of live data as of the last refresh.
     pub fn live_bytes(&self, handle: &MemberHandle) -> u64 {
-        self.known(handle).live_bytes
+        self.state(handle).live_bytes
     }
 
-    /// Refuses changes while members disagree. What there is can be read, and saved.
+    /// Rejects writes while the `CORRUPT` alarm is active. Existing data can still be read and backed up.
     pub fn check(&self, handle: &MemberHandle) -> Result<(), Status> {
-        if self.known(handle).corrupt { Err(CORRUPT) } else { Ok(()) }
+        if self.state(handle).corrupt { Err(CORRUPT) } else { Ok(()) }
     }
 
-    /// Refuses what takes space while there is none.
+    /// Rejects writes that need space while the `NOSPACE` or `CORRUPT` alarm is active.
     pub fn check_space(&self, handle: &MemberHandle) -> Result<(), Status> {
-        let known = self.known(handle);
-        match known {
-            Known { corrupt: true, .. } => Err(CORRUPT),
-            Known { no_space: true, .. } => Err(NO_SPACE),
+        let state = self.state(handle);
+        match state {
+            AlarmState { corrupt: true, .. } => Err(CORRUPT),
+            AlarmState { no_space: true, .. } => Err(NO_SPACE),
             _ => Ok(()),
         }
     }

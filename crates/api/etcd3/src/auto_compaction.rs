@@ -1,8 +1,13 @@
-//! Compaction that nobody has to ask for: by age, or by number of revisions, as etcd's flags say.
+//! Automatic compaction by age or by number of revisions, as configured by etcd's flags.
 //!
-//! Every member keeps the schedule, so that a new leader can go on at once; only the leader compacts. Invariants: a
-//! revision is compacted only once it is as old as was asked for (a member that just started waits a whole period), or
-//! once so many newer ones are there; what the clock does to one member never shows in the log but as a compaction.
+//! Every member tracks the schedule, so that a new leader can continue immediately, but only the leader
+//! compacts.
+//!
+//! Invariants:
+//!
+//! - A revision is compacted only after it has reached the configured age, or once the configured number of
+//!   newer revisions exists. A member that has just started waits a full period.
+//! - A member's clock affects the log only through the compaction commands that it proposes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,110 +16,113 @@ use std::time::Duration;
 use quorate_ids::Revision;
 use quorate_models::keys::{self, Command, KeysError, KeysResult};
 
-use super::Shared;
+use super::Etcd3State;
 
-/// What is compacted without being asked.
+/// The rule for automatic compaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// Nothing.
+    /// Automatic compaction is disabled.
     #[default]
     Off,
-    /// What was superseded longer ago than this.
+    /// Compacts versions that were superseded longer ago than this.
     OlderThan(Duration),
-    /// What was superseded more than so many revisions ago.
+    /// Compacts versions that were superseded more than this many revisions ago.
     KeepRevisions(u64),
 }
 
-/// A longer period is looked after this often at least.
+/// The maximum interval between compactions, which applies to longer retention periods.
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// Looks at the revision in one interval.
-const LOOKS_PER_INTERVAL: u32 = 10;
-/// A shorter time between looks would only cost.
-const LOOK_EVERY_MIN: Duration = Duration::from_millis(10);
-/// Between looks where revisions are counted.
-const COUNT_EVERY: Duration = Duration::from_secs(300);
+/// The number of times that the revision is sampled per interval.
+const SAMPLES_PER_INTERVAL: u32 = 10;
+/// The minimum time between samples. More frequent sampling would only add overhead.
+const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// The time between checks in revision mode.
+const REVISION_CHECK_INTERVAL: Duration = Duration::from_secs(300);
 
-/// When to compact to what. Knows no clock: time is what the caller says.
+/// Decides when to compact and to which revision. It reads no clock; the caller supplies the time.
 #[derive(Debug)]
-struct Schedule {
+struct CompactionSchedule {
     rule: AutoCompaction,
-    /// The revisions of the last looks, the oldest first; the oldest is as old as the period once all are there.
-    looks: VecDeque<Revision>,
-    looks_max: usize,
+    /// The sampled revisions, oldest first. Once the queue is full, its first element is one retention period
+    /// old.
+    samples: VecDeque<Revision>,
+    samples_max: usize,
     compacted_at: Duration,
-    /// The first compaction comes after a whole period; later ones after each interval.
+    /// Whether a compaction has happened. The first one waits a full period, and later ones wait one
+    /// interval.
     compacted_once: bool,
-    last: Revision,
+    last_compacted: Revision,
 }
 
-impl Schedule {
+impl CompactionSchedule {
     fn new(rule: AutoCompaction) -> Self {
-        let looks_max = match rule {
+        let samples_max = match rule {
             AutoCompaction::OlderThan(period) => {
-                let looks = period.as_nanos() / look_every(rule).as_nanos().max(1);
-                usize::try_from(looks).unwrap_or(usize::MAX).saturating_add(1)
+                let samples = period.as_nanos() / sample_interval(rule).as_nanos().max(1);
+                usize::try_from(samples).unwrap_or(usize::MAX).saturating_add(1)
             }
             AutoCompaction::Off | AutoCompaction::KeepRevisions(_) => 0,
         };
-        let (looks, last) = (VecDeque::new(), Revision::ZERO);
-        Self { rule, looks, looks_max, compacted_at: Duration::ZERO, compacted_once: false, last }
+        let (samples, last_compacted) = (VecDeque::new(), Revision::ZERO);
+        Self { rule, samples, samples_max, compacted_at: Duration::ZERO, compacted_once: false, last_compacted }
     }
 
-    /// What to compact to, `now` after the start. Called every [`look_every`].
-    fn look(&mut self, now: Duration, newest: Revision) -> Option<Revision> {
+    /// Records a sample and returns the revision to compact to, if a compaction is due. `now` is the time
+    /// since startup. It must be called every [`sample_interval`].
+    fn sample(&mut self, now: Duration, newest: Revision) -> Option<Revision> {
         let due = match self.rule {
             AutoCompaction::Off => None,
             AutoCompaction::KeepRevisions(keep) => newest.0.checked_sub(keep).map(Revision),
             AutoCompaction::OlderThan(period) => {
                 let wait = if self.compacted_once { period.min(INTERVAL_MAX) } else { period };
-                let due = self.looks.front().copied().filter(|_| now >= self.compacted_at + wait);
-                self.looks.push_back(newest);
-                if self.looks.len() > self.looks_max {
-                    self.looks.pop_front();
+                let due = self.samples.front().copied().filter(|_| now >= self.compacted_at + wait);
+                self.samples.push_back(newest);
+                if self.samples.len() > self.samples_max {
+                    self.samples.pop_front();
                 }
                 due
             }
         };
-        due.filter(|revision| *revision > self.last)
+        due.filter(|revision| *revision > self.last_compacted)
     }
 
-    fn done(&mut self, now: Duration, revision: Revision) {
+    fn record_compaction(&mut self, now: Duration, revision: Revision) {
         self.compacted_once = true;
         self.compacted_at = now;
-        self.last = revision;
+        self.last_compacted = revision;
     }
 }
 
-fn look_every(rule: AutoCompaction) -> Duration {
+fn sample_interval(rule: AutoCompaction) -> Duration {
     match rule {
         AutoCompaction::OlderThan(period) => {
-            (period.min(INTERVAL_MAX) / LOOKS_PER_INTERVAL).max(LOOK_EVERY_MIN)
+            (period.min(INTERVAL_MAX) / SAMPLES_PER_INTERVAL).max(SAMPLE_INTERVAL_MIN)
         }
-        AutoCompaction::Off | AutoCompaction::KeepRevisions(_) => COUNT_EVERY,
+        AutoCompaction::Off | AutoCompaction::KeepRevisions(_) => REVISION_CHECK_INTERVAL,
     }
 }
 
-/// Keeps the schedule until the runtime ends.
-pub(super) async fn run(shared: Arc<Shared>) {
+/// Runs the schedule until the runtime shuts down.
+pub(super) async fn run(shared: Arc<Etcd3State>) {
     let rule = shared.config.auto_compaction;
-    let mut schedule = Schedule::new(rule);
+    let mut schedule = CompactionSchedule::new(rule);
     let start = tokio::time::Instant::now();
-    let mut looks = tokio::time::interval(look_every(rule));
-    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = tokio::time::interval(sample_interval(rule));
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        looks.tick().await;
+        ticks.tick().await;
         let newest = keys::current_revision(&shared.handle.store().read());
-        let Some(revision) = schedule.look(start.elapsed(), newest) else { continue };
+        let Some(revision) = schedule.sample(start.elapsed(), newest) else { continue };
         if !shared.handle.status().is_leader {
             continue;
         }
-        match shared.propose_own(&Command::Compact { revision }).await {
+        match shared.propose_internal(&Command::Compact { revision }).await {
             Ok(KeysResult::Compact { .. } | KeysResult::Rejected { error: KeysError::Compacted { .. }, .. }) => {
-                tracing::info!(%revision, "compacted, as the auto-compaction flags say");
-                schedule.done(start.elapsed(), revision);
+                tracing::info!(%revision, "automatic compaction completed");
+                schedule.record_compaction(start.elapsed(), revision);
             }
-            // Tried again at the next look.
-            other => tracing::warn!(%revision, ?other, "the automatic compaction did not go through"),
+            // The next sample retries.
+            other => tracing::warn!(%revision, ?other, "automatic compaction failed"),
         }
     }
 }
@@ -124,33 +132,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_older_than_the_period_is_compacted_each_interval() {
+    fn revisions_older_than_the_period_are_compacted_each_interval() {
         let period = Duration::from_secs(600);
         let rule = AutoCompaction::OlderThan(period);
-        let (mut schedule, every) = (Schedule::new(rule), look_every(rule));
-        assert_eq!(every, Duration::from_secs(60));
+        let (mut schedule, interval) = (CompactionSchedule::new(rule), sample_interval(rule));
+        assert_eq!(interval, Duration::from_secs(60));
         let mut compactions = Vec::new();
-        // One revision a second.
-        for look in 0..=30u32 {
-            let now = every * look;
-            if let Some(revision) = schedule.look(now, Revision(1 + now.as_secs())) {
-                schedule.done(now, revision);
+        // Simulate one revision per second.
+        for tick in 0..=30u32 {
+            let now = interval * tick;
+            if let Some(revision) = schedule.sample(now, Revision(1 + now.as_secs())) {
+                schedule.record_compaction(now, revision);
                 compactions.push((now.as_secs(), revision.0));
             }
         }
-        assert_eq!(compactions, [(600, 1), (1200, 541), (1800, 1141)], "never less than the period is left");
+        assert_eq!(compactions, [(600, 1), (1200, 541), (1800, 1141)], "at least one full period is always retained");
     }
 
     #[test]
     fn a_long_period_is_compacted_every_hour() {
         let rule = AutoCompaction::OlderThan(Duration::from_secs(5 * 3600));
-        let (mut schedule, every) = (Schedule::new(rule), look_every(rule));
+        let (mut schedule, interval) = (CompactionSchedule::new(rule), sample_interval(rule));
         let mut hours = Vec::new();
-        for look in 0..=80u32 {
-            let now = every * look;
-            if let Some(revision) = schedule.look(now, Revision(1 + now.as_secs())) {
+        for tick in 0..=80u32 {
+            let now = interval * tick;
+            if let Some(revision) = schedule.sample(now, Revision(1 + now.as_secs())) {
                 assert!(now.as_secs() + 1 - revision.0 >= 5 * 3600, "{revision} at {now:?}");
-                schedule.done(now, revision);
+                schedule.record_compaction(now, revision);
                 hours.push(now.as_secs() / 3600);
             }
         }
@@ -158,23 +166,23 @@ mod tests {
     }
 
     #[test]
-    fn so_many_revisions_are_kept() {
-        let mut schedule = Schedule::new(AutoCompaction::KeepRevisions(100));
-        assert_eq!(schedule.look(Duration::ZERO, Revision(100)), None);
-        assert_eq!(schedule.look(COUNT_EVERY, Revision(150)), Some(Revision(50)));
-        schedule.done(COUNT_EVERY, Revision(50));
-        assert_eq!(schedule.look(COUNT_EVERY * 2, Revision(150)), None, "nothing new");
-        assert_eq!(schedule.look(COUNT_EVERY * 3, Revision(151)), Some(Revision(51)));
+    fn configured_number_of_revisions_is_retained() {
+        let mut schedule = CompactionSchedule::new(AutoCompaction::KeepRevisions(100));
+        assert_eq!(schedule.sample(Duration::ZERO, Revision(100)), None);
+        assert_eq!(schedule.sample(REVISION_CHECK_INTERVAL, Revision(150)), Some(Revision(50)));
+        schedule.record_compaction(REVISION_CHECK_INTERVAL, Revision(50));
+        assert_eq!(schedule.sample(REVISION_CHECK_INTERVAL * 2, Revision(150)), None, "there are no new revisions");
+        assert_eq!(schedule.sample(REVISION_CHECK_INTERVAL * 3, Revision(151)), Some(Revision(51)));
     }
 
     #[test]
-    fn what_did_not_go_through_is_tried_again() {
+    fn failed_compaction_is_retried() {
         let rule = AutoCompaction::OlderThan(Duration::from_secs(1));
-        let mut schedule = Schedule::new(rule);
-        for look in 0..=9u32 {
-            assert_eq!(schedule.look(look_every(rule) * look, Revision(7)), None);
+        let mut schedule = CompactionSchedule::new(rule);
+        for tick in 0..=9u32 {
+            assert_eq!(schedule.sample(sample_interval(rule) * tick, Revision(7)), None);
         }
-        assert_eq!(schedule.look(Duration::from_secs(1), Revision(8)), Some(Revision(7)));
-        assert_eq!(schedule.look(Duration::from_millis(1100), Revision(8)), Some(Revision(7)));
+        assert_eq!(schedule.sample(Duration::from_secs(1), Revision(8)), Some(Revision(7)));
+        assert_eq!(schedule.sample(Duration::from_millis(1100), Revision(8)), Some(Revision(7)));
     }
 }

@@ -1,4 +1,4 @@
-//! One gRPC call: from its headers to its status.
+//! Handles one gRPC call, from its request headers to its final status.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -10,49 +10,50 @@ use quorate_models::is_auth_enabled;
 use quorate_net::grpc::{self, Messages};
 use quorate_net::listener::{Body, Outgoing, RequestBody, Taken, outgoing};
 
-use super::access::{Call, Need};
-use super::answers::RangeAnswer;
+use super::access::{CallContext, RequiredPermission};
+use super::responses::RangeResponseEncoder;
 use super::errors::{
-    Code, DEADLINE_EXCEEDED, INVALID_CLIENT_API_VERSION, MEMBERS_OF_V2, NO_LEADER, NOT_SUPPORTED_FOR_LEARNER,
+    Code, DEADLINE_EXCEEDED, INVALID_CLIENT_API_VERSION, V2_AUTH_REQUIRED, NO_LEADER, NOT_SUPPORTED_FOR_LEARNER,
     STOPPED, Status, TIMED_OUT, USER_EMPTY, not_supported,
 };
-use super::methods::{Demand, Kind, Method, Retry, at_path};
-use super::metrics::Started;
-use super::pauses::Pauses;
-use super::traces::Open;
-use super::{Thread, slow, streams, watch};
+use super::methods::{AuthRequirement, RpcKind, Method, RetrySafety, at_path};
+use super::metrics::CallMetrics;
+use super::yielder::Yielder;
+use super::traces::CallSpans;
+use super::{Etcd3Thread, slow, streams, watch};
 
-/// Answers up to this length are put together before they go; larger ones go piece by piece.
-const WHOLE_BYTES_MAX: usize = 256 * 1024;
-/// A piece of a large answer, and how much of it may wait for the connection.
-const PIECE_BYTES: usize = 32 * 1024;
-const PIECES_QUEUED_BYTES_MAX: usize = 256 * 1024;
-/// How long a large answer may take: it keeps old files on the disk meanwhile.
-const LARGE_ANSWER_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(300);
-/// What gRPC clients take at most.
-const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
+/// Responses up to this size are built completely before they are sent. Larger ones are streamed in chunks.
+const BUFFERED_BYTES_MAX: usize = 256 * 1024;
+/// The chunk size of a large response. The next constant limits the bytes buffered for the connection.
+const CHUNK_BYTES: usize = 32 * 1024;
+const QUEUED_BYTES_MAX: usize = 256 * 1024;
+/// The time limit for sending a large response, which keeps old files from being deleted in the meantime.
+const LARGE_RESPONSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
+/// The maximum message size that gRPC clients accept.
+const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 
-/// What a unary call came to.
-pub enum Answer {
-    /// One message, framed.
-    Whole(Bytes),
-    /// A range, whose values follow as the client takes them.
-    Range(RangeAnswer),
+/// The response of a unary call.
+pub enum UnaryResponse {
+    /// A complete, framed message.
+    Complete(Bytes),
+    /// A range whose values are streamed as the client reads them.
+    Range(RangeResponseEncoder),
 }
 
-impl Answer {
+impl UnaryResponse {
     pub fn message(message: &impl prost::Message) -> Self {
-        Self::Whole(grpc::framed(message))
+        Self::Complete(grpc::framed(message))
     }
 
-    /// A message that holds its share of the memory for answers until the connection has taken it.
-    pub fn held(message: &impl prost::Message, taken: Taken) -> Self {
-        Self::Whole(taken.holding(grpc::framed(message)))
+    /// Returns a message that holds its share of the response memory budget until the connection has consumed
+    /// it.
+    pub fn with_reservation(message: &impl prost::Message, reservation: Taken) -> Self {
+        Self::Complete(reservation.holding(grpc::framed(message)))
     }
 }
 
-/// Answers a call.
-pub async fn answer(thread: Arc<Thread>, request: Request<RequestBody>) -> Response<Body> {
+/// Handles a gRPC call.
+pub async fn handle_call(thread: Arc<Etcd3Thread>, request: Request<RequestBody>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let path = head.uri.path();
     let Some(method) = at_path(path) else {
@@ -60,110 +61,114 @@ pub async fn answer(thread: Arc<Thread>, request: Request<RequestBody>) -> Respo
         let text = format!("unknown method {name} for service {service}");
         return grpc::response_status(&Status::with(Code::Unimplemented, text));
     };
-    let mut started = thread.shared.metrics.start(method);
+    let mut metrics = thread.shared.metrics.start(method);
     let config = &thread.shared.config;
-    started.trace = config.traces.as_ref().and_then(|traces| Open::begin(traces, method, &head.headers));
+    metrics.trace = config.traces.as_ref().and_then(|traces| CallSpans::begin(traces, method, &head.headers));
     let client_version = head.headers.get("client-api-version").and_then(|version| version.to_str().ok());
-    thread.shared.metrics.requests.called(method.entry().kind, client_version);
+    thread.shared.metrics.requests.record_call(method.entry().kind, client_version);
     if let Err(status) = thread.admit(method, &head.headers) {
-        return started.refuse(&status);
+        return metrics.reject(&status);
     }
     let messages = Messages::new(body, config.message_bytes_max(), config.bodies.share());
-    let time = match grpc::timeout(&head.headers) {
-        Ok(time) => time,
-        Err(status) => return started.refuse(&status),
+    let timeout = match grpc::timeout(&head.headers) {
+        Ok(timeout) => timeout,
+        Err(status) => return metrics.reject(&status),
     };
-    if let Err(status) = (Call { thread: &thread, head: &head }).admit_user(method).await {
-        return started.refuse(&status);
+    if let Err(status) = (CallContext { thread: &thread, head: &head }).admit_user(method).await {
+        return metrics.reject(&status);
     }
     match method.entry().kind {
-        Kind::Unary => {
-            let call = Call { thread: &thread, head: &head };
-            // Pinned, for a future that is moved into another takes its room twice.
-            let answer = {
-                let answering = pin!(async {
-                    let answering = pin!(unary(&call, method, messages, &mut started));
+        RpcKind::Unary => {
+            let call = CallContext { thread: &thread, head: &head };
+            // Pin the futures in place, because a future that is moved into another one takes its space
+            // twice.
+            let result = {
+                let response_future = pin!(async {
+                    let response_future = pin!(unary(&call, method, messages, &mut metrics));
                     if !matches!(method, Method::Lock | Method::Campaign) {
-                        return answering.await;
+                        return response_future.await;
                     }
-                    // Others may hold it for as long as they like.
+                    // These calls wait for other clients without a time limit, so they must end on shutdown.
                     tokio::select! {
-                        answer = answering => answer,
+                        result = response_future => result,
                         () = thread.stopping.begun() => Err(STOPPED),
                     }
                 });
-                match time {
-                    None => answering.await,
-                    Some(time) => tokio::time::timeout(time, answering).await.unwrap_or(Err(late(method))),
+                match timeout {
+                    None => response_future.await,
+                    Some(timeout) => tokio::time::timeout(timeout, response_future).await.unwrap_or(Err(deadline_status(method))),
                 }
             };
-            respond(&thread, answer, started)
+            respond(&thread, result, metrics)
         }
         _ if method == Method::Watch => {
             let needs_leader = needs_leader(&head.headers);
-            watch::serve(thread, head, messages, started, needs_leader)
+            watch::serve(thread, head, messages, metrics, needs_leader)
         }
-        // On the heap, so that unary calls do not carry room for it.
-        Kind::ServerStream | Kind::Bidi => {
-            Box::pin(streams::serve(thread, method, head, messages, started)).await
+        // Box the future, so that its size is not added to that of unary calls.
+        RpcKind::ServerStream | RpcKind::Bidi => {
+            Box::pin(streams::serve(thread, method, head, messages, metrics)).await
         }
     }
 }
 
-/// What is answered when the client's own deadline is over. It may come before the client's clock says so, and etcd's client
-/// takes `DEADLINE_EXCEEDED` then as a reason to ask another member, whatever it asked for: a write would be done twice. So
-/// writes get what etcd gives them, after which nobody asks again.
-fn late(method: Method) -> Status {
+/// Returns the status for an expired client deadline.
+///
+/// The deadline may expire here before it does on the client's clock. etcd's client then treats
+/// `DEADLINE_EXCEEDED` as a reason to retry any request on another member, which would apply a write twice.
+/// Writes therefore get etcd's timeout error, which clients do not retry.
+fn deadline_status(method: Method) -> Status {
     match method.entry().retry {
-        Retry::Once => TIMED_OUT,
-        Retry::Again => DEADLINE_EXCEEDED,
+        RetrySafety::NoRetry => TIMED_OUT,
+        RetrySafety::Retryable => DEADLINE_EXCEEDED,
     }
 }
 
-fn respond(thread: &Arc<Thread>, answer: Result<Answer, Status>, mut started: Started) -> Response<Body> {
-    match answer {
-        Ok(Answer::Whole(framed)) => {
-            started.sent(framed.len());
-            started.end(Code::Ok);
+fn respond(thread: &Arc<Etcd3Thread>, result: Result<UnaryResponse, Status>, mut metrics: CallMetrics) -> Response<Body> {
+    match result {
+        Ok(UnaryResponse::Complete(framed)) => {
+            metrics.sent(framed.len());
+            metrics.end(Code::Ok);
             grpc::response_whole(framed)
         }
-        Ok(Answer::Range(range)) => {
+        Ok(UnaryResponse::Range(range)) => {
             let (outgoing, body) = outgoing();
-            tokio::spawn(send_range(thread.handle().clone(), range, outgoing, started));
+            tokio::spawn(send_range(thread.handle().clone(), range, outgoing, metrics));
             grpc::response(body)
         }
-        Err(status) => started.refuse(&status),
+        Err(status) => metrics.reject(&status),
     }
 }
 
-/// Sends a large range as the client takes it.
-async fn send_range(handle: MemberHandle, mut range: RangeAnswer, outgoing: Outgoing, mut started: Started) {
-    let deadline = tokio::time::Instant::now() + LARGE_ANSWER_TIME_MAX;
-    let mut out = Vec::with_capacity(PIECE_BYTES);
+/// Streams a large range response as the client reads it.
+async fn send_range(handle: MemberHandle, mut range: RangeResponseEncoder, outgoing: Outgoing, mut metrics: CallMetrics) {
+    let deadline = tokio::time::Instant::now() + LARGE_RESPONSE_TIMEOUT;
+    let mut out = Vec::with_capacity(CHUNK_BYTES);
     grpc::put_prefix(&mut out, range.message_bytes());
-    let mut pauses = Pauses::begin();
+    let mut pauses = Yielder::new();
     loop {
-        match range.write(&handle, &mut out, PIECE_BYTES).await {
+        match range.write(&handle, &mut out, CHUNK_BYTES).await {
             Ok(more) => {
-                outgoing.push(std::mem::replace(&mut out, Vec::with_capacity(PIECE_BYTES)).into());
+                outgoing.push(std::mem::replace(&mut out, Vec::with_capacity(CHUNK_BYTES)).into());
                 if !more {
-                    started.sent(range.message_bytes());
-                    started.end(Code::Ok);
+                    metrics.sent(range.message_bytes());
+                    metrics.end(Code::Ok);
                     return outgoing.finish(grpc::trailers_ok());
                 }
             }
-            // The message's length is told already: nothing but breaking off says that it is not whole.
+            // The message length has already been sent, so aborting the stream is the only way to signal that
+            // it is incomplete.
             Err(status) => {
-                started.end(status.code);
+                metrics.end(status.code);
                 return outgoing.break_off(status.message.to_string());
             }
         }
-        match tokio::time::timeout_at(deadline, outgoing.below(PIECES_QUEUED_BYTES_MAX)).await {
-            Ok(true) => pauses.take().await,
-            Ok(false) => return started.end(Code::Canceled),
+        match tokio::time::timeout_at(deadline, outgoing.below(QUEUED_BYTES_MAX)).await {
+            Ok(true) => pauses.yield_now().await,
+            Ok(false) => return metrics.end(Code::Canceled),
             Err(_) => {
-                started.end(Code::DeadlineExceeded);
-                return outgoing.break_off("the client took too long to take a large answer".to_owned());
+                metrics.end(Code::DeadlineExceeded);
+                return outgoing.break_off("timed out waiting for the client to read a large response".to_owned());
             }
         }
     }
@@ -173,34 +178,34 @@ fn metadata<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a [u8]> {
     headers.get(name).map(::http::HeaderValue::as_bytes)
 }
 
-/// Whether the client wants to be told rather than to wait where there is no leader.
+/// Returns whether the client asked to fail instead of waiting when there is no leader.
 fn needs_leader(headers: &HeaderMap) -> bool {
     metadata(headers, "hasleader") == Some(b"true")
 }
 
 async fn unary(
-    thread: &Call<'_>,
+    thread: &CallContext<'_>,
     method: Method,
     mut messages: Messages<RequestBody>,
-    started: &mut Started,
-) -> Result<Answer, Status> {
+    metrics: &mut CallMetrics,
+) -> Result<UnaryResponse, Status> {
     let message = messages.only_within(thread.shared.config.request_timeout).await?;
-    started.received(message.len());
-    if let Some(trace) = &mut started.trace {
-        trace.carries(&message);
+    metrics.received(message.len());
+    if let Some(trace) = &mut metrics.trace {
+        trace.record_request(&message);
     }
-    let _watched = slow::Watched::new(thread, method, &message);
-    let since = std::time::Instant::now();
-    let answer = thread.unary(method, message).await;
-    // Transactions are of two kinds, and tell which.
+    let _slow_guard = slow::SlowRequestGuard::new(thread, method, &message);
+    let started_at = std::time::Instant::now();
+    let result = thread.unary(method, message).await;
+    // Transactions record their own metrics, which distinguish reads from writes.
     if method != Method::Txn {
-        thread.shared.metrics.requests.ended(method, since, answer.is_ok());
+        thread.shared.metrics.requests.record_request(method, started_at, result.is_ok());
     }
-    answer
+    result
 }
 
-impl Thread {
-    /// What is checked before a call's messages are read.
+impl Etcd3Thread {
+    /// Performs the checks that precede reading a call's messages.
     fn admit(&self, method: Method, headers: &HeaderMap) -> Result<(), Status> {
         grpc::check_encoding(headers)?;
         if let Some(version) = metadata(headers, "client-api-version")
@@ -208,9 +213,9 @@ impl Thread {
         {
             return Err(INVALID_CLIENT_API_VERSION);
         }
-        let health = matches!(method, Method::HealthCheck | Method::HealthList | Method::HealthWatch);
-        let learner_may = health || matches!(method, Method::Status | Method::Range | Method::Snapshot);
-        if !learner_may && self.handle().status().is_learner {
+        let is_health = matches!(method, Method::HealthCheck | Method::HealthList | Method::HealthWatch);
+        let learner_serves = is_health || matches!(method, Method::Status | Method::Range | Method::Snapshot);
+        if !learner_serves && self.handle().status().is_learner {
             return Err(NOT_SUPPORTED_FOR_LEARNER);
         }
         if needs_leader(headers) && self.handle().status().leader.is_none() {
@@ -220,41 +225,42 @@ impl Thread {
     }
 }
 
-impl Call<'_> {
-    /// Whether the caller may make such calls at all.
+impl CallContext<'_> {
+    /// Checks that the caller may use this method at all.
     async fn admit_user(&self, method: Method) -> Result<(), Status> {
-        let need = match method.entry().demand {
-            Demand::Nothing | Demand::EachRequest => return Ok(()),
-            Demand::GoodToken => {
-                return match self.authorise(&Need::AnyUser).await {
-                    Err(refusal) if refusal == USER_EMPTY => Ok(()),
-                    outcome => outcome.map(drop),
+        let permission = match method.entry().auth {
+            AuthRequirement::Public | AuthRequirement::EachRequest => return Ok(()),
+            AuthRequirement::OptionalToken => {
+                return match self.authorize(&RequiredPermission::AnyUser).await {
+                    Err(status) if status == USER_EMPTY => Ok(()),
+                    result => result.map(drop),
                 };
             }
-            Demand::User => Need::AnyUser,
-            Demand::Root => Need::Root,
-            Demand::RootNow => {
+            AuthRequirement::User => RequiredPermission::AnyUser,
+            AuthRequirement::Root => RequiredPermission::Root,
+            AuthRequirement::RootLinearizable => {
                 self.handle().read_index().await?;
-                let who = self.authorise(&Need::Root).await?;
-                // Where only the v2 API has users, its root is the one.
-                let of_v2 = who.is_none() && is_auth_enabled(&self.handle().store().read());
-                return if of_v2 { Err(MEMBERS_OF_V2) } else { Ok(()) };
+                let user = self.authorize(&RequiredPermission::Root).await?;
+                // If only the v2 API has authentication enabled, only its root user may change the
+                // membership.
+                let has_v2_auth = user.is_none() && is_auth_enabled(&self.handle().store().read());
+                return if has_v2_auth { Err(V2_AUTH_REQUIRED) } else { Ok(()) };
             }
         };
-        self.authorise(&need).await.map(drop)
+        self.authorize(&permission).await.map(drop)
     }
 
-    /// Carries out a unary call: message in, message out. What the metadata asks for was checked before.
-    pub async fn unary(&self, method: Method, message: Bytes) -> Result<Answer, Status> {
+    /// Executes a unary call. The request metadata has already been checked.
+    pub async fn unary(&self, method: Method, message: Bytes) -> Result<UnaryResponse, Status> {
         match method {
             Method::Range => self.range(grpc::decode(message)?).await,
             Method::Put => self.put(grpc::decode(message)?).await,
-            // On the heap, so that gets and puts do not carry room for the largest of all calls.
+            // Box the future, so that gets and puts do not carry the space of the largest call.
             _ => Box::pin(self.other_unary(method, message)).await,
         }
     }
 
-    async fn other_unary(&self, method: Method, message: Bytes) -> Result<Answer, Status> {
+    async fn other_unary(&self, method: Method, message: Bytes) -> Result<UnaryResponse, Status> {
         match method {
             Method::DeleteRange => self.delete_range(grpc::decode(message)?).await,
             Method::Txn => self.txn(grpc::decode(message)?).await,
@@ -275,36 +281,37 @@ impl Call<'_> {
             Method::HashKv => self.hash_kv(&grpc::decode(message)?).await,
             Method::Downgrade => self.downgrade(&grpc::decode(message)?).await,
             Method::MoveLeader => self.move_leader(&grpc::decode(message)?).await,
-            Method::Lock => self.lock(grpc::decode(message)?).await.map_err(Status::uncoded),
-            Method::Unlock => self.unlock(grpc::decode(message)?).await.map_err(Status::uncoded),
-            Method::Campaign => self.campaign(grpc::decode(message)?).await.map_err(Status::uncoded),
-            Method::Proclaim => self.proclaim(grpc::decode(message)?).await.map_err(Status::uncoded),
-            Method::Leader => self.leader(grpc::decode(message)?).await.map_err(Status::uncoded),
-            Method::Resign => self.resign(grpc::decode(message)?).await.map_err(Status::uncoded),
+            Method::Lock => self.lock(grpc::decode(message)?).await.map_err(Status::without_code),
+            Method::Unlock => self.unlock(grpc::decode(message)?).await.map_err(Status::without_code),
+            Method::Campaign => self.campaign(grpc::decode(message)?).await.map_err(Status::without_code),
+            Method::Proclaim => self.proclaim(grpc::decode(message)?).await.map_err(Status::without_code),
+            Method::Leader => self.leader(grpc::decode(message)?).await.map_err(Status::without_code),
+            Method::Resign => self.resign(grpc::decode(message)?).await.map_err(Status::without_code),
             Method::HealthCheck => self.health_check(&grpc::decode(message)?),
             Method::HealthList => self.health_list(&grpc::decode(message)?),
-            _ if method.entry().service == "etcdserverpb.Auth" => self.users(method, message).await,
+            _ if method.entry().service == "etcdserverpb.Auth" => self.auth_call(method, message).await,
             _ => Err(not_supported(method.entry().path)),
         }
     }
 
-    /// A range's answer: whole where it is small, else to be sent as the client takes it.
-    pub(super) async fn send(&self, mut range: RangeAnswer) -> Result<Answer, Status> {
+    /// Returns a range response: complete if it is small, and otherwise to be streamed as the client reads
+    /// it.
+    pub(super) async fn range_response(&self, mut range: RangeResponseEncoder) -> Result<UnaryResponse, Status> {
         let len = range.message_bytes();
-        if len > ANSWER_BYTES_MAX {
-            let text = format!("grpc: trying to send message larger than max ({len} vs. {ANSWER_BYTES_MAX})");
+        if len > RESPONSE_BYTES_MAX {
+            let text = format!("grpc: trying to send message larger than max ({len} vs. {RESPONSE_BYTES_MAX})");
             return Err(Status::with(Code::ResourceExhausted, text));
         }
-        if len > WHOLE_BYTES_MAX {
-            return Ok(Answer::Range(range));
+        if len > BUFFERED_BYTES_MAX {
+            return Ok(UnaryResponse::Range(range));
         }
         let mut out = Vec::with_capacity(grpc::PREFIX_BYTES + len);
         grpc::put_prefix(&mut out, len);
         let more = range.write(self.handle(), &mut out, usize::MAX).await?;
         assert!(
             !more && out.len() == grpc::PREFIX_BYTES + len,
-            "a range's answer has the length that was told"
+            "the encoded range response has its precomputed length"
         );
-        Ok(Answer::Whole(out.into()))
+        Ok(UnaryResponse::Complete(out.into()))
     }
 }

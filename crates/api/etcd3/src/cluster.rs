@@ -1,4 +1,4 @@
-//! Service Cluster: the members, and changes of their list. Its headers carry no revision.
+//! The `Cluster` service, which lists and changes the members. Its response headers carry no revision.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -7,11 +7,11 @@ use quorate_ids::{MemberId, Revision};
 use quorate_replica::membership::member_id;
 use quorate_replica::{Member, MembershipRequest};
 
-use super::Thread;
-use super::call::Answer;
+use super::Etcd3Thread;
+use super::call::UnaryResponse;
 use super::errors::{BAD_MEMBER_URLS, Status};
 
-fn message(member: &Member) -> pb::Member {
+fn member_message(member: &Member) -> pb::Member {
     pb::Member {
         id: member.id.0,
         name: member.name.clone(),
@@ -21,13 +21,14 @@ fn message(member: &Member) -> pb::Member {
     }
 }
 
-fn messages(members: &[Member]) -> Vec<pb::Member> {
-    members.iter().map(message).collect()
+fn member_messages(members: &[Member]) -> Vec<pb::Member> {
+    members.iter().map(member_message).collect()
 }
 
-/// Checks peer URLs as etcd does: at least one, each with a known scheme, a host and a port, and nothing behind.
+/// Validates peer URLs as etcd does: there must be at least one, and each needs a known scheme, a host and a
+/// port, with no path.
 fn check_urls(urls: &[String]) -> Result<(), Status> {
-    let good = |url: &String| {
+    let is_valid = |url: &String| {
         let Some((scheme, rest)) = url.split_once("://") else { return false };
         match scheme {
             "http" | "https" => rest.rsplit_once(':').is_some_and(|(host, port)| {
@@ -37,21 +38,22 @@ fn check_urls(urls: &[String]) -> Result<(), Status> {
             _ => false,
         }
     };
-    if urls.is_empty() || !urls.iter().all(good) { Err(BAD_MEMBER_URLS) } else { Ok(()) }
+    if urls.is_empty() || !urls.iter().all(is_valid) { Err(BAD_MEMBER_URLS) } else { Ok(()) }
 }
 
-impl Thread {
-    pub(super) async fn member_list(&self, request: &pb::MemberListRequest) -> Result<Answer, Status> {
+impl Etcd3Thread {
+    pub(super) async fn member_list(&self, request: &pb::MemberListRequest) -> Result<UnaryResponse, Status> {
         if request.linearizable {
             self.handle().read_index().await?;
         }
         let header = Some(self.header(Revision::ZERO));
-        Ok(Answer::message(&pb::MemberListResponse { header, members: messages(&self.handle().members()) }))
+        Ok(UnaryResponse::message(&pb::MemberListResponse { header, members: member_messages(&self.handle().members()) }))
     }
 
-    pub(super) async fn member_add(&self, request: pb::MemberAddRequest) -> Result<Answer, Status> {
+    pub(super) async fn member_add(&self, request: pb::MemberAddRequest) -> Result<UnaryResponse, Status> {
         check_urls(&request.peer_ur_ls)?;
-        // Finer than etcd's seconds: the same URLs, added twice within one, are then refused for what they are.
+        // Use nanoseconds instead of etcd's seconds, so that adding the same URLs twice within a second is
+        // rejected as a duplicate URL and not as a duplicate ID.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_nanos() as u64);
         let id = member_id(&request.peer_ur_ls, &self.shared.config.initial_cluster_token, Some(now));
         let add = MembershipRequest::Add {
@@ -61,36 +63,36 @@ impl Thread {
             is_learner: request.is_learner,
         };
         let members = self.handle().change_membership(add).await?;
-        let member = members.iter().find(|member| member.id == id).map(message);
+        let member = members.iter().find(|member| member.id == id).map(member_message);
         let header = Some(self.header(Revision::ZERO));
-        Ok(Answer::message(&pb::MemberAddResponse { header, member, members: messages(&members) }))
+        Ok(UnaryResponse::message(&pb::MemberAddResponse { header, member, members: member_messages(&members) }))
     }
 
-    pub(super) async fn member_remove(&self, request: &pb::MemberRemoveRequest) -> Result<Answer, Status> {
-        let members = self.change(MembershipRequest::Remove { id: MemberId(request.id) }).await?;
+    pub(super) async fn member_remove(&self, request: &pb::MemberRemoveRequest) -> Result<UnaryResponse, Status> {
+        let members = self.change_members(MembershipRequest::Remove { id: MemberId(request.id) }).await?;
         let header = Some(self.header(Revision::ZERO));
-        Ok(Answer::message(&pb::MemberRemoveResponse { header, members }))
+        Ok(UnaryResponse::message(&pb::MemberRemoveResponse { header, members }))
     }
 
-    pub(super) async fn member_update(&self, request: pb::MemberUpdateRequest) -> Result<Answer, Status> {
+    pub(super) async fn member_update(&self, request: pb::MemberUpdateRequest) -> Result<UnaryResponse, Status> {
         check_urls(&request.peer_ur_ls)?;
         let update = MembershipRequest::Update { id: MemberId(request.id), peer_urls: request.peer_ur_ls };
-        let members = self.change(update).await?;
+        let members = self.change_members(update).await?;
         let header = Some(self.header(Revision::ZERO));
-        Ok(Answer::message(&pb::MemberUpdateResponse { header, members }))
+        Ok(UnaryResponse::message(&pb::MemberUpdateResponse { header, members }))
     }
 
-    pub(super) async fn member_promote(&self, request: &pb::MemberPromoteRequest) -> Result<Answer, Status> {
-        let outcome = self.change(MembershipRequest::Promote { id: MemberId(request.id) }).await;
-        let refusal = outcome.as_ref().err().map(|status| &*status.message);
-        self.shared.metrics.requests.promotion_ended(refusal);
-        let members = outcome?;
+    pub(super) async fn member_promote(&self, request: &pb::MemberPromoteRequest) -> Result<UnaryResponse, Status> {
+        let result = self.change_members(MembershipRequest::Promote { id: MemberId(request.id) }).await;
+        let rejection = result.as_ref().err().map(|status| &*status.message);
+        self.shared.metrics.requests.record_promotion(rejection);
+        let members = result?;
         let header = Some(self.header(Revision::ZERO));
-        Ok(Answer::message(&pb::MemberPromoteResponse { header, members }))
+        Ok(UnaryResponse::message(&pb::MemberPromoteResponse { header, members }))
     }
 
-    async fn change(&self, request: MembershipRequest) -> Result<Vec<pb::Member>, Status> {
-        Ok(messages(&self.handle().change_membership(request).await?))
+    async fn change_members(&self, request: MembershipRequest) -> Result<Vec<pb::Member>, Status> {
+        Ok(member_messages(&self.handle().change_membership(request).await?))
     }
 }
 
@@ -99,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_without_scheme_host_or_port_are_refused() {
+    fn urls_without_scheme_host_or_port_are_rejected() {
         let check = |url: &str| check_urls(&[url.to_owned()]);
         for good in ["http://10.0.0.1:2380", "https://node.example:2380", "http://[::1]:2380", "unix://sock"]
         {

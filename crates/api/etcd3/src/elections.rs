@@ -1,4 +1,5 @@
-//! Service Election: who leads is first in the queue of an election's name; its key's value is its proclamation.
+//! The `Election` service. The leader is the first entry in the queue for the election's name, and the value
+//! of its key is its proclamation.
 
 use bytes::Bytes;
 use quorate_etcd3_wire::v3electionpb as pb;
@@ -6,43 +7,43 @@ use quorate_ids::Revision;
 use quorate_models::keys::{KeyValue, Op, Put, TxnResult};
 use quorate_net::grpc;
 
-use super::access::Call;
-use super::answers;
-use super::call::Answer;
+use super::access::CallContext;
+use super::responses;
+use super::call::UnaryResponse;
 use super::errors::{
     CANCELED, ELECTION_NO_LEADER, ELECTION_NOT_LEADER, EMPTY_KEY, MISSING_LEADER_KEY, Status,
 };
-use super::queues::{Name, delete, if_created};
-use super::streams::Stream;
+use super::queues::{QueueName, delete, if_created};
+use super::streams::ResponseStream;
 
-/// Proclamations that wait for one client; a slower one gets the newest.
+/// The maximum bytes of proclamations queued for one client. A slower client skips to the newest.
 const QUEUED_BYTES_MAX: usize = 64 * 1024;
 
-impl Call<'_> {
-    /// Waits until the campaign is won. A call that ends before leaves the election.
-    pub(super) async fn campaign(&self, request: pb::CampaignRequest) -> Result<Answer, Status> {
+impl CallContext<'_> {
+    /// Waits until the caller is elected. If the call ends earlier, the caller leaves the election.
+    pub(super) async fn campaign(&self, request: pb::CampaignRequest) -> Result<UnaryResponse, Status> {
         self.check_space()?;
-        let name = Name::new(&request.name);
-        let lease = self.session(request.lease).await?;
-        let place = self.take_place(&name, lease, request.value.clone()).await?;
-        if let Some(held) = &place.held {
-            let value = answers::value(self.handle(), held.value.clone()).await?;
+        let name = QueueName::new(&request.name);
+        let lease = self.lease_or_grant(request.lease).await?;
+        let entry = self.enqueue(&name, lease, request.value.clone()).await?;
+        if let Some(existing) = &entry.existing {
+            let value = responses::value(self.handle(), existing.value.clone()).await?;
             if value != request.value {
-                self.proclaim_as(&place.key, place.created, lease, request.value).await?;
+                self.proclaim_as(&entry.key, entry.created, lease, request.value).await?;
             }
         }
-        if self.wait_for_turn(&name, &place).await?.is_none() {
+        if self.wait_until_first(&name, &entry).await?.is_none() {
             return Err(ELECTION_NOT_LEADER);
         }
         let leader = pb::LeaderKey {
             name: request.name,
-            key: place.key.clone(),
-            rev: answers::signed(place.created),
+            key: entry.key.clone(),
+            rev: responses::wire_revision(entry.created),
             lease,
         };
-        let header = Some(self.header(place.revision));
-        place.keep();
-        Ok(Answer::message(&pb::CampaignResponse { header, leader: Some(leader) }))
+        let header = Some(self.header(entry.revision));
+        entry.keep();
+        Ok(UnaryResponse::message(&pb::CampaignResponse { header, leader: Some(leader) }))
     }
 
     async fn proclaim_as(
@@ -63,49 +64,51 @@ impl Call<'_> {
         self.propose_txn(if_created(key, created, op)).await
     }
 
-    pub(super) async fn proclaim(&self, request: pb::ProclaimRequest) -> Result<Answer, Status> {
+    pub(super) async fn proclaim(&self, request: pb::ProclaimRequest) -> Result<UnaryResponse, Status> {
         self.check_space()?;
         let leader = request.leader.ok_or(MISSING_LEADER_KEY)?;
         let revision =
             self.proclaim_as(&leader.key, revision_of(&leader), leader.lease, request.value).await?;
-        Ok(Answer::message(&pb::ProclaimResponse { header: Some(self.header(revision)) }))
+        Ok(UnaryResponse::message(&pb::ProclaimResponse { header: Some(self.header(revision)) }))
     }
 
-    /// Ends the leader's term. One that has ended already is no error.
-    pub(super) async fn resign(&self, request: pb::ResignRequest) -> Result<Answer, Status> {
+    /// Gives up leadership. It is not an error if the caller is no longer the leader.
+    pub(super) async fn resign(&self, request: pb::ResignRequest) -> Result<UnaryResponse, Status> {
         let leader = request.leader.ok_or(MISSING_LEADER_KEY)?;
         let reply = self.if_leader(&leader.key, revision_of(&leader), delete(&leader.key)).await?;
-        Ok(Answer::message(&pb::ResignResponse { header: Some(self.header(reply.revision)) }))
+        Ok(UnaryResponse::message(&pb::ResignResponse { header: Some(self.header(reply.revision)) }))
     }
 
-    pub(super) async fn leader(&self, request: pb::LeaderRequest) -> Result<Answer, Status> {
+    pub(super) async fn leader(&self, request: pb::LeaderRequest) -> Result<UnaryResponse, Status> {
         self.handle().read_index().await?;
-        let (revision, leader) = self.first(&Name::new(&request.name)).await?;
-        let kv = answers::key_value(self.handle(), leader.ok_or(ELECTION_NO_LEADER)?).await?;
-        Ok(Answer::message(&pb::LeaderResponse { header: Some(self.header(revision)), kv: Some(kv) }))
+        let (revision, leader) = self.first_in_queue(&QueueName::new(&request.name)).await?;
+        let kv = responses::key_value(self.handle(), leader.ok_or(ELECTION_NO_LEADER)?).await?;
+        Ok(UnaryResponse::message(&pb::LeaderResponse { header: Some(self.header(revision)), kv: Some(kv) }))
     }
 
-    async fn first(&self, name: &Name) -> Result<(Revision, Option<KeyValue>), Status> {
+    async fn first_in_queue(&self, name: &QueueName) -> Result<(Revision, Option<KeyValue>), Status> {
         let mut reply = self.read(&name.first()).await?;
         Ok((reply.revision, reply.kvs.pop()))
     }
 }
 
-impl Stream<'_> {
-    /// Tells the leader's proclamation, and each newer one that the client has time for.
+impl ResponseStream<'_> {
+    /// Streams the leader's current proclamation and each later one, skipping those that a slow client
+    /// misses.
     pub(super) async fn observe(&self, request: &pb::LeaderRequest) -> Result<(), Status> {
-        let (call, name) = (&self.call, Name::new(&request.name));
-        call.read_index_patiently().await?;
-        let waiting = call.waits.on(name.prefix());
-        let mut told = Revision::ZERO;
+        let (call, name) = (&self.call, QueueName::new(&request.name));
+        call.read_index_with_retry().await?;
+        let subscription = call.waits.subscribe(name.prefix());
+        let mut last_sent = Revision::ZERO;
         loop {
-            let change = waiting.change();
+            let change = subscription.next_change();
             let pin = call.handle().store().pin();
-            let (revision, leader) = call.first(&name).await?;
-            // The next leader's key may be older than what the last one proclaimed: only equality says nothing new.
-            if let Some(leader) = leader.filter(|leader| leader.meta.mod_revision != told) {
-                told = leader.meta.mod_revision;
-                let kv = Some(answers::key_value(call.handle(), leader).await?);
+            let (revision, leader) = call.first_in_queue(&name).await?;
+            // The next leader's key may be older than the previous leader's last proclamation, so only an
+            // equal revision means that nothing changed.
+            if let Some(leader) = leader.filter(|leader| leader.meta.mod_revision != last_sent) {
+                last_sent = leader.meta.mod_revision;
+                let kv = Some(responses::key_value(call.handle(), leader).await?);
                 self.push(grpc::framed(&pb::LeaderResponse { header: Some(call.header(revision)), kv }));
             }
             drop(pin);

@@ -1,4 +1,5 @@
-//! What clients are told when something fails: gRPC codes and etcd's own texts, by which clients tell failures apart.
+//! The errors of the etcd v3 API: gRPC codes with etcd's exact messages, by which clients distinguish
+//! failures.
 
 use std::ops::Deref;
 
@@ -9,7 +10,8 @@ use quorate_replica::{MembershipRejection, RequestError};
 
 pub use quorate_net::grpc::Code;
 
-/// How a call ended, other than well. It is etcd's own, because other protocols on gRPC say the same failures in other words.
+/// The error status of an etcd call. It is a separate type because other gRPC protocols describe the same
+/// failures with other messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status(grpc::Status);
 
@@ -46,7 +48,8 @@ macro_rules! statuses {
 }
 
 statuses! {
-    MEMBERS_OF_V2 = PermissionDenied "etcdserver: permission denied: the v2 API asks its clients who they are; its root changes the members, at /v2/members";
+    V2_AUTH_REQUIRED = PermissionDenied "etcdserver: permission denied: the v2 API requires authentication; change the membership as its \
+         root user at /v2/members";
     EMPTY_KEY = InvalidArgument "etcdserver: key is not provided";
     KEY_NOT_FOUND = InvalidArgument "etcdserver: key not found";
     VALUE_PROVIDED = InvalidArgument "etcdserver: value is provided";
@@ -79,7 +82,7 @@ statuses! {
     FUTURE_REVISION = OutOfRange "etcdserver: mvcc: required revision is a future revision";
     LEASE_TTL_TOO_LARGE = OutOfRange "etcdserver: too large lease TTL";
     NO_SPACE = ResourceExhausted "etcdserver: mvcc: database space exceeded";
-    // Etcd's own servers send these two without their code, so that is what clients know.
+    // etcd sends these two errors without a specific code, so clients expect `Unknown`.
     TOO_MANY_REQUESTS = Unknown "etcdserver: too many requests";
     NOT_ENOUGH_STARTED = Unknown "etcdserver: re-configuration failed due to not enough started members";
     LEASE_NOT_FOUND = NotFound "etcdserver: requested lease not found";
@@ -94,17 +97,21 @@ statuses! {
     NOT_SUPPORTED_FOR_LEARNER = FailedPrecondition "etcdserver: rpc not supported for learner";
     BAD_DOWNGRADE_VERSION = InvalidArgument "etcdserver: wrong downgrade target version format";
     BAD_DOWNGRADE_TARGET = InvalidArgument "etcdserver: invalid downgrade target version";
-    NO_DOWNGRADE = FailedPrecondition "etcdserver: an older etcd can't read the data of Quorate: save a snapshot, and restore it with the older etcd";
+    NO_DOWNGRADE = FailedPrecondition "etcdserver: an older etcd cannot read Quorate's data; save a snapshot and restore it with the \
+         older etcd";
     BAD_TRANSFEREE = FailedPrecondition "etcdserver: bad leader transferee";
     NO_LEADER = Unavailable "etcdserver: no leader";
     LEADER_CHANGED = Unavailable "etcdserver: leader changed";
-    TOO_NEW = FailedPrecondition "etcdserver: some members run an older version, which does not know this kind of request: upgrade or remove them first";
-    PIECE_LOST = Unavailable "etcdserver: a part of the request got lost on its way into the log; nothing was done, send it again";
+    TOO_NEW = FailedPrecondition "etcdserver: some members run an older version that does not support this request; upgrade or \
+         remove them first";
+    CHUNK_LOST = Unavailable "etcdserver: a chunk of the request was lost before it reached the log; nothing was changed, \
+         retry the request";
     STOPPED = Unavailable "etcdserver: server stopped";
     TIMED_OUT = Unavailable "etcdserver: request timed out";
     UNHEALTHY = Unavailable "etcdserver: unhealthy cluster";
     CORRUPT = DataLoss "etcdserver: corrupt cluster";
-    // Errors of etcd's client library, which its lock and election services run on: they have no code of their own.
+    // Errors of etcd's client library, on which its lock and election services are built. They have no
+    // specific code.
     SESSION_EXPIRED = Unknown "mutex: session is expired";
     ELECTION_NOT_LEADER = Unknown "election: not leader";
     ELECTION_NO_LEADER = Unknown "election: no leader";
@@ -113,7 +120,7 @@ statuses! {
     DEADLINE_EXCEEDED = DeadlineExceeded "context deadline exceeded";
 }
 
-/// Texts that stand inside watch responses.
+/// The cancel reasons in watch responses.
 pub const WATCH_COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 pub const WATCH_DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 pub const WATCH_EMPTY_RANGE: &str = "mvcc: watcher range is empty";
@@ -126,7 +133,7 @@ impl From<RequestError> for Status {
             RequestError::TimedOut | RequestError::Replaying => TIMED_OUT,
             RequestError::Overloaded => TOO_MANY_REQUESTS,
             RequestError::TooLarge { .. } => REQUEST_TOO_LARGE,
-            RequestError::ChunkLost => PIECE_LOST,
+            RequestError::ChunkLost => CHUNK_LOST,
             RequestError::NoSpace => NO_SPACE,
             RequestError::Stopped { .. } => STOPPED,
             RequestError::UnsupportedCommand => TOO_NEW,
@@ -135,16 +142,16 @@ impl From<RequestError> for Status {
     }
 }
 
-/// The answer was not given for want of memory.
+/// The response exceeded the memory budget.
 impl From<NoRoom> for Status {
-    fn from(full: NoRoom) -> Self {
-        Self::with(Code::ResourceExhausted, format!("etcdserver: {full}"))
+    fn from(error: NoRoom) -> Self {
+        Self::with(Code::ResourceExhausted, format!("etcdserver: {error}"))
     }
 }
 
 impl From<MembershipRejection> for Status {
-    fn from(refusal: MembershipRejection) -> Self {
-        match refusal {
+    fn from(rejection: MembershipRejection) -> Self {
+        match rejection {
             MembershipRejection::NotFound => MEMBER_NOT_FOUND,
             MembershipRejection::IdExists => MEMBER_EXISTS,
             MembershipRejection::PeerUrlExists => PEER_URL_EXISTS,
@@ -163,7 +170,7 @@ impl From<MembershipRejection> for Status {
             | MembershipRejection::NotVoter
             | MembershipRejection::StillResponding
             | MembershipRejection::IsLeader
-            | MembershipRejection::JoinNotAllowed => Self::with(Code::FailedPrecondition, refusal.to_string()),
+            | MembershipRejection::JoinNotAllowed => Self::with(Code::FailedPrecondition, rejection.to_string()),
         }
     }
 }
@@ -195,31 +202,32 @@ impl From<KeysError> for Status {
 }
 
 impl Status {
-    /// As etcd's lock and election services tell what failed within: they are clients of their own server, and lose the
-    /// code. Clients know the text. What may be tried again keeps its code here, so that they see that.
+    /// Drops the status code, as etcd's lock and election services do. They are clients of their own server
+    /// and lose the code of an inner error, so clients match on the message. Retryable errors keep their code
+    /// here, so that clients can recognize them.
     #[must_use]
-    pub fn uncoded(self) -> Self {
+    pub fn without_code(self) -> Self {
         match self.code {
             Code::Unavailable | Code::DeadlineExceeded | Code::Canceled => self,
             _ => Self(grpc::Status { code: Code::Unknown, ..self.0 }),
         }
     }
 
-    /// As etcd's servers put a status into a watch response.
+    /// Formats the status as etcd does inside a watch response.
     #[must_use]
-    pub fn in_words(&self) -> String {
+    pub fn to_rpc_error_string(&self) -> String {
         format!("rpc error: code = {} desc = {}", self.code.name(), self.message)
     }
 }
 
-/// The same, where a change was made that the answer would tell of.
+/// Returns the error for a response that exceeded the memory budget after its change was applied.
 #[must_use]
-pub fn made_but(full: NoRoom) -> Status {
-    Status::with(Code::ResourceExhausted, format!("etcdserver: the change was made, but {full}"))
+pub fn applied_but_over_budget(error: NoRoom) -> Status {
+    Status::with(Code::ResourceExhausted, format!("etcdserver: the change was applied, but {error}"))
 }
 
-/// A request that this version does not carry out.
+/// Returns the error for a request that this version does not implement.
 #[must_use]
-pub fn not_supported(what: &str) -> Status {
-    Status::with(Code::Unimplemented, format!("etcdserver: {what} is not supported yet"))
+pub fn not_supported(feature: &str) -> Status {
+    Status::with(Code::Unimplemented, format!("etcdserver: {feature} is not supported yet"))
 }

@@ -1,20 +1,21 @@
-//! The health service that gRPC defines. It knows one service, the whole member, named "".
+//! The standard gRPC health service. It reports on one service, the whole member, whose name is the empty
+//! string.
 
 use quorate_etcd3_wire::health as pb;
 use quorate_etcd3_wire::health::health_check_response::ServingStatus;
 use quorate_net::grpc;
 
-use super::Thread;
-use super::call::Answer;
+use super::Etcd3Thread;
+use super::call::UnaryResponse;
 use super::errors::{Code, Status};
-use super::streams::Stream;
+use super::streams::ResponseStream;
 
 const UNKNOWN_SERVICE: Status = Status::new(Code::NotFound, "unknown service");
-/// Queued for one client that does not read.
+/// The maximum bytes queued for a client that does not read.
 const QUEUED_BYTES_MAX: usize = 1024;
 
-impl Thread {
-    fn serving(&self) -> ServingStatus {
+impl Etcd3Thread {
+    fn serving_status(&self) -> ServingStatus {
         if self.handle().status().failed.is_none() {
             ServingStatus::Serving
         } else {
@@ -22,32 +23,32 @@ impl Thread {
         }
     }
 
-    pub(super) fn health_check(&self, request: &pb::HealthCheckRequest) -> Result<Answer, Status> {
+    pub(super) fn health_check(&self, request: &pb::HealthCheckRequest) -> Result<UnaryResponse, Status> {
         if !request.service.is_empty() {
             return Err(UNKNOWN_SERVICE);
         }
-        Ok(Answer::message(&pb::HealthCheckResponse { status: self.serving().into() }))
+        Ok(UnaryResponse::message(&pb::HealthCheckResponse { status: self.serving_status().into() }))
     }
 
-    pub(super) fn health_list(&self, _request: &pb::HealthListRequest) -> Result<Answer, Status> {
-        let status = pb::HealthCheckResponse { status: self.serving().into() };
-        Ok(Answer::message(&pb::HealthListResponse { statuses: [(String::new(), status)].into() }))
+    pub(super) fn health_list(&self, _request: &pb::HealthListRequest) -> Result<UnaryResponse, Status> {
+        let status = pb::HealthCheckResponse { status: self.serving_status().into() };
+        Ok(UnaryResponse::message(&pb::HealthListResponse { statuses: [(String::new(), status)].into() }))
     }
 }
 
-impl Stream<'_> {
-    /// Tells the status, and each change of it.
+impl ResponseStream<'_> {
+    /// Streams the current status and each change to it.
     pub(super) async fn health(&self, request: &pb::HealthCheckRequest) -> Result<(), Status> {
-        let mut told = None;
+        let mut last_sent = None;
         let mut tick = tokio::time::interval(std::time::Duration::from_millis(500));
         loop {
-            let now =
-                if request.service.is_empty() { self.call.serving() } else { ServingStatus::ServiceUnknown };
-            if told != Some(now) && self.outgoing.queued_bytes() < QUEUED_BYTES_MAX {
-                told = Some(now);
-                self.push(grpc::framed(&pb::HealthCheckResponse { status: now.into() }));
+            let current =
+                if request.service.is_empty() { self.call.serving_status() } else { ServingStatus::ServiceUnknown };
+            if last_sent != Some(current) && self.outgoing.queued_bytes() < QUEUED_BYTES_MAX {
+                last_sent = Some(current);
+                self.push(grpc::framed(&pb::HealthCheckResponse { status: current.into() }));
             }
-            self.while_wanted(async { Ok(tick.tick().await) }).await?;
+            self.until_canceled(async { Ok(tick.tick().await) }).await?;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The HTTP endpoints beside gRPC.
+//! The plain HTTP endpoints that accompany the gRPC services.
 
 use std::sync::Arc;
 
@@ -7,33 +7,33 @@ use quorate_net::grpc;
 use quorate_net::listener::{Body, FromConsole, JSON, RequestBody, head_of, not_allowed, not_found, reply};
 use serde_json::json;
 
-use super::{ETCD_CLUSTER_VERSION, ETCD_VERSION, Thread, gateway, methods, observation, variables};
+use super::{ETCD_CLUSTER_VERSION, ETCD_VERSION, Etcd3Thread, gateway, methods, monitoring, variables};
 
-/// Answers a request that is not gRPC.
-pub async fn answer(thread: Arc<Thread>, request: Request<RequestBody>) -> Response<Body> {
+/// Handles a request that is not gRPC.
+pub async fn handle_request(thread: Arc<Etcd3Thread>, request: Request<RequestBody>) -> Response<Body> {
     let is_head = request.method() == Method::HEAD;
     let response = respond(thread, request).await;
     if is_head { head_of(response) } else { response }
 }
 
-async fn respond(thread: Arc<Thread>, request: Request<RequestBody>) -> Response<Body> {
+async fn respond(thread: Arc<Etcd3Thread>, request: Request<RequestBody>) -> Response<Body> {
     let path = request.uri().path();
-    if observation::takes(path) {
-        return thread.shared.observed(&request).await;
+    if monitoring::is_monitoring_path(path) {
+        return thread.shared.serve_monitoring(&request).await;
     }
     if methods::at_path(path).is_some() {
         return grpc::response_not_grpc();
     }
-    let takes_json = thread.shared.config.json_gateway || request.extensions().get::<FromConsole>().is_some();
-    if takes_json && gateway::takes(path) {
-        return gateway::answer(thread, request).await;
+    let is_gateway_enabled = thread.shared.config.json_gateway || request.extensions().get::<FromConsole>().is_some();
+    if is_gateway_enabled && gateway::is_gateway_path(path) {
+        return gateway::handle_request(thread, request).await;
     }
     match path {
         "/version" | "/debug/vars" if !matches!(*request.method(), Method::GET | Method::HEAD) => {
             not_allowed("GET, HEAD")
         }
         "/version" => version(),
-        "/debug/vars" => reply(StatusCode::OK, "application/json; charset=utf-8", variables::text(&thread)),
+        "/debug/vars" => reply(StatusCode::OK, "application/json; charset=utf-8", variables::debug_vars_json(&thread)),
         _ => not_found(),
     }
 }

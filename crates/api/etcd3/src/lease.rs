@@ -1,4 +1,4 @@
-//! Service Lease.
+//! The `Lease` service.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,25 +13,26 @@ use quorate_models::keys::{Command, Keys, LeaseStatus, LeaseQuery, RangeEnd, Key
 use quorate_net::grpc::{self, Messages};
 use quorate_net::listener::{RequestBody, Taken};
 
-use super::access::{Call, Need, Rights};
-use super::call::Answer;
+use super::access::{CallContext, RequiredPermission, UserPermissions};
+use super::call::UnaryResponse;
 use super::errors::{CANCELED, LEASE_TTL_TOO_LARGE, PERMISSION_DENIED, Status};
-use super::kv::unexpected;
-use super::metrics::Started;
-use super::streams::Stream;
+use super::kv::unexpected_result;
+use super::metrics::CallMetrics;
+use super::streams::ResponseStream;
 
-/// What etcd allows at most, in seconds.
+/// etcd's maximum lease TTL, in seconds.
 const TTL_SECONDS_MAX: i64 = 9_000_000_000;
-/// Leases or keys looked at under one hold of the store's lock.
-const SLICE: usize = 256;
-/// What a lease takes in an answer that lists it: as a number, and in the message.
+/// The number of leases or keys read per acquisition of the store's lock.
+const SLICE_LEN: usize = 256;
+/// The memory that one lease takes in a list response, as a number and in the encoded message.
 const LISTED_LEASE_BYTES: usize = 24;
-/// Answers that wait for one client; it is not listened to meanwhile.
+/// The maximum bytes of responses queued for one client. Beyond that, its requests are not read.
 const KEEP_ALIVES_QUEUED_BYTES_MAX: usize = 64 * 1024;
-/// Keep-alives of one stream that are asked for together.
-const KEEP_ALIVES_TOGETHER_MAX: usize = 1024;
+/// The maximum number of keep-alives from one stream that are processed concurrently.
+const KEEP_ALIVE_BATCH_MAX: usize = 1024;
 
-/// Where a member's own lease ids start: two bytes of its id, five of the time in milliseconds, and a count.
+/// Returns the first lease ID that a member generates: two bytes of its member ID, five bytes of the time in
+/// milliseconds, and a counter.
 pub fn first_id(member: MemberId) -> u64 {
     const MILLIS_BITS: u32 = 40;
     const COUNT_BITS: u32 = 8;
@@ -40,7 +41,7 @@ pub fn first_id(member: MemberId) -> u64 {
     member.0 << (MILLIS_BITS + COUNT_BITS) | millis << COUNT_BITS
 }
 
-/// The next id of those that `ids` counts: above zero.
+/// Returns the next lease ID from the counter `ids`. It is always positive.
 pub fn next_id(ids: &AtomicU64) -> i64 {
     loop {
         let id = ids.fetch_add(1, Ordering::Relaxed) & (i64::MAX as u64);
@@ -50,14 +51,14 @@ pub fn next_id(ids: &AtomicU64) -> i64 {
     }
 }
 
-/// The shortest time that a lease may have: one and a half election timeouts, rounded up.
+/// Returns the minimum lease TTL in seconds: one and a half election timeouts, rounded up.
 pub fn ttl_seconds_min(election_timeout: Duration) -> i64 {
     let millis = election_timeout.as_millis() * 3 / 2;
     i64::try_from(millis.div_ceil(1000)).unwrap_or(i64::MAX)
 }
 
-impl Call<'_> {
-    pub(super) async fn lease_grant(&self, request: &pb::LeaseGrantRequest) -> Result<Answer, Status> {
+impl CallContext<'_> {
+    pub(super) async fn lease_grant(&self, request: &pb::LeaseGrantRequest) -> Result<UnaryResponse, Status> {
         if request.ttl > TTL_SECONDS_MAX {
             return Err(LEASE_TTL_TOO_LARGE);
         }
@@ -68,120 +69,121 @@ impl Call<'_> {
             KeysResult::LeaseGrant { revision, id, ttl_seconds } => {
                 let header = Some(self.header(revision));
                 let error = String::new();
-                Ok(Answer::message(&pb::LeaseGrantResponse { header, id, ttl: ttl_seconds, error }))
+                Ok(UnaryResponse::message(&pb::LeaseGrantResponse { header, id, ttl: ttl_seconds, error }))
             }
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_result(&other)),
         }
     }
 
-    pub(super) async fn lease_revoke(&self, request: &pb::LeaseRevokeRequest) -> Result<Answer, Status> {
+    pub(super) async fn lease_revoke(&self, request: &pb::LeaseRevokeRequest) -> Result<UnaryResponse, Status> {
         self.shared.alarms.check(self.handle())?;
         match self.propose(&Command::LeaseRevoke { id: request.id }).await? {
             KeysResult::LeaseRevoke { revision } => {
-                Ok(Answer::message(&pb::LeaseRevokeResponse { header: Some(self.header(revision)) }))
+                Ok(UnaryResponse::message(&pb::LeaseRevokeResponse { header: Some(self.header(revision)) }))
             }
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_result(&other)),
         }
     }
 
-    async fn ask_of_lease(&self, lease: i64, renew: bool) -> Result<LeaseStatus, Status> {
+    async fn query_lease(&self, lease: i64, renew: bool) -> Result<LeaseStatus, Status> {
         Ok(self.handle().query_leader::<Keys>(LeaseQuery { lease, renew }).await?)
     }
 
-    /// What the leader says; a lease that does not exist has a time to live of -1.
+    /// Returns a lease's remaining TTL, as reported by the leader. The TTL of a missing lease is -1.
     pub(super) async fn lease_time_to_live(
         &self,
         request: &pb::LeaseTimeToLiveRequest,
-    ) -> Result<Answer, Status> {
+    ) -> Result<UnaryResponse, Status> {
         const NANOS_PER_SECOND: u64 = 1_000_000_000;
-        let said = self.ask_of_lease(request.id, false).await?;
+        let lease_state = self.query_lease(request.id, false).await?;
         let mut response = pb::LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() };
-        if let LeaseStatus::Alive { ttl_seconds, remaining_nanos } = said {
-            // Keys that were attached through another member are here, too, after this.
+        if let LeaseStatus::Alive { ttl_seconds, remaining_nanos } = lease_state {
+            // After the read index, keys attached through other members are visible here too.
             self.handle().read_index().await?;
             response.ttl = i64::try_from(remaining_nanos / NANOS_PER_SECOND).unwrap_or(i64::MAX);
             response.granted_ttl = ttl_seconds;
             if request.keys {
-                let (keys, taken) = self.attached(request.id).await?;
-                self.authorise(&Need::ReadKeys(&keys)).await?;
+                let (keys, reservation) = self.attached_keys(request.id).await?;
+                self.authorize(&RequiredPermission::ReadKeys(&keys)).await?;
                 response.keys = keys;
-                response.header = Some(self.header_now());
-                return Ok(Answer::held(&response, taken));
+                response.header = Some(self.current_header());
+                return Ok(UnaryResponse::with_reservation(&response, reservation));
             }
         }
-        response.header = Some(self.header_now());
-        Ok(Answer::message(&response))
+        response.header = Some(self.current_header());
+        Ok(UnaryResponse::message(&response))
     }
 
-    /// All keys attached to a lease, in order, with their share of the memory for answers.
-    async fn attached(&self, id: i64) -> Result<(Vec<Bytes>, Taken), Status> {
-        let mut found: Vec<Bytes> = Vec::new();
+    /// Returns all keys attached to a lease, in order, with their reservation in the response memory budget.
+    async fn attached_keys(&self, id: i64) -> Result<(Vec<Bytes>, Taken), Status> {
+        let mut collected: Vec<Bytes> = Vec::new();
         let mut bytes = 0;
-        let mut taken = self.shared.answer_bytes.take(bytes)?;
+        let mut reservation = self.shared.response_budget.take(bytes)?;
         loop {
             let slice =
-                lease_keys(&self.handle().store().read(), id, found.last().map(|key| &key[..]), SLICE);
-            let done = slice.len() < SLICE;
+                lease_keys(&self.handle().store().read(), id, collected.last().map(|key| &key[..]), SLICE_LEN);
+            let done = slice.len() < SLICE_LEN;
             bytes += slice.iter().map(|key| key.len() + size_of::<Bytes>()).sum::<usize>();
-            found.extend(slice);
-            // Once as keys, once as the message.
-            drop(taken);
-            taken = self.shared.answer_bytes.take(2 * bytes)?;
+            collected.extend(slice);
+            // Reserve twice the size: once for the keys and once for the encoded message.
+            drop(reservation);
+            reservation = self.shared.response_budget.take(2 * bytes)?;
             if done {
-                return Ok((found, taken));
+                return Ok((collected, reservation));
             }
             tokio::task::yield_now().await;
         }
     }
 
-    /// Renews a lease. The header tells what was before; a lease that does not exist has a time to live of 0.
+    /// Renews a lease. The header has the revision from before the renewal. The TTL of a missing lease is 0.
     async fn keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
-        self.authorise(&Need::RenewLease(id)).await?;
-        let header = Some(self.header_now());
-        let ttl = match self.ask_of_lease(id, true).await? {
+        self.authorize(&RequiredPermission::RenewLease(id)).await?;
+        let header = Some(self.current_header());
+        let ttl = match self.query_lease(id, true).await? {
             LeaseStatus::Alive { ttl_seconds, .. } => ttl_seconds,
             LeaseStatus::NotFound => 0,
         };
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
     }
 
-    /// All leases, for who may read all keys that are attached to any: a part of the list would pass for the whole.
-    pub(super) async fn lease_leases(&self, _request: &pb::LeaseLeasesRequest) -> Result<Answer, Status> {
+    /// Lists all leases. The caller must be able to read every key attached to any lease, because a filtered
+    /// list could be mistaken for a complete one.
+    pub(super) async fn lease_leases(&self, _request: &pb::LeaseLeasesRequest) -> Result<UnaryResponse, Status> {
         self.handle().read_index().await?;
-        let who = self.authorise(&Need::AnyUser).await?;
-        let rights = who.as_ref().map(|who| &who.rights).filter(|rights| !rights.is_root);
-        let mut found: Vec<pb::LeaseStatus> = Vec::new();
-        let leases_now = self.handle().store().read().len(LEASES);
-        let bytes = usize::try_from(leases_now).unwrap_or(usize::MAX).saturating_mul(LISTED_LEASE_BYTES);
-        let taken = self.shared.answer_bytes.take(bytes)?;
+        let user = self.authorize(&RequiredPermission::AnyUser).await?;
+        let rights = user.as_ref().map(|user| &user.rights).filter(|rights| !rights.is_root);
+        let mut collected: Vec<pb::LeaseStatus> = Vec::new();
+        let lease_count = self.handle().store().read().len(LEASES);
+        let bytes = usize::try_from(lease_count).unwrap_or(usize::MAX).saturating_mul(LISTED_LEASE_BYTES);
+        let reservation = self.shared.response_budget.take(bytes)?;
         loop {
-            let last = found.last().map(|lease| lease.id);
-            let slice = leases(&self.handle().store().read(), last, SLICE);
-            let done = slice.len() < SLICE;
+            let last = collected.last().map(|lease| lease.id);
+            let slice = leases(&self.handle().store().read(), last, SLICE_LEN);
+            let done = slice.len() < SLICE_LEN;
             if let Some(rights) = rights {
                 for lease in &slice {
-                    self.check_reads_leased(rights, lease.id).await?;
+                    self.check_can_read_attached_keys(rights, lease.id).await?;
                 }
             }
-            found.extend(slice.into_iter().map(|lease| pb::LeaseStatus { id: lease.id }));
+            collected.extend(slice.into_iter().map(|lease| pb::LeaseStatus { id: lease.id }));
             if done {
                 break;
             }
             tokio::task::yield_now().await;
         }
-        let response = pb::LeaseLeasesResponse { header: Some(self.header_now()), leases: found };
-        Ok(Answer::held(&response, taken))
+        let response = pb::LeaseLeasesResponse { header: Some(self.current_header()), leases: collected };
+        Ok(UnaryResponse::with_reservation(&response, reservation))
     }
 
-    /// Refuses who may not read each key attached to a lease.
-    async fn check_reads_leased(&self, rights: &Rights, id: i64) -> Result<(), Status> {
+    /// Checks that the caller may read every key attached to a lease.
+    async fn check_can_read_attached_keys(&self, rights: &UserPermissions, id: i64) -> Result<(), Status> {
         let mut last: Option<Bytes> = None;
         loop {
-            let keys = lease_keys(&self.handle().store().read(), id, last.as_deref(), SLICE);
+            let keys = lease_keys(&self.handle().store().read(), id, last.as_deref(), SLICE_LEN);
             if !keys.iter().all(|key| rights.may_read(key, &RangeEnd::Single)) {
                 return Err(PERMISSION_DENIED);
             }
-            if keys.len() < SLICE {
+            if keys.len() < SLICE_LEN {
                 return Ok(());
             }
             last = keys.last().cloned();
@@ -190,41 +192,42 @@ impl Call<'_> {
     }
 }
 
-impl Stream<'_> {
-    /// Serves one stream of keep-alives. All that have come are asked for together, so that none waits for the answer to another;
-    /// the answers keep the order.
+impl ResponseStream<'_> {
+    /// Serves one keep-alive stream. All pending requests are processed concurrently, so that none waits for
+    /// another, and the responses keep their order.
     pub(super) async fn keep_alives(&self, mut messages: Messages<RequestBody>) -> Result<(), Status> {
         while self.outgoing.below(KEEP_ALIVES_QUEUED_BYTES_MAX).await {
-            let ids = next_keep_alives(&mut messages, self.started).await?;
+            let ids = next_keep_alives(&mut messages, self.metrics).await?;
             if ids.is_empty() {
                 return Ok(());
             }
-            for answer in join_all(ids.into_iter().map(|id| self.call.keep_alive(id))).await {
-                self.push(grpc::framed(&answer?));
+            for response in join_all(ids.into_iter().map(|id| self.call.keep_alive(id))).await {
+                self.push(grpc::framed(&response?));
             }
         }
         Err(CANCELED)
     }
 }
 
-/// Waits for a keep-alive and takes those that have come with it. None: the client sends no more.
+/// Waits for a keep-alive request and returns its lease ID with those of any others already received. The
+/// result is empty when the client has finished sending.
 async fn next_keep_alives(
     messages: &mut Messages<RequestBody>,
-    started: &Started,
+    metrics: &CallMetrics,
 ) -> Result<Vec<i64>, Status> {
     let mut ids = Vec::new();
-    while ids.len() < KEEP_ALIVES_TOGETHER_MAX {
+    while ids.len() < KEEP_ALIVE_BATCH_MAX {
         let message = if ids.is_empty() {
-            messages.next().await.inspect_err(|status| started.broke(status))?
+            messages.next().await.inspect_err(|status| metrics.record_stream_failure(status))?
         } else {
             match messages.next().now_or_never() {
-                // What is wrong with the next one is told once these are answered.
+                // An error in the next message is reported after these requests have been handled.
                 None | Some(Err(_) | Ok(None)) => break,
                 Some(Ok(message)) => message,
             }
         };
         let Some(message) = message else { break };
-        started.received(message.len());
+        metrics.received(message.len());
         let request: pb::LeaseKeepAliveRequest = grpc::decode(message)?;
         ids.push(request.id);
     }

@@ -1,22 +1,22 @@
 //! etcd v3, as its clients know it: gRPC services and the HTTP endpoints beside them, on one port.
 //!
-//! Calls come as bytes and go as bytes: [`methods`] finds a call by its path, [`quorate_net::grpc`] frames messages, [`requests`]
-//! turns them into commands and queries, [`answers`] turns what the model says into messages. [`gateway`] makes such calls
-//! of JSON.
+//! Calls come as bytes and go as bytes: [`methods`] finds a call by its path, [`quorate_net::grpc`] frames
+//! messages, [`requests`] turns them into commands and queries, [`responses`] turns what the model says into
+//! messages. [`gateway`] makes such calls of JSON.
 //!
-//! [`server`] configures and starts a member with this API, `settings` reads etcd's flags, environment variables and configuration
-//! file, [`discovery`] finds the initial members, and [`migrate`] imports etcd's data directories and snapshots. The protobuf
-//! messages are in the nested crate `quorate-etcd3-wire`.
+//! [`server`] configures and starts a member with this API, `settings` reads etcd's flags, environment
+//! variables and configuration file, [`discovery`] finds the initial members, and [`migrate`] imports etcd's
+//! data directories and snapshots. The protobuf messages are in the nested crate `quorate-etcd3-wire`.
 
 #![forbid(unsafe_code)]
 
 mod access;
 mod alarms;
-pub mod answers;
+pub mod responses;
 mod auto_compaction;
 mod call;
 mod cluster;
-mod described;
+mod request_summary;
 pub mod discovery;
 mod elections;
 pub mod errors;
@@ -30,8 +30,8 @@ mod maintenance;
 mod methods;
 mod metrics;
 pub mod migrate;
-mod observation;
-mod pauses;
+mod monitoring;
+mod yielder;
 mod queues;
 mod quota;
 mod ranges;
@@ -47,7 +47,7 @@ mod txn_keys;
 pub mod user_records;
 mod users;
 mod variables;
-mod waits;
+mod key_waiters;
 mod watch;
 
 use std::sync::Arc;
@@ -64,49 +64,50 @@ use quorate_replica::VisibleState;
 
 pub use access::{Config as AccessConfig, Jwt, JwtAlgorithm, JwtError, JwtSettings};
 pub use auto_compaction::AutoCompaction;
-pub use observation::Observation;
+pub use monitoring::MonitoringApi;
 pub use quota::QUOTA_BYTES_DEFAULT;
 
-/// The version of etcd whose interface this is.
+/// The etcd version whose API is implemented.
 pub const ETCD_VERSION: &str = "3.7.1";
-/// The cluster's version: without a patch number, as etcd tells it.
+/// The cluster version, whose patch number is always zero, as in etcd.
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 
-/// What may be set.
+/// The configuration of the etcd v3 API.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// A request is at most this long once it is a command.
+    /// The maximum size of a request once it is encoded as a command, in bytes.
     pub request_bytes_max: usize,
-    /// Operations in a branch of a transaction, and its compares.
+    /// The maximum number of operations in a transaction's branch, and of its comparisons.
     pub txn_ops_max: usize,
-    /// Goes into the ids of members that are added.
+    /// The cluster token, which is an input to the IDs of added members.
     pub initial_cluster_token: String,
-    /// Streams that ask for a leader end after three of these without one.
+    /// The election timeout. Streams that require a leader end after three election timeouts without one.
     pub election_timeout: Duration,
-    /// How often a watcher that wants it hears how far it is.
+    /// The interval between progress notifications to a watcher that requested them.
     pub watch_progress_interval: Duration,
-    /// Events that wait for one stream; a slower client reads from history.
+    /// The maximum bytes of events queued for one stream. A slower client catches up from the history.
     pub watch_queue_bytes_max: usize,
-    /// Watchers of one stream.
+    /// The maximum number of watchers on one stream.
     pub stream_watchers_max: usize,
-    /// How long a client may take to send a unary request.
+    /// The time that a client may take to send a unary request.
     pub request_timeout: Duration,
-    /// Puts are refused while the live data has so many bytes; 0: no limit.
+    /// The amount of live data, in bytes, at which puts are rejected. 0 means unlimited.
     pub quota_bytes: u64,
     pub auto_compaction: AutoCompaction,
-    /// Count how long each call takes, too: many time series.
+    /// Whether to record a latency histogram for each method. This adds many time series.
     pub metrics_extensive: bool,
-    /// A unary request that takes longer is logged; `None`: none is.
+    /// Unary requests that take longer than this are logged. `None` disables the slow-request log.
     pub slow_request: Option<Duration>,
-    /// Where traces of calls go; `None`: nothing is traced.
+    /// The tracer for requests. `None` disables tracing.
     pub traces: Option<quorate_net::traces::Traces>,
-    /// Serve the JSON form of the calls below `/v3/`.
+    /// Whether to serve the JSON gateway under `/v3/`.
     pub json_gateway: bool,
-    /// Bytes that answers hold in memory at a time, those of all clients together; a call beyond is refused.
-    pub answer_bytes_max: usize,
-    /// What requests hold that have not come whole.
+    /// The memory budget for responses across all clients, in bytes. A request that would exceed it is
+    /// rejected.
+    pub response_bytes_max: usize,
+    /// The memory budget for partially received requests.
     pub bodies: BodyBudget,
-    /// How clients prove who they are.
+    /// The authentication settings.
     pub access: AccessConfig,
 }
 
@@ -127,14 +128,14 @@ impl Default for Config {
             slow_request: Some(Duration::from_millis(300)),
             traces: None,
             json_gateway: true,
-            answer_bytes_max: 256 << 20,
+            response_bytes_max: 256 << 20,
             bodies: BodyBudget::default(),
             access: AccessConfig::default(),
         }
     }
 }
 
-/// Bytes that a message may have beyond a command's: etcd's allowance.
+/// The number of bytes by which a gRPC message may exceed the request limit, as in etcd.
 const MESSAGE_EXTRA_BYTES: usize = 512 * 1024;
 
 impl Config {
@@ -144,63 +145,64 @@ impl Config {
 }
 
 /// The face. Register it with [`quorate_net::listener::serve`].
-pub struct Etcd3 {
-    shared: Arc<Shared>,
+pub struct Etcd3Api {
+    shared: Arc<Etcd3State>,
 }
 
-struct Shared {
+/// The state that the etcd v3 API shares across network threads.
+struct Etcd3State {
     handle: MemberHandle,
     config: Config,
-    metrics: metrics::Metrics,
-    access: access::Access,
-    alarms: alarms::Alarms,
+    metrics: metrics::Etcd3Metrics,
+    access: access::Authenticator,
+    alarms: alarms::AlarmCache,
     lease_ids: AtomicU64,
-    answer_bytes: Budget,
+    response_budget: Budget,
     gateway: gateway::Gateway,
-    /// One snapshot is made at a time: it holds something of every key.
+    /// Limits snapshots to one at a time, because each holds memory for every key.
     snapshots: tokio::sync::Semaphore,
-    /// The quota's alarm is being raised.
-    raising: AtomicBool,
-    /// The tasks that one face has once are running.
+    /// Whether a proposal to raise the quota alarm is in flight.
+    is_raising_alarm: AtomicBool,
+    /// Whether the background tasks, which run once per API instance, have been started.
     tasks_started: AtomicBool,
 }
 
-impl Etcd3 {
+impl Etcd3Api {
     #[must_use]
     pub fn new(handle: MemberHandle, config: Config) -> Self {
         let lease_ids = AtomicU64::new(lease::first_id(handle.identity().member));
-        let metrics = metrics::Metrics::new(&handle, &config);
-        let answer_bytes = Budget::new(config.answer_bytes_max);
-        let access = access::Access::new(config.access.clone());
-        let shared = Shared {
+        let metrics = metrics::Etcd3Metrics::new(&handle, &config);
+        let response_budget = Budget::new(config.response_bytes_max);
+        let access = access::Authenticator::new(config.access.clone());
+        let shared = Etcd3State {
             handle,
             access,
             config,
             metrics,
-            alarms: alarms::Alarms::default(),
+            alarms: alarms::AlarmCache::default(),
             lease_ids,
-            answer_bytes,
+            response_budget,
             gateway: gateway::Gateway::default(),
             snapshots: tokio::sync::Semaphore::new(1),
-            raising: AtomicBool::new(false),
+            is_raising_alarm: AtomicBool::new(false),
             tasks_started: AtomicBool::new(false),
         };
         Self { shared: Arc::new(shared) }
     }
 }
 
-impl Shared {
+impl Etcd3State {
     fn header(&self, revision: Revision, term: Term) -> pb::ResponseHeader {
         let identity = self.handle.identity();
         pb::ResponseHeader {
             cluster_id: identity.cluster.0,
             member_id: identity.member.0,
-            revision: answers::signed(revision),
+            revision: responses::wire_revision(revision),
             raft_term: term.0,
         }
     }
 
-    /// What runs beside all calls, once: in the runtime of the first net thread.
+    /// Starts the background tasks on the runtime of the first network thread.
     fn start_tasks(self: &Arc<Self>) {
         if self.config.auto_compaction != AutoCompaction::Off {
             tokio::spawn(auto_compaction::run(Arc::clone(self)));
@@ -211,7 +213,7 @@ impl Shared {
     }
 }
 
-impl Face for Etcd3 {
+impl Face for Etcd3Api {
     fn api(&self) -> Option<Api> {
         Some(Api::Etcd3)
     }
@@ -222,24 +224,24 @@ impl Face for Etcd3 {
         if !shared.tasks_started.swap(true, Ordering::Relaxed) {
             shared.start_tasks();
         }
-        let hub = watch::Hub::start(&shared);
-        let waits = waits::Waits::start(&shared.handle);
-        Arc::new(OnThread(Arc::new(Thread { shared, visible, hub, waits, stopping: stopping.clone() })))
+        let hub = watch::WatchHub::start(&shared);
+        let waits = key_waiters::KeyWaiters::start(&shared.handle);
+        Arc::new(Etcd3Handler(Arc::new(Etcd3Thread { shared, visible, hub, waits, stopping: stopping.clone() })))
     }
 }
 
-/// What one net thread has.
-struct Thread {
-    shared: Arc<Shared>,
+/// The API's state on one network thread.
+struct Etcd3Thread {
+    shared: Arc<Etcd3State>,
     visible: tokio::sync::watch::Receiver<VisibleState>,
-    hub: Arc<watch::Hub>,
-    waits: Arc<waits::Waits>,
+    hub: Arc<watch::WatchHub>,
+    waits: Arc<key_waiters::KeyWaiters>,
     stopping: Stopping,
 }
 
-struct OnThread(Arc<Thread>);
+struct Etcd3Handler(Arc<Etcd3Thread>);
 
-impl ThreadFace for OnThread {
+impl ThreadFace for Etcd3Handler {
     fn takes(&self, _path: &str) -> bool {
         true
     }
@@ -247,25 +249,25 @@ impl ThreadFace for OnThread {
     fn call(&self, request: Request<RequestBody>) -> Answering {
         let thread = Arc::clone(&self.0);
         if grpc::is_grpc(request.headers()) {
-            Box::pin(call::answer(thread, request))
+            Box::pin(call::handle_call(thread, request))
         } else {
-            Box::pin(http::answer(thread, request))
+            Box::pin(http::handle_request(thread, request))
         }
     }
 }
 
-impl Thread {
+impl Etcd3Thread {
     fn handle(&self) -> &MemberHandle {
         &self.shared.handle
     }
 
-    /// The header of an answer at `revision`.
+    /// Returns a response header for `revision`.
     fn header(&self, revision: Revision) -> pb::ResponseHeader {
         self.shared.header(revision, self.visible.borrow().term)
     }
 
-    /// A header that tells the newest revision.
-    fn header_now(&self) -> pb::ResponseHeader {
+    /// Returns a response header with the current revision.
+    fn current_header(&self) -> pb::ResponseHeader {
         let revision = quorate_models::keys::current_revision(&self.handle().store().read());
         self.header(revision)
     }

@@ -1,4 +1,4 @@
-//! Service Maintenance.
+//! The `Maintenance` service.
 
 use std::time::Instant;
 
@@ -10,18 +10,19 @@ use quorate_ids::{MemberId, Revision};
 use quorate_models::keys::{self, Command, KeysHash, KeysResult};
 use quorate_replica::MembershipRejection;
 
-use super::access::{Call, Need};
-use super::call::Answer;
+use super::access::{CallContext, RequiredPermission};
+use super::call::UnaryResponse;
 use super::errors::{BAD_DOWNGRADE_TARGET, BAD_DOWNGRADE_VERSION, Code, NO_DOWNGRADE, Status};
-use super::kv::unexpected;
+use super::kv::unexpected_result;
 use super::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
 
-/// What etcd hashes before any key, so that the hash of none is not 0, which JSON leaves away.
-const HASHED_FIRST: &[u8] = b"key";
+/// The bytes that etcd hashes before any key. They keep the hash of an empty store from being 0, which JSON
+/// would omit.
+const HASH_SEED: &[u8] = b"key";
 const NEVER_COMPACTED: i64 = -1;
 
-impl Call<'_> {
-    pub(super) fn status(&self, _request: &pb::StatusRequest) -> Result<Answer, Status> {
+impl CallContext<'_> {
+    pub(super) fn status(&self, _request: &pb::StatusRequest) -> Result<UnaryResponse, Status> {
         let status = self.handle().status();
         let (alarms, data_bytes, revision) = {
             let tables = self.handle().store().read();
@@ -39,7 +40,7 @@ impl Call<'_> {
             errors.push(format!("memberID:{member} alarm:{} ", alarm_name(alarm)));
         }
         let size = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
-        Ok(Answer::message(&pb::StatusResponse {
+        Ok(UnaryResponse::message(&pb::StatusResponse {
             header: Some(self.header(revision)),
             version: ETCD_VERSION.to_owned(),
             db_size: size(data_bytes),
@@ -48,7 +49,8 @@ impl Call<'_> {
             raft_term: status.term.0,
             raft_applied_index: status.applied.0,
             errors,
-            // What the quota counts, too: nothing is held that a defragmentation would give back.
+            // Both sizes equal the live data that the quota counts, because there is nothing for a
+            // defragmentation to reclaim.
             db_size_in_use: size(data_bytes),
             is_learner: status.is_learner,
             storage_version: ETCD_CLUSTER_VERSION.to_owned(),
@@ -57,60 +59,60 @@ impl Call<'_> {
         }))
     }
 
-    /// There is nothing to defragment: space comes back by itself.
-    pub(super) fn defragment(&self, _request: &pb::DefragmentRequest) -> Result<Answer, Status> {
+    /// Does nothing, because space is reclaimed automatically.
+    pub(super) fn defragment(&self, _request: &pb::DefragmentRequest) -> Result<UnaryResponse, Status> {
         let response = pb::DefragmentResponse { header: None };
-        Ok(self.shared.metrics.requests.defragment(|| Answer::message(&response)))
+        Ok(self.shared.metrics.requests.defragment(|| UnaryResponse::message(&response)))
     }
 
-    /// Hashes the whole key space, on a thread that may wait for the disk; the net thread goes on.
-    async fn scan(&self, revision: Revision) -> Result<KeysHash, Status> {
+    /// Hashes the whole key space on a blocking thread, so that disk reads do not stall the network thread.
+    async fn hash_keys(&self, revision: Revision) -> Result<KeysHash, Status> {
         let store = self.handle().store().clone();
-        let scan =
+        let hash_keys =
             tokio::task::spawn_blocking(move || keys::hash_kv(&store, revision, std::thread::yield_now));
-        let joined = scan.await.map_err(|error| {
+        let joined = hash_keys.await.map_err(|error| {
             Status::with(Code::Internal, format!("etcdserver: hashing the keys failed: {error}"))
         })?;
-        let mut scanned = joined?;
-        if scanned.hash == 0 {
-            scanned.hash = crc32c::crc32c(HASHED_FIRST);
+        let mut hashed = joined?;
+        if hashed.hash == 0 {
+            hashed.hash = crc32c::crc32c(HASH_SEED);
         }
-        Ok(scanned)
+        Ok(hashed)
     }
 
-    pub(super) async fn hash(&self, _request: &pb::HashRequest) -> Result<Answer, Status> {
-        let since = Instant::now();
-        let scanned = self.scan(Revision::ZERO).await?;
-        self.shared.metrics.requests.hash_seconds.observe(since.elapsed().as_secs_f64());
-        let header = Some(self.header(scanned.revision));
-        Ok(Answer::message(&pb::HashResponse { header, hash: scanned.hash }))
+    pub(super) async fn hash(&self, _request: &pb::HashRequest) -> Result<UnaryResponse, Status> {
+        let started_at = Instant::now();
+        let hashed = self.hash_keys(Revision::ZERO).await?;
+        self.shared.metrics.requests.hash_seconds.observe(started_at.elapsed().as_secs_f64());
+        let header = Some(self.header(hashed.revision));
+        Ok(UnaryResponse::message(&pb::HashResponse { header, hash: hashed.hash }))
     }
 
-    pub(super) async fn hash_kv(&self, request: &pb::HashKvRequest) -> Result<Answer, Status> {
+    pub(super) async fn hash_kv(&self, request: &pb::HashKvRequest) -> Result<UnaryResponse, Status> {
         let revision = Revision(u64::try_from(request.revision).unwrap_or(0));
-        let since = Instant::now();
-        let scanned = self.scan(revision).await?;
-        self.shared.metrics.requests.hash_kv_seconds.observe(since.elapsed().as_secs_f64());
-        Ok(Answer::message(&pb::HashKvResponse {
-            header: Some(self.header(scanned.revision)),
-            hash: scanned.hash,
-            compact_revision: match scanned.compact_revision {
+        let started_at = Instant::now();
+        let hashed = self.hash_keys(revision).await?;
+        self.shared.metrics.requests.hash_kv_seconds.observe(started_at.elapsed().as_secs_f64());
+        Ok(UnaryResponse::message(&pb::HashKvResponse {
+            header: Some(self.header(hashed.revision)),
+            hash: hashed.hash,
+            compact_revision: match hashed.compact_revision {
                 Revision::ZERO => NEVER_COMPACTED,
-                compacted => super::answers::signed(compacted),
+                compacted => super::responses::wire_revision(compacted),
             },
-            hash_revision: super::answers::signed(scanned.hash_revision),
+            hash_revision: super::responses::wire_revision(hashed.hash_revision),
         }))
     }
 
-    /// Whether the cluster could go one minor version down, as etcd judges it. Going is another matter: an older etcd can't
-    /// read what lies on a disk here.
-    pub(super) async fn downgrade(&self, request: &pb::DowngradeRequest) -> Result<Answer, Status> {
+    /// Validates a downgrade by one minor version as etcd does. Enabling it always fails, because an older
+    /// etcd cannot read Quorate's data files.
+    pub(super) async fn downgrade(&self, request: &pb::DowngradeRequest) -> Result<UnaryResponse, Status> {
         let action = DowngradeAction::try_from(request.action)
             .map_err(|_| Status::new(Code::Unknown, "etcdserver: unknown method"))?;
         if action != DowngradeAction::Cancel {
-            let target = minor_of(&request.version).ok_or(BAD_DOWNGRADE_VERSION)?;
+            let target = parse_major_minor(&request.version).ok_or(BAD_DOWNGRADE_VERSION)?;
             self.handle().read_index().await?;
-            let (major, minor) = minor_of(ETCD_CLUSTER_VERSION).expect("the cluster's version is one");
+            let (major, minor) = parse_major_minor(ETCD_CLUSTER_VERSION).expect("ETCD_CLUSTER_VERSION is a valid version");
             if target != (major, minor - 1) {
                 return Err(BAD_DOWNGRADE_TARGET);
             }
@@ -118,33 +120,33 @@ impl Call<'_> {
         if action == DowngradeAction::Enable {
             return Err(NO_DOWNGRADE);
         }
-        // Major and minor alone, here.
+        // This response has only the major and minor version.
         let (version, _patch) =
-            ETCD_CLUSTER_VERSION.rsplit_once('.').expect("the cluster's version has a patch");
-        Ok(Answer::message(&pb::DowngradeResponse {
-            header: Some(self.header_now()),
+            ETCD_CLUSTER_VERSION.rsplit_once('.').expect("ETCD_CLUSTER_VERSION has a patch number");
+        Ok(UnaryResponse::message(&pb::DowngradeResponse {
+            header: Some(self.current_header()),
             version: version.to_owned(),
         }))
     }
 
-    pub(super) async fn move_leader(&self, request: &pb::MoveLeaderRequest) -> Result<Answer, Status> {
-        // etcd's clients ask the leader alone, and look for it first.
+    pub(super) async fn move_leader(&self, request: &pb::MoveLeaderRequest) -> Result<UnaryResponse, Status> {
+        // etcd's clients find the leader first and send this request only to it.
         if !self.handle().status().is_leader {
             return Err(MembershipRejection::NotLeader.into());
         }
         self.handle().transfer_leadership(MemberId(request.target_id)).await?;
-        Ok(Answer::message(&pb::MoveLeaderResponse { header: None }))
+        Ok(UnaryResponse::message(&pb::MoveLeaderResponse { header: None }))
     }
 
-    pub(super) async fn alarm(&self, request: &pb::AlarmRequest) -> Result<Answer, Status> {
+    pub(super) async fn alarm(&self, request: &pb::AlarmRequest) -> Result<UnaryResponse, Status> {
         let invalid =
-            |what: &str| Status::with(Code::InvalidArgument, format!("etcdserver: unknown alarm {what}"));
+            |field: &str| Status::with(Code::InvalidArgument, format!("etcdserver: unknown alarm {field}"));
         let action = AlarmAction::try_from(request.action).map_err(|_| invalid("action"))?;
         let alarm = pb::AlarmType::try_from(request.alarm).map_err(|_| invalid("type"))?;
         if action != AlarmAction::Get {
-            self.authorise(&Need::Root).await?;
+            self.authorize(&RequiredPermission::Root).await?;
         }
-        // The log has the numbers that messages have. `None`: of any kind.
+        // The log uses the same alarm numbers as the messages. `None` means any type.
         let kind = (alarm != pb::AlarmType::None).then_some(alarm as u8);
         let mut alarms = keys::alarms(&self.handle().store().read());
         alarms.retain(|(_, raised)| kind.is_none_or(|kind| kind == *raised));
@@ -163,25 +165,25 @@ impl Call<'_> {
             .into_iter()
             .map(|(member_id, alarm)| pb::AlarmMember { member_id, alarm: i32::from(alarm) })
             .collect();
-        Ok(Answer::message(&pb::AlarmResponse { header: Some(self.header_now()), alarms }))
+        Ok(UnaryResponse::message(&pb::AlarmResponse { header: Some(self.current_header()), alarms }))
     }
 
     async fn change_alarms(&self, alarms: &[(u64, u8)], activate: bool) -> Result<(), Status> {
         for (member, alarm) in alarms {
             let command = Command::Alarm { activate, member: *member, alarm: *alarm };
             let reply = self.propose(&command).await;
-            self.shared.alarms.forget();
+            self.shared.alarms.invalidate();
             match reply? {
                 KeysResult::Alarm { .. } => {}
-                other => return Err(unexpected(&other)),
+                other => return Err(unexpected_result(&other)),
             }
         }
         Ok(())
     }
 }
 
-/// Major and minor of a version that is written in two or three numbers.
-fn minor_of(version: &str) -> Option<(u64, u64)> {
+/// Parses the major and minor number of a version with two or three components.
+fn parse_major_minor(version: &str) -> Option<(u64, u64)> {
     let numbers = version.split('.').map(|number| {
         let is_plain = number.bytes().all(|digit| digit.is_ascii_digit());
         number.parse::<u64>().ok().filter(|_| is_plain)
@@ -200,10 +202,10 @@ mod tests {
     fn versions_have_two_or_three_numbers() {
         for (text, version) in [("3.6", Some((3, 6))), ("3.6.14", Some((3, 6))), ("3", None), ("v3.6", None)]
         {
-            assert_eq!(minor_of(text), version, "{text}");
+            assert_eq!(parse_major_minor(text), version, "{text}");
         }
         for text in ["", "3.", "3.6.1.2", "+3.6", "3.x"] {
-            assert_eq!(minor_of(text), None, "{text}");
+            assert_eq!(parse_major_minor(text), None, "{text}");
         }
     }
 }

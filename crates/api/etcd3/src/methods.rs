@@ -1,15 +1,16 @@
-//! Every call that etcd v3's services have: where it is found, and who may make it.
+//! The table of all methods of the etcd v3 services, with their paths and the authorization that they
+//! require.
 
-/// Who sends how many messages.
+/// The streaming type of a gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum RpcKind {
     Unary,
     ServerStream,
     Bidi,
 }
 
-impl Kind {
-    /// The name that etcd's metrics give it.
+impl RpcKind {
+    /// Returns the `grpc_type` label that etcd's metrics use.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -20,66 +21,70 @@ impl Kind {
     }
 }
 
-/// Who may make a call at all; keys are judged once the request is known.
+/// The authorization required to call a method at all. Key permissions are checked separately, once the
+/// request is decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Demand {
-    /// Anybody, user or not.
-    Nothing,
-    /// Anybody, user or not; but who shows a token shows a good one.
-    GoodToken,
-    /// Judged by each of the call's requests: a refusal belongs to one of them, and not always ends the stream.
+pub enum AuthRequirement {
+    /// No authentication is required.
+    Public,
+    /// No authentication is required, but a token that is presented must be valid.
+    OptionalToken,
+    /// Each request of the stream is authorized separately. A rejection applies to one request and does not
+    /// always end the stream.
     EachRequest,
-    /// Any user, with a right to the keys that the request names, if it names any. One's own records anybody may see; the rest
-    /// is judged there.
+    /// Any authenticated user. The handler then checks the permissions for the keys, users or roles that the
+    /// request names. Users may always read their own records.
     User,
+    /// The root role.
     Root,
-    /// Root, by records that hold all that was acknowledged before: what it does goes past the keys' log commands, which
-    /// are held against the records once more.
-    RootNow,
+    /// The root role, checked after a read index. These methods do not go through the keys model's commands,
+    /// which are authorized again when they are applied.
+    RootLinearizable,
 }
 
-/// Whether a client may be led to make a call again that got no answer in time.
+/// Whether a client may be prompted to retry a call that timed out.
 #[derive(Clone, Copy, Debug)]
-pub enum Retry {
-    /// No: it might be done twice.
-    Once,
-    Again,
+pub enum RetrySafety {
+    /// A retry could apply the call twice.
+    NoRetry,
+    /// The call is safe to repeat.
+    Retryable,
 }
 
-/// What the table says of a method.
+/// The table entry of a method.
 #[derive(Clone, Copy, Debug)]
-pub struct Entry {
+pub struct MethodEntry {
     pub path: &'static str,
     pub service: &'static str,
     pub name: &'static str,
-    pub kind: Kind,
-    pub demand: Demand,
-    pub retry: Retry,
+    pub kind: RpcKind,
+    pub auth: AuthRequirement,
+    pub retry: RetrySafety,
 }
 
 macro_rules! methods {
     ($($service:literal {
-        $($method:ident = $name:literal $kind:ident $demand:ident $retry:ident $(at $gateway:pat)?,)*
+        $($method:ident = $name:literal $kind:ident $auth:ident $retry:ident $(at $gateway:pat)?,)*
     })*) => {
-        /// A call.
+        /// A gRPC method.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Method {
             $($($method,)*)*
         }
 
-        /// All of them, in the order of [`Method`].
-        pub const METHODS: &[Entry] = &[
-            $($(Entry {
+        /// The entries of all methods, in the order of [`Method`].
+        pub const METHODS: &[MethodEntry] = &[
+            $($(MethodEntry {
                 path: concat!("/", $service, "/", $name),
                 service: $service,
                 name: $name,
-                kind: Kind::$kind,
-                demand: Demand::$demand,
-                retry: Retry::$retry,
+                kind: RpcKind::$kind,
+                auth: AuthRequirement::$auth,
+                retry: RetrySafety::$retry,
             },)*)*
         ];
 
-        /// The call at a path.
+        /// Returns the method at a gRPC path.
         #[must_use]
         pub fn at_path(path: &str) -> Option<Method> {
             match path {
@@ -88,7 +93,7 @@ macro_rules! methods {
             }
         }
 
-        /// The call at a path of the gateway. `/v3beta/` is what etcd 3.3 called it.
+        /// Returns the method at a JSON gateway path. `/v3beta/` is the prefix that etcd 3.3 used.
         #[must_use]
         pub fn at_gateway_path(path: &str) -> Option<Method> {
             match path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))? {
@@ -101,80 +106,80 @@ macro_rules! methods {
 
 methods! {
     "etcdserverpb.KV" {
-        Range = "Range" Unary User Again at "kv/range",
-        Put = "Put" Unary User Once at "kv/put",
-        Txn = "Txn" Unary User Once at "kv/txn",
-        DeleteRange = "DeleteRange" Unary User Once at "kv/deleterange",
-        Compact = "Compact" Unary Root Once at "kv/compaction",
-        RangeStream = "RangeStream" ServerStream User Again,
+        Range = "Range" Unary User Retryable at "kv/range",
+        Put = "Put" Unary User NoRetry at "kv/put",
+        Txn = "Txn" Unary User NoRetry at "kv/txn",
+        DeleteRange = "DeleteRange" Unary User NoRetry at "kv/deleterange",
+        Compact = "Compact" Unary Root NoRetry at "kv/compaction",
+        RangeStream = "RangeStream" ServerStream User Retryable,
     }
     "etcdserverpb.Watch" {
-        Watch = "Watch" Bidi EachRequest Again at "watch",
+        Watch = "Watch" Bidi EachRequest Retryable at "watch",
     }
     "etcdserverpb.Lease" {
-        LeaseGrant = "LeaseGrant" Unary User Once at "lease/grant",
-        LeaseRevoke = "LeaseRevoke" Unary User Once at "lease/revoke" | "kv/lease/revoke",
-        LeaseKeepAlive = "LeaseKeepAlive" Bidi EachRequest Again at "lease/keepalive",
-        LeaseTimeToLive = "LeaseTimeToLive" Unary User Again at "lease/timetolive" | "kv/lease/timetolive",
-        LeaseLeases = "LeaseLeases" Unary User Again at "lease/leases" | "kv/lease/leases",
+        LeaseGrant = "LeaseGrant" Unary User NoRetry at "lease/grant",
+        LeaseRevoke = "LeaseRevoke" Unary User NoRetry at "lease/revoke" | "kv/lease/revoke",
+        LeaseKeepAlive = "LeaseKeepAlive" Bidi EachRequest Retryable at "lease/keepalive",
+        LeaseTimeToLive = "LeaseTimeToLive" Unary User Retryable at "lease/timetolive" | "kv/lease/timetolive",
+        LeaseLeases = "LeaseLeases" Unary User Retryable at "lease/leases" | "kv/lease/leases",
     }
     "etcdserverpb.Cluster" {
-        MemberAdd = "MemberAdd" Unary RootNow Once at "cluster/member/add",
-        MemberRemove = "MemberRemove" Unary RootNow Once at "cluster/member/remove",
-        MemberUpdate = "MemberUpdate" Unary RootNow Once at "cluster/member/update",
-        MemberList = "MemberList" Unary User Again at "cluster/member/list",
-        MemberPromote = "MemberPromote" Unary RootNow Once at "cluster/member/promote",
+        MemberAdd = "MemberAdd" Unary RootLinearizable NoRetry at "cluster/member/add",
+        MemberRemove = "MemberRemove" Unary RootLinearizable NoRetry at "cluster/member/remove",
+        MemberUpdate = "MemberUpdate" Unary RootLinearizable NoRetry at "cluster/member/update",
+        MemberList = "MemberList" Unary User Retryable at "cluster/member/list",
+        MemberPromote = "MemberPromote" Unary RootLinearizable NoRetry at "cluster/member/promote",
     }
     "etcdserverpb.Maintenance" {
-        Alarm = "Alarm" Unary User Once at "maintenance/alarm",
-        Status = "Status" Unary User Again at "maintenance/status",
-        Defragment = "Defragment" Unary Root Again at "maintenance/defragment",
-        Hash = "Hash" Unary Root Again at "maintenance/hash",
-        HashKv = "HashKV" Unary Root Again at "maintenance/hashkv",
-        Snapshot = "Snapshot" ServerStream Root Again at "maintenance/snapshot",
-        MoveLeader = "MoveLeader" Unary RootNow Once at "maintenance/transfer-leadership",
-        Downgrade = "Downgrade" Unary RootNow Again at "maintenance/downgrade",
+        Alarm = "Alarm" Unary User NoRetry at "maintenance/alarm",
+        Status = "Status" Unary User Retryable at "maintenance/status",
+        Defragment = "Defragment" Unary Root Retryable at "maintenance/defragment",
+        Hash = "Hash" Unary Root Retryable at "maintenance/hash",
+        HashKv = "HashKV" Unary Root Retryable at "maintenance/hashkv",
+        Snapshot = "Snapshot" ServerStream Root Retryable at "maintenance/snapshot",
+        MoveLeader = "MoveLeader" Unary RootLinearizable NoRetry at "maintenance/transfer-leadership",
+        Downgrade = "Downgrade" Unary RootLinearizable Retryable at "maintenance/downgrade",
     }
     "grpc.health.v1.Health" {
-        HealthCheck = "Check" Unary Nothing Again,
-        HealthList = "List" Unary Nothing Again,
-        HealthWatch = "Watch" ServerStream Nothing Again,
+        HealthCheck = "Check" Unary Public Retryable,
+        HealthList = "List" Unary Public Retryable,
+        HealthWatch = "Watch" ServerStream Public Retryable,
     }
     "etcdserverpb.Auth" {
-        AuthEnable = "AuthEnable" Unary Root Once at "auth/enable",
-        AuthDisable = "AuthDisable" Unary Root Once at "auth/disable",
-        AuthStatus = "AuthStatus" Unary GoodToken Again at "auth/status",
-        Authenticate = "Authenticate" Unary Nothing Again at "auth/authenticate",
-        UserAdd = "UserAdd" Unary Root Once at "auth/user/add",
-        UserGet = "UserGet" Unary User Again at "auth/user/get",
-        UserList = "UserList" Unary Root Again at "auth/user/list",
-        UserDelete = "UserDelete" Unary Root Once at "auth/user/delete",
-        UserChangePassword = "UserChangePassword" Unary Root Once at "auth/user/changepw",
-        UserGrantRole = "UserGrantRole" Unary Root Once at "auth/user/grant",
-        UserRevokeRole = "UserRevokeRole" Unary Root Once at "auth/user/revoke",
-        RoleAdd = "RoleAdd" Unary Root Once at "auth/role/add",
-        RoleGet = "RoleGet" Unary User Again at "auth/role/get",
-        RoleList = "RoleList" Unary Root Again at "auth/role/list",
-        RoleDelete = "RoleDelete" Unary Root Once at "auth/role/delete",
-        RoleGrantPermission = "RoleGrantPermission" Unary Root Once at "auth/role/grant",
-        RoleRevokePermission = "RoleRevokePermission" Unary Root Once at "auth/role/revoke",
+        AuthEnable = "AuthEnable" Unary Root NoRetry at "auth/enable",
+        AuthDisable = "AuthDisable" Unary Root NoRetry at "auth/disable",
+        AuthStatus = "AuthStatus" Unary OptionalToken Retryable at "auth/status",
+        Authenticate = "Authenticate" Unary Public Retryable at "auth/authenticate",
+        UserAdd = "UserAdd" Unary Root NoRetry at "auth/user/add",
+        UserGet = "UserGet" Unary User Retryable at "auth/user/get",
+        UserList = "UserList" Unary Root Retryable at "auth/user/list",
+        UserDelete = "UserDelete" Unary Root NoRetry at "auth/user/delete",
+        UserChangePassword = "UserChangePassword" Unary Root NoRetry at "auth/user/changepw",
+        UserGrantRole = "UserGrantRole" Unary Root NoRetry at "auth/user/grant",
+        UserRevokeRole = "UserRevokeRole" Unary Root NoRetry at "auth/user/revoke",
+        RoleAdd = "RoleAdd" Unary Root NoRetry at "auth/role/add",
+        RoleGet = "RoleGet" Unary User Retryable at "auth/role/get",
+        RoleList = "RoleList" Unary Root Retryable at "auth/role/list",
+        RoleDelete = "RoleDelete" Unary Root NoRetry at "auth/role/delete",
+        RoleGrantPermission = "RoleGrantPermission" Unary Root NoRetry at "auth/role/grant",
+        RoleRevokePermission = "RoleRevokePermission" Unary Root NoRetry at "auth/role/revoke",
     }
     "v3lockpb.Lock" {
-        Lock = "Lock" Unary User Again at "lock/lock",
-        Unlock = "Unlock" Unary User Again at "lock/unlock",
+        Lock = "Lock" Unary User Retryable at "lock/lock",
+        Unlock = "Unlock" Unary User Retryable at "lock/unlock",
     }
     "v3electionpb.Election" {
-        Campaign = "Campaign" Unary User Again at "election/campaign",
-        Proclaim = "Proclaim" Unary User Again at "election/proclaim",
-        Leader = "Leader" Unary User Again at "election/leader",
-        Observe = "Observe" ServerStream User Again at "election/observe",
-        Resign = "Resign" Unary User Again at "election/resign",
+        Campaign = "Campaign" Unary User Retryable at "election/campaign",
+        Proclaim = "Proclaim" Unary User Retryable at "election/proclaim",
+        Leader = "Leader" Unary User Retryable at "election/leader",
+        Observe = "Observe" ServerStream User Retryable at "election/observe",
+        Resign = "Resign" Unary User Retryable at "election/resign",
     }
 }
 
 impl Method {
     #[must_use]
-    pub fn entry(self) -> &'static Entry {
+    pub fn entry(self) -> &'static MethodEntry {
         &METHODS[self as usize]
     }
 }
@@ -184,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_are_found_at_their_gateway_paths_and_nowhere_else() {
+    fn methods_are_found_only_at_their_gateway_paths() {
         assert_eq!(at_gateway_path("/v3/kv/range"), Some(Method::Range));
         assert_eq!(at_gateway_path("/v3beta/kv/lease/revoke"), Some(Method::LeaseRevoke));
         for path in ["/v3", "/v3/", "/v3/kv", "/v3/kv/range/", "/v3alpha/kv/range", "/kv/range"] {
@@ -193,8 +198,8 @@ mod tests {
     }
 
     #[test]
-    fn every_call_is_found_at_its_path() {
-        assert_eq!(METHODS.len(), 42 + 3 + 2 + 5, "etcd's calls, health, locks, elections");
+    fn every_method_is_found_at_its_path() {
+        assert_eq!(METHODS.len(), 42 + 3 + 2 + 5, "etcd's methods, health, locks and elections");
         for entry in METHODS {
             let found = at_path(entry.path).map(|method| method.entry().path);
             assert_eq!(found, Some(entry.path));

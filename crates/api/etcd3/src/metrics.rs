@@ -1,6 +1,8 @@
-//! What the face counts, under etcd's names, in a registry of its own; the member's are in another.
+//! The metrics of the etcd v3 API, under etcd's names. They have their own registry, separate from the
+//! member's.
 //!
-//! Invariant: counters of calls are made once, at the start, so that counting costs no look-up.
+//! Invariant: the per-method counters are created once at startup, so that recording a call needs no label
+//! lookup.
 
 mod requests;
 
@@ -20,31 +22,31 @@ use quorate_models::{accounts, keys};
 use quorate_net::grpc;
 use quorate_net::listener::Body;
 
-use self::requests::Requests;
+use self::requests::RequestMetrics;
 use super::errors::Code;
-use super::methods::{Entry, METHODS, Method};
+use super::methods::{MethodEntry, METHODS, Method};
 use super::{Config, ETCD_CLUSTER_VERSION, ETCD_VERSION, traces};
 
-/// All that the calls of one method count in.
-struct OfMethod {
+/// The metrics of one gRPC method.
+struct MethodMetrics {
     started: IntCounter,
     handled_ok: IntCounter,
     received: IntCounter,
     sent: IntCounter,
-    /// Where the histograms are wanted.
+    /// The latency histogram, if extensive metrics are enabled.
     seconds: Option<Histogram>,
-    /// These are the same for all methods.
+    /// This field and the following ones are shared by all methods.
     handled: IntCounterVec,
     stream_failures: IntCounterVec,
     received_bytes: IntCounter,
     sent_bytes: IntCounter,
 }
 
-/// The face's registry of metrics.
-pub struct Metrics {
+/// The metrics of the etcd v3 API.
+pub struct Etcd3Metrics {
     registry: Registry,
-    methods: Vec<Arc<OfMethod>>,
-    pub requests: Requests,
+    methods: Vec<Arc<MethodMetrics>>,
+    pub requests: RequestMetrics,
     pub watchers: IntGauge,
     pub watch_streams: IntGauge,
     pub slow_watchers: IntGauge,
@@ -54,15 +56,16 @@ pub struct Metrics {
     process: ProcessMetrics,
 }
 
-/// What went to watchers. It is summed first, for all threads share the counters.
+/// Totals of what was sent to watchers. They are accumulated locally first, because all threads share the
+/// counters.
 #[derive(Default)]
-pub struct Sent {
+pub struct WatchSendTotals {
     pub messages: u64,
     pub bytes: u64,
     pub events: u64,
 }
 
-impl Metrics {
+impl Etcd3Metrics {
     #[must_use]
     pub fn new(handle: &MemberHandle, config: &Config) -> Self {
         let registry = Registry::new();
@@ -75,7 +78,7 @@ impl Metrics {
         version(
             "etcd_server_version",
             "server_version",
-            "The version whose interface is served.",
+            "The etcd version whose API is served.",
             ETCD_VERSION,
         );
         version(
@@ -85,37 +88,37 @@ impl Metrics {
             &ETCD_CLUSTER_VERSION[..3],
         );
         let id = format!("{:x}", handle.identity().member.0);
-        version("etcd_server_id", "server_id", "This member's id.", &id);
-        gauge("etcd_server_quota_backend_bytes", "Live bytes at which puts are refused; 0: no limit.")
+        version("etcd_server_id", "server_id", "This member's ID.", &id);
+        gauge("etcd_server_quota_backend_bytes", "Bytes of live data at which puts are rejected. 0 means unlimited.")
             .set(i64::try_from(config.quota_bytes).unwrap_or(i64::MAX));
         Self {
-            methods: of_methods(&registry, config),
-            requests: Requests::new(&registry),
-            watchers: gauge("etcd_debugging_mvcc_watcher_total", "Watchers."),
-            watch_streams: gauge("etcd_debugging_mvcc_watch_stream_total", "Streams of watchers."),
-            events: counter("etcd_debugging_mvcc_events_total", "Events sent to watchers."),
+            methods: method_metrics(&registry, config),
+            requests: RequestMetrics::new(&registry),
+            watchers: gauge("etcd_debugging_mvcc_watcher_total", "Number of watchers."),
+            watch_streams: gauge("etcd_debugging_mvcc_watch_stream_total", "Number of watch streams."),
+            events: counter("etcd_debugging_mvcc_events_total", "Total number of events sent to watchers."),
             slow_watchers: gauge(
                 "etcd_debugging_mvcc_slow_watcher_total",
-                "Watchers whose clients do not keep up, so that they read from history.",
+                "Number of watchers that have fallen behind and read from the history.",
             ),
-            health_successes: counter("etcd_server_health_success", "Times that /health said true."),
-            health_failures: counter("etcd_server_health_failures", "Times that /health said false."),
+            health_successes: counter("etcd_server_health_success", "Total number of successful /health checks."),
+            health_failures: counter("etcd_server_health_failures", "Total number of failed /health checks."),
             process: ProcessMetrics::new(&registry),
             registry,
         }
     }
 
-    /// A call was started.
-    pub fn start(&self, method: Method) -> Started {
-        let of = Arc::clone(&self.methods[method as usize]);
-        of.started.inc();
-        Started { method, since: of.seconds.is_some().then(Instant::now), of, trace: None, ended: false }
+    /// Records the start of a call, and returns the guard that records its progress and end.
+    pub fn start(&self, method: Method) -> CallMetrics {
+        let counters = Arc::clone(&self.methods[method as usize]);
+        counters.started.inc();
+        CallMetrics { method, started_at: counters.seconds.is_some().then(Instant::now), counters, trace: None, ended: false }
     }
 
-    pub fn watch_sent(&self, sent: &Sent) {
-        let of = &self.methods[Method::Watch as usize];
-        of.sent.inc_by(sent.messages);
-        of.sent_bytes.inc_by(sent.bytes);
+    pub fn watch_sent(&self, sent: &WatchSendTotals) {
+        let counters = &self.methods[Method::Watch as usize];
+        counters.sent.inc_by(sent.messages);
+        counters.sent_bytes.inc_by(sent.bytes);
         self.events.inc_by(sent.events);
     }
 
@@ -123,14 +126,15 @@ impl Metrics {
         if healthy { self.health_successes.inc() } else { self.health_failures.inc() }
     }
 
-    /// Everything that the member and this face count, in Prometheus' text format. Of two of one name, the member's.
+    /// Returns the metrics of the member and of this API in the Prometheus text format. If both define a
+    /// name, the member's metric is used.
     pub fn text(&self, handle: &MemberHandle) -> Result<Vec<u8>, prometheus::Error> {
         self.process.refresh();
         let mut families = handle.metrics().registry.gather();
-        let theirs: std::collections::BTreeSet<_> =
+        let member_names: std::collections::BTreeSet<_> =
             families.iter().map(|family| family.name().to_owned()).collect();
-        let ours = self.registry.gather().into_iter().chain(of_store(handle).gather());
-        families.extend(ours.filter(|family| !theirs.contains(family.name())));
+        let api_families = self.registry.gather().into_iter().chain(store_metrics(handle).gather());
+        families.extend(api_families.filter(|family| !member_names.contains(family.name())));
         families.extend(quorate_admin::overview::summary_metrics(handle).gather());
         families.sort_by(|a, b| a.name().cmp(b.name()));
         let mut text = Vec::new();
@@ -139,31 +143,31 @@ impl Metrics {
     }
 }
 
-/// In the order of [`METHODS`].
-fn of_methods(registry: &Registry, config: &Config) -> Vec<Arc<OfMethod>> {
+/// Creates the metrics of each method, in the order of [`METHODS`].
+fn method_metrics(registry: &Registry, config: &Config) -> Vec<Arc<MethodMetrics>> {
     let labels = ["grpc_type", "grpc_service", "grpc_method"];
-    let started = counters(registry, "grpc_server_started_total", "Calls that were started.", &labels);
-    let received = counters(registry, "grpc_server_msg_received_total", "Messages received.", &labels);
-    let sent = counters(registry, "grpc_server_msg_sent_total", "Messages sent.", &labels);
+    let started = counter_vec(registry, "grpc_server_started_total", "Total number of gRPC calls started.", &labels);
+    let received = counter_vec(registry, "grpc_server_msg_received_total", "Total number of gRPC messages received.", &labels);
+    let sent = counter_vec(registry, "grpc_server_msg_sent_total", "Total number of gRPC messages sent.", &labels);
     let seconds = config.metrics_extensive.then(|| {
-        let opts = HistogramOpts::new("grpc_server_handling_seconds", "How long calls took.");
+        let opts = HistogramOpts::new("grpc_server_handling_seconds", "Latency of gRPC calls in seconds.");
         add(registry, HistogramVec::new(opts, &labels))
     });
     let by_code = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
-    let handled = counters(registry, "grpc_server_handled_total", "Calls that ended, by code.", &by_code);
-    let stream_failures = counters(
+    let handled = counter_vec(registry, "grpc_server_handled_total", "Total number of gRPC calls completed, by status code.", &by_code);
+    let stream_failures = counter_vec(
         registry,
         "etcd_network_server_stream_failures_total",
-        "Streams that could not be read, and that no client ended.",
+        "Total number of streams that failed on receive, excluding cancellations by clients.",
         &["Type", "API"],
     );
     let counter = |name: &str, help: &str| add(registry, IntCounter::new(name, help));
     let received_bytes =
-        counter("etcd_network_client_grpc_received_bytes_total", "Bytes of messages from clients.");
-    let sent_bytes = counter("etcd_network_client_grpc_sent_bytes_total", "Bytes of messages to clients.");
-    let of = |entry: &Entry| {
+        counter("etcd_network_client_grpc_received_bytes_total", "Total bytes of gRPC messages received from clients.");
+    let sent_bytes = counter("etcd_network_client_grpc_sent_bytes_total", "Total bytes of gRPC messages sent to clients.");
+    let for_method = |entry: &MethodEntry| {
         let labels @ [kind, service, name] = [entry.kind.name(), entry.service, entry.name];
-        Arc::new(OfMethod {
+        Arc::new(MethodMetrics {
             started: started.with_label_values(&labels),
             handled_ok: handled.with_label_values(&[kind, service, name, Code::Ok.name()]),
             received: received.with_label_values(&labels),
@@ -175,31 +179,31 @@ fn of_methods(registry: &Registry, config: &Config) -> Vec<Arc<OfMethod>> {
             sent_bytes: sent_bytes.clone(),
         })
     };
-    METHODS.iter().map(of).collect()
+    METHODS.iter().map(for_method).collect()
 }
 
-/// A registry with what the store holds now.
-fn of_store(handle: &MemberHandle) -> Registry {
+/// Returns a registry with the current values of the store's gauges.
+fn store_metrics(handle: &MemberHandle) -> Registry {
     let registry = Registry::new();
     let gauge = |name: &str, help: &str, value: u64| {
         add(&registry, IntGauge::new(name, help)).set(i64::try_from(value).unwrap_or(i64::MAX));
     };
     let tables = handle.store().read();
     let live = keys::data_bytes(&tables);
-    gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of data, as the quota counts them.", live);
-    gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "The same: nothing has to be defragmented.", live);
-    gauge("etcd_debugging_mvcc_keys_total", "Keys.", tables.len(keys::tables::KEYS));
+    gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of live data, as counted by the quota.", live);
+    gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of live data. It equals the total size, because there is no fragmentation.", live);
+    gauge("etcd_debugging_mvcc_keys_total", "Number of keys.", tables.len(keys::tables::KEYS));
     let (current, compacted) = (keys::current_revision(&tables), keys::compacted_revision(&tables));
-    gauge("etcd_debugging_mvcc_current_revision", "The newest revision.", current.0);
+    gauge("etcd_debugging_mvcc_current_revision", "The current revision.", current.0);
     gauge("etcd_debugging_mvcc_compact_revision", "The compacted revision.", compacted.0);
     let auth = accounts::users_state(&tables).revision;
-    gauge("etcd_debugging_auth_revision", "The revision of users and roles.", auth.0);
+    gauge("etcd_debugging_auth_revision", "The auth revision of users and roles.", auth.0);
     gauge(
         "etcd_mvcc_db_open_read_transactions",
-        "Readers for whose sake no data is removed from the disk.",
+        "Number of open readers that keep data from being removed from disk.",
         handle.store().pins_held(),
     );
-    let opts = Opts::new("etcd_debugging_server_alarms", "Alarms that are raised: 1.");
+    let opts = Opts::new("etcd_debugging_server_alarms", "Active alarms. Each has the value 1.");
     let alarms = add(&registry, IntGaugeVec::new(opts, &["server_id", "alarm_type"]));
     for (member, alarm) in keys::alarms(&tables) {
         alarms.with_label_values(&[format!("{member:x}").as_str(), alarm_name(alarm)]).set(1);
@@ -207,48 +211,49 @@ fn of_store(handle: &MemberHandle) -> Registry {
     registry
 }
 
-fn counters(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
+fn counter_vec(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
     add(registry, IntCounterVec::new(Opts::new(name, help), labels))
 }
 
-/// A call under way. Dropped without an end, it counts as canceled.
-pub struct Started {
+/// Records the metrics and the trace of a call in progress. If it is dropped before the call ends, the call
+/// counts as canceled.
+pub struct CallMetrics {
     method: Method,
-    of: Arc<OfMethod>,
-    /// Where it is timed.
-    since: Option<Instant>,
-    /// Where it is traced.
-    pub(super) trace: Option<Box<traces::Open>>,
+    counters: Arc<MethodMetrics>,
+    /// The start time, if latency is recorded.
+    started_at: Option<Instant>,
+    /// The call's spans, if it is traced.
+    pub(super) trace: Option<Box<traces::CallSpans>>,
     ended: bool,
 }
 
-impl Started {
-    /// A message came, of so many bytes.
+impl CallMetrics {
+    /// Records a received message of `bytes` bytes.
     pub fn received(&self, bytes: usize) {
-        self.of.received.inc();
-        self.of.received_bytes.inc_by(bytes as u64);
+        self.counters.received.inc();
+        self.counters.received_bytes.inc_by(bytes as u64);
     }
 
-    /// A message goes, of so many bytes.
+    /// Records a sent message of `bytes` bytes.
     pub fn sent(&self, bytes: usize) {
-        self.of.sent.inc();
-        self.of.sent_bytes.inc_by(bytes as u64);
+        self.counters.sent.inc();
+        self.counters.sent_bytes.inc_by(bytes as u64);
     }
 
-    /// A stream can't be read any further.
-    pub fn broke(&self, status: &grpc::Status) {
+    /// Records a failure to read from the stream.
+    pub fn record_stream_failure(&self, status: &grpc::Status) {
         let api = match self.method {
             Method::Watch => "watch",
             Method::LeaseKeepAlive => "lease-keepalive",
             _ => return,
         };
         if status.code != Code::Canceled {
-            self.of.stream_failures.with_label_values(&["receive", api]).inc();
+            self.counters.stream_failures.with_label_values(&["receive", api]).inc();
         }
     }
 
-    /// Ends the call before anything was sent; the answer that says why.
-    pub fn refuse(&mut self, status: &grpc::Status) -> Response<Body> {
+    /// Ends the call before any message was sent, and returns the error response.
+    pub fn reject(&mut self, status: &grpc::Status) -> Response<Body> {
         self.end(status.code);
         grpc::response_status(status)
     }
@@ -257,21 +262,21 @@ impl Started {
         if std::mem::replace(&mut self.ended, true) {
             return;
         }
-        if let Some((seconds, since)) = self.of.seconds.as_ref().zip(self.since) {
-            seconds.observe(since.elapsed().as_secs_f64());
+        if let Some((seconds, started_at)) = self.counters.seconds.as_ref().zip(self.started_at) {
+            seconds.observe(started_at.elapsed().as_secs_f64());
         }
         if let Some(trace) = self.trace.take() {
             trace.end(code);
         }
         if code == Code::Ok {
-            return self.of.handled_ok.inc();
+            return self.counters.handled_ok.inc();
         }
         let entry = self.method.entry();
-        self.of.handled.with_label_values(&[entry.kind.name(), entry.service, entry.name, code.name()]).inc();
+        self.counters.handled.with_label_values(&[entry.kind.name(), entry.service, entry.name, code.name()]).inc();
     }
 }
 
-impl Drop for Started {
+impl Drop for CallMetrics {
     fn drop(&mut self) {
         self.end(Code::Canceled);
     }

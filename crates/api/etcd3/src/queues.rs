@@ -1,10 +1,12 @@
-//! What locks and elections have in common: who holds a lease puts a key behind all earlier ones of a name, and waits
-//! until those are gone.
+//! The wait queue that locks and elections share. A client attaches a key to its lease under a name, and
+//! waits until all earlier keys of that name are gone.
 //!
-//! Invariants: a place in the queue is the key's create revision, so the order is the log's; a place ends with its
-//! lease; whoever stops waiting gives its place up. Keys before a place can only go, never come, so this member's own
-//! tables say when a turn has come, with or without a leader; that the place itself still stands then is asked of a
-//! majority.
+//! Invariants:
+//!
+//! - An entry's position is its key's create revision, so the queue order is the log order.
+//! - An entry is removed when its lease ends or its client stops waiting.
+//! - Earlier entries can only disappear, so the local tables show when an entry is first, even without a
+//!   leader. A linearizable read then confirms that the entry itself still exists.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,24 +19,24 @@ use quorate_models::keys::{
 };
 use quorate_replica::RequestError;
 
-use super::Shared;
-use super::access::Call;
+use super::Etcd3State;
+use super::access::CallContext;
 use super::errors::Status;
-use super::kv::unexpected;
-use super::waits::SEPARATOR;
+use super::kv::unexpected_result;
+use super::key_waiters::SEPARATOR;
 
-/// The time to live of a lease that is granted for a request without one.
+/// The TTL of the lease that is granted for a request without one.
 const SESSION_TTL_SECONDS: i64 = 60;
-/// Between two tries to ask a majority.
-const RETRY: Duration = Duration::from_millis(100);
+/// The delay between read index attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The keys of one name.
+/// The name of a queue, which determines the prefix of its keys.
 #[derive(Clone)]
-pub(super) struct Name {
+pub(super) struct QueueName {
     prefix: Bytes,
 }
 
-impl Name {
+impl QueueName {
     pub(super) fn new(name: &[u8]) -> Self {
         Self { prefix: [name, &[SEPARATOR]].concat().into() }
     }
@@ -43,7 +45,7 @@ impl Name {
         self.prefix.clone()
     }
 
-    /// The key of a lease, as etcd's clients make it.
+    /// Returns the key for a lease, in the format that etcd's clients use.
     fn key(&self, lease: i64) -> Bytes {
         let sign = if lease < 0 { "-" } else { "" };
         let hex = format!("{sign}{:x}", lease.unsigned_abs());
@@ -54,55 +56,56 @@ impl Name {
         RangeQuery::new(self.prefix.clone(), RangeEnd::for_prefix(&self.prefix))
     }
 
-    /// The first in the queue.
+    /// Returns the query for the first entry in the queue.
     pub(super) fn first(&self) -> RangeQuery {
         RangeQuery { limit: 1, sort_target: SortTarget::Create, sort_order: SortOrder::Ascend, ..self.all() }
     }
 
-    /// The last one before a place.
-    fn last_before(&self, place: Revision) -> RangeQuery {
+    /// Returns the query for the last entry created before revision `created`.
+    fn last_before(&self, created: Revision) -> RangeQuery {
         RangeQuery {
             limit: 1,
             sort_target: SortTarget::Create,
             sort_order: SortOrder::Descend,
-            max_create_revision: Revision(place.0 - 1),
+            max_create_revision: Revision(created.0 - 1),
             keys_only: true,
             ..self.all()
         }
     }
 }
 
-/// A key whose create revision is the place in the queue. Given up when it is dropped, unless it was kept.
-pub(super) struct Place {
-    shared: Arc<Shared>,
+/// An entry in a queue: a key whose create revision is its position. Dropping it deletes the key, unless
+/// [`Self::keep`] was called.
+pub(super) struct QueueEntry {
+    shared: Arc<Etcd3State>,
     pub(super) key: Bytes,
     pub(super) created: Revision,
-    /// The store's revision when the place was taken.
+    /// The store's revision when the entry was enqueued.
     pub(super) revision: Revision,
-    /// The key was there before, with this value.
-    pub(super) held: Option<KeyValue>,
-    kept: bool,
+    /// The existing version of the key, if the lease already had an entry.
+    pub(super) existing: Option<KeyValue>,
+    is_kept: bool,
 }
 
-impl Place {
-    /// It stays, until it is given up by its owner or its lease ends.
+impl QueueEntry {
+    /// Keeps the entry until its owner deletes it or its lease ends.
     pub(super) fn keep(mut self) {
-        self.kept = true;
+        self.is_kept = true;
     }
 }
 
-impl Drop for Place {
+impl Drop for QueueEntry {
     fn drop(&mut self) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        if self.kept {
+        if self.is_kept {
             return;
         }
         let shared = Arc::clone(&self.shared);
         let delete = Command::Txn(if_created(&self.key, self.created, delete(&self.key)));
         runtime.spawn(async move {
-            // Once: what fails here ends with the lease.
-            if let Err(error) = shared.propose_own(&delete).await {
-                tracing::debug!(%error, "a place in a queue ends with its lease: it can't be given up");
+            // Try only once. If the delete fails, the entry ends with its lease.
+            if let Err(error) = shared.propose_internal(&delete).await {
+                tracing::debug!(%error, "cannot delete a queue entry; it will end with its lease");
             }
         });
     }
@@ -112,75 +115,76 @@ pub(super) fn delete(key: &Bytes) -> Op {
     Op::DeleteRange(DeleteRange { key: key.clone(), end: RangeEnd::Single, prev_kv: false })
 }
 
-/// Does `op` if the key was created at this revision.
-pub(super) fn if_created(key: &Bytes, at: Revision, op: Op) -> Txn {
-    let target = CompareTarget::Create(super::answers::signed(at));
+/// Returns a transaction that runs `op` if the key was created at `revision`.
+pub(super) fn if_created(key: &Bytes, revision: Revision, op: Op) -> Txn {
+    let target = CompareTarget::Create(super::responses::wire_revision(revision));
     let compare = Compare { key: key.clone(), end: RangeEnd::Single, op: CompareOp::Equal, target };
     Txn { compare: vec![compare], success: vec![op], failure: Vec::new() }
 }
 
-impl Call<'_> {
-    /// The lease that a request names, or a new one.
-    pub(super) async fn session(&self, lease: i64) -> Result<i64, Status> {
+impl CallContext<'_> {
+    /// Returns the lease that a request names, or grants a new one.
+    pub(super) async fn lease_or_grant(&self, lease: i64) -> Result<i64, Status> {
         if lease != 0 {
             return Ok(lease);
         }
         let id = super::lease::next_id(&self.shared.lease_ids);
         match self.propose(&Command::LeaseGrant { id, ttl_seconds: SESSION_TTL_SECONDS }).await? {
             KeysResult::LeaseGrant { id, .. } => Ok(id),
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_result(&other)),
         }
     }
 
-    /// Takes the last place in the queue, or finds the one that the lease has already.
-    pub(super) async fn take_place(&self, name: &Name, lease: i64, value: Bytes) -> Result<Place, Status> {
+    /// Appends an entry to the queue, or returns the one that the lease already has.
+    pub(super) async fn enqueue(&self, name: &QueueName, lease: i64, value: Bytes) -> Result<QueueEntry, Status> {
         let key = name.key(lease);
         let get = Op::Range(RangeQuery::point(key.clone()));
         let put = Op::Put(Put::new(key.clone(), value, lease));
         let txn = Txn { failure: vec![get], ..if_created(&key, Revision::ZERO, put) };
         let reply = self.propose_txn(txn).await?;
-        let held = match reply.responses.first() {
+        let existing = match reply.responses.first() {
             Some(OpResult::Range(range)) => range.kvs.first().cloned(),
             _ => None,
         };
-        let created = held.as_ref().map_or(reply.revision, |kv| kv.meta.create_revision);
+        let created = existing.as_ref().map_or(reply.revision, |kv| kv.meta.create_revision);
         let shared = Arc::clone(&self.shared);
-        Ok(Place { shared, key, created, revision: reply.revision, held, kept: false })
+        Ok(QueueEntry { shared, key, created, revision: reply.revision, existing, is_kept: false })
     }
 
-    /// Waits until nobody is before the place. Returns the store's revision, or `None` where the place was lost with
-    /// its lease meanwhile.
-    pub(super) async fn wait_for_turn(&self, name: &Name, place: &Place) -> Result<Option<Revision>, Status> {
+    /// Waits until the entry is first in the queue. Returns the store's revision, or `None` if the entry was
+    /// lost with its lease in the meantime.
+    pub(super) async fn wait_until_first(&self, name: &QueueName, entry: &QueueEntry) -> Result<Option<Revision>, Status> {
         let mut waited = false;
-        while let Some(before) = self.read(&name.last_before(place.created)).await?.kvs.pop() {
+        while let Some(predecessor) = self.read(&name.last_before(entry.created)).await?.kvs.pop() {
             waited = true;
-            let waiting = self.waits.on(before.key.clone());
+            let subscription = self.waits.subscribe(predecessor.key.clone());
             loop {
-                let change = waiting.change();
-                let now = self.meta(&before.key).await?.1;
-                if now.is_none_or(|now| now.create_revision != before.meta.create_revision) {
+                let change = subscription.next_change();
+                let current = self.key_meta(&predecessor.key).await?.1;
+                if current.is_none_or(|current| current.create_revision != predecessor.meta.create_revision) {
                     break;
                 }
                 change.await;
             }
         }
         if !waited {
-            return Ok(Some(place.revision));
+            return Ok(Some(entry.revision));
         }
-        self.read_index_patiently().await?;
-        let (revision, own) = self.meta(&place.key).await?;
-        Ok(own.filter(|own| own.create_revision == place.created).map(|_| revision))
+        self.read_index_with_retry().await?;
+        let (revision, own_meta) = self.key_meta(&entry.key).await?;
+        Ok(own_meta.filter(|own_meta| own_meta.create_revision == entry.created).map(|_| revision))
     }
 
-    /// The store's revision, and what is known of a key.
-    async fn meta(&self, key: &Bytes) -> Result<(Revision, Option<KeyMeta>), Status> {
+    /// Returns the store's revision and the key's metadata, if the key exists.
+    async fn key_meta(&self, key: &Bytes) -> Result<(Revision, Option<KeyMeta>), Status> {
         let query = RangeQuery { keys_only: true, ..RangeQuery::point(key.clone()) };
         let reply = self.read(&query).await?;
         Ok((reply.revision, reply.kvs.first().map(|kv| kv.meta)))
     }
 
-    /// A read index, whatever time a new leader takes: the client's own patience is the bound.
-    pub(super) async fn read_index_patiently(&self) -> Result<(), Status> {
+    /// Performs a read index, retrying for as long as an election takes. Only the client's own deadline
+    /// limits the wait.
+    pub(super) async fn read_index_with_retry(&self) -> Result<(), Status> {
         loop {
             match self.handle().read_index().await {
                 Ok(_) => return Ok(()),
@@ -189,7 +193,7 @@ impl Call<'_> {
                     | RequestError::LeaderChanged
                     | RequestError::TimedOut
                     | RequestError::Overloaded,
-                ) => tokio::time::sleep(RETRY).await,
+                ) => tokio::time::sleep(RETRY_INTERVAL).await,
                 Err(error) => return Err(error.into()),
             }
         }
@@ -201,11 +205,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_those_that_etcds_clients_make() {
-        let name = Name::new(b"locks/a");
+    fn keys_match_the_format_of_etcd_clients() {
+        let name = QueueName::new(b"locks/a");
         assert_eq!(name.key(0x1ff), "locks/a/1ff");
         assert_eq!(name.key(-0x10), "locks/a/-10");
         assert_eq!(name.all().end, RangeEnd::Before("locks/a0".into()), "the byte after the separator");
-        assert_eq!(Name::new(b"").key(7), "/7");
+        assert_eq!(QueueName::new(b"").key(7), "/7");
     }
 }

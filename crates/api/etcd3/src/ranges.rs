@@ -1,6 +1,7 @@
-//! Sets of keys that are made of ranges: what a user has a right to, what a transaction deletes.
+//! A set of keys represented as ranges, such as a user's permissions or a transaction's deletes.
 //!
-//! Invariant: the ranges are disjoint and do not touch, so a range is covered exactly where one of them covers it.
+//! Invariant: the ranges are disjoint and not adjacent, so the set covers a range exactly if one of its
+//! ranges does.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -8,11 +9,11 @@ use std::ops::Bound;
 use bytes::Bytes;
 use quorate_models::keys::RangeEnd;
 
-/// Start and end of each range; `None` has no end.
+/// A set of key ranges, as a map from start to exclusive end. `None` means unbounded.
 #[derive(Debug, Default)]
-pub(super) struct Ranges(BTreeMap<Bytes, Option<Bytes>>);
+pub(super) struct KeyRangeSet(BTreeMap<Bytes, Option<Bytes>>);
 
-impl Ranges {
+impl KeyRangeSet {
     pub fn add(&mut self, key: &Bytes, end: &RangeEnd) {
         match end {
             RangeEnd::Single => self.merge(key.clone(), Some([&key[..], b"\0"].concat().into())),
@@ -26,7 +27,7 @@ impl Ranges {
         other.0.into_iter().for_each(|(from, to)| self.merge(from, to));
     }
 
-    /// Adds a range, as one with those that it touches.
+    /// Adds a range, merging it with any that it overlaps or touches.
     fn merge(&mut self, mut from: Bytes, mut to: Option<Bytes>) {
         if let Some((before, end)) = self.0.range::<Bytes, _>(..=&from).next_back()
             && end.as_ref().is_none_or(|end| *end >= from)
@@ -36,13 +37,13 @@ impl Ranges {
         while let Some(start) = self.0.range::<Bytes, _>(&from..).next().map(|(start, _)| start.clone())
             && to.as_ref().is_none_or(|to| start <= *to)
         {
-            to = to.zip(self.0.remove(&start).flatten()).map(|(one, other)| one.max(other));
+            to = to.zip(self.0.remove(&start).flatten()).map(|(a, b)| a.max(b));
         }
         self.0.insert(from, to);
     }
 
-    /// Whether all of this range is among them.
-    pub fn cover(&self, key: &[u8], end: &RangeEnd) -> bool {
+    /// Returns whether the set contains the whole range.
+    pub fn covers(&self, key: &[u8], end: &RangeEnd) -> bool {
         let at_or_before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
         let Some((_, to)) = at_or_before else { return false };
         let Some(to) = to else { return true };

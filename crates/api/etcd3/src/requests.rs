@@ -1,6 +1,8 @@
-//! From what clients send to commands and queries of the keys model: validation with etcd's own refusals.
+//! Validates client requests, with etcd's errors, and converts them to commands and queries of the keys
+//! model.
 //!
-//! Invariant: what comes out of here, the model takes; nothing in a request is ignored silently.
+//! Invariants: the model accepts everything that these functions return, and no part of a request is silently
+//! ignored.
 
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
@@ -14,7 +16,7 @@ use super::errors::{
 };
 use super::txn_keys;
 
-/// The end of a range, as etcd writes it.
+/// Converts etcd's encoding of a range end.
 #[must_use]
 pub fn range_end(end: bytes::Bytes) -> RangeEnd {
     match &end[..] {
@@ -24,7 +26,7 @@ pub fn range_end(end: bytes::Bytes) -> RangeEnd {
     }
 }
 
-/// A read, and whether this member may answer it alone.
+/// Converts a range request. Returns the query and whether it is serializable.
 pub fn range(request: pb::RangeRequest) -> Result<(RangeQuery, bool), Status> {
     use pb::range_request::{SortOrder as Order, SortTarget as Target};
     if request.key.is_empty() {
@@ -33,8 +35,8 @@ pub fn range(request: pb::RangeRequest) -> Result<(RangeQuery, bool), Status> {
     let order = Order::try_from(request.sort_order).map_err(|_| INVALID_SORT_OPTION)?;
     let target = Target::try_from(request.sort_target).map_err(|_| INVALID_SORT_OPTION)?;
     let bound = |revision: i64| Revision(u64::try_from(revision).unwrap_or(0));
-    // No revision is at most a negative bound: nothing is, then.
-    let nothing = request.max_mod_revision < 0 || request.max_create_revision < 0;
+    // No revision satisfies a negative upper bound, so the result must be empty.
+    let matches_nothing = request.max_mod_revision < 0 || request.max_create_revision < 0;
     let query = RangeQuery {
         key: request.key,
         end: range_end(request.range_end),
@@ -54,7 +56,7 @@ pub fn range(request: pb::RangeRequest) -> Result<(RangeQuery, bool), Status> {
         },
         keys_only: request.keys_only,
         count_only: request.count_only,
-        min_mod_revision: if nothing { Revision(u64::MAX) } else { bound(request.min_mod_revision) },
+        min_mod_revision: if matches_nothing { Revision(u64::MAX) } else { bound(request.min_mod_revision) },
         max_mod_revision: bound(request.max_mod_revision),
         min_create_revision: bound(request.min_create_revision),
         max_create_revision: bound(request.max_create_revision),
@@ -89,20 +91,21 @@ pub fn delete_range(request: pb::DeleteRangeRequest) -> Result<DeleteRange, Stat
     Ok(DeleteRange { key: request.key, end: range_end(request.range_end), prev_kv: request.prev_kv })
 }
 
-/// A transaction. `ops_max` bounds its compares and each branch; a nested one has what its parents left.
+/// Converts a transaction. `ops_max` limits its comparisons and each branch. A nested transaction gets what
+/// remains of its parent's limit.
 pub fn txn(request: pb::TxnRequest, ops_max: usize) -> Result<Txn, Status> {
     let txn = translate_txn(request, ops_max)?;
-    txn_keys::check(&txn.success).map_err(|txn_keys::Duplicate| DUPLICATE_KEY)?;
-    txn_keys::check(&txn.failure).map_err(|txn_keys::Duplicate| DUPLICATE_KEY)?;
+    txn_keys::check(&txn.success).map_err(|txn_keys::DuplicateKey| DUPLICATE_KEY)?;
+    txn_keys::check(&txn.failure).map_err(|txn_keys::DuplicateKey| DUPLICATE_KEY)?;
     Ok(txn)
 }
 
 fn translate_txn(request: pb::TxnRequest, ops_max: usize) -> Result<Txn, Status> {
     let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
-    let Some(left) = ops_max.checked_sub(ops) else { return Err(TOO_MANY_OPS) };
+    let Some(remaining) = ops_max.checked_sub(ops) else { return Err(TOO_MANY_OPS) };
     let compare = request.compare.into_iter().map(translate_compare).collect::<Result<_, _>>()?;
     let branch =
-        |ops: Vec<pb::RequestOp>| ops.into_iter().map(|op| translate_op(op, left)).collect::<Result<_, _>>();
+        |ops: Vec<pb::RequestOp>| ops.into_iter().map(|op| translate_op(op, remaining)).collect::<Result<_, _>>();
     Ok(Txn { compare, success: branch(request.success)?, failure: branch(request.failure)? })
 }
 
@@ -122,8 +125,8 @@ fn translate_compare(compare: pb::Compare) -> Result<Compare, Status> {
     if compare.key.is_empty() {
         return Err(EMPTY_KEY);
     }
-    let unknown = |what: &str, value: i32| {
-        let text = format!("etcdserver: unknown compare {what} {value} in txn request");
+    let unknown = |field: &str, value: i32| {
+        let text = format!("etcdserver: unknown compare {field} {value} in txn request");
         Status::with(super::errors::Code::InvalidArgument, text)
     };
     let op = match CompareResult::try_from(compare.result).map_err(|_| unknown("result", compare.result))? {
@@ -132,7 +135,7 @@ fn translate_compare(compare: pb::Compare) -> Result<Compare, Status> {
         CompareResult::Less => CompareOp::Less,
         CompareResult::NotEqual => CompareOp::NotEqual,
     };
-    // A target whose union is unset or of another kind compares with nothing, as etcd's servers do.
+    // As in etcd, a missing or mismatched union is compared as the target's zero value.
     let target = Target::try_from(compare.target).map_err(|_| unknown("target", compare.target))?;
     let target = match (target, compare.target_union) {
         (Target::Version, Some(TargetUnion::Version(version))) => CompareTarget::Version(version),
@@ -149,13 +152,13 @@ fn translate_compare(compare: pb::Compare) -> Result<Compare, Status> {
     Ok(Compare { key: compare.key, end: range_end(compare.range_end), op, target })
 }
 
-/// Whether each operation of a transaction, nested ones included, is a read that a member may answer alone.
+/// Returns whether every operation of a transaction, including nested ones, is a serializable read.
 #[must_use]
-pub fn reads_serializably(request: &pb::TxnRequest) -> bool {
+pub fn is_serializable_read(request: &pb::TxnRequest) -> bool {
     use pb::request_op::Request;
     request.success.iter().chain(&request.failure).all(|op| match &op.request {
         Some(Request::RequestRange(range)) => range.serializable,
-        Some(Request::RequestTxn(nested)) => reads_serializably(nested),
+        Some(Request::RequestTxn(nested)) => is_serializable_read(nested),
         Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => false,
     })
 }
@@ -196,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_without_a_key_or_against_themselves_are_refused() {
+    fn requests_without_a_key_or_with_conflicting_fields_are_rejected() {
         assert_eq!(range(pb::RangeRequest::default()), Err(EMPTY_KEY));
         assert_eq!(put(pb::PutRequest::default()), Err(EMPTY_KEY));
         assert_eq!(delete_range(pb::DeleteRangeRequest::default()), Err(EMPTY_KEY));
@@ -213,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_ranges() {
+    fn range_ends_are_decoded() {
         assert_eq!(range_end(Bytes::new()), RangeEnd::Single);
         assert_eq!(range_end(Bytes::from_static(b"\0")), RangeEnd::Unbounded);
         assert_eq!(range_end(Bytes::from_static(b"b")), RangeEnd::Before(Bytes::from_static(b"b")));
@@ -229,7 +232,7 @@ mod tests {
         assert_eq!(
             check(vec![delete_op("b", "\0"), put_op("z")]),
             Ok(()),
-            "etcd looks past deletes without an end"
+            "etcd ignores unbounded deletes in this check"
         );
         assert_eq!(check(vec![delete_op("a", "c"), delete_op("b", "d")]), Ok(()), "deletes may overlap");
         assert_eq!(check(vec![delete_op("d", "a"), put_op("b")]), Ok(()), "an empty range");
@@ -245,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_are_counted_with_what_is_left_for_nested_ones() {
+    fn nested_transactions_share_the_operation_limit() {
         let puts = |count: usize| {
             (0..count)
                 .map(|i| {

@@ -1,39 +1,40 @@
-//! Says which requests take long.
+//! The slow-request log.
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::Thread;
-use super::described::describe;
+use super::Etcd3Thread;
+use super::request_summary::summarize;
 use super::methods::Method;
 
-/// A unary request under way. Once it is over, however it ended, it is logged if it took too long.
-pub(super) struct Watched {
+/// A guard for a unary request in progress. When it is dropped, it logs the request if it took too long,
+/// regardless of the result.
+pub(super) struct SlowRequestGuard {
     method: Method,
     message: Bytes,
-    begun: Instant,
+    started_at: Instant,
     limit: Duration,
 }
 
-impl Watched {
-    /// `None`: it may take as long as it likes.
-    pub fn new(thread: &Thread, method: Method, message: &Bytes) -> Option<Self> {
-        // Others may hold what these wait for.
+impl SlowRequestGuard {
+    /// Starts timing a request. Returns `None` if no time limit applies to it.
+    pub fn new(thread: &Etcd3Thread, method: Method, message: &Bytes) -> Option<Self> {
+        // These calls wait for other clients, so a long duration is normal.
         if matches!(method, Method::Lock | Method::Campaign) {
             return None;
         }
         let limit = thread.shared.config.slow_request?;
-        Some(Self { method, message: message.clone(), begun: Instant::now(), limit })
+        Some(Self { method, message: message.clone(), started_at: Instant::now(), limit })
     }
 }
 
-impl Drop for Watched {
+impl Drop for SlowRequestGuard {
     fn drop(&mut self) {
-        let took = self.begun.elapsed();
+        let took = self.started_at.elapsed();
         if took > self.limit {
             let (method, expected) = (self.method.entry().path, self.limit);
-            let request = describe(self.method, &self.message).map(|described| described.to_string());
+            let request = summarize(self.method, &self.message).map(|summary| summary.to_string());
             let (request, bytes) = (request.unwrap_or_default(), self.message.len());
             tracing::warn!(method, ?took, ?expected, request, bytes, "request took too long");
         }

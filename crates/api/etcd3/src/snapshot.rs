@@ -1,11 +1,16 @@
-//! Maintenance's Snapshot: all keys of one revision as a database file of etcd 3, with its SHA-256 at the end.
+//! The `Maintenance.Snapshot` method. It streams all keys at one revision as an etcd 3 database file,
+//! followed by the file's SHA-256.
 //!
-//! The newest revision that is acknowledged anywhere is pinned, its changes are listed from the tables alone, and the values
-//! follow as the client takes them. Nothing is written to the disk, and nothing else waits. Invariants: memory grows with the
-//! number of changes, never with their values; one snapshot is made at a time; a client that takes nothing for
-//! [`STALLED_TIME_MAX`] is cut off, because the files that it may need stay on the disk.
+//! The snapshot pins the latest revision acknowledged by any member, lists its changes from the tables alone,
+//! and loads the values as the client reads them. It writes nothing to disk and blocks no other request.
+//! Alarms and members are not included.
 //!
-//! Alarms and members are not in it.
+//! Invariants:
+//!
+//! - Memory use grows with the number of changes, never with the size of their values.
+//! - One snapshot is produced at a time.
+//! - A client that reads nothing for [`STALL_TIMEOUT`] is disconnected, because a snapshot keeps files from
+//!   being deleted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,76 +35,76 @@ use quorate_replica::VisibleState;
 use quorate_store::{Store, Tables};
 use sha2::{Digest, Sha256};
 
-use super::answers::{put_key_value, version_len};
+use super::responses::{put_key_value, version_len};
 use super::errors::{CANCELED, Code, STOPPED, Status};
-use super::pauses::Pauses;
-use super::streams::Stream;
-use super::{ETCD_CLUSTER_VERSION, Thread, user_records};
+use super::yielder::Yielder;
+use super::streams::ResponseStream;
+use super::{ETCD_CLUSTER_VERSION, Etcd3Thread, user_records};
 
-/// Of the file in one message.
+/// The number of file bytes in one message.
 const BLOB_BYTES: usize = 64 << 10;
 const QUEUED_BYTES_MAX: usize = 512 << 10;
-const STALLED_TIME_MAX: Duration = Duration::from_secs(60);
-/// Scans that a compaction may end before the client is told to come again.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of scans that compactions may interrupt before the client gets an error.
 const SCANS_MAX: usize = 10;
 
-impl Stream<'_> {
+impl ResponseStream<'_> {
     pub(super) async fn snapshot(&self, _request: &pb::SnapshotRequest) -> Result<(), Status> {
-        let since = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         tokio::select! {
-            ended = send(self) => ended?,
+            result = send(self) => result?,
             () = self.call.stopping.begun() => return Err(STOPPED),
         }
-        self.call.shared.metrics.requests.snapshot_seconds.observe(since.elapsed().as_secs_f64());
+        self.call.shared.metrics.requests.snapshot_seconds.observe(started_at.elapsed().as_secs_f64());
         self.call.handle().metrics().backup_sent();
         Ok(())
     }
 }
 
-async fn send(stream: &Stream<'_>) -> Result<(), Status> {
+async fn send(stream: &ResponseStream<'_>) -> Result<(), Status> {
     let (thread, handle) = (stream.call.thread, stream.call.handle());
-    let _turn = thread.shared.snapshots.acquire().await.map_err(|_| STOPPED)?;
+    let _permit = thread.shared.snapshots.acquire().await.map_err(|_| STOPPED)?;
     if handle.status().is_learner {
         handle.replayed().await?;
     } else {
         handle.read_index().await?;
     }
-    let at = *handle.visible().borrow();
+    let position = *handle.visible().borrow();
     let store = handle.store().clone();
     let _pin = store.pin();
     let scan = tokio::task::spawn_blocking(move || {
         let (copy, access) = copy(&store)?;
         let copy = Arc::new(copy);
-        Ok::<_, KeysError>((Image::new(buckets(&copy, access, at)), copy))
+        Ok::<_, KeysError>((Image::new(buckets(&copy, access, position)), copy))
     });
     let (mut image, copy) = scan.await.map_err(|error| {
         Status::with(Code::Internal, format!("etcdserver: listing the keys failed: {error}"))
     })??;
-    let mut file = File { stream, left: image.bytes(), hasher: Sha256::new(), pauses: Pauses::begin() };
-    let mut waiting = BytesMut::new();
-    while let Some(piece) = image.next_piece() {
-        match piece {
-            Piece::Bytes(bytes) => waiting.extend_from_slice(&bytes),
-            Piece::Value { at, .. } => put_version(thread, &copy, &copy.changes[at], &mut waiting).await?,
+    let mut file = SnapshotSender { stream, remaining_bytes: image.bytes(), hasher: Sha256::new(), yielder: Yielder::new() };
+    let mut buffer = BytesMut::new();
+    while let Some(chunk) = image.next_piece() {
+        match chunk {
+            Piece::Bytes(bytes) => buffer.extend_from_slice(&bytes),
+            Piece::Value { at, .. } => put_version(thread, &copy, &copy.changes[position], &mut buffer).await?,
         }
-        while waiting.len() >= BLOB_BYTES {
-            file.send(waiting.split_to(BLOB_BYTES).freeze()).await?;
+        while buffer.len() >= BLOB_BYTES {
+            file.send(buffer.split_to(BLOB_BYTES).freeze()).await?;
         }
     }
-    if !waiting.is_empty() {
-        file.send(waiting.freeze()).await?;
+    if !buffer.is_empty() {
+        file.send(buffer.freeze()).await?;
     }
     file.finish().await
 }
 
-/// What a bucket has, by its keys, in order.
-type Rows = Vec<(Vec<u8>, Vec<u8>)>;
+/// The key-value pairs of a bucket, in key order.
+type BucketRows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// Rows by the names of their buckets.
-type Named = BTreeMap<&'static str, Rows>;
+/// Bucket contents by bucket name.
+type Buckets = BTreeMap<&'static str, BucketRows>;
 
-/// Who may do what, as etcd's buckets have it.
-fn access_rows(tables: &Tables) -> Named {
+/// Returns the auth state, users and roles in the format of etcd's buckets.
+fn auth_buckets(tables: &Tables) -> Buckets {
     let state = accounts::users_state(tables);
     let auth = vec![
         (AUTH_ENABLED.to_vec(), vec![u8::from(state.enabled)]),
@@ -115,20 +120,20 @@ fn access_rows(tables: &Tables) -> Named {
     };
     let users = accounts::user_names(tables).into_iter().filter_map(user).collect();
     let roles = accounts::role_names(tables).into_iter().filter_map(role).collect();
-    Named::from([(AUTH, auth), (USERS, users), (ROLES, roles)])
+    Buckets::from([(AUTH, auth), (USERS, users), (ROLES, roles)])
 }
 
-/// Lists the changes of the newest revision, in slices.
-fn copy(store: &Store) -> Result<(KeysCopy, Named), KeysError> {
+/// Lists the changes up to the current revision, in slices.
+fn copy(store: &Store) -> Result<(KeysCopy, Buckets), KeysError> {
     let mut scans = 0;
     'scans: loop {
         scans += 1;
         let (mut scan, access) = {
             let tables = store.read();
-            (CopyScan::start(&tables), access_rows(&tables))
+            (CopyScan::start(&tables), auth_buckets(&tables))
         };
         loop {
-            // Apart from the match, which would hold the tables while the thread lets others go first.
+            // Keep this call out of the `match`, which would hold the tables' lock while the thread yields.
             let step = scan.step(&store.read(), RANGE_SLICE_KEYS);
             match step {
                 Ok(ScanProgress::More) => std::thread::yield_now(),
@@ -140,14 +145,14 @@ fn copy(store: &Store) -> Result<(KeysCopy, Named), KeysError> {
     }
 }
 
-/// The changes as etcd's bucket of keys has them.
-struct Changes(Arc<KeysCopy>);
+/// The changes, presented as etcd's key bucket.
+struct KeyBucket(Arc<KeysCopy>);
 
 fn revision_key(change: &CopiedChange) -> RevisionKey {
     RevisionKey { main: change.revision.0, sub: u64::from(change.sub), is_delete: change.body.is_none() }
 }
 
-/// A delete says nothing but the key.
+/// Returns a change's metadata. A tombstone has none.
 fn meta(change: &CopiedChange) -> KeyMeta {
     match change.body {
         None => KeyMeta::default(),
@@ -160,17 +165,17 @@ fn meta(change: &CopiedChange) -> KeyMeta {
     }
 }
 
-impl Entries for Changes {
+impl Entries for KeyBucket {
     fn len(&self) -> usize {
         self.0.changes.len()
     }
 
-    fn put_key(&self, at: usize, out: &mut Vec<u8>) {
-        revision_key(&self.0.changes[at]).write(out);
+    fn put_key(&self, index: usize, out: &mut Vec<u8>) {
+        revision_key(&self.0.changes[index]).write(out);
     }
 
-    fn value_len(&self, at: usize) -> usize {
-        let change = &self.0.changes[at];
+    fn value_len(&self, index: usize) -> usize {
+        let change = &self.0.changes[index];
         version_len(change.key_len as usize, &meta(change), change.value_len as usize)
     }
 
@@ -179,14 +184,14 @@ impl Entries for Changes {
     }
 }
 
-fn buckets(copy: &Arc<KeysCopy>, mut rows: Named, at: VisibleState) -> Vec<Bucket> {
+fn buckets(copy: &Arc<KeysCopy>, mut rows: Buckets, visible: VisibleState) -> Vec<Bucket> {
     let leases = copy.leases.iter().map(|lease| {
         let value = Lease { id: lease.id, ttl: lease.ttl_seconds };
         (lease.id.to_be_bytes().to_vec(), value.encode_to_vec())
     });
     let mut meta = vec![
-        (CONSISTENT_INDEX.to_vec(), at.index.0.to_be_bytes().to_vec()),
-        (TERM.to_vec(), at.term.0.to_be_bytes().to_vec()),
+        (CONSISTENT_INDEX.to_vec(), visible.index.0.to_be_bytes().to_vec()),
+        (TERM.to_vec(), visible.term.0.to_be_bytes().to_vec()),
         (STORAGE_VERSION.to_vec(), ETCD_CLUSTER_VERSION.as_bytes().to_vec()),
     ];
     if copy.compacted > Revision::ZERO {
@@ -197,31 +202,31 @@ fn buckets(copy: &Arc<KeysCopy>, mut rows: Named, at: VisibleState) -> Vec<Bucke
     rows.extend([(LEASES, leases.collect()), (META, meta)]);
     let entries = |name| -> Box<dyn Entries + Send + Sync> {
         match name {
-            KEYS => Box::new(Changes(Arc::clone(copy))),
+            KEYS => Box::new(KeyBucket(Arc::clone(copy))),
             _ => Box::new(rows.remove(name).unwrap_or_default()),
         }
     };
     BUCKETS.into_iter().zip(BUCKETS.map(entries)).collect()
 }
 
-/// Appends a version as a message.
+/// Appends a key version as a protobuf message.
 async fn put_version(
-    thread: &Thread,
+    thread: &Etcd3Thread,
     copy: &KeysCopy,
     change: &CopiedChange,
     out: &mut BytesMut,
 ) -> Result<(), Status> {
-    let unreadable = |what: String| Status::with(Code::DataLoss, format!("etcdserver: {what}"));
+    let unreadable = |reason: String| Status::with(Code::DataLoss, format!("etcdserver: {reason}"));
     let (key, value) = match change.body {
         None => (copy.deleted[&(change.revision, change.sub)].clone(), Bytes::new()),
-        Some(at) => {
-            let body = thread.handle().load(at).await.map_err(|error| unreadable(error.to_string()))?;
+        Some(location) => {
+            let body = thread.handle().load(location).await.map_err(|error| unreadable(error.to_string()))?;
             value_of_body(&body).map_err(|error| unreadable(error.to_string()))?
         }
     };
     if (key.len(), value.len()) != (change.key_len as usize, change.value_len as usize) {
         return Err(unreadable(format!(
-            "the record of revision {} is not as long as was noted",
+            "the record of revision {} does not have its recorded length",
             change.revision
         )));
     }
@@ -229,24 +234,24 @@ async fn put_version(
     Ok(())
 }
 
-/// The file on its way.
-struct File<'a> {
-    stream: &'a Stream<'a>,
-    /// Bytes of the database that are still to go.
-    left: u64,
+/// Sends the database file to the client and computes its checksum.
+struct SnapshotSender<'a> {
+    stream: &'a ResponseStream<'a>,
+    /// The number of database bytes that remain to be sent.
+    remaining_bytes: u64,
     hasher: Sha256,
-    pauses: Pauses,
+    yielder: Yielder,
 }
 
-impl File<'_> {
+impl SnapshotSender<'_> {
     async fn send(&mut self, blob: Bytes) -> Result<(), Status> {
         self.hasher.update(&blob);
-        self.left -= blob.len() as u64;
+        self.remaining_bytes -= blob.len() as u64;
         self.push(blob).await
     }
 
     async fn finish(mut self) -> Result<(), Status> {
-        assert_eq!(self.left, 0, "the file has the length that was told");
+        assert_eq!(self.remaining_bytes, 0, "the file has its precomputed length");
         let checksum = std::mem::take(&mut self.hasher).finalize();
         self.push(Bytes::copy_from_slice(&checksum)).await
     }
@@ -254,7 +259,7 @@ impl File<'_> {
     async fn push(&mut self, blob: Bytes) -> Result<(), Status> {
         let message = grpc::framed(&pb::SnapshotResponse {
             header: None,
-            remaining_bytes: self.left,
+            remaining_bytes: self.remaining_bytes,
             blob,
             version: ETCD_CLUSTER_VERSION.to_owned(),
         });
@@ -262,12 +267,12 @@ impl File<'_> {
             return Err(CANCELED);
         }
         let stalled =
-            |_| Status::new(Code::DeadlineExceeded, "the client took nothing of the snapshot for a minute");
-        let taken = tokio::time::timeout(STALLED_TIME_MAX, self.stream.outgoing.below(QUEUED_BYTES_MAX));
-        if !taken.await.map_err(stalled)? {
+            |_| Status::new(Code::DeadlineExceeded, "the client read nothing of the snapshot for a minute");
+        let drained = tokio::time::timeout(STALL_TIMEOUT, self.stream.outgoing.below(QUEUED_BYTES_MAX));
+        if !drained.await.map_err(stalled)? {
             return Err(CANCELED);
         }
-        self.pauses.take().await;
+        self.yielder.yield_now().await;
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! Calls whose answers stream, but for watches: what is wrong with a request is told before an answer begins, and a task of its
-//! own sends the answers.
+//! The streaming calls other than `Watch`. A request is validated before the response starts, and a separate
+//! task then sends the response messages.
 
 use std::sync::Arc;
 
@@ -11,92 +11,92 @@ use quorate_models::keys::RangeQuery;
 use quorate_net::grpc::{self, Messages};
 use quorate_net::listener::{Body, Outgoing, RequestBody, outgoing};
 
-use super::Thread;
-use super::access::Call;
+use super::Etcd3Thread;
+use super::access::CallContext;
 use super::errors::{CANCELED, Code, NOT_SUPPORTED_FOR_LEARNER, STOPPED, Status, not_supported};
 use super::methods::Method;
-use super::metrics::Started;
+use super::metrics::CallMetrics;
 
-/// What a client wants to have streamed.
-enum Asked {
+/// A validated streaming request.
+enum StreamRequest {
     KeepAlives(Messages<RequestBody>),
     Health(health::HealthCheckRequest),
-    Leaders(v3electionpb::LeaderRequest),
+    Observe(v3electionpb::LeaderRequest),
     Snapshot(pb::SnapshotRequest),
     Range(RangeQuery),
 }
 
-/// A call whose answer has begun.
-pub(super) struct Stream<'a> {
-    pub call: Call<'a>,
+/// A call whose streaming response has started.
+pub(super) struct ResponseStream<'a> {
+    pub call: CallContext<'a>,
     pub outgoing: &'a Outgoing,
-    pub started: &'a Started,
+    pub metrics: &'a CallMetrics,
 }
 
-impl Stream<'_> {
-    /// Sends a framed message. False: the client is gone.
+impl ResponseStream<'_> {
+    /// Sends a framed message. Returns `false` if the client has disconnected.
     pub fn push(&self, message: Bytes) -> bool {
-        self.started.sent(message.len());
+        self.metrics.sent(message.len());
         self.outgoing.push(message)
     }
 
-    /// Does `work`, unless a stop begins or the client goes away first.
-    pub async fn while_wanted<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    /// Runs `work` until it completes, the server starts to shut down, or the client disconnects.
+    pub async fn until_canceled<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         tokio::select! {
-            ended = work => ended,
+            result = work => result,
             () = self.call.stopping.begun() => Err(STOPPED),
             () = self.outgoing.gone() => Err(CANCELED),
         }
     }
 }
 
-/// Answers a call.
+/// Handles a streaming call.
 pub(super) async fn serve(
-    thread: Arc<Thread>,
+    thread: Arc<Etcd3Thread>,
     method: Method,
     head: Parts,
     messages: Messages<RequestBody>,
-    mut started: Started,
+    mut metrics: CallMetrics,
 ) -> Response<Body> {
-    let asked = match asked(&Call { thread: &thread, head: &head }, method, messages, &started).await {
-        Ok(asked) => asked,
-        Err(status) => return started.refuse(&status),
+    let stream_request = match read_request(&CallContext { thread: &thread, head: &head }, method, messages, &metrics).await {
+        Ok(stream_request) => stream_request,
+        Err(status) => return metrics.reject(&status),
     };
     let (outgoing, body) = outgoing();
     tokio::spawn(async move {
-        let call = Call { thread: &thread, head: &head };
-        let stream = Stream { call, outgoing: &outgoing, started: &started };
-        let ended = match asked {
-            Asked::KeepAlives(messages) => stream.while_wanted(stream.keep_alives(messages)).await,
-            Asked::Health(request) => stream.health(&request).await,
-            Asked::Leaders(request) => stream.while_wanted(stream.observe(&request)).await,
-            // On the heap, so that the others do not carry room for these.
-            Asked::Snapshot(request) => Box::pin(stream.snapshot(&request)).await,
-            Asked::Range(query) => Box::pin(stream.range(query)).await,
+        let call = CallContext { thread: &thread, head: &head };
+        let stream = ResponseStream { call, outgoing: &outgoing, metrics: &metrics };
+        let result = match stream_request {
+            StreamRequest::KeepAlives(messages) => stream.until_canceled(stream.keep_alives(messages)).await,
+            StreamRequest::Health(request) => stream.health(&request).await,
+            StreamRequest::Observe(request) => stream.until_canceled(stream.observe(&request)).await,
+            // Box these large futures, so that the other calls do not carry their size.
+            StreamRequest::Snapshot(request) => Box::pin(stream.snapshot(&request)).await,
+            StreamRequest::Range(query) => Box::pin(stream.range(query)).await,
         };
-        started.end(ended.as_ref().map_or_else(|status| status.code, |()| Code::Ok));
-        outgoing.finish(ended.map_or_else(|status| grpc::trailers(&status), |()| grpc::trailers_ok()));
+        metrics.end(result.as_ref().map_or_else(|status| status.code, |()| Code::Ok));
+        outgoing.finish(result.map_or_else(|status| grpc::trailers(&status), |()| grpc::trailers_ok()));
     });
     grpc::response(body)
 }
 
-async fn asked(
-    call: &Call<'_>,
+async fn read_request(
+    call: &CallContext<'_>,
     method: Method,
     mut messages: Messages<RequestBody>,
-    started: &Started,
-) -> Result<Asked, Status> {
+    metrics: &CallMetrics,
+) -> Result<StreamRequest, Status> {
     if method == Method::LeaseKeepAlive {
-        return Ok(Asked::KeepAlives(messages));
+        return Ok(StreamRequest::KeepAlives(messages));
     }
     let message = messages.only().await?;
-    started.received(message.len());
+    metrics.received(message.len());
     match method {
-        Method::HealthWatch => Ok(Asked::Health(grpc::decode(message)?)),
+        Method::HealthWatch => Ok(StreamRequest::Health(grpc::decode(message)?)),
         Method::Observe if call.handle().status().is_learner => Err(NOT_SUPPORTED_FOR_LEARNER),
-        Method::Observe => Ok(Asked::Leaders(grpc::decode(message)?)),
-        Method::Snapshot => Ok(Asked::Snapshot(grpc::decode(message)?)),
-        Method::RangeStream => call.range_to_stream(grpc::decode(message)?).await.map(Asked::Range),
+        Method::Observe => Ok(StreamRequest::Observe(grpc::decode(message)?)),
+        Method::Snapshot => Ok(StreamRequest::Snapshot(grpc::decode(message)?)),
+        Method::RangeStream => call.prepare_range_stream(grpc::decode(message)?).await.map(StreamRequest::Range),
         _ => Err(not_supported(method.entry().path)),
     }
 }

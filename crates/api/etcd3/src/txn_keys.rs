@@ -1,32 +1,34 @@
-//! Which keys one branch of a transaction changes, and whether it would change one twice.
+//! Checks that one branch of a transaction does not change a key twice.
 //!
-//! Invariants: the branches of a nested transaction exclude each other, so both may put one key; any other two puts of
-//! a key, and a put of a key that is deleted, clash. A delete without an end is no clash, as in etcd: it is how everything
-//! is replaced at once.
+//! Rules:
+//!
+//! - The branches of a nested transaction are mutually exclusive, so both may put the same key.
+//! - Any other two puts of a key conflict, and so does a put of a key that is deleted.
+//! - As in etcd, an unbounded delete never conflicts, because clients use it to replace all keys atomically.
 
 use std::collections::BTreeSet;
 
 use quorate_models::keys::{Op, RangeEnd};
 
-use super::ranges::Ranges;
+use super::ranges::KeyRangeSet;
 
-/// A key would be changed twice.
+/// The error for a branch that would change a key twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Duplicate;
+pub struct DuplicateKey;
 
-/// Refuses a branch that changes a key twice.
-pub fn check(ops: &[Op]) -> Result<(), Duplicate> {
-    changes(ops).map(|_| ())
+/// Rejects a branch that changes a key twice.
+pub fn check(ops: &[Op]) -> Result<(), DuplicateKey> {
+    collect_changes(ops).map(|_| ())
 }
 
 #[derive(Default)]
-struct Changes<'a> {
+struct BranchChanges<'a> {
     puts: BTreeSet<&'a [u8]>,
-    deletes: Ranges,
+    deletes: KeyRangeSet,
 }
 
-fn changes(ops: &[Op]) -> Result<Changes<'_>, Duplicate> {
-    let mut all = Changes::default();
+fn collect_changes(ops: &[Op]) -> Result<BranchChanges<'_>, DuplicateKey> {
+    let mut all = BranchChanges::default();
     for op in ops {
         if let Op::DeleteRange(delete) = op
             && delete.end != RangeEnd::Unbounded
@@ -36,15 +38,15 @@ fn changes(ops: &[Op]) -> Result<Changes<'_>, Duplicate> {
     }
     for op in ops {
         let Op::Txn(nested) = op else { continue };
-        let success = changes(&nested.success)?;
-        let failure = changes(&nested.failure)?;
+        let success = collect_changes(&nested.success)?;
+        let failure = collect_changes(&nested.failure)?;
         for key in &success.puts {
             all.put(key)?;
         }
         for key in failure.puts.difference(&success.puts) {
             all.put(key)?;
         }
-        // What is in both was put once already, and is safe from deletes then.
+        // A key put in both branches has already been recorded once and checked against the deletes.
         all.deletes.add_all(success.deletes);
         all.deletes.add_all(failure.deletes);
     }
@@ -56,9 +58,9 @@ fn changes(ops: &[Op]) -> Result<Changes<'_>, Duplicate> {
     Ok(all)
 }
 
-impl<'a> Changes<'a> {
-    fn put(&mut self, key: &'a [u8]) -> Result<(), Duplicate> {
-        let is_deleted = self.deletes.cover(key, &RangeEnd::Single);
-        if is_deleted || !self.puts.insert(key) { Err(Duplicate) } else { Ok(()) }
+impl<'a> BranchChanges<'a> {
+    fn put(&mut self, key: &'a [u8]) -> Result<(), DuplicateKey> {
+        let is_deleted = self.deletes.covers(key, &RangeEnd::Single);
+        if is_deleted || !self.puts.insert(key) { Err(DuplicateKey) } else { Ok(()) }
     }
 }

@@ -1,4 +1,5 @@
-//! Users and roles as etcd has them, in messages and in its database, and as the model has them.
+//! Converts users and roles between the model's types and the protobuf messages that etcd uses on the wire
+//! and in its database.
 
 use bytes::Bytes;
 use quorate_etcd3_wire::authpb;
@@ -7,31 +8,31 @@ use quorate_models::accounts::{Access, PERMISSION_KEY_BYTES_MAX, Permission, Rol
 
 use super::errors::{Code, INVALID_AUTH_MANAGEMENT, Status};
 
-/// What members sign tokens with.
+/// The length of the secret with which members sign tokens.
 const SECRET_BYTES: usize = 32;
 
-/// A new secret for a cluster that asks its clients who they are.
+/// Generates a token signing secret, for enabling authentication.
 pub fn secret() -> Result<Bytes, Status> {
     let mut secret = vec![0; SECRET_BYTES];
     getrandom::fill(&mut secret).map_err(|error| {
-        Status::with(Code::Internal, format!("etcdserver: there are no random numbers: {error}"))
+        Status::with(Code::Internal, format!("etcdserver: cannot generate random bytes: {error}"))
     })?;
     Ok(secret.into())
 }
 
-fn name_of(bytes: &[u8]) -> Result<String, Status> {
+fn utf8_string(bytes: &[u8]) -> Result<String, Status> {
     let name = std::str::from_utf8(bytes).map(ToOwned::to_owned);
-    name.map_err(|_| Status::new(Code::InvalidArgument, "etcdserver: a name or a password is no text"))
+    name.map_err(|_| Status::new(Code::InvalidArgument, "etcdserver: a name or password is not valid UTF-8"))
 }
 
-/// The model's user. What is kept of its password stays as it is: both use bcrypt.
+/// Converts a message to the model's user. The password hash is copied unchanged, because both use bcrypt.
 pub fn user(message: &authpb::User) -> Result<User, Status> {
-    let without = message.options.is_some_and(|options| options.no_password) || message.password.is_empty();
-    let password = if without { None } else { Some(name_of(&message.password)?) };
+    let has_no_password = message.options.is_some_and(|options| options.no_password) || message.password.is_empty();
+    let password = if has_no_password { None } else { Some(utf8_string(&message.password)?) };
     let mut roles = message.roles.clone();
     roles.sort();
     roles.dedup();
-    Ok(User { name: name_of(&message.name)?, password, roles, ..User::default() })
+    Ok(User { name: utf8_string(&message.name)?, password, roles, ..User::default() })
 }
 
 #[must_use]
@@ -45,12 +46,12 @@ pub fn user_message(user: User) -> authpb::User {
     }
 }
 
-/// The model's role.
+/// Converts a message to the model's role.
 pub fn role(message: authpb::Role) -> Result<Role, Status> {
     let permissions = message.key_permission.into_iter().map(permission);
     let mut permissions = permissions.collect::<Result<Vec<_>, _>>()?;
     permissions.sort_by(|a, b| (&a.key, &a.end).cmp(&(&b.key, &b.end)));
-    Ok(Role { name: name_of(&message.name)?, permissions })
+    Ok(Role { name: utf8_string(&message.name)?, permissions })
 }
 
 #[must_use]
@@ -59,7 +60,7 @@ pub fn role_message(role: Role) -> authpb::Role {
     authpb::Role { name: role.name.into(), key_permission }
 }
 
-/// The model's permission.
+/// Converts a message to the model's permission.
 pub fn permission(message: authpb::Permission) -> Result<Permission, Status> {
     let access = match Type::try_from(message.perm_type) {
         Ok(Type::Read) => Access::Read,

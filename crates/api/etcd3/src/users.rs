@@ -1,7 +1,10 @@
-//! Service Auth: users, roles, and whether clients are asked who they are.
+//! The `Auth` service: users, roles, and enabling or disabling authentication.
 //!
-//! Invariants: a change is judged by the records of one revision and takes effect on those alone; passwords are hashed
-//! before they go into the log, and none comes back in an answer.
+//! Invariants:
+//!
+//! - A change is validated against the records of one auth revision, and takes effect only if that revision
+//!   is still current.
+//! - Passwords are hashed before they enter the log, and no response contains one.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,8 +16,8 @@ use quorate_models::{AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX};
 use quorate_net::passwords::{Busy, PASSWORD_BYTES_MAX};
 use quorate_store::Tables;
 
-use super::access::{Call, Need, ROOT, TRIES_MAX, Who};
-use super::call::Answer;
+use super::access::{CallContext, RequiredPermission, ROOT, AUTH_ATTEMPTS_MAX, AuthenticatedUser};
+use super::call::UnaryResponse;
 use super::errors::{
     AUTH_FAILED, AUTH_NOT_ENABLED, Code, INVALID_AUTH_MANAGEMENT, JWT_VERIFY_ONLY, PERMISSION_NOT_GIVEN,
     PERMISSION_NOT_GRANTED, ROLE_EMPTY, ROLE_EXISTS, ROLE_NOT_FOUND, ROLE_NOT_GRANTED, ROOT_ROLE_MISSING,
@@ -29,14 +32,14 @@ impl From<Busy> for Status {
     }
 }
 
-/// A change that a request comes to with the records as they are; `None`: all is as it asks for.
-type Wished = Result<Option<UsersChange>, Status>;
+/// The change that a request requires, given the current records. `None` means that nothing needs to change.
+type PlannedChange = Result<Option<UsersChange>, Status>;
 
-fn user_of(tables: &Tables, name: &str) -> Result<User, Status> {
+fn find_user(tables: &Tables, name: &str) -> Result<User, Status> {
     accounts::user(tables, name).ok_or(USER_NOT_FOUND)
 }
 
-fn role_of(tables: &Tables, name: &str) -> Result<Role, Status> {
+fn find_role(tables: &Tables, name: &str) -> Result<Role, Status> {
     accounts::role(tables, name).ok_or(ROLE_NOT_FOUND)
 }
 
@@ -45,15 +48,15 @@ fn check_name(name: &str, empty: Status) -> Result<(), Status> {
         return Err(empty);
     }
     if name.len() > AUTH_NAME_BYTES_MAX {
-        let text = format!("etcdserver: a name has at most {AUTH_NAME_BYTES_MAX} bytes");
+        let text = format!("etcdserver: a name must not be longer than {AUTH_NAME_BYTES_MAX} bytes");
         return Err(Status::with(Code::InvalidArgument, text));
     }
     Ok(())
 }
 
-fn check_list(len: usize, what: &str) -> Result<(), Status> {
+fn check_list(len: usize, items: &str) -> Result<(), Status> {
     if len > AUTH_LIST_MAX {
-        let text = format!("etcdserver: at most {AUTH_LIST_MAX} {what} are possible");
+        let text = format!("etcdserver: at most {AUTH_LIST_MAX} {items} are allowed");
         return Err(Status::with(Code::InvalidArgument, text));
     }
     Ok(())
@@ -61,27 +64,27 @@ fn check_list(len: usize, what: &str) -> Result<(), Status> {
 
 macro_rules! only_header {
     ($self:ident, $response:ident) => {
-        Ok(Answer::message(&pb::$response { header: Some($self.header_now()) }))
+        Ok(UnaryResponse::message(&pb::$response { header: Some($self.current_header()) }))
     };
 }
 
-impl Call<'_> {
-    /// Carries out a call of the service.
-    pub(super) async fn users(&self, method: Method, message: Bytes) -> Result<Answer, Status> {
+impl CallContext<'_> {
+    /// Executes a call of the `Auth` service.
+    pub(super) async fn auth_call(&self, method: Method, message: Bytes) -> Result<UnaryResponse, Status> {
         match method {
             Method::AuthEnable => {
                 self.enable().await?;
                 only_header!(self, AuthEnableResponse)
             }
             Method::AuthDisable => {
-                self.change(|_, state| Ok(state.enabled.then_some(UsersChange::Disable))).await?;
+                self.change_users(|_, state| Ok(state.enabled.then_some(UsersChange::Disable))).await?;
                 only_header!(self, AuthDisableResponse)
             }
             Method::AuthStatus => {
                 self.handle().read_index().await?;
                 let state = users_state(&self.handle().store().read());
-                Ok(Answer::message(&pb::AuthStatusResponse {
-                    header: Some(self.header_now()),
+                Ok(UnaryResponse::message(&pb::AuthStatusResponse {
+                    header: Some(self.current_header()),
                     enabled: state.enabled,
                     auth_revision: state.revision.0,
                 }))
@@ -93,24 +96,25 @@ impl Call<'_> {
             | Method::UserDelete
             | Method::UserChangePassword
             | Method::UserGrantRole
-            | Method::UserRevokeRole => self.of_users(method, message).await,
-            _ => self.of_roles(method, message).await,
+            | Method::UserRevokeRole => self.user_call(method, message).await,
+            _ => self.role_call(method, message).await,
         }
     }
 
-    /// Has the records changed by who may do so.
-    async fn change(&self, wish: impl Fn(&Tables, &UsersState) -> Wished) -> Result<(), Status> {
-        for _ in 0..TRIES_MAX {
-            // Judged by all that was acknowledged before, and refused unchanged by anything later.
+    /// Checks that the caller is root, and applies the change that `plan` derives from the current records.
+    async fn change_users(&self, plan: impl Fn(&Tables, &UsersState) -> PlannedChange) -> Result<(), Status> {
+        for _ in 0..AUTH_ATTEMPTS_MAX {
+            // Validate against all previously acknowledged writes. If the records change later, the command
+            // has no effect and the loop retries.
             self.handle().read_index().await?;
-            let who = self.authorise(&Need::Root).await?;
+            let caller = self.authorize(&RequiredPermission::Root).await?;
             let (at, change) = {
                 let tables = self.handle().store().read();
                 let state = users_state(&tables);
-                if state.enabled != who.is_some() || who.is_some_and(|who| who.revision != state.revision) {
+                if state.enabled != caller.is_some() || caller.is_some_and(|caller| caller.revision != state.revision) {
                     continue;
                 }
-                (state.revision, wish(&tables, &state)?)
+                (state.revision, plan(&tables, &state)?)
             };
             let Some(change) = change else { return Ok(()) };
             match self.shared.propose_as(None, &Command::ChangeUsers { auth_revision: at, change }).await? {
@@ -120,7 +124,7 @@ impl Call<'_> {
                 }
                 KeysResult::StaleAuth { .. } => {}
                 KeysResult::Rejected { error, .. } => return Err(error.into()),
-                other => return Err(super::kv::unexpected(&other)),
+                other => return Err(super::kv::unexpected_result(&other)),
             }
         }
         Err(TIMED_OUT)
@@ -128,7 +132,7 @@ impl Call<'_> {
 
     async fn enable(&self) -> Result<(), Status> {
         let secret = user_records::secret()?;
-        self.change(|tables, state| {
+        self.change_users(|tables, state| {
             if state.enabled {
                 return Ok(None);
             }
@@ -141,53 +145,55 @@ impl Call<'_> {
         .await
     }
 
-    async fn authenticate(&self, request: &pb::AuthenticateRequest) -> Result<Answer, Status> {
+    async fn authenticate(&self, request: &pb::AuthenticateRequest) -> Result<UnaryResponse, Status> {
         self.handle().read_index().await?;
         let access = &self.shared.access;
-        let Some(found) = access.rights(self.handle(), &request.name) else { return Err(AUTH_NOT_ENABLED) };
-        if !found.as_ref().is_ok_and(|(who, _)| who.rights.password.is_some()) {
+        let Some(lookup) = access.lookup_user(self.handle(), &request.name) else { return Err(AUTH_NOT_ENABLED) };
+        if !lookup.as_ref().is_ok_and(|(caller, _)| caller.rights.password.is_some()) {
             access.passwords.check_in_vain(&request.name).await?;
         }
-        let Ok((who, secret)) = found else { return Err(AUTH_FAILED) };
-        let Some(kept) = &who.rights.password else { return Err(AUTH_FAILED) };
-        let given = request.password.as_bytes();
-        if !access.passwords.check(who.revision, &who.name, given, kept).await? {
+        let Ok((caller, secret)) = lookup else { return Err(AUTH_FAILED) };
+        let Some(stored_hash) = &caller.rights.password else { return Err(AUTH_FAILED) };
+        let password = request.password.as_bytes();
+        if !access.passwords.check(caller.revision, &caller.name, password, stored_hash).await? {
             return Err(AUTH_FAILED);
         }
         if let Some(jwt) = access.jwt() {
-            let token = jwt.give(&who.name, who.revision.0).ok_or(JWT_VERIFY_ONLY)?;
-            return Ok(Answer::message(&pb::AuthenticateResponse { header: Some(self.header_now()), token }));
+            let token = jwt.issue(&caller.name, caller.revision.0).ok_or(JWT_VERIFY_ONLY)?;
+            return Ok(UnaryResponse::message(&pb::AuthenticateResponse { header: Some(self.current_header()), token }));
         }
-        let (who, secret) = if secret.is_empty() { self.draw_secret(who).await? } else { (who, secret) };
-        let token = access.token(&secret, &who).ok_or(AUTH_FAILED)?;
-        Ok(Answer::message(&pb::AuthenticateResponse { header: Some(self.header_now()), token }))
+        let (caller, secret) = if secret.is_empty() { self.generate_secret(caller).await? } else { (caller, secret) };
+        let token = access.issue_token(&secret, &caller).ok_or(AUTH_FAILED)?;
+        Ok(UnaryResponse::message(&pb::AuthenticateResponse { header: Some(self.current_header()), token }))
     }
 
-    /// A cluster that was made of a backup has nothing to sign tokens with before the first is asked for.
-    async fn draw_secret(&self, mut who: Who) -> Result<(Who, Bytes), Status> {
-        for _ in 0..TRIES_MAX {
+    /// Generates the token signing secret. A cluster restored from a backup has none until the first token is
+    /// requested.
+    async fn generate_secret(&self, mut caller: AuthenticatedUser) -> Result<(AuthenticatedUser, Bytes), Status> {
+        for _ in 0..AUTH_ATTEMPTS_MAX {
             let change = UsersChange::Enable { secret: user_records::secret()? };
-            let command = Command::ChangeUsers { auth_revision: who.revision, change };
+            let command = Command::ChangeUsers { auth_revision: caller.revision, change };
             if let KeysResult::Rejected { error, .. } = self.shared.propose_as(None, &command).await? {
                 return Err(error.into());
             }
-            // Another member may have drawn it meanwhile.
-            let found = self.shared.access.rights(self.handle(), &who.name).ok_or(AUTH_NOT_ENABLED)?;
-            let (known, secret) = found.map_err(|_| AUTH_FAILED)?;
+            // Another member may have generated the secret concurrently, so read the one that took effect.
+            let lookup = self.shared.access.lookup_user(self.handle(), &caller.name).ok_or(AUTH_NOT_ENABLED)?;
+            let (refreshed, secret) = lookup.map_err(|_| AUTH_FAILED)?;
             if !secret.is_empty() {
-                return Ok((known, secret));
+                return Ok((refreshed, secret));
             }
-            who = known;
+            caller = refreshed;
         }
         Err(TIMED_OUT)
     }
 
-    /// What is kept of a password: the hash that came with the request, or one that is made here, for root alone: it takes long.
-    async fn hashed(&self, password: &str, hashed: &str) -> Result<String, Status> {
-        self.authorise(&Need::Root).await?;
+    /// Returns the password hash to store: the one in the request, or a new one. Only root may call this,
+    /// because hashing is expensive.
+    async fn password_hash(&self, password: &str, encoded_hash: &str) -> Result<String, Status> {
+        self.authorize(&RequiredPermission::Root).await?;
         let invalid = |text: &'static str| Status::new(Code::InvalidArgument, text);
-        if password.is_empty() && !hashed.is_empty() {
-            let hash = STANDARD.decode(hashed).ok().and_then(|hash| String::from_utf8(hash).ok());
+        if password.is_empty() && !encoded_hash.is_empty() {
+            let hash = STANDARD.decode(encoded_hash).ok().and_then(|hash| String::from_utf8(hash).ok());
             return hash
                 .filter(|hash| hash.starts_with("$2") && hash.len() == BCRYPT_BYTES)
                 .ok_or(invalid("etcdserver: hashedPassword is not the base64 form of a bcrypt hash"));
@@ -196,10 +202,10 @@ impl Call<'_> {
             return Err(invalid("bcrypt: password length exceeds 72 bytes"));
         }
         let hash = self.shared.access.passwords.hash(password.to_owned()).await?;
-        hash.ok_or(invalid("etcdserver: the password can't be hashed; take one without zero bytes"))
+        hash.ok_or(invalid("etcdserver: cannot hash the password; it must not contain NUL bytes"))
     }
 
-    async fn of_users(&self, method: Method, message: Bytes) -> Result<Answer, Status> {
+    async fn user_call(&self, method: Method, message: Bytes) -> Result<UnaryResponse, Status> {
         match method {
             Method::UserAdd => {
                 let request: pb::AuthUserAddRequest = grpc::decode(message)?;
@@ -207,90 +213,91 @@ impl Call<'_> {
                 let password = if request.options.is_some_and(|options| options.no_password) {
                     None
                 } else {
-                    Some(self.hashed(&request.password, &request.hashed_password).await?)
+                    Some(self.password_hash(&request.password, &request.hashed_password).await?)
                 };
-                self.change(|tables, _| add_user(tables, &request.name, password.as_deref())).await?;
+                self.change_users(|tables, _| add_user(tables, &request.name, password.as_deref())).await?;
                 only_header!(self, AuthUserAddResponse)
             }
             Method::UserGet => {
                 let request: pb::AuthUserGetRequest = grpc::decode(message)?;
                 self.handle().read_index().await?;
-                self.authorise(&Need::User(&request.name)).await?;
-                let roles = user_of(&self.handle().store().read(), &request.name)?.roles;
-                Ok(Answer::message(&pb::AuthUserGetResponse { header: Some(self.header_now()), roles }))
+                self.authorize(&RequiredPermission::User(&request.name)).await?;
+                let roles = find_user(&self.handle().store().read(), &request.name)?.roles;
+                Ok(UnaryResponse::message(&pb::AuthUserGetResponse { header: Some(self.current_header()), roles }))
             }
             Method::UserList => {
                 self.handle().read_index().await?;
                 let users = accounts::user_names(&self.handle().store().read());
-                Ok(Answer::message(&pb::AuthUserListResponse { header: Some(self.header_now()), users }))
+                Ok(UnaryResponse::message(&pb::AuthUserListResponse { header: Some(self.current_header()), users }))
             }
             Method::UserDelete => {
                 let request: pb::AuthUserDeleteRequest = grpc::decode(message)?;
-                self.change(|tables, state| delete_user(tables, state, &request.name)).await?;
+                self.change_users(|tables, state| delete_user(tables, state, &request.name)).await?;
                 only_header!(self, AuthUserDeleteResponse)
             }
             Method::UserChangePassword => {
                 let request: pb::AuthUserChangePasswordRequest = grpc::decode(message)?;
-                let hash = self.hashed(&request.password, &request.hashed_password).await?;
-                self.change(|tables, _| change_password(tables, &request.name, &hash)).await?;
+                let hash = self.password_hash(&request.password, &request.hashed_password).await?;
+                self.change_users(|tables, _| change_password(tables, &request.name, &hash)).await?;
                 only_header!(self, AuthUserChangePasswordResponse)
             }
             Method::UserGrantRole => {
                 let request: pb::AuthUserGrantRoleRequest = grpc::decode(message)?;
-                self.change(|tables, _| grant_role(tables, &request)).await?;
+                self.change_users(|tables, _| grant_role(tables, &request)).await?;
                 only_header!(self, AuthUserGrantRoleResponse)
             }
             _ => {
                 let request: pb::AuthUserRevokeRoleRequest = grpc::decode(message)?;
-                self.change(|tables, state| revoke_role(tables, state, &request)).await?;
+                self.change_users(|tables, state| revoke_role(tables, state, &request)).await?;
                 only_header!(self, AuthUserRevokeRoleResponse)
             }
         }
     }
 
-    async fn of_roles(&self, method: Method, message: Bytes) -> Result<Answer, Status> {
+    async fn role_call(&self, method: Method, message: Bytes) -> Result<UnaryResponse, Status> {
         match method {
             Method::RoleAdd => {
                 let request: pb::AuthRoleAddRequest = grpc::decode(message)?;
                 check_name(&request.name, ROLE_EMPTY)?;
-                self.change(|tables, _| add_role(tables, &request.name)).await?;
+                self.change_users(|tables, _| add_role(tables, &request.name)).await?;
                 only_header!(self, AuthRoleAddResponse)
             }
             Method::RoleGet => {
                 let request: pb::AuthRoleGetRequest = grpc::decode(message)?;
                 self.handle().read_index().await?;
-                self.authorise(&Need::Role(&request.role)).await?;
-                let mut role = role_of(&self.handle().store().read(), &request.role)?;
+                self.authorize(&RequiredPermission::Role(&request.role)).await?;
+                let mut role = find_role(&self.handle().store().read(), &request.role)?;
                 if role.name == ROOT {
                     let all = Permission { access: Access::ReadWrite, key: Bytes::new(), end: "\0".into() };
                     role.permissions = vec![all];
                 }
                 let perm = role.permissions.into_iter().map(user_records::permission_message).collect();
-                Ok(Answer::message(&pb::AuthRoleGetResponse { header: Some(self.header_now()), perm }))
+                Ok(UnaryResponse::message(&pb::AuthRoleGetResponse { header: Some(self.current_header()), perm }))
             }
             Method::RoleList => {
                 self.handle().read_index().await?;
                 let roles = accounts::role_names(&self.handle().store().read());
-                Ok(Answer::message(&pb::AuthRoleListResponse { header: Some(self.header_now()), roles }))
+                Ok(UnaryResponse::message(&pb::AuthRoleListResponse { header: Some(self.current_header()), roles }))
             }
             Method::RoleDelete => {
                 let request: pb::AuthRoleDeleteRequest = grpc::decode(message)?;
-                self.change(|tables, state| delete_role(tables, state, &request.role)).await?;
+                self.change_users(|tables, state| delete_role(tables, state, &request.role)).await?;
                 only_header!(self, AuthRoleDeleteResponse)
             }
             Method::RoleGrantPermission => {
                 let request: pb::AuthRoleGrantPermissionRequest = grpc::decode(message)?;
                 let permission = user_records::permission(request.perm.ok_or(PERMISSION_NOT_GIVEN)?)?;
-                // Nobody is to believe that a right was given where no key has it.
+                // Reject a permission that covers no key, so that the client does not assume that it granted
+                // access.
                 if !permission.covers_keys() {
                     return Err(INVALID_AUTH_MANAGEMENT);
                 }
-                self.change(|tables, _| grant_permission(tables, &request.name, &permission)).await?;
+                self.change_users(|tables, _| grant_permission(tables, &request.name, &permission)).await?;
                 only_header!(self, AuthRoleGrantPermissionResponse)
             }
             Method::RoleRevokePermission => {
                 let request: pb::AuthRoleRevokePermissionRequest = grpc::decode(message)?;
-                self.change(|tables, _| revoke_permission(tables, &request)).await?;
+                self.change_users(|tables, _| revoke_permission(tables, &request)).await?;
                 only_header!(self, AuthRoleRevokePermissionResponse)
             }
             other => Err(super::errors::not_supported(other.entry().path)),
@@ -301,7 +308,7 @@ impl Call<'_> {
 /// The length of every bcrypt hash.
 const BCRYPT_BYTES: usize = 60;
 
-fn add_user(tables: &Tables, name: &str, password: Option<&str>) -> Wished {
+fn add_user(tables: &Tables, name: &str, password: Option<&str>) -> PlannedChange {
     if accounts::user(tables, name).is_some() {
         return Err(USER_EXISTS);
     }
@@ -309,72 +316,72 @@ fn add_user(tables: &Tables, name: &str, password: Option<&str>) -> Wished {
     Ok(Some(UsersChange::PutUser(User { name, password, ..User::default() })))
 }
 
-fn delete_user(tables: &Tables, state: &UsersState, name: &str) -> Wished {
+fn delete_user(tables: &Tables, state: &UsersState, name: &str) -> PlannedChange {
     if state.enabled && name == ROOT {
         return Err(INVALID_AUTH_MANAGEMENT);
     }
-    user_of(tables, name)?;
+    find_user(tables, name)?;
     Ok(Some(UsersChange::RemoveUser(name.to_owned())))
 }
 
-fn change_password(tables: &Tables, name: &str, hash: &str) -> Wished {
-    let user = user_of(tables, name)?;
-    // Who was made without a password stays so.
+fn change_password(tables: &Tables, name: &str, hash: &str) -> PlannedChange {
+    let user = find_user(tables, name)?;
+    // A user who was created without a password never gets one.
     let password = user.password.is_some().then(|| hash.to_owned());
     Ok(Some(UsersChange::PutUser(User { password, ..user })))
 }
 
-fn grant_role(tables: &Tables, request: &pb::AuthUserGrantRoleRequest) -> Wished {
-    let mut user = user_of(tables, &request.user)?;
-    // The role that may do everything needs no record.
+fn grant_role(tables: &Tables, request: &pb::AuthUserGrantRoleRequest) -> PlannedChange {
+    let mut user = find_user(tables, &request.user)?;
+    // The root role is built in and needs no record.
     if request.role != ROOT {
-        role_of(tables, &request.role)?;
+        find_role(tables, &request.role)?;
     }
     if user.roles.contains(&request.role) {
         return Ok(None);
     }
     user.roles.push(request.role.clone());
-    check_list(user.roles.len(), "roles of a user")?;
+    check_list(user.roles.len(), "roles per user")?;
     Ok(Some(UsersChange::PutUser(user)))
 }
 
-fn revoke_role(tables: &Tables, state: &UsersState, request: &pb::AuthUserRevokeRoleRequest) -> Wished {
+fn revoke_role(tables: &Tables, state: &UsersState, request: &pb::AuthUserRevokeRoleRequest) -> PlannedChange {
     if state.enabled && request.name == ROOT && request.role == ROOT {
         return Err(INVALID_AUTH_MANAGEMENT);
     }
-    let mut user = user_of(tables, &request.name)?;
-    let at = user.roles.iter().position(|role| *role == request.role);
-    user.roles.remove(at.ok_or(ROLE_NOT_GRANTED)?);
+    let mut user = find_user(tables, &request.name)?;
+    let index = user.roles.iter().position(|role| *role == request.role);
+    user.roles.remove(index.ok_or(ROLE_NOT_GRANTED)?);
     Ok(Some(UsersChange::PutUser(user)))
 }
 
-fn add_role(tables: &Tables, name: &str) -> Wished {
+fn add_role(tables: &Tables, name: &str) -> PlannedChange {
     if accounts::role(tables, name).is_some() {
         return Err(ROLE_EXISTS);
     }
     Ok(Some(UsersChange::PutRole(Role { name: name.to_owned(), permissions: Vec::new() })))
 }
 
-fn delete_role(tables: &Tables, state: &UsersState, name: &str) -> Wished {
+fn delete_role(tables: &Tables, state: &UsersState, name: &str) -> PlannedChange {
     if state.enabled && name == ROOT {
         return Err(INVALID_AUTH_MANAGEMENT);
     }
-    role_of(tables, name)?;
+    find_role(tables, name)?;
     Ok(Some(UsersChange::RemoveRole(name.to_owned())))
 }
 
-fn grant_permission(tables: &Tables, name: &str, permission: &Permission) -> Wished {
-    let mut role = role_of(tables, name)?;
+fn grant_permission(tables: &Tables, name: &str, permission: &Permission) -> PlannedChange {
+    let mut role = find_role(tables, name)?;
     role.permissions.retain(|old| old.key != permission.key || old.end != permission.end);
     role.permissions.push(permission.clone());
-    check_list(role.permissions.len(), "permissions of a role")?;
+    check_list(role.permissions.len(), "permissions per role")?;
     Ok(Some(UsersChange::PutRole(role)))
 }
 
-fn revoke_permission(tables: &Tables, request: &pb::AuthRoleRevokePermissionRequest) -> Wished {
-    let mut role = role_of(tables, &request.role)?;
-    let is_it = |old: &Permission| old.key == request.key && old.end == request.range_end;
-    let at = role.permissions.iter().position(is_it);
-    role.permissions.remove(at.ok_or(PERMISSION_NOT_GRANTED)?);
+fn revoke_permission(tables: &Tables, request: &pb::AuthRoleRevokePermissionRequest) -> PlannedChange {
+    let mut role = find_role(tables, &request.role)?;
+    let is_match = |old: &Permission| old.key == request.key && old.end == request.range_end;
+    let index = role.permissions.iter().position(is_match);
+    role.permissions.remove(index.ok_or(PERMISSION_NOT_GRANTED)?);
     Ok(Some(UsersChange::PutRole(role)))
 }

@@ -1,13 +1,13 @@
-//! `/debug/vars`: figures of the process and of Raft as one JSON object, under the names that etcd publishes them by.
+//! The `/debug/vars` endpoint: process and Raft statistics as one JSON object, under etcd's names.
 //!
-//! The command line is told without its arguments: they may hold passwords.
+//! The command line is reported without its arguments, because they may contain passwords.
 
 use quorate_member::process;
 use serde_json::json;
 
-use super::Thread;
+use super::Etcd3Thread;
 
-pub(super) fn text(thread: &Thread) -> String {
+pub(super) fn debug_vars_json(thread: &Etcd3Thread) -> String {
     let status = thread.handle().status();
     let state = match (status.is_leader, status.is_learner, status.leader) {
         (true, ..) => "StateLeader",

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_api_balsa::{self as balsa, BalsaApi};
 use quorate_api_etcd2::{self as etcd2, Dialect, Etcd2Api};
-use quorate_api_etcd3::{self as etcd3, Etcd3};
+use quorate_api_etcd3::{self as etcd3, Etcd3Api};
 use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_etcd3_wire::etcdserverpb::kv_client::KvClient;
 use quorate_etcd3_wire::etcdserverpb::lease_client::LeaseClient;
@@ -55,7 +55,7 @@ async fn a_full_disk_refuses_in_each_protocols_words_and_lets_through_what_empti
     let running = start(member).expect("a member in memory starts");
     let handle = running.handle();
     handle.read_index().await.expect("a cluster of one elects itself");
-    let etcd3 = port(Etcd3::new(running.handle(), etcd3::Config::default()));
+    let etcd3 = port(Etcd3Api::new(running.handle(), etcd3::Config::default()));
     let etcd2 = port(Etcd2Api::new(running.handle(), etcd2::Config::new(Dialect::V2, "machine1")));
     let balsa = port(BalsaApi::new(running.handle(), balsa::Config::default()));
     let (v2, sets) = (etcd2.addrs()[0], balsa.addrs()[0]);

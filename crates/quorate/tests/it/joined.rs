@@ -9,7 +9,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 async fn founder(name: &str) -> Server {
     let config = Config::new(name)
         .memory_only()
-        .admits(JoinPolicy::Anyone)
+        .admission_policy(JoinPolicy::Anyone)
         .listen_client_urls(["http://127.0.0.1:0"])
         .listen_peer_urls(["http://127.0.0.1:0"]);
     let server = Server::start(config).expect("a member");

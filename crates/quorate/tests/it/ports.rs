@@ -96,7 +96,7 @@ fn which(server: &Server) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_face_on_a_port_of_its_own_has_paths_that_others_have() {
-    let server = started(config("own").face_port(Which::port())).await;
+    let server = started(config("own").api_port(Which::port())).await;
     let (clients, own) = (server.client_addrs()[0], server.face_addrs(Which::SETTING)[0]);
     assert_eq!(server.client_addrs().len(), 1);
     assert_eq!(which(&server), server.cluster_id().to_string());
@@ -109,7 +109,7 @@ async fn a_face_on_a_port_of_its_own_has_paths_that_others_have() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_ports_show_the_member_that_moved() {
     let [host, joined] =
-        ["n1", "n2"].map(|name| config(name).admits(JoinPolicy::Anyone).face_port(Which::port()));
+        ["n1", "n2"].map(|name| config(name).admission_policy(JoinPolicy::Anyone).api_port(Which::port()));
     let (host, joined) = (started(host).await, started(joined).await);
     assert_ne!(which(&joined), which(&host));
     let url = format!("http://{}", joined.peer_addrs()[0]);

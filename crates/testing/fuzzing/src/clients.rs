@@ -57,7 +57,7 @@ fn message<M: Message + Default + Clone + PartialEq>(bytes: Bytes, look: impl Fn
 }
 
 fn transaction(request: pb::TxnRequest) -> bool {
-    let _ = requests::reads_serializably(&request);
+    let _ = requests::is_serializable_read(&request);
     let Ok(txn) = requests::txn(request, Config::default().txn_ops_max) else { return false };
     let _ = txn.has_put();
     in_log(&keys::Command::Txn(txn));

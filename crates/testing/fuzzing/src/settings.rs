@@ -51,7 +51,7 @@ fn variables(text: &str) -> Vec<(String, String)> {
 }
 
 fn gathered(arguments: &[String], variables: Vec<(String, String)>) -> bool {
-    let Ok(server::Reading::Values(values)) = server::read(arguments) else { return false };
+    let Ok(server::ParsedCommandLine::Values(values)) = server::read(arguments) else { return false };
     let Ok(settings) = server::Settings::gather(values, variables) else { return false };
     settings.config.check().expect("what was checked is fine");
     true
@@ -66,7 +66,7 @@ fn server_variables(text: &str) -> bool {
 }
 
 fn server_yaml(text: &str) -> bool {
-    !names_files(text) && server::Settings::in_text(text, Path::new("q.yaml")).is_ok()
+    !names_files(text) && server::Settings::from_file_text(text, Path::new("q.yaml")).is_ok()
 }
 
 /// Where no file is.

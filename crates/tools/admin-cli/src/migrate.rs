@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Parser, Subcommand, ValueEnum};
-use quorate_api_etcd3::migrate::{Command, Form, Kind, Place, Source, Target, Written, migrate, read};
+use quorate_api_etcd3::migrate::{TargetCommand, ImportForm, Kind, NewMember, Source, MigrationTarget, MigrationStats, migrate, read};
 use quorate_command::{command_line, print};
 
 /// Turn the data folder of a stopped etcd into one that Quorate starts from.
@@ -106,26 +106,26 @@ fn run(asked: &Migrate) -> anyhow::Result<ExitCode> {
 }
 
 impl Migrate {
-    fn target(&self, data_dir: PathBuf, kind: Kind) -> anyhow::Result<Target> {
+    fn target(&self, data_dir: PathBuf, kind: Kind) -> anyhow::Result<MigrationTarget> {
         let command = match (self.command, kind) {
-            (Some(CommandName::Etcd2), _) | (None, Kind::V04) => Command::Etcd2,
-            (Some(CommandName::Server), _) | (None, Kind::V2) => Command::Server,
+            (Some(CommandName::Etcd2), _) | (None, Kind::V04) => TargetCommand::Etcd2,
+            (Some(CommandName::Server), _) | (None, Kind::V2) => TargetCommand::Server,
         };
         let name = match (&self.name, command) {
             (Some(name), _) => name.clone(),
-            (None, Command::Server) => "default".to_owned(),
-            (None, Command::Etcd2) => quorate_api_etcd2::settings::host_name()
+            (None, TargetCommand::Server) => "default".to_owned(),
+            (None, TargetCommand::Etcd2) => quorate_api_etcd2::settings::host_name()
                 .context("--name: this host has no name; give the machine one")?,
         };
-        let usual = if command == Command::Etcd2 { "http://127.0.0.1:7001" } else { "http://localhost:2380" };
+        let usual = if command == TargetCommand::Etcd2 { "http://127.0.0.1:7001" } else { "http://localhost:2380" };
         let peer_url = self.peer_url.clone().unwrap_or_else(|| usual.to_owned());
         let prefix = self.prefix.clone();
         let form = match self.to {
-            Api::V2 => Form::Tree,
-            Api::V3 => Form::Keys { prefix },
-            Api::Both => Form::Both { prefix },
+            Api::V2 => ImportForm::Tree,
+            Api::V3 => ImportForm::Keys { prefix },
+            Api::Both => ImportForm::Both { prefix },
         };
-        Ok(Target { place: Place::alone(data_dir, name, peer_url), command, form })
+        Ok(MigrationTarget { member: NewMember::single_member(data_dir, name, peer_url), command, form })
     }
 }
 
@@ -149,28 +149,28 @@ fn told(source: &Source, from: &Path) -> String {
     text
 }
 
-fn done(source: &Source, target: &Target, written: Written) -> String {
-    let folder = target.place.data_dir.display();
+fn done(source: &Source, target: &MigrationTarget, written: MigrationStats) -> String {
+    let folder = target.member.data_dir.display();
     let mut text = String::new();
-    if !matches!(target.form, Form::Keys { .. }) {
+    if !matches!(target.form, ImportForm::Keys { .. }) {
         text += &format!(
             "wrote    {} nodes with their indexes into {folder}; history starts after index {}\n",
             written.nodes, source.index
         );
     }
-    if !matches!(target.form, Form::Tree) {
+    if !matches!(target.form, ImportForm::Tree) {
         text += &format!(
             "wrote    {} keys of v3 into {folder}; {} had expired, {} directories have no key\n",
             written.keys, written.expired, written.directories
         );
     }
-    let name = &target.place.name;
+    let name = &target.member.name;
     text += &match target.command {
-        Command::Etcd2 => format!("start it quorate etcd2 -data-dir {folder} -name {name}\n"),
-        Command::Server => format!(
+        TargetCommand::Etcd2 => format!("start it quorate etcd2 -data-dir {folder} -name {name}\n"),
+        TargetCommand::Server => format!(
             "start it quorate server --data-dir {folder} --name {name} --initial-advertise-peer-urls {}{}\n",
-            target.place.peer_url,
-            if matches!(target.form, Form::Keys { .. }) { "" } else { " --enable-v2" }
+            target.member.peer_url,
+            if matches!(target.form, ImportForm::Keys { .. }) { "" } else { " --enable-v2" }
         ),
     };
     text

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, ensure};
 use clap::Parser;
 use quorate_api_etcd3::migrate::{
-    BACKUP_MAGIC, Backup, Place, Restored, Revisions, etcd3, restore, restore_backup, restore_within,
+    BACKUP_MAGIC, Backup, NewMember, RestoreStats, RevisionOptions, etcd3, restore, restore_backup, restore_in_place,
 };
 use quorate_command::{command_line, print};
 
@@ -77,7 +77,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
 
 /// Makes the folder, and says how to start a member with it.
 pub fn run(asked: &Restore) -> anyhow::Result<ExitCode> {
-    let place = Place {
+    let place = NewMember {
         data_dir: asked.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", asked.name).into()),
         name: asked.name.clone(),
         peer_url: asked.initial_advertise_peer_urls.clone(),
@@ -100,9 +100,9 @@ pub fn run(asked: &Restore) -> anyhow::Result<ExitCode> {
         etcd3::snapshot(from, !asked.skip_hash_check)?
     };
     let notes = keys.notes.clone();
-    let revisions = Revisions { bump: asked.bump_revision, mark_compacted: asked.mark_compacted };
+    let revisions = RevisionOptions { bump: asked.bump_revision, mark_compacted: asked.mark_compacted };
     let restored = if is_within {
-        restore_within(keys, &place, asked.wal_dir.as_deref(), revisions)?
+        restore_in_place(keys, &place, asked.wal_dir.as_deref(), revisions)?
     } else {
         restore(keys, &place, revisions)?
     };
@@ -115,7 +115,7 @@ pub fn is_backup(path: &Path) -> bool {
     File::open(path).and_then(|mut file| file.read_exact(&mut magic)).is_ok() && magic == *BACKUP_MAGIC
 }
 
-fn of_backup(asked: &Restore, place: &Place) -> anyhow::Result<ExitCode> {
+fn of_backup(asked: &Restore, place: &NewMember) -> anyhow::Result<ExitCode> {
     let Restore { from, wal_dir, skip_hash_check, mark_compacted, .. } = asked;
     ensure!(
         wal_dir.is_none() && !skip_hash_check && !mark_compacted,
@@ -134,8 +134,8 @@ fn of_backup(asked: &Restore, place: &Place) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn told(place: &Place, restored: Restored, notes: &[String]) -> String {
-    let Place { data_dir, name, peer_url, .. } = place;
+fn told(place: &NewMember, restored: RestoreStats, notes: &[String]) -> String {
+    let NewMember { data_dir, name, peer_url, .. } = place;
     let folder = data_dir.display();
     let mut text = format!(
         "wrote    {} changes of keys and {} leases into {folder}; it is at revision {}, compacted at {}\n",
@@ -143,7 +143,7 @@ fn told(place: &Place, restored: Restored, notes: &[String]) -> String {
     );
     if restored.users + restored.roles > 0 {
         let asked =
-            if restored.asks { "clients are asked who they are" } else { "nobody is asked who it is" };
+            if restored.auth_enabled { "clients are asked who they are" } else { "nobody is asked who it is" };
         text += &format!("         and {} users and {} roles; {asked}\n", restored.users, restored.roles);
     }
     notes.iter().for_each(|note| text += &format!("note     {note}\n"));

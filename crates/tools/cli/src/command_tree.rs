@@ -10,7 +10,7 @@ use clap::{Arg, ArgAction, Command, CommandFactory, Parser};
 use clap_complete::Shell;
 use quorate_admin_cli::{cluster, doctor, migrate};
 use quorate_api_etcd2::settings as etcd2;
-use quorate_api_etcd3::settings::{self as flags, Kind};
+use quorate_api_etcd3::settings::{self as flags, ValueKind};
 use quorate_backup::{backup, restore};
 use quorate_colonies_cli as colonies;
 use quorate_command::{command_line, print};
@@ -137,15 +137,15 @@ fn text(name: &'static str, placeholder: &'static str, help: &'static str) -> Ar
 fn server() -> Command {
     let flags = flags::all().map(|flag| {
         let arg =
-            Arg::new(flag.name).long(flag.name).help(flags::text_of(flag)).help_heading(flag.group.title());
+            Arg::new(flag.name).long(flag.name).help(flags::flag_help(flag)).help_heading(flag.group.title());
         let arg = match flag.kind {
-            Kind::Bool => arg.action(ArgAction::SetTrue),
-            Kind::Choice(choices) => arg.value_parser(choices.to_vec()),
+            ValueKind::Bool => arg.action(ArgAction::SetTrue),
+            ValueKind::Choice(choices) => arg.value_parser(choices.to_vec()),
             kind => arg.value_name(kind.placeholder().trim_start()),
         };
         match flag.default {
             "" => arg,
-            _ if flag.kind == Kind::Bool => arg,
+            _ if flag.kind == ValueKind::Bool => arg,
             default => arg.default_value(default),
         }
     });

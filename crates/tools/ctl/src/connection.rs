@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use quorate::client::{Client, ClientTls};
-use quorate_api_etcd3::settings::{Kind, Value};
+use quorate_api_etcd3::settings::{ValueKind, FlagValue};
 
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
@@ -50,8 +50,8 @@ pub struct Connection {
 
 /// A length of time such as `300ms` or `1m30s`.
 fn duration(text: &str) -> Result<Duration, String> {
-    match Kind::Duration.parse(text)? {
-        Value::Duration(nanoseconds @ 1..) => Ok(Duration::from_nanos(nanoseconds.unsigned_abs())),
+    match ValueKind::Duration.parse(text)? {
+        FlagValue::Duration(nanoseconds @ 1..) => Ok(Duration::from_nanos(nanoseconds.unsigned_abs())),
         _ => Err("must be above zero".to_owned()),
     }
 }
@@ -130,8 +130,8 @@ impl Connection {
         let trust_anyone = self.insecure_skip_tls_verify
             || match variable(lookup, "INSECURE_SKIP_TLS_VERIFY", "INSECURE_SKIP_TLS_VERIFY") {
                 None => false,
-                Some((name, text)) => match Kind::Bool.parse(&text) {
-                    Ok(value) => value == Value::Bool(true),
+                Some((name, text)) => match ValueKind::Bool.parse(&text) {
+                    Ok(value) => value == FlagValue::Bool(true),
                     Err(why) => bail!("{name}={text}: {why}"),
                 },
             };

@@ -183,12 +183,12 @@ fn configs(options: &Options, table: &[Ports]) -> Vec<Config> {
             .initial_cluster(&founders)
             .initial_cluster_token("quorate-dev")
             .balsa("balsa/")
-            .face_port(etcd2::extra_port(&name(number), [url(ports.etcd2)]))
-            .face_port(colonies_port(table, ports))
-            .face_port(eventstore_port(table, ports))
+            .api_port(etcd2::extra_port(&name(number), [url(ports.etcd2)]))
+            .api_port(colonies_port(table, ports))
+            .api_port(eventstore_port(table, ports))
             .console(ports.console.to_string())
             // Nodes of balsa may be joined to it.
-            .admits(JoinPolicy::Named)
+            .admission_policy(JoinPolicy::Named)
     };
     table.iter().enumerate().map(config).collect()
 }

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use quorate::Server;
-use quorate_api_etcd3::settings::{self as flags, Reading, Settings};
+use quorate_api_etcd3::settings::{self as flags, ParsedCommandLine, Settings};
 use quorate_command::{logging, print, process, version};
 use quorate_server::settings::Notice;
 use tracing::{error, info};
@@ -13,8 +13,8 @@ use crate::snet;
 /// Runs the command. `chosen` says why it runs, where the program's name decided.
 pub fn main(arguments: &[String], chosen: Option<Notice>) -> ExitCode {
     let flag_values = match flags::read(arguments) {
-        Ok(Reading::Help) => return print::text(&flags::page()),
-        Ok(Reading::Values(values)) => values,
+        Ok(ParsedCommandLine::Help) => return print::text(&flags::page()),
+        Ok(ParsedCommandLine::Values(values)) => values,
         Err(error) => {
             eprintln!("quorate server: {error}\n{}", flags::USAGE_HINT);
             return ExitCode::from(error.exit_status());

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use quorate::snet::{EmbeddedServer, Settings, Sources};
-use quorate_api_etcd3::settings::{self as flags, Values};
+use quorate_api_etcd3::settings::{self as flags, FlagValues};
 use quorate_command::logging::{self, Format};
 use quorate_command::{print, process};
 use tracing::{error, info, warn};
@@ -13,18 +13,18 @@ const FLAG: &str = "snet-config";
 const VARIABLE: &str = "QUORATE_SNET_CONFIG";
 
 /// The configuration file, where one is given.
-pub fn file(values: &Values) -> Option<PathBuf> {
-    values.some_text(FLAG).map(PathBuf::from).or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from))
+pub fn file(values: &FlagValues) -> Option<PathBuf> {
+    values.non_empty_text(FLAG).map(PathBuf::from).or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from))
 }
 
 /// Runs the member.
-pub fn main(file: &Path, values: &Values) -> ExitCode {
+pub fn main(file: &Path, values: &FlagValues) -> ExitCode {
     let refuse = |what: &str| {
         eprintln!("quorate server: {what}");
         ExitCode::FAILURE
     };
     if let Some(other) =
-        flags::all().find(|flag| ![FLAG, "console"].contains(&flag.name) && values.is_given(flag.name))
+        flags::all().find(|flag| ![FLAG, "console"].contains(&flag.name) && values.is_set(flag.name))
     {
         return refuse(&format!(
             "--{} can't be given together with --{FLAG}: the member is as {} describes it",

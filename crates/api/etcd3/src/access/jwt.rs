@@ -1,7 +1,9 @@
-//! JSON Web Tokens (RFC 7519), as etcd gives and takes them: `username`, `revision` (of users and roles) and `exp`.
+//! JSON Web Tokens (RFC 7519) with etcd's claims: `username`, `revision` (the auth revision) and `exp`.
 //!
-//! Who has the key can make them elsewhere: a member with a public key alone gives none and takes them. Invariant: a token counts
-//! only with the one algorithm that is set, whatever it says itself.
+//! Anyone who has the private key can issue tokens. A member that has only the public key verifies tokens but
+//! issues none.
+//!
+//! Invariant: a token is verified only with the configured algorithm, regardless of what its header claims.
 
 mod keys;
 
@@ -16,10 +18,11 @@ use serde_json::json;
 
 use self::keys::JwtKeys;
 
-/// Tokens that were found good are remembered: a signature takes longer to check than most calls to answer.
-const REMEMBERED_MAX: usize = 1 << 14;
+/// The maximum number of verified tokens that are cached. Verifying a signature takes longer than most
+/// requests.
+const CACHED_TOKENS_MAX: usize = 1 << 14;
 
-/// How a signature is made: names of RFC 7518 and RFC 8037.
+/// A JWT signature algorithm, as named in RFC 7518 and RFC 8037.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Algorithm {
     Hs256,
@@ -53,8 +56,8 @@ impl Algorithm {
     ];
 
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.iter().find(|(known, _)| *known == name).map(|(_, algorithm)| *algorithm)
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.iter().find(|(candidate, _)| *candidate == name).map(|(_, algorithm)| *algorithm)
     }
 
     fn name(self) -> &'static str {
@@ -66,28 +69,31 @@ impl Algorithm {
     }
 }
 
-/// What tokens are made with.
+/// The settings for issuing and verifying JSON Web Tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtSettings {
+    /// The signature algorithm.
     pub algorithm: Algorithm,
-    /// Of HS: the secret, as the file has it.
+    /// The private key file. For the HMAC algorithms, the file's contents are the shared secret.
     pub private_key: Option<PathBuf>,
+    /// The public key or certificate file, in PEM. Without a private key, tokens can only be verified.
     pub public_key: Option<PathBuf>,
+    /// How long a token is valid after it is issued.
     pub time_to_live: Duration,
 }
 
-/// Why no tokens can be made or checked with these settings.
+/// The reason why the JWT settings cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum JwtError {
     #[error("reading {path}: {source}", path = .path.display())]
     Io { path: PathBuf, source: std::io::Error },
-    #[error("{path} has no key for {algorithm}: {wanted}", path = .path.display())]
-    Key { path: PathBuf, algorithm: &'static str, wanted: &'static str },
-    #[error("a key is needed: priv-key, or pub-key to check tokens alone")]
+    #[error("{path} contains no key for {algorithm}: {expected}", path = .path.display())]
+    Key { path: PathBuf, algorithm: &'static str, expected: &'static str },
+    #[error("a key is required: set priv-key, or pub-key to only verify tokens")]
     NoKey,
-    #[error("{0} needs priv-key: the secret that all members share")]
+    #[error("{0} needs priv-key, a file with the secret that all members share")]
     NoSecret(&'static str),
-    #[error("pub-key is not that of priv-key")]
+    #[error("pub-key does not match priv-key")]
     Mismatch,
 }
 
@@ -97,7 +103,7 @@ pub struct Jwt {
     keys: JwtKeys,
     validation: Validation,
     time_to_live: Duration,
-    good: Mutex<HashMap<String, Holder>>,
+    verified: Mutex<HashMap<String, VerifiedToken>>,
 }
 
 impl std::fmt::Debug for Jwt {
@@ -106,22 +112,22 @@ impl std::fmt::Debug for Jwt {
     }
 }
 
-/// What others say may have fractions, and no end.
+/// A token's claims. Tokens issued elsewhere may have fractional numbers and no expiry.
 #[derive(Deserialize)]
 struct Claims {
-    /// Seconds since 1970, as is the next.
+    /// The expiry time in seconds since the Unix epoch. `nbf` uses the same unit.
     exp: Option<f64>,
     nbf: Option<f64>,
     revision: f64,
     username: String,
 }
 
-/// Whom a token was given to, by which revision of users and roles, and until when it is good.
+/// The verified claims of a token: its user, the auth revision at which it was issued, and its expiry.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Holder {
+pub struct VerifiedToken {
     pub user: String,
     pub revision: u64,
-    until: f64,
+    expires_at: f64,
 }
 
 fn seconds_now() -> f64 {
@@ -129,51 +135,52 @@ fn seconds_now() -> f64 {
 }
 
 impl Jwt {
-    /// Reads the keys.
+    /// Loads the keys.
     pub fn new(settings: &JwtSettings) -> Result<Self, JwtError> {
         let keys = keys::read(settings)?;
         let JwtSettings { algorithm, time_to_live, .. } = *settings;
-        // The library checks only the algorithm and the signature. `exp` and `nbf` are checked here, because they are optional,
-        // may have fractions of a second, and `exp` also applies to cached tokens. The audience is ignored.
+        // The library checks only the algorithm and the signature. `exp` and `nbf` are checked here, because
+        // they are optional, may have fractions of a second, and `exp` also applies to cached tokens. The
+        // audience is ignored.
         let mut validation = Validation::new(algorithm.to_library());
         validation.required_spec_claims.clear();
         validation.validate_exp = false;
         validation.validate_aud = false;
-        Ok(Self { algorithm, keys, validation, time_to_live, good: Mutex::default() })
+        Ok(Self { algorithm, keys, validation, time_to_live, verified: Mutex::default() })
     }
 
-    /// A token for a user; `None`: this member can only check them.
-    pub fn give(&self, user: &str, revision: u64) -> Option<String> {
+    /// Issues a token for a user. Returns `None` if this member can only verify tokens.
+    pub fn issue(&self, user: &str, revision: u64) -> Option<String> {
         let signing = self.keys.signing.as_ref()?;
         let exp = (seconds_now() + self.time_to_live.as_secs_f64()) as u64;
         let claims = json!({ "exp": exp, "revision": revision, "username": user });
         jsonwebtoken::encode(&Header::new(self.algorithm.to_library()), &claims, signing).ok()
     }
 
-    /// Whom a token was given to; `None`: it is not good, or not any more.
-    pub fn holder(&self, token: &str) -> Option<Holder> {
+    /// Verifies a token. Returns `None` if it is invalid or has expired.
+    pub fn verify(&self, token: &str) -> Option<VerifiedToken> {
         let now = seconds_now();
-        let mut good = self.good.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = good.get(token) {
-            return Some(known.clone()).filter(|known| now < known.until);
+        let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(cached) = verified.get(token) {
+            return Some(cached.clone()).filter(|cached| now < cached.expires_at);
         }
-        drop(good);
-        let holder = self.check(token, now)?;
-        good = self.good.lock().unwrap_or_else(PoisonError::into_inner);
-        if good.len() >= REMEMBERED_MAX {
-            good.retain(|_, known| now < known.until);
+        drop(verified);
+        let verified_token = self.verify_uncached(token, now)?;
+        verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        if verified.len() >= CACHED_TOKENS_MAX {
+            verified.retain(|_, cached| now < cached.expires_at);
         }
-        if good.len() < REMEMBERED_MAX {
-            good.insert(token.to_owned(), holder.clone());
+        if verified.len() < CACHED_TOKENS_MAX {
+            verified.insert(token.to_owned(), verified_token.clone());
         }
-        Some(holder)
+        Some(verified_token)
     }
 
-    fn check(&self, token: &str, now: f64) -> Option<Holder> {
+    fn verify_uncached(&self, token: &str, now: f64) -> Option<VerifiedToken> {
         let claims: Claims = jsonwebtoken::decode(token, &self.keys.verifying, &self.validation).ok()?.claims;
-        let until = claims.exp.unwrap_or(f64::INFINITY);
-        let is_good = now < until && claims.nbf.is_none_or(|from| from <= now) && claims.revision >= 0.0;
-        is_good.then_some(Holder { user: claims.username, revision: claims.revision as u64, until })
+        let expires_at = claims.exp.unwrap_or(f64::INFINITY);
+        let is_valid = now < expires_at && claims.nbf.is_none_or(|not_before| not_before <= now) && claims.revision >= 0.0;
+        is_valid.then_some(VerifiedToken { user: claims.username, revision: claims.revision as u64, expires_at })
     }
 }
 

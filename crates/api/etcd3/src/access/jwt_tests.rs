@@ -3,7 +3,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use super::*;
 
-/// Keys that openssl made: `genrsa -traditional`, `genpkey` and `ecparam -genkey`.
+/// Keys generated with openssl: `genrsa -traditional`, `genpkey` and `ecparam -genkey`.
 const RSA_PKCS1: &str = include_str!("jwt/testdata/rsa.pem");
 const RSA_PKCS8: &str = include_str!("jwt/testdata/rsa.pkcs8.pem");
 const RSA_PUBLIC: &str = include_str!("jwt/testdata/rsa.pub.pem");
@@ -13,14 +13,14 @@ const P384_PKCS8: &str = include_str!("jwt/testdata/p384.pem");
 const ED25519: &str = include_str!("jwt/testdata/ed25519.pem");
 
 fn jwt(name: &str, private: Option<&str>, public: Option<&str>) -> Result<Jwt, JwtError> {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let write = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         std::fs::write(&path, text).expect("written");
         path
     };
     Jwt::new(&JwtSettings {
-        algorithm: Algorithm::named(name).expect("known"),
+        algorithm: Algorithm::from_name(name).expect("known"),
         private_key: private.map(|text| write("private", text)),
         public_key: public.map(|text| write("public", text)),
         time_to_live: Duration::from_secs(300),
@@ -28,7 +28,7 @@ fn jwt(name: &str, private: Option<&str>, public: Option<&str>) -> Result<Jwt, J
 }
 
 #[test]
-fn tokens_are_good_with_each_algorithm_and_its_key_alone() {
+fn token_is_valid_only_with_its_own_algorithm_and_key() {
     let mut tokens = Vec::new();
     for (name, private, public) in [
         ("HS256", "a secret", None),
@@ -45,36 +45,36 @@ fn tokens_are_good_with_each_algorithm_and_its_key_alone() {
         ("EdDSA", ED25519, None),
     ] {
         let jwt = jwt(name, Some(private), public).unwrap_or_else(|error| panic!("{name}: {error}"));
-        let token = jwt.give("u.v", 7).expect("signed");
-        let holder = jwt.holder(&token).unwrap_or_else(|| panic!("{name}: {token}"));
-        assert_eq!((&holder.user[..], holder.revision), ("u.v", 7));
-        assert_eq!(jwt.holder(&token), Some(holder), "once more, from memory");
-        assert!(tokens.iter().all(|other: &String| jwt.holder(other).is_none()), "{name} takes another's");
-        let (signed, _) = token.rsplit_once('.').expect("three parts");
-        assert_eq!(jwt.holder(&format!("{signed}.")), None, "unsigned");
+        let token = jwt.issue("u.v", 7).expect("signed");
+        let claims = jwt.verify(&token).unwrap_or_else(|| panic!("{name}: {token}"));
+        assert_eq!((&claims.user[..], claims.revision), ("u.v", 7));
+        assert_eq!(jwt.verify(&token), Some(claims), "the second verification is served from the cache");
+        assert!(tokens.iter().all(|other: &String| jwt.verify(other).is_none()), "{name} accepted a token of another algorithm");
+        let (signed, _) = token.rsplit_once('.').expect("the token has three parts");
+        assert_eq!(jwt.verify(&format!("{signed}.")), None, "unsigned");
         tokens.push(token);
     }
 }
 
 #[test]
-fn a_public_key_takes_what_others_made_and_gives_nothing() {
-    let made = jwt("ES256", Some(P256_SEC1), None).expect("a key").give("u", 3).expect("signed");
-    let checks = jwt("ES256", None, Some(P256_PUBLIC)).expect("a key");
-    assert_eq!(checks.holder(&made).map(|holder| holder.user).as_deref(), Some("u"));
-    assert_eq!(checks.give("u", 3), None);
+fn public_key_verifies_but_cannot_issue_tokens() {
+    let token = jwt("ES256", Some(P256_SEC1), None).expect("the key is valid").issue("u", 3).expect("signed");
+    let verifier = jwt("ES256", None, Some(P256_PUBLIC)).expect("the key is valid");
+    assert_eq!(verifier.verify(&token).map(|claims| claims.user).as_deref(), Some("u"));
+    assert_eq!(verifier.issue("u", 3), None);
 }
 
 #[test]
-fn tokens_end_and_others_may_make_them_without_an_end() {
-    let secret = jwt("HS256", Some("s"), None).expect("a key");
+fn expiry_is_enforced_but_optional() {
+    let secret = jwt("HS256", Some("s"), None).expect("the key is valid");
     let signed = |claims: &str| {
         let part = |json: &str| URL_SAFE_NO_PAD.encode(json);
         let signed = format!("{}.{}", part("{\"alg\":\"HS256\"}"), part(claims));
-        let key = secret.keys.signing.as_ref().expect("a key");
+        let key = secret.keys.signing.as_ref().expect("there is a signing key");
         let signature = jsonwebtoken::crypto::sign(signed.as_bytes(), key, jsonwebtoken::Algorithm::HS256);
         format!("{signed}.{}", signature.expect("signed"))
     };
-    for (claims, is_good) in [
+    for (claims, is_valid) in [
         ("{\"username\":\"u\",\"revision\":3}", true),
         ("{\"username\":\"u\",\"revision\":3,\"exp\":99999999999}", true),
         ("{\"username\":\"u\",\"revision\":3.0,\"exp\":99999999999.5,\"aud\":\"other\",\"sub\":7}", true),
@@ -84,20 +84,20 @@ fn tokens_end_and_others_may_make_them_without_an_end() {
         ("{\"revision\":3}", false),
         ("[]", false),
     ] {
-        assert_eq!(secret.holder(&signed(claims)).is_some(), is_good, "{claims}");
+        assert_eq!(secret.verify(&signed(claims)).is_some(), is_valid, "{claims}");
     }
     for text in ["", ".", "..", "a.b.c", "a.1.!"] {
-        assert_eq!(secret.holder(text), None, "{text}");
+        assert_eq!(secret.verify(text), None, "{text}");
     }
 }
 
 #[test]
-fn keys_that_do_not_fit_are_refused_with_what_is_needed() {
-    let told = |name, private, public| jwt(name, private, public).expect_err("refused").to_string();
-    assert!(told("RS256", Some(P256_SEC1), None).contains("a private RSA key of 2048 to 4096 bits"));
-    assert!(told("ES256", Some(P384_PKCS8), None).contains("of the curve P-256"));
-    assert!(told("RS256", Some(RSA_PKCS1), Some(P256_PUBLIC)).contains("not that of priv-key"));
-    assert!(told("RS256", None, None).contains("a key is needed"));
-    assert!(told("HS256", None, Some(RSA_PUBLIC)).contains("needs priv-key"));
-    assert!(told("ES256", None, Some("nothing")).contains("a public key or a certificate"));
+fn unsuitable_key_error_says_what_is_required() {
+    let error = |name, private, public| jwt(name, private, public).expect_err("refused").to_string();
+    assert!(error("RS256", Some(P256_SEC1), None).contains("a private RSA key of 2048 to 4096 bits"));
+    assert!(error("ES256", Some(P384_PKCS8), None).contains("a P-256 private key"));
+    assert!(error("RS256", Some(RSA_PKCS1), Some(P256_PUBLIC)).contains("does not match priv-key"));
+    assert!(error("RS256", None, None).contains("a key is required"));
+    assert!(error("HS256", None, Some(RSA_PUBLIC)).contains("needs priv-key"));
+    assert!(error("ES256", None, Some("nothing")).contains("a public key or a certificate"));
 }

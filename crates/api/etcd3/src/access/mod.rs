@@ -1,11 +1,14 @@
-//! Who a client is, and whether it may do what it asks for: the one place that says so for all calls.
+//! Authentication and authorization for all calls of the etcd v3 API.
 //!
-//! Invariants: while clients are not asked who they are, one load from memory is all that it costs; what is allowed names
-//! the revision of the records that allowed it, and the log refuses a command that names an older one; nobody is turned
-//! away for records that this member has not caught up with.
+//! Invariants:
+//!
+//! - While authentication is disabled, a check costs one memory load.
+//! - A successful check carries the auth revision at which it was made, and `apply` rejects a command with an
+//!   outdated auth revision.
+//! - A client is never rejected because this member has not caught up with the records.
 
 mod jwt;
-mod rights;
+mod permissions;
 mod tokens;
 
 use std::collections::HashMap;
@@ -23,32 +26,32 @@ use quorate_net::listener::ClientNames;
 use quorate_net::passwords::{COST_DEFAULT, Passwords};
 use quorate_replica::RequestError;
 
-use self::tokens::Tokens;
+use self::tokens::SimpleTokens;
 use super::errors::{
     AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, PERMISSION_DENIED, Status, TIMED_OUT, USER_EMPTY,
 };
-use super::{Shared, Thread};
+use super::{Etcd3State, Etcd3Thread};
 
 pub use self::jwt::{Algorithm as JwtAlgorithm, Jwt, JwtError, JwtSettings};
-pub(super) use self::rights::{ROOT, Rights};
+pub(super) use self::permissions::{ROOT, UserPermissions};
 
-/// How often records that change while they are looked at are looked at again.
-pub(super) const TRIES_MAX: usize = 16;
-/// Users whose rights are kept ready.
-const READY_MAX: usize = 10_000;
-/// Keys of a lease looked at under one hold of the store's lock.
-const SLICE: usize = 256;
+/// The maximum number of attempts when the records change during authorization.
+pub(super) const AUTH_ATTEMPTS_MAX: usize = 16;
+/// The maximum number of users whose permissions are cached.
+const CACHED_USERS_MAX: usize = 10_000;
+/// The number of a lease's keys read per acquisition of the store's lock.
+const SLICE_KEYS: usize = 256;
 
-/// What may be set.
+/// The authentication settings.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// How long a token lives after its last use.
+    /// How long a token remains valid after its last use.
     pub token_time_to_live: Duration,
-    /// Of the hashes of passwords: each step doubles the time that one takes.
+    /// The bcrypt cost of password hashes. Each increment doubles the hashing time.
     pub bcrypt_cost: u32,
-    /// A certificate's common name is its client's user, where the client shows no token.
+    /// Whether a client without a token is authenticated as the user named by its certificate's common name.
     pub client_cert_auth: bool,
-    /// Tokens are of this kind, and not members' own.
+    /// If set, tokens are JWTs instead of the members' built-in tokens.
     pub jwt: Option<Arc<Jwt>>,
 }
 
@@ -59,242 +62,251 @@ impl Default for Config {
     }
 }
 
-/// What one member knows of users, made ready.
-pub(super) struct Access {
+/// One member's authenticator, with its cache of user permissions.
+pub(super) struct Authenticator {
     config: Config,
     pub passwords: Passwords,
-    tokens: Tokens,
-    known: Mutex<Known>,
+    tokens: SimpleTokens,
+    cache: Mutex<PermissionCache>,
 }
 
+/// The signing secret and the permissions of recently seen users, at one auth revision.
 #[derive(Default)]
-struct Known {
+struct PermissionCache {
     revision: AuthRevision,
     secret: Bytes,
-    users: HashMap<String, Arc<Rights>>,
+    users: HashMap<String, Arc<UserPermissions>>,
 }
 
-/// A client that said who it is, by the records of one revision.
-pub(super) struct Who {
+/// An authenticated user and their permissions at one auth revision.
+pub(super) struct AuthenticatedUser {
     pub revision: AuthRevision,
     pub name: String,
-    pub rights: Arc<Rights>,
+    pub rights: Arc<UserPermissions>,
 }
 
-/// What a client wants to do.
-pub(super) enum Need<'a> {
-    /// Nothing that only some may do.
+/// The permission that a request requires.
+pub(super) enum RequiredPermission<'a> {
+    /// Any authenticated user.
     AnyUser,
     Root,
-    /// To look at the records of a user, or a role: its own ones anybody may.
+    /// Reading the record of a user. Users may always read their own record, and those of their own roles.
     User(&'a str),
     Role(&'a str),
     Read(&'a [u8], &'a RangeEnd),
     ReadKeys(&'a [Bytes]),
-    /// To keep a lease alive, and its keys with it.
+    /// Renewing a lease, which also keeps its keys alive.
     RenewLease(i64),
     ReadTxn(&'a Txn),
     Command(&'a Command),
 }
 
-impl Access {
+impl Authenticator {
     pub fn new(config: Config) -> Self {
         Self {
             passwords: Passwords::new(config.bcrypt_cost),
-            tokens: Tokens::new(config.token_time_to_live),
-            known: Mutex::default(),
+            tokens: SimpleTokens::new(config.token_time_to_live),
+            cache: Mutex::default(),
             config,
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, PermissionCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The rights of a user, and what tokens are signed with. `None`: nobody is asked; `Some(Err)`: there is no such user.
-    pub fn rights(&self, handle: &MemberHandle, name: &str) -> Option<Result<(Who, Bytes), AuthRevision>> {
-        let at = handle.feed().enforced_auth_revision();
-        if at == AuthRevision(0) {
+    /// Returns a user's permissions and the token signing secret. `None` means that authentication is
+    /// disabled, and `Some(Err(_))` that the user does not exist.
+    pub fn lookup_user(&self, handle: &MemberHandle, name: &str) -> Option<Result<(AuthenticatedUser, Bytes), AuthRevision>> {
+        let auth_revision = handle.feed().enforced_auth_revision();
+        if auth_revision == AuthRevision(0) {
             return None;
         }
-        let mut known = self.known();
-        let who = |revision, rights: &Arc<Rights>| Who {
+        let mut cache = self.cache();
+        let authenticated = |revision, lookup_user: &Arc<UserPermissions>| AuthenticatedUser {
             revision,
             name: name.to_owned(),
-            rights: Arc::clone(rights),
+            rights: Arc::clone(lookup_user),
         };
-        if known.revision == at
-            && let Some(rights) = known.users.get(name)
+        if cache.revision == auth_revision
+            && let Some(lookup_user) = cache.users.get(name)
         {
-            return Some(Ok((who(at, rights), known.secret.clone())));
+            return Some(Ok((authenticated(auth_revision, lookup_user), cache.secret.clone())));
         }
         let tables = handle.store().read();
         let state = users_state(&tables);
         if !state.enabled {
             return None;
         }
-        if known.revision != state.revision || known.users.len() >= READY_MAX {
-            *known = Known { revision: state.revision, secret: state.secret, users: HashMap::new() };
+        if cache.revision != state.revision || cache.users.len() >= CACHED_USERS_MAX {
+            *cache = PermissionCache { revision: state.revision, secret: state.secret, users: HashMap::new() };
         }
-        let Some(rights) = Rights::of(&tables, name).map(Arc::new) else { return Some(Err(known.revision)) };
-        known.users.insert(name.to_owned(), Arc::clone(&rights));
-        Some(Ok((who(known.revision, &rights), known.secret.clone())))
+        let Some(lookup_user) = UserPermissions::load(&tables, name).map(Arc::new) else { return Some(Err(cache.revision)) };
+        cache.users.insert(name.to_owned(), Arc::clone(&lookup_user));
+        Some(Ok((authenticated(cache.revision, &lookup_user), cache.secret.clone())))
     }
 
-    /// What gives tokens, if they are not members' own.
+    /// Returns the JWT signer, if JWTs are used instead of built-in tokens.
     pub fn jwt(&self) -> Option<&Jwt> {
         self.config.jwt.as_deref()
     }
 
-    /// A token for a user who has proven its password.
-    pub fn token(&self, secret: &[u8], who: &Who) -> Option<String> {
-        who.rights.password.as_deref().map(|password| self.tokens.give(secret, &who.name, password))
+    /// Issues a built-in token for a user whose password has been verified.
+    pub fn issue_token(&self, secret: &[u8], caller: &AuthenticatedUser) -> Option<String> {
+        caller.rights.password.as_deref().map(|password| self.tokens.issue(secret, &caller.name, password))
     }
 
-    /// Who this token was given to. `None`: nobody is asked.
-    fn holder(&self, handle: &MemberHandle, token: &str) -> Result<Option<Who>, Status> {
+    /// Returns the user to whom a token was issued, or `None` if authentication is disabled.
+    fn authenticate_token(&self, handle: &MemberHandle, token: &str) -> Result<Option<AuthenticatedUser>, Status> {
         if let Some(jwt) = self.jwt() {
-            let holder = jwt.holder(token).ok_or(INVALID_AUTH_TOKEN)?;
-            return match self.rights(handle, &holder.user) {
+            let claims = jwt.verify(token).ok_or(INVALID_AUTH_TOKEN)?;
+            return match self.lookup_user(handle, &claims.user) {
                 None => Ok(None),
-                // Nothing else ends a token where a password changed, or a user went and another came by its name.
-                Some(Ok((who, _))) if holder.revision < who.revision.0 => Err(AUTH_OLD_REVISION),
-                Some(Ok((who, _))) => Ok(Some(who)),
+                // This check is the only thing that invalidates a JWT after a password change, or after its
+                // user was deleted and recreated.
+                Some(Ok((caller, _))) if claims.revision < caller.revision.0 => Err(AUTH_OLD_REVISION),
+                Some(Ok((caller, _))) => Ok(Some(caller)),
                 Some(Err(_)) => Err(INVALID_AUTH_TOKEN),
             };
         }
-        let seen = self.tokens.user(token, handle.feed().enforced_auth_revision());
-        let is_seen = seen.is_some();
-        let Some(name) = seen.or_else(|| Tokens::claimed(token)) else { return Err(INVALID_AUTH_TOKEN) };
-        match self.rights(handle, &name) {
+        let cached_user = self.tokens.cached_user(token, handle.feed().enforced_auth_revision());
+        let is_cached = cached_user.is_some();
+        let Some(name) = cached_user.or_else(|| SimpleTokens::claimed_user(token)) else { return Err(INVALID_AUTH_TOKEN) };
+        match self.lookup_user(handle, &name) {
             None => Ok(None),
             Some(Err(_)) => Err(INVALID_AUTH_TOKEN),
-            Some(Ok((who, secret))) => {
-                let password = who.rights.password.as_deref();
-                let good = is_seen
-                    || password.is_some_and(|kept| self.tokens.check(token, who.revision, &secret, kept));
-                if good { Ok(Some(who)) } else { Err(INVALID_AUTH_TOKEN) }
+            Some(Ok((caller, secret))) => {
+                let password = caller.rights.password.as_deref();
+                let is_valid = is_cached
+                    || password.is_some_and(|hash| self.tokens.verify(token, caller.revision, &secret, hash));
+                if is_valid { Ok(Some(caller)) } else { Err(INVALID_AUTH_TOKEN) }
             }
         }
     }
 
-    /// Who made a call, by what its headers say. `None`: nobody is asked.
-    fn caller(&self, handle: &MemberHandle, head: &Parts) -> Result<Option<Who>, Status> {
+    /// Authenticates a call from its headers or client certificate. Returns `None` if authentication is
+    /// disabled.
+    fn authenticate(&self, handle: &MemberHandle, head: &Parts) -> Result<Option<AuthenticatedUser>, Status> {
         if handle.feed().enforced_auth_revision() == AuthRevision(0) {
             return Ok(None);
         }
         if let Some(token) = head.headers.get("token").or_else(|| head.headers.get(AUTHORIZATION)) {
             let token = token.to_str().map_err(|_| INVALID_AUTH_TOKEN)?;
-            return self.holder(handle, token.strip_prefix("Bearer ").unwrap_or(token));
+            return self.authenticate_token(handle, token.strip_prefix("Bearer ").unwrap_or(token));
         }
         let names = head.extensions.get::<ClientNames>().filter(|_| self.config.client_cert_auth);
         let Some(name) = names.and_then(|names| names.0.first()) else { return Err(USER_EMPTY) };
-        match self.rights(handle, name) {
+        match self.lookup_user(handle, name) {
             None => Ok(None),
-            Some(Ok((who, _))) => Ok(Some(who)),
+            Some(Ok((caller, _))) => Ok(Some(caller)),
             Some(Err(_)) => Err(PERMISSION_DENIED),
         }
     }
 
-    /// Whether a user may read a range now. Who is not asked may.
+    /// Returns whether a user may currently read a range. It is always `true` while authentication is
+    /// disabled.
     pub fn may_still_read(&self, handle: &MemberHandle, user: &str, key: &[u8], end: &RangeEnd) -> bool {
-        match self.rights(handle, user) {
+        match self.lookup_user(handle, user) {
             None => true,
-            Some(found) => found.is_ok_and(|(who, _)| who.rights.may_read(key, end)),
+            Some(lookup) => lookup.is_ok_and(|(caller, _)| caller.rights.may_read(key, end)),
         }
     }
 }
 
-impl Need<'_> {
-    fn is_met(&self, handle: &MemberHandle, who: &Who) -> bool {
-        let rights = &who.rights;
+impl RequiredPermission<'_> {
+    fn is_met(&self, handle: &MemberHandle, caller: &AuthenticatedUser) -> bool {
+        let rights = &caller.rights;
         match self {
             Self::AnyUser => true,
             Self::Root => rights.is_root,
-            Self::User(name) => rights.is_root || who.name == *name,
+            Self::User(name) => rights.is_root || caller.name == *name,
             Self::Role(name) => rights.is_root || rights.roles.iter().any(|role| role == name),
             Self::Read(key, end) => rights.may_read(key, end),
             Self::ReadKeys(keys) => keys.iter().all(|key| rights.may_read(key, &RangeEnd::Single)),
-            Self::RenewLease(id) => rights.is_root || may_end(handle, rights, *id),
+            Self::RenewLease(id) => rights.is_root || may_write_lease_keys(handle, rights, *id),
             Self::ReadTxn(txn) => rights.may_txn(txn),
             Self::Command(command) => {
                 rights.may_propose(command)
                     && (rights.is_root
-                        || rights::leases_of(command).into_iter().all(|id| may_end(handle, rights, id)))
+                        || permissions::leases_of(command).into_iter().all(|id| may_write_lease_keys(handle, rights, id)))
             }
         }
     }
 
-    /// The keys of leases may have been attached through other members.
+    /// Returns whether the check reads the keys of leases, which may have been attached through other
+    /// members.
     fn depends_on_leases(&self) -> bool {
-        matches!(self, Self::Command(command) if !rights::leases_of(command).is_empty())
+        matches!(self, Self::Command(command) if !permissions::leases_of(command).is_empty())
     }
 }
 
-/// Whether a user may write all keys of a lease: they go with it.
-fn may_end(handle: &MemberHandle, rights: &Rights, id: i64) -> bool {
+/// Returns whether a user may write all keys attached to a lease, which are deleted when it ends.
+fn may_write_lease_keys(handle: &MemberHandle, rights: &UserPermissions, id: i64) -> bool {
     let mut last: Option<Bytes> = None;
     loop {
-        let keys = lease_keys(&handle.store().read(), id, last.as_deref(), SLICE);
+        let keys = lease_keys(&handle.store().read(), id, last.as_deref(), SLICE_KEYS);
         if !keys.iter().all(|key| rights.may_write(key, &RangeEnd::Single)) {
             return false;
         }
-        if keys.len() < SLICE {
+        if keys.len() < SLICE_KEYS {
             return true;
         }
         last = keys.last().cloned();
     }
 }
 
-/// What a net thread does for one call.
-pub(super) struct Call<'a> {
-    pub thread: &'a Thread,
-    /// What came before the call's messages.
+/// The context of one call on a network thread.
+pub(super) struct CallContext<'a> {
+    pub thread: &'a Etcd3Thread,
+    /// The request's headers and extensions.
     pub head: &'a Parts,
 }
 
-impl std::ops::Deref for Call<'_> {
-    type Target = Thread;
+impl std::ops::Deref for CallContext<'_> {
+    type Target = Etcd3Thread;
 
-    fn deref(&self) -> &Thread {
+    fn deref(&self) -> &Etcd3Thread {
         self.thread
     }
 }
 
-impl Call<'_> {
-    fn judge(&self, need: &Need<'_>) -> Result<Option<Who>, Status> {
-        let Some(who) = self.shared.access.caller(self.handle(), self.head)? else { return Ok(None) };
-        if need.is_met(self.handle(), &who) { Ok(Some(who)) } else { Err(PERMISSION_DENIED) }
+impl CallContext<'_> {
+    fn check_permission(&self, permission: &RequiredPermission<'_>) -> Result<Option<AuthenticatedUser>, Status> {
+        let Some(caller) = self.shared.access.authenticate(self.handle(), self.head)? else { return Ok(None) };
+        if permission.is_met(self.handle(), &caller) { Ok(Some(caller)) } else { Err(PERMISSION_DENIED) }
     }
 
-    /// Whether the caller may do this, and who it is. `None`: nobody is asked.
-    pub async fn authorise(&self, need: &Need<'_>) -> Result<Option<Who>, Status> {
-        let asks_at = || self.handle().feed().enforced_auth_revision();
-        if asks_at() == AuthRevision(0) {
+    /// Checks that the caller has `permission`, and returns the user. Returns `None` if authentication is
+    /// disabled.
+    pub async fn authorize(&self, permission: &RequiredPermission<'_>) -> Result<Option<AuthenticatedUser>, Status> {
+        let current_auth_revision = || self.handle().feed().enforced_auth_revision();
+        if current_auth_revision() == AuthRevision(0) {
             return Ok(None);
         }
-        if need.depends_on_leases() {
+        if permission.depends_on_leases() {
             self.handle().read_index().await?;
         }
-        for _ in 0..TRIES_MAX {
-            let at = asks_at();
-            let refusal = match self.judge(need) {
-                Ok(who) => return Ok(who),
-                Err(refusal) => refusal,
+        for _ in 0..AUTH_ATTEMPTS_MAX {
+            let auth_revision = current_auth_revision();
+            let rejection = match self.check_permission(permission) {
+                Ok(caller) => return Ok(caller),
+                Err(rejection) => rejection,
             };
-            // Others may know of a user or a right that this member has not heard of yet.
-            if self.handle().read_index().await.is_err() || asks_at() == at {
-                return Err(refusal);
+            // This member may lag behind a recent change to users or permissions, so catch up before
+            // rejecting.
+            if self.handle().read_index().await.is_err() || current_auth_revision() == auth_revision {
+                return Err(rejection);
             }
         }
         Err(PERMISSION_DENIED)
     }
 
-    /// Has a command carried out on the caller's behalf, judged by what it does; a refusal of the model is an error.
+    /// Authorizes a command for the caller, proposes it, and waits for its result. A rejection by the model
+    /// is returned as an error.
     pub async fn propose(&self, command: &Command) -> Result<keys::KeysResult, Status> {
-        for _ in 0..TRIES_MAX {
-            let who = self.authorise(&Need::Command(command)).await?;
-            let authority = who.map(|who| Authorization { revision: who.revision, user: Some(who.name) });
+        for _ in 0..AUTH_ATTEMPTS_MAX {
+            let caller = self.authorize(&RequiredPermission::Command(command)).await?;
+            let authority = caller.map(|caller| Authorization { revision: caller.revision, user: Some(caller.name) });
             match self.shared.propose_as(authority.as_ref(), command).await? {
                 keys::KeysResult::StaleAuth { .. } => {}
                 keys::KeysResult::Rejected { error, .. } => return Err(error.into()),
@@ -305,7 +317,7 @@ impl Call<'_> {
     }
 }
 
-impl Shared {
+impl Etcd3State {
     pub(super) async fn propose_as(
         &self,
         authority: Option<&Authorization>,
@@ -318,9 +330,9 @@ impl Shared {
         Ok(self.handle.propose::<Keys>(command).await?.reply)
     }
 
-    /// Has a command of the member itself carried out.
-    pub(super) async fn propose_own(&self, command: &Command) -> Result<keys::KeysResult, RequestError> {
-        for _ in 0..TRIES_MAX {
+    /// Proposes a command on behalf of the member itself.
+    pub(super) async fn propose_internal(&self, command: &Command) -> Result<keys::KeysResult, RequestError> {
+        for _ in 0..AUTH_ATTEMPTS_MAX {
             let revision = self.handle.feed().enforced_auth_revision();
             let authority = (revision != AuthRevision(0)).then_some(Authorization { revision, user: None });
             let command = keys::encode_for(authority.as_ref(), command);

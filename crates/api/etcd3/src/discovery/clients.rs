@@ -1,4 +1,4 @@
-//! Where the members of a domain take clients, by its SRV records.
+//! Discovery of a domain's client endpoints from its SRV records.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,64 +10,71 @@ use tokio::net::TcpStream;
 
 use super::DiscoveryError;
 
-/// What one endpoint has to prove itself.
-const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for connecting to an endpoint, and for the TLS handshake that verifies it.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Which records count.
+/// The policy for trusting discovered endpoints.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Trust {
-    /// All of them: whoever can forge DNS can lead clients anywhere.
+pub enum EndpointTrust {
+    /// Trust all records. An attacker who can forge DNS responses can redirect clients to any server.
     Anything,
-    /// Those whose endpoint has TLS and a certificate from one of these CAs; from those of the system without a file.
+    /// Trust only TLS endpoints with a certificate issued by a CA in this file. `None` uses the system's CAs.
     Certificates(Option<PathBuf>),
 }
 
-/// The records `_etcd-client-ssl._tcp` and `_etcd-client._tcp` of a domain, each with `-suffix` if there is one.
+/// Looks up a domain's `_etcd-client-ssl._tcp` and `_etcd-client._tcp` records and returns those that `trust`
+/// accepts. If `suffix` is not empty, `-suffix` is appended to each service name.
+///
+/// The result is empty if there are no such records.
+///
+/// # Errors
+/// - [`DiscoveryError::Srv`]: the lookup failed. Check the domain and the name servers, and retry.
+/// - [`DiscoveryError::Tls`]: the CA certificates cannot be loaded. Check the CA file.
 pub async fn clients(
     domain: &str,
     suffix: &str,
     resolver: &Resolver,
-    trust: &Trust,
+    trust: &EndpointTrust,
 ) -> Result<Vec<Record>, DiscoveryError> {
     let service = |name: &str| if suffix.is_empty() { name.to_owned() } else { format!("{name}-{suffix}") };
-    let found = |outcome| match outcome {
+    let empty_if_missing = |result| match result {
         Err(SrvError::None(_)) => Ok(Vec::new()),
-        outcome => outcome,
+        result => result,
     };
-    let secure = found(resolver.look_up(&service("etcd-client-ssl"), domain).await)?;
+    let secure = empty_if_missing(resolver.look_up(&service("etcd-client-ssl"), domain).await)?;
     let ca = match trust {
-        Trust::Anything => {
-            let plain = found(resolver.look_up(&service("etcd-client"), domain).await)?;
+        EndpointTrust::Anything => {
+            let plain = empty_if_missing(resolver.look_up(&service("etcd-client"), domain).await)?;
             return Ok(secure.into_iter().chain(plain).collect());
         }
-        Trust::Certificates(Some(file)) => file.clone(),
-        Trust::Certificates(None) => system_cas()?.to_owned(),
+        EndpointTrust::Certificates(Some(file)) => file.clone(),
+        EndpointTrust::Certificates(None) => system_cas()?.to_owned(),
     };
     let settings = Settings { trusted_ca_file: Some(ca), ..Settings::default() };
     let connector = Connector::new(Port::Client, &settings, None, &[b"h2"])?;
-    let mut proven = Vec::new();
+    let mut verified = Vec::new();
     for record in secure {
-        match prove(&connector, &record).await {
-            Ok(()) => proven.push(record),
+        match verify_endpoint(&connector, &record).await {
+            Ok(()) => verified.push(record),
             Err(error) => {
                 tracing::warn!(
                     host = record.host,
                     port = record.port,
                     error,
-                    "left out an endpoint that does not prove itself"
+                    "ignoring an endpoint that could not be verified with TLS"
                 );
             }
         }
     }
-    Ok(proven)
+    Ok(verified)
 }
 
-async fn prove(connector: &Connector, record: &Record) -> Result<(), String> {
+async fn verify_endpoint(connector: &Connector, record: &Record) -> Result<(), String> {
     let dial = TcpStream::connect((record.host.as_str(), record.port));
     let stream =
-        tokio::time::timeout(PROOF_TIMEOUT, dial).await.map_err(|_| "no connection in time".to_owned())?;
+        tokio::time::timeout(VERIFY_TIMEOUT, dial).await.map_err(|_| "the connection timed out".to_owned())?;
     let stream = stream.map_err(|error| error.to_string())?;
-    connector.connect(&record.host, stream, PROOF_TIMEOUT).await.map(drop).map_err(|error| error.to_string())
+    connector.connect(&record.host, stream, VERIFY_TIMEOUT).await.map(drop).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -82,15 +89,15 @@ mod tests {
     ];
 
     #[tokio::test]
-    async fn only_what_proves_itself_is_trusted() {
+    async fn only_verified_endpoints_are_trusted() {
         let resolver = name_server(RECORDS, false).await;
-        let all = clients("example.com", "", &resolver, &Trust::Anything).await.expect("records");
+        let all = clients("example.com", "", &resolver, &EndpointTrust::Anything).await.expect("records");
         assert_eq!(all.iter().map(|record| record.port).collect::<Vec<_>>(), [1, 2379]);
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let settings = Settings { auto: true, ..Settings::default() };
-        settings.identity(Port::Client, Some(folder.path()), &["localhost".to_owned()]).expect("made");
-        let trust = Trust::Certificates(Some(folder.path().join("cert.pem")));
-        let proven = clients("example.com", "", &resolver, &trust).await.expect("records");
-        assert_eq!(proven, [], "nobody listens with TLS");
+        settings.identity(Port::Client, Some(dir.path()), &["localhost".to_owned()]).expect("made");
+        let trust = EndpointTrust::Certificates(Some(dir.path().join("cert.pem")));
+        let verified = clients("example.com", "", &resolver, &trust).await.expect("records");
+        assert_eq!(verified, [], "no endpoint listens with TLS");
     }
 }

@@ -1,8 +1,10 @@
-//! How founding members find each other that are not told beforehand who they are: by DNS, by a cluster that runs already, or
-//! by a service that speaks etcd's v2 API.
+//! Discovery of the initial members when they are not configured statically: through DNS, a running etcd v3
+//! cluster, or a service that implements the etcd v2 API.
 //!
-//! Invariants: all founders come to the same list, in which each has the same URLs; a member that has data asks nobody, because
-//! its log knows the cluster.
+//! Invariants:
+//!
+//! - All initial members arrive at the same list, with the same URLs for each member.
+//! - A member that has data skips discovery, because its log determines the membership.
 
 mod clients;
 mod records;
@@ -16,121 +18,144 @@ use quorate_tls::TlsError;
 
 use crate::server::Config;
 
-pub use clients::{Trust, clients};
+pub use clients::{EndpointTrust, clients};
 pub use quorate_dns::{Record, Resolver, SrvError};
 pub use quorate_http::system_cas;
-pub use service::Service;
+pub use service::DiscoveryService;
 
-/// Where founding members are found.
+/// The method used to discover the initial members.
 #[derive(Clone, Debug)]
 pub enum Discovery {
-    /// SRV records of a domain: `_etcd-server-ssl._tcp` and `_etcd-server._tcp`, each with `-suffix` if there is one.
+    /// DNS SRV records of a domain: `_etcd-server-ssl._tcp` and `_etcd-server._tcp`. If `suffix` is not
+    /// empty, `-suffix` is appended to each service name.
     Records { domain: String, suffix: String, resolver: Resolver },
-    /// A cluster that speaks etcd v3, under a token that the founders share.
-    Service(Service),
-    /// The URL of a directory in etcd's v2 API that the founders share. `proxy` is that of an HTTP proxy, or empty.
+    /// A cluster that serves the etcd v3 API, in which the initial members register under a shared token.
+    Service(DiscoveryService),
+    /// The URL of a directory in the etcd v2 API that the initial members share. `proxy` is the address of an
+    /// HTTP proxy, or empty.
     Url { url: String, proxy: String },
 }
 
-/// Why the founding members were not found.
+/// The reason why discovery failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
+    /// The SRV lookup failed.
     #[error(transparent)]
     Srv(#[from] SrvError),
+    /// No SRV record resolves to this member's advertised peer URLs.
     #[error(
-        "discovery-srv: none of the records of {domain} leads to this member's initial-advertise-peer-urls ({own}); they name \
-         {found}"
+        "discovery-srv: no SRV record of {domain} resolves to this member's initial-advertise-peer-urls \
+         ({own_urls}); the records list {record_urls}"
     )]
-    NotAmongRecords { domain: String, own: String, found: String },
+    NotAmongRecords { domain: String, own_urls: String, record_urls: String },
+    /// A request to the v3 discovery service failed.
     #[error(transparent)]
     Client(#[from] quorate_client::Error),
+    /// A request to the v2 discovery service failed.
     #[error(transparent)]
     Web(#[from] WebError),
+    /// The discovery URL is malformed.
     #[error("discovery: {0:?} must be an http:// or https:// URL with a path")]
-    NoUrl(String),
-    #[error("discovery: {url} answered with status {status}: {text}")]
+    InvalidUrl(String),
+    /// The v2 discovery service responded with an unexpected HTTP status.
+    #[error("discovery: {url} responded with status {status}: {text}")]
     Status { url: String, status: u16, text: String },
-    #[error("discovery: {0} answered with something else than etcd's JSON")]
-    NoJson(String),
-    #[error("discovery: size key not found: put the number of founding members at {0}")]
+    /// The v2 discovery service's response is not in etcd's JSON format.
+    #[error("discovery: the response from {0} is not valid etcd JSON")]
+    InvalidJson(String),
+    /// The key that holds the cluster size does not exist.
+    #[error("discovery: size key not found: write the number of initial members to {0}")]
     NoSize(String),
-    #[error("discovery: size key is bad: {at} holds {text:?}, not the number of founding members")]
-    BadSize { at: String, text: String },
+    /// The cluster size is not a positive integer.
+    #[error("discovery: size key is bad: {key} contains {text:?}, which is not a valid number of initial members")]
+    BadSize { key: String, text: String },
+    /// The expected number of members has already registered.
     #[error(
-        "discovery: cluster is full: {size} members have registered already. Add this one to the running cluster with 'member \
-         add', and start it with --initial-cluster-state existing"
+        "discovery: cluster is full: {size} members have already registered. Add this member to the \
+         running cluster with 'member add', and start it with --initial-cluster-state existing"
     )]
     Full { size: usize },
-    #[error("discovery: what the members registered makes no cluster: {0}")]
-    Founders(String),
+    /// The registrations do not form a valid list of initial members.
+    #[error("discovery: the registered members do not form a valid cluster: {0}")]
+    InvalidMembers(String),
+    /// The TLS configuration for reaching the service or an endpoint cannot be built.
     #[error(transparent)]
     Tls(#[from] TlsError),
 }
 
-/// A member as it registers with a service.
-struct Registered {
-    /// The name of its key: its member id.
+/// A member's registration with a discovery service.
+struct Registration {
+    /// The member ID, which is the name of the registration key.
     id: String,
-    /// `name=url`, once for each URL.
-    text: String,
+    /// Comma-separated `name=url` pairs, one for each peer URL.
+    peer_urls: String,
 }
 
-impl Registered {
+impl Registration {
     fn new(config: &Config, token: &str) -> Self {
         let urls = config.base.own_peer_urls();
         let pairs: Vec<String> = urls.iter().map(|url| format!("{}={url}", config.name())).collect();
-        Self { id: member_id(urls, token, None).to_string(), text: pairs.join(",") }
+        Self { id: member_id(urls, token, None).to_string(), peer_urls: pairs.join(",") }
     }
 }
 
 impl Discovery {
-    /// Finds the founding members, and returns settings that name them. It waits for those that have not registered yet, as
-    /// long as they take.
+    /// Discovers the initial members and returns `config` with them filled in. Waits indefinitely for members
+    /// that have not registered yet.
+    ///
+    /// If the member already has data, `config` is returned unchanged.
+    ///
+    /// # Errors
+    /// - [`DiscoveryError::Full`]: the cluster is complete without this member. Add it with `member add` and
+    ///   start it as an existing member.
+    /// - Any other error: fix the DNS records, the service or the setting named in the message, and call it
+    ///   again.
     pub async fn complete(&self, config: Config) -> Result<Config, DiscoveryError> {
         if config.base.has_data() {
-            tracing::info!("discovery is over for this member: its data folder knows the cluster");
+            tracing::info!("skipping discovery because the data directory already records the cluster's membership");
             return Ok(config);
         }
-        let (token, founders) = match self {
+        let (token, initial_cluster) = match self {
             Self::Records { domain, suffix, resolver } => {
                 return records::complete(config, domain, suffix, resolver).await;
             }
             Self::Service(service) => {
-                let me = Registered::new(&config, &service.token);
-                (&service.token, service.founders(&me).await?)
+                let registration = Registration::new(&config, &service.token);
+                (&service.token, service.register_and_wait(&registration).await?)
             }
             Self::Url { url, proxy } => {
-                let me = Registered::new(&config, url);
-                (url, url::Directory::new(url, proxy)?.founders(&me).await?)
+                let registration = Registration::new(&config, url);
+                (url, url::DiscoveryDirectory::new(url, proxy)?.register_and_wait(&registration).await?)
             }
         };
-        tracing::info!(founders, "discovery found the founding members");
-        cluster::parse(&founders).map_err(|error| DiscoveryError::Founders(error.to_string()))?;
-        Ok(config.initial_cluster(founders).initial_cluster_token(token))
+        tracing::info!(initial_cluster, "discovered the initial members");
+        cluster::parse(&initial_cluster).map_err(|error| DiscoveryError::InvalidMembers(error.to_string()))?;
+        Ok(config.initial_cluster(initial_cluster).initial_cluster_token(token))
     }
 }
 
-/// What the first `size` of the members registered, in the order in which they did: (when, id, text). `None`: more are to come.
-fn first(
+/// Returns the `initial-cluster` string formed by the first `size` registrations, or `None` if fewer have
+/// registered. Each element of `registrations` is `(creation index, member ID, peer URLs)`.
+fn select_initial_members(
     size: usize,
-    me: &Registered,
-    mut all: Vec<(i64, String, String)>,
+    registration: &Registration,
+    mut registrations: Vec<(i64, String, String)>,
 ) -> Result<Option<String>, DiscoveryError> {
-    all.sort();
-    all.truncate(size);
-    if all.len() < size {
+    registrations.sort();
+    registrations.truncate(size);
+    if registrations.len() < size {
         return Ok(None);
     }
-    if !all.iter().any(|(_, id, _)| *id == me.id) {
+    if !registrations.iter().any(|(_, id, _)| *id == registration.id) {
         return Err(DiscoveryError::Full { size });
     }
-    let texts: Vec<String> = all.into_iter().map(|(_, _, text)| text).collect();
+    let texts: Vec<String> = registrations.into_iter().map(|(_, _, text)| text).collect();
     Ok(Some(texts.join(",")))
 }
 
-fn size(at: &str, text: &str) -> Result<usize, DiscoveryError> {
-    let bad = || DiscoveryError::BadSize { at: at.to_owned(), text: text.to_owned() };
-    text.trim().parse().ok().filter(|size| *size > 0).ok_or_else(bad)
+fn parse_size(key: &str, text: &str) -> Result<usize, DiscoveryError> {
+    let bad_size = || DiscoveryError::BadSize { key: key.to_owned(), text: text.to_owned() };
+    text.trim().parse().ok().filter(|size| *size > 0).ok_or_else(bad_size)
 }
 
 #[cfg(test)]
@@ -138,18 +163,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_to_register_found_the_cluster() {
-        let me = Registered { id: "b".into(), text: "b=http://h:2".into() };
+    fn first_members_to_register_bootstrap_the_cluster() {
+        let registration = Registration { id: "b".into(), peer_urls: "b=http://h:2".into() };
         let all = |ids: &[(i64, &str)]| {
             ids.iter()
-                .map(|(at, id)| (*at, id.to_string(), format!("{id}=http://h:{at}")))
+                .map(|(index, id)| (*index, id.to_string(), format!("{id}=http://h:{index}")))
                 .collect::<Vec<_>>()
         };
-        assert!(matches!(first(3, &me, all(&[(7, "b"), (5, "a")])), Ok(None)));
-        let founders = first(2, &me, all(&[(9, "c"), (7, "b"), (5, "a")])).expect("complete");
-        assert_eq!(founders.as_deref(), Some("a=http://h:5,b=http://h:7"));
+        assert!(matches!(select_initial_members(3, &registration, all(&[(7, "b"), (5, "a")])), Ok(None)));
+        let initial_cluster = select_initial_members(2, &registration, all(&[(9, "c"), (7, "b"), (5, "a")])).expect("complete");
+        assert_eq!(initial_cluster.as_deref(), Some("a=http://h:5,b=http://h:7"));
         assert!(matches!(
-            first(2, &me, all(&[(9, "b"), (7, "c"), (5, "a")])),
+            select_initial_members(2, &registration, all(&[(9, "b"), (7, "c"), (5, "a")])),
             Err(DiscoveryError::Full { size: 2 })
         ));
     }

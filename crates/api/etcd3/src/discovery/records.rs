@@ -1,4 +1,4 @@
-//! Founding members by SRV records.
+//! Discovery of the initial members from SRV records.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,58 +9,60 @@ use quorate_server::url::Url;
 use super::{DiscoveryError, SrvError};
 use crate::server::Config;
 
-/// The settings of `config`, with the peer URLs that the records of `domain` name. Records have no names of members; each tells
-/// its own once it runs.
+/// Returns `config` with the initial peer URLs from the SRV records of `domain`. The records carry no member
+/// names, so each member publishes its name once it is running.
 pub(super) async fn complete(
     config: Config,
     domain: &str,
     suffix: &str,
     resolver: &Resolver,
 ) -> Result<Config, DiscoveryError> {
-    let (mut founders, mut none) = (Vec::new(), None);
+    let (mut members, mut not_found) = (Vec::new(), None);
     for (scheme, service) in [("https", "etcd-server-ssl"), ("http", "etcd-server")] {
         let service = if suffix.is_empty() { service.to_owned() } else { format!("{service}-{suffix}") };
         match resolver.look_up(&service, domain).await {
-            Ok(records) => founders.extend(records.into_iter().map(|record| (scheme, record))),
-            Err(error @ SrvError::None(_)) => none = none.or(Some(error)),
-            // A cluster that is founded by half of its records is another one.
+            Ok(records) => members.extend(records.into_iter().map(|record| (scheme, record))),
+            Err(error @ SrvError::None(_)) => not_found = not_found.or(Some(error)),
+            // Fail on any other error: bootstrapping from only some of the records would create a different
+            // cluster.
             Err(error) => return Err(error.into()),
         }
     }
-    if let Some(error) = none.filter(|_| founders.is_empty()) {
+    if let Some(error) = not_found.filter(|_| members.is_empty()) {
         return Err(error.into());
     }
-    let urls: Vec<String> = founders.iter().map(|(scheme, record)| url(scheme, record)).collect();
-    tracing::info!(domain, ?urls, "found the founding members by their SRV records");
-    let own = own_addrs(&config).await;
-    for ((scheme, record), url) in founders.iter().zip(&urls) {
-        let addrs = resolved(&record.host, record.port).await;
-        if own.iter().any(|(tls, addr)| *tls == (*scheme == "https") && addrs.contains(addr)) {
-            // The others know this member by what its record says.
-            return Ok(config.advertise_peer_urls([url]).founding_peer_urls(&urls));
+    let urls: Vec<String> = members.iter().map(|(scheme, record)| record_url(scheme, record)).collect();
+    tracing::info!(domain, ?urls, "discovered the initial members from SRV records");
+    let own_urls = own_addrs(&config).await;
+    for ((scheme, record), url) in members.iter().zip(&urls) {
+        let addrs = resolve_host(&record.host, record.port).await;
+        if own_urls.iter().any(|(tls, addr)| *tls == (*scheme == "https") && addrs.contains(addr)) {
+            // The other members identify this one by the URL in its record.
+            return Ok(config.advertise_peer_urls([url]).initial_peer_urls(&urls));
         }
     }
-    let (own, found) = (config.base.own_peer_urls().join(","), urls.join(","));
-    Err(DiscoveryError::NotAmongRecords { domain: domain.to_owned(), own, found })
+    let (own_urls, record_urls) = (config.base.own_peer_urls().join(","), urls.join(","));
+    Err(DiscoveryError::NotAmongRecords { domain: domain.to_owned(), own_urls, record_urls })
 }
 
-fn url(scheme: &str, record: &Record) -> String {
+fn record_url(scheme: &str, record: &Record) -> String {
     format!("{scheme}://{}:{}", record.host, record.port)
 }
 
-/// Where this member says that it is reached: with TLS or without, and the addresses.
+/// Resolves this member's advertised peer URLs to addresses, each with a flag that says whether it uses TLS.
 async fn own_addrs(config: &Config) -> BTreeSet<(bool, SocketAddr)> {
     let mut addrs = BTreeSet::new();
     for text in config.base.own_peer_urls() {
         if let Ok(Url::Tcp { tls, host, port }) = Url::parse(text) {
-            addrs.extend(resolved(&host, port).await.into_iter().map(|addr| (tls, addr)));
+            addrs.extend(resolve_host(&host, port).await.into_iter().map(|addr| (tls, addr)));
         }
     }
     addrs
 }
 
-/// Nothing where the name does not resolve: hosts of others may not be there yet.
-async fn resolved(host: &str, port: u16) -> BTreeSet<SocketAddr> {
+/// Resolves a host name. The result is empty on failure, because the hosts of other members may not exist
+/// yet.
+async fn resolve_host(host: &str, port: u16) -> BTreeSet<SocketAddr> {
     tokio::net::lookup_host((host, port)).await.map(Iterator::collect).unwrap_or_default()
 }
 
@@ -77,30 +79,30 @@ mod tests {
         ("_etcd-server._tcp.example.com", "away.invalid", 2380),
     ];
 
-    async fn found(own: &str, suffix: &str) -> Result<Config, DiscoveryError> {
-        let config = Config::new("m1").memory_only().advertise_peer_urls([own]);
+    async fn discover(own_urls: &str, suffix: &str) -> Result<Config, DiscoveryError> {
+        let config = Config::new("m1").memory_only().advertise_peer_urls([own_urls]);
         complete(config, "example.com", suffix, &name_server(RECORDS, false).await).await
     }
 
     #[tokio::test]
-    async fn a_member_finds_itself_and_the_others() {
-        let config = found("http://127.0.0.1:2380", "").await.expect("found");
+    async fn member_discovers_itself_and_its_peers() {
+        let config = discover("http://127.0.0.1:2380", "").await.expect("found");
         assert_eq!(config.base.own_peer_urls(), ["http://localhost:2380"]);
         let all = ["http://127.0.0.1:2480", "http://away.invalid:2380", "http://localhost:2380"];
         assert_eq!(config.base.founding_peer_urls, all);
         assert!(config.listen_peer_urls(["http://127.0.0.1:2380"]).check().is_ok());
-        let blue = found("https://127.0.0.1:2380", "blue").await.expect("found");
+        let blue = discover("https://127.0.0.1:2380", "blue").await.expect("found");
         assert_eq!(blue.base.founding_peer_urls, ["https://localhost:2380"]);
     }
 
     #[tokio::test]
-    async fn a_member_that_no_record_names_is_told() {
-        let error = found("http://127.0.0.1:9", "").await.expect_err("no record").to_string();
+    async fn member_missing_from_the_records_gets_an_error() {
+        let error = discover("http://127.0.0.1:9", "").await.expect_err("no record matches").to_string();
         assert!(
             error.contains("(http://127.0.0.1:9)") && error.contains("http://away.invalid:2380"),
             "{error}"
         );
-        let error = found("http://127.0.0.1:2380", "green").await.expect_err("no record").to_string();
+        let error = discover("http://127.0.0.1:2380", "green").await.expect_err("no record matches").to_string();
         assert!(error.contains("_etcd-server-ssl-green._tcp.example.com"), "{error}");
     }
 }

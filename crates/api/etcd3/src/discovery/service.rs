@@ -1,34 +1,38 @@
-//! Founding members that register with a running cluster of etcd v3, or of Quorate.
+//! Discovery through a running etcd v3 or Quorate cluster, with which the initial members register.
 //!
-//! The keys are etcd's: `/_etcd/registry/TOKEN/_config/size` holds how many found the cluster, and each registers at
-//! `/_etcd/registry/TOKEN/members/ID`; the first to come count.
+//! The keys are the same as etcd's. `/_etcd/registry/TOKEN/_config/size` holds the number of initial members,
+//! and each member registers at `/_etcd/registry/TOKEN/members/ID`. The first members to register form the
+//! cluster.
 
 use std::time::Duration;
 
 use quorate_client::{Client, ClientTls, Error, ErrorKind, Keys, RangeOptions, WatchOptions};
 
-use super::{DiscoveryError, Registered, first, size};
+use super::{DiscoveryError, Registration, select_initial_members, parse_size};
 
-/// Between two tries while the service does not answer.
-const RETRY: Duration = Duration::from_secs(2);
+/// The delay between attempts while the service is unavailable.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How the service is reached.
+/// The connection settings of an etcd v3 discovery service.
 #[derive(Clone, Debug)]
-pub struct Service {
+pub struct DiscoveryService {
+    /// The client endpoints of the service.
     pub endpoints: Vec<String>,
-    /// What the founders share; goes into their ids, too.
+    /// The discovery token that the initial members share. It is also an input to their member IDs.
     pub token: String,
+    /// The timeout for connecting to an endpoint.
     pub connect_timeout: Duration,
+    /// The timeout for each request.
     pub request_timeout: Duration,
-    /// For `https://` endpoints, and for those without a scheme.
+    /// TLS settings for `https://` endpoints and for endpoints without a scheme.
     pub tls: Option<ClientTls>,
-    /// Name and password.
+    /// The user name and password, if the service requires authentication.
     pub user: Option<(String, String)>,
 }
 
-impl Service {
-    /// Registers this member, and waits for the others.
-    pub(super) async fn founders(&self, me: &Registered) -> Result<String, DiscoveryError> {
+impl DiscoveryService {
+    /// Registers this member, waits for the others, and returns the `initial-cluster` string.
+    pub(super) async fn register_and_wait(&self, registration: &Registration) -> Result<String, DiscoveryError> {
         let mut builder = Client::builder(&self.endpoints)
             .connect_timeout(self.connect_timeout)
             .request_timeout(self.request_timeout);
@@ -41,52 +45,52 @@ impl Service {
         let client = builder.build()?;
         let registry = format!("/_etcd/registry/{}", self.token);
         let size_key = format!("{registry}/_config/size");
-        let kv = answered(|| client.get(&size_key)).await?;
+        let kv = retry_while_unavailable(|| client.get(&size_key)).await?;
         let kv = kv.ok_or_else(|| DiscoveryError::NoSize(size_key.clone()))?;
-        let size = size(&size_key, &String::from_utf8_lossy(&kv.value))?;
+        let size = parse_size(&size_key, &String::from_utf8_lossy(&kv.value))?;
         let members = format!("{registry}/members/");
-        let all = || async { answered(|| client.range(Keys::prefix(&members), RangeOptions::new())).await };
-        let of = |response: quorate_client::RangeResponse| -> Vec<(i64, String, String)> {
+        let read_all = || async { retry_while_unavailable(|| client.range(Keys::prefix(&members), RangeOptions::new())).await };
+        let to_registrations = |response: quorate_client::RangeResponse| -> Vec<(i64, String, String)> {
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-            let of_key = |key: &[u8]| text(key).strip_prefix(&members).unwrap_or_default().to_owned();
+            let id_from_key = |key: &[u8]| text(key).strip_prefix(&members).unwrap_or_default().to_owned();
             let kvs = response.kvs.iter();
-            kvs.map(|kv| (kv.create_revision, of_key(&kv.key), text(&kv.value))).collect()
+            kvs.map(|kv| (kv.create_revision, id_from_key(&kv.key), text(&kv.value))).collect()
         };
-        // Whoever comes too late leaves no trace.
-        let registered = of(all().await?);
-        if !registered.iter().any(|(_, id, _)| *id == me.id) {
+        // A member that arrives after the cluster is full does not register.
+        let registered = to_registrations(read_all().await?);
+        if !registered.iter().any(|(_, id, _)| *id == registration.id) {
             if registered.len() >= size {
                 return Err(DiscoveryError::Full { size });
             }
-            answered(|| client.put(format!("{members}{}", me.id), &me.text)).await?;
+            retry_while_unavailable(|| client.put(format!("{members}{}", registration.id), &registration.peer_urls)).await?;
         }
         loop {
-            let response = all().await?;
+            let response = read_all().await?;
             let revision = response.header.as_ref().map_or(0, |header| header.revision);
-            let found = of(response);
-            let there = found.len();
-            if let Some(founders) = first(size, me, found)? {
-                return Ok(founders);
+            let registrations = to_registrations(response);
+            let registered_count = registrations.len();
+            if let Some(initial_cluster) = select_initial_members(size, registration, registrations)? {
+                return Ok(initial_cluster);
             }
-            tracing::info!(there, size, "waiting for the other founding members to register");
+            tracing::info!(registered_count, size, "waiting for the other initial members to register");
             let options = WatchOptions::new().start_revision(revision + 1).no_deletes();
-            let mut watch = answered(|| client.watch(Keys::prefix(&members), options.clone())).await?;
-            // Whatever comes, and be it the watch's end: a look at all of them says what is so.
+            let mut watch = retry_while_unavailable(|| client.watch(Keys::prefix(&members), options.clone())).await?;
+            // Any event, or the end of the watch, triggers another full read of the registrations.
             let _ = watch.next().await;
         }
     }
 }
 
-/// Asks until somebody answers: a service that is away for a while does not end a start.
-async fn answered<T, F: Future<Output = Result<T, Error>>>(ask: impl Fn() -> F) -> Result<T, Error> {
+/// Retries `request` while the service is unavailable, so that a temporary outage does not abort startup.
+async fn retry_while_unavailable<T, F: Future<Output = Result<T, Error>>>(request: impl Fn() -> F) -> Result<T, Error> {
     use ErrorKind::{ConnectionLost, NoLeader, Timeout, Unreachable};
     loop {
-        match ask().await {
+        match request().await {
             Err(error) if matches!(error.kind(), Unreachable | ConnectionLost | Timeout | NoLeader) => {
-                tracing::warn!(%error, "the discovery service does not answer; trying again");
-                tokio::time::sleep(RETRY).await;
+                tracing::warn!(%error, "the discovery service is unavailable; retrying");
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            answer => return answer,
+            result => return result,
         }
     }
 }

@@ -1,6 +1,7 @@
-//! Founding members that register in a directory of etcd's v2 API, as `https://discovery.etcd.io` was.
+//! Discovery through a directory in the etcd v2 API, as offered by `https://discovery.etcd.io`.
 //!
-//! `_config/size` in it holds how many found the cluster; each creates a key with its id; the first to come count.
+//! The key `_config/size` in the directory holds the number of initial members. Each member creates a key
+//! named after its ID, and the first members to register form the cluster.
 
 use std::time::Duration;
 
@@ -8,67 +9,67 @@ use quorate_http::{Answer, Ask, system_connector};
 use quorate_tls::Connector;
 use serde_json::Value;
 
-use super::{DiscoveryError, Registered, first, size};
+use super::{DiscoveryError, Registration, select_initial_members, parse_size};
 
-/// Between two looks at who has registered.
-const LOOK: Duration = Duration::from_secs(1);
+/// The interval at which the registrations are polled.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The directory.
-pub(super) struct Directory {
+/// A client for the discovery directory.
+pub(super) struct DiscoveryDirectory {
     base: String,
     proxy: String,
     tls: Option<Connector>,
 }
 
-impl Directory {
+impl DiscoveryDirectory {
     pub fn new(url: &str, proxy: &str) -> Result<Self, DiscoveryError> {
         let base = url.trim_end_matches('/').to_owned();
         let tls = match base.split_once("://") {
             Some(("http", rest)) if rest.contains('/') => None,
             Some(("https", rest)) if rest.contains('/') => Some(system_connector()?),
-            _ => return Err(DiscoveryError::NoUrl(url.to_owned())),
+            _ => return Err(DiscoveryError::InvalidUrl(url.to_owned())),
         };
         Ok(Self { base, proxy: proxy.to_owned(), tls })
     }
 
-    /// Registers this member, and waits for the others.
-    pub async fn founders(&self, me: &Registered) -> Result<String, DiscoveryError> {
+    /// Registers this member, waits for the others, and returns the `initial-cluster` string.
+    pub async fn register_and_wait(&self, registration: &Registration) -> Result<String, DiscoveryError> {
         let size_key = format!("{}/_config/size", self.base);
-        let answer = self.send(Ask::get(&size_key)).await?;
-        if answer.status == 404 {
+        let response = self.send(Ask::get(&size_key)).await?;
+        if response.status == 404 {
             return Err(DiscoveryError::NoSize(size_key));
         }
-        let node = node_of(&size_key, &answer)?;
-        let size = size(&size_key, node["value"].as_str().unwrap_or_default())?;
-        let registered = self.registered().await?;
-        // One that was cut short here before comes back.
-        if !registered.iter().any(|(_, id, text)| *id == me.id && *text == me.text) {
-            if registered.len() >= size {
+        let node = parse_node(&size_key, &response)?;
+        let size = parse_size(&size_key, node["value"].as_str().unwrap_or_default())?;
+        let registrations = self.registrations().await?;
+        // A member whose earlier start was interrupted may already be registered.
+        if !registrations.iter().any(|(_, id, text)| *id == registration.id && *text == registration.peer_urls) {
+            if registrations.len() >= size {
                 return Err(DiscoveryError::Full { size });
             }
-            let own = format!("{}/{}?prevExist=false", self.base, me.id);
-            let answer = self.send(Ask::put_form(&own, "value", &me.text)).await?;
-            node_of(&own, &answer)?;
+            let own_key = format!("{}/{}?prevExist=false", self.base, registration.id);
+            let response = self.send(Ask::put_form(&own_key, "value", &registration.peer_urls)).await?;
+            parse_node(&own_key, &response)?;
         }
-        let mut told = 0;
+        let mut logged_count = 0;
         loop {
-            let registered = self.registered().await?;
-            let there = registered.len();
-            if let Some(founders) = first(size, me, registered)? {
-                return Ok(founders);
+            let registrations = self.registrations().await?;
+            let registered_count = registrations.len();
+            if let Some(initial_cluster) = select_initial_members(size, registration, registrations)? {
+                return Ok(initial_cluster);
             }
-            if there != told {
-                tracing::info!(there, size, "waiting for the other founding members to register");
-                told = there;
+            if registered_count != logged_count {
+                tracing::info!(registered_count, size, "waiting for the other initial members to register");
+                logged_count = registered_count;
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Who has: (when, id, text).
-    async fn registered(&self) -> Result<Vec<(i64, String, String)>, DiscoveryError> {
-        let answer = self.send(Ask::get(&self.base)).await?;
-        let node = node_of(&self.base, &answer)?;
+    /// Returns the current registrations as `(creation index, member ID, peer URLs)`.
+    async fn registrations(&self) -> Result<Vec<(i64, String, String)>, DiscoveryError> {
+        let response = self.send(Ask::get(&self.base)).await?;
+        let node = parse_node(&self.base, &response)?;
         let nodes = node["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
         let entry = |node: &Value| {
             let id = node["key"].as_str()?.rsplit('/').next()?.to_owned();
@@ -78,20 +79,20 @@ impl Directory {
         Ok(nodes.iter().filter_map(entry).collect())
     }
 
-    async fn send(&self, ask: Ask) -> Result<Answer, DiscoveryError> {
-        Ok(ask.through(&self.proxy).send(self.tls.as_ref()).await?)
+    async fn send(&self, request: Ask) -> Result<Answer, DiscoveryError> {
+        Ok(request.through(&self.proxy).send(self.tls.as_ref()).await?)
     }
 }
 
-fn node_of(url: &str, answer: &Answer) -> Result<Value, DiscoveryError> {
-    if !matches!(answer.status, 200 | 201) {
+fn parse_node(url: &str, response: &Answer) -> Result<Value, DiscoveryError> {
+    if !matches!(response.status, 200 | 201) {
         return Err(DiscoveryError::Status {
             url: url.to_owned(),
-            status: answer.status,
-            text: answer.text(),
+            status: response.status,
+            text: response.text(),
         });
     }
-    let answer: Option<Value> = serde_json::from_slice(&answer.body).ok();
-    let node = answer.and_then(|mut answer| answer.get_mut("node").map(Value::take));
-    node.ok_or_else(|| DiscoveryError::NoJson(url.to_owned()))
+    let response: Option<Value> = serde_json::from_slice(&response.body).ok();
+    let node = response.and_then(|mut response| response.get_mut("node").map(Value::take));
+    node.ok_or_else(|| DiscoveryError::InvalidJson(url.to_owned()))
 }

@@ -1,4 +1,4 @@
-//! Messages as JSON and back.
+//! Converts between protobuf messages and JSON.
 
 use std::fmt::Display;
 
@@ -13,24 +13,25 @@ use serde_json::Deserializer;
 
 use super::super::errors::{Code, Status};
 
-/// What a method takes and gives.
-pub struct Types {
+/// The request and response types of a method.
+pub struct MethodTypes {
     pub input: MessageDescriptor,
     pub output: MessageDescriptor,
 }
 
-/// JSON that may become a message of so many bytes: base64, escapes and names make it longer.
+/// Returns the size limit for the JSON of a message of at most `message_bytes_max` bytes. Base64, escapes and
+/// field names make JSON longer.
 pub fn bytes_max(message_bytes_max: usize) -> usize {
     const NAMES_BYTES: usize = 64 * 1024;
     message_bytes_max.saturating_mul(2).saturating_add(NAMES_BYTES)
 }
 
-/// A message as JSON.
-pub fn text(kind: MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
-    let failed = |error: &dyn Display| {
-        Status::with(Code::Internal, format!("the answer can't be told as JSON: {error}"))
+/// Converts an encoded message to JSON.
+pub fn to_json(descriptor: MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
+    let internal_error = |error: &dyn Display| {
+        Status::with(Code::Internal, format!("cannot convert the response to JSON: {error}"))
     };
-    let message = DynamicMessage::decode(kind, message).map_err(|error| failed(&error))?;
+    let message = DynamicMessage::decode(descriptor, message).map_err(|error| internal_error(&error))?;
     let options = SerializeOptions::new()
         .use_proto_field_name(true)
         .skip_default_fields(true)
@@ -38,61 +39,62 @@ pub fn text(kind: MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> 
     let mut out = Vec::new();
     message
         .serialize_with_options(&mut serde_json::Serializer::new(&mut out), &options)
-        .map_err(|error| failed(&error))?;
+        .map_err(|error| internal_error(&error))?;
     Ok(out)
 }
 
-/// The message that a JSON value means.
-pub fn message(kind: MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, Status> {
+/// Parses JSON into a message.
+pub fn message(descriptor: MessageDescriptor, json: &[u8]) -> Result<DynamicMessage, Status> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    DynamicMessage::deserialize_with_options(kind, &mut Deserializer::from_slice(text), &options)
-        .map_err(|error| senseless(&error))
+    DynamicMessage::deserialize_with_options(descriptor, &mut Deserializer::from_slice(json), &options)
+        .map_err(|error| invalid_json(&error))
 }
 
-fn senseless(error: &serde_json::Error) -> Status {
+fn invalid_json(error: &serde_json::Error) -> Status {
     Status::with(Code::InvalidArgument, error.to_string())
 }
 
-/// The messages in a request's body, framed as gRPC has them: one JSON value each, with or without white space between.
-pub struct Requests {
+/// Reads the messages in a request body and frames them for gRPC. Each message is one JSON value, optionally
+/// separated by whitespace.
+pub struct JsonRequestReader {
     body: RequestBody,
-    kind: MessageDescriptor,
-    /// More than one may come, each to be taken as soon as it is there.
-    many: bool,
+    descriptor: MessageDescriptor,
+    /// Whether the body may contain several messages, each of which is returned as soon as it is complete.
+    is_streaming: bool,
     bytes_max: usize,
     buffer: BytesMut,
-    /// So many of its bytes were followed, and that is where they lead.
-    followed: (usize, Nesting),
-    /// The memory that the buffer takes.
+    /// The number of buffered bytes that have been scanned, and the scanner's state after them.
+    scanned: (usize, Nesting),
+    /// The buffer's share of the memory budget.
     share: Share,
     ended: bool,
 }
 
-impl Requests {
+impl JsonRequestReader {
     pub fn new(
         body: RequestBody,
-        kind: MessageDescriptor,
-        many: bool,
+        descriptor: MessageDescriptor,
+        is_streaming: bool,
         bytes_max: usize,
         share: Share,
     ) -> Self {
         Self {
             body,
-            kind,
-            many,
+            descriptor,
+            is_streaming,
             bytes_max,
             buffer: BytesMut::new(),
-            followed: Default::default(),
+            scanned: Default::default(),
             share,
             ended: false,
         }
     }
 
-    /// The next message; `None`: there are no more.
+    /// Returns the next message, or `None` if there are no more.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if (self.ended || (self.many && self.is_worth_reading()))
-                && let Some(message) = self.take()?
+            if (self.ended || (self.is_streaming && self.should_parse()))
+                && let Some(message) = self.try_parse_message()?
             {
                 self.share.give_back();
                 return Ok(Some(message));
@@ -104,13 +106,13 @@ impl Requests {
             match self.body.frame().await {
                 None => self.ended = true,
                 Some(Err(error)) => {
-                    return Err(Status::with(Code::Canceled, format!("the request broke off: {error}")));
+                    return Err(Status::with(Code::Canceled, format!("the request was interrupted: {error}")));
                 }
                 Some(Ok(frame)) => {
                     let Ok(data) = frame.into_data() else { continue };
                     if self.buffer.len().saturating_add(data.len()) > self.bytes_max {
-                        let text = format!("the request has more than {} bytes of JSON", self.bytes_max);
-                        return Err(Status::with(Code::ResourceExhausted, text));
+                        let message_text = format!("the request has more than {} bytes of JSON", self.bytes_max);
+                        return Err(Status::with(Code::ResourceExhausted, message_text));
                     }
                     self.buffer.extend_from_slice(&data);
                 }
@@ -118,25 +120,26 @@ impl Requests {
         }
     }
 
-    /// A long value that comes in pieces is read once, at its end. What is wrong with a short one is told at once.
-    fn is_worth_reading(&mut self) -> bool {
+    /// Returns whether to try parsing the buffer. A long value that arrives in chunks is parsed once, at its
+    /// end. A short one is parsed immediately, so that errors are reported early.
+    fn should_parse(&mut self) -> bool {
         const SHORT_BYTES: usize = 1024;
-        let from = std::mem::replace(&mut self.followed.0, self.buffer.len());
-        self.followed.1.may_end_in(&self.buffer[from..]) || self.buffer.len() <= SHORT_BYTES
+        let from = std::mem::replace(&mut self.scanned.0, self.buffer.len());
+        self.scanned.1.may_end_in(&self.buffer[from..]) || self.buffer.len() <= SHORT_BYTES
     }
 
-    /// Takes a value that is there as a whole.
-    fn take(&mut self) -> Result<Option<Bytes>, Status> {
+    /// Removes and returns the first message if it is complete.
+    fn try_parse_message(&mut self) -> Result<Option<Bytes>, Status> {
         let mut values = Deserializer::from_slice(&self.buffer).into_iter::<IgnoredAny>();
         let end = match values.next() {
             None => return Ok(None),
             Some(Ok(_)) => values.byte_offset(),
             Some(Err(error)) if error.is_eof() && !self.ended => return Ok(None),
-            Some(Err(error)) => return Err(senseless(&error)),
+            Some(Err(error)) => return Err(invalid_json(&error)),
         };
-        let message = message(self.kind.clone(), &self.buffer[..end])?;
+        let message = message(self.descriptor.clone(), &self.buffer[..end])?;
         self.buffer.advance(end);
-        self.followed = Default::default();
+        self.scanned = Default::default();
         Ok(Some(grpc::framed(&message)))
     }
 }

@@ -1,9 +1,12 @@
-//! The JSON form of the gRPC interface, below `/v3/`: each request becomes a gRPC call within the process, and its answers
-//! become JSON again.
+//! The JSON gateway under `/v3/`. Each request becomes an in-process gRPC call, and its responses are
+//! converted back to JSON.
 //!
-//! What JSON looks like follows etcd's gateway: fields by their names in `.proto` (camel case is taken, too), unknown ones
-//! passed over, those with their default left out, 64-bit numbers as strings, bytes in base64. Calls that stream answer one
-//! `{"result":...}` a line.
+//! The JSON follows etcd's gateway:
+//!
+//! - Fields have their `.proto` names. Camel case is also accepted.
+//! - Unknown fields are ignored, and fields with default values are omitted.
+//! - 64-bit integers are strings, and bytes are base64.
+//! - A streaming call returns one `{"result":...}` object per line.
 
 mod json;
 mod socket;
@@ -24,19 +27,20 @@ use quorate_net::listener::{
 use serde_json::json;
 use tokio::sync::mpsc;
 
-use self::json::{Requests, Types};
+use self::json::{JsonRequestReader, MethodTypes};
 use super::errors::{Code, Status};
-use super::methods::{Kind, Method, at_gateway_path};
-use super::{Thread, call};
+use super::methods::{RpcKind, Method, at_gateway_path};
+use super::{Etcd3Thread, call};
 
-/// Headers with this prefix are metadata of the call.
+/// Headers with this prefix are passed to the call as metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
-/// Answers that wait for one client; the call is not listened to meanwhile.
+/// The maximum bytes of responses queued for one client. Beyond that, the call's responses are not read.
 const QUEUED_BYTES_MAX: usize = 256 * 1024;
-/// What an answer takes in memory at a time, as a multiple of its message: as it came, decoded, and as JSON.
-const ANSWER_COPIES: usize = 4;
+/// The memory that a response takes, as a multiple of its message size. It exists in encoded, decoded and
+/// JSON form at the same time.
+const RESPONSE_COPIES: usize = 4;
 
-/// The messages' descriptions, read when the first request needs them.
+/// The gateway's shared state. The message descriptors are loaded on first use.
 #[derive(Default)]
 pub struct Gateway {
     pool: OnceLock<DescriptorPool>,
@@ -44,48 +48,51 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// What a request with this body at this path asks for, as a message; `None`: there is no such path.
+    /// Converts the JSON body of a request for `path` to its protobuf message. Returns `None` if the path is
+    /// unknown.
     pub fn request(&self, path: &str, body: &[u8]) -> Option<Result<Bytes, Status>> {
         let types = self.types(at_gateway_path(path)?);
         Some(json::message(types.input, body).map(|message| message.encode_to_vec().into()))
     }
 
-    /// A body that asks for what `message` does at this path.
+    /// Converts a protobuf request message for `path` to its JSON body. This is the inverse of
+    /// [`Self::request`].
     pub fn body(&self, path: &str, message: Bytes) -> Option<Result<Vec<u8>, Status>> {
-        Some(json::text(self.types(at_gateway_path(path)?).input, message))
+        Some(json::to_json(self.types(at_gateway_path(path)?).input, message))
     }
 
-    fn types(&self, method: Method) -> Types {
+    fn types(&self, method: Method) -> MethodTypes {
         let pool = self.pool.get_or_init(|| {
             DescriptorPool::decode(quorate_etcd3_wire::DESCRIPTORS)
-                .expect("the build wrote these descriptors")
+                .expect("the generated descriptors are valid")
         });
         let entry = method.entry();
-        let service = pool.get_service_by_name(entry.service).expect("each service is described");
+        let service = pool.get_service_by_name(entry.service).expect("every service has a descriptor");
         let mut methods = service.methods();
-        let found = methods.find(|found| found.name() == entry.name).expect("each method is described");
-        Types { input: found.input(), output: found.output() }
+        let descriptor = methods.find(|descriptor| descriptor.name() == entry.name).expect("every method has a descriptor");
+        MethodTypes { input: descriptor.input(), output: descriptor.output() }
     }
 }
 
-/// Whether requests at this path are the gateway's.
-pub(super) fn takes(path: &str) -> bool {
+/// Returns whether `path` belongs to the gateway.
+pub(super) fn is_gateway_path(path: &str) -> bool {
     path.starts_with("/v3/") || path.starts_with("/v3beta/")
 }
 
-/// Answers a request below `/v3/`.
-pub(super) async fn answer(thread: Arc<Thread>, request: Request<RequestBody>) -> Response<Body> {
+/// Handles a request under `/v3/`.
+pub(super) async fn handle_request(thread: Arc<Etcd3Thread>, request: Request<RequestBody>) -> Response<Body> {
     if websocket::is_asked_for(request.headers()) {
         return socket::accept(thread, request);
     }
-    respond(thread, request, false).await.unwrap_or_else(|status| refusal(&status))
+    respond(thread, request, false).await.unwrap_or_else(|status| error_response(&status))
 }
 
-/// `goes_on`: the body stays open while the call is answered, whatever it is; its first message is taken as it comes.
+/// Runs the call and builds its response. If `is_body_open` is set, the body stays open during any kind of
+/// call, so its first message is used as soon as it arrives.
 async fn respond(
-    thread: Arc<Thread>,
+    thread: Arc<Etcd3Thread>,
     request: Request<RequestBody>,
-    goes_on: bool,
+    is_body_open: bool,
 ) -> Result<Response<Body>, Status> {
     let Some(method) = at_gateway_path(request.uri().path()) else {
         return Err(Status::new(Code::NotFound, "Not Found"));
@@ -96,7 +103,8 @@ async fn respond(
     let types = thread.shared.gateway.types(method);
     let kind = method.entry().kind;
     let mut head = call_head(method, request.headers());
-    // Elsewhere a certificate names no user: a browser shows it for the pages of any site.
+    // Only the console passes on certificate names. Elsewhere a certificate must not authenticate a user,
+    // because a browser presents it for requests from any site.
     if let (Some(FromConsole), Some(names)) =
         (request.extensions().get(), request.extensions().get::<ClientNames>())
     {
@@ -105,40 +113,40 @@ async fn respond(
     let bytes_max = json::bytes_max(thread.shared.config.message_bytes_max());
     let share = thread.shared.config.bodies.share();
     let mut requests =
-        Requests::new(request.into_body(), types.input, goes_on || kind == Kind::Bidi, bytes_max, share);
+        JsonRequestReader::new(request.into_body(), types.input, is_body_open || kind == RpcKind::Bidi, bytes_max, share);
 
     let first = tokio::time::timeout(thread.shared.config.request_timeout, requests.next()).await;
     let first = first
-        .map_err(|_| Status::new(Code::DeadlineExceeded, "the request did not come whole in time"))??;
-    // One, so that a call that takes no more is not sent more.
+        .map_err(|_| Status::new(Code::DeadlineExceeded, "timed out reading the request"))??;
+    // A capacity of one applies backpressure when the call stops reading.
     let (sender, receiver) = mpsc::channel(1);
     let sent = sender.try_send(first.unwrap_or_else(|| grpc::framed(&())));
     debug_assert!(sent.is_ok(), "the channel is empty and open");
-    let sender = (kind == Kind::Bidi).then_some(sender);
-    let mut further = Further { requests, sender, waiting: None };
-    let response = call::answer(Arc::clone(&thread), head.map(|()| RequestBody::Handed(receiver))).await;
-    let mut answers = Answers::new(thread, response);
+    let sender = (kind == RpcKind::Bidi).then_some(sender);
+    let mut forwarder = RequestForwarder { requests, sender, pending: None };
+    let response = call::handle_call(Arc::clone(&thread), head.map(|()| RequestBody::Handed(receiver))).await;
+    let mut responses = ResponseReader::new(thread, response);
 
-    // The first answer may be to a later request than the first.
+    // Keep forwarding requests, because the first response may belong to a later request.
     let first = tokio::select! {
-        answer = answers.next() => answer?,
-        status = further.pass_on() => return Err(status),
+        message = responses.next() => message?,
+        status = forwarder.forward() => return Err(status),
     };
     let Some(first) = first else {
-        return Err(Status::new(Code::Internal, "the call ended without an answer"));
+        return Err(Status::new(Code::Internal, "the call ended without a response"));
     };
-    if kind == Kind::Unary {
-        let text = json::text(types.output, first.message)?;
-        // Whatever goes wrong behind its message is the call's outcome.
-        return match answers.next().await? {
+    if kind == RpcKind::Unary {
+        let text = json::to_json(types.output, first.message)?;
+        // An error after the message is still the call's result.
+        return match responses.next().await? {
             None => Ok(reply(StatusCode::OK, JSON, text)),
-            Some(_) => Err(Status::new(Code::Internal, "the call has more than one answer")),
+            Some(_) => Err(Status::new(Code::Internal, "the unary call returned more than one response")),
         };
     }
     let (outgoing, body) = outgoing();
     tokio::spawn(async move {
-        if let Err(status) = stream(&types.output, first, answers, further, &outgoing).await {
-            let line = json!({ "error": error_of(&status, true) });
+        if let Err(status) = stream(&types.output, first, responses, forwarder, &outgoing).await {
+            let line = json!({ "error": error_json(&status, true) });
             outgoing.push(format!("{line}\n").into());
         }
         outgoing.close();
@@ -148,14 +156,14 @@ async fn respond(
     Ok(response)
 }
 
-/// A gRPC request without its messages: what HTTP headers say for it.
+/// Builds the head of the gRPC request from the HTTP headers.
 fn call_head(method: Method, headers: &HeaderMap) -> Request<()> {
     let mut head = Request::new(());
     *head.uri_mut() = ::http::Uri::from_static(method.entry().path);
     for (name, value) in headers {
         let metadata = name.as_str().strip_prefix(METADATA_PREFIX);
-        let kept = ["grpc-timeout", "authorization"].into_iter().find(|kept| name.as_str() == *kept);
-        let metadata = metadata.or(kept);
+        let passed_through = ["grpc-timeout", "authorization"].into_iter().find(|passed_through| name.as_str() == *passed_through);
+        let metadata = metadata.or(passed_through);
         if let Some(Ok(name)) = metadata.map(|name| HeaderName::from_bytes(name.as_bytes())) {
             head.headers_mut().append(name, value.clone());
         }
@@ -163,41 +171,42 @@ fn call_head(method: Method, headers: &HeaderMap) -> Request<()> {
     head
 }
 
-/// A message of an answer, and its share of the memory for answers.
-struct Answer {
+/// A response message with its reservation in the response memory budget.
+struct ResponseMessage {
     message: Bytes,
-    _taken: Taken,
+    _reservation: Taken,
 }
 
-/// What a call answers, message by message.
-struct Answers {
-    thread: Arc<Thread>,
+/// Reads a call's response messages one by one.
+struct ResponseReader {
+    thread: Arc<Etcd3Thread>,
     body: Body,
-    /// What came of the next message, prefix included, and what was taken for it.
+    /// The bytes received of the next message, including its prefix. The next field is its memory
+    /// reservation.
     buffer: BytesMut,
-    taken: Option<Taken>,
-    /// Once it is known, from headers or trailers.
+    reservation: Option<Taken>,
+    /// The call's status, once it has arrived in the headers or trailers.
     status: Option<Result<(), grpc::Status>>,
 }
 
-impl Answers {
-    fn new(thread: Arc<Thread>, response: Response<Body>) -> Self {
+impl ResponseReader {
+    fn new(thread: Arc<Etcd3Thread>, response: Response<Body>) -> Self {
         let status = grpc::status_of(response.headers());
-        Self { thread, body: response.into_body(), buffer: BytesMut::new(), taken: None, status }
+        Self { thread, body: response.into_body(), buffer: BytesMut::new(), reservation: None, status }
     }
 
-    /// The next message; `None` at the end of a call that went well.
-    async fn next(&mut self) -> Result<Option<Answer>, Status> {
+    /// Returns the next message, or `None` after the call has ended successfully.
+    async fn next(&mut self) -> Result<Option<ResponseMessage>, Status> {
         loop {
-            if let Some(answer) = self.take()? {
-                return Ok(Some(answer));
+            if let Some(message) = self.try_parse_message()? {
+                return Ok(Some(message));
             }
             match self.body.frame().await {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => self.buffer.extend_from_slice(&data),
                     Err(frame) => self.status = frame.trailers_ref().and_then(grpc::status_of),
                 },
-                Some(Err(broken)) => return Err(Status::with(Code::Unavailable, broken.to_string())),
+                Some(Err(error)) => return Err(Status::with(Code::Unavailable, error.to_string())),
                 None => {
                     let unknown =
                         || Err(grpc::Status::new(Code::Internal, "the call ended without a status"));
@@ -207,47 +216,47 @@ impl Answers {
         }
     }
 
-    fn take(&mut self) -> Result<Option<Answer>, Status> {
+    fn try_parse_message(&mut self) -> Result<Option<ResponseMessage>, Status> {
         let Some(prefix) = self.buffer.first_chunk::<{ grpc::PREFIX_BYTES }>() else { return Ok(None) };
         let len = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
-        let taken = match self.taken.take() {
-            Some(taken) => taken,
-            None => self.thread.shared.answer_bytes.take(len.saturating_mul(ANSWER_COPIES))?,
+        let reservation = match self.reservation.take() {
+            Some(reservation) => reservation,
+            None => self.thread.shared.response_budget.take(len.saturating_mul(RESPONSE_COPIES))?,
         };
         if self.buffer.len() < grpc::PREFIX_BYTES + len {
-            self.taken = Some(taken);
+            self.reservation = Some(reservation);
             return Ok(None);
         }
         self.buffer.advance(grpc::PREFIX_BYTES);
-        Ok(Some(Answer { message: self.buffer.split_to(len).freeze(), _taken: taken }))
+        Ok(Some(ResponseMessage { message: self.buffer.split_to(len).freeze(), _reservation: reservation }))
     }
 }
 
-/// The requests of a call behind its first.
-struct Further {
-    requests: Requests,
-    /// Where they go; `None`: there are no more, or the call takes none.
+/// Forwards the requests of a call after the first.
+struct RequestForwarder {
+    requests: JsonRequestReader,
+    /// The channel to the call. `None` if there are no more requests or the call accepts none.
     sender: Option<mpsc::Sender<Bytes>>,
-    /// One that the call has not taken yet.
-    waiting: Option<Bytes>,
+    /// A request that the call has not accepted yet.
+    pending: Option<Bytes>,
 }
 
-impl Further {
-    /// Hands requests to the call as it takes them. Ends only where one can't be understood; may be cancelled at any time and
-    /// begun again.
-    async fn pass_on(&mut self) -> Status {
+impl RequestForwarder {
+    /// Forwards requests as the call accepts them. Returns only if a request is malformed. It is
+    /// cancellation-safe.
+    async fn forward(&mut self) -> Status {
         while let Some(sender) = &self.sender {
-            if self.waiting.is_none() {
+            if self.pending.is_none() {
                 match self.requests.next().await {
-                    Ok(Some(request)) => self.waiting = Some(request),
+                    Ok(Some(request)) => self.pending = Some(request),
                     Ok(None) => break,
                     Err(status) => return status,
                 }
             }
-            // A call that takes no more ends; its status comes as an answer.
-            let Ok(room) = sender.reserve().await else { break };
-            if let Some(request) = self.waiting.take() {
-                room.send(request);
+            // The call has stopped reading and is ending. Its status arrives through the responses.
+            let Ok(permit) = sender.reserve().await else { break };
+            if let Some(request) = self.pending.take() {
+                permit.send(request);
             }
         }
         self.sender = None;
@@ -255,41 +264,41 @@ impl Further {
     }
 }
 
-/// Sends a call's answers as they come. Ends with the call, or when the client is gone.
+/// Streams a call's responses until the call ends or the client disconnects.
 async fn stream(
     output: &MessageDescriptor,
-    first: Answer,
-    mut answers: Answers,
-    mut further: Further,
+    first: ResponseMessage,
+    mut responses: ResponseReader,
+    mut forwarder: RequestForwarder,
     outgoing: &Outgoing,
 ) -> Result<(), Status> {
-    let push = |answer: Answer| {
-        let text = json::text(output.clone(), answer.message)?;
+    let push = |message: ResponseMessage| {
+        let text = json::to_json(output.clone(), message.message)?;
         Ok::<_, Status>(outgoing.push([&b"{\"result\":"[..], &text, b"}\n"].concat().into()))
     };
     push(first)?;
     loop {
         tokio::select! {
-            answer = answers.next() => {
-                let Some(answer) = answer? else { return Ok(()) };
-                push(answer)?;
+            message = responses.next() => {
+                let Some(message) = message? else { return Ok(()) };
+                push(message)?;
                 if !outgoing.below(QUEUED_BYTES_MAX).await {
                     return Ok(());
                 }
             }
-            status = further.pass_on() => return Err(status),
+            status = forwarder.forward() => return Err(status),
             () = outgoing.gone() => return Ok(()),
         }
     }
 }
 
-fn refusal(status: &Status) -> Response<Body> {
-    reply(http_status(status.code), JSON, error_of(status, false).to_string())
+fn error_response(status: &Status) -> Response<Body> {
+    reply(http_status(status.code), JSON, error_json(status, false).to_string())
 }
 
-/// A failure as clients of any etcd find it: newer ones tell `code` and `message`; older ones `error` as well, and in
-/// streams codes of gRPC and HTTP.
-fn error_of(status: &Status, in_stream: bool) -> serde_json::Value {
+/// Builds an error object that clients of all etcd versions understand. Newer versions use `code` and
+/// `message`. Older ones also use `error` and, in streams, the gRPC and HTTP codes.
+fn error_json(status: &Status, in_stream: bool) -> serde_json::Value {
     let (code, message) = (status.code as u16, &status.message);
     if !in_stream {
         return json!({ "error": message, "code": code, "message": message });
@@ -304,11 +313,11 @@ fn error_of(status: &Status, in_stream: bool) -> serde_json::Value {
     })
 }
 
-/// The mapping that grpc-gateway defines.
+/// Maps a gRPC code to an HTTP status as grpc-gateway does.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
-        Code::Canceled => StatusCode::from_u16(499).expect("a number of three digits"),
+        Code::Canceled => StatusCode::from_u16(499).expect("499 is a valid status code"),
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::NotFound => StatusCode::NOT_FOUND,
@@ -328,16 +337,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_method_is_described() {
+    fn every_method_has_a_descriptor() {
         let gateway = Gateway::default();
         for entry in METHODS {
-            let method = at_path(entry.path).expect("it is in the table");
+            let method = at_path(entry.path).expect("the method is in the table");
             let _ = gateway.types(method);
         }
     }
 
     #[test]
-    fn a_call_has_the_metadata_of_its_request_and_nothing_else_of_it() {
+    fn only_metadata_headers_are_passed_to_the_call() {
         let mut headers = HeaderMap::new();
         headers.insert("grpc-metadata-hasleader", HeaderValue::from_static("true"));
         headers.insert("grpc-timeout", HeaderValue::from_static("5S"));

@@ -1,6 +1,8 @@
-//! WebSockets at the gateway: each message of a client is a request of one call, each answer a message.
+//! WebSocket support for the gateway. A socket carries one call: each client message is a request, and each
+//! response is a message.
 //!
-//! Browsers can't set headers on a WebSocket, so a token comes as its protocol: `Bearer, TOKEN`; or in the cookie `token`.
+//! Browsers cannot set headers on a WebSocket, so the token is passed as the subprotocol `Bearer, TOKEN` or
+//! in the cookie `token`.
 
 use std::sync::Arc;
 
@@ -12,17 +14,17 @@ use quorate_net::listener::websocket::{FromClient, ToClient};
 use quorate_net::listener::{Body, RequestBody};
 use tokio::sync::mpsc;
 
-use super::super::Thread;
+use super::super::Etcd3Thread;
 use super::json;
 
 const BEARER: &str = "Bearer";
 
-/// Says yes to a WebSocket, and serves it.
-pub(super) fn accept(thread: Arc<Thread>, request: Request<RequestBody>) -> Response<Body> {
+/// Accepts a WebSocket upgrade and serves the socket.
+pub(super) fn accept(thread: Arc<Etcd3Thread>, request: Request<RequestBody>) -> Response<Body> {
     let headers = request.headers();
     let protocol =
         headers.get(SEC_WEBSOCKET_PROTOCOL).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let shows_token = protocol.starts_with(BEARER);
+    let has_token = protocol.starts_with(BEARER);
     let (sender, messages) = mpsc::channel(1);
     let mut call = Request::new(RequestBody::Handed(messages));
     *call.method_mut() = ::http::Method::POST;
@@ -30,7 +32,7 @@ pub(super) fn accept(thread: Arc<Thread>, request: Request<RequestBody>) -> Resp
     if let Some(token) = token(protocol, headers) {
         call.headers_mut().insert(AUTHORIZATION, token);
     }
-    let protocol = shows_token.then(|| HeaderValue::from_static(BEARER));
+    let protocol = has_token.then(|| HeaderValue::from_static(BEARER));
     let bytes_max = json::bytes_max(thread.shared.config.message_bytes_max());
     let serving = Arc::clone(&thread);
     thread.shared.gateway.sockets.accept(request, protocol, bytes_max, |from_client, to_client| {
@@ -38,7 +40,7 @@ pub(super) fn accept(thread: Arc<Thread>, request: Request<RequestBody>) -> Resp
     })
 }
 
-/// The token that a client shows, as the header that it could not set.
+/// Extracts the client's token and returns it as an `Authorization` header value.
 fn token(protocol: &str, headers: &HeaderMap) -> Option<HeaderValue> {
     let cookies = headers.get_all(COOKIE).iter().filter_map(|cookies| cookies.to_str().ok());
     let in_cookie = cookies
@@ -48,9 +50,10 @@ fn token(protocol: &str, headers: &HeaderMap) -> Option<HeaderValue> {
     HeaderValue::from_str(&format!("{BEARER} {token}")).ok()
 }
 
-/// Ends with the call, or when the client is gone. The client's messages go to `requests`.
+/// Serves the socket until the call ends or the client disconnects. The client's messages are sent to
+/// `requests`.
 async fn serve(
-    thread: Arc<Thread>,
+    thread: Arc<Etcd3Thread>,
     call: Request<RequestBody>,
     requests: mpsc::Sender<Bytes>,
     mut from_client: FromClient,
@@ -59,14 +62,14 @@ async fn serve(
     let reading = async {
         while let Some(message) = from_client.next().await {
             if requests.send(message).await.is_err() {
-                // The call takes no more; its answer is to come.
+                // The call accepts no more requests. Keep waiting for its response.
                 std::future::pending::<()>().await;
             }
         }
     };
-    let answering = async {
+    let responding = async {
         let response = super::respond(thread, call, true).await;
-        let mut body = response.unwrap_or_else(|status| super::refusal(&status)).into_body();
+        let mut body = response.unwrap_or_else(|status| super::error_response(&status)).into_body();
         while let Some(Ok(frame)) = body.frame().await {
             let Ok(data) = frame.into_data() else { continue };
             let text = data.trim_ascii_end();
@@ -78,7 +81,7 @@ async fn serve(
     };
     tokio::select! {
         () = reading => {}
-        () = answering => {}
+        () = responding => {}
     }
 }
 
@@ -87,12 +90,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_come_as_protocols_or_cookies() {
+    fn token_is_read_from_the_subprotocol_or_a_cookie() {
         let none = HeaderMap::new();
-        assert_eq!(token("Bearer, abc.1", &none).expect("a token"), "Bearer abc.1");
-        assert_eq!(token("Bearer,abc", &none).expect("a token"), "Bearer abc");
+        assert_eq!(token("Bearer, abc.1", &none).expect("the protocol has a token"), "Bearer abc.1");
+        assert_eq!(token("Bearer,abc", &none).expect("the protocol has a token"), "Bearer abc");
         assert_eq!(token("chat", &none), None);
         let cookies: HeaderMap = [(COOKIE, HeaderValue::from_static("a=b; token=xyz"))].into_iter().collect();
-        assert_eq!(token("", &cookies).expect("a token"), "Bearer xyz");
+        assert_eq!(token("", &cookies).expect("the cookie has a token"), "Bearer xyz");
     }
 }

@@ -1,5 +1,5 @@
-//! What requests come to, beside what gRPC counts of each call: how long each kind takes, which clients ask, and what
-//! becomes of the checks and the maintenance that they ask for.
+//! Request metrics beyond the per-method gRPC counters: latency by request type, client versions, and the
+//! results of health checks and maintenance operations.
 
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
@@ -11,15 +11,16 @@ use prometheus::{
 };
 
 use super::add;
-use crate::methods::{Entry, Kind, METHODS, Method};
+use crate::methods::{MethodEntry, RpcKind, METHODS, Method};
 
-/// Versions that clients say they have: they may say anything, and each makes time series.
+/// The maximum number of distinct client versions that are counted. Clients can send any value, and each
+/// creates time series.
 const CLIENT_VERSIONS_MAX: usize = 32;
-/// What is counted for clients that say none, and for those beyond the bound.
+/// The label for clients that report no version, and for versions beyond the limit.
 const UNKNOWN_VERSION: &str = "unknown";
 
-/// What etcd calls the requests of a method in its metrics; `None` where it measures none.
-fn kind_of(entry: &Entry) -> Option<String> {
+/// Returns etcd's `type` label for a method's requests, or `None` if etcd does not measure them.
+fn request_type_label(entry: &MethodEntry) -> Option<String> {
     match entry.name {
         name @ ("Range" | "Put" | "DeleteRange" | "Txn" | "LeaseGrant" | "LeaseRevoke" | "Alarm") => {
             Some(name.to_owned())
@@ -31,38 +32,38 @@ fn kind_of(entry: &Entry) -> Option<String> {
     }
 }
 
-/// Requests that ended one way or the other, by how long they took.
-struct Outcomes {
-    well: Histogram,
-    badly: Histogram,
+/// The latency histograms of successful and failed requests.
+struct LatencyHistograms {
+    success: Histogram,
+    failure: Histogram,
 }
 
-impl Outcomes {
+impl LatencyHistograms {
     fn new(all: &HistogramVec, kind: &[&str]) -> Self {
         let labels = |success| [kind, &[success]].concat();
-        Self { well: all.with_label_values(&labels("true")), badly: all.with_label_values(&labels("false")) }
+        Self { success: all.with_label_values(&labels("true")), failure: all.with_label_values(&labels("false")) }
     }
 
-    fn observe(&self, since: Instant, well: bool) {
-        let which = if well { &self.well } else { &self.badly };
-        which.observe(since.elapsed().as_secs_f64());
+    fn observe(&self, started_at: Instant, success: bool) {
+        let histogram = if success { &self.success } else { &self.failure };
+        histogram.observe(started_at.elapsed().as_secs_f64());
     }
 }
 
-/// Calls of clients that say the same version.
-struct OfVersion {
+/// The call counters of one client version.
+struct VersionCounters {
     unary: IntCounter,
     streams: IntCounter,
 }
 
-/// Metrics of requests.
-pub struct Requests {
-    /// In the order of [`METHODS`].
-    by_method: Vec<Option<Outcomes>>,
-    read_only_txns: Outcomes,
-    ranges: Outcomes,
+/// The request metrics of the etcd v3 API.
+pub struct RequestMetrics {
+    /// The latencies of each method, in the order of [`METHODS`].
+    by_method: Vec<Option<LatencyHistograms>>,
+    read_only_txns: LatencyHistograms,
+    ranges: LatencyHistograms,
     clients: IntCounterVec,
-    by_version: RwLock<BTreeMap<String, OfVersion>>,
+    by_version: RwLock<BTreeMap<String, VersionCounters>>,
     promoted: IntCounter,
     not_promoted: IntCounterVec,
     check: IntGaugeVec,
@@ -74,35 +75,35 @@ pub struct Requests {
     pub hash_kv_seconds: Histogram,
 }
 
-impl Requests {
+impl RequestMetrics {
     pub(super) fn new(registry: &Registry) -> Self {
         let options = |name: &str, help: &str, first: f64, count: usize| {
-            let buckets = exponential_buckets(first, 2.0, count).expect("the first is positive");
+            let buckets = exponential_buckets(first, 2.0, count).expect("the first bucket is positive");
             HistogramOpts::new(name, help).buckets(buckets)
         };
         let histogram = |name: &str, help: &str, first: f64, count: usize| {
             add(registry, Histogram::with_opts(options(name, help, first, count)))
         };
         let counters =
-            |name: &str, help: &str, labels: &[&str]| super::counters(registry, name, help, labels);
+            |name: &str, help: &str, labels: &[&str]| super::counter_vec(registry, name, help, labels);
         let seconds = options(
             "etcd_server_request_duration_seconds",
-            "How long requests took, by their kind.",
+            "Latency of requests in seconds, by type.",
             0.001,
             14,
         );
         let seconds = add(registry, HistogramVec::new(seconds, &["type", "success"]));
         let ranges =
-            options("etcd_server_range_duration_seconds", "How long ranges took to read.", 0.0001, 20);
+            options("etcd_server_range_duration_seconds", "Latency of range reads in seconds.", 0.0001, 20);
         let ranges = add(registry, HistogramVec::new(ranges, &["success"]));
-        let outcomes = |entry| Some(Outcomes::new(&seconds, &[kind_of(entry)?.as_str()]));
+        let latencies = |entry| Some(LatencyHistograms::new(&seconds, &[request_type_label(entry)?.as_str()]));
         Self {
-            by_method: METHODS.iter().map(outcomes).collect(),
-            read_only_txns: Outcomes::new(&seconds, &["ReadonlyTxn"]),
-            ranges: Outcomes::new(&ranges, &[]),
+            by_method: METHODS.iter().map(latencies).collect(),
+            read_only_txns: LatencyHistograms::new(&seconds, &["ReadonlyTxn"]),
+            ranges: LatencyHistograms::new(&ranges, &[]),
             clients: counters(
                 "etcd_server_client_requests_total",
-                "Calls by the version that their clients say they have.",
+                "Total number of client requests, by the API version that the client reports.",
                 &["type", "client_api_version"],
             ),
             by_version: RwLock::default(),
@@ -110,109 +111,109 @@ impl Requests {
                 registry,
                 IntCounter::new(
                     "etcd_server_learner_promote_successes",
-                    "Learners that became voters because this member was asked to promote them.",
+                    "Total number of learners promoted through this member.",
                 ),
             ),
             not_promoted: counters(
                 "etcd_server_learner_promote_failures",
-                "Promotions that were refused.",
+                "Total number of rejected learner promotions.",
                 &["Reason"],
             ),
             check: add(
                 registry,
                 IntGaugeVec::new(
-                    Opts::new("etcd_server_healthcheck", "What a check of /livez or /readyz last said."),
+                    Opts::new("etcd_server_healthcheck", "Result of the most recent /livez or /readyz check (1 for success)."),
                     &["type", "name"],
                 ),
             ),
             checks: counters(
                 "etcd_server_healthchecks_total",
-                "Checks of /livez and /readyz.",
+                "Total number of /livez and /readyz checks.",
                 &["type", "name", "status"],
             ),
             snapshot_seconds: histogram(
                 "etcd_disk_backend_snapshot_duration_seconds",
-                "How long it took to send a snapshot to a client.",
+                "Time to send a snapshot to a client, in seconds.",
                 0.01,
                 17,
             ),
             defragment_seconds: histogram(
                 "etcd_disk_backend_defrag_duration_seconds",
-                "How long calls to defragment took.",
+                "Latency of defragment calls in seconds.",
                 0.1,
                 13,
             ),
             defragmenting: add(
                 registry,
-                IntGauge::new("etcd_disk_defrag_inflight", "Calls to defragment that are under way."),
+                IntGauge::new("etcd_disk_defrag_inflight", "Number of defragment calls in progress."),
             ),
             hash_seconds: histogram(
                 "etcd_mvcc_hash_duration_seconds",
-                "How long the hash of all data took.",
+                "Time to hash all data, in seconds.",
                 0.01,
                 15,
             ),
             hash_kv_seconds: histogram(
                 "etcd_mvcc_hash_rev_duration_seconds",
-                "How long the hash of the keys at a revision took.",
+                "Time to hash the keys at a revision, in seconds.",
                 0.01,
                 15,
             ),
         }
     }
 
-    /// A client that says it has this version makes a call.
-    pub fn called(&self, kind: Kind, version: Option<&str>) {
+    /// Records a call from a client that reports `version`.
+    pub fn record_call(&self, kind: RpcKind, version: Option<&str>) {
         let version = version.unwrap_or(UNKNOWN_VERSION);
-        let count = |of: &OfVersion| if kind == Kind::Unary { of.unary.inc() } else { of.streams.inc() };
+        let count = |entry: &VersionCounters| if kind == RpcKind::Unary { entry.unary.inc() } else { entry.streams.inc() };
         {
-            let known = self.by_version.read().unwrap_or_else(PoisonError::into_inner);
-            if let Some(of) = known.get(version) {
-                return count(of);
+            let by_version = self.by_version.read().unwrap_or_else(PoisonError::into_inner);
+            if let Some(entry) = by_version.get(version) {
+                return count(entry);
             }
         }
-        let mut known = self.by_version.write().unwrap_or_else(PoisonError::into_inner);
-        let version = if known.len() < CLIENT_VERSIONS_MAX { version } else { UNKNOWN_VERSION };
+        let mut by_version = self.by_version.write().unwrap_or_else(PoisonError::into_inner);
+        let version = if by_version.len() < CLIENT_VERSIONS_MAX { version } else { UNKNOWN_VERSION };
         let counter = |kind| self.clients.with_label_values(&[kind, version]);
-        let of = known.entry(version.to_owned());
-        count(of.or_insert_with(|| OfVersion { unary: counter("unary"), streams: counter("stream") }));
+        let entry = by_version.entry(version.to_owned());
+        count(entry.or_insert_with(|| VersionCounters { unary: counter("unary"), streams: counter("stream") }));
     }
 
-    pub fn ended(&self, method: Method, since: Instant, well: bool) {
-        if let Some(outcomes) = &self.by_method[method as usize] {
-            outcomes.observe(since, well);
+    pub fn record_request(&self, method: Method, started_at: Instant, succeeded: bool) {
+        if let Some(latencies) = &self.by_method[method as usize] {
+            latencies.observe(started_at, succeeded);
         }
     }
 
-    pub fn read_txn_ended(&self, since: Instant, well: bool) {
-        self.read_only_txns.observe(since, well);
+    pub fn record_read_txn(&self, started_at: Instant, succeeded: bool) {
+        self.read_only_txns.observe(started_at, succeeded);
     }
 
-    pub fn range_ended(&self, since: Instant, well: bool) {
-        self.ranges.observe(since, well);
+    pub fn record_range(&self, started_at: Instant, succeeded: bool) {
+        self.ranges.observe(started_at, succeeded);
     }
 
-    /// What became of a promotion; a refusal tells its reason.
-    pub fn promotion_ended(&self, refusal: Option<&str>) {
-        match refusal {
+    /// Records the result of a learner promotion. `rejection` is the reason if it failed.
+    pub fn record_promotion(&self, rejection: Option<&str>) {
+        match rejection {
             None => self.promoted.inc(),
             Some(reason) => self.not_promoted.with_label_values(&[reason]).inc(),
         }
     }
 
-    pub fn checked(&self, endpoint: &str, check: &str, well: bool) {
-        self.check.with_label_values(&[endpoint, check]).set(i64::from(well));
-        let status = if well { "success" } else { "error" };
+    pub fn record_health_check(&self, endpoint: &str, check: &str, succeeded: bool) {
+        self.check.with_label_values(&[endpoint, check]).set(i64::from(succeeded));
+        let status = if succeeded { "success" } else { "error" };
         self.checks.with_label_values(&[endpoint, check, status]).inc();
     }
 
     pub fn defragment<T>(&self, work: impl FnOnce() -> T) -> T {
         self.defragmenting.inc();
-        let since = Instant::now();
-        let done = work();
-        self.defragment_seconds.observe(since.elapsed().as_secs_f64());
+        let started_at = Instant::now();
+        let result = work();
+        self.defragment_seconds.observe(started_at.elapsed().as_secs_f64());
         self.defragmenting.dec();
-        done
+        result
     }
 }
 
@@ -221,16 +222,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_cannot_make_as_many_time_series_as_they_like() {
+    fn client_versions_create_a_bounded_number_of_time_series() {
         let registry = Registry::new();
-        let requests = Requests::new(&registry);
+        let requests = RequestMetrics::new(&registry);
         for version in 0..10 * CLIENT_VERSIONS_MAX {
-            requests.called(Kind::Unary, Some(&version.to_string()));
+            requests.record_call(RpcKind::Unary, Some(&version.to_string()));
         }
-        requests.called(Kind::Bidi, None);
+        requests.record_call(RpcKind::Bidi, None);
         let families = registry.gather();
         let clients = families.iter().find(|family| family.name() == "etcd_server_client_requests_total");
-        let series = clients.expect("it is there").get_metric().len();
+        let series = clients.expect("the metric is registered").get_metric().len();
         assert!(series <= 2 * (CLIENT_VERSIONS_MAX + 1), "{series} time series");
         assert_eq!(requests.clients.with_label_values(&["stream", UNKNOWN_VERSION]).get(), 1);
     }

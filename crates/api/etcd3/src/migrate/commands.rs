@@ -1,4 +1,4 @@
-//! What a member is asked for, so that it has what an etcd had.
+//! Converts an etcd key tree into the commands that recreate it in a member.
 
 use std::collections::BTreeMap;
 
@@ -9,46 +9,46 @@ use quorate_models::ModelId;
 use quorate_models::keys::{self, Op, Put, Txn};
 use quorate_models::tree::{self, IMPORTED_PER_COMMAND_MAX, ImportedNode, Path};
 
-use super::founding::fits_command;
-use super::{Form, MigrateError, Written};
+use super::bootstrap::check_command_size;
+use super::{ImportForm, MigrateError, MigrationStats};
 
-/// Commands are about so long: several of them are one write of the log.
+/// The target size of a command. Several commands of this size fit in one log write.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
 const PUTS_PER_COMMAND_MAX: usize = 100;
-/// What a node or a key takes in a command besides path and value.
+/// The space that a node or key takes in a command, in addition to its path and value.
 pub(super) const OVERHEAD_BYTES: usize = 64;
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
-/// As long as etcd lets a lease live.
+/// The maximum lease TTL that etcd allows.
 const TTL_SECONDS_MAX: u64 = 9_000_000_000;
-/// Where the cluster kept its own notes in the tree.
-const OF_THE_CLUSTER: &[u8] = b"/_etcd";
+/// The subtree in which the cluster stored its own metadata.
+const CLUSTER_METADATA_PATH: &[u8] = b"/_etcd";
 
-/// Everything that a member is asked for.
-pub(super) struct Prepared {
+/// The commands that import a tree.
+pub(super) struct ImportCommands {
     tree: Option<(Vec<Vec<ImportedNode>>, TreeIndex)>,
     pub keys: Vec<keys::Command>,
-    pub written: Written,
+    pub stats: MigrationStats,
 }
 
-impl Prepared {
-    /// `now`: nanoseconds since 1970.
-    pub fn new(source: &Source, form: &Form, now: u64) -> Result<Self, MigrateError> {
-        let mut prepared = Self { tree: None, keys: Vec::new(), written: Written::default() };
-        if let Form::Tree | Form::Both { .. } = form {
-            let nodes = source.nodes.iter().map(imported).collect::<Result<Vec<_>, _>>()?;
-            prepared.written.nodes = nodes.len();
+impl ImportCommands {
+    /// Builds the commands for `source`. `now` is in nanoseconds since the Unix epoch.
+    pub fn new(source: &Source, form: &ImportForm, now: u64) -> Result<Self, MigrateError> {
+        let mut prepared = Self { tree: None, keys: Vec::new(), stats: MigrationStats::default() };
+        if let ImportForm::Tree | ImportForm::Both { .. } = form {
+            let nodes = source.nodes.iter().map(to_imported_node).collect::<Result<Vec<_>, _>>()?;
+            prepared.stats.nodes = nodes.len();
             let chunks = chunks(nodes, IMPORTED_PER_COMMAND_MAX, |node| {
                 node.path.as_bytes().len() + node.value.as_ref().map_or(0, Bytes::len)
             });
             prepared.tree = Some((chunks, TreeIndex(source.index)));
         }
-        if let Form::Keys { prefix } | Form::Both { prefix } = form {
+        if let ImportForm::Keys { prefix } | ImportForm::Both { prefix } = form {
             prepared.add_keys(&source.nodes, prefix.as_bytes(), now);
         }
         Ok(prepared)
     }
 
-    /// All of them, encoded.
+    /// Returns all commands, encoded.
     pub fn commands(&self) -> impl Iterator<Item = (ModelId, Bytes)> + '_ {
         let tree = self.tree_commands().map(|command| (ModelId::TREE, tree::encode(&command)));
         tree.chain(self.keys.iter().map(|command| (ModelId::KEYS, keys::encode(command))))
@@ -61,34 +61,35 @@ impl Prepared {
         imports.chain(end)
     }
 
-    /// A key for each file that has not expired; what expires, its directory's end included, gets a lease of its own.
+    /// Adds a key for each file that has not expired. A file that expires, by its own TTL or that of an
+    /// ancestor directory, gets its own lease.
     fn add_keys(&mut self, nodes: &[Node], prefix: &[u8], now: u64) {
-        // Of directories: the earliest end on the way to them.
-        let mut ends: BTreeMap<&[u8], u64> = BTreeMap::new();
+        // For each directory, the earliest expiration among itself and its ancestors.
+        let mut dir_expirations: BTreeMap<&[u8], u64> = BTreeMap::new();
         let mut puts = Vec::new();
         for node in nodes {
             let slash = node.path.iter().rposition(|byte| *byte == b'/').unwrap_or(0);
-            let above = ends.get(&node.path[..slash]).copied();
-            let expires = [above, node.expires].into_iter().flatten().min();
+            let parent_expiration = dir_expirations.get(&node.path[..slash]).copied();
+            let expires = [parent_expiration, node.expires].into_iter().flatten().min();
             let Some(value) = &node.value else {
-                self.written.directories += 1;
+                self.stats.directories += 1;
                 if let Some(expires) = expires {
-                    ends.insert(&node.path, expires);
+                    dir_expirations.insert(&node.path, expires);
                 }
                 continue;
             };
-            if node.path.strip_prefix(OF_THE_CLUSTER).is_some_and(|rest| rest.starts_with(b"/")) {
+            if node.path.strip_prefix(CLUSTER_METADATA_PATH).is_some_and(|rest| rest.starts_with(b"/")) {
                 continue;
             }
             let mut lease = 0;
             if let Some(expires) = expires {
-                let left = expires.saturating_sub(now).div_ceil(NANOS_PER_SECOND);
-                if left == 0 {
-                    self.written.expired += 1;
+                let remaining_seconds = expires.saturating_sub(now).div_ceil(NANOS_PER_SECOND);
+                if remaining_seconds == 0 {
+                    self.stats.expired += 1;
                     continue;
                 }
                 lease = self.keys.len() as i64 + 1;
-                let ttl_seconds = left.min(TTL_SECONDS_MAX) as i64;
+                let ttl_seconds = remaining_seconds.min(TTL_SECONDS_MAX) as i64;
                 self.keys.push(keys::Command::LeaseGrant { id: lease, ttl_seconds });
             }
             puts.push(Put {
@@ -100,7 +101,7 @@ impl Prepared {
                 ignore_lease: false,
             });
         }
-        self.written.keys = puts.len();
+        self.stats.keys = puts.len();
         for puts in chunks(puts, PUTS_PER_COMMAND_MAX, |put| put.key.len() + put.value.len()) {
             let success = puts.into_iter().map(Op::Put).collect();
             self.keys.push(keys::Command::Txn(Txn { compare: Vec::new(), success, failure: Vec::new() }));
@@ -108,17 +109,17 @@ impl Prepared {
     }
 }
 
-/// In order, in lists of at most so many and of about [`CHUNK_BYTES`].
+/// Splits `items`, in order, into chunks of at most `count_max` items and about [`CHUNK_BYTES`] bytes.
 fn chunks<T>(items: Vec<T>, count_max: usize, bytes_of: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
     let mut all = Vec::new();
     let (mut chunk, mut bytes) = (Vec::new(), 0);
     for item in items {
-        let more = OVERHEAD_BYTES + bytes_of(&item);
-        if !chunk.is_empty() && (chunk.len() == count_max || bytes + more > CHUNK_BYTES) {
+        let item_bytes = OVERHEAD_BYTES + bytes_of(&item);
+        if !chunk.is_empty() && (chunk.len() == count_max || bytes + item_bytes > CHUNK_BYTES) {
             all.push(std::mem::take(&mut chunk));
             bytes = 0;
         }
-        bytes += more;
+        bytes += item_bytes;
         chunk.push(item);
     }
     if !chunk.is_empty() {
@@ -127,13 +128,13 @@ fn chunks<T>(items: Vec<T>, count_max: usize, bytes_of: impl Fn(&T) -> usize) ->
     all
 }
 
-fn imported(node: &Node) -> Result<ImportedNode, MigrateError> {
-    let refused =
-        |why: String| MigrateError::Node { path: String::from_utf8_lossy(&node.path).into_owned(), why };
-    let path = Path::clean(&node.path).map_err(|error| refused(error.to_string()))?;
+fn to_imported_node(node: &Node) -> Result<ImportedNode, MigrateError> {
+    let import_error =
+        |reason: String| MigrateError::Node { path: String::from_utf8_lossy(&node.path).into_owned(), reason };
+    let path = Path::clean(&node.path).map_err(|error| import_error(error.to_string()))?;
     let value = node.value.clone().map(Bytes::from);
     let bytes = OVERHEAD_BYTES + path.as_bytes().len() + value.as_ref().map_or(0, Bytes::len);
-    fits_command(bytes).map_err(refused)?;
+    check_command_size(bytes).map_err(import_error)?;
     Ok(ImportedNode {
         path,
         value,
@@ -162,7 +163,7 @@ mod tests {
     const SECOND: u64 = NANOS_PER_SECOND;
 
     #[test]
-    fn keys_are_files_with_leases_of_what_is_left_to_them_and_to_their_directories() {
+    fn files_become_keys_with_leases_for_their_remaining_or_inherited_ttl() {
         let nodes = vec![
             node("/a", Some("1"), None),
             node("/b", None, Some(20 * SECOND)),
@@ -172,10 +173,10 @@ mod tests {
             node("/_etcd/machines/m", Some("5"), None),
             node("/_hidden", Some("6"), None),
         ];
-        let form = Form::Keys { prefix: "v2".to_owned() };
-        let prepared = Prepared::new(&source(nodes), &form, 10 * SECOND).expect("fine");
+        let form = ImportForm::Keys { prefix: "v2".to_owned() };
+        let prepared = ImportCommands::new(&source(nodes), &form, 10 * SECOND).expect("fine");
         assert_eq!(prepared.tree_commands().count(), 0);
-        assert_eq!(prepared.written, Written { nodes: 0, keys: 4, expired: 1, directories: 1 });
+        assert_eq!(prepared.stats, MigrationStats { nodes: 0, keys: 4, expired: 1, directories: 1 });
         let [
             keys::Command::LeaseGrant { id: 1, ttl_seconds: 10 },
             keys::Command::LeaseGrant { id: 2, ttl_seconds: 2 },
@@ -196,9 +197,9 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_bounded_in_nodes_and_bytes_and_the_end_comes_last() {
+    fn commands_are_limited_in_nodes_and_bytes_and_end_import_comes_last() {
         let small = (0..2500).map(|n| node(&format!("/{n}"), Some("x"), None)).collect();
-        let prepared = Prepared::new(&source(small), &Form::Tree, 0).expect("fine");
+        let prepared = ImportCommands::new(&source(small), &ImportForm::Tree, 0).expect("fine");
         let counts: Vec<usize> = prepared
             .tree_commands()
             .map(|command| match command {
@@ -209,10 +210,10 @@ mod tests {
             .collect();
         assert_eq!(counts, [1000, 1000, 500, 9]);
         let large = vec![node("/a", Some(&"x".repeat(CHUNK_BYTES)), None), node("/b", Some("y"), None)];
-        let prepared = Prepared::new(&source(large), &Form::Tree, 0).expect("fine");
-        assert_eq!(prepared.tree_commands().count(), 3, "each in a command of its own");
-        let of_several_entries = vec![node("/huge", Some(&"x".repeat(5 << 20)), None)];
-        assert!(Prepared::new(&source(of_several_entries), &Form::Tree, 0).is_ok());
-        assert!(fits_command(COMMAND_BYTES_MAX).is_ok() && fits_command(COMMAND_BYTES_MAX + 1).is_err());
+        let prepared = ImportCommands::new(&source(large), &ImportForm::Tree, 0).expect("fine");
+        assert_eq!(prepared.tree_commands().count(), 3, "each node gets its own command");
+        let multi_entry = vec![node("/huge", Some(&"x".repeat(5 << 20)), None)];
+        assert!(ImportCommands::new(&source(multi_entry), &ImportForm::Tree, 0).is_ok());
+        assert!(check_command_size(COMMAND_BYTES_MAX).is_ok() && check_command_size(COMMAND_BYTES_MAX + 1).is_err());
     }
 }

@@ -1,14 +1,16 @@
-//! Moving what a stopped etcd holds, or a snapshot, into a folder that a member starts from.
+//! Migrates the data of a stopped etcd, or a snapshot, into a data directory from which a Quorate member can
+//! start.
 //!
-//! [`migrate`] takes the tree of etcd 0.4 and of the v2 API, [`restore`] the keys of etcd 3. [`founding`] makes the folder:
-//! what is there already is never changed, so a second run is refused. An etcd's own files are only read. [`takeover`] does it
-//! at the start of a server.
+//! [`migrate`] imports the key tree of etcd 0.4 or of the v2 API, and [`restore`] imports the keys of etcd 3.
+//! etcd's own files are only read, and an existing target is never modified, so a second run is rejected.
+//!
+//! Internally, `bootstrap` creates the directory and `takeover` runs the migration when a server starts.
 
 mod commands;
-mod founding;
+mod bootstrap;
 mod restore;
 mod takeover;
-mod within;
+mod in_place;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,121 +21,141 @@ use quorate_server::cluster::ClusterError;
 use quorate_server::data_dir::ListDirError;
 use quorate_server::marker::{ETCD2_PROTOCOL, Marker, MarkerError};
 
-use self::commands::Prepared;
-use self::founding::{Ids, found};
+use self::commands::ImportCommands;
+use self::bootstrap::{IdSource, create_data_dir};
 
-pub use self::founding::{Place, restore_backup};
-pub use self::restore::{Restored, Revisions, restore, restore_within};
+pub use self::bootstrap::{NewMember, restore_backup};
+pub use self::restore::{RestoreStats, RevisionOptions, restore, restore_in_place};
 pub use self::takeover::TakeoverError;
 pub(crate) use self::takeover::take_over;
 pub use quorate_member::{BACKUP_MAGIC, Backup, BackupError};
 pub use quorate_migrate::{Error as ReadError, Kind, Log, Node, Source, etcd3, read};
 
-/// What the folder is to be started with.
+/// The subcommand that will be run on the new data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Command {
+pub enum TargetCommand {
     /// `quorate etcd2`
     Etcd2,
     /// `quorate server`
     Server,
 }
 
-/// As what the tree is taken over.
+/// The form in which the key tree is imported.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Form {
-    /// The tree, with its indexes.
+pub enum ImportForm {
+    /// Import the tree as it is, including its indexes.
     Tree,
-    /// A key of the v3 API for each file, with this before its path.
+    /// Import each file as a v3 key, with `prefix` prepended to its path.
     Keys { prefix: String },
-    /// Both.
+    /// Import both the tree and the v3 keys.
     Both { prefix: String },
 }
 
-/// Where it goes.
+/// The destination and options of a migration.
 #[derive(Clone, Debug)]
-pub struct Target {
-    pub place: Place,
-    pub command: Command,
-    pub form: Form,
+pub struct MigrationTarget {
+    /// The data directory and identity of the new member.
+    pub member: NewMember,
+    /// The subcommand that will be run on the directory.
+    pub command: TargetCommand,
+    /// The form in which the tree is imported.
+    pub form: ImportForm,
 }
 
-/// What was written.
+/// Statistics about a completed migration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Written {
-    /// Nodes of the tree.
+pub struct MigrationStats {
+    /// The number of tree nodes imported.
     pub nodes: usize,
-    /// Keys of v3.
+    /// The number of v3 keys written.
     pub keys: usize,
-    /// Files that have no key because they had expired.
+    /// The number of files that were not converted to keys because they had expired.
     pub expired: usize,
-    /// Directories, which v3 does not have.
+    /// The number of directories, which have no equivalent in v3.
     pub directories: usize,
 }
 
-/// Why nothing was moved. There is no new folder then.
+/// The reason why a migration failed. No new data directory exists after such an error.
 #[derive(Debug, thiserror::Error)]
 pub enum MigrateError {
-    #[error("{folder} holds something already; nothing was changed there: name a folder that is not there", folder = .0.display())]
+    /// The target directory already has contents.
+    #[error("{dir} is not empty and was left unchanged; specify a directory that does not exist", dir = .0.display())]
     NotEmpty(PathBuf),
-    #[error("another migration to {folder} is under way", folder = .0.display())]
-    UnderWay(PathBuf),
+    /// Another migration to the same directory is running.
+    #[error("another migration to {dir} is in progress", dir = .0.display())]
+    InProgress(PathBuf),
+    /// A path that the migration needs is occupied by something that no migration created.
     #[error(
-        "{folder} is in the way, and no migration left it there: remove it, or name another folder",
-        folder = .0.display()
+        "{dir} already exists and was not left by a migration; remove it or specify another directory",
+        dir = .0.display()
     )]
-    InTheWay(PathBuf),
-    #[error("the name {0:?} is not possible: it is empty, or has a '/', ',' or '='")]
+    PathOccupied(PathBuf),
+    /// The member name is invalid.
+    #[error("invalid name {0:?}: it must not be empty or contain '/', ',' or '='")]
     Name(String),
-    #[error("the peer URL {url:?} is not usable: {reason}")]
+    /// The peer URL is invalid.
+    #[error("the peer URL {url:?} is invalid: {reason}")]
     PeerUrl { url: String, reason: String },
-    #[error("{what} {path}: {source}", path = .path.display())]
-    Io { what: &'static str, path: PathBuf, source: io::Error },
+    /// A file operation failed.
+    #[error("{action} {path}: {source}", path = .path.display())]
+    Io { action: &'static str, path: PathBuf, source: io::Error },
+    /// etcd's data cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
+    /// The marker file cannot be written.
     #[error(transparent)]
     Marker(#[from] MarkerError),
-    #[error("{path} can't be taken over: {why}")]
-    Node { path: String, why: String },
-    #[error("revision {last} can't be raised by {bump}: revisions are below 2^63")]
+    /// A tree node or key cannot be imported.
+    #[error("cannot import {path}: {reason}")]
+    Node { path: String, reason: String },
+    /// The requested revision bump would overflow.
+    #[error("cannot increase revision {last} by {bump}: revisions must be below 2^63")]
     Bump { last: u64, bump: u64 },
+    /// The list of initial members is invalid.
     #[error("initial-cluster: {0}")]
     Cluster(#[from] ClusterError),
+    /// The initial members do not list this member with its advertised peer URLs.
     #[error(
-        "initial-cluster {cluster:?} does not have this member: it lacks {name}={own}, or has other URLs for {name} than \
-         initial-advertise-peer-urls"
+        "initial-cluster {cluster:?} does not match this member: it must contain {name}={own_urls}, and \
+         its URLs for {name} must equal initial-advertise-peer-urls"
     )]
-    NotInCluster { name: String, own: String, cluster: String },
-    #[error("the new member does not take it: {0}")]
-    Found(#[from] BootstrapError),
+    NotInCluster { name: String, own_urls: String, cluster: String },
+    /// The new member could not be bootstrapped with the data.
+    #[error("cannot bootstrap the new member with the data: {0}")]
+    Bootstrap(#[from] BootstrapError),
 }
 
 impl From<ListDirError> for MigrateError {
     fn from(ListDirError { path, source }: ListDirError) -> Self {
-        Self::Io { what: "reading", path, source }
+        Self::Io { action: "reading", path, source }
     }
 }
 
 impl MigrateError {
-    fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+    fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
-        move |source| Self::Io { what, path, source }
+        move |source| Self::Io { action, path, source }
     }
 }
 
-/// Moves it. Blocks until the new folder is durable.
-pub fn migrate(source: &Source, target: &Target) -> Result<Written, MigrateError> {
-    target.place.check()?;
-    let prepared = Prepared::new(source, &target.form, now())?;
-    found(&target.place, Ids::Settings, &mut prepared.commands().map(Ok), &|folder| {
-        if target.command == Command::Etcd2 {
-            Marker::new(ETCD2_PROTOCOL).write(folder)?;
+/// Migrates `source` to `target`. Blocks until the new data directory is durable.
+///
+/// # Errors
+/// Returns a [`MigrateError`] if the target is invalid or already has data, a node cannot be imported, or I/O
+/// fails. No new data directory exists then, so fix the cause and call it again.
+pub fn migrate(source: &Source, target: &MigrationTarget) -> Result<MigrationStats, MigrateError> {
+    target.member.check()?;
+    let prepared = ImportCommands::new(source, &target.form, now_unix_nanos())?;
+    create_data_dir(&target.member, IdSource::Settings, &mut prepared.commands().map(Ok), &|dir| {
+        if target.command == TargetCommand::Etcd2 {
+            Marker::new(ETCD2_PROTOCOL).write(dir)?;
         }
         Ok(())
     })?;
-    Ok(prepared.written)
+    Ok(prepared.stats)
 }
 
-fn now() -> u64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
+fn now_unix_nanos() -> u64 {
+    let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX)
 }

@@ -1,5 +1,5 @@
-//! The keys of an etcd 3 become those of a new cluster, with their revisions, versions, leases and history, and its users and
-//! roles those that may use them.
+//! Restores the data of etcd 3 into a new cluster: its keys with their revisions, versions, leases and
+//! history, and its users and roles.
 
 use std::iter::Peekable;
 use std::path::Path;
@@ -16,76 +16,96 @@ use quorate_models::keys::{
 use sha2::{Digest, Sha256};
 
 use super::commands::{CHUNK_BYTES, OVERHEAD_BYTES};
-use super::founding::{Commands, Ids, Place, fits_command, found};
-use super::{MigrateError, ReadError, within};
+use super::bootstrap::{CommandStream, IdSource, NewMember, check_command_size, create_data_dir};
+use super::{MigrateError, ReadError, in_place};
 use crate::user_records;
 
-/// Where revisions go on.
+/// Options for the revision at which the new cluster continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Revisions {
-    /// So many are left out after the last one, so that no revision that clients know of means something else.
+pub struct RevisionOptions {
+    /// The number of revisions to skip after the last one, so that no revision that clients have already seen
+    /// is reused for a different change.
     pub bump: u64,
-    /// Everything before the new cluster's revision counts as compacted: a watch that starts there is told so.
+    /// Whether to mark everything before the new cluster's revision as compacted. A watch that starts there
+    /// then gets a compaction error.
     pub mark_compacted: bool,
 }
 
-/// What was written.
+/// Statistics about a completed restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Restored {
+pub struct RestoreStats {
+    /// The number of key changes imported.
     pub changes: u64,
+    /// The number of leases imported.
     pub leases: usize,
-    /// Where the new cluster is.
+    /// The revision of the new cluster.
     pub revision: u64,
+    /// The compaction revision of the new cluster.
     pub compacted: u64,
+    /// The number of users imported.
     pub users: usize,
+    /// The number of roles imported.
     pub roles: usize,
-    /// Clients are asked who they are, as they were.
-    pub asks: bool,
+    /// Whether authentication is enabled, as it was in the source.
+    pub auth_enabled: bool,
 }
 
-/// Makes the folder of a founder that has these keys. Founders that are given the same keys and revisions make one cluster.
-/// Blocks until it is durable.
-pub fn restore(keys: Keys, place: &Place, revisions: Revisions) -> Result<Restored, MigrateError> {
-    place.check()?;
-    import(keys, revisions, |ids, commands| found(place, ids, commands, &|_| Ok(())))
+/// Creates the data directory of an initial member that contains `keys`. Initial members restored with the
+/// same keys and options form one cluster. Blocks until the directory is durable.
+///
+/// # Errors
+/// Returns a [`MigrateError`] if the settings are invalid, the directory is not empty, the data cannot be
+/// read or imported, or I/O fails. A partial data directory is never left in place, so fix the cause and call
+/// it again.
+pub fn restore(keys: Keys, new_member: &NewMember, revisions: RevisionOptions) -> Result<RestoreStats, MigrateError> {
+    new_member.check()?;
+    import(keys, revisions, |ids, commands| create_data_dir(new_member, ids, commands, &|_| Ok(())))
 }
 
-/// As [`restore`], within the data folder of the etcd that the keys are of: its own files stay where they are. `wal_dir`: where
-/// the member will have its log, if that gets a folder of its own.
-pub fn restore_within(
+/// Works like [`restore`], but writes into the data directory of the etcd member that the keys come from.
+/// etcd's own files are left unchanged. `wal_dir` is the new member's log directory, if it has a separate
+/// one.
+///
+/// # Errors
+/// The same as for [`restore`]. [`MigrateError::NotEmpty`] means that the directory already contains a
+/// Quorate member's data.
+pub fn restore_in_place(
     keys: Keys,
-    place: &Place,
+    new_member: &NewMember,
     wal_dir: Option<&Path>,
-    revisions: Revisions,
-) -> Result<Restored, MigrateError> {
-    place.check_settings()?;
-    within::check(&place.data_dir, wal_dir)?;
-    import(keys, revisions, |ids, commands| within::found(place, wal_dir, ids, commands))
+    revisions: RevisionOptions,
+) -> Result<RestoreStats, MigrateError> {
+    new_member.check_settings()?;
+    in_place::check(&new_member.data_dir, wal_dir)?;
+    import(keys, revisions, |ids, commands| in_place::bootstrap(new_member, wal_dir, ids, commands))
 }
 
-/// Has `found` make a member from the commands that bring what a store has, with ids that follow from all of them. Everything is
-/// read once before that, so what can't be taken over is known before anything is written.
+/// Calls `bootstrap` with the commands that import `keys`, and with IDs derived from a digest of those
+/// commands.
+///
+/// The data is read twice. The first pass computes the digest and detects anything that cannot be imported
+/// before anything is written.
 pub(super) fn import(
     mut keys: Keys,
-    revisions: Revisions,
-    found: impl FnOnce(Ids, &mut Commands<'_>) -> Result<(), MigrateError>,
-) -> Result<Restored, MigrateError> {
-    let access = access(&keys.access)?;
-    let (mut digest, mut first) = (Sha256::new(), Imports::new(&mut keys, access.clone(), revisions)?);
-    for command in &mut first {
+    revisions: RevisionOptions,
+    bootstrap: impl FnOnce(IdSource, &mut CommandStream<'_>) -> Result<(), MigrateError>,
+) -> Result<RestoreStats, MigrateError> {
+    let auth_commands = build_auth_commands(&keys.access)?;
+    let (mut digest, mut first_pass) = (Sha256::new(), ImportCommandIter::new(&mut keys, auth_commands.clone(), revisions)?);
+    for command in &mut first_pass {
         let (_, command) = command?;
         digest.update((command.len() as u64).to_le_bytes());
         digest.update(&command);
     }
-    let (ids, restored) = (Ids::WithData { digest: digest.finalize().into() }, first.restored);
-    drop(first);
-    found(ids, &mut Imports::new(&mut keys, access, revisions)?)?;
-    Ok(restored)
+    let (ids, stats) = (IdSource::WithData { digest: digest.finalize().into() }, first_pass.stats);
+    drop(first_pass);
+    bootstrap(ids, &mut ImportCommandIter::new(&mut keys, auth_commands, revisions)?)?;
+    Ok(stats)
 }
 
-struct Changes<'a>(&'a mut Keys);
+struct ChangeIter<'a>(&'a mut Keys);
 
-impl Iterator for Changes<'_> {
+impl Iterator for ChangeIter<'_> {
     type Item = Result<Change, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -93,98 +113,100 @@ impl Iterator for Changes<'_> {
     }
 }
 
-/// The commands that make users and roles, and then have clients asked who they are, if they were.
-fn access(access: &Access) -> Result<Vec<Command>, MigrateError> {
-    let refused = |what: &str, name: &[u8], why: String| {
-        let path = format!("{what} {}", String::from_utf8_lossy(name));
-        MigrateError::Node { path, why }
+/// Returns the commands that create the roles and users, and then enable authentication if it was enabled.
+fn build_auth_commands(access: &Access) -> Result<Vec<Command>, MigrateError> {
+    let import_error = |kind: &str, name: &[u8], reason: String| {
+        let path = format!("{kind} {}", String::from_utf8_lossy(name));
+        MigrateError::Node { path, reason }
     };
     let mut changes = Vec::new();
     for role in &access.roles {
-        let made = user_records::role(role.clone());
-        let made = made.map_err(|status| refused("role", &role.name, status.message.to_string()))?;
-        changes.push((("role", &role.name), UsersChange::PutRole(made)));
+        let record = user_records::role(role.clone());
+        let record = record.map_err(|status| import_error("role", &role.name, status.message.to_string()))?;
+        changes.push((("role", &role.name), UsersChange::PutRole(record)));
     }
     for user in &access.users {
-        let made = user_records::user(user);
-        let made = made.map_err(|status| refused("user", &user.name, status.message.to_string()))?;
-        changes.push((("user", &user.name), UsersChange::PutUser(made)));
+        let record = user_records::user(user);
+        let record = record.map_err(|status| import_error("user", &user.name, status.message.to_string()))?;
+        changes.push((("user", &user.name), UsersChange::PutUser(record)));
     }
     let mut commands = Vec::with_capacity(changes.len() + 1);
-    let mut at = UsersState::default().revision;
-    for ((what, name), change) in changes {
+    let mut auth_revision = UsersState::default().revision;
+    for ((kind, name), change) in changes {
         let command = Command::ChangeUsers { auth_revision, change };
-        // Some bounds are narrower than etcd's.
-        decode(&encode(&command)).map_err(|error| refused(what, name, error.to_string()))?;
+        // Some of Quorate's limits are stricter than etcd's, and decoding checks them.
+        decode(&encode(&command)).map_err(|error| import_error(kind, name, error.to_string()))?;
         commands.push(command);
-        at.0 += 1;
+        auth_revision.0 += 1;
     }
     if access.enabled {
-        // Each founder begins alike, and a backup must not tell what tokens are signed with: so the cluster draws that
-        // once it runs, when the first client shows its password.
+        // All initial members must start with identical state, and a backup must not reveal the token signing
+        // secret. The secret is therefore left empty, and the running cluster generates it at the first
+        // password authentication.
         commands.push(Command::ChangeUsers { auth_revision, change: UsersChange::Enable { secret: Bytes::new() } });
     }
     Ok(commands)
 }
 
-/// The commands that import everything: leases, changes, the end; then who may do what.
-struct Imports<'a> {
+/// An iterator over the import commands: leases, changes, the end marker, and then users and roles.
+struct ImportCommandIter<'a> {
     leases: Vec<(i64, i64)>,
     compacted: u64,
-    changes: Peekable<Changes<'a>>,
-    access: std::vec::IntoIter<Command>,
-    revisions: Revisions,
-    /// What the commands so far bring.
-    restored: Restored,
+    changes: Peekable<ChangeIter<'a>>,
+    auth_commands: std::vec::IntoIter<Command>,
+    revisions: RevisionOptions,
+    /// Statistics about the commands produced so far.
+    stats: RestoreStats,
     ended: bool,
 }
 
-impl Iterator for Imports<'_> {
+impl Iterator for ImportCommandIter<'_> {
     type Item = Result<(ModelId, Bytes), MigrateError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let command = if self.ended { Ok(self.access.next()?) } else { self.command() };
-        if command.is_err() {
+        let next_import_command = if self.ended { Ok(self.auth_commands.next()?) } else { self.next_import_command() };
+        if next_import_command.is_err() {
             self.ended = true;
-            self.access = Vec::new().into_iter();
+            self.auth_commands = Vec::new().into_iter();
         }
-        Some(command.map(|command| (ModelId::KEYS, encode(&command))))
+        Some(next_import_command.map(|next_import_command| (ModelId::KEYS, encode(&next_import_command))))
     }
 }
 
-impl<'a> Imports<'a> {
-    fn new(keys: &'a mut Keys, access: Vec<Command>, revisions: Revisions) -> Result<Self, MigrateError> {
+impl<'a> ImportCommandIter<'a> {
+    fn new(keys: &'a mut Keys, auth_commands: Vec<Command>, revisions: RevisionOptions) -> Result<Self, MigrateError> {
         keys.rewind()?;
         let (leases, compacted) = (keys.leases.clone(), keys.compacted);
-        let (users, roles, asks) = (keys.access.users.len(), keys.access.roles.len(), keys.access.enabled);
-        let restored = Restored { leases: leases.len(), users, roles, asks, ..Restored::default() };
-        let (changes, access) = (Changes(keys).peekable(), access.into_iter());
-        Ok(Self { leases, compacted, changes, access, revisions, restored, ended: false })
+        let (users, roles, auth_enabled) = (keys.access.users.len(), keys.access.roles.len(), keys.access.enabled);
+        let stats = RestoreStats { leases: leases.len(), users, roles, auth_enabled, ..RestoreStats::default() };
+        let (changes, auth_commands) = (ChangeIter(keys).peekable(), auth_commands.into_iter());
+        Ok(Self { leases, compacted, changes, auth_commands, revisions, stats, ended: false })
     }
 
-    fn command(&mut self) -> Result<Command, MigrateError> {
+    fn next_import_command(&mut self) -> Result<Command, MigrateError> {
         if !self.leases.is_empty() {
             let rest = self.leases.len().saturating_sub(IMPORTED_PER_COMMAND_MAX);
             let leases = self.leases.split_off(rest).into_iter();
             let leases = leases.map(|(id, ttl_seconds)| ImportedLease { id, ttl_seconds }).collect();
             return Ok(Command::Import(Import { leases, changes: Vec::new() }));
         }
-        let changes = self.chunk()?;
+        let changes = self.next_chunk()?;
         if !changes.is_empty() {
             return Ok(Command::Import(Import { leases: Vec::new(), changes }));
         }
         self.ended = true;
-        let last = self.restored.revision.max(self.compacted).max(REVISION_FIRST.0);
+        let last = self.stats.revision.max(self.compacted).max(REVISION_FIRST.0);
         let revision =
             last.checked_add(self.revisions.bump).filter(|revision| i64::try_from(*revision).is_ok());
         let revision = revision.ok_or(MigrateError::Bump { last, bump: self.revisions.bump })?;
         let compacted = if self.revisions.mark_compacted { revision } else { self.compacted };
-        (self.restored.revision, self.restored.compacted) = (revision, compacted);
+        (self.stats.revision, self.stats.compacted) = (revision, compacted);
         Ok(Command::EndImport { revision: Revision(revision), compacted: Revision(compacted) })
     }
 
-    /// The next changes, of about [`CHUNK_BYTES`]; empty where there are no more.
-    fn chunk(&mut self) -> Result<Vec<ImportedChange>, MigrateError> {
+    /// Returns the next chunk of changes, of about [`CHUNK_BYTES`] bytes. The chunk is empty when none
+    /// remain.
+    fn next_chunk(&mut self) -> Result<Vec<ImportedChange>, MigrateError> {
         let (mut changes, mut bytes) = (Vec::new(), 0);
         while changes.len() < IMPORTED_PER_COMMAND_MAX {
             let len = match self.changes.peek() {
@@ -195,20 +217,20 @@ impl<'a> Imports<'a> {
                 break;
             }
             let Some(change) = self.changes.next().transpose()? else { break };
-            fits_command(len).map_err(|why| {
+            check_command_size(len).map_err(|reason| {
                 let path = String::from_utf8_lossy(&change.key).into_owned();
-                MigrateError::Node { path, why }
+                MigrateError::Node { path, reason }
             })?;
             bytes += len;
-            self.restored.changes += 1;
-            self.restored.revision = change.revision;
-            changes.push(imported(change));
+            self.stats.changes += 1;
+            self.stats.revision = change.revision;
+            changes.push(to_imported_change(change));
         }
         Ok(changes)
     }
 }
 
-fn imported(change: Change) -> ImportedChange {
+fn to_imported_change(change: Change) -> ImportedChange {
     let put = change.put.map(|put| ImportedPut {
         create_revision: Revision(put.create),
         version: put.version,

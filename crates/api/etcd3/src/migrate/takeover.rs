@@ -1,7 +1,8 @@
-//! A server that is started with the data folder of an etcd: whoever swaps the program finds the keys, or is told what to do.
+//! Handles a server that is started on an etcd data directory. An operator who replaces the etcd binary with
+//! Quorate either finds the keys migrated or gets instructions.
 //!
-//! The folder of an etcd that ran alone is taken over at the start. That of one of several is not: each may have a little more or
-//! less than the others, and which of them counts is for people to say.
+//! The directory of a single-member etcd is migrated automatically at startup. That of a multi-member cluster
+//! is not, because the members' data may differ slightly and the operator must decide which is authoritative.
 
 use std::path::Path;
 
@@ -9,160 +10,170 @@ use quorate_migrate::etcd3::{self, Keys, Member};
 use quorate_server::data_dir::{DataDirError, Holds, holds, other_kind};
 use quorate_server::url::Url;
 
-use super::commands::Prepared;
-use super::founding::{Ids, Place};
-use super::restore::{Restored, Revisions, import};
-use super::within::{self, Beside};
-use super::{Form, MigrateError, now, read};
-use crate::server::Plan;
+use super::commands::ImportCommands;
+use super::bootstrap::{IdSource, NewMember};
+use super::restore::{RestoreStats, RevisionOptions, import};
+use super::in_place::{self, LeftoverEtcd};
+use super::{ImportForm, MigrateError, now_unix_nanos, read};
+use crate::server::ValidatedConfig;
 
-/// Why a server does not start with this folder. Nothing in it was changed.
+/// The reason why a server cannot start on a data directory. Nothing in the directory was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeoverError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
+    /// The directory contains etcd data that cannot be migrated.
     #[error(
-        "data-dir: {folder} holds the data of an etcd, and its keys can't be taken over: {source}. (To begin without them, name an \
-         empty folder)"
+        "data-dir: {dir} contains etcd data, and its keys cannot be migrated: {source}. To start without \
+         them, use an empty directory"
     )]
-    Unusable { folder: String, source: Box<MigrateError> },
+    Unusable { dir: String, source: Box<MigrateError> },
+    /// The directory belongs to a member of a multi-member etcd cluster. `commands` lists what to run on each
+    /// machine.
     #[error(
-        "data-dir: {folder} is of one of {count} members of an etcd cluster. Stop all of them, then have each machine take its keys \
-         over, and start it as before: {commands}"
+        "data-dir: {dir} belongs to one of {count} members of an etcd cluster. Stop all members, migrate \
+         the keys on each machine, and then start each member as before: {commands}"
     )]
-    OneOfSeveral { folder: String, count: usize, commands: String },
+    MultiMemberCluster { dir: String, count: usize, commands: String },
+    /// The directory belongs to a member that was removed from its etcd cluster.
     #[error(
-        "data-dir: {folder} is of a member that was removed from its etcd cluster; name an empty folder, or take the keys of a \
-         member that is left"
+        "data-dir: {dir} belongs to a member that was removed from its etcd cluster; use an empty \
+         directory, or migrate the keys of a remaining member"
     )]
-    Removed { folder: String },
+    Removed { dir: String },
+    /// etcd has run on the directory since its keys were migrated, so the two copies have diverged.
     #[error(
-        "data-dir: the etcd whose keys were taken over from {folder}/member ran again since: it is at revision {revision}, and was at \
-         {taken}. To go on with what Quorate has, move {folder}/member away; to take the etcd's keys instead, move everything else \
-         in {folder} away"
+        "data-dir: etcd has run again since its keys were migrated from {dir}/member: it is at revision \
+         {revision}, and was at {migrated_revision}. To continue with Quorate's data, move {dir}/member \
+         away; to migrate etcd's keys again, move everything else in {dir} away"
     )]
-    WentOn { folder: String, taken: u64, revision: u64 },
+    EtcdRanAgain { dir: String, migrated_revision: u64, revision: u64 },
 }
 
-fn unusable(folder: &Path, source: MigrateError) -> TakeoverError {
-    TakeoverError::Unusable { folder: folder.display().to_string(), source: Box::new(source) }
+fn unusable(dir: &Path, source: MigrateError) -> TakeoverError {
+    TakeoverError::Unusable { dir: dir.display().to_string(), source: Box::new(source) }
 }
 
-/// Sees to it that the folder of `plan` holds a member's data, or nothing at all. Blocks while an etcd's keys are taken over.
-pub(crate) fn take_over(plan: &Plan) -> Result<(), TakeoverError> {
-    let member = &plan.server.config.member;
+/// Ensures that the configured data directory contains either a Quorate member's data or nothing. Blocks
+/// while etcd's keys are migrated.
+pub(crate) fn take_over(validated: &ValidatedConfig) -> Result<(), TakeoverError> {
+    let member = &validated.server.config.member;
     let Some(data_dir) = &member.data_dir else { return Ok(()) };
     let wal_dir = member.wal_dir.as_deref();
     let unusable = |source| unusable(data_dir, source);
     holds(data_dir).map_err(|source| DataDirError::Closed { source })?;
-    within::complete(data_dir, wal_dir).map_err(unusable)?;
+    in_place::complete(data_dir, wal_dir).map_err(unusable)?;
     match holds(data_dir).map_err(|error| unusable(error.into()))? {
         Holds::Nothing => Ok(()),
-        Holds::Own => look_beside(data_dir),
-        // What it has is not wanted.
+        Holds::Own => check_leftover_etcd_files(data_dir),
+        // The operator asked to discard the data.
         _ if member.discard_data => Ok(()),
-        Holds::Etcd3 => take(plan, data_dir, wal_dir),
-        Holds::Etcd2 => Err(other_kind(data_dir, "an etcd 2", "server").into()),
-        Holds::Etcd04 => Err(other_kind(data_dir, "an etcd 0.4", "server").into()),
+        Holds::Etcd3 => migrate_etcd3(validated, data_dir, wal_dir),
+        Holds::Etcd2 => Err(other_kind(data_dir, "etcd 2", "server").into()),
+        Holds::Etcd04 => Err(other_kind(data_dir, "etcd 0.4", "server").into()),
     }
 }
 
-/// The etcd whose files are still there may have gone on, or was never asked for its keys.
-fn look_beside(data_dir: &Path) -> Result<(), TakeoverError> {
-    let folder = data_dir.display();
-    match within::beside(data_dir) {
-        Ok(Beside::Quiet) => Ok(()),
-        Ok(Beside::WentOn { taken, revision }) => {
-            Err(TakeoverError::WentOn { folder: folder.to_string(), taken, revision })
+/// Checks etcd files that remain next to the member's own data. etcd may have run again since the migration,
+/// or its keys may never have been migrated.
+fn check_leftover_etcd_files(data_dir: &Path) -> Result<(), TakeoverError> {
+    let dir = data_dir.display();
+    match in_place::leftover_etcd(data_dir) {
+        Ok(LeftoverEtcd::Unchanged) => Ok(()),
+        Ok(LeftoverEtcd::RanAgain { migrated: migrated_revision, revision }) => {
+            Err(TakeoverError::EtcdRanAgain { dir: dir.to_string(), migrated_revision, revision })
         }
-        Ok(Beside::Untaken { revision }) => {
+        Ok(LeftoverEtcd::NotMigrated { revision }) => {
             tracing::warn!(
                 revision,
-                "{folder} also holds the keys of an etcd, in {folder}/member, and this member never took them over: it goes on with \
-                 its own. 'quorate restore {folder} --data-dir NEW' makes another folder that has them"
+                "{dir} also contains etcd keys in {dir}/member that were never migrated; this member \
+                 continues with its own data. To migrate them into a new directory, run 'quorate restore \
+                 {dir} --data-dir NEW'"
             );
             Ok(())
         }
-        // The member does not need them.
+        // The member does not need etcd's files.
         Err(error) => {
-            tracing::warn!(%error, "the files of an etcd in {folder}/member can't be read; this member goes on with its own");
+            tracing::warn!(%error, "cannot read the etcd files in {dir}/member; this member continues with its own data");
             Ok(())
         }
     }
 }
 
-fn take(plan: &Plan, data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), TakeoverError> {
-    let folder = || data_dir.display().to_string();
+fn migrate_etcd3(validated: &ValidatedConfig, data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), TakeoverError> {
+    let dir = || data_dir.display().to_string();
     let unusable = |source| unusable(data_dir, source);
-    // The flag may be new; then the etcd had its log where it always is.
-    let old_log = wal_dir.filter(|wal_dir| etcd3::has_log(wal_dir));
-    let keys = etcd3::folder(data_dir, old_log).map_err(|error| unusable(error.into()))?;
+    // `--wal-dir` may have been added for Quorate, in which case etcd's log is in its default location.
+    let etcd_wal_dir = wal_dir.filter(|wal_dir| etcd3::has_log(wal_dir));
+    let keys = etcd3::folder(data_dir, etcd_wal_dir).map_err(|error| unusable(error.into()))?;
     let owner = keys.owner.unwrap_or_default();
-    let Some(me) = keys.members.iter().find(|member| member.id == owner.member).cloned() else {
-        return Err(TakeoverError::Removed { folder: folder() });
+    let Some(etcd_member) = keys.members.iter().find(|member| member.id == owner.member).cloned() else {
+        return Err(TakeoverError::Removed { dir: dir() });
     };
-    let alone = keys.members.len() == 1;
-    if !alone && !plan.server.config.member.force_new_cluster {
-        let (count, commands) = (keys.members.len(), commands(&keys.members, plan, data_dir, wal_dir));
-        return Err(TakeoverError::OneOfSeveral { folder: folder(), count, commands });
+    let is_single_member = keys.members.len() == 1;
+    if !is_single_member && !validated.server.config.member.force_new_cluster {
+        let (count, commands) = (keys.members.len(), restore_command_lines(&keys.members, validated, data_dir, wal_dir));
+        return Err(TakeoverError::MultiMemberCluster { dir: dir(), count, commands });
     }
     tracing::info!(
-        member = me.name,
-        "{} holds the data of an etcd 3; taking its keys over. Its own files stay as they are",
+        member = etcd_member.name,
+        "{} contains etcd 3 data; migrating its keys and leaving etcd's files unchanged",
         data_dir.display()
     );
-    let place = Place {
-        initial_cluster_token: plan.server.config.member.initial_cluster_token.clone(),
-        ..Place::alone(data_dir.to_owned(), plan.server.config.member.name.clone(), peer_urls(plan, &me))
+    let new_member = NewMember {
+        initial_cluster_token: validated.server.config.member.initial_cluster_token.clone(),
+        ..NewMember::single_member(data_dir.to_owned(), validated.server.config.member.name.clone(), peer_urls(validated, &etcd_member))
     };
-    // Of a cluster that is broken up, others may go on under its id.
-    let kept = alone.then_some(Ids::Kept { cluster: owner.cluster, member: owner.member });
-    let restored = copy(plan, keys, &place, wal_dir, old_log, kept).map_err(unusable)?;
+    // Keep etcd's IDs only for a single-member cluster. Otherwise, the other members may still be running
+    // under that cluster ID.
+    let preserved_ids = is_single_member.then_some(IdSource::Preserved { cluster: owner.cluster, member: owner.member });
+    let stats = import_keys(validated, keys, &new_member, wal_dir, etcd_wal_dir, preserved_ids).map_err(unusable)?;
     tracing::info!(
-        revision = restored.revision,
-        changes = restored.changes,
-        leases = restored.leases,
-        users = restored.users,
-        "took the keys over; {}/member is not used any more, and may be removed",
+        revision = stats.revision,
+        changes = stats.changes,
+        leases = stats.leases,
+        users = stats.users,
+        "migrated the keys; {}/member is no longer used and can be removed",
         data_dir.display()
     );
     Ok(())
 }
 
-fn copy(
-    plan: &Plan,
+fn import_keys(
+    validated: &ValidatedConfig,
     keys: Keys,
-    place: &Place,
+    new_member: &NewMember,
     wal_dir: Option<&Path>,
-    old_log: Option<&Path>,
-    kept: Option<Ids>,
-) -> Result<Restored, MigrateError> {
-    place.check_settings()?;
-    within::check(&place.data_dir, wal_dir)?;
-    let tree = if plan.config.enable_v2 {
-        Some(Prepared::new(&read(&place.data_dir, old_log)?, &Form::Tree, now())?)
+    etcd_wal_dir: Option<&Path>,
+    preserved_ids: Option<IdSource>,
+) -> Result<RestoreStats, MigrateError> {
+    new_member.check_settings()?;
+    in_place::check(&new_member.data_dir, wal_dir)?;
+    let tree = if validated.config.enable_v2 {
+        Some(ImportCommands::new(&read(&new_member.data_dir, etcd_wal_dir)?, &ImportForm::Tree, now_unix_nanos())?)
     } else {
         None
     };
-    import(keys, Revisions::default(), |ids, commands| {
-        let of_the_tree = tree.iter().flat_map(|tree| tree.commands().map(Ok));
-        within::found(place, wal_dir, kept.unwrap_or(ids), &mut commands.chain(of_the_tree))
+    import(keys, RevisionOptions::default(), |ids, commands| {
+        let tree_commands = tree.iter().flat_map(|tree| tree.commands().map(Ok));
+        in_place::bootstrap(new_member, wal_dir, preserved_ids.unwrap_or(ids), &mut commands.chain(tree_commands))
     })
 }
 
-/// Where the etcd's peers were told that it is; it need not be said at each start.
-fn peer_urls(plan: &Plan, me: &Member) -> String {
+/// Returns the peer URLs recorded in etcd's member list, so that they need not be repeated in the flags.
+/// Falls back to the advertised URLs.
+fn peer_urls(validated: &ValidatedConfig, etcd_member: &Member) -> String {
     let is_usable = |url: &String| matches!(Url::parse(url), Ok(Url::Tcp { .. }));
-    if !me.peer_urls.is_empty() && me.peer_urls.iter().all(is_usable) {
-        return me.peer_urls.join(",");
+    if !etcd_member.peer_urls.is_empty() && etcd_member.peer_urls.iter().all(is_usable) {
+        return etcd_member.peer_urls.join(",");
     }
-    let advertised = plan.server.advertise_peer.as_deref().unwrap_or_default();
+    let advertised = validated.server.advertise_peer.as_deref().unwrap_or_default();
     advertised.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// What to run on each machine of a cluster.
-fn commands(members: &[Member], plan: &Plan, data_dir: &Path, wal_dir: Option<&Path>) -> String {
-    let folder = data_dir.display();
+/// Returns the `quorate restore` commands to run on each machine of a cluster.
+fn restore_command_lines(members: &[Member], validated: &ValidatedConfig, data_dir: &Path, wal_dir: Option<&Path>) -> String {
+    let dir = data_dir.display();
     let started = || members.iter().filter(|member| !member.name.is_empty());
     let cluster =
         started().flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));
@@ -171,9 +182,9 @@ fn commands(members: &[Member], plan: &Plan, data_dir: &Path, wal_dir: Option<&P
     let command = |member: &Member| {
         let (name, urls) = (&member.name, member.peer_urls.join(","));
         format!(
-            "on {name}: quorate restore {folder} --data-dir {folder}{wal_dir} --name {name} --initial-cluster {cluster} \
+            "on {name}: quorate restore {dir} --data-dir {dir}{wal_dir} --name {name} --initial-cluster {cluster} \
              --initial-cluster-token {} --initial-advertise-peer-urls {urls}",
-            plan.server.config.member.initial_cluster_token
+            validated.server.config.member.initial_cluster_token
         )
     };
     started().map(command).collect::<Vec<_>>().join("; ")

@@ -13,30 +13,30 @@ use quorate_tls::Settings as TlsSettings;
 
 use crate::{AutoCompaction, JwtSettings, QUOTA_BYTES_DEFAULT};
 
-/// How clients are dealt with.
+/// Limits and options for client connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientLimits {
-    /// Time between two progress notices to a watcher that wants them and sees no events.
+    /// The interval between progress notifications to an idle watcher that requested them.
     pub watch_progress_interval: Duration,
-    /// An idle connection is asked for a sign of life this often; zero: never.
+    /// The interval between keep-alive pings on an idle connection. Zero disables pings.
     pub keepalive_interval: Duration,
-    /// It is closed if none comes within this time.
+    /// How long to wait for the response to a keep-alive ping before closing the connection.
     pub keepalive_timeout: Duration,
-    /// Requests that one connection may have open at a time; `None`: the listener's own bound.
+    /// The maximum number of concurrent requests per connection. `None` uses the listener's default.
     pub streams_max: Option<u32>,
-    /// Listen with SO_REUSEPORT.
+    /// Whether to listen with `SO_REUSEPORT`.
     pub reuse_port: bool,
-    /// Serve the JSON form of etcd v3's calls, below `/v3/`.
+    /// Whether to serve the JSON gateway of the etcd v3 API under `/v3/`.
     pub json_gateway: bool,
-    /// Which pages of the web may call, and by which names ports without TLS may be called.
+    /// The origins allowed by CORS, and the host names accepted on ports without TLS.
     pub web: WebRules,
-    /// How long what a client got for its password lives after its last use.
+    /// How long an authentication token remains valid after its last use.
     pub token_time_to_live: Duration,
-    /// Of passwords' hashes, 4 to 31: each step doubles the time that one takes.
+    /// The bcrypt cost of password hashes, from 4 to 31. Each increment doubles the hashing time.
     pub bcrypt_cost: u32,
-    /// A request that takes longer is logged; `None`: none is.
+    /// Requests that take longer than this are logged. `None` disables the slow-request log.
     pub slow_request: Option<Duration>,
-    /// Clients get JSON Web Tokens for their passwords, and not members' own.
+    /// If set, authentication issues JSON Web Tokens instead of the members' built-in tokens.
     pub jwt: Option<JwtSettings>,
 }
 
@@ -60,7 +60,8 @@ impl Default for ClientLimits {
     }
 }
 
-/// The settings of a member. Made by [`Config::new`], changed by its methods, checked at the start.
+/// The configuration of a member. Create it with [`Config::new`] and adjust it with the builder methods. It
+/// is validated when the server starts.
 ///
 /// ```
 /// let config = quorate::Config::new("m1")
@@ -74,7 +75,8 @@ impl Default for ClientLimits {
 pub struct Config {
     /// The settings that do not depend on the protocol.
     pub(crate) base: ServerConfig,
-    /// The options of the request handlers. Limits that follow from other settings are filled in at the start.
+    /// The options of the request handlers. Limits that follow from other settings are filled in at the
+    /// start.
     pub(super) etcd3: crate::Config,
     pub(crate) enable_v2: bool,
     pub(super) v2_history_events: Option<u64>,
@@ -95,194 +97,200 @@ pub fn with_default_options(base: ServerConfig) -> Config {
 }
 
 impl Config {
-    /// The settings of etcd's defaults: client port 2379 and peer port 2380 on localhost, a cluster of one, data in
-    /// `<name>.etcd`.
+    /// Returns a configuration with etcd's defaults: client port 2379 and peer port 2380 on localhost, a
+    /// single-member cluster, and the data directory `<name>.etcd`.
     pub fn new(name: impl Into<String>) -> Self {
         with_default_options(ServerConfig::new(name))
     }
 
-    /// Keeps the data in this folder.
-    pub fn data_dir(mut self, folder: impl Into<PathBuf>) -> Self {
-        self.base.member.data_dir = Some(folder.into());
+    /// Sets the data directory. This also resets [`Config::wal_dir`], so call it first.
+    pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
+        self.base.member.data_dir = Some(dir.into());
         self.base.member.wal_dir = None;
         self
     }
 
-    /// Keeps the write-ahead log in a folder of its own. Without effect on a memory-only member.
-    pub fn wal_dir(mut self, folder: impl Into<PathBuf>) -> Self {
-        self.base.member.wal_dir = self.base.member.data_dir.is_some().then(|| folder.into());
+    /// Stores the write-ahead log in a separate directory. Has no effect on a memory-only member.
+    pub fn wal_dir(mut self, dir: impl Into<PathBuf>) -> Self {
+        self.base.member.wal_dir = self.base.member.data_dir.is_some().then(|| dir.into());
         self
     }
 
-    /// Keeps nothing on disk.
+    /// Keeps all data in memory. Nothing is written to disk, so the member's data is lost when it stops.
     pub fn memory_only(mut self) -> Self {
         self.base.member.data_dir = None;
         self.base.member.wal_dir = None;
         self
     }
 
-    /// Where to listen for clients. Port 0 takes a free one.
+    /// Sets the URLs to listen on for clients. Port 0 selects a free port.
     pub fn listen_client_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.base.listen_client_urls = urls.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Where to listen for clients that speak HTTP without gRPC. Those of [`Config::listen_client_urls`] are for gRPC alone
-    /// then.
+    /// Sets the URLs to listen on for HTTP clients that do not use gRPC. If any are set, the URLs of
+    /// [`Config::listen_client_urls`] serve only gRPC.
     pub fn listen_client_http_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.base.listen_client_http_urls = urls.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Where else to serve metrics and health, and nothing else.
+    /// Sets additional URLs that serve only metrics and health checks.
     pub fn listen_metrics_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.base.listen_metrics_urls = urls.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Where to listen for the other members. Port 0 takes a free one; only for a cluster of one.
+    /// Sets the URLs to listen on for the other members. Port 0 selects a free port and is allowed only in a
+    /// single-member cluster.
     pub fn listen_peer_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.base.listen_peer_urls = urls.into_iter().map(Into::into).collect();
         self
     }
 
-    /// The client URLs that clients are told; those listened on, if not set.
+    /// Sets the client URLs advertised to clients. Defaults to the listen URLs.
     pub fn advertise_client_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.base.advertise_client_urls = Some(urls.into_iter().map(Into::into).collect());
         self
     }
 
-    /// The peer URLs that the other members are told; those listened on, if not set.
+    /// Sets the peer URLs advertised to the other members. Defaults to the listen URLs.
     pub fn advertise_peer_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.base.advertise_peer_urls = Some(urls.into_iter().map(Into::into).collect());
         self
     }
 
-    /// The founding members, `name=peer-url` separated by commas; this member alone, if not set.
+    /// Sets the initial members as comma-separated `name=peer-url` pairs. Defaults to this member alone.
     pub fn initial_cluster(mut self, members: impl Into<String>) -> Self {
         self.base.initial_cluster = Some(members.into());
         self
     }
 
-    /// The founding members by a peer URL of each, where their names are not known; in place of [`Config::initial_cluster`].
-    /// Each has to have that URL alone, and tells its name once it runs.
-    pub fn founding_peer_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
+    /// Sets the initial members by peer URL, for when their names are unknown. This replaces
+    /// [`Config::initial_cluster`].
+    ///
+    /// Each member must advertise exactly the one URL listed here. It publishes its name once it is running.
+    pub fn initial_peer_urls(mut self, urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.base.founding_peer_urls = urls.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Keeps clusters apart that are founded with equal names and URLs.
+    /// Sets the token that distinguishes clusters bootstrapped with the same names and URLs.
     pub fn initial_cluster_token(mut self, token: impl Into<String>) -> Self {
         self.base.member.initial_cluster_token = token.into();
         self
     }
 
-    /// Whether a member without data founds the cluster or joins one.
+    /// Sets whether a member without data bootstraps a new cluster or joins an existing one.
     pub fn initial_state(mut self, state: InitialState) -> Self {
         self.base.member.initial_state = state;
         self
     }
 
-    /// Time between a leader's heartbeats.
+    /// Sets the interval between the leader's heartbeats. It must be at least 1 ms.
     pub fn heartbeat_interval(mut self, interval: Duration) -> Self {
         self.base.member.heartbeat_interval = interval;
         self
     }
 
-    /// Time without a leader after which a member stands for election.
+    /// Sets how long a member waits without hearing from a leader before it starts an election. It must be at
+    /// least five heartbeat intervals and at most 50 s.
     pub fn election_timeout(mut self, timeout: Duration) -> Self {
         self.base.member.election_timeout = timeout;
         self
     }
 
-    /// Whether members ask for votes tentatively first.
-    pub fn pre_vote(mut self, on: bool) -> Self {
-        self.base.member.pre_vote = on;
+    /// Enables or disables Raft's pre-vote phase.
+    pub fn pre_vote(mut self, enabled: bool) -> Self {
+        self.base.member.pre_vote = enabled;
         self
     }
 
-    /// Bytes that one request may have.
+    /// Sets the maximum size of a request, in bytes.
     pub fn request_bytes_max(mut self, bytes: usize) -> Self {
         self.base.member.request_bytes_max = bytes;
         self
     }
 
-    /// Operations that one transaction may have.
+    /// Sets the maximum number of operations in a transaction.
     pub fn txn_ops_max(mut self, ops: usize) -> Self {
         self.etcd3.txn_ops_max = ops;
         self
     }
 
-    /// Whether membership changes that would cost the majority are refused.
-    pub fn strict_reconfig_check(mut self, on: bool) -> Self {
-        self.base.member.strict_membership = on;
+    /// Sets whether membership changes that would cause a loss of quorum are rejected.
+    pub fn strict_reconfig_check(mut self, enabled: bool) -> Self {
+        self.base.member.strict_membership = enabled;
         self
     }
 
-    /// Learners that the cluster may have at a time.
+    /// Sets the maximum number of learners that the cluster may have at one time.
     pub fn learners_max(mut self, learners: usize) -> Self {
         self.base.member.learners_max = learners;
         self
     }
 
-    /// Whether learners become voters by themselves once they have caught up, while this member leads.
-    pub fn promote_learners(mut self, on: bool) -> Self {
-        self.base.member.promote_learners = on;
+    /// Sets whether this member, while it is the leader, automatically promotes learners that have caught up.
+    pub fn promote_learners(mut self, enabled: bool) -> Self {
+        self.base.member.promote_learners = enabled;
         self
     }
 
-    /// Whom this member has a part in admitting besides those that were added to the member list, and whether another
-    /// cluster's word moves it: nobody, and none, if not set.
-    pub fn admits(mut self, admits: JoinPolicy) -> Self {
-        self.base.member.join_policy = admits;
+    /// Sets the admission policy: which nodes this member admits besides those added to the member list, and
+    /// whether another cluster can make it merge into that cluster. By default it admits no other nodes and
+    /// never merges.
+    pub fn admission_policy(mut self, admission_policy: JoinPolicy) -> Self {
+        self.base.member.join_policy = admission_policy;
         self
     }
 
-    /// Asks a running cluster to admit this member, where it has no data; it founds nothing then.
+    /// Makes a member without data ask a running cluster to admit it, instead of bootstrapping a new cluster.
     pub fn join(mut self, join: JoinConfig) -> Self {
         self.base.member.join = Some(join);
         self
     }
 
-    /// Entries after which a checkpoint is cut; it is cut earlier where much data has changed.
+    /// Sets the number of log entries after which a checkpoint is written. A checkpoint is written earlier if
+    /// much data has changed.
     pub fn checkpoint_entries(mut self, entries: u64) -> Self {
         self.base.member.checkpoint_entries = entries;
         self
     }
 
-    /// Puts are refused while the data that something still needs has so many bytes; `None`: no limit. etcd's default,
-    /// 2 GiB, if not set.
+    /// Sets the storage quota in bytes. Puts are rejected while the live data is at or above the quota.
+    /// `None` means unlimited. Defaults to 2 GiB, as in etcd.
     pub fn quota_bytes(mut self, bytes: Option<u64>) -> Self {
         self.etcd3.quota_bytes = bytes.unwrap_or(0);
         self
     }
 
-    /// What history is compacted without being asked for; nothing, if not set.
+    /// Sets the rule for automatic compaction of the key history. Disabled by default.
     pub fn auto_compaction(mut self, rule: AutoCompaction) -> Self {
         self.etcd3.auto_compaction = rule;
         self
     }
 
-    /// Whether the metrics tell how long each kind of call takes: many time series.
-    pub fn metrics_extensive(mut self, on: bool) -> Self {
-        self.etcd3.metrics_extensive = on;
+    /// Sets whether metrics include latency histograms for each gRPC method. This adds many time series.
+    pub fn metrics_extensive(mut self, enabled: bool) -> Self {
+        self.etcd3.metrics_extensive = enabled;
         self
     }
 
     /// Whether the client ports speak etcd's v2 API, too, as 2.x does.
     ///
     /// Requires the cargo feature `etcd2`; without it, the server fails to start.
-    pub fn enable_v2(self, on: bool) -> Self {
-        Self { enable_v2: on, ..self }
+    pub fn enable_v2(self, enabled: bool) -> Self {
+        Self { enable_v2: enabled, ..self }
     }
 
-    /// Events that the whole cluster keeps for watchers of the v2 API that begin in the past; 0: as many as so far,
-    /// 1,000 in a new cluster.
+    /// Sets the number of past events that the whole cluster retains for v2 watchers. 0 keeps the current
+    /// value, which is 1,000 in a new cluster.
     pub fn v2_history_events(self, events: u64) -> Self {
         Self { v2_history_events: Some(events).filter(|events| *events > 0), ..self }
     }
 
-    /// How clients are dealt with.
+    /// Sets the limits and options for client connections.
     pub fn client_limits(mut self, limits: ClientLimits) -> Self {
         self.base.clients = ConnectionLimits {
             keepalive_interval: limits.keepalive_interval,
@@ -294,65 +302,70 @@ impl Config {
         Self { clients: limits, ..self }
     }
 
-    /// TLS on the client URLs that start with `https://`.
+    /// Sets the TLS settings for client URLs that start with `https://`.
     pub fn client_tls(mut self, settings: TlsSettings) -> Self {
         self.base.client_tls = settings;
         self
     }
 
-    /// TLS on the peer URLs that start with `https://`, and to the peers that have such.
+    /// Sets the TLS settings for peer URLs that start with `https://`, both for listening and for connecting
+    /// to peers.
     pub fn peer_tls(mut self, settings: TlsSettings) -> Self {
         self.base.peer_tls = settings;
         self
     }
 
-    /// Sends traces of clients' calls to a collector of OpenTelemetry.
+    /// Exports traces of client requests to an OpenTelemetry collector.
     pub fn traces(mut self, settings: impl Into<Option<TraceSettings>>) -> Self {
         self.base.traces = settings.into();
         self
     }
 
-    /// What takes longer to apply is logged; `None`: nothing is. 100 ms, if not set.
+    /// Logs commands that take longer than `limit` to apply. `None` disables this log. Defaults to 100 ms.
     pub fn slow_apply(mut self, limit: Option<Duration>) -> Self {
         self.base.member.slow_apply_threshold = limit;
         self
     }
 
-    /// Leaves it to the system when it writes to disk: quick, and a crash of the machine loses acknowledged writes, or all
-    /// data. For tests.
-    pub fn unsafe_no_sync(mut self, yes: bool) -> Self {
-        self.base.member.unsafe_no_sync = yes;
+    /// Disables `fsync`. Writes are faster, but a machine crash can lose acknowledged writes or all data. Use
+    /// this only in tests.
+    pub fn unsafe_no_sync(mut self, enabled: bool) -> Self {
+        self.base.member.unsafe_no_sync = enabled;
         self
     }
 
-    /// The operator's word that damaged data may be given up; the member returns as a new incarnation.
-    pub fn give_up_data(mut self, yes: bool) -> Self {
-        self.base.member.discard_data = yes;
+    /// Allows the member to discard its data if it is corrupt. The member then restarts as a new incarnation.
+    pub fn give_up_data(mut self, enabled: bool) -> Self {
+        self.base.member.discard_data = enabled;
         self
     }
 
-    /// The operator's word, after a majority of the members was lost for good, that this member's data is a cluster of one
-    /// from now on: all others are removed, at every start that says so. Without data the start fails.
-    pub fn force_new_cluster(mut self, yes: bool) -> Self {
-        self.base.member.force_new_cluster = yes;
+    /// Forces a single-member cluster from this member's data, for disaster recovery after a majority of the
+    /// members is permanently lost.
+    ///
+    /// All other members are removed on every start with this option set. The start fails if the member has
+    /// no data.
+    pub fn force_new_cluster(mut self, enabled: bool) -> Self {
+        self.base.member.force_new_cluster = enabled;
         self
     }
 
-    /// Whether the client ports serve balsa's endpoints, too, and with which prefix of its keys. `/readyz` stays etcd's.
+    /// Whether the client ports serve balsa's endpoints, too, and with which prefix of its keys. `/readyz`
+    /// stays etcd's.
     ///
     /// Requires the cargo feature `balsa`; without it, the server fails to start.
     pub fn balsa(self, key_prefix: impl Into<String>) -> Self {
         Self { balsa_prefix: Some(key_prefix.into()), ..self }
     }
 
-    /// Further ports, which show a face of their own.
-    pub fn face_port(mut self, port: FacePort) -> Self {
+    /// Adds a port that serves an additional API.
+    pub fn api_port(mut self, port: FacePort) -> Self {
         self.base.face_ports.push(port);
         self
     }
 
-    /// Serves the console for browsers, with the TLS and the users of the client ports: at `HOST:PORT`, at a `PORT` of
-    /// 127.0.0.1, or with `true` at 127.0.0.1:2384. Empty or `false`: nowhere, as if not set.
+    /// Serves the console for browsers, with the TLS and the users of the client ports: at `HOST:PORT`, at a
+    /// `PORT` of 127.0.0.1, or with `true` at 127.0.0.1:2384. Empty or `false`: nowhere, as if not set.
     ///
     /// Requires the cargo feature `console`; without it, the server fails to start.
     pub fn console(mut self, address: impl Into<String>) -> Self {
@@ -360,7 +373,7 @@ impl Config {
         self
     }
 
-    /// The member's name.
+    /// Returns the member's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.base.member.name

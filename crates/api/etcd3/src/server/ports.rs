@@ -12,72 +12,76 @@ use quorate_server::server::Shows;
 use quorate_tls::{Acceptor, TlsError};
 
 use super::config::with_default_options;
-use super::plan::Plan;
-use crate::{self as etcd3, Etcd3};
+use super::validation::ValidatedConfig;
+use crate::{self as etcd3, Etcd3Api};
 
-/// Connections that ports for metrics and health may have when clients fill the member.
-const METRICS_RESERVE: usize = 64;
+/// The number of connections reserved for metrics and health ports when clients have exhausted the connection
+/// limit.
+const METRICS_RESERVED_CONNECTIONS: usize = 64;
 
-/// Creates the etcd v2 API for a member. The last argument is the size of the watch history, if it is configured.
+/// Creates the etcd v2 API for a member. The last argument is the size of the watch history, if it is
+/// configured.
 pub type MakeV2Api = fn(&MemberHandle, &plan::Plan, Option<u64>) -> Arc<dyn Face>;
 /// Creates the balsa API for a member. The last argument is the key prefix.
 pub type MakeBalsaApi = fn(&MemberHandle, &plan::Plan, &str) -> Arc<dyn Face>;
 
-/// Other APIs that can share the client ports. They live in other crates, so the caller supplies those that are compiled in.
+/// Other APIs that can share the client ports. They live in other crates, so the caller supplies those that
+/// are compiled in.
 #[derive(Clone, Copy, Default)]
 pub struct ClientPortApis {
     pub v2: Option<MakeV2Api>,
     pub balsa: Option<MakeBalsaApi>,
 }
 
-/// The ports of `quorate server`, in the order that [`Addrs::new`](quorate_server::ports::Addrs::new) expects, and what has them show a member. `traces`: where
-/// traces of calls go.
+/// The ports of `quorate server`, in the order that
+/// [`BoundAddrs::new`](quorate_server::ports::BoundAddrs::new) expects, and what has them show a member.
+/// `traces`: where traces of calls go.
 pub(super) fn etcd_ports(
-    plan: &Plan,
+    validated: &ValidatedConfig,
     tls: Option<&Arc<Acceptor>>,
     traces: Option<Traces>,
     others: ClientPortApis,
 ) -> Result<(ListenConfig, Box<dyn Shows>), TlsError> {
-    // What all clients see that have no port of their own, and what those see who look after the member.
-    let (clients, observation) = (Faces::default(), Faces::default());
-    let mut config = listen_config(&plan.server, tls, &clients);
-    let is_split = !plan.server.listen_http.is_empty();
+    // The APIs of the ordinary client ports, and those of the metrics and health ports.
+    let (clients, monitoring) = (Faces::default(), Faces::default());
+    let mut config = listen_config(&validated.server, tls, &clients);
+    let is_split = !validated.server.listen_http.is_empty();
     config.ports.iter_mut().for_each(|port| port.only = is_split.then_some(Only::Grpc));
-    let mut http = ports(&plan.server.listen_http, tls, &clients);
+    let mut http = ports(&validated.server.listen_http, tls, &clients);
     http.iter_mut().for_each(|port| port.only = Some(Only::Web));
-    let mut metrics = ports(&plan.server.listen_metrics, tls, &observation);
-    metrics.iter_mut().for_each(|port| port.reserve = METRICS_RESERVE);
+    let mut metrics = ports(&validated.server.listen_metrics, tls, &monitoring);
+    metrics.iter_mut().for_each(|port| port.reserve = METRICS_RESERVED_CONNECTIONS);
     config.ports.extend(http.into_iter().chain(metrics));
-    config.ports.iter_mut().for_each(|port| port.web = Some(plan.config.clients.web.clone()));
-    let additional = AdditionalPorts::add(&plan.server, tls, &mut config)?;
-    let plan = plan.clone();
-    let shows = move |member: &RunningMember| {
+    config.ports.iter_mut().for_each(|port| port.web = Some(validated.config.clients.web.clone()));
+    let additional = AdditionalPorts::add(&validated.server, tls, &mut config)?;
+    let validated = validated.clone();
+    let api_binder = move |member: &RunningMember| {
         let handle = &member.handle();
-        let (faces, observed) = etcd_faces(handle, &plan, traces.as_ref(), others);
-        clients.replace(faces);
-        observation.replace(vec![observed]);
+        let (apis, monitoring_api) = etcd_apis(handle, &validated, traces.as_ref(), others);
+        clients.replace(apis);
+        monitoring.replace(vec![monitoring_api]);
         additional.serve(handle);
         Ok(())
     };
-    Ok((config, Box::new(shows)))
+    Ok((config, Box::new(api_binder)))
 }
 
-/// The memory for answers is so many times the largest request: what was put must come back, also as JSON, of which several
-/// copies are made.
-const ANSWERS_OF_LARGEST: usize = 6;
+/// The memory budget for responses, as a multiple of the largest request. Any value that was written must be
+/// readable, also as JSON, which needs several copies.
+const RESPONSE_BUDGET_FACTOR: usize = 6;
 
-/// What etcd's clients see, and what of it those do who look after the member.
-fn etcd_faces(
+/// Returns the APIs served to etcd clients, and separately the metrics and health API.
+fn etcd_apis(
     handle: &MemberHandle,
-    plan: &Plan,
+    validated: &ValidatedConfig,
     traces: Option<&Traces>,
     others: ClientPortApis,
 ) -> (Vec<Arc<dyn Face>>, Arc<dyn Face>) {
-    let (member, clients) = (&plan.server.config.member, &plan.config.clients);
-    let client_cert_auth = plan.server.config.client_tls.client_cert_auth;
-    let of_etcd3 = plan.config.etcd3.clone();
+    let (member, clients) = (&validated.server.config.member, &validated.config.clients);
+    let client_cert_auth = validated.server.config.client_tls.client_cert_auth;
+    let etcd3_base = validated.config.etcd3.clone();
     let config = etcd3::Config {
-        answer_bytes_max: of_etcd3.answer_bytes_max.max(ANSWERS_OF_LARGEST * member.request_bytes_max),
+        response_bytes_max: etcd3_base.response_bytes_max.max(RESPONSE_BUDGET_FACTOR * member.request_bytes_max),
         request_bytes_max: member.request_bytes_max,
         initial_cluster_token: member.initial_cluster_token.clone(),
         election_timeout: member.election_timeout,
@@ -89,36 +93,38 @@ fn etcd_faces(
             token_time_to_live: clients.token_time_to_live,
             bcrypt_cost: clients.bcrypt_cost,
             client_cert_auth,
-            jwt: plan.jwt.clone(),
+            jwt: validated.jwt.clone(),
         },
-        bodies: plan.server.bodies.clone(),
-        ..of_etcd3
+        bodies: validated.server.bodies.clone(),
+        ..etcd3_base
     };
-    let etcd3 = Etcd3::new(handle.clone(), config);
-    let observation: Arc<dyn Face> = Arc::new(etcd3.observation());
-    // What further ports guard by keys of their own, as Colonies' does, is not given to strangers on this one.
+    let etcd3 = Etcd3Api::new(handle.clone(), config);
+    let monitoring: Arc<dyn Face> = Arc::new(etcd3.monitoring_api());
+    // Additional APIs such as Colonies protect their data with their own keys. A backup must not expose that
+    // data to unauthenticated clients of this port.
     let is_exposed =
-        |(place, _): &(quorate_member::ListenAddress, _)| place.addr().is_some_and(|addr| !addr.ip().is_loopback());
-    let asks =
-        !plan.server.listen_faces.is_empty() && plan.server.listen_client.places.iter().any(is_exposed);
-    let of_backups = backup::Config { requires_auth, accepts_certificates: client_cert_auth };
-    let mut faces: Vec<Arc<dyn Face>> = vec![Arc::new(BackupApi::new(handle.clone(), of_backups))];
-    // These take their own paths alone; etcd3 takes the rest.
-    if let Some(make) = others.v2.filter(|_| plan.config.enable_v2) {
-        faces.push(make(handle, &plan.server, plan.config.v2_history_events));
+        |(address, _): &(quorate_member::ListenAddress, _)| address.addr().is_some_and(|addr| !addr.ip().is_loopback());
+    let requires_auth =
+        !validated.server.listen_faces.is_empty() && validated.server.listen_client.places.iter().any(is_exposed);
+    let backup_config = backup::Config { requires_auth, accepts_certificates: client_cert_auth };
+    let mut apis: Vec<Arc<dyn Face>> = vec![Arc::new(BackupApi::new(handle.clone(), backup_config))];
+    // These APIs handle only their own paths. The etcd v3 API handles all others.
+    if let Some(make) = others.v2.filter(|_| validated.config.enable_v2) {
+        apis.push(make(handle, &validated.server, validated.config.v2_history_events));
     }
-    if let Some((make, prefix)) = others.balsa.zip(plan.config.balsa_prefix.as_deref()) {
-        // Both have `/readyz`; here it is etcd's.
-        faces.extend([Arc::clone(&observation), make(handle, &plan.server, prefix)]);
+    if let Some((make, prefix)) = others.balsa.zip(validated.config.balsa_prefix.as_deref()) {
+        // Both etcd and balsa define `/readyz`. List etcd's first so that it takes precedence.
+        apis.extend([Arc::clone(&monitoring), make(handle, &validated.server, prefix)]);
     }
-    faces.push(Arc::new(etcd3));
-    (faces, observation)
+    apis.push(Arc::new(etcd3));
+    (apis, monitoring)
 }
 
-/// Returns the etcd v3 API with default options and the backup endpoint, for a server whose main protocol is another one.
+/// Returns the etcd v3 API with default options and the backup endpoint, for a server whose main protocol is
+/// another one.
 #[must_use]
 pub fn default_apis(handle: &MemberHandle, server: &plan::Plan) -> Vec<Arc<dyn Face>> {
-    let plan =
-        Plan { config: with_default_options(server.config.clone()), server: server.clone(), jwt: None };
-    etcd_faces(handle, &plan, None, ClientPortApis::default()).0
+    let validated =
+        ValidatedConfig { config: with_default_options(server.config.clone()), server: server.clone(), jwt: None };
+    etcd_apis(handle, &validated, None, ClientPortApis::default()).0
 }

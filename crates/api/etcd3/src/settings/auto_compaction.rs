@@ -1,4 +1,4 @@
-//! What etcd's two flags of auto-compaction say.
+//! Parses etcd's two auto-compaction flags.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use quorate_server::settings::go_values;
 
 use crate::AutoCompaction;
 
-/// A retention that can't be used.
+/// An invalid auto-compaction retention.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("--auto-compaction-retention: {retention:?} in --auto-compaction-mode={mode}: {reason}")]
 pub struct RetentionError {
@@ -15,12 +15,12 @@ pub struct RetentionError {
     reason: String,
 }
 
-/// A plain number counts hours, or revisions in the mode of that name; a length of time such as `30m` is for the
-/// periodic mode alone. 0 turns it off.
-pub(super) fn rule(mode: &str, retention: &str) -> Result<AutoCompaction, RetentionError> {
+/// Parses the retention for `mode`. A plain number means hours in periodic mode and revisions in revision
+/// mode. A duration such as `30m` is allowed only in periodic mode. 0 disables auto-compaction.
+pub(super) fn parse_rule(mode: &str, retention: &str) -> Result<AutoCompaction, RetentionError> {
     const SECONDS_PER_HOUR: u64 = 3600;
     let by_revision = mode == "revision";
-    let refused = |reason: &str| RetentionError {
+    let invalid = |reason: &str| RetentionError {
         mode: mode.to_owned(),
         retention: retention.to_owned(),
         reason: reason.to_owned(),
@@ -30,15 +30,15 @@ pub(super) fn rule(mode: &str, retention: &str) -> Result<AutoCompaction, Retent
             0 => AutoCompaction::Off,
             revisions if by_revision => AutoCompaction::KeepRevisions(revisions),
             hours => {
-                let seconds = hours.checked_mul(SECONDS_PER_HOUR).ok_or_else(|| refused("is too long"))?;
+                let seconds = hours.checked_mul(SECONDS_PER_HOUR).ok_or_else(|| invalid("is too long"))?;
                 AutoCompaction::OlderThan(Duration::from_secs(seconds))
             }
         });
     }
     if by_revision {
-        return Err(refused("must be a number of revisions"));
+        return Err(invalid("must be a number of revisions"));
     }
-    match go_values::length_of_time(retention).map_err(|reason| refused(&reason))? {
+    match go_values::length_of_time(retention).map_err(|reason| invalid(&reason))? {
         Duration::ZERO => Ok(AutoCompaction::Off),
         age => Ok(AutoCompaction::OlderThan(age)),
     }
@@ -49,9 +49,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retention_reads_as_in_etcd() {
+    fn retention_is_parsed_as_in_etcd() {
         let minutes = |number: u64| AutoCompaction::OlderThan(Duration::from_secs(number * 60));
-        for (mode, retention, wanted) in [
+        for (mode, retention, expected) in [
             ("periodic", "0", AutoCompaction::Off),
             ("revision", "0", AutoCompaction::Off),
             ("periodic", "1", minutes(60)),
@@ -59,12 +59,12 @@ mod tests {
             ("periodic", "1h30m", minutes(90)),
             ("revision", "1000", AutoCompaction::KeepRevisions(1000)),
         ] {
-            assert_eq!(rule(mode, retention).expect("fine"), wanted, "{mode} {retention}");
+            assert_eq!(parse_rule(mode, retention).expect("fine"), expected, "{mode} {retention}");
         }
         for (mode, retention) in
             [("revision", "5m"), ("periodic", "soon"), ("periodic", "-5m"), ("periodic", "")]
         {
-            let error = rule(mode, retention).expect_err("refused").to_string();
+            let error = parse_rule(mode, retention).expect_err("refused").to_string();
             assert!(error.starts_with("--auto-compaction-retention: "), "{error}");
         }
     }

@@ -1,23 +1,23 @@
-//! The configuration file: YAML (or JSON) with etcd's keys, which are the flags' names.
+//! Parses the configuration file: YAML or JSON with etcd's keys, which are the flag names.
 //!
-//! TLS settings stand in the sections `client-transport-security` and `peer-transport-security`, discovery's in
-//! `discovery-config`. Lengths of time are integer nanoseconds, as etcd has them. A key without a value keeps its
-//! default; an unknown key is an error, because a misspelt one would change nothing in silence.
+//! TLS settings are in the sections `client-transport-security` and `peer-transport-security`, and discovery
+//! settings in `discovery-config`. Durations are integer nanoseconds, as in etcd. A key without a value keeps
+//! its default. An unknown key is an error, because a misspelled key would otherwise be silently ignored.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use super::values::{Source, Values};
-use super::{Flag, Kind, find};
+use super::values::{ValueSource, FlagValues};
+use super::{Flag, ValueKind, find};
 
-/// Why a configuration file can't be used.
+/// An error in the configuration file.
 #[derive(Debug, thiserror::Error)]
-pub enum FileError {
+pub enum ConfigFileError {
     #[error("cannot read the configuration file {path}: {source}")]
     Unreadable { path: PathBuf, source: std::io::Error },
-    #[error("the configuration file {path} is no valid YAML: {reason}")]
+    #[error("the configuration file {path} is not valid YAML: {reason}")]
     Malformed { path: PathBuf, reason: String },
     #[error("unknown key {key:?} in the configuration file {path}")]
     UnknownKey { path: PathBuf, key: String },
@@ -28,19 +28,19 @@ pub enum FileError {
 /// A YAML node.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-enum Node {
+enum YamlNode {
     Null,
     Bool(bool),
     Int(i64),
     Uint(u64),
     Float(f64),
     Text(String),
-    List(Vec<Node>),
-    Map(BTreeMap<String, Node>),
+    List(Vec<YamlNode>),
+    Map(BTreeMap<String, YamlNode>),
 }
 
-/// Keys that etcd's sample file has and that never became flags again.
-const GONE: [&str; 6] = [
+/// Keys in etcd's sample file that belong to its removed v2 proxy.
+const REMOVED_PROXY_KEYS: [&str; 6] = [
     "proxy",
     "proxy-failure-wait",
     "proxy-refresh-interval",
@@ -49,80 +49,80 @@ const GONE: [&str; 6] = [
     "proxy-read-timeout",
 ];
 
-/// Keys of the transport security sections whose flag has another name than prefix and key together.
+/// The top-level sections. [`section_flag`] maps their keys to flags.
 const CLIENT_SECTION: &str = "client-transport-security";
 const PEER_SECTION: &str = "peer-transport-security";
 const DISCOVERY_SECTION: &str = "discovery-config";
-/// Sections within it.
-const NESTED: [&str; 3] =
+/// The sections nested in `discovery-config`.
+const NESTED_SECTIONS: [&str; 3] =
     ["discovery-config.client", "discovery-config.client.secure", "discovery-config.client.auth"];
 
-/// Reads the file at `path` into values.
-pub fn read(path: &Path) -> Result<Values, FileError> {
+/// Reads and parses the file at `path`.
+pub fn read(path: &Path) -> Result<FlagValues, ConfigFileError> {
     let text = std::fs::read_to_string(path)
-        .map_err(|source| FileError::Unreadable { path: path.to_owned(), source })?;
+        .map_err(|source| ConfigFileError::Unreadable { path: path.to_owned(), source })?;
     parse(&text, path)
 }
 
-/// Reads the text of a file; `path` is how errors name it.
-pub fn parse(text: &str, path: &Path) -> Result<Values, FileError> {
-    let root: BTreeMap<String, Node> = if text.trim().is_empty() {
+/// Parses the text of a file. `path` identifies it in error messages.
+pub fn parse(text: &str, path: &Path) -> Result<FlagValues, ConfigFileError> {
+    let root: BTreeMap<String, YamlNode> = if text.trim().is_empty() {
         BTreeMap::new()
     } else {
         serde_saphyr::from_str(text)
-            .map_err(|error| FileError::Malformed { path: path.to_owned(), reason: error.to_string() })?
+            .map_err(|error| ConfigFileError::Malformed { path: path.to_owned(), reason: error.to_string() })?
     };
-    let mut values = Values::default();
+    let mut values = FlagValues::default();
     for (key, node) in &root {
-        let bad = |reason| FileError::BadValue { path: path.to_owned(), key: key.clone(), reason };
+        let bad_value = |reason| ConfigFileError::BadValue { path: path.to_owned(), key: key.clone(), reason };
         match (key.as_str(), node) {
-            (CLIENT_SECTION | PEER_SECTION | DISCOVERY_SECTION, Node::Null) => {}
-            (section @ (CLIENT_SECTION | PEER_SECTION | DISCOVERY_SECTION), Node::Map(inner)) => {
-                for (shown, inner_key, inner_node) in leaves(section, inner) {
-                    // Etcd has it in both sections, and uses it in that of peers.
+            (CLIENT_SECTION | PEER_SECTION | DISCOVERY_SECTION, YamlNode::Null) => {}
+            (section @ (CLIENT_SECTION | PEER_SECTION | DISCOVERY_SECTION), YamlNode::Map(inner)) => {
+                for (full_key, inner_key, inner_node) in flatten_section(section, inner) {
+                    // etcd accepts this key in both sections, but uses it only in the peer section.
                     if (section, inner_key) == (CLIENT_SECTION, "skip-client-san-verification") {
-                        values.warn(format!("{shown} is accepted, but has no meaning for clients"));
+                        values.warn(format!("{full_key} is accepted but ignored for clients"));
                         continue;
                     }
                     let flag = section_flag(section, inner_key);
-                    take(&mut values, flag, &shown, inner_node, path)?;
+                    set_from_node(&mut values, flag, &full_key, inner_node, path)?;
                 }
             }
             (CLIENT_SECTION | PEER_SECTION | DISCOVERY_SECTION, _) => {
-                return Err(bad("must be a section: keys with values of their own".to_owned()));
+                return Err(bad_value("must be a section that contains keys and values".to_owned()));
             }
-            (gone, _) if GONE.contains(&gone) => {
+            (removed, _) if REMOVED_PROXY_KEYS.contains(&removed) => {
                 values.warn(format!(
-                    "{gone} in the configuration file has no meaning: etcd's version 2 proxy is gone"
+                    "{removed} in the configuration file is ignored: etcd's v2 proxy has been removed"
                 ));
             }
-            ("feature-gates", Node::Map(gates)) => {
+            ("feature-gates", YamlNode::Map(gates)) => {
                 let gates =
-                    gates.iter().map(|(gate, on)| scalar(on, Kind::Text).map(|on| format!("{gate}={on}")));
-                let gates = gates.collect::<Result<Vec<_>, _>>().map_err(bad)?;
-                take(&mut values, find(key), key, &Node::Text(gates.join(",")), path)?;
+                    gates.iter().map(|(gate, enabled)| to_flag_text(enabled, ValueKind::Text).map(|enabled| format!("{gate}={enabled}")));
+                let gates = gates.collect::<Result<Vec<_>, _>>().map_err(bad_value)?;
+                set_from_node(&mut values, find(key), key, &YamlNode::Text(gates.join(",")), path)?;
             }
-            _ => take(&mut values, find(key), key, node, path)?,
+            _ => set_from_node(&mut values, find(key), key, node, path)?,
         }
     }
     Ok(values)
 }
 
-/// The keys of a section: their whole path, the last part of it, and what they hold. What discovery's client needs has sections
-/// of its own.
-fn leaves<'a>(path: &str, section: &'a BTreeMap<String, Node>) -> Vec<(String, &'a str, &'a Node)> {
-    let mut found = Vec::new();
+/// Flattens a section into its keys, descending into the nested discovery sections. Returns each key's full
+/// path, its last component and its value.
+fn flatten_section<'a>(path: &str, section: &'a BTreeMap<String, YamlNode>) -> Vec<(String, &'a str, &'a YamlNode)> {
+    let mut entries = Vec::new();
     for (key, node) in section {
-        let whole = format!("{path}.{key}");
+        let full_key = format!("{path}.{key}");
         match node {
-            Node::Map(inner) if NESTED.contains(&whole.as_str()) => found.extend(leaves(&whole, inner)),
-            _ => found.push((whole, key.as_str(), node)),
+            YamlNode::Map(inner) if NESTED_SECTIONS.contains(&full_key.as_str()) => entries.extend(flatten_section(&full_key, inner)),
+            _ => entries.push((full_key, key.as_str(), node)),
         }
     }
-    found
+    entries
 }
 
-/// The flag that a key of a section stands for.
+/// Returns the flag that corresponds to a key in a section.
 fn section_flag(section: &str, key: &str) -> Option<&'static Flag> {
     let name = match (section, key) {
         (CLIENT_SECTION, "allowed-hostname" | "allowed-hostnames") => {
@@ -139,42 +139,42 @@ fn section_flag(section: &str, key: &str) -> Option<&'static Flag> {
     find(&name)
 }
 
-fn take(
-    values: &mut Values,
+fn set_from_node(
+    values: &mut FlagValues,
     flag: Option<&'static Flag>,
     key: &str,
-    node: &Node,
+    node: &YamlNode,
     path: &Path,
-) -> Result<(), FileError> {
+) -> Result<(), ConfigFileError> {
     let flag = flag
         .filter(|flag| !matches!(flag.name, "config-file" | "version"))
-        .ok_or_else(|| FileError::UnknownKey { path: path.to_owned(), key: key.to_owned() })?;
-    if matches!(node, Node::Null) {
+        .ok_or_else(|| ConfigFileError::UnknownKey { path: path.to_owned(), key: key.to_owned() })?;
+    if matches!(node, YamlNode::Null) {
         return Ok(());
     }
-    scalar(node, flag.kind)
-        .and_then(|text| values.set(flag, &text, Source::File))
-        .map_err(|reason| FileError::BadValue { path: path.to_owned(), key: key.to_owned(), reason })
+    to_flag_text(node, flag.kind)
+        .and_then(|text| values.set(flag, &text, ValueSource::File))
+        .map_err(|reason| ConfigFileError::BadValue { path: path.to_owned(), key: key.to_owned(), reason })
 }
 
-/// A node in the notation of the command line.
-fn scalar(node: &Node, kind: Kind) -> Result<String, String> {
+/// Converts a node to command-line notation.
+fn to_flag_text(node: &YamlNode, kind: ValueKind) -> Result<String, String> {
     match (node, kind) {
-        (Node::Int(nanoseconds), Kind::Duration) => Ok(format!("{nanoseconds}ns")),
-        (_, Kind::Duration) => Err("must be a length of time in integer nanoseconds".to_owned()),
-        (Node::Bool(value), _) => Ok(value.to_string()),
-        (Node::Int(value), _) => Ok(value.to_string()),
-        (Node::Uint(value), _) => Ok(value.to_string()),
-        (Node::Float(_), Kind::Int | Kind::Uint) => Err("must be a whole number".to_owned()),
-        (Node::Float(value), _) => Ok(value.to_string()),
-        (Node::Text(value), _) => Ok(value.clone()),
-        (Node::List(items), Kind::List) => {
+        (YamlNode::Int(nanoseconds), ValueKind::Duration) => Ok(format!("{nanoseconds}ns")),
+        (_, ValueKind::Duration) => Err("must be a duration in integer nanoseconds".to_owned()),
+        (YamlNode::Bool(value), _) => Ok(value.to_string()),
+        (YamlNode::Int(value), _) => Ok(value.to_string()),
+        (YamlNode::Uint(value), _) => Ok(value.to_string()),
+        (YamlNode::Float(_), ValueKind::Int | ValueKind::Uint) => Err("must be an integer".to_owned()),
+        (YamlNode::Float(value), _) => Ok(value.to_string()),
+        (YamlNode::Text(value), _) => Ok(value.clone()),
+        (YamlNode::List(items), ValueKind::List) => {
             let items: Result<Vec<String>, String> =
-                items.iter().map(|item| scalar(item, Kind::Text)).collect();
+                items.iter().map(|item| to_flag_text(item, ValueKind::Text)).collect();
             Ok(items?.join(","))
         }
-        (Node::Null, _) => Ok(String::new()),
-        (Node::List(_) | Node::Map(_), _) => Err("must be a single value".to_owned()),
+        (YamlNode::Null, _) => Ok(String::new()),
+        (YamlNode::List(_) | YamlNode::Map(_), _) => Err("must be a single value".to_owned()),
     }
 }
 
@@ -182,7 +182,7 @@ fn scalar(node: &Node, kind: Kind) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    fn file(text: &str) -> Result<Values, FileError> {
+    fn file(text: &str) -> Result<FlagValues, ConfigFileError> {
         parse(text, Path::new("q.yaml"))
     }
 
@@ -194,12 +194,12 @@ mod tests {
         )
         .expect("fine");
         assert_eq!(values.text("name"), "a");
-        assert!(!values.is_given("data-dir"));
+        assert!(!values.is_set("data-dir"));
         assert_eq!(values.uint("heartbeat-interval"), 50);
         assert_eq!(values.list("listen-client-urls"), ["http://127.0.0.1:1", "http://127.0.0.1:2"]);
         assert!(!values.bool("pre-vote"));
         assert_eq!(values.duration("warning-apply-duration"), std::time::Duration::from_millis(100));
-        assert_eq!(values.review().map(|notices| notices.len()), Ok(0));
+        assert_eq!(values.check_support().map(|notices| notices.len()), Ok(0));
     }
 
     #[test]
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_client_of_discovery_has_sections_of_its_own() {
+    fn discovery_client_settings_are_read_from_nested_sections() {
         let values = file(
             "discovery-config:\n  token: t\n  client:\n    endpoints: [a:1, b:1]\n    dial-timeout: 1000000000\n    \
              secure: {cacert: ca.pem, insecure-transport: false}\n    auth: {username: u, password: p}\n",
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_name_the_key() {
+    fn errors_name_the_key() {
         for (text, expected) in [
             ("nmae: a\n", "unknown key \"nmae\" in the configuration file q.yaml"),
             (
@@ -242,12 +242,13 @@ mod tests {
             ),
             (
                 "heartbeat-interval: soon\n",
-                "invalid value for \"heartbeat-interval\" in the configuration file q.yaml: must be a whole number",
+                "invalid value for \"heartbeat-interval\" in the configuration file q.yaml: must be an \
+                 integer",
             ),
             (
                 "warning-apply-duration: 100ms\n",
-                "invalid value for \"warning-apply-duration\" in the configuration file q.yaml: must be a length of time \
-                 in integer nanoseconds",
+                "invalid value for \"warning-apply-duration\" in the configuration file q.yaml: must be \
+                 a duration in integer nanoseconds",
             ),
             (
                 "name: [a]\n",
@@ -257,7 +258,7 @@ mod tests {
             assert_eq!(file(text).expect_err(text).to_string(), expected);
         }
         for malformed in ["name: 'a\n", "- a\n- b\n", "name: a\nname: b\n", "{"] {
-            assert!(matches!(file(malformed), Err(FileError::Malformed { .. })), "{malformed:?}");
+            assert!(matches!(file(malformed), Err(ConfigFileError::Malformed { .. })), "{malformed:?}");
         }
     }
 

@@ -1,34 +1,35 @@
-//! What the flags of discovery come to: where the founding members are found.
+//! Converts the discovery flags to the method for finding the initial members.
 
 use quorate_client::ClientTls;
 
-use super::values::Values;
-use crate::discovery::{Discovery, Resolver, Service, system_cas};
+use super::values::FlagValues;
+use crate::discovery::{Discovery, Resolver, DiscoveryService, system_cas};
 
-/// Settings of discovery that make no sense together.
+/// Inconsistent discovery flags.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiscoverySettingsError {
     #[error("multiple discovery or bootstrap flags are set. Choose one of: {}", .0.join(", "))]
-    SeveralWays(Vec<&'static str>),
+    MultipleMethods(Vec<&'static str>),
     #[error("both --discovery-token and --discovery-endpoints must be set")]
-    HalfAService,
+    IncompleteService,
     #[error("--discovery-cert and --discovery-key must both be set")]
-    HalfACertificate,
+    IncompleteKeyPair,
     #[error("--discovery-cacert: {0}")]
     NoCa(String),
 }
 
-/// The flags that each say who founds the cluster.
-const WAYS: [&str; 4] = ["initial-cluster", "discovery", "discovery-srv", "discovery-endpoints"];
+/// The mutually exclusive flags that determine the initial members.
+const BOOTSTRAP_FLAGS: [&str; 4] = ["initial-cluster", "discovery", "discovery-srv", "discovery-endpoints"];
 
-/// `None`: the settings name the founders, or this member founds alone.
-pub(super) fn of(values: &Values) -> Result<Option<Discovery>, DiscoverySettingsError> {
-    let given: Vec<&str> = WAYS.into_iter().filter(|name| !values.text(name).is_empty()).collect();
-    if given.len() > 1 {
-        return Err(DiscoverySettingsError::SeveralWays(given));
+/// Returns the discovery method, or `None` if the initial members are listed explicitly or this member
+/// bootstraps alone.
+pub(super) fn from_values(values: &FlagValues) -> Result<Option<Discovery>, DiscoverySettingsError> {
+    let set_flags: Vec<&str> = BOOTSTRAP_FLAGS.into_iter().filter(|name| !values.text(name).is_empty()).collect();
+    if set_flags.len() > 1 {
+        return Err(DiscoverySettingsError::MultipleMethods(set_flags));
     }
     if values.text("discovery-token").is_empty() == values.text("discovery-endpoints").is_empty() {
-        return Ok(match given.first().copied() {
+        return Ok(match set_flags.first().copied() {
             Some("discovery") => {
                 Some(Discovery::Url { url: values.text("discovery"), proxy: values.text("discovery-proxy") })
             }
@@ -41,10 +42,10 @@ pub(super) fn of(values: &Values) -> Result<Option<Discovery>, DiscoverySettings
             _ => None,
         });
     }
-    Err(DiscoverySettingsError::HalfAService)
+    Err(DiscoverySettingsError::IncompleteService)
 }
 
-fn service(values: &Values) -> Result<Service, DiscoverySettingsError> {
+fn service(values: &FlagValues) -> Result<DiscoveryService, DiscoverySettingsError> {
     let endpoints = values.list("discovery-endpoints");
     let needs_tls = !values.bool("discovery-insecure-transport")
         || endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
@@ -53,7 +54,7 @@ fn service(values: &Values) -> Result<Service, DiscoverySettingsError> {
         Some((name, inline)) if password.is_empty() => Some((name.to_owned(), inline.to_owned())),
         _ => (!name.is_empty()).then_some((name, password)),
     };
-    Ok(Service {
+    Ok(DiscoveryService {
         endpoints,
         token: values.text("discovery-token"),
         connect_timeout: values.duration("discovery-dial-timeout"),
@@ -63,33 +64,33 @@ fn service(values: &Values) -> Result<Service, DiscoverySettingsError> {
     })
 }
 
-fn tls(values: &Values) -> Result<ClientTls, DiscoverySettingsError> {
-    let tls = match values.some_text("discovery-cacert") {
+fn tls(values: &FlagValues) -> Result<ClientTls, DiscoverySettingsError> {
+    let tls = match values.non_empty_text("discovery-cacert") {
         _ if values.bool("discovery-insecure-skip-tls-verify") => ClientTls::new().insecure_trust_anyone(),
         Some(file) => ClientTls::new().ca_file(file),
         None => ClientTls::new()
             .ca_file(system_cas().map_err(|error| DiscoverySettingsError::NoCa(error.to_string()))?),
     };
-    match (values.some_text("discovery-cert"), values.some_text("discovery-key")) {
+    match (values.non_empty_text("discovery-cert"), values.non_empty_text("discovery-key")) {
         (Some(certificate), Some(key)) => Ok(tls.certificate_files(certificate, key)),
         (None, None) => Ok(tls),
-        _ => Err(DiscoverySettingsError::HalfACertificate),
+        _ => Err(DiscoverySettingsError::IncompleteKeyPair),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Reading, read};
+    use super::super::{ParsedCommandLine, read};
     use super::*;
 
     fn discovery(arguments: &[&str]) -> Result<Option<Discovery>, DiscoverySettingsError> {
         let arguments: Vec<String> = arguments.iter().map(|&argument| argument.to_owned()).collect();
-        let Ok(Reading::Values(values)) = read(&arguments) else { panic!("unreadable") };
-        of(&values)
+        let Ok(ParsedCommandLine::Values(values)) = read(&arguments) else { panic!("unreadable") };
+        from_values(&values)
     }
 
     #[test]
-    fn one_way_to_find_the_founders_is_taken() {
+    fn each_discovery_method_is_selected_by_its_flags() {
         assert!(matches!(discovery(&["--initial-cluster=a=http://h:1"]), Ok(None)));
         assert!(matches!(
             discovery(&["--discovery-srv=example.com", "--discovery-srv-name=blue"]),
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_contradict_each_other_are_refused() {
+    fn inconsistent_discovery_flags_are_rejected() {
         for (arguments, expected) in [
             (
                 &["--discovery-srv=d", "--initial-cluster=a=http://h:1"][..],

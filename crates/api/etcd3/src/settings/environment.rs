@@ -1,26 +1,27 @@
-//! Flags from the environment: `ETCD_<NAME>`, and `QUORATE_<NAME>` for our own. A flag on the command line wins.
+//! Reads flags from the environment: `ETCD_<NAME>`, and `QUORATE_<NAME>` for Quorate's own flags. The command
+//! line takes precedence.
 
 use quorate_server::settings::Notice;
 
 use super::all;
-use super::values::{Source, Values};
+use super::values::{ValueSource, FlagValues};
 
-/// A variable whose value can't be used.
+/// An environment variable with an invalid value.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid value {text:?} for {variable}: {reason}")]
-pub struct BadVariable {
+pub struct EnvVariableError {
     pub variable: String,
     pub text: String,
     pub reason: String,
 }
 
-/// Variables that are no flags, but that etcd knows.
-const NO_FLAGS: [&str; 2] = ["ETCD_VERIFY", "ETCD_UNSUPPORTED_ARCH"];
+/// Variables that etcd recognizes but that do not correspond to flags.
+const NON_FLAG_VARIABLES: [&str; 2] = ["ETCD_VERIFY", "ETCD_UNSUPPORTED_ARCH"];
 
-/// Flags whose values no log may have.
-const SECRETS: [&str; 2] = ["discovery-user", "discovery-password"];
+/// Flags whose values must never be logged.
+const SECRET_FLAGS: [&str; 2] = ["discovery-user", "discovery-password"];
 
-/// What `quorate ctl` and the like read, each behind `QUORATE_`.
+/// The variables that `quorate ctl` and similar commands read, without the `QUORATE_` prefix.
 const COMMAND_VARIABLES: [&str; 9] = [
     "ENDPOINTS",
     "CACERT",
@@ -33,11 +34,11 @@ const COMMAND_VARIABLES: [&str; 9] = [
     "OUTPUT",
 ];
 
-/// Takes every variable that names a flag into `values`. An empty variable counts as not set.
+/// Copies every variable that corresponds to a flag into `values`. An empty variable counts as unset.
 pub fn apply(
-    values: &mut Values,
+    values: &mut FlagValues,
     variables: impl IntoIterator<Item = (String, String)>,
-) -> Result<(), BadVariable> {
+) -> Result<(), EnvVariableError> {
     let mut variables: Vec<(String, String)> = variables
         .into_iter()
         .filter(|(name, text)| {
@@ -47,50 +48,50 @@ pub fn apply(
     variables.sort();
     for (variable, text) in variables {
         let Some(flag) = all().find(|flag| flag.variable() == variable) else {
-            if NO_FLAGS.contains(&variable.as_str()) {
-                values.warn(format!("{variable} is accepted, but has no meaning here"));
-            } else if !is_of_commands(&variable) {
+            if NON_FLAG_VARIABLES.contains(&variable.as_str()) {
+                values.warn(format!("{variable} is accepted but ignored"));
+            } else if !is_command_variable(&variable) {
                 values.warn(format!("unrecognized environment variable {variable}"));
             }
             continue;
         };
-        if values.source(flag.name) == Some(Source::Flag) {
-            values.warn(format!("{variable} is not used, because --{} is given", flag.name));
+        if values.source(flag.name) == Some(ValueSource::Flag) {
+            values.warn(format!("{variable} is not used because --{} is set", flag.name));
             continue;
         }
-        if let Err(reason) = values.set(flag, &text, Source::Environment) {
-            return Err(BadVariable { variable, text, reason });
+        if let Err(reason) = values.set(flag, &text, ValueSource::Environment) {
+            return Err(EnvVariableError { variable, text, reason });
         }
-        let shown = if SECRETS.contains(&flag.name) { variable } else { format!("{variable}={text}") };
-        values.notices.push(Notice::info(format!("recognized and used environment variable {shown}")));
+        let logged = if SECRET_FLAGS.contains(&flag.name) { variable } else { format!("{variable}={text}") };
+        values.notices.push(Notice::info(format!("recognized and used environment variable {logged}")));
     }
     Ok(())
 }
 
-/// Whether a variable is one that `quorate ctl` and the like read.
-fn is_of_commands(variable: &str) -> bool {
+/// Returns whether a variable is read by `quorate ctl` and similar commands.
+fn is_command_variable(variable: &str) -> bool {
     variable.strip_prefix("QUORATE_").is_some_and(|name| COMMAND_VARIABLES.contains(&name))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Reading, read};
+    use super::super::{ParsedCommandLine, read};
     use super::*;
 
-    fn with(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Values, BadVariable> {
+    fn values_from(arguments: &[&str], variables: &[(&str, &str)]) -> Result<FlagValues, EnvVariableError> {
         let arguments: Vec<String> = arguments.iter().map(|&argument| argument.to_owned()).collect();
-        let Ok(Reading::Values(mut values)) = read(&arguments) else { panic!("unreadable") };
+        let Ok(ParsedCommandLine::Values(mut values)) = read(&arguments) else { panic!("unreadable") };
         apply(&mut values, variables.iter().map(|&(name, text)| (name.to_owned(), text.to_owned())))?;
         Ok(values)
     }
 
     #[test]
-    fn a_variable_stands_for_its_flag_and_the_flag_wins() {
+    fn variable_sets_its_flag_and_the_command_line_overrides_it() {
         let values =
-            with(&["--name", "flag"], &[("ETCD_NAME", "variable"), ("ETCD_DATA_DIR", "/d")]).expect("fine");
+            values_from(&["--name", "flag"], &[("ETCD_NAME", "variable"), ("ETCD_DATA_DIR", "/d")]).expect("fine");
         assert_eq!(values.text("name"), "flag");
         assert_eq!(values.text("data-dir"), "/d");
-        let notices = values.review().expect("all supported");
+        let notices = values.check_support().expect("all flags are supported");
         assert!(
             notices.iter().any(|n| n.text == "recognized and used environment variable ETCD_DATA_DIR=/d")
         );
@@ -98,46 +99,46 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_not_told() {
-        let values = with(&[], &[("ETCD_DISCOVERY_PASSWORD", "secret")]).expect("fine");
-        let notices = values.review().expect("all supported");
+    fn passwords_are_not_logged() {
+        let values = values_from(&[], &[("ETCD_DISCOVERY_PASSWORD", "secret")]).expect("fine");
+        let notices = values.check_support().expect("all flags are supported");
         assert_eq!(notices[0].text, "recognized and used environment variable ETCD_DISCOVERY_PASSWORD");
     }
 
     #[test]
-    fn unknown_variables_are_named_and_bad_values_refused() {
-        let values = with(
+    fn unknown_variables_are_reported_and_invalid_values_rejected() {
+        let values = values_from(
             &[],
             &[("ETCD_NO_SUCH", "1"), ("HOME", "/"), ("ETCD_NAME", ""), ("QUORATE_ENDPOINTS", "h:1")],
         )
         .expect("fine");
-        let notices = values.review().expect("all supported");
+        let notices = values.check_support().expect("all flags are supported");
         assert_eq!(notices.len(), 1);
         assert_eq!(notices[0].text, "unrecognized environment variable ETCD_NO_SUCH");
-        let error = with(&[], &[("ETCD_PRE_VOTE", "perhaps")]).expect_err("refused");
+        let error = values_from(&[], &[("ETCD_PRE_VOTE", "perhaps")]).expect_err("refused");
         assert_eq!(error.to_string(), "invalid value \"perhaps\" for ETCD_PRE_VOTE: must be true or false");
     }
 
     #[test]
-    fn what_is_not_there_is_refused_only_where_it_is_asked_for() {
-        let asked = with(&["--proxy=on"], &[]).expect("readable");
-        let error = asked.review().expect_err("refused").to_string();
+    fn unsupported_flag_is_rejected_only_when_enabled() {
+        let enabled = values_from(&["--proxy=on"], &[]).expect("readable");
+        let error = enabled.check_support().expect_err("refused").to_string();
         assert!(
             error.starts_with("--proxy is not supported: ") && error.contains("quorate gateway"),
             "{error}"
         );
-        let values = with(&["--proxy=off", "--experimental-enable-v2v3="], &[]).expect("readable");
-        assert_eq!(values.review(), Ok(Vec::new()));
+        let values = values_from(&["--proxy=off", "--experimental-enable-v2v3="], &[]).expect("readable");
+        assert_eq!(values.check_support(), Ok(Vec::new()));
     }
 
     #[test]
-    fn flags_without_meaning_and_older_names_are_accepted_and_said() {
+    fn ignored_flags_and_deprecated_aliases_are_accepted_with_a_notice() {
         let values =
-            with(&["--max-wals=3", "--experimental-compaction-batch-limit=10"], &[]).expect("readable");
-        let notices = values.review().expect("accepted");
+            values_from(&["--max-wals=3", "--experimental-compaction-batch-limit=10"], &[]).expect("readable");
+        let notices = values.check_support().expect("accepted");
         assert!(
-            notices.iter().any(|n| n.text.starts_with("--max-wals is accepted, but has no meaning here"))
+            notices.iter().any(|n| n.text.starts_with("--max-wals is accepted but ignored"))
         );
-        assert!(notices.iter().any(|n| n.text.contains("older name of --compaction-batch-limit")));
+        assert!(notices.iter().any(|n| n.text.contains("deprecated alias of --compaction-batch-limit")));
     }
 }

@@ -1,50 +1,50 @@
-//! etcd's feature gates: `Name=true` or `Name=false`, separated by commas.
+//! etcd's feature gates: a comma-separated list of `Name=true` or `Name=false`.
 //!
-//! Invariant: a gate that etcd 3.6 or 3.7 knows is accepted, and turned on it gets a line in the log that says what that
-//! means here; any other one is refused.
+//! Invariant: every gate that etcd 3.6 or 3.7 knows is accepted, and a non-default value produces a log line
+//! that explains Quorate's behavior. Any other gate is rejected.
 
 use quorate_server::settings::go_values;
 
-struct Gate {
+struct FeatureGate {
     name: &'static str,
-    /// What etcd has it at where nobody says.
+    /// The gate's default in etcd.
     default: bool,
-    /// What is so here, whatever the gate says.
-    here: &'static str,
+    /// A description of how Quorate behaves, regardless of the gate.
+    behavior: &'static str,
 }
 
-const fn gate(name: &'static str, default: bool, here: &'static str) -> Gate {
-    Gate { name, default, here }
+const fn gate(name: &'static str, default: bool, behavior: &'static str) -> FeatureGate {
+    FeatureGate { name, default, behavior }
 }
 
 const ALWAYS_COMPARED: &str =
-    "every record that is read is checked, and members compare their hashes all the time";
-const WHOLE_TTL: &str = "a new leader grants every lease its whole TTL again, so none ends early";
+    "every record is verified when it is read, and members compare their hashes continuously";
+const FULL_TTL: &str = "a new leader resets every lease to its full TTL, so no lease expires early";
 
-const GATES: &[Gate] = &[
-    gate("AllAlpha", false, "there are no features in trial"),
-    gate("AllBeta", false, "there are no features in trial"),
+const GATES: &[FeatureGate] = &[
+    gate("AllAlpha", false, "Quorate has no alpha features"),
+    gate("AllBeta", false, "Quorate has no beta features"),
     gate("CompactHashCheck", false, ALWAYS_COMPARED),
-    gate("FastLeaseKeepAlive", true, "keep-alives never wait for what is being applied"),
+    gate("FastLeaseKeepAlive", true, "keep-alives never wait for commands to be applied"),
     gate("InitialCorruptCheck", false, ALWAYS_COMPARED),
-    gate("LeaseCheckpoint", false, WHOLE_TTL),
-    gate("LeaseCheckpointPersist", false, WHOLE_TTL),
+    gate("LeaseCheckpoint", false, FULL_TTL),
+    gate("LeaseCheckpointPersist", false, FULL_TTL),
     gate(
         "PriorityRequest",
         false,
-        "keep-alives and what members say to each other do not queue behind clients' requests",
+        "keep-alives and peer messages do not queue behind client requests",
     ),
-    gate("SetMemberLocalAddr", false, "the system chooses the address from which a peer is dialled"),
-    gate("StopGRPCServiceOnDefrag", false, "nothing is ever defragmented"),
-    gate("TxnModeWriteWithSharedBuffer", true, "transactions copy no read buffer"),
+    gate("SetMemberLocalAddr", false, "the operating system chooses the source address of peer connections"),
+    gate("StopGRPCServiceOnDefrag", false, "Quorate never needs defragmentation"),
+    gate("TxnModeWriteWithSharedBuffer", true, "transactions do not copy a read buffer"),
 ];
 
 fn names() -> String {
     GATES.iter().map(|gate| gate.name).collect::<Vec<_>>().join(", ")
 }
 
-/// What each gate of `text` is set to, in etcd's words where one can't be.
-fn gates(text: &str) -> Result<Vec<(&'static Gate, bool)>, String> {
+/// Parses the gates in `text`. Errors use etcd's wording.
+fn parse_gates(text: &str) -> Result<Vec<(&'static FeatureGate, bool)>, String> {
     let pairs = text.split(',').map(str::trim).filter(|pair| !pair.is_empty());
     let gate = |pair: &str| {
         let (name, value) = pair.split_once('=').ok_or_else(|| format!("missing bool value for {pair}"))?;
@@ -52,23 +52,23 @@ fn gates(text: &str) -> Result<Vec<(&'static Gate, bool)>, String> {
         let gate = GATES.iter().find(|gate| gate.name == name);
         let gate =
             gate.ok_or_else(|| format!("unrecognized feature gate: {name}; the gates are: {}", names()))?;
-        let on =
+        let enabled =
             go_values::bool(value).map_err(|reason| format!("invalid value of {name}={value}: {reason}"))?;
-        Ok((gate, on))
+        Ok((gate, enabled))
     };
     pairs.map(gate).collect()
 }
 
-/// Checks that gates can be set as `text` says.
+/// Validates the gates in `text`.
 pub(super) fn check(text: &str) -> Result<(), String> {
-    gates(text).map(drop)
+    parse_gates(text).map(drop)
 }
 
-/// What is to be logged of gates that were checked.
-pub(super) fn said(text: &str) -> Vec<String> {
-    let others = gates(text).unwrap_or_default().into_iter().filter(|(gate, on)| *on != gate.default);
-    others
-        .map(|(gate, on)| format!("the feature gate {}={on} changes nothing here: {}", gate.name, gate.here))
+/// Returns a warning for each gate in `text` that has a non-default value. `text` must have been validated.
+pub(super) fn warnings(text: &str) -> Vec<String> {
+    let non_default = parse_gates(text).unwrap_or_default().into_iter().filter(|(gate, enabled)| *enabled != gate.default);
+    non_default
+        .map(|(gate, enabled)| format!("the feature gate {}={enabled} has no effect: {}", gate.name, gate.behavior))
         .collect()
 }
 
@@ -77,19 +77,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_gates_are_taken_and_said() {
+    fn known_gates_are_accepted_with_a_warning() {
         let text = "InitialCorruptCheck=true,CompactHashCheck=true, LeaseCheckpoint=false,";
         assert_eq!((check(text), check("")), (Ok(()), Ok(())));
-        let said = said(text);
-        assert_eq!(said.len(), 2);
+        let warnings = warnings(text);
+        assert_eq!(warnings.len(), 2);
         assert!(
-            said[0].starts_with("the feature gate InitialCorruptCheck=true changes nothing here: "),
-            "{said:?}"
+            warnings[0].starts_with("the feature gate InitialCorruptCheck=true has no effect: "),
+            "{warnings:?}"
         );
     }
 
     #[test]
-    fn others_are_refused_by_name() {
+    fn unknown_or_malformed_gates_are_rejected_by_name() {
         for (text, expected) in [
             (
                 "InitialCorruptChek=true",

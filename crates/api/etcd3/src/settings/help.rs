@@ -1,15 +1,15 @@
-//! The help page of `quorate server`, made from the table.
+//! The help page of `quorate server`, generated from the flag table.
 
 use std::fmt::Write as _;
 
 use quorate_server::settings::help::wrapped;
 
-use super::{Flag, Group, Status, all};
+use super::{Flag, FlagGroup, FlagSupport, all};
 
-/// What a misused command line is answered with.
-pub const USAGE_HINT: &str = "Run 'quorate server --help' for the flags.";
+/// The hint printed after a command-line error.
+pub const USAGE_HINT: &str = "Run 'quorate server --help' for a list of flags.";
 
-/// What stands before the flags.
+/// The text that precedes the list of flags.
 pub const INTRODUCTION: &str = "\
 Run one member of a cluster.
 
@@ -17,7 +17,7 @@ Usage:
   quorate server [flags]
   quorate server --config-file quorate.yaml
 
-Example: the first of three founding members
+Example: the first of three initial members
   quorate server --name m1 \\
     --listen-peer-urls http://10.0.0.1:2380 --initial-advertise-peer-urls http://10.0.0.1:2380 \\
     --listen-client-urls http://10.0.0.1:2379 --advertise-client-urls http://10.0.0.1:2379 \\
@@ -25,14 +25,14 @@ Example: the first of three founding members
 
 The flags are etcd's. -flag and --flag are the same; a value follows after '=' or a space; the last of repeated flags
 wins. Each flag can also come from the environment: ETCD_ and its name in capitals with '_' for '-', such as
-ETCD_DATA_DIR. A flag wins over its variable; a configuration file replaces both.
+ETCD_DATA_DIR. A flag overrides its variable; a configuration file replaces both.
 ";
 
-/// The page.
+/// Returns the help page.
 #[must_use]
 pub fn page() -> String {
     let mut page = String::from(INTRODUCTION);
-    for (group, title) in Group::ALL {
+    for (group, title) in FlagGroup::ALL {
         let _ = writeln!(page, "\n{title}:");
         for flag in all().filter(|flag| flag.group == group) {
             describe(&mut page, flag);
@@ -48,17 +48,17 @@ fn describe(page: &mut String, flag: &Flag) {
         default => format!(" (default {default})"),
     };
     let _ = writeln!(page, "  --{}{}{default}", flag.name, flag.kind.placeholder());
-    wrapped(page, &text_of(flag));
+    wrapped(page, &flag_help(flag));
 }
 
-/// What a flag does here.
+/// Returns a flag's help text, including how Quorate treats it.
 #[must_use]
-pub fn text_of(flag: &Flag) -> String {
+pub fn flag_help(flag: &Flag) -> String {
     match flag.status {
-        Status::Supported => flag.help.to_owned(),
-        Status::Refused(why) => format!("{} Not supported: {why}.", flag.help),
-        Status::Ignored(why) => format!("{} Accepted without effect: {why}.", flag.help),
-        Status::Renamed(now) => format!("Older name of --{now}."),
+        FlagSupport::Supported => flag.help.to_owned(),
+        FlagSupport::Unsupported(reason) => format!("{} Not supported: {reason}.", flag.help),
+        FlagSupport::Ignored(reason) => format!("{} Accepted but ignored: {reason}.", flag.help),
+        FlagSupport::Renamed(current) => format!("Deprecated alias of --{current}."),
     }
 }
 
@@ -67,17 +67,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_flag_stands_on_the_page_once_and_lines_fit() {
+    fn every_flag_is_listed_once_and_lines_fit_the_width() {
         let page = page();
         for flag in all() {
-            let heads = page
+            let headings = page
                 .lines()
                 .filter(|line| {
                     line.trim_start().split([' ', '=']).next() == Some(&format!("--{}", flag.name))
                 })
                 .filter(|line| line.starts_with("  --"))
                 .count();
-            assert_eq!(heads, 1, "--{}", flag.name);
+            assert_eq!(headings, 1, "--{}", flag.name);
         }
         assert!(page.lines().all(|line| line.len() <= 120));
     }

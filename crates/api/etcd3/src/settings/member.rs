@@ -1,4 +1,4 @@
-//! What the values of `quorate server` come to: the settings of a member and of its log.
+//! Converts the flag values of `quorate server` to a member configuration and log settings.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,34 +12,34 @@ use quorate_server::traces::TraceSettings;
 use quorate_tls::{Settings as TlsSettings, TlsError, Version as TlsVersion, Versions as TlsVersions};
 use tracing::level_filters::LevelFilter;
 
-use super::auth_token::{self, TokenError};
+use super::auth_token::{self, AuthTokenError};
 use super::auto_compaction::{self, RetentionError};
-use super::config_file::{self, FileError};
+use super::config_file::{self, ConfigFileError};
 use super::discovery::{self, DiscoverySettingsError};
-use super::environment::{self, BadVariable};
+use super::environment::{self, EnvVariableError};
 use super::feature_gates;
-use super::values::{NotSupported, Values};
+use super::values::{UnsupportedFlagError, FlagValues};
 use crate::discovery::Discovery;
 use crate::server::{ClientLimits, Config};
 
-/// The variable that names a configuration file where no flag does.
+/// The variable that names a configuration file if `--config-file` is not given.
 const FILE_VARIABLE: &str = "ETCD_CONFIG_FILE";
 
-/// Why a member can't be started with what was given.
+/// The reason why the settings do not describe a valid member.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     #[error(transparent)]
-    Variable(#[from] BadVariable),
+    Variable(#[from] EnvVariableError),
     #[error(transparent)]
-    File(#[from] FileError),
+    File(#[from] ConfigFileError),
     #[error(transparent)]
-    NotSupported(#[from] NotSupported),
+    NotSupported(#[from] UnsupportedFlagError),
     #[error(transparent)]
     Discovery(#[from] DiscoverySettingsError),
     #[error("advertise-client-urls is required when listen-client-urls is set explicitly")]
     NotAdvertised,
     #[error(transparent)]
-    Token(#[from] TokenError),
+    Token(#[from] AuthTokenError),
     #[error(transparent)]
     Retention(#[from] RetentionError),
     #[error(transparent)]
@@ -50,57 +50,58 @@ pub enum SettingsError {
     Config(#[from] ConfigError),
 }
 
-/// Everything that one process needs to know.
+/// All settings of a `quorate server` process.
 #[derive(Debug)]
 pub struct Settings {
     pub config: Config,
-    /// Completes `config` with the founding members, before the start.
+    /// The discovery method that fills in the initial members of `config` before the start.
     pub discovery: Option<Discovery>,
     pub log: logging::Settings,
-    /// Keep the process's memory from being swapped out.
+    /// Whether to lock the process's memory so that it is never swapped out.
     pub lock_memory: bool,
     pub notices: Vec<Notice>,
 }
 
 impl Settings {
-    /// Completes the flags from the environment, or replaces both by the configuration file, and checks the result.
+    /// Merges the flags with the environment, or replaces both with the configuration file if one is named,
+    /// and validates the result.
     pub fn gather(
-        mut values: Values,
+        mut values: FlagValues,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, SettingsError> {
         let variables: Vec<(String, String)> = variables.into_iter().collect();
-        let named = variables.iter().find(|(name, _)| name == FILE_VARIABLE).map(|(_, path)| path.clone());
-        let Some(file) = values.some_text("config-file").or(named).filter(|file| !file.is_empty()) else {
+        let file_from_env = variables.iter().find(|(name, _)| name == FILE_VARIABLE).map(|(_, path)| path.clone());
+        let Some(file) = values.non_empty_text("config-file").or(file_from_env).filter(|file| !file.is_empty()) else {
             environment::apply(&mut values, variables)?;
-            return Self::of(&values);
+            return Self::from_values(&values);
         };
-        let mut settings = Self::of(&config_file::read(Path::new(&file))?)?;
-        let text = format!("settings come from {file}; other flags and variables are ignored");
+        let mut settings = Self::from_values(&config_file::read(Path::new(&file))?)?;
+        let text = format!("using the configuration file {file}; other flags and variables are ignored");
         settings.notices.push(Notice::info(text));
         Ok(settings)
     }
 
-    /// The settings that the text of a configuration file stands for; `path` is how errors name it.
-    pub fn in_text(text: &str, path: &Path) -> Result<Self, SettingsError> {
-        Self::of(&config_file::parse(text, path)?)
+    /// Builds the settings from the text of a configuration file. `path` identifies it in error messages.
+    pub fn from_file_text(text: &str, path: &Path) -> Result<Self, SettingsError> {
+        Self::from_values(&config_file::parse(text, path)?)
     }
 
-    fn of(values: &Values) -> Result<Self, SettingsError> {
-        let mut notices = values.review()?;
-        if values.is_given("log-rotation-config-json") && !values.bool("enable-log-rotation") {
+    fn from_values(values: &FlagValues) -> Result<Self, SettingsError> {
+        let mut notices = values.check_support()?;
+        if values.is_set("log-rotation-config-json") && !values.bool("enable-log-rotation") {
             notices.push(Notice::warning(
                 "--log-rotation-config-json has no effect without --enable-log-rotation",
             ));
         }
-        notices.extend(feature_gates::said(&values.text("feature-gates")).into_iter().map(Notice::warning));
+        notices.extend(feature_gates::warnings(&values.text("feature-gates")).into_iter().map(Notice::warning));
         let config = config(values)?;
         config.check()?;
-        let (discovery, lock_memory) = (discovery::of(values)?, values.bool("memory-mlock"));
+        let (discovery, lock_memory) = (discovery::from_values(values)?, values.bool("memory-mlock"));
         Ok(Self { config, discovery, log: log_settings(values)?, lock_memory, notices })
     }
 }
 
-fn config(values: &Values) -> Result<Config, SettingsError> {
+fn config(values: &FlagValues) -> Result<Config, SettingsError> {
     let size = |name: &str| usize::try_from(values.uint(name)).unwrap_or(usize::MAX);
     let mut config = Config::new(values.text("name"))
         .listen_client_urls(values.list("listen-client-urls"))
@@ -119,7 +120,7 @@ fn config(values: &Values) -> Result<Config, SettingsError> {
         .strict_reconfig_check(values.bool("strict-reconfig-check"))
         .learners_max(usize::try_from(values.int("max-learners")).unwrap_or(0))
         .checkpoint_entries(values.uint("snapshot-count"))
-        .auto_compaction(auto_compaction::rule(
+        .auto_compaction(auto_compaction::parse_rule(
             &values.text("auto-compaction-mode"),
             &values.text("auto-compaction-retention"),
         )?)
@@ -130,17 +131,17 @@ fn config(values: &Values) -> Result<Config, SettingsError> {
         .client_tls(tls(values, "")?)
         .peer_tls(tls(values, "peer-")?)
         .promote_learners(values.bool("promote-learners"))
-        .slow_apply(some(values.duration("warning-apply-duration")))
+        .slow_apply(non_zero(values.duration("warning-apply-duration")))
         .unsafe_no_sync(values.bool("unsafe-no-fsync"))
         .give_up_data(values.bool("give-up-data"))
         .force_new_cluster(values.bool("force-new-cluster"));
-    // 0 is etcd's default, which a new configuration has already; what is below means none.
+    // 0 selects etcd's default, which a new `Config` already has. A negative value means unlimited.
     let quota = values.int("quota-backend-bytes");
     if quota != 0 {
         config = config.quota_bytes(u64::try_from(quota).ok());
     }
-    // As in etcd: who says where to listen also says what to tell clients, because the two often differ.
-    if values.is_given("listen-client-urls") && !values.is_given("advertise-client-urls") {
+    // As in etcd, explicit listen URLs require explicit advertised URLs, because the two often differ.
+    if values.is_set("listen-client-urls") && !values.is_set("advertise-client-urls") {
         return Err(SettingsError::NotAdvertised);
     }
     config = config.advertise_client_urls(values.list("advertise-client-urls"));
@@ -152,49 +153,49 @@ fn config(values: &Values) -> Result<Config, SettingsError> {
             address: values.text("distributed-tracing-address"),
             service_name: values.text("distributed-tracing-service-name"),
             instance_id: values.text("distributed-tracing-instance-id"),
-            // What is no number from 0 to a million is refused by the checks.
+            // Validation rejects any value outside 0 to 1,000,000.
             sampled_per_million: u32::try_from(values.int("distributed-tracing-sampling-rate"))
                 .unwrap_or(u32::MAX),
         });
     }
-    if let Some(data_dir) = values.some_text("data-dir") {
+    if let Some(data_dir) = values.non_empty_text("data-dir") {
         config = config.data_dir(data_dir);
     }
-    if let Some(wal_dir) = values.some_text("wal-dir") {
+    if let Some(wal_dir) = values.non_empty_text("wal-dir") {
         config = config.wal_dir(wal_dir);
     }
     Ok(config)
 }
 
-/// Zero stands for none.
-fn some(duration: Duration) -> Option<Duration> {
+/// Converts a zero duration to `None`.
+fn non_zero(duration: Duration) -> Option<Duration> {
     (!duration.is_zero()).then_some(duration)
 }
 
-fn client_limits(values: &Values) -> Result<ClientLimits, TokenError> {
+fn client_limits(values: &FlagValues) -> Result<ClientLimits, AuthTokenError> {
     let streams = values.uint("max-concurrent-streams");
     Ok(ClientLimits {
         watch_progress_interval: values.duration("watch-progress-notify-interval"),
         keepalive_interval: values.duration("grpc-keepalive-interval"),
         keepalive_timeout: values.duration("grpc-keepalive-timeout"),
-        // etcd's default is no bound at all; the listener has one of its own.
+        // etcd's default means unlimited, in which case the listener's own limit applies.
         streams_max: u32::try_from(streams).ok().filter(|&streams| streams != u32::MAX),
         reuse_port: values.bool("socket-reuse-port"),
         json_gateway: values.bool("enable-grpc-gateway"),
         web: WebRules { origins: values.list("cors"), hosts: values.list("host-whitelist") },
-        slow_request: some(values.duration("warning-unary-request-duration")),
+        slow_request: non_zero(values.duration("warning-unary-request-duration")),
         token_time_to_live: Duration::from_secs(values.uint("auth-token-ttl")),
         bcrypt_cost: u32::try_from(values.uint("bcrypt-cost")).unwrap_or(u32::MAX),
         jwt: auth_token::parse(&values.text("auth-token"))?,
     })
 }
 
-/// The TLS settings of the port whose flags start with `prefix`.
-fn tls(values: &Values, prefix: &str) -> Result<TlsSettings, TlsError> {
+/// Returns the TLS settings of the port whose flags start with `prefix`.
+fn tls(values: &FlagValues, prefix: &str) -> Result<TlsSettings, TlsError> {
     let peer = !prefix.is_empty();
-    let path = |name: &str| values.some_text(&format!("{prefix}{name}")).map(PathBuf::from);
+    let path = |name: &str| values.non_empty_text(&format!("{prefix}{name}")).map(PathBuf::from);
     let version =
-        |name, default| values.some_text(name).map_or(Ok(default), |text| TlsVersion::parse(name, &text));
+        |name, default| values.non_empty_text(name).map_or(Ok(default), |text| TlsVersion::parse(name, &text));
     Ok(TlsSettings {
         cert_file: path("cert-file"),
         key_file: path("key-file"),
@@ -218,7 +219,7 @@ fn tls(values: &Values, prefix: &str) -> Result<TlsSettings, TlsError> {
     })
 }
 
-fn log_settings(values: &Values) -> Result<logging::Settings, RotationError> {
+fn log_settings(values: &FlagValues) -> Result<logging::Settings, RotationError> {
     let level = match values.text("log-level").as_str() {
         "debug" => LevelFilter::DEBUG,
         "warn" => LevelFilter::WARN,

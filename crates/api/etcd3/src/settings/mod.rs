@@ -1,10 +1,12 @@
-//! The flags of `quorate server`: one table, read from the command line, the environment and the configuration file.
+//! The flags of `quorate server`. One table drives the command line, the environment and the configuration
+//! file.
 //!
 //! Invariants:
 //!
-//! - Every flag that etcd 3.6 or 3.7 accepts is in the table exactly once, with etcd's default; nothing given by a
-//!   user is dropped in silence: it takes effect, is refused, or a notice says that it has no meaning here.
-//! - A value is parsed in one place ([`Kind::parse`]), whatever source it came from.
+//! - Every flag that etcd 3.6 or 3.7 accepts appears in the table exactly once, with etcd's default.
+//! - No setting is silently ignored. It takes effect, is rejected, or produces a notice that it has no
+//!   effect.
+//! - Values from all sources are parsed in one place, [`ValueKind::parse`].
 
 mod auth_token;
 mod auto_compaction;
@@ -14,26 +16,26 @@ mod environment;
 mod feature_gates;
 mod help;
 mod member;
-mod reader;
+mod command_line;
 mod table;
 mod values;
 
 use quorate_server::settings::go_values;
 
-pub use auth_token::TokenError;
+pub use auth_token::AuthTokenError;
 pub use auto_compaction::RetentionError;
-pub use config_file::FileError;
+pub use config_file::ConfigFileError;
 pub use discovery::DiscoverySettingsError;
-pub use environment::BadVariable;
-pub use help::{INTRODUCTION, USAGE_HINT, page, text_of};
+pub use environment::EnvVariableError;
+pub use help::{INTRODUCTION, USAGE_HINT, page, flag_help};
 pub use member::{Settings, SettingsError};
-pub use reader::{Reading, read};
+pub use command_line::{ParsedCommandLine, read};
 pub use table::all;
-pub use values::{NotSupported, Source, Values};
+pub use values::{UnsupportedFlagError, ValueSource, FlagValues};
 
-/// Where `--help` shows a flag.
+/// The section of `--help` in which a flag is listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Group {
+pub enum FlagGroup {
     Member,
     Clustering,
     Security,
@@ -48,26 +50,26 @@ pub enum Group {
     Legacy,
 }
 
-impl Group {
-    /// With their titles, in the order of the help page.
+impl FlagGroup {
+    /// All groups with their titles, in the order of the help page.
     const ALL: [(Self, &'static str); 12] = [
         (Self::Member, "Member"),
         (Self::Clustering, "Clustering"),
         (Self::Logging, "Logging"),
         (Self::Limits, "Limits and timeouts"),
-        (Self::Quorate, "Quorate's own (environment: QUORATE_...)"),
+        (Self::Quorate, "Quorate-specific (environment: QUORATE_...)"),
         (Self::Security, "Transport security"),
-        (Self::Auth, "Users and tokens"),
-        (Self::Observability, "Metrics, profiles and traces"),
+        (Self::Auth, "Authentication"),
+        (Self::Observability, "Metrics, profiling and tracing"),
         (Self::Features, "Compaction, checks and feature gates"),
         (Self::Discovery, "Discovery"),
         (Self::Unsafe, "Unsafe"),
-        (Self::Legacy, "Older flags"),
+        (Self::Legacy, "Legacy flags"),
     ];
 
-    /// A flag of this group that does what its help says.
-    const fn flag(self, name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
-        Flag { group: self, name, kind, default, status: Status::Supported, help }
+    /// Defines a supported flag in this group.
+    const fn flag(self, name: &'static str, kind: ValueKind, default: &'static str, help: &'static str) -> Flag {
+        Flag { group: self, name, kind, default, status: FlagSupport::Supported, help }
     }
 
     #[must_use]
@@ -76,64 +78,65 @@ impl Group {
     }
 }
 
-/// What a flag does here.
+/// How Quorate treats a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
-    /// It does what its help says.
+pub enum FlagSupport {
+    /// The flag works as its help text describes.
     Supported,
-    /// It will not be there: any value but the default is refused, with what to do instead.
-    Refused(&'static str),
-    /// Accepted; a notice says that it has no meaning here, for this reason.
+    /// The feature is deliberately absent. Any value other than the default is rejected with this advice.
+    Unsupported(&'static str),
+    /// The flag is accepted, and a notice with this reason says that it has no effect.
     Ignored(&'static str),
-    /// An older name of a flag; its value goes there, and a notice says so.
+    /// The flag is a deprecated alias. Its value is assigned to the named flag, with a notice.
     Renamed(&'static str),
 }
 
-/// What a flag's value looks like.
+/// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ValueKind {
     Bool,
-    /// A signed 64-bit number.
+    /// A signed 64-bit integer.
     Int,
-    /// An unsigned 64-bit number.
+    /// An unsigned 64-bit integer.
     Uint,
-    /// A length of time in Go's notation: `100ms`, `1h30m`. In a configuration file: integer nanoseconds.
+    /// A duration in Go's notation, such as `100ms` or `1h30m`. In a configuration file it is an integer
+    /// number of nanoseconds.
     Duration,
     Text,
-    /// Comma-separated; in a configuration file also a list.
+    /// A comma-separated list. A configuration file may also use a YAML list.
     List,
     Choice(&'static [&'static str]),
-    /// Feature gates: `Name=true,Other=false`; in a configuration file also a section.
+    /// Feature gates, such as `Name=true,Other=false`. A configuration file may also use a YAML map.
     Gates,
 }
 
 /// A parsed value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Value {
+pub enum FlagValue {
     Bool(bool),
     Int(i64),
     Uint(u64),
-    /// Nanoseconds; negative lengths are legal in Go's notation.
+    /// Nanoseconds. Go's notation allows negative durations.
     Duration(i64),
     Text(String),
 }
 
-impl Kind {
+impl ValueKind {
     /// Parses `text` as Go's flag package would.
-    pub fn parse(self, text: &str) -> Result<Value, String> {
+    pub fn parse(self, text: &str) -> Result<FlagValue, String> {
         match self {
-            Self::Bool => go_values::bool(text).map(Value::Bool),
-            Self::Int => go_values::int(text).map(Value::Int),
-            Self::Uint => go_values::uint(text).map(Value::Uint),
-            Self::Duration => go_values::duration(text).map(Value::Duration),
-            Self::Text | Self::List => Ok(Value::Text(text.to_owned())),
-            Self::Gates => feature_gates::check(text).map(|()| Value::Text(text.to_owned())),
-            Self::Choice(choices) if choices.contains(&text) => Ok(Value::Text(text.to_owned())),
+            Self::Bool => go_values::bool(text).map(FlagValue::Bool),
+            Self::Int => go_values::int(text).map(FlagValue::Int),
+            Self::Uint => go_values::uint(text).map(FlagValue::Uint),
+            Self::Duration => go_values::duration(text).map(FlagValue::Duration),
+            Self::Text | Self::List => Ok(FlagValue::Text(text.to_owned())),
+            Self::Gates => feature_gates::check(text).map(|()| FlagValue::Text(text.to_owned())),
+            Self::Choice(choices) if choices.contains(&text) => Ok(FlagValue::Text(text.to_owned())),
             Self::Choice(choices) => Err(format!("must be one of: {}", choices.join(", "))),
         }
     }
 
-    /// What stands for a value on the help page.
+    /// Returns the placeholder for a value of this type on the help page.
     #[must_use]
     pub const fn placeholder(self) -> &'static str {
         match self {
@@ -148,45 +151,45 @@ impl Kind {
     }
 }
 
-/// One flag.
+/// The definition of one flag.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {
-    pub group: Group,
+    pub group: FlagGroup,
     pub name: &'static str,
-    pub kind: Kind,
-    /// In the flag's own notation; the empty string also stands for "nothing".
+    pub kind: ValueKind,
+    /// The default, in command-line notation. An empty string can also mean that there is none.
     pub default: &'static str,
-    pub status: Status,
+    pub status: FlagSupport,
     pub help: &'static str,
 }
 
 impl Flag {
-    /// Accepted without effect, for this reason.
-    const fn ignored(self, why: &'static str) -> Self {
-        Self { status: Status::Ignored(why), ..self }
+    /// Marks the flag as accepted but ignored, for the given reason.
+    const fn ignored(self, reason: &'static str) -> Self {
+        Self { status: FlagSupport::Ignored(reason), ..self }
     }
 
-    /// Not supported, for this reason.
-    const fn refused(self, why: &'static str) -> Self {
-        Self { status: Status::Refused(why), ..self }
+    /// Marks the flag as unsupported, for the given reason.
+    const fn unsupported(self, reason: &'static str) -> Self {
+        Self { status: FlagSupport::Unsupported(reason), ..self }
     }
 
-    /// The environment variable of this flag: `ETCD_...`, or `QUORATE_...` for our own.
+    /// Returns the flag's environment variable: `ETCD_...`, or `QUORATE_...` for Quorate's own flags.
     #[must_use]
     pub fn variable(&self) -> String {
-        let prefix = if self.group == Group::Quorate { "QUORATE_" } else { "ETCD_" };
+        let prefix = if self.group == FlagGroup::Quorate { "QUORATE_" } else { "ETCD_" };
         format!("{prefix}{}", self.name.to_uppercase().replace(['-', '.'], "_"))
     }
 
-    /// The default, parsed.
+    /// Returns the parsed default.
     ///
     /// # Panics
-    /// Never: a test parses every default of the table.
+    /// Panics if the default is invalid. A test parses every default in the table.
     #[must_use]
-    pub fn default_value(&self) -> Value {
+    pub fn default_value(&self) -> FlagValue {
         match (self.kind, self.default) {
-            (Kind::Choice(_), "") => Value::Text(String::new()),
-            (kind, default) => kind.parse(default).expect("a default of the table parses"),
+            (ValueKind::Choice(_), "") => FlagValue::Text(String::new()),
+            (kind, default) => kind.parse(default).expect("every default in the table is valid"),
         }
     }
 }

@@ -1,76 +1,77 @@
-//! The values that were given, their sources, and what is to be said about them once logging runs.
+//! The flag values that were set, their sources, and the notices to log once logging is initialized.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_server::settings::Notice;
 
-use super::{Flag, Status, Value, find};
+use super::{Flag, FlagSupport, FlagValue, find};
 
-/// Where a value came from. A later variant wins over an earlier one.
+/// The source of a value. Later variants take precedence over earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Source {
+pub enum ValueSource {
     File,
     Environment,
     Flag,
 }
 
-/// A flag whose function is not there was given a value other than its default.
+/// The error for an unsupported flag that was set to a non-default value. It holds the flag's name and the
+/// reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("--{0} is not supported: {1}")]
-pub struct NotSupported(&'static str, &'static str);
+pub struct UnsupportedFlagError(&'static str, &'static str);
 
-/// Values by flag name. What was not given has its default.
+/// The values by flag name. Flags that were not set have their defaults.
 #[derive(Clone, Debug, Default)]
-pub struct Values {
-    given: BTreeMap<&'static str, (Value, Source)>,
+pub struct FlagValues {
+    explicit: BTreeMap<&'static str, (FlagValue, ValueSource)>,
     pub(super) notices: Vec<Notice>,
 }
 
-impl Values {
-    /// Takes a value for `flag`, unless one from a stronger source is there.
-    pub(super) fn set(&mut self, flag: &'static Flag, text: &str, source: Source) -> Result<(), String> {
+impl FlagValues {
+    /// Parses and stores a value for `flag`, unless it already has one from a source with higher precedence.
+    pub(super) fn set(&mut self, flag: &'static Flag, text: &str, source: ValueSource) -> Result<(), String> {
         let value = flag.kind.parse(text)?;
         let target = match flag.status {
-            Status::Renamed(target) => {
-                self.warn(format!("--{} is an older name of --{target}, which takes its value", flag.name));
+            FlagSupport::Renamed(target) => {
+                self.warn(format!("--{} is a deprecated alias of --{target}", flag.name));
                 find(target).expect("a renamed flag's target is in the table").name
             }
             _ => flag.name,
         };
         if self.source(target) <= Some(source) {
-            self.given.insert(target, (value, source));
+            self.explicit.insert(target, (value, source));
         }
         Ok(())
     }
 
-    /// Whether the user gave this flag a value, from whatever source.
+    /// Returns whether the user set this flag in any source.
     #[must_use]
-    pub fn is_given(&self, name: &str) -> bool {
-        self.given.contains_key(name)
+    pub fn is_set(&self, name: &str) -> bool {
+        self.explicit.contains_key(name)
     }
 
-    /// The source of a given value.
+    /// Returns the source of a flag's value, if it was set.
     #[must_use]
-    pub fn source(&self, name: &str) -> Option<Source> {
-        self.given.get(name).map(|(_, source)| *source)
+    pub fn source(&self, name: &str) -> Option<ValueSource> {
+        self.explicit.get(name).map(|(_, source)| *source)
     }
 
     #[must_use]
     pub fn text(&self, name: &str) -> String {
         match self.value(name) {
-            Value::Text(text) => text,
-            other => unreachable!("--{name} is no text but {other:?}"),
+            FlagValue::Text(text) => text,
+            other => unreachable!("--{name} is not a text flag: {other:?}"),
         }
     }
 
-    /// The text, unless it is empty.
+    /// Returns a text value if it is not empty.
     #[must_use]
-    pub fn some_text(&self, name: &str) -> Option<String> {
+    pub fn non_empty_text(&self, name: &str) -> Option<String> {
         Some(self.text(name)).filter(|text| !text.is_empty())
     }
 
-    /// The items of a comma-separated list, without the empty ones.
+    /// Returns the non-empty items of a comma-separated list.
     #[must_use]
     pub fn list(&self, name: &str) -> Vec<String> {
         self.text(name).split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
@@ -79,38 +80,38 @@ impl Values {
     #[must_use]
     pub fn bool(&self, name: &str) -> bool {
         match self.value(name) {
-            Value::Bool(value) => value,
-            other => unreachable!("--{name} is no boolean but {other:?}"),
+            FlagValue::Bool(value) => value,
+            other => unreachable!("--{name} is not a boolean flag: {other:?}"),
         }
     }
 
     #[must_use]
     pub fn uint(&self, name: &str) -> u64 {
         match self.value(name) {
-            Value::Uint(value) => value,
-            other => unreachable!("--{name} is no unsigned number but {other:?}"),
+            FlagValue::Uint(value) => value,
+            other => unreachable!("--{name} is not an unsigned integer flag: {other:?}"),
         }
     }
 
     #[must_use]
     pub fn int(&self, name: &str) -> i64 {
         match self.value(name) {
-            Value::Int(value) => value,
-            other => unreachable!("--{name} is no number but {other:?}"),
+            FlagValue::Int(value) => value,
+            other => unreachable!("--{name} is not an integer flag: {other:?}"),
         }
     }
 
-    /// A length of time; negative ones count as none.
+    /// Returns a duration. Negative values become zero.
     #[must_use]
     pub fn duration(&self, name: &str) -> Duration {
         match self.value(name) {
-            Value::Duration(nanoseconds) => Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(0)),
-            other => unreachable!("--{name} is no length of time but {other:?}"),
+            FlagValue::Duration(nanoseconds) => Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(0)),
+            other => unreachable!("--{name} is not a duration flag: {other:?}"),
         }
     }
 
-    fn value(&self, name: &str) -> Value {
-        match self.given.get(name) {
+    fn value(&self, name: &str) -> FlagValue {
+        match self.explicit.get(name) {
             Some((value, _)) => value.clone(),
             None => {
                 find(name).unwrap_or_else(|| unreachable!("--{name} is not in the table")).default_value()
@@ -122,26 +123,26 @@ impl Values {
         self.notices.push(Notice::warning(text));
     }
 
-    /// Refuses what is not supported, and returns what is to be logged: older names, flags without a meaning
-    /// here, environment variables that were used or not known.
-    pub fn review(&self) -> Result<Vec<Notice>, NotSupported> {
+    /// Rejects unsupported flags, and returns the notices to log: deprecated aliases, ignored flags, and
+    /// environment variables that were used or unrecognized.
+    pub fn check_support(&self) -> Result<Vec<Notice>, UnsupportedFlagError> {
         let mut notices = self.notices.clone();
-        for (name, (value, _)) in &self.given {
-            let flag = find(name).expect("only flags of the table are given");
+        for (name, (value, _)) in &self.explicit {
+            let flag = find(name).expect("only flags in the table are stored");
             match flag.status {
-                Status::Supported => {}
-                Status::Renamed(_) => unreachable!("a renamed flag's value goes to its target"),
-                Status::Refused(_) if *value == flag.default_value() || is_off(value) => {}
-                Status::Refused(why) => return Err(NotSupported(name, why)),
-                Status::Ignored(why) => notices
-                    .push(Notice::warning(format!("--{name} is accepted, but has no meaning here: {why}"))),
+                FlagSupport::Supported => {}
+                FlagSupport::Renamed(_) => unreachable!("an alias's value is stored under its target"),
+                FlagSupport::Unsupported(_) if *value == flag.default_value() || is_off(value) => {}
+                FlagSupport::Unsupported(reason) => return Err(UnsupportedFlagError(name, reason)),
+                FlagSupport::Ignored(reason) => notices
+                    .push(Notice::warning(format!("--{name} is accepted but ignored: {reason}"))),
             }
         }
         Ok(notices)
     }
 }
 
-/// Whether a value asks for nothing.
-fn is_off(value: &Value) -> bool {
-    matches!(value, Value::Bool(false)) || *value == Value::Text(String::new())
+/// Returns whether a value leaves its feature disabled.
+fn is_off(value: &FlagValue) -> bool {
+    matches!(value, FlagValue::Bool(false)) || *value == FlagValue::Text(String::new())
 }

@@ -1,6 +1,7 @@
-//! The events of some revisions on their way to the watchers of one thread.
+//! A batch of events from several revisions, being distributed to the watchers of one thread.
 //!
-//! Invariant: an event is encoded once, and watchers that follow each other and get the same share their messages.
+//! Invariant: each event is encoded once, and consecutive watchers that receive the same events share their
+//! messages.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
@@ -10,79 +11,81 @@ use quorate_ids::Revision;
 use quorate_member::MemberHandle;
 use quorate_models::keys::watch::{RevisionEvents, WatchId};
 
-use super::encode::{self, EventBytes};
+use super::encode::{self, EncodedEvent};
 use crate::errors::Status;
 
 #[derive(Default)]
-pub struct Batch {
-    /// Each with the number of the part that brought it: a large revision comes in several.
-    events: Vec<(usize, Revision, EventBytes)>,
-    /// Who gets which of them, in the order in which each gets its own.
-    dealt: Vec<(WatchId, usize)>,
+pub struct EventBatch {
+    /// The encoded events, each with the ID of the part that added it. A large revision is added in several
+    /// parts.
+    events: Vec<(usize, Revision, EncodedEvent)>,
+    /// Pairs of a watcher and an index into `events`, in each watcher's delivery order.
+    deliveries: Vec<(WatchId, usize)>,
 }
 
-/// What one watcher gets of a batch.
-pub struct Share {
+/// The events of a batch that one watcher receives.
+pub struct WatcherEvents {
     header: pb::ResponseHeader,
-    revisions: Vec<(Revision, Vec<EventBytes>)>,
-    /// The watch id and the length of fragments that `messages` were made for.
-    made_for: Option<(i64, Option<usize>)>,
+    revisions: Vec<(Revision, Vec<EncodedEvent>)>,
+    /// The watch ID and fragment size for which `messages` were encoded.
+    encoded_for: Option<(i64, Option<usize>)>,
     messages: Vec<Bytes>,
 }
 
-impl Batch {
+impl EventBatch {
     pub fn is_empty(&self) -> bool {
-        self.dealt.is_empty()
+        self.deliveries.is_empty()
     }
 
-    /// Adds all of `wanted` or nothing: a watcher, a place in `revision`, and whether it wants what was there before.
+    /// Adds all of `matches`, or nothing on error. Each element is a watcher, an event's index in `revision`,
+    /// and whether the watcher requested the previous value.
     pub async fn add(
         &mut self,
         handle: &MemberHandle,
         revision: &RevisionEvents,
-        wanted: Vec<(WatchId, usize, bool)>,
+        matches: Vec<(WatchId, usize, bool)>,
     ) -> Result<(), Status> {
         let encoded = encode::events(handle, revision).await?;
-        let (part, mut known) = (self.events.len(), BTreeMap::new());
-        for &(_, place, prev_kv) in &wanted {
-            let Entry::Vacant(new) = known.entry((place, prev_kv)) else { continue };
+        let (part, mut indexes) = (self.events.len(), BTreeMap::new());
+        for &(_, index, prev_kv) in &matches {
+            let Entry::Vacant(vacant) = indexes.entry((index, prev_kv)) else { continue };
             let previous = if prev_kv {
-                encode::previous(handle, &revision.events()[place]).await?
+                encode::previous(handle, &revision.events()[index]).await?
             } else {
                 Bytes::new()
             };
-            new.insert(self.events.len());
+            vacant.insert(self.events.len());
             self.events.push((
                 part,
                 revision.revision,
-                EventBytes { event: encoded[place].clone(), previous },
+                EncodedEvent { event: encoded[index].clone(), previous },
             ));
         }
-        self.dealt
-            .extend(wanted.into_iter().map(|(watch, place, prev_kv)| (watch, known[&(place, prev_kv)])));
+        self.deliveries
+            .extend(matches.into_iter().map(|(watch, index, prev_kv)| (watch, indexes[&(index, prev_kv)])));
         Ok(())
     }
 
-    /// Calls `give` once for each watcher.
-    pub fn deal(mut self, header: &pb::ResponseHeader, mut give: impl FnMut(WatchId, &mut Share)) {
-        self.dealt.sort_by_key(|(watch, _)| *watch);
-        let mut share =
-            Share { header: *header, revisions: Vec::new(), made_for: None, messages: Vec::new() };
-        let mut before: &[(WatchId, usize)] = &[];
-        for dealt in self.dealt.chunk_by(|a, b| a.0 == b.0) {
-            if dealt.iter().map(|(_, event)| event).ne(before.iter().map(|(_, event)| event)) {
-                let parts = dealt.chunk_by(|a, b| self.events[a.1].0 == self.events[b.1].0);
+    /// Calls `deliver` once for each watcher.
+    pub fn distribute(mut self, header: &pb::ResponseHeader, mut deliver: impl FnMut(WatchId, &mut WatcherEvents)) {
+        self.deliveries.sort_by_key(|(watch, _)| *watch);
+        let mut watcher_events =
+            WatcherEvents { header: *header, revisions: Vec::new(), encoded_for: None, messages: Vec::new() };
+        let mut previous: &[(WatchId, usize)] = &[];
+        for deliveries in self.deliveries.chunk_by(|a, b| a.0 == b.0) {
+            if deliveries.iter().map(|(_, event)| event).ne(previous.iter().map(|(_, event)| event)) {
+                let parts = deliveries.chunk_by(|a, b| self.events[a.1].0 == self.events[b.1].0);
                 let bytes = |(_, event): &(WatchId, usize)| self.events[*event].2.clone();
-                share.revisions =
+                watcher_events.revisions =
                     parts.map(|part| (self.events[part[0].1].1, part.iter().map(bytes).collect())).collect();
-                (share.made_for, before) = (None, dealt);
+                (watcher_events.encoded_for, previous) = (None, deliveries);
             }
-            give(dealt[0].0, &mut share);
+            deliver(deliveries[0].0, &mut watcher_events);
         }
     }
 }
 
-impl Share {
+impl WatcherEvents {
     pub fn first_revision(&self) -> Revision {
         self.revisions[0].0
     }
@@ -91,9 +94,9 @@ impl Share {
         self.revisions.iter().map(|(_, events)| events.len() as u64).sum()
     }
 
-    /// See [`encode::messages`].
+    /// Returns the framed messages for a watcher; see [`encode::messages`].
     pub fn messages(&mut self, watch_id: i64, fragment_bytes: Option<usize>) -> &[Bytes] {
-        if self.made_for.replace((watch_id, fragment_bytes)) != self.made_for {
+        if self.encoded_for.replace((watch_id, fragment_bytes)) != self.encoded_for {
             self.messages = encode::messages(&self.header, watch_id, &self.revisions, fragment_bytes);
         }
         &self.messages

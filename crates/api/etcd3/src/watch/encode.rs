@@ -1,6 +1,6 @@
-//! Events and watch responses as bytes.
+//! Encodes events and watch responses.
 //!
-//! Invariant: a message never holds a part of a revision, unless the client asked for fragments.
+//! Invariant: a message never contains only part of a revision, unless the client requested fragments.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -12,7 +12,7 @@ use quorate_models::keys::watch::RevisionEvents;
 use quorate_models::keys::{KeyEvent, EventKind, KeyValue, Value, load_previous};
 use quorate_net::grpc;
 
-use crate::answers;
+use crate::responses;
 use crate::errors::Status;
 
 mod tag {
@@ -22,31 +22,31 @@ mod tag {
     pub const RESPONSE_EVENTS: u32 = 11;
 }
 
-/// Events of several revisions go into one message up to this length.
+/// Events of several revisions are combined into one message until it reaches this size.
 const MESSAGE_BYTES: usize = 1 << 20;
 
-/// An event for one watcher: its bytes, and those of what was there before where that was asked for.
+/// An encoded event for one watcher, with the encoded previous version if the watcher requested it.
 #[derive(Clone)]
-pub struct EventBytes {
+pub struct EncodedEvent {
     pub event: Bytes,
     pub previous: Bytes,
 }
 
-impl EventBytes {
+impl EncodedEvent {
     fn len(&self) -> usize {
         self.event.len() + self.previous.len()
     }
 
-    /// With its tag and length.
+    /// Returns the encoded length, including the field's tag and length prefix.
     fn encoded_len(&self) -> usize {
         1 + encoded_len_varint(self.len() as u64) + self.len()
     }
 }
 
-/// The events of one revision, as bytes. Made once for all watchers where all values are in memory.
+/// Encodes the events of one revision. If all values are in memory, the result is cached for all watchers.
 pub async fn events(handle: &MemberHandle, revision: &RevisionEvents) -> Result<Vec<Bytes>, Status> {
-    let here = |event: &KeyEvent| !matches!(event.kv.value, Value::Stored(_));
-    if revision.events().iter().all(here) {
+    let is_in_memory = |event: &KeyEvent| !matches!(event.kv.value, Value::Stored(_));
+    if revision.events().iter().all(is_in_memory) {
         let encode = |events: &[KeyEvent]| {
             let value = |event: &KeyEvent| event.kv.value.inline_or_location().unwrap_or_default();
             events.iter().map(|event| encode_event(event, &value(event))).collect()
@@ -55,33 +55,34 @@ pub async fn events(handle: &MemberHandle, revision: &RevisionEvents) -> Result<
     }
     let mut encoded = Vec::with_capacity(revision.events().len());
     for event in revision.events() {
-        let value = answers::value(handle, event.kv.value.clone()).await?;
+        let value = responses::value(handle, event.kv.value.clone()).await?;
         encoded.push(encode_event(event, &value));
     }
     Ok(encoded)
 }
 
 fn encode_event(event: &KeyEvent, value: &[u8]) -> Bytes {
-    let kv_len = answers::key_value_len(&event.kv, value.len());
+    let kv_len = responses::key_value_len(&event.kv, value.len());
     let mut out = BytesMut::with_capacity(kv_len + 16);
-    answers::put_number(&mut out, tag::EVENT_TYPE, u64::from(event.kind == EventKind::Delete));
-    answers::put_len(&mut out, tag::EVENT_KV, kv_len);
-    answers::put_key_value(&mut out, &event.kv, value);
+    responses::put_number(&mut out, tag::EVENT_TYPE, u64::from(event.kind == EventKind::Delete));
+    responses::put_len(&mut out, tag::EVENT_KV, kv_len);
+    responses::put_key_value(&mut out, &event.kv, value);
     out.freeze()
 }
 
-/// What was there before an event: nothing where there was nothing, or where compaction has taken it since.
+/// Encodes the version that preceded an event. The result is empty if there was none or it has been
+/// compacted.
 pub async fn previous(handle: &MemberHandle, event: &KeyEvent) -> Result<Bytes, Status> {
-    let Some(known) = &event.previous else { return Ok(Bytes::new()) };
-    let was_seen = known.meta.mod_revision != event.kv.meta.mod_revision;
-    let at_hand = if was_seen { answers::value(handle, known.value.clone()).await.ok() } else { None };
-    let (kv, value) = match at_hand {
-        Some(value) => (known.clone(), value),
-        // Events stay in memory longer than the files that they name: the version is looked up again.
+    let Some(previous_kv) = &event.previous else { return Ok(Bytes::new()) };
+    let is_resolved = previous_kv.meta.mod_revision != event.kv.meta.mod_revision;
+    let loaded = if is_resolved { responses::value(handle, previous_kv.value.clone()).await.ok() } else { None };
+    let (kv, value) = match loaded {
+        Some(value) => (previous_kv.clone(), value),
+        // An event can outlive the file that it refers to, so look the version up again.
         None => {
             let event = event.clone();
-            let found = handle.blocking(move |store| load_previous(store, &event)).await;
-            match found.transpose()?.flatten() {
+            let reloaded = handle.blocking(move |store| load_previous(store, &event)).await;
+            match reloaded.transpose()?.flatten() {
                 Some(KeyValue { value: Value::Inline(value), key, meta }) => {
                     (KeyValue { key, meta, value: Value::Absent }, value)
                 }
@@ -89,31 +90,31 @@ pub async fn previous(handle: &MemberHandle, event: &KeyEvent) -> Result<Bytes, 
             }
         }
     };
-    let kv_len = answers::key_value_len(&kv, value.len());
+    let kv_len = responses::key_value_len(&kv, value.len());
     let mut out = BytesMut::with_capacity(kv_len + 8);
-    answers::put_len(&mut out, tag::EVENT_PREV_KV, kv_len);
-    answers::put_key_value(&mut out, &kv, &value);
+    responses::put_len(&mut out, tag::EVENT_PREV_KV, kv_len);
+    responses::put_key_value(&mut out, &kv, &value);
     Ok(out.freeze())
 }
 
-/// Framed messages with these events, by revision. `fragment_bytes`: the length at which a message is cut, where the
-/// client wants that.
+/// Builds framed messages from events grouped by revision. `fragment_bytes` is the size at which a message is
+/// split, if the client requested fragments.
 pub fn messages(
     header: &pb::ResponseHeader,
     watch_id: i64,
-    revisions: &[(Revision, Vec<EventBytes>)],
+    revisions: &[(Revision, Vec<EncodedEvent>)],
     fragment_bytes: Option<usize>,
 ) -> Vec<Bytes> {
     let mut out = Vec::new();
-    let mut at = 0;
-    while at < revisions.len() {
+    let mut index = 0;
+    while index < revisions.len() {
         let mut len = 0;
-        let start = at;
-        while at < revisions.len() && (at == start || len < MESSAGE_BYTES) {
-            len += revisions[at].1.iter().map(EventBytes::encoded_len).sum::<usize>();
-            at += 1;
+        let start = index;
+        while index < revisions.len() && (index == start || len < MESSAGE_BYTES) {
+            len += revisions[index].1.iter().map(EncodedEvent::encoded_len).sum::<usize>();
+            index += 1;
         }
-        let events: Vec<&EventBytes> = revisions[start..at].iter().flat_map(|(_, events)| events).collect();
+        let events: Vec<&EncodedEvent> = revisions[start..index].iter().flat_map(|(_, events)| events).collect();
         match fragment_bytes {
             Some(max) if len > max => fragments(header, watch_id, &events, max, &mut out),
             _ => out.push(message(header, watch_id, &events, false)),
@@ -125,7 +126,7 @@ pub fn messages(
 fn fragments(
     header: &pb::ResponseHeader,
     watch_id: i64,
-    events: &[&EventBytes],
+    events: &[&EncodedEvent],
     bytes_max: usize,
     out: &mut Vec<Bytes>,
 ) {
@@ -136,20 +137,20 @@ fn fragments(
             len += event.encoded_len();
             len <= bytes_max
         });
-        let (now, later) = rest.split_at(fits.count().max(1));
-        out.push(message(header, watch_id, now, !later.is_empty()));
-        rest = later;
+        let (fragment, remaining) = rest.split_at(fits.count().max(1));
+        out.push(message(header, watch_id, fragment, !remaining.is_empty()));
+        rest = remaining;
     }
 }
 
-fn message(header: &pb::ResponseHeader, watch_id: i64, events: &[&EventBytes], fragment: bool) -> Bytes {
-    let head = pb::WatchResponse { header: Some(*header), watch_id, fragment, ..Default::default() };
-    let len = head.encoded_len() + events.iter().map(|event| event.encoded_len()).sum::<usize>();
+fn message(header: &pb::ResponseHeader, watch_id: i64, events: &[&EncodedEvent], fragment: bool) -> Bytes {
+    let response = pb::WatchResponse { header: Some(*header), watch_id, fragment, ..Default::default() };
+    let len = response.encoded_len() + events.iter().map(|event| event.encoded_len()).sum::<usize>();
     let mut out = Vec::with_capacity(grpc::PREFIX_BYTES + len);
     grpc::put_prefix(&mut out, len);
-    head.encode_raw(&mut out);
+    response.encode_raw(&mut out);
     for event in events {
-        answers::put_len(&mut out, tag::RESPONSE_EVENTS, event.len());
+        responses::put_len(&mut out, tag::RESPONSE_EVENTS, event.len());
         out.put_slice(&event.event);
         out.put_slice(&event.previous);
     }
@@ -175,17 +176,17 @@ mod tests {
     }
 
     fn decode(framed: &Bytes) -> pb::WatchResponse {
-        pb::WatchResponse::decode(&framed[grpc::PREFIX_BYTES..]).expect("a message")
+        pb::WatchResponse::decode(&framed[grpc::PREFIX_BYTES..]).expect("the message is valid")
     }
 
-    fn bytes_of(event: &KeyEvent) -> EventBytes {
-        let Value::Inline(value) = &event.kv.value else { panic!("a value") };
-        EventBytes { event: encode_event(event, value), previous: Bytes::new() }
+    fn encoded(event: &KeyEvent) -> EncodedEvent {
+        let Value::Inline(value) = &event.kv.value else { panic!("the value is not in memory") };
+        EncodedEvent { event: encode_event(event, value), previous: Bytes::new() }
     }
 
     #[test]
-    fn an_event_reads_back_as_it_was() {
-        let revisions = [(Revision(9), vec![bytes_of(&event("key", "value", 9))])];
+    fn event_round_trips() {
+        let revisions = [(Revision(9), vec![encoded(&event("key", "value", 9))])];
         let header = pb::ResponseHeader { revision: 12, ..Default::default() };
         let messages = messages(&header, 5, &revisions, None);
         assert_eq!(messages.len(), 1);
@@ -209,24 +210,24 @@ mod tests {
     }
 
     #[test]
-    fn fragments_are_marked_up_to_the_last() {
+    fn all_fragments_but_the_last_are_marked() {
         let value = "v".repeat(100);
-        let events = (0..10).map(|i| bytes_of(&event(&format!("k{i}"), &value, 3))).collect();
+        let events = (0..10).map(|i| encoded(&event(&format!("k{i}"), &value, 3))).collect();
         let messages = messages(&pb::ResponseHeader::default(), 1, &[(Revision(3), events)], Some(250));
         let responses: Vec<_> = messages.iter().map(decode).collect();
-        assert_eq!(responses.len(), 10, "one more than one event is too long");
+        assert_eq!(responses.len(), 10, "two events exceed the fragment size");
         assert!(responses[..9].iter().all(|response| response.fragment) && !responses[9].fragment);
         assert_eq!(responses.iter().map(|response| response.events.len()).sum::<usize>(), 10);
     }
 
     #[test]
-    fn a_revision_is_not_cut_where_fragments_are_not_wanted() {
+    fn revision_is_not_split_unless_fragments_are_requested() {
         let value = "v".repeat(MESSAGE_BYTES);
         let revisions: Vec<_> = (2..5)
             .map(|revision| {
                 (
                     Revision(revision),
-                    vec![bytes_of(&event("a", &value, revision)), bytes_of(&event("b", "", revision))],
+                    vec![encoded(&event("a", &value, revision)), encoded(&event("b", "", revision))],
                 )
             })
             .collect();

@@ -1,13 +1,15 @@
-//! The watchers of one net thread, for all its streams.
+//! The watchers of all streams on one network thread.
 //!
-//! One task takes each revision from the feed once and sends it to the watchers that match. Invariants:
+//! One task reads each revision from the change feed once and sends it to the matching watchers.
 //!
-//! - A stream whose client does not keep up has its watchers *parked*: they hold nothing but the revision that they
-//!   need next. Once the client has taken what waited for it, they go on from there, out of history.
-//! - Watchers leave the set or are parked only between revisions, so nothing is lost and nothing comes twice.
-//! - What a watcher's user may no longer read is not sent: its right is looked at again after events were taken and before
-//!   they are queued, whenever users or roles have changed.
-//! - Progress is told only after all events up to it are queued.
+//! Invariants:
+//!
+//! - If a stream's client falls behind, its watchers are *parked*: they retain only the next revision that
+//!   they need. Once the client has drained its queue, they resume from that revision in the history.
+//! - Watchers are removed or parked only between revisions, so no event is lost or duplicated.
+//! - A watcher never receives an event that its user may no longer read. Whenever users or roles have
+//!   changed, permissions are checked again after the events are read and before they are queued.
+//! - Progress up to a revision is reported only after all events up to it are queued.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,93 +25,96 @@ use quorate_net::listener::Outgoing;
 use quorate_replica::VisibleState;
 use tokio::sync::Notify;
 
-use super::batch::{Batch, Share};
+use super::batch::{EventBatch, WatcherEvents};
 use crate::errors::{PERMISSION_DENIED, Status, WATCH_DUPLICATE_ID};
-use crate::metrics::Sent;
-use crate::{Shared, answers};
+use crate::metrics::WatchSendTotals;
+use crate::{Etcd3State, responses};
 
-/// Revisions taken from the feed at once, and changes read from history under one hold of the store's lock.
+/// The number of revisions read from the feed in one step. The next constant is the number of changes read
+/// from the history per acquisition of the store's lock.
 const FEED_REVISIONS: usize = 64;
 const HISTORY_CHANGES: usize = 256;
-/// A stream is broken off when it holds so many times its bound, which only a revision that comes in parts can do.
-const QUEUE_OVERFLOW: usize = 16;
-/// The id that stands for no watcher, or for all of a stream's.
+/// A stream is aborted when its queue reaches this multiple of its limit. Only a revision that is delivered
+/// in parts can cause that.
+const QUEUE_OVERFLOW_FACTOR: usize = 16;
+/// The watch ID that means no watcher, or all watchers of a stream.
 const NO_WATCH_ID: i64 = -1;
 
 pub type StreamId = u64;
 
-/// Who watches what, where clients are asked who they are.
-pub struct Reader {
+/// The user and key range of a watcher that was created with authentication enabled.
+pub struct WatchPermission {
     pub user: String,
     pub key: Bytes,
     pub end: RangeEnd,
 }
 
-/// What a client asked to be created.
-pub struct Create {
-    /// `None`: nobody was asked.
-    pub reader: Option<Reader>,
+/// A request to create a watcher.
+pub struct CreateWatcher {
+    /// The user and range to authorize. `None` if authentication was disabled.
+    pub permission: Option<WatchPermission>,
     pub watcher: Watcher,
-    /// 0: the next free one.
+    /// The watch ID that the client chose. 0 selects the next free ID.
     pub watch_id: i64,
     pub progress_notify: bool,
     pub fragment: bool,
 }
 
-/// The watchers of one net thread.
-pub struct Hub {
-    shared: Arc<Shared>,
-    state: Mutex<State>,
+/// The watchers of one network thread.
+pub struct WatchHub {
+    shared: Arc<Etcd3State>,
+    state: Mutex<HubState>,
     wake: Notify,
 }
 
-struct State {
+struct HubState {
     set: WatchSet,
-    targets: HashMap<WatchId, Target>,
-    streams: HashMap<StreamId, Stream>,
+    targets: HashMap<WatchId, WatchTarget>,
+    streams: HashMap<StreamId, WatchStream>,
     next_stream: StreamId,
-    /// Streams that wait to be told how far they are.
-    progress_wanted: BTreeSet<StreamId>,
-    /// The auth revision at which all watchers were allowed; 0: nobody was asked.
-    judged_at: AuthRevision,
+    /// The streams with a pending progress request.
+    progress_requests: BTreeSet<StreamId>,
+    /// The auth revision at which all watchers were last authorized. 0 means that authentication was
+    /// disabled.
+    authorized_at: AuthRevision,
 }
 
-/// Whom a watcher's events go to.
+/// The destination and options of a watcher's events.
 #[derive(Clone, Copy)]
-struct Target {
+struct WatchTarget {
     stream: StreamId,
     watch_id: i64,
     prev_kv: bool,
     fragment: bool,
     progress_notify: bool,
-    /// Since the last round of progress.
+    /// Whether an event was sent since the last round of progress notifications.
     was_sent: bool,
 }
 
-struct Stream {
+struct WatchStream {
     outgoing: Arc<Outgoing>,
-    /// By the client's id.
-    watchers: BTreeMap<i64, Place>,
-    readers: BTreeMap<i64, Reader>,
+    /// The stream's watchers, by the watch ID that the client sees.
+    watchers: BTreeMap<i64, WatcherSlot>,
+    permissions: BTreeMap<i64, WatchPermission>,
     next_watch_id: i64,
     parked: Arc<Notify>,
 }
 
-enum Place {
-    Watching(WatchId),
-    Parked(Box<(Watcher, Target)>),
+enum WatcherSlot {
+    Active(WatchId),
+    Parked(Box<(Watcher, WatchTarget)>),
 }
 
-impl Hub {
-    /// Starts the task of this thread, in its runtime.
-    pub fn start(shared: &Arc<Shared>) -> Arc<Self> {
-        let state = State {
+impl WatchHub {
+    /// Spawns this thread's task on the current runtime.
+    pub fn start(shared: &Arc<Etcd3State>) -> Arc<Self> {
+        let state = HubState {
             set: WatchSet::new(shared.handle.feed().next_revision()),
             targets: HashMap::new(),
             streams: HashMap::new(),
             next_stream: 0,
-            progress_wanted: BTreeSet::new(),
-            judged_at: AuthRevision(0),
+            progress_requests: BTreeSet::new(),
+            authorized_at: AuthRevision(0),
         };
         let hub =
             Arc::new(Self { shared: Arc::clone(shared), state: Mutex::new(state), wake: Notify::new() });
@@ -117,19 +122,19 @@ impl Hub {
         hub
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, HubState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `parked` rings when a watcher of the stream was parked.
+    /// Registers a stream. `parked` is notified when one of its watchers is parked.
     pub fn open(&self, outgoing: Arc<Outgoing>, parked: Arc<Notify>) -> StreamId {
         let mut state = self.lock();
         let id = state.next_stream;
         state.next_stream += 1;
-        let stream = Stream {
+        let stream = WatchStream {
             outgoing,
             watchers: BTreeMap::new(),
-            readers: BTreeMap::new(),
+            permissions: BTreeMap::new(),
             next_watch_id: 0,
             parked,
         };
@@ -141,22 +146,22 @@ impl Hub {
     pub fn close(&self, id: StreamId) {
         let mut state = self.lock();
         let state = &mut *state;
-        state.progress_wanted.remove(&id);
+        state.progress_requests.remove(&id);
         let Some(stream) = state.streams.remove(&id) else { return };
-        for place in stream.watchers.into_values() {
+        for slot in stream.watchers.into_values() {
             self.shared.metrics.watchers.dec();
-            self.forget(&mut state.set, &mut state.targets, place);
+            self.remove_watcher(&mut state.set, &mut state.targets, slot);
         }
         self.shared.metrics.watch_streams.dec();
     }
 
-    fn forget(&self, set: &mut WatchSet, targets: &mut HashMap<WatchId, Target>, place: Place) {
-        match place {
-            Place::Watching(watch) => {
+    fn remove_watcher(&self, set: &mut WatchSet, targets: &mut HashMap<WatchId, WatchTarget>, slot: WatcherSlot) {
+        match slot {
+            WatcherSlot::Active(watch) => {
                 set.remove(watch);
                 targets.remove(&watch);
             }
-            Place::Parked(_) => self.shared.metrics.slow_watchers.dec(),
+            WatcherSlot::Parked(_) => self.shared.metrics.slow_watchers.dec(),
         }
     }
 
@@ -164,38 +169,38 @@ impl Hub {
         self.shared.header(revision, self.shared.handle.visible().borrow().term)
     }
 
-    fn answer(&self, stream: &Stream, at: Revision, response: pb::WatchResponse) {
-        let response = pb::WatchResponse { header: Some(self.header(at)), ..response };
+    fn send_response(&self, stream: &WatchStream, revision: Revision, response: pb::WatchResponse) {
+        let response = pb::WatchResponse { header: Some(self.header(revision)), ..response };
         let message = grpc::framed(&response);
-        self.shared.metrics.watch_sent(&Sent { messages: 1, bytes: message.len() as u64, events: 0 });
+        self.shared.metrics.watch_sent(&WatchSendTotals { messages: 1, bytes: message.len() as u64, events: 0 });
         stream.outgoing.push(message);
     }
 
-    /// The newest revision that watchers created now do not get.
-    fn newest(&self) -> Revision {
+    /// Returns the latest revision in the feed. A watcher created now starts after it.
+    fn latest_revision(&self) -> Revision {
         Revision(self.shared.handle.feed().next_revision().0 - 1)
     }
 
-    pub fn refuse(&self, id: StreamId, reason: &str) {
+    pub fn reject(&self, id: StreamId, reason: &str) {
         let state = self.lock();
         let Some(stream) = state.streams.get(&id) else { return };
-        self.answer(stream, self.newest(), refused(reason));
+        self.send_response(stream, self.latest_revision(), rejection_response(reason));
     }
 
-    pub fn create(&self, id: StreamId, create: Create) {
+    pub fn create(&self, id: StreamId, create: CreateWatcher) {
         let mut state = self.lock();
         let state = &mut *state;
         let Some(stream) = state.streams.get_mut(&id) else { return };
-        let refusal = if stream.watchers.contains_key(&create.watch_id) && create.watch_id != 0 {
+        let rejection = if stream.watchers.contains_key(&create.watch_id) && create.watch_id != 0 {
             Some(WATCH_DUPLICATE_ID)
         } else if stream.watchers.len() >= self.shared.config.stream_watchers_max {
             Some("etcdserver: too many watchers on one stream")
         } else {
             None
         };
-        let newest = self.newest();
-        if let Some(reason) = refusal {
-            return self.answer(stream, newest, refused(reason));
+        let latest_revision = self.latest_revision();
+        if let Some(reason) = rejection {
+            return self.send_response(stream, latest_revision, rejection_response(reason));
         }
         let mut watch_id = create.watch_id;
         if watch_id == 0 {
@@ -207,10 +212,11 @@ impl Hub {
         }
         let mut watcher = create.watcher;
         if watcher.next_revision == Revision::ZERO {
-            // What is in the feed happened before, though this thread may not have delivered it yet.
-            watcher.next_revision = newest.next();
+            // Revisions already in the feed precede this watcher, even if this thread has not delivered them
+            // yet.
+            watcher.next_revision = latest_revision.next();
         }
-        let target = Target {
+        let target = WatchTarget {
             stream: id,
             watch_id,
             prev_kv: watcher.prev_kv,
@@ -219,78 +225,78 @@ impl Hub {
             was_sent: false,
         };
         if state.set.is_empty() {
-            // Nobody followed the feed meanwhile.
-            state.set.skip_to(newest.next().max(state.set.next_revision()));
+            // The feed is not followed while there are no watchers, so skip ahead.
+            state.set.skip_to(latest_revision.next().max(state.set.next_revision()));
         }
         let watch = state.set.add(watcher);
         state.targets.insert(watch, target);
-        stream.watchers.insert(watch_id, Place::Watching(watch));
-        if let Some(reader) = create.reader {
-            stream.readers.insert(watch_id, reader);
+        stream.watchers.insert(watch_id, WatcherSlot::Active(watch));
+        if let Some(permission) = create.permission {
+            stream.permissions.insert(watch_id, permission);
         }
         self.shared.metrics.watchers.inc();
-        self.answer(stream, newest, pb::WatchResponse { watch_id, created: true, ..Default::default() });
+        self.send_response(stream, latest_revision, pb::WatchResponse { watch_id, created: true, ..Default::default() });
         self.wake.notify_one();
     }
 
-    /// Cancels a watcher; one that is not there is no error.
+    /// Cancels a watcher. An unknown ID is ignored.
     pub fn cancel(&self, id: StreamId, watch_id: i64) {
-        self.end(&mut self.lock(), id, watch_id, String::new());
+        self.cancel_with_reason(&mut self.lock(), id, watch_id, String::new());
     }
 
-    fn end(&self, state: &mut State, id: StreamId, watch_id: i64, cancel_reason: String) {
+    fn cancel_with_reason(&self, state: &mut HubState, id: StreamId, watch_id: i64, cancel_reason: String) {
         let Some(stream) = state.streams.get_mut(&id) else { return };
-        let Some(place) = stream.watchers.remove(&watch_id) else { return };
-        stream.readers.remove(&watch_id);
-        self.forget(&mut state.set, &mut state.targets, place);
+        let Some(slot) = stream.watchers.remove(&watch_id) else { return };
+        stream.permissions.remove(&watch_id);
+        self.remove_watcher(&mut state.set, &mut state.targets, slot);
         self.shared.metrics.watchers.dec();
         let response = pb::WatchResponse { watch_id, canceled: true, cancel_reason, ..Default::default() };
-        self.answer(stream, self.newest(), response);
+        self.send_response(stream, self.latest_revision(), response);
     }
 
-    /// Ends the watchers whose users may no longer read what they watch.
-    fn judge(&self, state: &mut State) {
+    /// Cancels the watchers whose users may no longer read their range.
+    fn reauthorize(&self, state: &mut HubState) {
         let handle = &self.shared.handle;
-        let asks_at = handle.feed().enforced_auth_revision();
-        if state.judged_at == asks_at {
+        let auth_revision = handle.feed().enforced_auth_revision();
+        if state.authorized_at == auth_revision {
             return;
         }
-        state.judged_at = asks_at;
-        let mut ended = Vec::new();
+        state.authorized_at = auth_revision;
+        let mut denied = Vec::new();
         for (id, stream) in &state.streams {
             for watch_id in stream.watchers.keys() {
                 let access = &self.shared.access;
-                let allowed = match stream.readers.get(watch_id) {
-                    Some(reader) => access.may_still_read(handle, &reader.user, &reader.key, &reader.end),
-                    // From before anybody was asked.
-                    None => asks_at == AuthRevision(0),
+                let allowed = match stream.permissions.get(watch_id) {
+                    Some(permission) => access.may_still_read(handle, &permission.user, &permission.key, &permission.end),
+                    // The watcher was created before authentication was enabled.
+                    None => auth_revision == AuthRevision(0),
                 };
                 if !allowed {
-                    ended.push((*id, *watch_id));
+                    denied.push((*id, *watch_id));
                 }
             }
         }
-        for (id, watch_id) in ended {
-            self.end(state, id, watch_id, PERMISSION_DENIED.in_words());
+        for (id, watch_id) in denied {
+            self.cancel_with_reason(state, id, watch_id, PERMISSION_DENIED.to_rpc_error_string());
         }
     }
 
-    pub fn want_progress(&self, id: StreamId) {
-        self.lock().progress_wanted.insert(id);
+    pub fn request_progress(&self, id: StreamId) {
+        self.lock().progress_requests.insert(id);
         self.wake.notify_one();
     }
 
-    /// The stream's parked watchers go on.
+    /// Resumes the stream's parked watchers.
     pub fn resume(&self, id: StreamId) {
         let mut state = self.lock();
         let state = &mut *state;
         let Some(stream) = state.streams.get_mut(&id) else { return };
-        for place in stream.watchers.values_mut() {
-            if let Place::Parked(parked) = place {
+        for slot in stream.watchers.values_mut() {
+            if let WatcherSlot::Parked(parked) = slot {
                 let (watcher, target) = (**parked).clone();
                 let watch = state.set.add(watcher);
                 state.targets.insert(watch, target);
-                *place = Place::Watching(watch);
+                *slot = WatcherSlot::Active(watch);
                 self.shared.metrics.slow_watchers.dec();
             }
         }
@@ -302,10 +308,10 @@ impl Hub {
         progress.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         progress.reset();
         loop {
-            self.judge(&mut self.lock());
+            self.reauthorize(&mut self.lock());
             let delivered = self.deliver().await;
             if !delivered {
-                self.tell_wanted_progress();
+                self.send_requested_progress();
             }
             let caught_up = self.catch_up().await;
             if delivered || caught_up {
@@ -324,20 +330,20 @@ impl Hub {
                     }
                 }
                 () = self.wake.notified() => {}
-                _ = progress.tick() => self.tell_progress(),
+                _ = progress.tick() => self.send_periodic_progress(),
             }
         }
     }
 
-    /// Takes some revisions from the feed; false: there are none.
+    /// Delivers the next revisions from the feed. Returns `false` if there are none.
     async fn deliver(&self) -> bool {
         let feed = self.shared.handle.feed();
         let (batch, reached) = {
             let mut state = self.lock();
             let from = state.set.next_revision();
-            let newest = feed.next_revision();
+            let latest_revision = feed.next_revision();
             if state.set.is_empty() {
-                state.set.skip_to(newest.max(from));
+                state.set.skip_to(latest_revision.max(from));
                 return false;
             }
             match feed.since(from, FEED_REVISIONS) {
@@ -348,7 +354,7 @@ impl Hub {
                     (batch, Revision(state.set.next_revision().0 - 1))
                 }
                 Err(_) => {
-                    state.set.skip_to(newest.max(from));
+                    state.set.skip_to(latest_revision.max(from));
                     return true;
                 }
             }
@@ -357,10 +363,11 @@ impl Hub {
         true
     }
 
-    /// Reads some history for the watchers that are furthest behind; false: none is behind.
+    /// Delivers one slice of history to the watchers that are furthest behind. Returns `false` if none is
+    /// behind.
     async fn catch_up(&self) -> bool {
         let store = self.shared.handle.store();
-        // What the changes name stays readable until they are sent.
+        // The pin keeps the changes' values readable until they are sent.
         let _pin = store.pin();
         let (revisions, matches, reached) = {
             let mut state = self.lock();
@@ -377,7 +384,7 @@ impl Hub {
                     return true;
                 }
                 Err(error) => {
-                    tracing::error!(%error, "history can't be read for watchers");
+                    tracing::error!(%error, "cannot read the history for watchers");
                     return false;
                 }
             }
@@ -386,49 +393,49 @@ impl Hub {
         true
     }
 
-    fn cancel_compacted(&self, state: &mut State, oldest: Revision) {
+    fn cancel_compacted(&self, state: &mut HubState, oldest: Revision) {
         for watch in state.set.cancel_compacted(oldest) {
             let Some(target) = state.targets.remove(&watch) else { continue };
             let Some(stream) = state.streams.get_mut(&target.stream) else { continue };
             stream.watchers.remove(&target.watch_id);
-            stream.readers.remove(&target.watch_id);
+            stream.permissions.remove(&target.watch_id);
             self.shared.metrics.watchers.dec();
             let response = pb::WatchResponse {
                 watch_id: target.watch_id,
                 canceled: true,
-                compact_revision: answers::signed(oldest),
+                compact_revision: responses::wire_revision(oldest),
                 ..Default::default()
             };
-            self.answer(stream, Revision::ZERO, response);
+            self.send_response(stream, Revision::ZERO, response);
         }
     }
 
-    /// Sends the matched events. Whatever is read from the disk, is read without the lock.
+    /// Sends the matched events. Values are loaded from disk without holding the lock.
     async fn send<'a>(
         &self,
         matched: impl Iterator<Item = (&'a RevisionEvents, &'a WatchMatches)>,
         reached: Revision,
     ) {
-        let mut batch = Batch::default();
+        let mut batch = EventBatch::default();
         let mut in_parts = false;
         for (revision, matches) in matched {
             in_parts |= !revision.complete;
             if matches.is_empty() {
                 continue;
             }
-            let wanted: Vec<_> = {
+            let recipients: Vec<_> = {
                 let state = self.lock();
-                let known = |(watch, places)| Some((watch, state.targets.get(&watch)?.prev_kv, places));
-                let watchers = matches.by_watcher().filter_map(known);
+                let with_options = |(watch, indexes)| Some((watch, state.targets.get(&watch)?.prev_kv, indexes));
+                let watchers = matches.by_watcher().filter_map(with_options);
                 watchers
-                    .flat_map(|(watch, prev_kv, places)| {
-                        Iterator::map(places, move |place| (watch, place, prev_kv))
+                    .flat_map(|(watch, prev_kv, indexes)| {
+                        Iterator::map(indexes, move |index| (watch, index, prev_kv))
                     })
                     .collect()
             };
-            if let Err(status) = batch.add(&self.shared.handle, revision, wanted).await {
-                tracing::error!(revision = %revision.revision, error = %status.message, "events can't be read");
-                self.break_off(matches, &status);
+            if let Err(status) = batch.add(&self.shared.handle, revision, recipients).await {
+                tracing::error!(revision = %revision.revision, error = %status.message, "cannot read the events of a revision");
+                self.fail_streams(matches, &status);
             }
         }
         if batch.is_empty() {
@@ -436,14 +443,14 @@ impl Hub {
         }
         let header = self.header(reached);
         let mut state = self.lock();
-        self.judge(&mut state);
-        let mut sent = Sent::default();
-        batch.deal(&header, |watch, share| self.enqueue(&mut state, watch, share, in_parts, &mut sent));
+        self.reauthorize(&mut state);
+        let mut sent = WatchSendTotals::default();
+        batch.distribute(&header, |watch, events| self.enqueue(&mut state, watch, events, in_parts, &mut sent));
         self.shared.metrics.watch_sent(&sent);
     }
 
-    fn enqueue(&self, state: &mut State, watch: WatchId, share: &mut Share, in_parts: bool, sent: &mut Sent) {
-        // Canceled in the meantime.
+    fn enqueue(&self, state: &mut HubState, watch: WatchId, events: &mut WatcherEvents, in_parts: bool, sent: &mut WatchSendTotals) {
+        // The watcher may have been canceled in the meantime.
         let Some(target) = state.targets.get_mut(&watch) else { return };
         let Some(stream) = state.streams.get_mut(&target.stream) else { return };
         let queued = stream.outgoing.queued_bytes();
@@ -452,28 +459,29 @@ impl Hub {
             let target = *target;
             state.targets.remove(&watch);
             let Some(mut watcher) = state.set.remove(watch) else { return };
-            watcher.next_revision = share.first_revision();
-            stream.watchers.insert(target.watch_id, Place::Parked(Box::new((watcher, target))));
+            watcher.next_revision = events.first_revision();
+            stream.watchers.insert(target.watch_id, WatcherSlot::Parked(Box::new((watcher, target))));
             stream.parked.notify_one();
             self.shared.metrics.slow_watchers.inc();
             return;
         }
-        if queued >= queue_bytes_max.saturating_mul(QUEUE_OVERFLOW) {
-            stream.outgoing.break_off("the client does not take its events".to_owned());
+        if queued >= queue_bytes_max.saturating_mul(QUEUE_OVERFLOW_FACTOR) {
+            stream.outgoing.break_off("the client is not reading its events".to_owned());
             return;
         }
         target.was_sent = true;
         let fragment_bytes = target.fragment.then(|| self.shared.config.message_bytes_max());
-        for message in share.messages(target.watch_id, fragment_bytes) {
+        for message in events.messages(target.watch_id, fragment_bytes) {
             sent.messages += 1;
             sent.bytes += message.len() as u64;
             stream.outgoing.push(message.clone());
         }
-        sent.events += share.events();
+        sent.events += events.events();
     }
 
-    /// Ends the streams of watchers whose events can't be read: their clients know what they have and can go on.
-    fn break_off(&self, matches: &WatchMatches, status: &Status) {
+    /// Ends the streams of watchers whose events cannot be read. Their clients know their last revision and
+    /// can resume from it.
+    fn fail_streams(&self, matches: &WatchMatches, status: &Status) {
         let state = self.lock();
         for (watch, _) in matches.by_watcher() {
             let stream = state.targets.get(&watch).and_then(|target| state.streams.get(&target.stream));
@@ -483,26 +491,28 @@ impl Hub {
         }
     }
 
-    /// All revisions of the feed are delivered: tells the streams that asked and have everything how far that is.
-    fn tell_wanted_progress(&self) {
+    /// Responds to the progress requests of streams that have caught up. It is called only after all
+    /// revisions in the feed are delivered.
+    fn send_requested_progress(&self) {
         let mut state = self.lock();
         let state = &mut *state;
         let reached = Revision(state.set.next_revision().0 - 1);
-        state.progress_wanted.retain(|id| {
+        state.progress_requests.retain(|id| {
             let Some(stream) = state.streams.get(id) else { return false };
-            let synced = stream.watchers.values().all(|place| match place {
-                Place::Watching(watch) => state.set.is_synced(*watch),
-                Place::Parked(_) => false,
+            let synced = stream.watchers.values().all(|slot| match slot {
+                WatcherSlot::Active(watch) => state.set.is_synced(*watch),
+                WatcherSlot::Parked(_) => false,
             });
             if synced {
-                self.answer(stream, reached, progress_of(NO_WATCH_ID));
+                self.send_response(stream, reached, progress_response(NO_WATCH_ID));
             }
             !synced
         });
     }
 
-    /// Tells the watchers that want it, and had no event since the last time, how far they are.
-    fn tell_progress(&self) {
+    /// Sends a periodic progress notification to each watcher that requested them and had no event since the
+    /// last round.
+    fn send_periodic_progress(&self) {
         let mut state = self.lock();
         let state = &mut *state;
         let reached = Revision(state.set.next_revision().0 - 1);
@@ -514,19 +524,19 @@ impl Hub {
             if let Some(stream) = state.streams.get(&target.stream)
                 && stream.outgoing.queued_bytes() < self.shared.config.watch_queue_bytes_max
             {
-                self.answer(stream, reached, progress_of(target.watch_id));
+                self.send_response(stream, reached, progress_response(target.watch_id));
             }
         }
     }
 }
 
-/// An answer whose header says all.
-fn progress_of(watch_id: i64) -> pb::WatchResponse {
+/// Returns a progress notification, whose only content is the revision in its header.
+fn progress_response(watch_id: i64) -> pb::WatchResponse {
     pb::WatchResponse { watch_id, ..Default::default() }
 }
 
-/// The answer to a watcher that is not made.
-fn refused(reason: &str) -> pb::WatchResponse {
+/// Returns the response that rejects the creation of a watcher.
+fn rejection_response(reason: &str) -> pb::WatchResponse {
     pb::WatchResponse {
         watch_id: NO_WATCH_ID,
         created: true,

@@ -1,7 +1,7 @@
-//! Service Watch: streams of changes.
+//! The `Watch` service, which streams changes to keys.
 //!
-//! One task a stream reads what the client asks for; the thread's [`Hub`] finds and sends the events of all its
-//! streams.
+//! One task per stream reads the client's requests. The network thread's [`WatchHub`] finds and sends the
+//! events for all of that thread's streams.
 
 mod batch;
 mod encode;
@@ -21,24 +21,24 @@ use quorate_net::grpc::{self, Messages};
 use quorate_net::listener::{Body, Outgoing, RequestBody, outgoing};
 use tokio::sync::Notify;
 
-use super::Thread;
-use super::access::{Call, Need};
+use super::Etcd3Thread;
+use super::access::{CallContext, RequiredPermission};
 use super::errors::{CANCELED, NO_LEADER, STOPPED, Status, WATCH_COMPACTED, WATCH_EMPTY_RANGE};
-use super::metrics::Started;
+use super::metrics::CallMetrics;
 use super::requests::range_end;
-use hub::{Create, Reader, StreamId};
+use hub::{CreateWatcher, WatchPermission, StreamId};
 
-pub use hub::Hub;
+pub use hub::WatchHub;
 
-/// A stream that asked for a leader ends after so many looks without one.
-const LOOKS_WITHOUT_LEADER_MAX: u32 = 3;
+/// A stream that requires a leader ends after this many consecutive checks without one.
+const LEADERLESS_CHECKS_MAX: u32 = 3;
 
-/// Serves one stream.
+/// Serves one watch stream.
 pub fn serve(
-    thread: Arc<Thread>,
+    thread: Arc<Etcd3Thread>,
     head: Parts,
     messages: Messages<RequestBody>,
-    started: Started,
+    metrics: CallMetrics,
     needs_leader: bool,
 ) -> Response<Body> {
     let (outgoing, body) = outgoing();
@@ -46,75 +46,77 @@ pub fn serve(
     tokio::spawn(async move {
         let parked = Arc::new(Notify::new());
         let stream = thread.hub.open(Arc::clone(&outgoing), Arc::clone(&parked));
-        let mut serving = Serving { thread, head, outgoing, messages, started, stream };
-        let Err(status) = serving.run(needs_leader, &parked).await;
-        serving.thread.hub.close(serving.stream);
-        serving.started.end(status.code);
-        serving.outgoing.finish(grpc::trailers(&status));
+        let mut task = WatchStreamTask { thread, head, outgoing, messages, metrics, stream };
+        let Err(status) = task.run(needs_leader, &parked).await;
+        task.thread.hub.close(task.stream);
+        task.metrics.end(status.code);
+        task.outgoing.finish(grpc::trailers(&status));
     });
     grpc::response(body)
 }
 
-struct Serving {
-    thread: Arc<Thread>,
+/// The task that reads the requests of one watch stream.
+struct WatchStreamTask {
+    thread: Arc<Etcd3Thread>,
     head: Parts,
     outgoing: Arc<Outgoing>,
     messages: Messages<RequestBody>,
-    started: Started,
+    metrics: CallMetrics,
     stream: StreamId,
 }
 
-impl Serving {
-    /// Ends with the client's going away, or a failure.
+impl WatchStreamTask {
+    /// Runs until the client disconnects or an error occurs.
     async fn run(&mut self, needs_leader: bool, parked: &Notify) -> Result<Infallible, Status> {
         let queue_bytes_max = self.thread.shared.config.watch_queue_bytes_max;
-        let look_every = self.thread.shared.config.election_timeout.max(Duration::from_millis(10));
-        let mut look = tokio::time::interval(look_every);
-        let mut looks_without_leader = 0;
+        let check_interval = self.thread.shared.config.election_timeout.max(Duration::from_millis(10));
+        let mut leader_check = tokio::time::interval(check_interval);
+        let mut leaderless_checks = 0;
         let thread = Arc::clone(&self.thread);
         let stopping = thread.stopping.begun();
         let replayed = thread.handle().wait_for_replay();
         tokio::pin!(stopping, replayed);
-        // Where a watch begins, and how far it is, must not lie before what this member has shown already.
-        let mut replays = true;
-        // A client that asks for no more still gets what it asked for.
-        let mut asks = true;
+        // Read no requests during log replay. A watch's start and progress must not be older than a revision
+        // that this member has already served.
+        let mut is_replaying = true;
+        // A client that has closed its side of the stream still receives events for its watches.
+        let mut is_request_stream_open = true;
         loop {
-            // A client that does not read is not listened to either.
-            let listens = self.outgoing.queued_bytes() < queue_bytes_max;
+            // Apply backpressure: do not read requests from a client that is not reading its responses.
+            let has_capacity = self.outgoing.queued_bytes() < queue_bytes_max;
             tokio::select! {
-                () = &mut replayed, if replays => replays = false,
-                message = self.messages.next(), if listens && !replays && asks => {
-                    let message = message.inspect_err(|status| self.started.broke(status));
+                () = &mut replayed, if is_replaying => is_replaying = false,
+                message = self.messages.next(), if has_capacity && !is_replaying && is_request_stream_open => {
+                    let message = message.inspect_err(|status| self.metrics.record_stream_failure(status));
                     let Some(message) = message? else {
-                        asks = false;
+                        is_request_stream_open = false;
                         continue;
                     };
-                    self.started.received(message.len());
-                    self.take(grpc::decode(message)?).await;
+                    self.metrics.received(message.len());
+                    self.handle_request(grpc::decode(message)?).await;
                 }
-                below = self.outgoing.below(queue_bytes_max), if !listens => {
-                    if !below {
+                drained = self.outgoing.below(queue_bytes_max), if !has_capacity => {
+                    if !drained {
                         return Err(CANCELED);
                     }
                 }
                 () = &mut stopping => return Err(STOPPED),
                 () = self.outgoing.gone() => return Err(CANCELED),
                 () = parked.notified() => {
-                    // Goes on from history once the client has taken half of what waits for it.
-                    let below = tokio::select! {
-                        below = self.outgoing.below(queue_bytes_max / 2 + 1) => below,
+                    // Resume from the history once the queue has drained to half its limit.
+                    let drained = tokio::select! {
+                        drained = self.outgoing.below(queue_bytes_max / 2 + 1) => drained,
                         () = &mut stopping => return Err(STOPPED),
                     };
-                    if !below {
+                    if !drained {
                         return Err(CANCELED);
                     }
                     self.thread.hub.resume(self.stream);
                 }
-                _ = look.tick(), if needs_leader => {
+                _ = leader_check.tick(), if needs_leader => {
                     let has_leader = self.thread.handle().status().leader.is_some();
-                    looks_without_leader = if has_leader { 0 } else { looks_without_leader + 1 };
-                    if looks_without_leader >= LOOKS_WITHOUT_LEADER_MAX {
+                    leaderless_checks = if has_leader { 0 } else { leaderless_checks + 1 };
+                    if leaderless_checks >= LEADERLESS_CHECKS_MAX {
                         return Err(NO_LEADER);
                     }
                 }
@@ -122,47 +124,48 @@ impl Serving {
         }
     }
 
-    async fn take(&mut self, request: pb::WatchRequest) {
+    async fn handle_request(&mut self, request: pb::WatchRequest) {
         use pb::watch_request::RequestUnion;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
             Some(RequestUnion::CancelRequest(cancel)) => self.thread.hub.cancel(self.stream, cancel.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) => self.thread.hub.want_progress(self.stream),
-            // etcd's servers take a message without a request for one of a future version.
+            Some(RequestUnion::ProgressRequest(_)) => self.thread.hub.request_progress(self.stream),
+            // etcd ignores a message without a known request, assuming that it comes from a future version.
             None => {}
         }
     }
 
-    /// A refusal is an answer on the stream, with a text by which clients know what to do next; the other watches go on.
+    /// Creates a watch. A rejection is a response on the stream, with a message that clients act on. The
+    /// other watches continue.
     async fn create(&mut self, request: pb::WatchCreateRequest) {
         let watcher = match translate(&request) {
             Ok(watcher) => watcher,
-            Err(reason) => return self.thread.hub.refuse(self.stream, reason),
+            Err(reason) => return self.thread.hub.reject(self.stream, reason),
         };
-        let call = Call { thread: &self.thread, head: &self.head };
-        match call.authorise(&Need::Read(&watcher.key, &watcher.end)).await {
-            Ok(_) if is_empty(&watcher) => self.thread.hub.refuse(self.stream, WATCH_EMPTY_RANGE),
-            Ok(who) => {
-                let reader = who.map(|who| Reader {
-                    user: who.name,
+        let call = CallContext { thread: &self.thread, head: &self.head };
+        match call.authorize(&RequiredPermission::Read(&watcher.key, &watcher.end)).await {
+            Ok(_) if is_empty(&watcher) => self.thread.hub.reject(self.stream, WATCH_EMPTY_RANGE),
+            Ok(caller) => {
+                let reader = caller.map(|caller| WatchPermission {
+                    user: caller.name,
                     key: watcher.key.clone(),
                     end: watcher.end.clone(),
                 });
                 let pb::WatchCreateRequest { watch_id, progress_notify, fragment, .. } = request;
-                let create = Create { reader, watcher, watch_id, progress_notify, fragment };
+                let create = CreateWatcher { permission: reader, watcher, watch_id, progress_notify, fragment };
                 self.thread.hub.create(self.stream, create);
             }
-            Err(status) => self.thread.hub.refuse(self.stream, &status.in_words()),
+            Err(status) => self.thread.hub.reject(self.stream, &status.to_rpc_error_string()),
         }
     }
 }
 
-/// Whether no key is in a watcher's range.
+/// Returns whether a watcher's range contains no key.
 fn is_empty(watcher: &Watcher) -> bool {
     matches!(&watcher.end, RangeEnd::Before(end) if watcher.key >= *end)
 }
 
-/// What a client wants to watch, or why it can't.
+/// Converts a create request to a watcher, or returns the cancel reason.
 fn translate(request: &pb::WatchCreateRequest) -> Result<Watcher, &'static str> {
     use pb::watch_create_request::FilterType;
     let key = if request.key.is_empty() { bytes::Bytes::from_static(b"\0") } else { request.key.clone() };
@@ -185,7 +188,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn what_can_be_watched() {
+    fn create_request_is_translated_and_validated() {
         let request = |key: &'static str, end: &'static str, start_revision: i64| pb::WatchCreateRequest {
             key: Bytes::from_static(key.as_bytes()),
             range_end: Bytes::from_static(end.as_bytes()),

@@ -1,4 +1,4 @@
-//! Calls whose deadline, which the client sends along, is over before they are answered.
+//! Tests of gRPC calls whose client-supplied deadline expires before they complete.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -12,10 +12,10 @@ use tokio::net::TcpStream;
 
 use super::Cluster;
 
-/// A request that never comes whole: so its deadline is over first, on however quick a machine.
-struct Endless;
+/// A request body that never ends, so that the deadline expires first no matter how fast the host is.
+struct EndlessBody;
 
-impl Body for Endless {
+impl Body for EndlessBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -27,29 +27,31 @@ impl Body for Endless {
     }
 }
 
-/// What is answered to a call that may take a millisecond: its code and its message. Tonic's client would not wait for it.
-async fn late(cluster: &Cluster, method: &str) -> (String, String) {
+/// Sends a call with a deadline of one millisecond and returns the gRPC status code and message. Uses hyper
+/// directly, because tonic's client would give up before the response arrives.
+async fn call_with_expired_deadline(cluster: &Cluster, method: &str) -> (String, String) {
     let stream = TcpStream::connect(cluster.addr).await.expect("the port is open");
     let connected = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
-    let (mut sender, connection) = connected.expect("a connection");
+    let (mut sender, connection) = connected.expect("the HTTP/2 handshake succeeds");
     tokio::spawn(connection);
     let request = Request::post(format!("http://{}/etcdserverpb.{method}", cluster.addr))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .header("grpc-timeout", "1m")
-        .body(Endless)
-        .expect("a request");
-    let answer = sender.send_request(request).await.expect("an answer");
+        .body(EndlessBody)
+        .expect("the request is valid");
+    let response = sender.send_request(request).await.expect("the server responds");
     let text = |name: &str| {
-        let value: Option<&HeaderValue> = answer.headers().get(name);
-        value.expect("a status without a message").to_str().expect("text").to_owned()
+        let value: Option<&HeaderValue> = response.headers().get(name);
+        value.expect("the response is trailers-only").to_str().expect("text").to_owned()
     };
     (text("grpc-status"), text("grpc-message"))
 }
 
-/// Etcd's client for Go asks another member where it is told that the deadline is over before its own clock says so.
+/// etcd's Go client retries on another member if it receives `DEADLINE_EXCEEDED` before its own deadline has
+/// expired.
 #[tokio::test]
-async fn a_write_is_not_told_that_its_deadline_is_over_for_clients_would_write_again() {
+async fn expired_write_returns_unavailable_so_clients_do_not_repeat_it() {
     let cluster = Cluster::start().await;
     let unavailable = ("14".to_owned(), "etcdserver: request timed out".to_owned());
     for method in [
@@ -61,10 +63,10 @@ async fn a_write_is_not_told_that_its_deadline_is_over_for_clients_would_write_a
         "Lease/LeaseRevoke",
         "Cluster/MemberAdd",
     ] {
-        assert_eq!(late(&cluster, method).await, unavailable, "{method}");
+        assert_eq!(call_with_expired_deadline(&cluster, method).await, unavailable, "{method}");
     }
     let deadline_exceeded = ("4".to_owned(), "context deadline exceeded".to_owned());
     for method in ["KV/Range", "Lease/LeaseTimeToLive", "Maintenance/Status"] {
-        assert_eq!(late(&cluster, method).await, deadline_exceeded, "{method}");
+        assert_eq!(call_with_expired_deadline(&cluster, method).await, deadline_exceeded, "{method}");
     }
 }

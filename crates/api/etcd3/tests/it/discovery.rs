@@ -1,8 +1,8 @@
-//! Founding members that are not told beforehand who founds with them.
+//! Tests for initial members that discover each other at startup.
 
 use std::time::Duration;
 
-use quorate::discovery::{Discovery, DiscoveryError, Service};
+use quorate::discovery::{Discovery, DiscoveryError, DiscoveryService};
 use quorate::{Client, Config, Server};
 use quorate_interop::free_port;
 
@@ -22,10 +22,10 @@ async fn names(server: &Server) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_known_by_their_urls_alone_found_one_cluster_and_tell_their_names() {
+async fn members_listed_only_by_url_bootstrap_one_cluster_and_publish_their_names() {
     let urls = [free_url(), free_url()];
     let start = |name: &str, url: &String| {
-        Server::start(member(name, url).founding_peer_urls(&urls)).expect("a member")
+        Server::start(member(name, url).initial_peer_urls(&urls)).expect("the member starts")
     };
     let (a, b) = (start("a", &urls[0]), start("b", &urls[1]));
     a.ready().await.expect("ready");
@@ -41,10 +41,10 @@ async fn members_known_by_their_urls_alone_found_one_cluster_and_tell_their_name
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_register_with_a_running_cluster() {
-    let running = Server::start(member("service", "http://127.0.0.1:0")).expect("a member");
+    let running = Server::start(member("service", "http://127.0.0.1:0")).expect("the member starts");
     running.ready().await.expect("ready");
     let endpoint = running.client_addrs()[0].to_string();
-    let service = Service {
+    let service = DiscoveryService {
         endpoints: vec![endpoint.clone()],
         token: "blue".into(),
         connect_timeout: Duration::from_secs(2),
@@ -53,20 +53,20 @@ async fn members_register_with_a_running_cluster() {
         user: None,
     };
     let discovery = Discovery::Service(service);
-    let (one, two) = (free_url(), free_url());
-    let error = discovery.complete(member("a", &one)).await.expect_err("nobody said how many");
+    let (url_a, url_b) = (free_url(), free_url());
+    let error = discovery.complete(member("a", &url_a)).await.expect_err("the cluster size is not set");
     assert!(matches!(error, DiscoveryError::NoSize(_)), "{error}");
-    let client = Client::new([endpoint]).expect("a client");
+    let client = Client::new([endpoint]).expect("the endpoint is valid");
     client.put("/_etcd/registry/blue/_config/size", "2").await.expect("put");
-    let (a, b) = tokio::join!(discovery.complete(member("a", &one)), discovery.complete(member("b", &two)));
+    let (a, b) = tokio::join!(discovery.complete(member("a", &url_a)), discovery.complete(member("b", &url_b)));
     let (a, b) = (Server::start(a.expect("found")), Server::start(b.expect("found")));
-    let (a, b) = (a.expect("a member"), b.expect("a member"));
+    let (a, b) = (a.expect("the member starts"), b.expect("the member starts"));
     a.ready().await.expect("ready");
     b.ready().await.expect("ready");
     assert_eq!(names(&a).await, ["a", "b"]);
-    // One that was stopped before it founded finds its place again; a third has none.
-    let _ = discovery.complete(member("a", &one)).await.expect("registered already");
-    let late = discovery.complete(member("c", &free_url())).await.expect_err("two have registered");
+    // A member that stopped before bootstrapping finds its registration again. A third member is rejected.
+    let _ = discovery.complete(member("a", &url_a)).await.expect("the member is already registered");
+    let late = discovery.complete(member("c", &free_url())).await.expect_err("two members have already registered");
     assert!(matches!(late, DiscoveryError::Full { size: 2 }), "{late}");
     a.shutdown().await;
     b.shutdown().await;
@@ -75,25 +75,25 @@ async fn members_register_with_a_running_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_register_in_a_directory_of_the_v2_api() {
-    let running = Server::start(member("service", "http://127.0.0.1:0").enable_v2(true)).expect("a member");
+    let running = Server::start(member("service", "http://127.0.0.1:0").enable_v2(true)).expect("the member starts");
     running.ready().await.expect("ready");
     let url = format!("http://{}/v2/keys/t", running.client_addrs()[0]);
     let discovery = Discovery::Url { url: url.clone(), proxy: String::new() };
-    let (one, two) = (free_url(), free_url());
-    let error = discovery.complete(member("a", &one)).await.expect_err("nobody said how many");
+    let (url_a, url_b) = (free_url(), free_url());
+    let error = discovery.complete(member("a", &url_a)).await.expect_err("the cluster size is not set");
     assert!(matches!(error, DiscoveryError::NoSize(_)), "{error}");
     put(running.client_addrs()[0], "/v2/keys/t/_config/size", "value=2");
-    let (a, b) = tokio::join!(discovery.complete(member("a", &one)), discovery.complete(member("b", &two)));
+    let (a, b) = tokio::join!(discovery.complete(member("a", &url_a)), discovery.complete(member("b", &url_b)));
     let (a, b) = (a.expect("found").check(), b.expect("found").check());
     assert!(a.is_ok() && b.is_ok(), "{a:?} {b:?}");
-    let _ = discovery.complete(member("a", &one)).await.expect("registered already");
-    let late = discovery.complete(member("c", &free_url())).await.expect_err("two have registered");
+    let _ = discovery.complete(member("a", &url_a)).await.expect("the member is already registered");
+    let late = discovery.complete(member("c", &free_url())).await.expect_err("two members have already registered");
     assert!(matches!(late, DiscoveryError::Full { size: 2 }), "{late}");
     running.shutdown().await;
 }
 
 fn put(addr: std::net::SocketAddr, path: &str, form: &str) {
-    let (status, answer) =
-        quorate_interop::http_send(&addr.to_string(), "PUT", path, form).expect("an answer");
-    assert_eq!(status, 201, "{answer}");
+    let (status, response) =
+        quorate_interop::http_send(&addr.to_string(), "PUT", path, form).expect("the response is readable");
+    assert_eq!(status, 201, "{response}");
 }

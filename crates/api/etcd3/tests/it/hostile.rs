@@ -1,4 +1,5 @@
-//! Bytes that make no sense: each connection gets its due, and the member lives on.
+//! Tests with malformed input. The offending connection gets an error or is closed, and the member keeps
+//! running.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,21 +11,21 @@ use tokio::net::TcpStream;
 
 use crate::Cluster;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sends bytes and reads what comes until the other side closes.
+/// Sends `bytes` and reads until the server closes the connection.
 async fn exchange(addr: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(addr).await.expect("the port is open");
     stream.write_all(bytes).await.expect("written");
-    let mut answer = Vec::new();
-    // A reset is as good as an end.
-    let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("an end in time");
-    answer
+    let mut response = Vec::new();
+    // A connection reset counts as a close.
+    let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await.expect("the connection is closed in time");
+    response
 }
 
 async fn assert_alive(cluster: &Cluster) {
     let mut client = KvClient::new(cluster.channel().await);
-    client.put(pb::PutRequest { key: "alive".into(), ..Default::default() }).await.expect("a put");
+    client.put(pb::PutRequest { key: "alive".into(), ..Default::default() }).await.expect("the put succeeds");
 }
 
 #[tokio::test]
@@ -37,7 +38,7 @@ async fn garbage_and_tls_are_closed() {
 }
 
 #[tokio::test]
-async fn a_broken_http2_connection_ends_alone() {
+async fn broken_http2_connection_does_not_affect_others() {
     let cluster = Cluster::start().await;
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     for frames in
@@ -49,7 +50,7 @@ async fn a_broken_http2_connection_ends_alone() {
 }
 
 #[tokio::test]
-async fn a_connection_that_says_nothing_is_closed_in_time() {
+async fn silent_connection_is_closed_after_handshake_timeout() {
     let cluster = Cluster::with(|_, listen| listen.handshake_timeout = Duration::from_millis(50)).await;
     for beginning in [&b""[..], b"PRI * HT", b"GE"] {
         assert_eq!(exchange(cluster.addr, beginning).await, b"");
@@ -58,18 +59,18 @@ async fn a_connection_that_says_nothing_is_closed_in_time() {
 }
 
 #[tokio::test]
-async fn connections_beyond_the_bound_are_closed() {
+async fn connections_over_the_limit_are_closed() {
     let cluster = Cluster::with(|_, listen| listen.connections_max = 1).await;
-    let held = cluster.channel().await;
+    let open_channel = cluster.channel().await;
     assert_eq!(exchange(cluster.addr, b"GET /health HTTP/1.1\r\nhost: a\r\n\r\n").await, b"");
-    KvClient::new(held)
+    KvClient::new(open_channel)
         .range(pb::RangeRequest { key: "a".into(), ..Default::default() })
         .await
         .expect("served");
 }
 
 #[tokio::test]
-async fn http_answers_beside_grpc() {
+async fn http_and_grpc_share_a_port() {
     let cluster = Cluster::start().await;
     for (request, status, part) in [
         ("GET /health", "200", r#""health":"true""#),
@@ -81,24 +82,24 @@ async fn http_answers_beside_grpc() {
         ("POST /health", "405", "Method Not Allowed"),
         ("GET /", "404", "404 page not found"),
         ("GET /v3/kv/range", "501", "Method Not Allowed"),
-        ("POST /etcdserverpb.KV/Put", "415", "speaks gRPC"),
+        ("POST /etcdserverpb.KV/Put", "415", "requires gRPC"),
     ] {
         let text = format!("{request} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n");
-        let answer = String::from_utf8(exchange(cluster.addr, text.as_bytes()).await).expect("text");
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{request}: {answer}");
-        assert!(answer.contains(part), "{request}: {answer}");
+        let response = String::from_utf8(exchange(cluster.addr, text.as_bytes()).await).expect("text");
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{request}: {response}");
+        assert!(response.contains(part), "{request}: {response}");
     }
 }
 
 #[tokio::test]
-async fn a_request_that_is_too_large_is_refused() {
+async fn oversized_request_is_rejected() {
     let cluster = Cluster::start().await;
     let mut client = KvClient::new(cluster.channel().await);
     let value =
         |len: usize| pb::PutRequest { key: "k".into(), value: vec![0; len].into(), ..Default::default() };
-    let refused = client.put(value(1_600_000)).await.expect_err("more than a command may have");
-    assert_eq!(refused.message(), "etcdserver: request is too large");
-    let refused = client.put(value(3_000_000)).await.expect_err("more than a message may have");
-    assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
-    client.put(value(1_000_000)).await.expect("a large value");
+    let error = client.put(value(1_600_000)).await.expect_err("the request exceeds the command size limit");
+    assert_eq!(error.message(), "etcdserver: request is too large");
+    let error = client.put(value(3_000_000)).await.expect_err("the request exceeds the message size limit");
+    assert_eq!(error.code(), tonic::Code::ResourceExhausted);
+    client.put(value(1_000_000)).await.expect("a value within the limits is accepted");
 }

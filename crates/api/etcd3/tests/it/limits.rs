@@ -1,4 +1,5 @@
-//! Quota, compaction by itself, memory for answers, fragments, and the metrics that tell of it all.
+//! Tests of the storage quota, automatic compaction, the response memory budget, watch fragments and the
+//! related metrics.
 
 use std::time::Duration;
 
@@ -13,28 +14,28 @@ use tonic::Code;
 
 use crate::Cluster;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn put(key: &str, value: &str) -> pb::PutRequest {
     pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
 }
 
 #[tokio::test]
-async fn puts_beyond_the_quota_are_refused_until_space_is_freed() {
-    let cluster = Cluster::with(|face, _| face.quota_bytes = 100_000).await;
+async fn puts_over_quota_are_rejected_until_space_is_freed() {
+    let cluster = Cluster::with(|config, _| config.quota_bytes = 100_000).await;
     let mut client = KvClient::new(cluster.channel().await);
     let value = "v".repeat(10_000);
-    let refused = async {
+    let rejection = async {
         loop {
-            // Overwritten versions count until they are compacted.
-            if let Err(refused) = client.put(put("k", &value)).await {
-                return refused;
+            // Overwritten versions count against the quota until they are compacted.
+            if let Err(rejection) = client.put(put("k", &value)).await {
+                return rejection;
             }
         }
     };
-    let refused = tokio::time::timeout(PATIENCE, refused).await.expect("refused in time");
+    let rejection = tokio::time::timeout(TIMEOUT, rejection).await.expect("a put is rejected in time");
     assert_eq!(
-        (refused.code(), refused.message()),
+        (rejection.code(), rejection.message()),
         (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
     );
     let mut maintenance = MaintenanceClient::new(cluster.channel().await);
@@ -44,33 +45,33 @@ async fn puts_beyond_the_quota_are_refused_until_space_is_freed() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, raised).await.expect("the alarm is raised");
+    tokio::time::timeout(TIMEOUT, raised).await.expect("the alarm is raised");
     let read = client.range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await;
-    let revision = read.expect("reads go on").into_inner().header.expect("a header").revision;
+    let revision = read.expect("reads still succeed").into_inner().header.expect("the response has a header").revision;
     let delete = pb::DeleteRangeRequest { key: "other".into(), ..Default::default() };
-    client.delete_range(delete).await.expect("deletes go on");
-    client.compact(pb::CompactionRequest { revision, physical: true }).await.expect("compaction goes on");
-    let taken = async {
+    client.delete_range(delete).await.expect("deletes still succeed");
+    client.compact(pb::CompactionRequest { revision, physical: true }).await.expect("compaction still succeeds");
+    let accepted = async {
         while client.put(put("k", "small")).await.is_err() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, taken).await.expect("puts are taken again by themselves");
+    tokio::time::timeout(TIMEOUT, accepted).await.expect("puts are accepted again without intervention");
     let mut maintenance = MaintenanceClient::new(cluster.channel().await);
     let alarms = maintenance.timer(pb::AlarmRequest::default()).await.expect("alarms").into_inner().alarms;
-    assert_eq!(alarms, [], "the alarm cleared itself");
+    assert_eq!(alarms, [], "the alarm is cleared automatically");
 }
 
 #[tokio::test]
-async fn history_older_than_the_period_goes_by_itself() {
+async fn periodic_auto_compaction_removes_old_history() {
     let rule = AutoCompaction::OlderThan(Duration::from_millis(200));
-    let cluster = Cluster::with(|face, _| face.auto_compaction = rule).await;
+    let cluster = Cluster::with(|config, _| config.auto_compaction = rule).await;
     let mut client = KvClient::new(cluster.channel().await);
     for value in ["1", "2", "3"] {
-        client.put(put("k", value)).await.expect("a put");
+        client.put(put("k", value)).await.expect("the put succeeds");
     }
     let past = pb::RangeRequest { key: "k".into(), revision: 2, ..Default::default() };
-    let gone = async {
+    let wait_for_compaction = async {
         loop {
             match client.range(past.clone()).await {
                 Err(compacted) => return compacted,
@@ -78,20 +79,20 @@ async fn history_older_than_the_period_goes_by_itself() {
             }
         }
     };
-    let compacted = tokio::time::timeout(PATIENCE, gone).await.expect("compacted in time");
+    let compacted = tokio::time::timeout(TIMEOUT, wait_for_compaction).await.expect("the revision is compacted in time");
     assert_eq!(compacted.message(), "etcdserver: mvcc: required revision has been compacted");
     let now =
-        client.range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await.expect("a range");
+        client.range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await.expect("the range request succeeds");
     assert_eq!(now.into_inner().kvs[0].value, "3");
 }
 
 #[tokio::test]
-async fn an_answer_beyond_the_memory_for_answers_is_refused() {
-    let cluster = Cluster::with(|face, _| face.answer_bytes_max = 300_000).await;
+async fn response_over_memory_budget_is_rejected() {
+    let cluster = Cluster::with(|config, _| config.response_bytes_max = 300_000).await;
     let mut client = KvClient::new(cluster.channel().await);
     let value = "v".repeat(100_000);
     for key in ["k1", "k2"] {
-        client.put(put(key, &value)).await.expect("a put");
+        client.put(put(key, &value)).await.expect("the put succeeds");
     }
     let read = |end: &'static str| {
         let range = pb::RangeRequest { key: "k1".into(), range_end: end.into(), ..Default::default() };
@@ -99,26 +100,27 @@ async fn an_answer_beyond_the_memory_for_answers_is_refused() {
         pb::TxnRequest { success: vec![op], ..Default::default() }
     };
     client.txn(read("")).await.expect("one value fits");
-    let refused = client.txn(read("k3")).await.expect_err("two don't");
-    assert_eq!(refused.code(), Code::ResourceExhausted);
-    assert!(refused.message().contains("does not fit the memory for answers"), "{}", refused.message());
+    let rejection = client.txn(read("k3")).await.expect_err("two values exceed the budget");
+    assert_eq!(rejection.code(), Code::ResourceExhausted);
+    assert!(rejection.message().contains("does not fit in the response memory budget"), "{}", rejection.message());
     let delete = pb::DeleteRangeRequest { key: "k1".into(), range_end: "k3".into(), prev_kv: true };
-    let refused = client.delete_range(delete).await.expect_err("what was there does not fit");
-    assert!(refused.message().starts_with("etcdserver: the change was made, but "), "{}", refused.message());
-    client.txn(read("k3")).await.expect("memory is back, and so are the keys gone");
+    let rejection = client.delete_range(delete).await.expect_err("the previous values exceed the budget");
+    assert!(rejection.message().starts_with("etcdserver: the change was applied, but "), "{}", rejection.message());
+    client.txn(read("k3")).await.expect("the budget is released and the keys are deleted");
 }
 
 #[tokio::test]
-async fn a_revision_larger_than_a_message_comes_in_fragments_for_who_asks() {
-    let cluster = Cluster::with(|face, _| face.request_bytes_max = 1_200_000).await;
+async fn large_revision_is_fragmented_only_on_request() {
+    let cluster = Cluster::with(|config, _| config.request_bytes_max = 1_200_000).await;
     let mut client = KvClient::new(cluster.channel().await);
-    // Together just within a request; with what was there before, twice that.
+    // The transaction just fits in one request. With the previous values, its watch events are twice that
+    // size.
     let txn = |fill: &str| {
         let puts = (0..18).map(|key| put(&format!("k{key:02}"), &fill.repeat(60_000)));
         let op = |put| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) };
         pb::TxnRequest { success: puts.map(op).collect(), ..Default::default() }
     };
-    client.txn(txn("a")).await.expect("a transaction");
+    client.txn(txn("a")).await.expect("the transaction succeeds");
     let mut responses = Vec::new();
     for fragment in [true, false] {
         let create = pb::WatchCreateRequest {
@@ -133,20 +135,20 @@ async fn a_revision_larger_than_a_message_comes_in_fragments_for_who_asks() {
             pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
         let mut watch = WatchClient::new(cluster.channel().await).max_decoding_message_size(16 << 20);
         let requests = tokio_stream::iter([create]).chain(tokio_stream::pending());
-        let mut stream = watch.watch(requests).await.expect("a stream").into_inner();
-        assert!(stream.message().await.expect("no failure").expect("created").created);
+        let mut stream = watch.watch(requests).await.expect("the stream opens").into_inner();
+        assert!(stream.message().await.expect("the stream does not fail").expect("created").created);
         responses.push((fragment, stream));
     }
-    client.txn(txn("b")).await.expect("a transaction");
+    client.txn(txn("b")).await.expect("the transaction succeeds");
     for (fragment, stream) in &mut responses {
         let (mut keys, mut parts) = (0, 0);
         while keys < 18 {
-            let next = tokio::time::timeout(PATIENCE, stream.message()).await.expect("in time");
-            let response = next.expect("no failure").expect("no end");
+            let next = tokio::time::timeout(TIMEOUT, stream.message()).await.expect("a response arrives in time");
+            let response = next.expect("the stream does not fail").expect("the stream does not end");
             keys += response.events.len();
             parts += 1;
             assert!(response.events.iter().all(|event| event.prev_kv.is_some()));
-            assert_eq!(response.fragment, *fragment && keys < 18, "all but the last say that more comes");
+            assert_eq!(response.fragment, *fragment && keys < 18, "all fragments except the last have the flag set");
         }
         assert_eq!(keys, 18);
         assert_eq!(parts > 1, *fragment, "{parts} parts");
@@ -157,13 +159,13 @@ async fn http_get(cluster: &Cluster, path: &str) -> String {
     let mut connection = tokio::net::TcpStream::connect(cluster.addr).await.expect("the port is open");
     let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
     connection.write_all(request.as_bytes()).await.expect("sent");
-    let mut answer = String::new();
-    connection.read_to_string(&mut answer).await.expect("an answer");
-    answer
+    let mut response = String::new();
+    connection.read_to_string(&mut response).await.expect("the response can be read");
+    response
 }
 
-/// What etcd's dashboards and its alert rules ask for, as far as it has a meaning here.
-const NAMES: &str = "etcd_server_has_leader etcd_server_is_leader etcd_server_is_learner \
+/// The metrics that etcd's dashboards and alerting rules use, as far as they apply to Quorate.
+const EXPECTED_METRICS: &str = "etcd_server_has_leader etcd_server_is_leader etcd_server_is_learner \
     etcd_server_leader_changes_seen_total etcd_server_proposals_committed_total \
     etcd_server_proposals_applied_total etcd_server_proposals_pending etcd_server_proposals_failed_total \
     etcd_server_quota_backend_bytes etcd_server_version etcd_server_id etcd_server_health_success \
@@ -180,14 +182,14 @@ const NAMES: &str = "etcd_server_has_leader etcd_server_is_leader etcd_server_is
     os_fd_used os_fd_limit";
 
 #[tokio::test]
-async fn the_metrics_that_dashboards_ask_for_are_there() {
-    let cluster = Cluster::with(|face, _| {
-        face.metrics_extensive = true;
-        face.quota_bytes = 7 << 30;
+async fn metrics_used_by_etcd_dashboards_are_exported() {
+    let cluster = Cluster::with(|config, _| {
+        config.metrics_extensive = true;
+        config.quota_bytes = 7 << 30;
     })
     .await;
     let mut client = KvClient::new(cluster.channel().await);
-    client.put(put("k", "v")).await.expect("a put");
+    client.put(put("k", "v")).await.expect("the put succeeds");
     assert!(http_get(&cluster, "/health").await.contains(r#""health":"true""#));
     let text = http_get(&cluster, "/metrics").await;
     let value = |name: &str| -> Option<f64> {
@@ -196,7 +198,7 @@ async fn the_metrics_that_dashboards_ask_for_are_there() {
         })?;
         line.rsplit(' ').next()?.parse().ok()
     };
-    let missing: Vec<_> = NAMES.split_whitespace().filter(|name| value(name).is_none()).collect();
+    let missing: Vec<_> = EXPECTED_METRICS.split_whitespace().filter(|name| value(name).is_none()).collect();
     assert_eq!(missing, Vec::<&str>::new());
     assert_eq!(value("etcd_mvcc_put_total"), Some(1.0));
     assert_eq!(value("etcd_debugging_mvcc_current_revision"), Some(2.0));
@@ -206,5 +208,5 @@ async fn the_metrics_that_dashboards_ask_for_are_there() {
         assert!(value(positive).is_some_and(|value| value > 0.0), "{positive}");
     }
     assert!(value("etcd_network_client_grpc_received_bytes_total").is_some_and(|bytes| bytes > 0.0));
-    assert!(!text.contains("\ngo_"), "nothing of a runtime that is not there");
+    assert!(!text.contains("\ngo_"), "no Go runtime metrics are exported");
 }

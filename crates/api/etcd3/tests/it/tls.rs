@@ -1,4 +1,4 @@
-//! A client port with TLS: gRPC and HTTP/1 inside of it, nothing outside of it.
+//! Tests of a TLS client port, which serves gRPC and HTTP/1 over TLS and nothing in plaintext.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,37 +14,38 @@ use tonic::transport::Endpoint;
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A port with a certificate made at start in `folder`, and what trusts it.
-async fn start(folder: &Path) -> (Cluster, Settings) {
+/// Starts a cluster with a self-signed certificate generated in `dir`. Returns it with client settings that
+/// trust the certificate.
+async fn start(dir: &Path) -> (Cluster, Settings) {
     let settings = Settings { auto: true, ..Settings::default() };
     let hosts = ["localhost".to_owned(), "127.0.0.1".to_owned()];
-    let identity = settings.identity(Port::Client, Some(folder), &hosts).expect("made").expect("one");
-    let acceptor = Acceptor::new(Port::Client, &settings, &identity, &ALPN).expect("usable");
+    let identity = settings.identity(Port::Client, Some(dir), &hosts).expect("the certificate can be generated").expect("an identity is configured");
+    let acceptor = Acceptor::new(Port::Client, &settings, &identity, &ALPN).expect("the TLS settings are valid");
     let cluster = Cluster::with(|_, listen| {
         listen.ports[0].tls = Some(Arc::new(acceptor));
     })
     .await;
-    let trusting = Settings { trusted_ca_file: Some(folder.join("cert.pem")), ..Settings::default() };
-    (cluster, trusting)
+    let client_settings = Settings { trusted_ca_file: Some(dir.join("cert.pem")), ..Settings::default() };
+    (cluster, client_settings)
 }
 
 fn connector(settings: &Settings, alpn: &[&[u8]]) -> Arc<Connector> {
-    Arc::new(Connector::new(Port::Client, settings, None, alpn).expect("usable"))
+    Arc::new(Connector::new(Port::Client, settings, None, alpn).expect("the TLS settings are valid"))
 }
 
 #[tokio::test]
 async fn grpc_and_http1_share_a_port_with_tls() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (cluster, trusting) = start(folder.path()).await;
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let (cluster, client_settings) = start(dir.path()).await;
     let addr = cluster.addr;
 
-    let tls = connector(&trusting, &[b"h2"]);
+    let tls = connector(&client_settings, &[b"h2"]);
     let dial = tower::service_fn(move |_| {
         let tls = Arc::clone(&tls);
         async move {
-            let stream = tls.connect("localhost", TcpStream::connect(addr).await?, PATIENCE).await;
+            let stream = tls.connect("localhost", TcpStream::connect(addr).await?, TIMEOUT).await;
             let stream = stream.map_err(std::io::Error::other)?;
             assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
             Ok::<_, std::io::Error>(TokioIo::new(stream))
@@ -52,7 +53,7 @@ async fn grpc_and_http1_share_a_port_with_tls() {
     });
     let endpoint = Endpoint::from_static("http://localhost");
     let mut kv = KvClient::new(endpoint.connect_with_connector(dial).await.expect("connected"));
-    // Longer than one TLS record.
+    // The value is longer than one TLS record.
     let value = vec![7; 100_000];
     let put = PutRequest { key: "k".into(), value: value.clone().into(), ..PutRequest::default() };
     kv.put(put).await.expect("put");
@@ -60,27 +61,27 @@ async fn grpc_and_http1_share_a_port_with_tls() {
     let kvs = kv.range(range).await.expect("range").into_inner().kvs;
     assert_eq!(kvs[0].value, value);
 
-    // With the protocol agreed on, and without.
-    for (alpn, agreed) in [(&[&b"http/1.1"[..]][..], Some(&b"http/1.1"[..])), (&[], None)] {
-        let tls = connector(&trusting, alpn);
+    // Test with and without ALPN negotiation.
+    for (alpn, negotiated) in [(&[&b"http/1.1"[..]][..], Some(&b"http/1.1"[..])), (&[], None)] {
+        let tls = connector(&client_settings, alpn);
         let stream = TcpStream::connect(addr).await.expect("connected");
-        let mut stream = tls.connect("127.0.0.1", stream, PATIENCE).await.expect("a handshake");
-        assert_eq!(stream.get_ref().1.alpn_protocol(), agreed);
+        let mut stream = tls.connect("127.0.0.1", stream, TIMEOUT).await.expect("the handshake succeeds");
+        assert_eq!(stream.get_ref().1.alpn_protocol(), negotiated);
         stream
             .write_all(b"GET /health HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
             .await
             .expect("sent");
         stream.flush().await.expect("sent");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.expect("an answer");
-        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.expect("the response can be read");
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     }
 }
 
 #[tokio::test]
-async fn plain_text_on_a_port_with_tls_gets_nothing_but_a_word() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (cluster, _) = start(folder.path()).await;
+async fn plaintext_on_tls_port_gets_only_an_error() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let (cluster, _) = start(dir.path()).await;
     for (sent, expected) in [
         (&b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n"[..], "HTTP/1.1 400 Bad Request"),
         (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", ""),
@@ -88,23 +89,23 @@ async fn plain_text_on_a_port_with_tls_gets_nothing_but_a_word() {
     ] {
         let mut stream = TcpStream::connect(cluster.addr).await.expect("connected");
         stream.write_all(sent).await.expect("sent");
-        let mut answer = Vec::new();
-        let ended = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
-        ended.expect("it is closed").ok();
-        let answer = String::from_utf8_lossy(&answer);
-        assert!(answer.starts_with(expected), "{answer}");
-        assert!(!answer.contains("200"), "{answer}");
+        let mut response = Vec::new();
+        let ended = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await;
+        ended.expect("the connection is closed").ok();
+        let response = String::from_utf8_lossy(&response);
+        assert!(response.starts_with(expected), "{response}");
+        assert!(!response.contains("200"), "{response}");
     }
 }
 
 #[tokio::test]
 async fn tls_on_a_plain_port_is_closed() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let cluster = Cluster::start().await;
     let settings = Settings { auto: true, ..Settings::default() };
-    settings.identity(Port::Client, Some(folder.path()), &["localhost".to_owned()]).expect("made");
-    let trusting = Settings { trusted_ca_file: Some(folder.path().join("cert.pem")), ..Settings::default() };
+    settings.identity(Port::Client, Some(dir.path()), &["localhost".to_owned()]).expect("the certificate can be generated");
+    let client_settings = Settings { trusted_ca_file: Some(dir.path().join("cert.pem")), ..Settings::default() };
     let stream = TcpStream::connect(cluster.addr).await.expect("connected");
-    let error = connector(&trusting, &[]).connect("localhost", stream, PATIENCE).await.expect_err("plain");
-    assert!(error.to_string().contains("perhaps it speaks plain text"), "{error}");
+    let error = connector(&client_settings, &[]).connect("localhost", stream, TIMEOUT).await.expect_err("plain");
+    assert!(error.to_string().contains("it may not be using TLS"), "{error}");
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, Parser, Subcommand};
-use quorate_api_etcd3::discovery::{Record, Resolver, Trust, clients};
+use quorate_api_etcd3::discovery::{Record, Resolver, EndpointTrust, clients};
 use quorate_command::command_line;
 use quorate_command::logging::{self, Format};
 use quorate_command::process::{self, StopSignals};
@@ -110,8 +110,8 @@ fn run(start: &Start) -> anyhow::Result<ExitCode> {
 async fn members(start: &Start) -> anyhow::Result<Vec<Record>> {
     if !start.discovery_srv.is_empty() {
         let trust = match start.insecure_discovery {
-            true => Trust::Anything,
-            false => Trust::Certificates(start.trusted_ca_file.clone()),
+            true => EndpointTrust::Anything,
+            false => EndpointTrust::Certificates(start.trusted_ca_file.clone()),
         };
         let (domain, suffix) = (&start.discovery_srv, &start.discovery_srv_name);
         let found = clients(domain, suffix, &Resolver::of_system(), &trust).await?;

@@ -1,27 +1,27 @@
-//! Flags that etcd 3.5 or 3.6 has and 3.7 dropped, and those that etcd itself accepts and ignores.
+//! Flags that etcd 3.5 or 3.6 has and 3.7 removed, and flags that etcd itself accepts and ignores.
 
 use crate::settings::Flag;
-use crate::settings::Group::Legacy;
-use crate::settings::Kind::{self, Bool, Choice, Duration, Int, Text, Uint};
-use crate::settings::Status::Renamed;
+use crate::settings::FlagGroup::Legacy;
+use crate::settings::ValueKind::{self, Bool, Choice, Duration, Int, Text, Uint};
+use crate::settings::FlagSupport::Renamed;
 
-const fn experimental(name: &'static str, kind: Kind, default: &'static str) -> Flag {
-    let (_, now) = name.split_at("experimental-".len());
-    let flag = Legacy.flag(name, kind, default, "Older name of the flag without experimental-.");
-    Flag { status: Renamed(now), ..flag }
+const fn experimental(name: &'static str, kind: ValueKind, default: &'static str) -> Flag {
+    let (_, current) = name.split_at("experimental-".len());
+    let flag = Legacy.flag(name, kind, default, "Deprecated alias of the flag without experimental-.");
+    Flag { status: Renamed(current), ..flag }
 }
 
-const LONG_GONE: &str = "etcd has ignored it for years as well";
+const IGNORED_BY_ETCD: &str = "etcd has also ignored it for years";
 
-const WHOLE_TTL: &str = "a new leader grants every lease its whole TTL again, so none ends early";
+const FULL_TTL: &str = "a new leader resets every lease to its full TTL, so no lease expires early";
 
-const fn of_proxy(name: &'static str, default: &'static str) -> Flag {
-    let help = "A setting of the version 2 proxy (etcd 3.5).";
-    Legacy.flag(name, Uint, default, help).ignored("there is no version 2 proxy")
+const fn proxy_flag(name: &'static str, default: &'static str) -> Flag {
+    let help = "A setting of the v2 proxy (etcd 3.5).";
+    Legacy.flag(name, Uint, default, help).ignored("Quorate has no v2 proxy")
 }
 
-const fn gone(name: &'static str) -> Flag {
-    Legacy.flag(name, Text, "", "Accepted for old command lines.").ignored(LONG_GONE)
+const fn obsolete_flag(name: &'static str) -> Flag {
+    Legacy.flag(name, Text, "", "Obsolete flag.").ignored(IGNORED_BY_ETCD)
 }
 
 pub(super) const FLAGS: &[Flag] = &[
@@ -29,26 +29,26 @@ pub(super) const FLAGS: &[Flag] = &[
         "discovery",
         Text,
         "",
-        "URL of a directory in etcd's version 2 API at which the founding members register.",
+        "URL of a directory in the etcd v2 API in which the initial members register.",
     ),
-    Legacy.flag("discovery-proxy", Text, "", "HTTP proxy on the way to it."),
+    Legacy.flag("discovery-proxy", Text, "", "HTTP proxy for requests to the discovery URL."),
     Legacy.flag(
         "enable-v2",
         Bool,
         "false",
-        "Speak version 2 of the interface, too, on the client ports: /v2, with a tree of its own.",
+        "Also serve the etcd v2 API under /v2 on the client ports. It has its own key tree.",
     ),
     Legacy
-        .flag("max-snapshots", Uint, "5", "Snapshot files to keep.")
-        .ignored("checkpoints replace each other"),
+        .flag("max-snapshots", Uint, "5", "Number of snapshot files to retain.")
+        .ignored("each checkpoint replaces the previous one"),
     Legacy
         .flag(
             "v2-deprecation",
             Choice(&["write-only", "write-only-drop-data", "gone"]),
             "write-only",
-            "Stage of the retirement of etcd's version 2 store.",
+            "Deprecation stage of etcd's v2 store.",
         )
-        .ignored("there is no version 2 store to retire"),
+        .ignored("Quorate has no v2 store to deprecate"),
     experimental("experimental-bootstrap-defrag-threshold-megabytes", Uint, "0"),
     Legacy
         .flag(
@@ -57,7 +57,7 @@ pub(super) const FLAGS: &[Flag] = &[
             "false",
             "Compare hashes at compacted revisions.",
         )
-        .ignored("members compare the hashes of their tables at equal applied index all the time"),
+        .ignored("members continuously compare the hashes of their tables at the same applied index"),
     experimental("experimental-backend-bbolt-freelist-type", Text, "map"),
     experimental("experimental-compact-hash-check-time", Duration, "1m0s"),
     experimental("experimental-compaction-batch-limit", Int, "1000"),
@@ -74,17 +74,17 @@ pub(super) const FLAGS: &[Flag] = &[
             "experimental-enable-lease-checkpoint",
             Bool,
             "false",
-            "Carry the remaining time of leases over a change of leader.",
+            "Preserve the remaining TTL of leases across leader changes.",
         )
-        .ignored(WHOLE_TTL),
+        .ignored(FULL_TTL),
     Legacy
         .flag(
             "experimental-enable-lease-checkpoint-persist",
             Bool,
             "false",
-            "Keep the remaining time of leases on disk.",
+            "Persist the remaining TTL of leases.",
         )
-        .ignored(WHOLE_TTL),
+        .ignored(FULL_TTL),
     Legacy
         .flag(
             "experimental-initial-corrupt-check",
@@ -92,14 +92,14 @@ pub(super) const FLAGS: &[Flag] = &[
             "false",
             "Compare the data with the other members before serving.",
         )
-        .ignored("every record read is checked, and the members' hashes are compared all the time"),
+        .ignored("every record is verified when it is read, and members compare their hashes continuously"),
     experimental("experimental-max-learners", Int, "1"),
     experimental("experimental-memory-mlock", Bool, "false"),
     experimental("experimental-peer-skip-client-san-verification", Bool, "false"),
     experimental("experimental-snapshot-catchup-entries", Uint, "5000"),
     Legacy
-        .flag("experimental-stop-grpc-service-on-defrag", Bool, "false", "Don't serve while defragmenting.")
-        .ignored("nothing is ever defragmented"),
+        .flag("experimental-stop-grpc-service-on-defrag", Bool, "false", "Stop serving during defragmentation.")
+        .ignored("Quorate never needs defragmentation"),
     Legacy
         .flag(
             "experimental-txn-mode-write-with-shared-buffer",
@@ -107,50 +107,50 @@ pub(super) const FLAGS: &[Flag] = &[
             "true",
             "Share the read buffer within write transactions.",
         )
-        .ignored("transactions don't copy a read buffer"),
+        .ignored("transactions do not copy a read buffer"),
     experimental("experimental-warning-apply-duration", Duration, "100ms"),
     experimental("experimental-warning-unary-request-duration", Duration, "300ms"),
     experimental("experimental-watch-progress-notify-interval", Duration, "10m0s"),
     Legacy
-        .flag("proxy", Choice(&["off", "readonly", "on"]), "off", "Run as etcd's version 2 proxy (etcd 3.5).")
-        .refused("etcd's version 2 proxy is gone; 'quorate gateway start' passes connections on"),
-    of_proxy("proxy-failure-wait", "5000"),
-    of_proxy("proxy-refresh-interval", "30000"),
-    of_proxy("proxy-dial-timeout", "1000"),
-    of_proxy("proxy-write-timeout", "5000"),
-    of_proxy("proxy-read-timeout", "0"),
+        .flag("proxy", Choice(&["off", "readonly", "on"]), "off", "Run as etcd's v2 proxy (etcd 3.5).")
+        .unsupported("etcd's v2 proxy has been removed; use 'quorate gateway start' to forward connections"),
+    proxy_flag("proxy-failure-wait", "5000"),
+    proxy_flag("proxy-refresh-interval", "30000"),
+    proxy_flag("proxy-dial-timeout", "1000"),
+    proxy_flag("proxy-write-timeout", "5000"),
+    proxy_flag("proxy-read-timeout", "0"),
     Legacy
         .flag(
             "experimental-enable-v2v3",
             Text,
             "",
-            "Serve version 2 from version 3's keys below a prefix (etcd 3.5).",
+            "Serve the v2 API from v3 keys under a prefix (etcd 3.5).",
         )
-        .refused("etcd has given it up; --enable-v2 serves version 2 with keys of its own"),
+        .unsupported("etcd has removed it; --enable-v2 serves the v2 API with its own keys"),
     Legacy
         .flag(
             "experimental-wait-cluster-ready-timeout",
             Duration,
             "5s",
-            "How long to wait for the cluster before clients are served (etcd 3.5).",
+            "How long to wait for the cluster before serving clients (etcd 3.5).",
         )
-        .ignored("the client ports open at once, and requests wait for a leader"),
+        .ignored("the client ports open immediately, and requests wait for a leader"),
     Legacy
-        .flag("log-package-levels", Text, "", "Levels of parts of the log (etcd 3.4).")
-        .ignored("there is one level for the whole log: --log-level"),
-    gone("cluster-active-size"),
-    gone("cluster-remove-delay"),
-    gone("cluster-sync-interval"),
-    gone("config"),
-    Legacy.flag("force", Bool, "false", "Accepted for old command lines.").ignored(LONG_GONE),
-    gone("max-result-buffer"),
-    gone("max-retry-attempts"),
-    gone("peer-heartbeat-interval"),
-    gone("peer-election-timeout"),
-    gone("retry-interval"),
-    Legacy.flag("snapshot", Bool, "false", "Accepted for old command lines.").ignored(LONG_GONE),
-    Legacy.flag("v", Bool, "false", "Accepted for old command lines.").ignored(LONG_GONE),
-    Legacy.flag("vv", Bool, "false", "Accepted for old command lines.").ignored(LONG_GONE),
-    gone("test.coverprofile"),
-    gone("test.outputdir"),
+        .flag("log-package-levels", Text, "", "Log levels of individual packages (etcd 3.4).")
+        .ignored("--log-level sets one level for the whole log"),
+    obsolete_flag("cluster-active-size"),
+    obsolete_flag("cluster-remove-delay"),
+    obsolete_flag("cluster-sync-interval"),
+    obsolete_flag("config"),
+    Legacy.flag("force", Bool, "false", "Obsolete flag.").ignored(IGNORED_BY_ETCD),
+    obsolete_flag("max-result-buffer"),
+    obsolete_flag("max-retry-attempts"),
+    obsolete_flag("peer-heartbeat-interval"),
+    obsolete_flag("peer-election-timeout"),
+    obsolete_flag("retry-interval"),
+    Legacy.flag("snapshot", Bool, "false", "Obsolete flag.").ignored(IGNORED_BY_ETCD),
+    Legacy.flag("v", Bool, "false", "Obsolete flag.").ignored(IGNORED_BY_ETCD),
+    Legacy.flag("vv", Bool, "false", "Obsolete flag.").ignored(IGNORED_BY_ETCD),
+    obsolete_flag("test.coverprofile"),
+    obsolete_flag("test.outputdir"),
 ];

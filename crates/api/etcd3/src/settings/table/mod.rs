@@ -1,45 +1,45 @@
-//! Every flag of `quorate server`: those of etcd 3.7, those that only etcd 3.6 has, and our own.
+//! The flags of `quorate server`: those of etcd 3.7, those that only etcd 3.6 has, and Quorate's own.
 //!
-//! Names, types and defaults are etcd's; the help texts say what a flag does here.
+//! Names, types and defaults match etcd. The help texts describe Quorate's behavior.
 
 mod legacy;
 mod operation;
-mod own;
+mod extensions;
 mod security;
 mod serving;
 
 use super::Flag;
 
-/// The whole table.
+/// Returns all flags.
 pub fn all() -> impl Iterator<Item = &'static Flag> {
-    [serving::FLAGS, operation::FLAGS, security::FLAGS, own::FLAGS, legacy::FLAGS].into_iter().flatten()
+    [serving::FLAGS, operation::FLAGS, security::FLAGS, extensions::FLAGS, legacy::FLAGS].into_iter().flatten()
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::{Status, find};
+    use super::super::{FlagSupport, find};
     use super::*;
 
     #[test]
     fn names_are_unique_and_every_default_parses() {
         let mut names = BTreeSet::new();
         for flag in all() {
-            assert!(names.insert(flag.name), "--{} is there twice", flag.name);
+            assert!(names.insert(flag.name), "--{} is defined twice", flag.name);
             let _ = flag.default_value();
             assert!(!flag.help.is_empty(), "--{} has no help", flag.name);
-            if let Status::Renamed(target) = flag.status {
-                let target = find(target).unwrap_or_else(|| panic!("--{} leads nowhere", flag.name));
+            if let FlagSupport::Renamed(target) = flag.status {
+                let target = find(target).unwrap_or_else(|| panic!("the target of --{} does not exist", flag.name));
                 assert_eq!(target.kind, flag.kind, "--{}", flag.name);
-                assert!(!matches!(target.status, Status::Renamed(_)), "--{} leads in circles", flag.name);
+                assert!(!matches!(target.status, FlagSupport::Renamed(_)), "the target of --{} is itself an alias", flag.name);
             }
         }
     }
 
-    /// Command lines as kubeadm and etcd's own tooling write them.
+    /// Checks the flags that kubeadm and etcd's own tooling use.
     #[test]
-    fn command_lines_found_in_the_wild_name_only_known_flags() {
+    fn flags_used_by_common_tools_are_known() {
         let kubeadm = "advertise-client-urls cert-file client-cert-auth data-dir experimental-initial-corrupt-check \
                        experimental-watch-progress-notify-interval initial-advertise-peer-urls initial-cluster \
                        key-file listen-client-urls listen-metrics-urls listen-peer-urls name peer-cert-file \
@@ -54,7 +54,7 @@ mod tests {
         }
     }
 
-    /// Those of etcd 3.6 and 3.7, as their flag sets have them.
+    /// Checks the complete flag sets of etcd 3.6 and 3.7.
     #[test]
     fn every_flag_of_etcd_is_known() {
         let flags = "name data-dir wal-dir snapshot-count snapshot-catchup-entries max-wals heartbeat-interval \
@@ -99,7 +99,7 @@ mod tests {
         assert_eq!(unknown, Vec::<&str>::new());
     }
 
-    /// What went away up to 3.6.
+    /// Checks the flags that etcd had removed by version 3.6.
     #[test]
     fn flags_that_only_etcd_3_4_and_3_5_have_are_known() {
         let flags = "experimental-backend-bbolt-freelist-type log-package-levels enable-v2 proxy proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout \

@@ -1,146 +1,147 @@
-//! Flags of logging, observation, compaction, checks and feature gates.
+//! Flags for logging, observability, compaction, consistency checks and feature gates.
 
 use crate::settings::Flag;
-use crate::settings::Group::{Features, Logging, Observability, Unsafe};
-use crate::settings::Kind::{Bool, Choice, Duration, Gates, Int, List, Text, Uint};
+use crate::settings::FlagGroup::{Features, Logging, Observability, Unsafe};
+use crate::settings::ValueKind::{Bool, Choice, Duration, Gates, Int, List, Text, Uint};
 
-const NO_DEFRAGMENTATION: &str = "space comes back by itself, nothing is ever defragmented";
-const COMPACTION_PACE: &str = "compaction runs beside the writes and paces itself";
+const NO_DEFRAGMENTATION: &str = "space is reclaimed automatically, so Quorate never needs defragmentation";
+const COMPACTION_PACE: &str = "compaction runs concurrently with writes and throttles itself";
 
 pub(super) const FLAGS: &[Flag] = &[
     Logging.flag(
         "log-level",
         Choice(&["debug", "info", "warn", "error", "panic", "fatal"]),
         "info",
-        "Least severity that is logged.",
+        "Minimum severity to log.",
     ),
     Logging.flag(
         "log-format",
         Choice(&["json", "console"]),
         "json",
-        "json: an object a line; console: text.",
+        "Log format: json (one object per line) or console (text).",
     ),
     Logging.flag(
         "log-outputs",
         List,
         "default",
-        "Where the log goes: stderr (the default), stdout, systemd/journal, paths of files.",
+        "Log outputs: stderr (the default), stdout, systemd/journal, or file paths.",
     ),
-    Logging.flag("logger", Choice(&["zap"]), "zap", "Kind of logger.").ignored("there is one logger"),
+    Logging.flag("logger", Choice(&["zap"]), "zap", "Logger implementation.").ignored("Quorate has only one logger"),
     Logging.flag(
         "enable-log-rotation",
         Bool,
         "false",
-        "Rotate the log file; log-outputs has to be the path of one file.",
+        "Rotate the log file. log-outputs must be the path of exactly one file.",
     ),
     Logging.flag(
         "log-rotation-config-json",
         Text,
         "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}",
-        "When to rotate the log file: megabytes, and how many days and how many old files are kept (0: \
-         all).",
+        "Log rotation settings: maxsize in megabytes, maxage in days, and maxbackups in files. 0 for \
+         maxage or maxbackups means no limit.",
     ),
     Observability.flag(
         "listen-metrics-urls",
         List,
         "",
-        "Where else to serve metrics and health (/metrics, /health, /livez, /readyz), and nothing else.",
+        "Additional URLs that serve only metrics and health checks (/metrics, /health, /livez, /readyz).",
     ),
     Observability.flag(
         "metrics",
         Choice(&["basic", "extensive"]),
         "basic",
-        "extensive: latency histograms of every call too.",
+        "Level of detail of the metrics. extensive adds latency histograms for each gRPC method.",
     ),
     Observability
         .flag("enable-pprof", Bool, "false", "Serve Go profiles.")
-        .ignored("the profiles are those of a Go runtime; use perf"),
+        .ignored("Quorate has no Go runtime to profile; use perf"),
     Observability.flag(
         "warning-apply-duration",
         Duration,
         "100ms",
-        "Log what takes longer to apply; 0: nothing.",
+        "Log commands that take longer than this to apply. 0 disables it.",
     ),
     Observability.flag(
         "warning-unary-request-duration",
         Duration,
         "300ms",
-        "Log a request that takes longer; 0: none.",
+        "Log requests that take longer than this. 0 disables it.",
     ),
     Observability.flag(
         "enable-distributed-tracing",
         Bool,
         "false",
-        "Send traces of gRPC calls to a collector of OpenTelemetry (OTLP over gRPC, without TLS).",
+        "Export traces of gRPC requests to an OpenTelemetry collector (OTLP over gRPC, without TLS).",
     ),
-    Observability.flag("distributed-tracing-address", Text, "localhost:4317", "Collector of the traces."),
+    Observability.flag("distributed-tracing-address", Text, "localhost:4317", "Address of the trace collector."),
     Observability.flag("distributed-tracing-service-name", Text, "etcd", "Service name in the traces."),
-    Observability.flag("distributed-tracing-instance-id", Text, "", "Instance id in the traces."),
+    Observability.flag("distributed-tracing-instance-id", Text, "", "Instance ID in the traces."),
     Observability.flag(
         "distributed-tracing-sampling-rate",
         Int,
         "0",
-        "Traces begun here, of a million calls; those that a client began are sent as it says.",
+        "Number of requests per million that start a new trace. Traces started by a client follow the \
+         client's sampling decision.",
     ),
     Features.flag(
         "auto-compaction-mode",
         Choice(&["periodic", "revision"]),
         "periodic",
-        "What auto-compaction-retention counts.",
+        "Whether auto-compaction-retention is a time (periodic) or a number of revisions (revision).",
     ),
     Features.flag(
         "auto-compaction-retention",
         Text,
         "0",
-        "History to keep: a time (a plain number: hours), or a number of revisions; 0: all.",
+        "History to retain: a duration (a plain number means hours) or a number of revisions. 0 retains \
+         everything.",
     ),
     Features
-        .flag("compaction-batch-limit", Int, "1000", "Revisions dropped in one step of a compaction.")
+        .flag("compaction-batch-limit", Int, "1000", "Number of revisions removed in one compaction step.")
         .ignored(COMPACTION_PACE),
     Features
-        .flag("compaction-sleep-interval", Duration, "10ms", "Pause between two steps of a compaction.")
+        .flag("compaction-sleep-interval", Duration, "10ms", "Pause between two compaction steps.")
         .ignored(COMPACTION_PACE),
     Features.flag(
         "watch-progress-notify-interval",
         Duration,
         "10m0s",
-        "Time between progress notices on idle watches.",
+        "Interval between progress notifications on idle watches.",
     ),
     Features
-        .flag("corrupt-check-time", Duration, "0s", "Time between comparisons of the members' data.")
-        .ignored("members compare the hashes of their tables at equal applied index all the time"),
+        .flag("corrupt-check-time", Duration, "0s", "Interval between comparisons of the members' data.")
+        .ignored("members continuously compare the hashes of their tables at the same applied index"),
     Features
         .flag(
             "compact-hash-check-time",
             Duration,
             "1m0s",
-            "Time between comparisons of the members' hashes at compacted revisions.",
+            "Interval between comparisons of the members' hashes at compacted revisions.",
         )
-        .ignored("members compare the hashes of their tables at equal applied index all the time"),
+        .ignored("members continuously compare the hashes of their tables at the same applied index"),
     Features
-        .flag("downgrade-check-time", Duration, "5s", "Time between looks at a running downgrade.")
-        .ignored("members of neighbouring versions run together without a downgrade to look after"),
+        .flag("downgrade-check-time", Duration, "5s", "Interval between status checks of a running downgrade.")
+        .ignored("members of adjacent versions run together without a downgrade procedure"),
     Features
-        .flag("bootstrap-defrag-threshold-megabytes", Uint, "0", "Defragment at start if it frees so much.")
+        .flag("bootstrap-defrag-threshold-megabytes", Uint, "0", "Defragment at startup if that frees at least this many megabytes.")
         .ignored(NO_DEFRAGMENTATION),
     Features.flag(
         "feature-gates",
         Gates,
         "",
-        "Name=true or Name=false, comma-separated: etcd's gates are known, and the log says what each \
-         means here.",
+        "Comma-separated Name=true or Name=false. etcd's gates are accepted, and the log explains \
+         Quorate's behavior for each.",
     ),
     Unsafe.flag(
         "force-new-cluster",
         Bool,
         "false",
-        "Make this member's data a cluster of one: all other members are removed.",
+        "Force a single-member cluster from this member's data. All other members are removed.",
     ),
     Unsafe.flag(
         "unsafe-no-fsync",
         Bool,
         "false",
-        "Don't sync anything to disk: a crash of the machine loses acknowledged writes, and may cost \
-         all data.",
+        "Disable fsync. A machine crash loses acknowledged writes and may lose all data.",
     ),
 ];

@@ -1,81 +1,81 @@
-//! Flags of TLS, of browsers' origins, and of users.
+//! Flags for TLS, CORS and authentication.
 
 use crate::settings::Flag;
-use crate::settings::Group::{Auth, Security};
-use crate::settings::Kind::{Bool, List, Text, Uint};
+use crate::settings::FlagGroup::{Auth, Security};
+use crate::settings::ValueKind::{Bool, List, Text, Uint};
 
-const NO_CLIENT: &str = "a member does not call its own client port";
+const NO_CLIENT: &str = "a member does not connect to its own client port";
 
 pub(super) const FLAGS: &[Flag] = &[
-    Security.flag("cert-file", Text, "", "Certificate for the client port, PEM, then those up to its CA."),
-    Security.flag("key-file", Text, "", "Key of the certificate for the client port."),
+    Security.flag("cert-file", Text, "", "PEM certificate of the client port, followed by its intermediate certificates."),
+    Security.flag("key-file", Text, "", "Private key of the client port's certificate."),
     Security
-        .flag("client-cert-file", Text, "", "Certificate for a member's calls to its own client port.")
+        .flag("client-cert-file", Text, "", "Certificate for a member's connections to its own client port.")
         .ignored(NO_CLIENT),
-    Security.flag("client-key-file", Text, "", "Key of client-cert-file.").ignored(NO_CLIENT),
-    Security.flag("client-cert-auth", Bool, "false", "Demand a certificate of every client."),
-    Security.flag("client-crl-file", Text, "", "Revoked client certificates, PEM or DER."),
-    Security.flag("client-cert-allowed-hostname", List, "", "Host names that a client certificate may have."),
+    Security.flag("client-key-file", Text, "", "Private key of client-cert-file.").ignored(NO_CLIENT),
+    Security.flag("client-cert-auth", Bool, "false", "Require a certificate from every client."),
+    Security.flag("client-crl-file", Text, "", "Certificate revocation list for clients, in PEM or DER."),
+    Security.flag("client-cert-allowed-hostname", List, "", "Host names allowed in a client certificate."),
     Security.flag(
         "trusted-ca-file",
         Text,
         "",
-        "CA certificates that clients' certificates are checked against; demands them.",
+        "CA certificates for verifying clients. Setting it makes client certificates required.",
     ),
-    Security.flag("auto-tls", Bool, "false", "TLS on the client port with a certificate made at start."),
-    Security.flag("peer-cert-file", Text, "", "Certificate for the peer port and for dialling peers, PEM."),
-    Security.flag("peer-key-file", Text, "", "Key of the certificate for the peer port."),
+    Security.flag("auto-tls", Bool, "false", "Use TLS on the client port with a certificate generated at startup."),
+    Security.flag("peer-cert-file", Text, "", "PEM certificate for incoming and outgoing peer connections."),
+    Security.flag("peer-key-file", Text, "", "Private key of the peer certificate."),
     Security.flag(
         "peer-client-cert-file",
         Text,
         "",
-        "Certificate to show to peers that are dialled; peer-cert-file if empty.",
+        "Certificate presented on outgoing peer connections. Defaults to peer-cert-file.",
     ),
-    Security.flag("peer-client-key-file", Text, "", "Key of peer-client-cert-file."),
-    Security.flag("peer-client-cert-auth", Bool, "false", "Demand a certificate of every peer."),
+    Security.flag("peer-client-key-file", Text, "", "Private key of peer-client-cert-file."),
+    Security.flag("peer-client-cert-auth", Bool, "false", "Require a certificate from every peer."),
     Security.flag(
         "peer-trusted-ca-file",
         Text,
         "",
-        "CA certificates that peers' certificates are checked against; demands them.",
+        "CA certificates for verifying peers. Setting it makes peer certificates required.",
     ),
     Security.flag(
         "peer-auto-tls",
         Bool,
         "false",
-        "TLS between peers with certificates made at start; nobody is checked.",
+        "Use TLS between peers with certificates generated at startup. Peers are not authenticated.",
     ),
-    Security.flag("peer-crl-file", Text, "", "Revoked peer certificates, PEM or DER."),
-    Security.flag("peer-cert-allowed-cn", List, "", "Common names that a peer certificate may have."),
-    Security.flag("peer-cert-allowed-hostname", List, "", "Host names that a peer certificate may have."),
+    Security.flag("peer-crl-file", Text, "", "Certificate revocation list for peers, in PEM or DER."),
+    Security.flag("peer-cert-allowed-cn", List, "", "Common names allowed in a peer certificate."),
+    Security.flag("peer-cert-allowed-hostname", List, "", "Host names allowed in a peer certificate."),
     Security.flag(
         "peer-skip-client-san-verification",
         Bool,
         "false",
-        "Don't compare the hosts in a peer's certificate with the address that it comes from.",
+        "Do not check the hosts in a peer's certificate against its source address.",
     ),
-    Security.flag("self-signed-cert-validity", Uint, "1", "Years that certificates made at start are valid."),
+    Security.flag("self-signed-cert-validity", Uint, "1", "Validity of generated certificates, in years."),
     Security.flag(
         "cipher-suites",
         List,
         "",
-        "Cipher suites of TLS 1.2, by their IANA names; all that are safe if empty.",
+        "TLS 1.2 cipher suites, by their IANA names. Defaults to all secure suites.",
     ),
-    Security.flag("tls-min-version", Text, "TLS1.2", "Lowest TLS version: TLS1.2 or TLS1.3."),
-    Security.flag("tls-max-version", Text, "", "Highest TLS version: TLS1.2 or TLS1.3; TLS1.3 if empty."),
-    Security.flag("cors", List, "*", "Web origins whose pages may call; * or empty: all."),
+    Security.flag("tls-min-version", Text, "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3."),
+    Security.flag("tls-max-version", Text, "", "Maximum TLS version: TLS1.2 or TLS1.3. Defaults to TLS1.3."),
+    Security.flag("cors", List, "*", "Origins allowed by CORS. * or an empty value allows all."),
     Security.flag(
         "host-whitelist",
         List,
         "*",
-        "Host names that requests without TLS may be addressed to, gRPC apart; * or empty: all.",
+        "Host names accepted in non-gRPC requests without TLS. * or an empty value allows all.",
     ),
     Auth.flag(
         "auth-token",
         Text,
         "simple",
-        "Kind of token: simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m.",
+        "Type of authentication token: simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m.",
     ),
-    Auth.flag("auth-token-ttl", Uint, "300", "Seconds that a simple token lives after its last use."),
-    Auth.flag("bcrypt-cost", Uint, "10", "Cost of password hashes, 4 to 31."),
+    Auth.flag("auth-token-ttl", Uint, "300", "Seconds for which a simple token remains valid after its last use."),
+    Auth.flag("bcrypt-cost", Uint, "10", "bcrypt cost of password hashes, from 4 to 31."),
 ];

@@ -1,66 +1,68 @@
-//! Flags of the member itself, of clustering, and of limits.
+//! Flags for the member, clustering, limits and discovery.
 
 use crate::settings::Flag;
-use crate::settings::Group::{Clustering, Discovery, Limits, Member};
-use crate::settings::Kind::{Bool, Choice, Duration, Int, List, Text, Uint};
+use crate::settings::FlagGroup::{Clustering, Discovery, Limits, Member};
+use crate::settings::ValueKind::{Bool, Choice, Duration, Int, List, Text, Uint};
 
-const CHECKPOINTS: &str = "checkpoints follow the amount of changed data, and the log is bounded in bytes";
+const CHECKPOINTS: &str = "checkpoints depend on the amount of changed data, and the retained log is limited in bytes";
 const NO_BBOLT: &str =
     "the store has no batched backend transaction; every acknowledged write is in the synced log";
-const PEER_CONNECTIONS: &str = "peer connections watch themselves by heartbeats";
+const PEER_CONNECTIONS: &str = "peer connections are monitored with heartbeats";
 
-const PINGS: &str = "the client pings by itself while it waits";
+const PINGS: &str = "the client sends its own keep-alive pings while it waits";
 
 pub(super) const FLAGS: &[Flag] = &[
-    Member.flag("name", Text, "default", "Name of this member; unique in the cluster."),
-    Member.flag("data-dir", Text, "", "Folder of this member's data; ${name}.etcd if not given."),
-    Member.flag("wal-dir", Text, "", "Folder of the write-ahead log, if it is to be on another disk."),
-    Member.flag("listen-peer-urls", List, "http://localhost:2380", "Where to listen for the other members."),
-    Member.flag("listen-client-urls", List, "http://localhost:2379", "Where to listen for clients."),
+    Member.flag("name", Text, "default", "Name of this member. It must be unique in the cluster."),
+    Member.flag("data-dir", Text, "", "Data directory. Defaults to ${name}.etcd."),
+    Member.flag("wal-dir", Text, "", "Separate directory for the write-ahead log, for example on another disk."),
+    Member.flag("listen-peer-urls", List, "http://localhost:2380", "URLs to listen on for the other members."),
+    Member.flag("listen-client-urls", List, "http://localhost:2379", "URLs to listen on for clients."),
     Member.flag(
         "listen-client-http-urls",
         List,
         "",
-        "Where to listen for HTTP without gRPC; listen-client-urls is for gRPC alone then.",
+        "URLs to listen on for HTTP requests other than gRPC. If set, listen-client-urls serves only gRPC.",
     ),
     Member.flag(
         "heartbeat-interval",
         Uint,
         "100",
-        "Milliseconds between a leader's heartbeats; up to three times as long while nothing happens.",
+        "Milliseconds between the leader's heartbeats. The interval grows up to threefold while the \
+         cluster is idle.",
     ),
     Member.flag(
         "election-timeout",
         Uint,
         "1000",
-        "Milliseconds without a leader after which a member stands for election; at least five \
-         heartbeats, at most 50000.",
+        "Milliseconds without contact from a leader after which a member starts an election. At least \
+         five heartbeat intervals, at most 50000.",
     ),
     Member
-        .flag("initial-election-tick-advance", Bool, "true", "Shortens the first election timeout.")
-        .ignored("a member that starts waits one election timeout at most, there is nothing to fast-forward"),
+        .flag("initial-election-tick-advance", Bool, "true", "Shorten the first election timeout.")
+        .ignored("a starting member waits at most one election timeout, so there is nothing to fast-forward"),
     Member.flag(
         "pre-vote",
         Bool,
         "true",
-        "Ask for votes tentatively first, so that a member that was cut off does not disturb the others.",
+        "Use Raft's pre-vote phase, so that a partitioned member does not disrupt the cluster when it \
+         returns.",
     ),
     Member.flag(
         "snapshot-count",
         Uint,
         "100000",
-        "Entries after which a checkpoint is cut, if not earlier because much has changed (etcd 3.6: \
-         10000).",
+        "Number of log entries after which a checkpoint is written, or earlier if much data has changed \
+         (etcd 3.6: 10000).",
     ),
     Member
-        .flag("snapshot-catchup-entries", Uint, "5000", "Entries kept in the log for slow members.")
+        .flag("snapshot-catchup-entries", Uint, "5000", "Number of log entries retained for slow members.")
         .ignored(CHECKPOINTS),
-    Member.flag("max-wals", Uint, "5", "Log files to keep.").ignored("log segments are recycled"),
+    Member.flag("max-wals", Uint, "5", "Number of WAL files to retain.").ignored("log segments are recycled"),
     Member.flag(
         "config-file",
         Text,
         "",
-        "YAML file with these settings by name; all other flags and variables are ignored then.",
+        "YAML file with these settings. If set, all other flags and variables are ignored.",
     ),
     Member.flag("version", Bool, "false", "Print the version and exit."),
     // Clustering.
@@ -68,67 +70,66 @@ pub(super) const FLAGS: &[Flag] = &[
         "initial-advertise-peer-urls",
         List,
         "http://localhost:2380",
-        "This member's peer URLs as the others are to reach them.",
+        "Peer URLs advertised to the other members.",
     ),
     Clustering.flag(
         "advertise-client-urls",
         List,
         "http://localhost:2379",
-        "This member's client URLs as clients are to reach them; needed where listen-client-urls is \
-         given.",
+        "Client URLs advertised to clients. Required if listen-client-urls is set.",
     ),
     Clustering.flag(
         "initial-cluster",
         Text,
         "",
-        "The founding members: name=peer-url, comma-separated; a member with several URLs stands there \
-         once for each.",
+        "Initial members, as comma-separated name=peer-url. A member with several URLs is listed once \
+         per URL.",
     ),
     Clustering.flag(
         "initial-cluster-state",
         Choice(&["new", "existing"]),
         "new",
-        "new: found the cluster; existing: join one that this member was added to.",
+        "new bootstraps a cluster; existing joins a cluster to which this member has been added.",
     ),
     Clustering.flag(
         "initial-cluster-token",
         Text,
         "etcd-cluster",
-        "Keeps clusters apart that are founded with equal names and URLs.",
+        "Token that distinguishes clusters bootstrapped with the same names and URLs.",
     ),
     Clustering.flag(
         "strict-reconfig-check",
         Bool,
         "true",
-        "Refuse membership changes that would cost the majority.",
+        "Reject membership changes that would cause a loss of quorum.",
     ),
-    Clustering.flag("max-learners", Int, "1", "Learners that the cluster may have at a time."),
+    Clustering.flag("max-learners", Int, "1", "Maximum number of learners in the cluster."),
     // Limits.
-    Limits.flag("max-request-bytes", Uint, "1572864", "Bytes that one request may have; 256 MiB at most."),
-    Limits.flag("max-txn-ops", Uint, "128", "Operations that one transaction may have."),
+    Limits.flag("max-request-bytes", Uint, "1572864", "Maximum size of a request in bytes, up to 256 MiB."),
+    Limits.flag("max-txn-ops", Uint, "128", "Maximum number of operations in a transaction."),
     Limits.flag(
         "max-concurrent-streams",
         Uint,
         "4294967295",
-        "Requests that one client connection may have open; the default stands for 16384.",
+        "Maximum number of concurrent requests per client connection. The default value means 16384.",
     ),
     Limits.flag(
         "quota-backend-bytes",
         Int,
         "0",
-        "Bytes of live data at which puts are refused until space is freed; 0: 2 GiB, etcd's default; \
-         below 0: none.",
+        "Bytes of live data at which puts are rejected until space is freed. 0 means 2 GiB, as in etcd; \
+         a negative value means unlimited.",
     ),
     Limits
-        .flag("grpc-keepalive-min-time", Duration, "5s", "Least time between two pings of a client.")
-        .ignored("no client is cut off for pinging"),
+        .flag("grpc-keepalive-min-time", Duration, "5s", "Minimum interval between a client's pings.")
+        .ignored("clients are never disconnected for pinging"),
     Limits.flag(
         "grpc-keepalive-interval",
         Duration,
         "2h0m0s",
-        "Time between pings to an idle client; 0: none.",
+        "Interval between keep-alive pings to an idle client. 0 disables them.",
     ),
-    Limits.flag("grpc-keepalive-timeout", Duration, "20s", "Time a pinged client has to answer."),
+    Limits.flag("grpc-keepalive-timeout", Duration, "20s", "Time to wait for the response to a keep-alive ping."),
     Limits
         .flag("raft-read-timeout", Duration, "5s", "Read timeout of peer connections.")
         .ignored(PEER_CONNECTIONS),
@@ -138,76 +139,75 @@ pub(super) const FLAGS: &[Flag] = &[
     Limits.flag("socket-reuse-port", Bool, "false", "Listen with SO_REUSEPORT."),
     Limits
         .flag("socket-reuse-address", Bool, "false", "Listen with SO_REUSEADDR.")
-        .ignored("listeners always have SO_REUSEADDR"),
+        .ignored("listeners always use SO_REUSEADDR"),
     Limits
-        .flag("backend-batch-interval", Duration, "0s", "Time between commits of etcd's backend.")
+        .flag("backend-batch-interval", Duration, "0s", "Interval between commits of etcd's backend.")
         .ignored(NO_BBOLT),
     Limits
-        .flag("backend-batch-limit", Int, "0", "Operations between commits of etcd's backend.")
+        .flag("backend-batch-limit", Int, "0", "Number of operations between commits of etcd's backend.")
         .ignored(NO_BBOLT),
     Limits
-        .flag("backend-bbolt-freelist-type", Text, "map", "Free list of etcd's backend.")
-        .ignored("there is no bbolt here"),
+        .flag("backend-bbolt-freelist-type", Text, "map", "Freelist type of etcd's backend.")
+        .ignored("Quorate does not use bbolt"),
     Limits.flag(
         "memory-mlock",
         Bool,
         "false",
-        "Keep the process's memory from being swapped out; needs CAP_IPC_LOCK or a high limit (ulimit \
-         -l).",
+        "Lock the process's memory so that it is never swapped out. Requires CAP_IPC_LOCK or a high \
+         limit (ulimit -l).",
     ),
     Limits.flag(
         "enable-grpc-gateway",
         Bool,
         "true",
-        "Serve the JSON form of the gRPC interface, below /v3/.",
+        "Serve the JSON gateway of the gRPC API under /v3/.",
     ),
     // Discovery.
     Discovery.flag(
         "discovery-endpoints",
         List,
         "",
-        "Members of a running cluster at which the founding members register; needs discovery-token.",
+        "Endpoints of a running cluster in which the initial members register. Requires discovery-token.",
     ),
     Discovery.flag(
         "discovery-token",
         Text,
         "",
-        "What the founders share: /_etcd/registry/TOKEN/_config/size has to hold how many they are.",
+        "Token shared by the initial members. /_etcd/registry/TOKEN/_config/size must contain their number.",
     ),
-    Discovery.flag("discovery-dial-timeout", Duration, "2s", "Time to connect to the service."),
-    Discovery.flag("discovery-request-timeout", Duration, "5s", "Time for one request to it."),
+    Discovery.flag("discovery-dial-timeout", Duration, "2s", "Timeout for connecting to the discovery service."),
+    Discovery.flag("discovery-request-timeout", Duration, "5s", "Timeout for each request to the discovery service."),
     Discovery
-        .flag("discovery-keepalive-time", Duration, "2s", "Time between pings to the service.")
+        .flag("discovery-keepalive-time", Duration, "2s", "Interval between pings to the discovery service.")
         .ignored(PINGS),
     Discovery
-        .flag("discovery-keepalive-timeout", Duration, "6s", "Time that the service has to answer a ping.")
+        .flag("discovery-keepalive-timeout", Duration, "6s", "Time to wait for the discovery service's response to a ping.")
         .ignored(PINGS),
-    Discovery.flag("discovery-insecure-transport", Bool, "true", "Endpoints without a scheme have no TLS."),
+    Discovery.flag("discovery-insecure-transport", Bool, "true", "Connect without TLS to discovery endpoints that have no scheme."),
     Discovery.flag(
         "discovery-insecure-skip-tls-verify",
         Bool,
         "false",
-        "Don't check the service's certificate.",
+        "Do not verify the discovery service's certificate.",
     ),
-    Discovery.flag("discovery-cert", Text, "", "Client certificate for the service, PEM."),
-    Discovery.flag("discovery-key", Text, "", "Key of the client certificate."),
+    Discovery.flag("discovery-cert", Text, "", "PEM client certificate for the discovery service."),
+    Discovery.flag("discovery-key", Text, "", "Private key of discovery-cert."),
     Discovery.flag(
         "discovery-cacert",
         Text,
         "",
-        "CA certificates that the service is checked against; the system's if empty.",
+        "CA certificates for verifying the discovery service. Defaults to the system's.",
     ),
-    Discovery.flag("discovery-user", Text, "", "name[:password] at the service."),
-    Discovery.flag("discovery-password", Text, "", "Password at the service."),
+    Discovery.flag("discovery-user", Text, "", "name[:password] for the discovery service."),
+    Discovery.flag("discovery-password", Text, "", "Password for the discovery service."),
     Discovery.flag(
         "discovery-srv",
         Text,
         "",
-        "DNS domain whose SRV records (_etcd-server-ssl._tcp, _etcd-server._tcp) name the founding \
-         members.",
+        "DNS domain whose SRV records (_etcd-server-ssl._tcp, _etcd-server._tcp) list the initial members.",
     ),
-    Discovery.flag("discovery-srv-name", Text, "", "Suffix of the records' names: _etcd-server-SUFFIX._tcp."),
+    Discovery.flag("discovery-srv-name", Text, "", "Suffix of the SRV service name: _etcd-server-SUFFIX._tcp."),
     Discovery
-        .flag("discovery-fallback", Choice(&["exit", "proxy"]), "exit", "What to do when discovery fails.")
-        .ignored("the proxy it chose is gone from etcd too; a failed discovery ends the start"),
+        .flag("discovery-fallback", Choice(&["exit", "proxy"]), "exit", "Action to take if discovery fails.")
+        .ignored("etcd has also removed the fallback proxy; if discovery fails, the member exits"),
 ];

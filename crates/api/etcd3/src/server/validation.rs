@@ -10,7 +10,7 @@ use crate::Jwt;
 
 /// A [`Config`] that passed validation.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct ValidatedConfig {
     pub(crate) config: Config,
     /// The validated protocol-independent settings.
     pub(crate) server: plan::Plan,
@@ -20,11 +20,12 @@ pub struct Plan {
 impl Config {
     /// Validates the configuration. Reads certificates and keys, but does not open a socket or change a file.
     ///
-    /// The list of initial members is checked only while the member has no data; after that, the log records the membership.
+    /// The list of initial members is checked only while the member has no data; after that, the log records
+    /// the membership.
     ///
     /// # Errors
     /// Returns the first invalid setting, identified by the name of its command-line flag.
-    pub fn check(&self) -> Result<Plan, ConfigError> {
+    pub fn check(&self) -> Result<ValidatedConfig, ConfigError> {
         let clients = &self.clients;
         first_fault([
             (self.etcd3.txn_ops_max == 0, ConfigError::TxnOps),
@@ -33,10 +34,10 @@ impl Config {
             (clients.token_time_to_live.is_zero(), ConfigError::TokenTimeToLive),
             (self.v2_history_events > Some(HISTORY_EVENTS_MAX), ConfigError::HistoryWindow),
         ])?;
-        let server = self.base.check()?;
+        let server_config = self.base.check()?;
         let jwt = self.clients.jwt.as_ref().map(Jwt::new).transpose();
         let jwt = jwt.map_err(|error| ConfigError::Token(error.to_string()))?;
-        Ok(Plan { config: self.clone(), server, jwt: jwt.map(Arc::new) })
+        Ok(ValidatedConfig { config: self.clone(), server: server_config, jwt: jwt.map(Arc::new) })
     }
 }
 
@@ -47,7 +48,7 @@ mod tests {
 
     use super::*;
 
-    fn three() -> Config {
+    fn three_member_config() -> Config {
         Config::new("m1")
             .listen_peer_urls(["http://127.0.0.1:2380"])
             .initial_cluster("m1=http://127.0.0.1:2380,m2=http://127.0.0.1:2480,m3=http://127.0.0.1:2580")
@@ -59,65 +60,67 @@ mod tests {
 
     #[test]
     fn defaults_and_a_cluster_of_three_pass() {
-        let alone = Config::new("default").check().expect("the defaults are fine");
-        assert!(alone.server.cluster.is_none());
-        assert_eq!(alone.server.config.member.data_dir.as_deref(), Some(Path::new("default.etcd")));
-        let plan = three().check().expect("fine");
-        assert_eq!(plan.server.cluster.map(|founders| founders.len()), Some(3));
+        let single = Config::new("default").check().expect("the defaults are valid");
+        assert!(single.server.cluster.is_none());
+        assert_eq!(single.server.config.member.data_dir.as_deref(), Some(Path::new("default.etcd")));
+        let validated = three_member_config().check().expect("fine");
+        assert_eq!(validated.server.cluster.map(|initial_members| initial_members.len()), Some(3));
     }
 
     #[test]
-    fn a_member_that_its_cluster_does_not_know_is_refused() {
-        let mut other = three();
+    fn member_missing_from_initial_cluster_is_rejected() {
+        let mut other = three_member_config();
         other.base.member.name = "m4".to_owned();
         assert_eq!(
             error(other),
             "initial-cluster: there is no member named \"m4\"; the names are: m1, m2, m3"
         );
-        let moved = three().advertise_peer_urls(["http://10.0.0.1:2380"]);
+        let moved = three_member_config().advertise_peer_urls(["http://10.0.0.1:2380"]);
         assert_eq!(
             error(moved),
-            "initial-cluster gives \"m1\" the peer URLs http://127.0.0.1:2380, but initial-advertise-peer-urls are \
-             http://10.0.0.1:2380; they have to be the same"
+            "initial-cluster lists the peer URLs of \"m1\" as http://127.0.0.1:2380, but \
+             initial-advertise-peer-urls is http://10.0.0.1:2380; they must match"
         );
     }
 
     #[test]
-    fn founding_members_no_longer_count_once_there_is_data() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let moved = three().data_dir(folder.path()).advertise_peer_urls(["http://10.0.0.1:2380"]);
+    fn initial_cluster_is_ignored_once_the_member_has_data() {
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
+        let moved = three_member_config().data_dir(dir.path()).advertise_peer_urls(["http://10.0.0.1:2380"]);
         assert!(matches!(moved.check(), Err(ConfigError::UrlMismatch { .. })));
-        std::fs::write(folder.path().join("member"), b"data").expect("written");
+        std::fs::write(dir.path().join("member"), b"data").expect("written");
         assert!(moved.check().is_ok());
     }
 
     #[test]
-    fn urls_that_cannot_work_are_refused_by_the_name_of_their_setting() {
+    fn invalid_url_error_names_the_setting() {
         for (config, expected) in [
             (
                 Config::new("a").listen_client_urls(["127.0.0.1:1"]),
-                "listen-client-urls: \"127.0.0.1:1\" is no usable URL",
+                "listen-client-urls: \"127.0.0.1:1\" is not a valid URL",
             ),
             (
                 Config::new("a").listen_peer_urls(["http://example:1"]),
-                "listen-peer-urls: \"http://example:1\" is no usable",
+                "listen-peer-urls: \"http://example:1\" is not a valid",
             ),
             (
                 Config::new("a").listen_peer_urls(Vec::<String>::new()),
-                "listen-peer-urls: at least one URL is needed",
+                "listen-peer-urls: at least one URL is required",
             ),
             (
                 Config::new("a").listen_client_urls(["https://127.0.0.1:1"]),
-                "listen-client-urls: https://127.0.0.1:1 needs a certificate: give cert-file and key-file, or auto-tls",
+                "listen-client-urls: https://127.0.0.1:1 needs a certificate: set cert-file and \
+                 key-file, or auto-tls",
             ),
             (
                 Config::new("a").listen_peer_urls(["https://127.0.0.1:1"]),
-                "listen-peer-urls: https://127.0.0.1:1 needs a certificate: give peer-cert-file and peer-key-file, or \
-                 peer-auto-tls",
+                "listen-peer-urls: https://127.0.0.1:1 needs a certificate: set peer-cert-file and \
+                 peer-key-file, or peer-auto-tls",
             ),
             (
-                three().initial_cluster("m1=http://127.0.0.1:2380,m2=https://127.0.0.1:2480"),
-                "initial-cluster: https://127.0.0.1:2480 has TLS, and nothing is there to check its certificate with",
+                three_member_config().initial_cluster("m1=http://127.0.0.1:2380,m2=https://127.0.0.1:2480"),
+                "initial-cluster: https://127.0.0.1:2480 uses TLS, but no CA is configured to verify its \
+                 certificate",
             ),
             (
                 Config::new("a").listen_metrics_urls(["https://127.0.0.1:1"]),
@@ -125,15 +128,15 @@ mod tests {
             ),
             (
                 Config::new("a").listen_client_http_urls(["http://example:1"]),
-                "listen-client-http-urls: \"http://example:1\" is no usable URL",
+                "listen-client-http-urls: \"http://example:1\" is not a valid URL",
             ),
             (
                 Config::new("a").advertise_client_urls(["http://:1"]),
-                "advertise-client-urls: \"http://:1\" is no usable URL",
+                "advertise-client-urls: \"http://:1\" is not a valid URL",
             ),
             (
                 Config::new("a").listen_client_urls(["http://127.0.0.1:1", "http://127.0.0.1:1/"]),
-                "listen-client-urls: \"http://127.0.0.1:1/\" is given twice",
+                "listen-client-urls: \"http://127.0.0.1:1/\" is listed more than once",
             ),
         ] {
             let error = error(config);
@@ -142,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn election_timeout_has_etcds_bounds() {
+    fn election_timeout_has_the_same_limits_as_etcd() {
         let with = |heartbeat, election| {
             Config::new("a")
                 .heartbeat_interval(Duration::from_millis(heartbeat))
@@ -160,10 +163,10 @@ mod tests {
     }
 
     #[test]
-    fn members_of_one_cluster_need_ports_that_the_others_can_know() {
+    fn peer_port_zero_is_rejected_in_a_multi_member_cluster() {
         let config = Config::new("m1")
             .listen_peer_urls(["http://127.0.0.1:0"])
             .initial_cluster("m1=http://127.0.0.1:0,m2=http://127.0.0.1:2480");
-        assert!(error(config).contains("a port other than 0 is needed"));
+        assert!(error(config).contains("port 0 is not allowed"));
     }
 }

@@ -1,30 +1,30 @@
-//! One backup on the machines of several members: etcd's way back after all of them are lost.
+//! Tests for etcd-style disaster recovery: restoring one backup on the machines of several members.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate::client::Client;
 use quorate::{Config, Server};
-use quorate_api_etcd3::migrate::{MigrateError, Place, Revisions, etcd3, restore};
+use quorate_api_etcd3::migrate::{MigrateError, NewMember, RevisionOptions, etcd3, restore};
 use quorate_interop::free_ports;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// Three members that are not there yet.
+/// The directories and ports for three members that have not been created yet.
 struct Machines {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     first_port: u16,
 }
 
 impl Machines {
     fn new() -> Self {
-        Self { folder: tempfile::tempdir().expect("a folder"), first_port: free_ports(3) }
+        Self { dir: tempfile::tempdir().expect("a temporary directory can be created"), first_port: free_ports(3) }
     }
 
     fn url(&self, name: &str) -> String {
-        let place = NAMES.iter().position(|known| *known == name).expect("one of them");
-        format!("http://127.0.0.1:{}", usize::from(self.first_port) + place)
+        let index = NAMES.iter().position(|candidate| *candidate == name).expect("the name is in NAMES");
+        format!("http://127.0.0.1:{}", usize::from(self.first_port) + index)
     }
 
     fn cluster(&self) -> String {
@@ -32,19 +32,19 @@ impl Machines {
     }
 
     fn data(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     fn restore(&self, name: &str, backup: &Path) {
-        let place = Place {
+        let new_member = NewMember {
             data_dir: self.data(name),
             name: name.to_owned(),
             peer_url: self.url(name),
             initial_cluster: Some(self.cluster()),
             initial_cluster_token: "again".to_owned(),
         };
-        let keys = etcd3::snapshot(backup, true).expect("a backup");
-        restore(keys, &place, Revisions::default()).expect("restored");
+        let keys = etcd3::snapshot(backup, true).expect("the backup is readable");
+        restore(keys, &new_member, RevisionOptions::default()).expect("restored");
     }
 
     fn start(&self, name: &str) -> Server {
@@ -58,45 +58,45 @@ impl Machines {
     }
 }
 
-/// What a member of its own answers as its backup, after `write`.
+/// Starts a separate member, runs `write` against it, and saves its snapshot to `to`.
 async fn backup(to: &Path, write: impl AsyncFnOnce(&Client)) {
     let config = Config::new("source")
         .memory_only()
         .listen_client_urls(["http://127.0.0.1:0"])
         .listen_peer_urls(["http://127.0.0.1:0"]);
-    let source = Server::start(config).expect("a member");
+    let source = Server::start(config).expect("the member starts");
     source.ready().await.expect("ready");
     let client = client(&source);
     write(&client).await;
-    let (mut snapshot, mut file) = (client.snapshot().await.expect("a snapshot"), Vec::new());
-    while let Some(bytes) = snapshot.next().await.expect("it goes on") {
+    let (mut snapshot, mut file) = (client.snapshot().await.expect("the snapshot starts"), Vec::new());
+    while let Some(bytes) = snapshot.next().await.expect("the snapshot stream continues") {
         file.extend_from_slice(&bytes);
     }
     std::fs::write(to, file).expect("written");
     source.shutdown().await;
 }
 
-/// One that says who it is, where it is asked.
+/// Returns a client that authenticates as root if authentication is enabled.
 fn client(server: &Server) -> Client {
-    Client::builder([server.client_addrs()[0].to_string()]).user("root", "pw").build().expect("a client")
+    Client::builder([server.client_addrs()[0].to_string()]).user("root", "pw").build().expect("the client settings are valid")
 }
 
 async fn ready(servers: &[&Server]) {
     for server in servers {
-        tokio::time::timeout(PATIENCE, server.ready()).await.expect("in time").expect("ready");
+        tokio::time::timeout(TIMEOUT, server.ready()).await.expect("the member becomes ready in time").expect("ready");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_backup_on_three_machines_is_one_cluster_with_its_users() {
+async fn one_backup_restored_on_three_machines_forms_one_cluster_with_its_users() {
     let machines = Machines::new();
     let file = machines.data("backup.db");
     backup(&file, async |client| {
         for value in ["1", "2"] {
             client.put("k", value).await.expect("put");
         }
-        client.role_add("root").await.expect("a role");
-        client.user_add("root", Some("pw")).await.expect("a user");
+        client.role_add("root").await.expect("the role is added");
+        client.user_add("root", Some("pw")).await.expect("the user is added");
         client.user_grant_role("root", "root").await.expect("granted");
         client.auth_enable().await.expect("enabled");
     })
@@ -105,16 +105,16 @@ async fn one_backup_on_three_machines_is_one_cluster_with_its_users() {
     let servers = NAMES.map(|name| machines.start(name));
     let [a, b, c] = &servers;
     ready(&[a, b, c]).await;
-    assert!(Client::new([a.client_addrs()[0].to_string()]).expect("a client").get("k").await.is_err());
-    let kept = client(a).get("k").await.expect("an answer").expect("it is there");
-    assert_eq!((&kept.value[..], kept.version, kept.mod_revision), (&b"2"[..], 2, 3));
+    assert!(Client::new([a.client_addrs()[0].to_string()]).expect("the endpoint is valid").get("k").await.is_err());
+    let entry = client(a).get("k").await.expect("the get succeeds").expect("the key exists");
+    assert_eq!((&entry.value[..], entry.version, entry.mod_revision), (&b"2"[..], 2, 3));
     client(b).put("k", "3").await.expect("put");
     assert_eq!([b, c].map(Server::cluster_id), [a.cluster_id(); 2]);
     let mut hashes = Vec::new();
     for server in &servers {
         let (endpoint, client) = (server.client_addrs()[0].to_string(), client(server));
-        assert_eq!(client.get("k").await.expect("an answer").expect("there").value, "3");
-        hashes.push(client.hash_kv(&endpoint, 4).await.expect("a hash").hash);
+        assert_eq!(client.get("k").await.expect("the get succeeds").expect("there").value, "3");
+        hashes.push(client.hash_kv(&endpoint, 4).await.expect("the hash is computed").hash);
     }
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
     for server in servers {
@@ -139,32 +139,32 @@ async fn members_of_different_backups_do_not_mix_and_a_late_one_catches_up() {
     ready(&[&a, &b]).await;
     assert_eq!(a.cluster_id(), b.cluster_id());
     assert_ne!(a.cluster_id(), c.cluster_id());
-    assert_eq!(client(&b).get("k").await.expect("an answer").expect("there").value, "new");
-    assert!(c.handle().status().leader.is_none(), "it is alone of three");
+    assert_eq!(client(&b).get("k").await.expect("the get succeeds").expect("there").value, "new");
+    assert!(c.handle().status().leader.is_none(), "one member of three cannot elect a leader");
     client(&b).put("k", "newer").await.expect("put");
     c.shutdown().await;
     std::fs::remove_dir_all(machines.data("c")).expect("removed");
     machines.restore("c", &newer);
     let c = machines.start("c");
     ready(&[&c]).await;
-    assert_eq!(client(&c).get("k").await.expect("an answer").expect("there").value, "newer");
+    assert_eq!(client(&c).get("k").await.expect("the get succeeds").expect("there").value, "newer");
     for server in [a, b, c] {
         server.shutdown().await;
     }
 }
 
 #[test]
-fn a_member_that_the_cluster_does_not_have_is_refused() {
-    let place = |name: &str, peer_url: &str| Place {
+fn member_missing_from_initial_cluster_is_rejected() {
+    let new_member = |name: &str, peer_url: &str| NewMember {
         data_dir: "/none/such".into(),
         name: name.to_owned(),
         peer_url: peer_url.to_owned(),
         initial_cluster: Some("a=http://h:1,a=http://h:2,b=http://h:3".to_owned()),
         initial_cluster_token: "t".to_owned(),
     };
-    place("a", "http://h:2,http://h:1").check().expect("the same URLs in another order");
+    new_member("a", "http://h:2,http://h:1").check().expect("the order of the URLs does not matter");
     for (name, url) in [("c", "http://h:1"), ("a", "http://h:1"), ("b", "http://h:4")] {
-        let refused = place(name, url).check();
-        assert!(matches!(refused, Err(MigrateError::NotInCluster { .. })), "{name}={url}: {refused:?}");
+        let result = new_member(name, url).check();
+        assert!(matches!(result, Err(MigrateError::NotInCluster { .. })), "{name}={url}: {result:?}");
     }
 }

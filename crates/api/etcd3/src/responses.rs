@@ -1,7 +1,10 @@
-//! From what the model answers to the bytes that clients get.
+//! Converts the model's results to protobuf responses.
 //!
-//! Invariants: the length of a range's answer is known before its values are read, so that its values can follow piece
-//! by piece; a value is read at the moment it is needed and let go once the connection has taken it.
+//! Invariants:
+//!
+//! - The length of a range response is known before its values are read, so the values can be streamed in
+//!   chunks.
+//! - A value is read only when it is needed, and released once the connection has consumed it.
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
@@ -17,27 +20,27 @@ use quorate_store::Pin;
 
 use super::errors::Status;
 
-/// A revision as messages carry it.
+/// Converts a revision to the signed form used in messages.
 #[must_use]
-pub fn signed(revision: Revision) -> i64 {
+pub fn wire_revision(revision: Revision) -> i64 {
     i64::try_from(revision.0).unwrap_or(i64::MAX)
 }
 
-/// Reads a value, wherever it lies.
+/// Returns a value, loading it from disk if necessary.
 pub async fn value(handle: &MemberHandle, value: Value) -> Result<Bytes, KeysError> {
     match value {
         Value::Inline(bytes) => Ok(bytes),
         Value::Absent => Ok(Bytes::new()),
-        Value::Stored(at) => value_in(&handle.load(at).await.map_err(unreadable_error)?),
+        Value::Stored(location) => value_in(&handle.load(location).await.map_err(unreadable_error)?),
     }
 }
 
-/// A version as a message.
+/// Converts a key version to its message.
 pub async fn key_value(handle: &MemberHandle, kv: KeyValue) -> Result<mvccpb::KeyValue, Status> {
     Ok(mvccpb::KeyValue {
         value: value(handle, kv.value).await?,
-        create_revision: signed(kv.meta.create_revision),
-        mod_revision: signed(kv.meta.mod_revision),
+        create_revision: wire_revision(kv.meta.create_revision),
+        mod_revision: wire_revision(kv.meta.mod_revision),
         version: i64::try_from(kv.meta.version).unwrap_or(i64::MAX),
         lease: kv.meta.lease,
         key: kv.key,
@@ -91,7 +94,7 @@ pub async fn range(
     })
 }
 
-/// The answers of a transaction's operations have headers that hold nothing but a revision.
+/// Builds a transaction response. The responses of its operations have headers with only a revision.
 pub async fn txn(
     handle: &MemberHandle,
     header: Option<pb::ResponseHeader>,
@@ -100,7 +103,7 @@ pub async fn txn(
     use pb::response_op::Response;
     let mut responses = Vec::with_capacity(reply.responses.len());
     for op in reply.responses {
-        let header = |revision| Some(pb::ResponseHeader { revision: signed(revision), ..Default::default() });
+        let header = |revision| Some(pb::ResponseHeader { revision: wire_revision(revision), ..Default::default() });
         let response = match op {
             OpResult::Range(reply) => {
                 Response::ResponseRange(range(handle, header(reply.revision), reply).await?)
@@ -109,7 +112,7 @@ pub async fn txn(
             OpResult::DeleteRange(reply) => {
                 Response::ResponseDeleteRange(delete_range(handle, header(reply.revision), reply).await?)
             }
-            // That of a nested transaction is there and tells nothing.
+            // A nested transaction's header is present but empty.
             OpResult::Txn(reply) => {
                 let header = Some(pb::ResponseHeader::default());
                 Response::ResponseTxn(Box::pin(txn(handle, header, reply)).await?)
@@ -120,45 +123,45 @@ pub async fn txn(
     Ok(pb::TxnResponse { header, succeeded: reply.succeeded, responses })
 }
 
-/// Bytes that a version's key and value take in an answer, about.
+/// Returns the approximate size of a key version in a response.
 fn kv_bytes(kv: &KeyValue) -> usize {
     const META_BYTES: usize = 64;
     kv.key.len() + value_len(kv).unwrap_or(0) + META_BYTES
 }
 
-/// Bytes that the values in a put's answer take.
+/// Returns the approximate size of the values in a put response.
 #[must_use]
 pub fn put_bytes(reply: &PutResult) -> usize {
     reply.previous.as_ref().map_or(0, kv_bytes)
 }
 
-/// Bytes that the values in a delete's answer take.
+/// Returns the approximate size of the values in a delete response.
 #[must_use]
 pub fn delete_bytes(reply: &DeleteResult) -> usize {
     reply.previous.iter().map(kv_bytes).sum()
 }
 
-/// Bytes that the values in a transaction's answer take.
+/// Returns the approximate size of the values in a transaction response.
 #[must_use]
 pub fn txn_bytes(reply: &TxnResult) -> usize {
-    let of_op = |op: &OpResult| match op {
+    let per_op = |op: &OpResult| match op {
         OpResult::Range(reply) => reply.kvs.iter().map(kv_bytes).sum(),
         OpResult::Put(reply) => put_bytes(reply),
         OpResult::DeleteRange(reply) => delete_bytes(reply),
         OpResult::Txn(reply) => txn_bytes(reply),
     };
-    reply.responses.iter().map(of_op).sum()
+    reply.responses.iter().map(per_op).sum()
 }
 
-/// Ranges that a transaction read.
+/// Returns the number of range operations that a transaction executed.
 #[must_use]
 pub fn ranges_in(reply: &TxnResult) -> u64 {
-    let of_op = |op: &OpResult| match op {
+    let per_op = |op: &OpResult| match op {
         OpResult::Range(_) => 1,
         OpResult::Txn(reply) => ranges_in(reply),
         OpResult::Put(_) | OpResult::DeleteRange(_) => 0,
     };
-    reply.responses.iter().map(of_op).sum()
+    reply.responses.iter().map(per_op).sum()
 }
 
 mod tag {
@@ -174,7 +177,7 @@ mod tag {
     pub const KV_LEASE: u32 = 6;
 }
 
-/// All of these tags take one byte.
+/// The encoded size of each of these tags.
 const TAG_BYTES: usize = 1;
 
 fn number_len(number: u64) -> usize {
@@ -197,26 +200,26 @@ pub fn put_len(out: &mut impl BufMut, tag: u32, len: usize) {
     encode_varint(len as u64, out);
 }
 
-/// What a value takes, known without reading it.
+/// Returns the length of a value without reading it.
 #[must_use]
 pub fn value_len(kv: &KeyValue) -> Option<usize> {
     match &kv.value {
         Value::Inline(value) => Some(value.len()),
         Value::Absent => Some(0),
-        // In a body it stands behind the key and its length.
-        Value::Stored(at) => {
-            (at.len as usize).checked_sub(encoded_len_varint(kv.key.len() as u64) + kv.key.len())
+        // In a stored body, the value follows the key's length and the key.
+        Value::Stored(location) => {
+            (location.len as usize).checked_sub(encoded_len_varint(kv.key.len() as u64) + kv.key.len())
         }
     }
 }
 
-/// A version's length as a message.
+/// Returns the encoded length of a key version's message.
 #[must_use]
 pub fn key_value_len(kv: &KeyValue, value_len: usize) -> usize {
     version_len(kv.key.len(), &kv.meta, value_len)
 }
 
-/// The same where key and value are not at hand.
+/// Returns the same length as [`key_value_len`], from the lengths of the key and value alone.
 #[must_use]
 pub fn version_len(key_len: usize, meta: &KeyMeta, value_len: usize) -> usize {
     bytes_len(key_len)
@@ -227,7 +230,7 @@ pub fn version_len(key_len: usize, meta: &KeyMeta, value_len: usize) -> usize {
         + number_len(meta.lease as u64)
 }
 
-/// Writes a version whose value is at hand.
+/// Encodes a key version whose value is in memory.
 pub fn put_key_value(out: &mut impl BufMut, kv: &KeyValue, value: &[u8]) {
     if !kv.key.is_empty() {
         put_len(out, tag::KV_KEY, kv.key.len());
@@ -243,20 +246,20 @@ pub fn put_key_value(out: &mut impl BufMut, kv: &KeyValue, value: &[u8]) {
     put_number(out, tag::KV_LEASE, kv.meta.lease as u64);
 }
 
-/// A range's answer, of which the values may not be read yet.
-pub struct RangeAnswer {
-    /// Until it is written.
+/// A range response whose values are loaded as it is encoded.
+pub struct RangeResponseEncoder {
+    /// The header, until it has been written.
     header: Option<pb::ResponseHeader>,
     kvs: std::vec::IntoIter<KeyValue>,
     more: bool,
     count: u64,
     len: usize,
-    /// Keeps what the values' locations name.
+    /// Keeps the stored values from being reclaimed.
     _pin: Pin,
 }
 
-impl RangeAnswer {
-    /// `pin` is older than the read.
+impl RangeResponseEncoder {
+    /// Creates the response. `pin` must have been taken before the range was read.
     pub fn new(header: pb::ResponseHeader, reply: RangeResult, pin: Pin) -> Result<Self, Status> {
         let RangeResult { kvs, more, count, .. } = reply;
         let header_len = header.encoded_len();
@@ -270,14 +273,14 @@ impl RangeAnswer {
         Ok(Self { header: Some(header), kvs: kvs.into_iter(), more, count, len, _pin: pin })
     }
 
-    /// The message's length in bytes.
+    /// Returns the length of the encoded message in bytes.
     #[must_use]
     pub fn message_bytes(&self) -> usize {
         self.len
     }
 
-    /// Writes on until `out` has `bytes` or more, or the message is whole; whether there is more to write. A value
-    /// that is not at hand is read.
+    /// Continues encoding until `out` has at least `bytes` bytes or the message is complete, loading values
+    /// as needed. Returns whether more remains.
     pub async fn write(&mut self, handle: &MemberHandle, out: &mut Vec<u8>, bytes: usize) -> Result<bool, Status> {
         if let Some(header) = self.header.take() {
             put_len(out, tag::RANGE_HEADER, header.encoded_len());
@@ -289,10 +292,10 @@ impl RangeAnswer {
                 put_number(out, tag::RANGE_COUNT, self.count);
                 return Ok(false);
             };
-            let value_len = value_len(&kv).expect("it had one when the length was told");
+            let value_len = value_len(&kv).expect("the length was validated when the response was created");
             let value = value(handle, std::mem::replace(&mut kv.value, Value::Absent)).await?;
             if value.len() != value_len {
-                let reason = format!("a value has {} bytes where {value_len} were expected", value.len());
+                let reason = format!("a value has {} bytes, but {value_len} were expected", value.len());
                 return Err(KeysError::Unreadable { reason }.into());
             }
             put_len(out, tag::RANGE_KVS, key_value_len(&kv, value_len));

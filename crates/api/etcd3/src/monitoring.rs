@@ -1,5 +1,5 @@
-//! What those ask for who look after a member: its health and its metrics. They may have a port of their own, on which
-//! nothing else is shown.
+//! The monitoring endpoints: health checks and metrics. They can be served on a separate port that exposes
+//! nothing else.
 
 use std::sync::Arc;
 
@@ -12,22 +12,23 @@ use quorate_net::listener::{
 };
 use serde_json::json;
 
-use super::{Etcd3, Shared};
+use super::{Etcd3Api, Etcd3State};
 
-/// The checks of each endpoint, in the order in which they are told.
-const LIVE: &[Check] = &[Check::SerializableRead];
-const READY: &[Check] =
-    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
+/// The checks of `/livez`, in the order in which they are reported. The next constant lists those of
+/// `/readyz`.
+const LIVENESS_CHECKS: &[HealthCheck] = &[HealthCheck::SerializableRead];
+const READINESS_CHECKS: &[HealthCheck] =
+    &[HealthCheck::DataCorruption, HealthCheck::SerializableRead, HealthCheck::LinearizableRead, HealthCheck::NonLearner];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Check {
+enum HealthCheck {
     DataCorruption,
     SerializableRead,
     LinearizableRead,
     NonLearner,
 }
 
-impl Check {
+impl HealthCheck {
     fn name(self) -> &'static str {
         match self {
             Self::DataCorruption => "data_corruption",
@@ -38,59 +39,59 @@ impl Check {
     }
 }
 
-/// The endpoints of an [`Etcd3`] that tell how its member is.
+/// The health and metrics endpoints of an [`Etcd3Api`].
 #[derive(Clone)]
-pub struct Observation(Arc<Shared>);
+pub struct MonitoringApi(Arc<Etcd3State>);
 
-impl Etcd3 {
-    /// A face of its own for those who look after the member.
+impl Etcd3Api {
+    /// Returns a separate API with only the health and metrics endpoints.
     #[must_use]
-    pub fn observation(&self) -> Observation {
-        Observation(Arc::clone(&self.shared))
+    pub fn monitoring_api(&self) -> MonitoringApi {
+        MonitoringApi(Arc::clone(&self.shared))
     }
 }
 
-impl Face for Observation {
+impl Face for MonitoringApi {
     fn on_thread(&self, _: &Stopping) -> Arc<dyn ThreadFace> {
         Arc::new(self.clone())
     }
 }
 
-impl ThreadFace for Observation {
+impl ThreadFace for MonitoringApi {
     fn takes(&self, path: &str) -> bool {
-        takes(path)
+        is_monitoring_path(path)
     }
 
     fn call(&self, request: Request<RequestBody>) -> Answering {
-        let shared = Arc::clone(&self.0);
+        let state = Arc::clone(&self.0);
         Box::pin(async move {
-            let response = shared.observed(&request).await;
+            let response = state.serve_monitoring(&request).await;
             if request.method() == Method::HEAD { head_of(response) } else { response }
         })
     }
 }
 
-/// The first part of a path, and what is below it.
-fn parts(path: &str) -> (&str, Option<&str>) {
+/// Splits a path into its first segment and the rest.
+fn split_path(path: &str) -> (&str, Option<&str>) {
     let path = path.strip_prefix('/').unwrap_or(path);
-    path.split_once('/').map_or((path, None), |(endpoint, below)| (endpoint, Some(below)))
+    path.split_once('/').map_or((path, None), |(endpoint, subpath)| (endpoint, Some(subpath)))
 }
 
-pub(super) fn takes(path: &str) -> bool {
-    matches!(parts(path).0, "metrics" | "health" | "livez" | "readyz")
+pub(super) fn is_monitoring_path(path: &str) -> bool {
+    matches!(split_path(path).0, "metrics" | "health" | "livez" | "readyz")
 }
 
-/// The values that a name has in what stands behind the question mark.
-fn values<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
+/// Returns all values of a parameter in a query string.
+fn query_values<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
     let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     pairs.filter(move |(key, _)| *key == name).map(|(_, value)| value)
 }
 
-impl Shared {
-    /// Answers a request whose path is one of these.
-    pub(super) async fn observed(&self, request: &Request<RequestBody>) -> Response<Body> {
-        let (endpoint, below) = parts(request.uri().path());
-        if below.is_some() && matches!(endpoint, "health" | "metrics") {
+impl Etcd3State {
+    /// Handles a request for a monitoring endpoint.
+    pub(super) async fn serve_monitoring(&self, request: &Request<RequestBody>) -> Response<Body> {
+        let (endpoint, subpath) = split_path(request.uri().path());
+        if subpath.is_some() && matches!(endpoint, "health" | "metrics") {
             return not_found();
         }
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
@@ -99,8 +100,8 @@ impl Shared {
         let query = request.uri().query().unwrap_or("");
         match endpoint {
             "health" => self.health(query).await,
-            "livez" => self.checks(LIVE, below, endpoint, query).await,
-            "readyz" => self.checks(READY, below, endpoint, query).await,
+            "livez" => self.run_checks(LIVENESS_CHECKS, subpath, endpoint, query).await,
+            "readyz" => self.run_checks(READINESS_CHECKS, subpath, endpoint, query).await,
             _ => match self.metrics.text(&self.handle) {
                 Ok(text) => reply(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text),
                 Err(error) => reply(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
@@ -109,9 +110,9 @@ impl Shared {
     }
 
     async fn health(&self, query: &str) -> Response<Body> {
-        let serializable = values(query, "serializable").any(|value| value == "true");
-        let excluded: Vec<&str> = values(query, "exclude").collect();
-        let reason = self.unhealthy(serializable, &excluded).await;
+        let serializable = query_values(query, "serializable").any(|value| value == "true");
+        let excluded: Vec<&str> = query_values(query, "exclude").collect();
+        let reason = self.unhealthy_reason(serializable, &excluded).await;
         self.metrics.count_health(reason.is_none());
         let status = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         let healthy = if reason.is_none() { "true" } else { "false" };
@@ -119,7 +120,7 @@ impl Shared {
         reply(status, JSON, body.to_string())
     }
 
-    async fn unhealthy(&self, serializable: bool, excluded: &[&str]) -> Option<String> {
+    async fn unhealthy_reason(&self, serializable: bool, excluded: &[&str]) -> Option<String> {
         let alarms = keys::alarms(&self.handle.store().read());
         for (_, alarm) in alarms {
             let name = if alarm == ALARM_NO_SPACE { "NOSPACE" } else { "CORRUPT" };
@@ -142,28 +143,28 @@ impl Shared {
         None
     }
 
-    async fn run_check(&self, check: Check) -> Result<(), String> {
+    async fn run_check(&self, check: HealthCheck) -> Result<(), String> {
         let status = self.handle.status();
         match check {
-            Check::DataCorruption => {
+            HealthCheck::DataCorruption => {
                 let alarms = keys::alarms(&self.handle.store().read());
                 if alarms.iter().any(|(_, alarm)| *alarm == ALARM_CORRUPT) {
                     return Err("alarm activated: CORRUPT".to_owned());
                 }
                 Ok(())
             }
-            Check::SerializableRead => status.failed.map_or(Ok(()), Err),
-            Check::LinearizableRead => {
+            HealthCheck::SerializableRead => status.failed.map_or(Ok(()), Err),
+            HealthCheck::LinearizableRead => {
                 self.handle.read_index().await.map(|_| ()).map_err(|error| error.to_string())
             }
-            Check::NonLearner if status.is_learner => Err("not supported for learner".to_owned()),
-            Check::NonLearner => Ok(()),
+            HealthCheck::NonLearner if status.is_learner => Err("not supported for learner".to_owned()),
+            HealthCheck::NonLearner => Ok(()),
         }
     }
 
-    async fn checks(&self, all: &[Check], one: Option<&str>, endpoint: &str, query: &str) -> Response<Body> {
-        let excluded: Vec<&str> = values(query, "exclude").collect();
-        let chosen: Vec<Check> = match one {
+    async fn run_checks(&self, all: &[HealthCheck], only: Option<&str>, endpoint: &str, query: &str) -> Response<Body> {
+        let excluded: Vec<&str> = query_values(query, "exclude").collect();
+        let selected: Vec<HealthCheck> = match only {
             None | Some("") => {
                 all.iter().copied().filter(|check| !excluded.contains(&check.name())).collect()
             }
@@ -173,11 +174,11 @@ impl Shared {
             },
         };
         let (mut text, mut failed) = (String::new(), false);
-        for check in chosen {
+        for check in selected {
             let name = check.name();
-            let outcome = self.run_check(check).await;
-            self.metrics.requests.checked(endpoint, name, outcome.is_ok());
-            match outcome {
+            let result = self.run_check(check).await;
+            self.metrics.requests.record_health_check(endpoint, name, result.is_ok());
+            match result {
                 Ok(()) => text += &format!("[+]{name} ok\n"),
                 Err(reason) => {
                     failed = true;
@@ -188,7 +189,7 @@ impl Shared {
         if failed {
             return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text);
         }
-        if values(query, "verbose").next().is_some() {
+        if query_values(query, "verbose").next().is_some() {
             return reply(StatusCode::OK, TEXT, format!("{text}ok\n"));
         }
         reply(StatusCode::OK, TEXT, "ok\n")

@@ -1,35 +1,35 @@
-//! The command line of `quorate server`.
+//! Parses the command line of `quorate server`.
 
 use quorate_server::settings::go_flags::{ReadError, walk};
 
-use super::values::{Source, Values};
-use super::{Kind, find};
+use super::values::{ValueSource, FlagValues};
+use super::{ValueKind, find};
 
-/// What a command line asks for.
+/// The result of parsing a command line.
 #[derive(Debug)]
-pub enum Reading {
-    /// `-h`, `-help`, `--help`.
+pub enum ParsedCommandLine {
+    /// Help was requested with `-h`, `-help` or `--help`.
     Help,
-    Values(Values),
+    Values(FlagValues),
 }
 
-/// Reads the arguments of `quorate server`.
-pub fn read(arguments: &[String]) -> Result<Reading, ReadError> {
-    let mut values = Values::default();
-    let known = |name: &str| find(name).map(|flag| (flag, flag.kind == Kind::Bool));
-    let read = walk(arguments, known, |flag, _, text| values.set(flag, text, Source::Flag))?;
-    Ok(if read { Reading::Values(values) } else { Reading::Help })
+/// Parses the arguments of `quorate server`.
+pub fn read(arguments: &[String]) -> Result<ParsedCommandLine, ReadError> {
+    let mut values = FlagValues::default();
+    let lookup = |name: &str| find(name).map(|flag| (flag, flag.kind == ValueKind::Bool));
+    let is_complete = walk(arguments, lookup, |flag, _, text| values.set(flag, text, ValueSource::Flag))?;
+    Ok(if is_complete { ParsedCommandLine::Values(values) } else { ParsedCommandLine::Help })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn values(arguments: &[&str]) -> Values {
+    fn values(arguments: &[&str]) -> FlagValues {
         let arguments: Vec<String> = arguments.iter().map(|&argument| argument.to_owned()).collect();
         match read(&arguments).expect("readable") {
-            Reading::Values(values) => values,
-            Reading::Help => panic!("help was not asked for"),
+            ParsedCommandLine::Values(values) => values,
+            ParsedCommandLine::Help => panic!("help was not requested"),
         }
     }
 
@@ -39,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn one_dash_two_dashes_equals_and_next_argument() {
+    fn flags_accept_one_or_two_dashes_and_both_value_forms() {
         let values =
             values(&["-name", "a", "--data-dir=/x", "--heartbeat-interval", "50", "-election-timeout=500"]);
         assert_eq!(values.text("name"), "a");
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn bare_booleans_do_not_eat_the_next_argument() {
+    fn bare_booleans_do_not_consume_the_next_argument() {
         let values = values(&["--strict-reconfig-check", "--pre-vote=false", "--name", "b"]);
         assert!(values.bool("strict-reconfig-check"));
         assert!(!values.bool("pre-vote"));
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn values_may_hold_equals_signs_and_dashes() {
+    fn values_may_contain_equals_signs_and_dashes() {
         assert_eq!(
             values(&["--initial-cluster", "a=http://h:1,b=http://h:2"]).text("initial-cluster"),
             "a=http://h:1,b=http://h:2"
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_command_lines_are_refused_with_gos_exit_status() {
+    fn malformed_command_lines_are_rejected_with_go_exit_status() {
         for (arguments, expected) in [
             (&["--no-such-flag"][..], ReadError::Unknown("no-such-flag".to_owned())),
             (&["---name", "a"], ReadError::Syntax("---name".to_owned())),
@@ -87,7 +87,7 @@ mod tests {
         let bad = error(&["--heartbeat-interval=soon"]);
         assert_eq!(
             bad.to_string(),
-            "invalid value \"soon\" for flag -heartbeat-interval: must be a whole number"
+            "invalid value \"soon\" for flag -heartbeat-interval: must be an integer"
         );
         let bad = error(&["--initial-cluster-state", "old"]);
         assert_eq!(
@@ -100,9 +100,9 @@ mod tests {
     }
 
     #[test]
-    fn help_in_all_its_spellings() {
+    fn all_spellings_of_help_are_recognized() {
         for help in ["-h", "--h", "-help", "--help"] {
-            assert!(matches!(read(&[help.to_owned()]), Ok(Reading::Help)), "{help}");
+            assert!(matches!(read(&[help.to_owned()]), Ok(ParsedCommandLine::Help)), "{help}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! What a request asks for, in few words: for lines about slow ones, and for traces. The names are those of etcd's spans.
+//! Short summaries of requests, for the slow-request log and for traces. The names match those of etcd's
+//! spans.
 
 use std::fmt;
 
@@ -10,17 +11,17 @@ use quorate_net::traces::Value;
 
 use super::methods::Method;
 
-/// Of a key so much is told.
+/// The maximum number of characters of a key that a summary includes.
 const KEY_CHARS_MAX: usize = 256;
 
-/// A request's name, and what is to be said of it.
+/// A request's name and its notable attributes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Described {
+pub struct RequestSummary {
     pub name: &'static str,
     pub attributes: Vec<(&'static str, Value)>,
 }
 
-impl fmt::Display for Described {
+impl fmt::Display for RequestSummary {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(self.name)?;
         for (name, value) in &self.attributes {
@@ -42,8 +43,8 @@ fn count<T>(items: &[T]) -> Value {
     Value::Number(i64::try_from(items.len()).unwrap_or(i64::MAX))
 }
 
-/// `None`: a request of which nothing is told, or that makes no sense.
-pub fn describe(method: Method, message: &Bytes) -> Option<Described> {
+/// Summarizes a request. Returns `None` if its method has no summary or the message is malformed.
+pub fn summarize(method: Method, message: &Bytes) -> Option<RequestSummary> {
     fn decoded<M: Message + Default>(message: &Bytes) -> Option<M> {
         M::decode(message.clone()).ok()
     }
@@ -81,12 +82,12 @@ pub fn describe(method: Method, message: &Bytes) -> Option<Described> {
         }
         _ => return None,
     };
-    Some(Described { name, attributes })
+    Some(RequestSummary { name, attributes })
 }
 
 fn txn(txn: &pb::TxnRequest) -> Vec<(&'static str, Value)> {
     let first = txn.success.first().and_then(|op| op.request.as_ref());
-    let (kind, of, lease) = match first {
+    let (kind, first_key, lease) = match first {
         None => ("", &[][..], 0),
         Some(Request::RequestRange(range)) => ("range", &range.key[..], 0),
         Some(Request::RequestPut(put)) => ("put", &put.key[..], put.lease),
@@ -94,16 +95,16 @@ fn txn(txn: &pb::TxnRequest) -> Vec<(&'static str, Value)> {
         Some(Request::RequestTxn(_)) => ("txn", &[][..], 0),
     };
     let ops = || txn.success.iter().chain(&txn.failure);
-    let reads = ops().all(|op| matches!(op.request, Some(Request::RequestRange(_))));
+    let is_read_only = ops().all(|op| matches!(op.request, Some(Request::RequestRange(_))));
     vec![
         ("compare_first_key", key(txn.compare.first().map_or(&[][..], |compare| &compare.key[..]))),
-        ("success_first_key", key(of)),
+        ("success_first_key", key(first_key)),
         ("success_first_type", Value::Text(kind.to_owned())),
         ("success_first_lease", Value::Number(lease)),
         ("compare_len", count(&txn.compare)),
         ("success_len", count(&txn.success)),
         ("failure_len", count(&txn.failure)),
-        ("read_only", Value::Flag(reads)),
+        ("read_only", Value::Flag(is_read_only)),
     ]
 }
 
@@ -112,21 +113,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_told_by_what_they_are_about() {
+    fn summary_has_keys_but_no_values_or_passwords() {
         let range = pb::RangeRequest { key: "a".into(), limit: 5, ..Default::default() };
-        let told = describe(Method::Range, &range.encode_to_vec().into()).expect("told").to_string();
+        let summary = summarize(Method::Range, &range.encode_to_vec().into()).expect("summarized").to_string();
         assert_eq!(
-            told,
+            summary,
             "range range_begin=\"a\" range_end=\"\" rev=0 limit=5 count_only=false keys_only=false"
         );
         let put =
             pb::PutRequest { key: vec![b'k'; 1000].into(), value: "secret".into(), ..Default::default() };
         let op = |request| pb::RequestOp { request: Some(request) };
         let txn = pb::TxnRequest { success: vec![op(Request::RequestPut(put))], ..Default::default() };
-        let told = describe(Method::Txn, &txn.encode_to_vec().into()).expect("told").to_string();
-        assert!(told.contains("success_first_type=\"put\"") && told.ends_with("read_only=false"), "{told}");
-        assert!(told.len() < 500 && !told.contains("secret"), "{told}");
-        assert_eq!(describe(Method::Authenticate, &Bytes::new()), None, "passwords are not told");
-        assert_eq!(describe(Method::Put, &Bytes::from_static(&[255])), None);
+        let summary = summarize(Method::Txn, &txn.encode_to_vec().into()).expect("summarized").to_string();
+        assert!(summary.contains("success_first_type=\"put\"") && summary.ends_with("read_only=false"), "{summary}");
+        assert!(summary.len() < 500 && !summary.contains("secret"), "{summary}");
+        assert_eq!(summarize(Method::Authenticate, &Bytes::new()), None, "requests with passwords are not summarized");
+        assert_eq!(summarize(Method::Put, &Bytes::from_static(&[255])), None);
     }
 }

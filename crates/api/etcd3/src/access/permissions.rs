@@ -1,28 +1,28 @@
-//! What one user may do, made ready to be asked often.
+//! One user's effective permissions, precomputed for fast checks.
 
 use quorate_models::accounts::{self, Permission};
 use quorate_models::keys::{Command, Op, RangeEnd, RangeQuery, Txn};
 use quorate_store::Tables;
 
-use crate::ranges::Ranges;
+use crate::ranges::KeyRangeSet;
 use crate::requests::range_end;
 
-/// The user that has to be there before clients are asked who they are, and the role that may do everything.
+/// The name of the user that must exist before authentication is enabled, and of the role with full access.
 pub const ROOT: &str = "root";
 
-/// A user's rights, and what its tokens are signed with.
+/// A user's effective permissions, and the password hash that is an input to their tokens' signatures.
 #[derive(Debug, Default)]
-pub struct Rights {
+pub struct UserPermissions {
     pub is_root: bool,
     pub roles: Vec<String>,
     pub password: Option<String>,
-    read: Ranges,
-    write: Ranges,
+    read: KeyRangeSet,
+    write: KeyRangeSet,
 }
 
-impl Rights {
-    /// `None`: there is no such user, or nobody gets in as it.
-    pub fn of(tables: &Tables, name: &str) -> Option<Self> {
+impl UserPermissions {
+    /// Loads a user's permissions. Returns `None` if the user does not exist or is disabled.
+    pub fn load(tables: &Tables, name: &str) -> Option<Self> {
         let user = accounts::user(tables, name).filter(|user| !user.is_disabled)?;
         let roles: Vec<accounts::Role> =
             user.roles.iter().filter_map(|role| accounts::role(tables, role)).collect();
@@ -37,18 +37,18 @@ impl Rights {
     }
 
     pub fn may_read(&self, key: &[u8], end: &RangeEnd) -> bool {
-        self.is_root || self.read.cover(key, end)
+        self.is_root || self.read.covers(key, end)
     }
 
     pub fn may_write(&self, key: &[u8], end: &RangeEnd) -> bool {
-        self.is_root || self.write.cover(key, end)
+        self.is_root || self.write.covers(key, end)
     }
 
     fn may_query(&self, query: &RangeQuery) -> bool {
         self.may_read(&query.key, &query.end)
     }
 
-    /// Everything that a transaction may come to, whichever branch it takes.
+    /// Returns whether the user may run a transaction, checking its comparisons and both branches.
     pub fn may_txn(&self, txn: &Txn) -> bool {
         let op = |op: &Op| match op {
             Op::Range(query) => self.may_query(query),
@@ -68,7 +68,8 @@ impl Rights {
         self.may_write(key, end) && (!prev_kv || self.may_read(key, end))
     }
 
-    /// Whether a command is allowed, but for the keys of the leases that it names.
+    /// Returns whether the user may propose a command. The keys of the leases that it names are checked
+    /// separately.
     pub fn may_propose(&self, command: &Command) -> bool {
         match command {
             Command::Put(put) => self.may_put(&put.key, put.prev_kv),
@@ -87,13 +88,13 @@ impl Rights {
     }
 }
 
-/// The leases whose keys a command touches or joins.
+/// Returns the leases that a command revokes or attaches keys to.
 pub fn leases_of(command: &Command) -> Vec<i64> {
-    fn of_txn(txn: &Txn, found: &mut Vec<i64>) {
+    fn collect_txn_leases(txn: &Txn, ids: &mut Vec<i64>) {
         for op in txn.success.iter().chain(&txn.failure) {
             match op {
-                Op::Put(put) if put.lease != 0 => found.push(put.lease),
-                Op::Txn(txn) => of_txn(txn, found),
+                Op::Put(put) if put.lease != 0 => ids.push(put.lease),
+                Op::Txn(txn) => collect_txn_leases(txn, ids),
                 Op::Put(_) | Op::Range(_) | Op::DeleteRange(_) => {}
             }
         }
@@ -102,17 +103,17 @@ pub fn leases_of(command: &Command) -> Vec<i64> {
         Command::Put(put) if put.lease != 0 => vec![put.lease],
         Command::LeaseRevoke { id } => vec![*id],
         Command::Txn(txn) => {
-            let mut found = Vec::new();
-            of_txn(txn, &mut found);
-            found.sort_unstable();
-            found.dedup();
-            found
+            let mut ids = Vec::new();
+            collect_txn_leases(txn, &mut ids);
+            ids.sort_unstable();
+            ids.dedup();
+            ids
         }
         _ => Vec::new(),
     }
 }
 
-impl<'a> FromIterator<&'a Permission> for Ranges {
+impl<'a> FromIterator<&'a Permission> for KeyRangeSet {
     fn from_iter<I: IntoIterator<Item = &'a Permission>>(permissions: I) -> Self {
         let mut ranges = Self::default();
         for permission in permissions {
@@ -128,8 +129,8 @@ mod tests {
 
     use super::*;
 
-    fn ranges(of: &[(&'static str, &'static str)]) -> Ranges {
-        let permissions: Vec<Permission> = of
+    fn ranges(pairs: &[(&'static str, &'static str)]) -> KeyRangeSet {
+        let permissions: Vec<Permission> = pairs
             .iter()
             .map(|(key, end)| Permission { access: Access::Read, key: (*key).into(), end: (*end).into() })
             .collect();
@@ -155,8 +156,8 @@ mod tests {
             ("k", RangeEnd::Single, false),
             ("A", RangeEnd::Single, false),
         ] {
-            assert_eq!(all.cover(key.as_bytes(), &end), covered, "{key} {end:?}");
+            assert_eq!(all.covers(key.as_bytes(), &end), covered, "{key} {end:?}");
         }
-        assert!(!ranges(&[]).cover(b"a", &RangeEnd::Single));
+        assert!(!ranges(&[]).covers(b"a", &RangeEnd::Single));
     }
 }
