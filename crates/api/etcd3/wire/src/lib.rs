@@ -1,14 +1,15 @@
 //! The protobuf messages of the etcd v3 API and, with the `client` feature, its gRPC clients.
 //!
-//! The code is generated from `proto/` and committed; `tests/generated.rs` regenerates it. `bytes` fields are [`bytes::Bytes`], so
-//! decoding shares the buffer of the request.
+//! The code is generated from `proto/` and committed; `tests/generated.rs` regenerates it. `bytes` fields are
+//! [`bytes::Bytes`], so decoding shares the buffer of the request.
 
 #![forbid(unsafe_code)]
 
-/// What `proto/` says, as an encoded `google.protobuf.FileDescriptorSet`: for who meets messages without their types.
+/// The definitions in `proto/` as an encoded `google.protobuf.FileDescriptorSet`, for code that handles
+/// messages without their Rust types.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 
-/// A version of a key and a change of one, as etcd v3 clients know them.
+/// The key-value and event types of etcd v3.
 #[allow(clippy::all, missing_docs)]
 pub mod mvccpb {
     include!("generated/mvccpb.rs");
@@ -26,19 +27,19 @@ pub mod etcdserverpb {
     include!("generated/etcdserverpb.rs");
 }
 
-/// etcd v3's lock service.
+/// The lock service of etcd v3.
 #[allow(clippy::all, missing_docs)]
 pub mod v3lockpb {
     include!("generated/v3lockpb.rs");
 }
 
-/// etcd v3's election service.
+/// The election service of etcd v3.
 #[allow(clippy::all, missing_docs)]
 pub mod v3electionpb {
     include!("generated/v3electionpb.rs");
 }
 
-/// The health service that gRPC defines.
+/// The standard gRPC health service.
 #[allow(clippy::all, missing_docs)]
 pub mod health {
     include!("generated/grpc.health.v1.rs");
